@@ -4,7 +4,7 @@
 //! that was sent meanwhile is found lost at once, Cubic takes this for the worst congestion there
 //! is, and falls back to two packets. At the next cut two packets fill the window, and then not even
 //! a probe may be sent, until QUIC's own repetition comes round after seconds. So this wrapper
-//! - never lets the window fall below [`WINDOW_BYTES_MIN`];
+//! - never lets the window fall below [`WINDOW_BYTES_MIN`], unless a queue on the path shows that loss is congestion;
 //! - takes "everything of a long time was lost" for an ordinary loss;
 //! - has a grace on top of the window, which grows by a packet or two with every probe of a silent
 //!   link (see `outage.rs`) and is taken back when the peer is heard again.
@@ -16,11 +16,13 @@
 use std::any::Any;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
+use event_listener::Event;
 use quinn::congestion::{Controller, ControllerFactory, Cubic, CubicConfig};
 use quinn_proto::RttEstimator;
 
+use super::outage::PULSE;
 use super::round_trip::RecentMinimum;
 
 /// What may be sent before the first acknowledgement: what a switch's buffer takes, instead of the
@@ -31,6 +33,10 @@ const WINDOW_BYTES_FIRST: u64 = 128 << 10;
 const WINDOW_BYTES_MIN: u64 = 32 << 10;
 /// ... or so many packets, where they are larger: twice what a peer acknowledges at once.
 const WINDOW_PACKETS_MIN: u64 = 16;
+/// The delay that shows a queue, and the least window behind one: many links may share it, as at a relay.
+const QUEUE_DELAY: Duration = Duration::from_millis(20);
+const QUEUED_PACKETS_MIN: u64 = 4;
+
 /// What each probe of a silent link may add to what is on the way.
 const GRACE_PACKETS_PER_PROBE: u64 = 2;
 
@@ -44,7 +50,9 @@ impl ControllerFactory for PatientFactory {
         Box::new(Patient {
             cubic: Cubic::new(Arc::new(config), now, current_mtu),
             packet_bytes: u64::from(current_mtu),
-            grace: Grace::default(),
+            watch: Arc::default(),
+            next_look: now,
+            is_queued: false,
             round_trip: RecentMinimum::default(),
         })
     }
@@ -55,7 +63,9 @@ impl ControllerFactory for PatientFactory {
 struct Patient {
     cubic: Cubic,
     packet_bytes: u64,
-    grace: Grace,
+    watch: Arc<Watch>,
+    next_look: Instant,
+    is_queued: bool,
     /// Measured here because quinn reports single acknowledgements to the controller only.
     round_trip: RecentMinimum,
 }
@@ -66,34 +76,38 @@ pub(super) fn recent_round_trip(connection: &quinn::Connection) -> RecentMinimum
     patient.map(|patient| patient.round_trip).unwrap_or_default()
 }
 
-/// How many probes a silent link may send beyond its window; shared by a connection and whoever watches it.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Grace(Arc<AtomicU64>);
+/// What a connection shares with the task that watches it for outages.
+#[derive(Debug, Default)]
+pub(super) struct Watch {
+    /// How many probes a silent link may send beyond its window.
+    grace: AtomicU64,
+    /// Notified when the connection sends, at most once per [`PULSE`].
+    pub(super) sent: Event,
+}
 
-impl Grace {
-    /// The grace of this connection.
-    pub(super) fn of(connection: &quinn::Connection) -> Self {
-        match connection.congestion_state().into_any().downcast::<Patient>() {
-            Ok(patient) => patient.grace,
-            // Every connection of ours has one; a grace that nobody reads does no harm.
-            Err(_) => Self::default(),
-        }
+impl Watch {
+    pub(super) fn of(connection: &quinn::Connection) -> Arc<Self> {
+        let patient = connection.congestion_state().into_any().downcast::<Patient>();
+        patient.map(|patient| patient.watch).unwrap_or_default()
     }
 
     /// Lets the next probe out, however full the window is.
-    pub(super) fn extend(&self) {
-        self.0.fetch_add(1, Ordering::Relaxed);
+    pub(super) fn extend_grace(&self) {
+        self.grace.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Ends the grace.
-    pub(super) fn end(&self) {
-        self.0.store(0, Ordering::Relaxed);
+    pub(super) fn end_grace(&self) {
+        self.grace.store(0, Ordering::Relaxed);
     }
 }
 
 impl Controller for Patient {
     fn on_sent(&mut self, now: Instant, bytes: u64, last_packet_number: u64) {
         self.cubic.on_sent(now, bytes, last_packet_number);
+        if now >= self.next_look {
+            self.next_look = now + PULSE;
+            self.watch.sent.notify(1);
+        }
     }
 
     fn on_ack(
@@ -105,6 +119,7 @@ impl Controller for Patient {
         rtt: &RttEstimator,
     ) {
         self.round_trip.record(now, now.saturating_duration_since(sent));
+        self.is_queued = rtt.get() > 2 * rtt.min() + QUEUE_DELAY;
         self.cubic.on_ack(now, sent, bytes, app_limited, rtt);
     }
 
@@ -134,8 +149,11 @@ impl Controller for Patient {
     }
 
     fn window(&self) -> u64 {
-        let least = WINDOW_BYTES_MIN.max(WINDOW_PACKETS_MIN * self.packet_bytes);
-        let probes = self.grace.0.load(Ordering::Relaxed);
+        let least = match self.is_queued {
+            true => QUEUED_PACKETS_MIN * self.packet_bytes,
+            false => WINDOW_BYTES_MIN.max(WINDOW_PACKETS_MIN * self.packet_bytes),
+        };
+        let probes = self.watch.grace.load(Ordering::Relaxed);
         self.cubic.window().max(least) + probes * GRACE_PACKETS_PER_PROBE * self.packet_bytes
     }
 

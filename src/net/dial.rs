@@ -2,7 +2,7 @@
 //!
 //! A candidate may be wrong, asleep, this node itself, or a second address of a peer that is linked
 //! already. One task per candidate tries it with growing pauses (with jitter, so that two nodes that
-//! lost each other do not collide for ever), rests while its peer is linked, and ends when the
+//! lost each other do not collide for ever), rests unless it could replace the link (`paths`), and ends when the
 //! address turns out to be this node, or when the table of `candidates` has given it up.
 //!
 //! What must stay true: isolation heals by itself. A seed is never given up, and the pauses stay
@@ -10,6 +10,7 @@
 
 use std::net::SocketAddr;
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_lite::future;
@@ -17,10 +18,14 @@ use quinn::ConnectionError;
 
 use super::Net;
 use super::candidates::{Ticket, Turn};
+use super::driver::tick;
+use super::emulation::canonical;
 use super::hello::FarewellCode;
 use super::identity::SERVER_NAME;
+use super::link::Link;
 use super::listener::{Met, peer_of};
 use super::obstacle::Obstacle;
+use super::paths::PROBE_INTERVAL;
 use super::wait::{unless, until};
 use crate::protocol::id::NodeId;
 use crate::protocol::model::slack;
@@ -71,17 +76,23 @@ impl Net {
     pub(super) async fn keep_dialled(self, address: SocketAddr, ticket: Ticket) {
         let mut pauses = Pauses::new();
         let mut known = self.inner.candidates.lock().remembered(address);
-        let members_only = known.is_some();
+        let (members_only, mut was_dialled) = (known.is_some(), false);
         while self.is_candidate(address, ticket) {
             // Who came from there by itself is met as well.
             known = known.or_else(|| self.linked_at(address));
-            if self.is_linked_at(address, known) {
+            if self.link_for(address, known).is_some() {
                 self.met_at(address, ticket, known);
-                self.rest_while_linked(address, ticket, known).await;
+                let (since, is_better) = (self.now(), self.rest(address, ticket, known).await);
                 self.met_at(address, ticket, known);
-                pauses = Pauses::new();
-                self.pause(pauses.next(false)).await;
-                continue;
+                if !is_better {
+                    // A link that held deserves a quick redial; one that broke at once does not.
+                    if since.elapsed() > PAUSE_MAX || !was_dialled {
+                        pauses = Pauses::new();
+                    }
+                    self.pause(pauses.next(false)).await;
+                    was_dialled = false;
+                    continue;
+                }
             }
             match self.turn(address, ticket) {
                 Turn::Dial => {}
@@ -112,18 +123,11 @@ impl Net {
                 _ => Duration::ZERO,
             };
             match met {
-                Met::Linked(peer) => {
-                    known = Some(peer);
-                    self.met_at(address, ticket, known);
-                    let since = self.now();
-                    self.rest_while_linked(address, ticket, known).await;
-                    self.met_at(address, ticket, known);
-                    // A link that held deserves a quick redial; one that broke at once does not.
-                    if since.elapsed() > PAUSE_MAX {
-                        pauses = Pauses::new();
-                    }
+                Met::Linked(peer) if self.is_linked(peer) => {
+                    (known, was_dialled) = (Some(peer), true);
+                    continue;
                 }
-                Met::Known(peer) => {
+                Met::Linked(peer) | Met::Known(peer) => {
                     known = Some(peer);
                     self.met_at(address, ticket, known);
                 }
@@ -163,10 +167,36 @@ impl Net {
         }
     }
 
-    /// Waits while the candidate's peer is linked.
-    async fn rest_while_linked(&self, address: SocketAddr, ticket: Ticket, known: Option<NodeId>) {
-        let is_over = || !self.is_linked_at(address, known) || !self.is_candidate(address, ticket);
-        until(&self.inner.links_changed, is_over).await;
+    /// The direct link at `address`, or else any link to the peer that was found there.
+    fn link_for(&self, address: SocketAddr, known: Option<NodeId>) -> Option<Arc<Link>> {
+        self.direct_link_at(canonical(address)).or_else(|| self.link(known?))
+    }
+
+    /// Waits while the candidate's peer is linked. Returns true as soon as `address` should replace that link.
+    async fn rest(&self, address: SocketAddr, ticket: Ticket, known: Option<NodeId>) -> bool {
+        let current =
+            || self.link_for(address, known).filter(|_| self.is_candidate(address, ticket));
+        while let Some(link) = current() {
+            let is_other = link.hops() > 1 || link.address != canonical(address);
+            let has_failed = || is_other && link.outage.is_stalled();
+            let is_gone = || current().is_none_or(|it| !Arc::ptr_eq(&it, &link));
+            let better = async {
+                while is_other && link.path().can_be_beaten() {
+                    let next = tick(PROBE_INTERVAL);
+                    if self.is_better_at(address, &link).await {
+                        return;
+                    }
+                    next.await;
+                }
+                future::pending().await
+            };
+            let changed = until(&self.inner.links_changed, || is_gone() || has_failed());
+            let changed = future::or(changed, self.healing(address));
+            if unless(changed, better).await.is_some() || !is_gone() && has_failed() {
+                return true;
+            }
+        }
+        false
     }
 
     /// Makes one attempt; `None` if `healed` completes during the handshake, as a new one is faster.

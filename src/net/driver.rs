@@ -50,6 +50,9 @@ const DEFERRED_ROUNDS_MAX: usize = 2;
 /// How many tasks another thread runs in place of this one: a writer and a connection for each of eight other voters.
 const STAND_IN_TASKS_MAX: usize = 16;
 
+/// How much too early an alarm may stay armed. Arming it again costs far less than a needless wake-up.
+const EARLY_MAX: Duration = Duration::from_millis(1);
+
 /// What the poll calls a wake from another thread; sockets have their number.
 const WOKEN: Token = Token(usize::MAX);
 
@@ -391,10 +394,18 @@ impl Drop for Readiness {
     }
 }
 
-/// A timer that may be armed too early, but never too late.
+/// Waits for the next multiple of `period` on a clock that the whole process shares, so that periodic tasks wake together.
+pub(crate) fn tick(period: Duration) -> Alarm {
+    static EPOCH: OnceLock<Instant> = OnceLock::new();
+    let (epoch, now) = (*EPOCH.get_or_init(Instant::now), Instant::now());
+    let past = (now - epoch).as_nanos() % period.as_nanos();
+    Alarm::new(now + period - Duration::from_nanos_u128(past))
+}
+
+/// A timer on the thread of QUIC. One of async-io costs about ten wake-ups of its thread.
 ///
-/// A connection moves its timer with almost every packet, nearly always to a later time, so moving it
-/// only notes the time; it fires at the old one, sees that it is early, and is armed again.
+/// A connection moves its timer with almost every packet, so a move to a slightly later time is only noted: the alarm
+/// fires at the old one, sees that it is early, and is armed again.
 #[derive(Debug)]
 pub(crate) struct Alarm {
     /// When it should fire.
@@ -432,7 +443,9 @@ impl Future for Alarm {
         }
         let at = self.at;
         let is_good = self.armed.as_ref().is_some_and(|((armed, _), waker)| {
-            *armed > now && *armed <= at && waker.will_wake(cx.waker())
+            *armed > now
+                && (*armed..*armed + EARLY_MAX).contains(&at)
+                && waker.will_wake(cx.waker())
         });
         if !is_good {
             self.disarm(driver);

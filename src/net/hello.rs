@@ -12,7 +12,7 @@
 //! whether it already has a link to it and answers only on the connection that it keeps, so there
 //! is one decider and no flapping. A connection without an answer is no link. The decider keeps what
 //! it has, unless the other has started again (another `run`), or says that it has no link while
-//! ours is older than a handshake takes: then ours is dead and is replaced.
+//! ours is older than a handshake takes: then ours is dead and is replaced. `paths.rs` has the other reasons.
 //!
 //! **One run per node.** Two nodes with one key are settled in `twins.rs`; for that the hello says for
 //! how long its speaker has been running.
@@ -63,7 +63,7 @@ pub(super) struct Hello {
     pub(super) name: String,
     /// A number drawn at every start, so that a restart is seen.
     pub(super) run: u64,
-    /// Whether the speaker has a link to the listener already.
+    /// Whether the speaker has a link to the listener that has not stalled.
     pub(super) linked: bool,
     /// What the layers above tell each other.
     #[serde(with = "serde_bytes")]

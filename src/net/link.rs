@@ -18,7 +18,7 @@ use std::collections::{HashMap, VecDeque};
 use std::future::poll_fn;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::task::{Poll, Waker};
 use std::time::{Duration, Instant};
 
@@ -31,13 +31,16 @@ use super::driver::{self, Alarm};
 use super::frame::{self, Frame, FrameReader, STREAM_EXCHANGE, STREAM_PUSH};
 use super::hello::{Ending, Farewell, FarewellCode, PeerHello, Seniority};
 use super::outage::Outage;
-use super::round_trip::RoundTrip;
+use super::paths::Path;
+use super::round_trip::{ANNOUNCEMENT_INTERVAL, RoundTrip};
+use super::sideband::{Addresses, Keys, Packet};
+use super::socket::Socket;
 use super::tuning::EXCHANGES_MAX;
 use super::tunnels::Route;
 use super::{Handler, Lane, Net, NetEvent, PeerInfo, Sent, URGENT_EXCHANGE};
 use crate::lock::Mutex;
 use crate::protocol::id::NodeId;
-use crate::protocol::model::level::LEVEL_0_4;
+use crate::protocol::model::level::{LEVEL_0_4, LEVEL_0_5};
 
 /// Exchanges of a link that may be written, or wait for a stream, at once: a few times what a peer
 /// that keeps up ever has, so that one that takes nothing costs no more tasks than this.
@@ -83,6 +86,11 @@ pub(super) struct Link {
     pub(super) address: SocketAddr,
     /// `None` for a direct link.
     pub(super) route: Option<Route>,
+    /// The connection's addresses, as the socket names them.
+    pub(super) addresses: Addresses,
+    /// `None` below wire level 24.
+    sideband: Option<Keys>,
+    socket: Weak<Socket>,
     handler: Handler,
     gate: Mutex<Gate>,
     push: Queue,
@@ -99,7 +107,7 @@ pub(super) struct Link {
     frames_received: AtomicU64,
     /// When something was last read from the peer, in nanoseconds since the link came up.
     heard_nanos: AtomicU64,
-    pub(super) outage: Mutex<Outage>,
+    pub(super) outage: Outage,
     pub(super) round_trip: RoundTrip,
 }
 
@@ -209,7 +217,14 @@ impl Link {
             age,
             address: net.real_address(connection.remote_address()),
             route: net.inner.tunnels.route(connection.remote_address()),
-            outage: Mutex::new(Outage::new(&connection)),
+            addresses: Addresses {
+                remote: connection.remote_address(),
+                local: connection.local_ip(),
+            },
+            sideband: Keys::of(&connection, net.node_id(), peer)
+                .filter(|_| peer_hello.level >= LEVEL_0_5),
+            socket: net.inner.socket.clone(),
+            outage: Outage::default(),
             round_trip: RoundTrip::new(recent_round_trip(&connection)),
             connection,
             handler,
@@ -229,6 +244,25 @@ impl Link {
     /// The direct links that it runs over.
     pub(super) fn hops(&self) -> u8 {
         self.route.as_ref().map_or(1, |route| route.to.hops)
+    }
+
+    pub(super) fn path(&self) -> Path {
+        Path { hops: self.hops(), round_trip: self.connection.min_rtt() }
+    }
+
+    pub(super) fn has_sideband(&self) -> bool {
+        self.sideband.is_some()
+    }
+
+    pub(super) fn send_sideband(&self, to: Addresses, packet: Packet<'_>) {
+        if let (Some(keys), Some(socket)) = (&self.sideband, self.socket.upgrade()) {
+            socket.send_to(to, &keys.seal(packet));
+        }
+    }
+
+    /// Whether a sideband packet comes from the peer.
+    pub(super) fn has_sealed(&self, bytes: &[u8]) -> bool {
+        self.sideband.as_ref().is_some_and(|keys| keys.verify(bytes))
     }
 
     /// The current round trip, without the delay of queues.
@@ -288,7 +322,19 @@ impl Link {
         let (link, net_too) = (Arc::clone(self), net.unguarded());
         driver::spawn(async move { link.read_datagrams(&net_too).await });
         let (link, net) = (Arc::clone(self), net.unguarded());
-        driver::spawn(async move { link.accept_exchanges(&net).await });
+        driver::spawn(async move {
+            let upkeep = future::or(net.watch(&link), link.keep_announcing(&net));
+            future::or(Arc::clone(&link).accept_exchanges(&net), upkeep).await;
+        });
+    }
+
+    /// Repeats the announcement of a latency that a fault adds. Never returns.
+    async fn keep_announcing(&self, net: &Net) {
+        let Some(faults) = &net.inner.faults else { return future::pending().await };
+        loop {
+            self.round_trip.announce_again(&self.connection, 2 * faults.at(self.address).latency);
+            driver::tick(ANNOUNCEMENT_INTERVAL).await;
+        }
     }
 
     /// Closes the connection with words for the peer. The task that accepts streams notices and

@@ -47,7 +47,8 @@ impl Net {
         if let Some(old) = links.get(&link.peer) {
             let alive = old.connection.close_reason().is_none() && old.run == link.run;
             let on_its_way = old.since.elapsed() < hellos_max(old.round_trip());
-            if alive && (linked || on_its_way) && old.hops() <= link.hops() {
+            let works = alive && (linked || on_its_way) && !old.outage.is_stalled();
+            if works && !link.path().beats(old.path()) {
                 return Ok(false);
             }
         }

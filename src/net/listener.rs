@@ -199,9 +199,10 @@ impl Net {
             connection.close(FarewellCode::Unanswered.number(), reason.as_bytes());
             return Ok(Met::Lost(reason.to_owned()));
         }
+        self.await_recovery(peer).await;
         let speaks_first = self.node_id() > peer || (self.node_id() == peer && dialled);
         if speaks_first {
-            let (was_empty, hello) = (self.is_empty(), self.hello(self.is_linked(peer)));
+            let (was_empty, hello) = (self.is_empty(), self.hello(self.reaches(peer)));
             let to_peer = Link::open_push(connection, hello).await?;
             let peer_hello = self.read_hello(connection).await?;
             if peer == self.node_id() {

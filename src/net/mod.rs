@@ -29,7 +29,7 @@
 //! - `candidates`: which addresses are worth dialling; `dial`: keeping them dialled; `discovery`:
 //!   finding them on the LAN; `outage` and `congestion`: a cut is survived, and that it has healed is
 //!   noticed at once.
-//! - `relay`, `tunnels`: links through a third node.
+//! - `relay`, `tunnels`: links through a third node; `paths`: which path a link takes; `sideband`: their packets.
 //! - `resolve`: peers given by host name.
 //! - `boundary`: the values that cross to the layers above; `links`: which peers are linked.
 //! - `frame`: frames on a stream; `link`: one connection with its queues and tasks.
@@ -76,9 +76,11 @@ mod links;
 mod listener;
 mod obstacle;
 mod outage;
+mod paths;
 mod relay;
 mod resolve;
 mod round_trip;
+mod sideband;
 mod socket;
 mod trial;
 mod tuning;
@@ -92,7 +94,7 @@ pub use boundary::{
     DATAGRAM_BYTES_MAX, Handler, Lane, Limits, NetConfig, NetError, NetEvent, NetStats, PeerInfo,
     Sent, URGENT_EXCHANGE,
 };
-pub(crate) use driver::{Alarm, Cork, spawn};
+pub(crate) use driver::{Alarm, Cork, spawn, tick};
 pub use emulation::{Emulation, EmulationCount, load_profile};
 pub use faults::LinkFault;
 pub use hello::RefusedReason;
@@ -154,7 +156,7 @@ struct Inner {
     /// Taken away when the node closes, so that a handler that holds the node is let go.
     handler: RwLock<Option<Handler>>,
     links: RwLock<HashMap<NodeId, Arc<Link>>>,
-    /// Told whenever a link comes or goes, and when the node closes.
+    /// Told whenever a link comes, goes, stalls or recovers, and when the node closes.
     links_changed: Event,
     candidates: Mutex<Candidates>,
     discovery: Discovery,
@@ -163,6 +165,7 @@ struct Inner {
     affiliation: Mutex<Affiliation>,
     unlinked: Unlinked,
     relays: relay::Relays,
+    probes: paths::Probes,
     tunnels: Arc<tunnels::Tunnels>,
     traffic: Arc<Traffic>,
     emulation: Option<Emulation>,
@@ -256,6 +259,7 @@ impl Net {
         let socket = Socket::new(socket, emulation.clone(), faults.clone(), Arc::clone(&traffic))
             .map_err(listen_error)?;
         let (socket_left, tunnels) = (Arc::downgrade(&socket), Arc::clone(&socket.tunnels));
+        let sideband = socket.sideband.receiver.clone();
         // For what strangers may cost; how one is accepted depends on where it comes from.
         let server = quinn::ServerConfig::clone(&quic.ends.with(address, 0).server);
         let endpoint = quinn::Endpoint::new_with_abstract_socket(
@@ -300,6 +304,7 @@ impl Net {
             affiliation: Mutex::new(affiliation),
             unlinked: Unlinked::new(),
             relays: relay::Relays::default(),
+            probes: paths::Probes::default(),
             tunnels,
             traffic,
             emulation,
@@ -313,7 +318,7 @@ impl Net {
         let guard = Arc::new(Guard(Arc::downgrade(&inner)));
         let net = Self { inner, _guard: Some(guard) };
         driver::spawn(net.unguarded().accept(endpoint));
-        driver::spawn(net.unguarded().watch_links());
+        driver::spawn(net.unguarded().read_sideband(sideband));
         Ok(net)
     }
 
@@ -426,8 +431,7 @@ impl Net {
     /// Ends the link to a peer that does not answer, telling it why in case it hears after all. It
     /// is dialled as before, and may come back at once.
     pub fn give_up(&self, peer: NodeId, reason: &str) {
-        let link = self.inner.links.read().get(&peer).cloned();
-        if let Some(link) = link {
+        if let Some(link) = self.link(peer) {
             link.close(&Farewell::new(FarewellCode::Unanswered, reason));
         }
     }
@@ -443,8 +447,7 @@ impl Net {
         }
         quarantined.insert(peer, now + quarantine);
         drop(quarantined);
-        let link = self.inner.links.read().get(&peer).cloned();
-        if let Some(link) = link {
+        if let Some(link) = self.link(peer) {
             link.close(&Farewell::new(FarewellCode::Quarantined, reason));
         }
     }
@@ -578,11 +581,12 @@ impl Net {
         self.inner.links.read().contains_key(&peer)
     }
 
-    /// Whether there is a direct link to that address, or to the peer that was found there before.
-    fn is_linked_at(&self, address: SocketAddr, known: Option<NodeId>) -> bool {
-        let (links, is_direct) = (self.inner.links.read(), |link: &Arc<Link>| link.route.is_none());
-        known.and_then(|peer| links.get(&peer)).is_some_and(is_direct)
-            || links.values().any(|link| link.address == address && is_direct(link))
+    fn link(&self, peer: NodeId) -> Option<Arc<Link>> {
+        self.inner.links.read().get(&peer).cloned()
+    }
+
+    fn direct_link_at(&self, address: SocketAddr) -> Option<Arc<Link>> {
+        self.inner.links.read().values().find(|it| it.address == address && it.hops() == 1).cloned()
     }
 
     /// The address of the node behind a connection's address, which may be a tunnel's alias.
@@ -605,27 +609,6 @@ impl Net {
     async fn pause(&self, length: Duration) {
         let closing = wait::until(&self.inner.links_changed, || self.is_closing());
         future::or(Alarm::new(Instant::now() + length), closing).await;
-    }
-
-    /// Looks at every link now and then, and probes those that have gone silent.
-    async fn watch_links(self) {
-        while !self.is_closing() {
-            let changed = self.inner.links_changed.listen();
-            let links = self.links();
-            if links.is_empty() && !self.is_closing() {
-                changed.await;
-                continue;
-            }
-            drop(changed);
-            for link in links {
-                link.outage.lock().pulse(&link.connection);
-                if let Some(faults) = &self.inner.faults {
-                    let delay = 2 * faults.at(link.address).latency;
-                    link.round_trip.announce_again(&link.connection, delay);
-                }
-            }
-            self.pause(outage::PULSE).await;
-        }
     }
 }
 

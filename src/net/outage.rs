@@ -9,60 +9,84 @@
 //! What must stay true: a healthy link is not probed. A packet that only acknowledges is never
 //! answered, so silence after one means nothing; only frames that want an answer count. And an
 //! answer takes a round trip, so silence begins to count after two of them.
+//!
+//! A link that stays silent has *stalled*, and `paths` may replace it. A healthy link has no timer: it is looked at when
+//! it sends, which includes QUIC's repetitions.
 
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quinn::{Connection, ConnectionStats};
+use quinn::ConnectionStats;
 
-use super::congestion::Grace;
+use super::congestion::Watch;
+use super::link::Link;
+use super::{Net, driver};
 
-/// How often links are looked at, and a silent one is probed.
+/// How often a link is looked at while it sends, and probed while it is silent.
 pub(super) const PULSE: Duration = Duration::from_millis(100);
 
+/// The silence, beyond two round trips, after which a link has stalled: ten probes, so that mere loss does not move it.
+const STALL_AFTER: Duration = Duration::from_secs(1);
+
+/// Whether a link has stalled.
+#[derive(Debug, Default)]
+pub(super) struct Outage(AtomicBool);
+
 /// What a link's silence is measured by.
-#[derive(Debug)]
-pub(super) struct Outage {
+#[derive(Debug, Default)]
+struct Silence {
     /// Packets received, when last looked.
     received: u64,
     /// Frames sent that want an answer, when something was last received.
     asked: u64,
-    /// How long nothing was heard although an answer is due.
-    silent: Duration,
-    /// What may be sent although the window is full.
-    grace: Grace,
+    /// The looks since then. Time in which this node did not run does not count.
+    looks: u32,
 }
 
 impl Outage {
-    /// A link that was just heard of.
-    pub(super) fn new(connection: &Connection) -> Self {
-        let stats = connection.stats();
-        Self {
-            received: stats.udp_rx.datagrams,
-            asked: asked(&stats),
-            silent: Duration::ZERO,
-            grace: Grace::of(connection),
-        }
+    pub(super) fn is_stalled(&self) -> bool {
+        self.0.load(Relaxed)
     }
+}
 
-    /// Looks at the link, every [`PULSE`], and probes it if it is silent.
-    pub(super) fn pulse(&mut self, connection: &Connection) {
-        let stats = connection.stats();
-        if self.is_silent(stats.udp_rx.datagrams, asked(&stats), stats.path.rtt) {
-            self.grace.extend();
-            // Nothing is lost with a probe that cannot be sent: it is a reminder, not a message.
-            connection.send_datagram(Bytes::from_static(b"?")).ok();
-        }
-    }
-
-    fn is_silent(&mut self, received: u64, asked: u64, round_trip: Duration) -> bool {
+impl Silence {
+    /// For how long an answer has been due at least. The first look may come with the question itself.
+    fn look(&mut self, received: u64, asked: u64) -> Duration {
         if received != self.received || asked == self.asked {
-            (self.received, self.asked, self.silent) = (received, asked, Duration::ZERO);
-            self.grace.end();
-            return false;
+            *self = Self { received, asked, looks: 0 };
+            return Duration::ZERO;
         }
-        self.silent += PULSE;
-        self.silent > round_trip * 2
+        self.looks += 1;
+        PULSE * (self.looks - 1)
+    }
+}
+
+impl Net {
+    /// Probes a link while it is silent, and marks it while it has stalled. Never returns.
+    pub(super) async fn watch(&self, link: &Arc<Link>) {
+        let (watch, mut silence) = (Watch::of(&link.connection), Silence::default());
+        loop {
+            let stats = link.connection.stats();
+            let silent = silence.look(stats.udp_rx.datagrams, asked(&stats));
+            let is_stalled = silent > STALL_AFTER + 2 * stats.path.rtt.max(link.round_trip());
+            if link.outage.0.swap(is_stalled, Relaxed) != is_stalled {
+                self.inner.links_changed.notify(usize::MAX);
+            }
+            if silent > 2 * stats.path.rtt {
+                watch.extend_grace();
+                // Nothing is lost with a probe that cannot be sent: it is a reminder, not a message.
+                link.connection.send_datagram(Bytes::from_static(b"?")).ok();
+            }
+            if silent.is_zero() {
+                watch.end_grace();
+                watch.sent.listen().await;
+            } else {
+                driver::tick(PULSE).await;
+            }
+        }
     }
 }
 
@@ -76,27 +100,20 @@ fn asked(stats: &ConnectionStats) -> u64 {
 mod tests {
     use super::*;
 
-    fn outage() -> Outage {
-        Outage { received: 10, asked: 5, silent: Duration::ZERO, grace: Grace::default() }
-    }
-
     #[test]
     fn only_an_unanswered_question_is_silence() {
-        let round_trip = Duration::from_millis(1);
-        let mut outage = outage();
-        assert!(!outage.is_silent(10, 5, round_trip), "nothing asked");
-        assert!(!outage.is_silent(11, 6, round_trip), "asked and answered");
-        assert!(outage.is_silent(11, 7, round_trip), "asked, not answered");
-        assert!(outage.is_silent(11, 8, round_trip), "the probe was not answered either");
-        assert!(!outage.is_silent(12, 8, round_trip), "back");
-        assert!(!outage.is_silent(12, 8, round_trip), "and quiet");
-    }
-
-    #[test]
-    fn a_slow_link_has_time_to_answer() {
-        let round_trip = Duration::from_millis(200);
-        let mut outage = outage();
-        let silent: Vec<bool> = (0..6).map(|_| outage.is_silent(10, 6, round_trip)).collect();
-        assert_eq!(silent, [false, false, false, false, true, true]);
+        let mut silence = Silence { received: 10, asked: 5, looks: 0 };
+        for (received, asked, pulses, what) in [
+            (10, 5, 0, "nothing asked"),
+            (11, 6, 0, "asked and answered"),
+            (11, 7, 0, "just asked"),
+            (11, 7, 1, "not answered"),
+            (11, 8, 2, "the probe was not answered either"),
+            (12, 8, 0, "back"),
+            (12, 8, 0, "quiet"),
+            (12, 8, 0, "still quiet"),
+        ] {
+            assert_eq!(silence.look(received, asked), PULSE * pulses, "{what}");
+        }
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! After its links have changed, a node asks its peers, one by one, whom they are linked with. It dials each node that
 //! it lacks directly, and then through that peer (`tunnels`). The layers above therefore see a full mesh on any connected
-//! network. A link with fewer hops replaces a relayed one, whose direct address stays dialled.
+//! network. A stalled link counts as missing, and `paths` says when a relayed one is replaced.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::hello::{Farewell, FarewellCode};
 use super::link::Link;
 use super::listener::Met;
+use super::sideband::{Kind, Packet};
 use super::tuning::LOOPBACK_PACKET_BYTES;
 use super::tunnels::{Carrier, Remote, Route, Tunnels};
 use super::{Net, driver};
@@ -74,7 +75,7 @@ impl Relays {
 
 impl Carrier for Link {
     fn carry(self: Arc<Self>, to: NodeId, packet: &[u8]) {
-        send(&self, &Frame::To(to, packet));
+        pass(&self, Packet { kind: Kind::To, node: to, body: packet }, &Frame::To(to, packet));
     }
 }
 
@@ -95,8 +96,7 @@ impl Net {
 
     /// Handles a frame of the relay exchange.
     pub(super) fn receive_relayed(&self, from: NodeId, bytes: &[u8]) {
-        let is_on = self.inner.relays.is_on.load(Ordering::Relaxed);
-        let Some(link) = self.relay_link(from).filter(|_| is_on) else { return };
+        let Some(link) = self.relay_link(from) else { return };
         match msgpack::decode(bytes) {
             Ok(Frame::Ask(sum)) if sum == self.sum_of_ids() => {}
             Ok(Frame::Ask(_)) => {
@@ -105,15 +105,30 @@ impl Net {
             Ok(Frame::Peers(peers)) => peers.into_iter().for_each(|it| self.seek(route(&link, it))),
             Ok(Frame::To(_, packet) | Frame::From(_, packet))
                 if packet.len() > LOOPBACK_PACKET_BYTES.into() => {}
-            Ok(Frame::To(node, packet)) => {
-                if let Some(next) = self.relay_link(node) {
-                    send(&next, &Frame::From(remote(&link), packet));
-                }
-            }
+            Ok(Frame::To(node, packet)) => self.forward(&link, node, packet),
             Ok(Frame::From(sender, packet)) => {
                 self.inner.tunnels.deliver(route(&link, sender), packet)
             }
             Err(error) => link.close(&Farewell::new(FarewellCode::Malformed, error.to_string())),
+        }
+    }
+
+    /// Passes a packet on, as the relay.
+    pub(super) fn forward(&self, from: &Link, to: NodeId, body: &[u8]) {
+        if let Some(next) = self.relay_link(to) {
+            pass(
+                &next,
+                Packet { kind: Kind::From, node: from.peer, body },
+                &Frame::From(remote(from), body),
+            );
+        }
+    }
+
+    /// Takes in a packet of an open tunnel.
+    pub(super) fn deliver(&self, relay: &Arc<Link>, sender: NodeId, packet: &[u8]) {
+        let (tunnels, carrier) = (&self.inner.tunnels, Arc::<Link>::downgrade(relay) as _);
+        if let Some(route) = tunnels.route_by(&carrier, sender) {
+            tunnels.deliver(route, packet);
         }
     }
 
@@ -139,19 +154,20 @@ impl Net {
                 }
             }
             let mut waiting = std::iter::from_fn(|| relays.to_ask.lock().pop_front());
-            if let Some(link) = waiting.find_map(|peer| self.relay_link(peer))
+            if let Some(link) =
+                waiting.find(|peer| self.reaches(*peer)).and_then(|peer| self.relay_link(peer))
                 && !send(&link, &Frame::Ask(now.0))
             {
                 relays.ask_later(link.peer);
             }
-            self.pause(ASK_INTERVAL).await;
+            driver::tick(ASK_INTERVAL).await;
         }
     }
 
-    /// Begins an attempt unless the node is linked. Its relay is asked again until then.
+    /// Begins an attempt unless the node is reached. Its relay is asked again until then.
     fn seek(&self, route: Route) {
         let Remote { node, hops, .. } = route.to;
-        if node == self.node_id() || self.is_linked(node) || hops > HOPS_MAX {
+        if node == self.node_id() || self.reaches(node) || hops > HOPS_MAX {
             return;
         }
         let mut attempts = self.inner.relays.attempts.lock();
@@ -160,18 +176,21 @@ impl Net {
         }
         let net = self.unguarded();
         driver::spawn(async move {
-            net.pause(HOP_PAUSE * u32::from(hops - 1)).await;
+            // Only a new member needs time for its direct links.
+            net.pause(HOP_PAUSE * u32::from(hops - 1).saturating_sub(net.is_linked(node).into()))
+                .await;
             net.pause(net.attempt(&route).await).await;
             net.inner.relays.attempts.lock().remove(&(node, hops));
             net.inner.relays.ask_later(route.relay);
         });
     }
 
-    /// Dials a node directly, and then through its relay. Returns the pause before the next attempt.
+    /// Dials a node through its relay, but first directly if it has no link. Returns the pause before the next attempt.
     async fn attempt(&self, route: &Route) -> Duration {
         let alias = self.inner.tunnels.open(route.clone()).map(|ip| (ip, Tunnels::PORT).into());
-        for address in [route.to.address].into_iter().chain(alias) {
-            if self.is_linked(route.to.node) {
+        let direct = Some(route.to.address).filter(|_| !self.is_linked(route.to.node));
+        for address in direct.into_iter().chain(alias) {
+            if self.reaches(route.to.node) {
                 break;
             }
             match self.connect(address, false, Duration::ZERO, future::pending()).await {
@@ -181,15 +200,16 @@ impl Net {
                 _ => {}
             }
         }
-        if self.is_linked(route.to.node) { Duration::ZERO } else { RETRY_PAUSE }
+        if self.reaches(route.to.node) { Duration::ZERO } else { RETRY_PAUSE }
     }
 
     fn relay_links(&self) -> impl Iterator<Item = Arc<Link>> {
-        self.links().into_iter().filter(|link| link.level >= LEVEL_0_4)
+        self.links().into_iter().filter(|link| link.level >= LEVEL_0_4 && !link.outage.is_stalled())
     }
 
     fn relay_link(&self, peer: NodeId) -> Option<Arc<Link>> {
-        self.inner.links.read().get(&peer).filter(|link| link.level >= LEVEL_0_4).cloned()
+        let is_on = self.inner.relays.is_on.load(Ordering::Relaxed);
+        self.link(peer).filter(|link| is_on && link.level >= LEVEL_0_4)
     }
 
     fn sum_of_ids(&self) -> u128 {
@@ -199,6 +219,16 @@ impl Net {
 
 fn send(link: &Arc<Link>, frame: &Frame<'_>) -> bool {
     link.send_relayed(msgpack::encode(frame).into())
+}
+
+/// Sends a relayed packet in the sideband of a direct link. The relay exchange takes it if there is none, and takes the
+/// packets of a handshake (QUIC's long headers), as only its frames describe the sender.
+fn pass(link: &Arc<Link>, packet: Packet<'_>, frame: &Frame<'_>) {
+    if link.hops() == 1 && link.has_sideband() && packet.body.first().is_some_and(|it| *it < 0x80) {
+        link.send_sideband(link.addresses, packet);
+    } else {
+        send(link, frame);
+    }
 }
 
 fn remote(link: &Link) -> Remote {

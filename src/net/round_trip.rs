@@ -20,7 +20,7 @@ const WINDOW: Duration = Duration::from_secs(2);
 const ANNOUNCEMENT_FLAG: u8 = 0x80;
 const ANNOUNCEMENT_UNIT: Duration = Duration::from_millis(40);
 /// How often an added delay is announced again, and how long the peer believes it.
-const ANNOUNCEMENT_INTERVAL: Duration = Duration::from_secs(1);
+pub(super) const ANNOUNCEMENT_INTERVAL: Duration = Duration::from_secs(1);
 const ANNOUNCEMENT_LIFETIME: Duration = Duration::from_secs(10);
 /// Packets that announce a change, in case the link loses some.
 const ANNOUNCEMENT_COPIES: usize = 3;
@@ -107,7 +107,7 @@ impl RoundTrip {
     /// Announces the delay in effect if that is due: periodically, and on a new link.
     pub(super) fn announce_again(&self, connection: &Connection, delay: Duration) {
         let is_due = match self.added.lock().here {
-            Some((_, at)) => at.elapsed() >= ANNOUNCEMENT_INTERVAL,
+            Some((_, at)) => at.elapsed() >= ANNOUNCEMENT_INTERVAL / 2,
             None => !delay.is_zero(),
         };
         if is_due {

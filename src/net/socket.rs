@@ -23,7 +23,6 @@ use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
-use async_io::Timer;
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, UdpPoller};
 
@@ -31,6 +30,7 @@ use super::datagrams::Datagrams;
 use super::driver::{self, Alarm, Readiness};
 use super::emulation::Emulation;
 use super::faults::Faults;
+use super::sideband::{Addresses, Inbox};
 use super::tuning::LOOPBACK_PACKET_BYTES;
 use super::tunnels::{Tunnels, alias_of};
 use crate::task;
@@ -106,6 +106,7 @@ pub(super) struct Socket {
     faults: Option<Arc<Faults>>,
     traffic: Arc<Traffic>,
     pub(super) tunnels: Arc<Tunnels>,
+    pub(super) sideband: Inbox,
     is_ipv6: bool,
     /// The kernel refused the last packet: wait a moment before the next one.
     full: AtomicBool,
@@ -137,6 +138,7 @@ impl Socket {
         let socket = Arc::new(Self {
             readiness: Readiness::of(&mut io)?,
             tunnels: Arc::default(),
+            sideband: Inbox::new(),
             is_ipv6: io.local_addr()?.is_ipv6(),
             io,
             datagrams,
@@ -162,6 +164,17 @@ impl Socket {
                 pause(FULL_PAUSE).await;
             }
         }
+    }
+
+    /// Sends a packet that is not quinn's. It may be lost.
+    pub(super) fn send_to(&self, to: Addresses, contents: &[u8]) {
+        let destination = match to.remote {
+            SocketAddr::V4(it) if self.is_ipv6 => (it.ip().to_ipv6_mapped(), it.port()).into(),
+            other => other,
+        };
+        let transmit =
+            Transmit { destination, ecn: None, contents, segment_size: None, src_ip: to.local };
+        self.try_send(&transmit).ok();
     }
 
     /// Sends through the emulated network, if there is one. Fails as [`Self::send_now`] does.
@@ -230,6 +243,7 @@ impl AsyncUdpSocket for Socket {
         if let Some(faults) = &self.faults
             && let count @ 1.. = faults.release_incoming(cx, bufs, metas)
         {
+            self.sideband.extract(bufs, &mut metas[..count]);
             return Poll::Ready(Ok(count));
         }
         loop {
@@ -245,6 +259,7 @@ impl AsyncUdpSocket for Socket {
                     if let Some(faults) = &self.faults {
                         faults.intercept_incoming(bufs, metas);
                     }
+                    self.sideband.extract(bufs, metas);
                     return Poll::Ready(Ok(count));
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
@@ -327,5 +342,5 @@ impl AsyncTimer for Alarm {
 
 /// A pause, for code that is not on a hot path.
 pub(super) async fn pause(length: Duration) {
-    Timer::after(length).await;
+    Alarm::new(Instant::now() + length).await;
 }

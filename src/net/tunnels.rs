@@ -1,4 +1,4 @@
-//! Carries the packets of a QUIC connection inside the link to a third node; `relay` decides when.
+//! Carries the packets of a QUIC connection through a third node; `relay` decides when.
 //!
 //! Each tunnel has an *alias* in 0.0.0.0/8, which no peer has. quinn sends to the alias and receives from it as with any
 //! address, so a relayed link has the same handshake, encryption and streams as a direct one.
@@ -103,6 +103,13 @@ impl Tunnels {
         for packet in transmit.contents.chunks(transmit.segment_size.unwrap_or(usize::MAX).max(1)) {
             Arc::clone(&carrier).carry(route.to.node, packet);
         }
+    }
+
+    /// The open route to `node` through `carrier`.
+    pub(super) fn route_by(&self, carrier: &Weak<dyn Carrier>, node: NodeId) -> Option<Route> {
+        let table = self.table.lock();
+        let mut routes = table.routes.values().map(|(route, _)| route);
+        routes.find(|it| it.to.node == node && it.carrier.ptr_eq(carrier)).cloned()
     }
 
     /// Queues a packet that has come by `route`.

@@ -11,11 +11,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use async_std::task;
-
 use super::completions::{Completion, Key};
 use super::sentinel::{self, View};
 use super::shared::Shared;
+use crate::net::tick;
 use crate::protocol::id::NodeId;
 use crate::protocol::message::Published;
 use crate::server::redis::PeerListener;
@@ -53,7 +52,7 @@ struct Peer {
 pub(super) async fn watch(shared: Arc<Shared>) {
     let mut watches = BTreeMap::<SocketAddr, Watch>::new();
     loop {
-        task::sleep(CHECK_INTERVAL).await;
+        tick(CHECK_INTERVAL).await;
         let node = shared.node();
         node.redis().learn_listeners().await;
         node.redis().check_shards().await;

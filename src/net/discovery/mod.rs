@@ -446,7 +446,7 @@ impl Net {
             state.found.insert(node.node, self.now());
         }
         drop(state);
-        if self.is_linked(node.node) {
+        if self.link(node.node).is_some_and(|link| !link.path().can_be_beaten()) {
             return;
         }
         let said = node.addresses.iter().filter(|it| is_of_a_lan(**it));

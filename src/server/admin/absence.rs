@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 
+use crate::net::tick;
 use crate::protocol::id::NodeId;
 use crate::protocol::roster::State;
 use crate::protocol::shard::Shard;
@@ -85,7 +86,7 @@ fn own_orphans(replicas: &Replicas) -> usize {
 pub(crate) async fn keep_shared(replicas: Weak<Replicas>) {
     let running = || replicas.upgrade().filter(|it| !it.home.host.is_closed());
     while running().map(|replicas| share(&replicas)).is_some() {
-        async_std::task::sleep(SHARE_INTERVAL).await;
+        tick(SHARE_INTERVAL).await;
     }
 }
 

@@ -13,7 +13,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::lock::Mutex;
-use crate::net::Membership;
+use crate::net::{Membership, tick};
 use crate::protocol::id::NodeId;
 use crate::protocol::roster::State;
 use crate::protocol::shard::Shard;
@@ -93,11 +93,15 @@ impl ClusterFile {
         let active: Vec<_> = active.map(|(id, _)| id).collect();
         drop(entered);
         let membership = host.net().update_membership(members, has_data);
-        let write = host.config.storage.is_some().then(|| {
+        let write = host.config.storage.as_ref().and_then(|_| {
             let mut known = host.addresses.of_peers(host.net());
             let active = active.into_iter().map(|id| (id, known.remove(&id).unwrap_or_default()));
             let (file, active) = (Arc::clone(self), active.collect());
-            task::spawn_blocking(move || file.update(membership, active))
+            let is_current =
+                |open: &Open| self.changed(open, membership.clone(), &active).is_none();
+            let is_current =
+                self.open.try_lock().is_some_and(|it| it.as_ref().is_none_or(is_current));
+            (!is_current).then(|| task::spawn_blocking(move || file.update(membership, &active)))
         });
         async {
             if let Some(write) = write {
@@ -106,19 +110,27 @@ impl ClusterFile {
         }
     }
 
-    /// Writes the file if it has changed. `active` members without addresses keep their last. Blocks.
-    fn update(&self, membership: Membership, active: BTreeMap<NodeId, Vec<SocketAddr>>) {
-        let mut open = self.open.lock();
-        let Some(Open { directory, latest, is_behind }) = &mut *open else { return };
-        let addresses = active.into_iter().filter_map(|(id, now)| match now.is_empty() {
+    /// The new contents, unless the file has them. `active` members without addresses keep their last.
+    fn changed(
+        &self,
+        Open { latest, is_behind, .. }: &Open,
+        membership: Membership,
+        active: &BTreeMap<NodeId, Vec<SocketAddr>>,
+    ) -> Option<ClusterRecord> {
+        let addresses = active.iter().filter_map(|(&id, now)| match now.is_empty() {
             true => Some((id, latest.addresses.get(&id)?.clone())),
             false => Some((id, now.iter().map(ToString::to_string).collect())),
         });
         let had_secret = latest.had_secret() || self.home.host.config.secret.is_some();
         let record = ClusterRecord { membership, addresses: addresses.collect(), had_secret };
-        if record == *latest && !*is_behind {
-            return;
-        }
+        (record != *latest || *is_behind).then_some(record)
+    }
+
+    /// Writes the file if it has changed. Blocks.
+    fn update(&self, membership: Membership, active: &BTreeMap<NodeId, Vec<SocketAddr>>) {
+        let Some(open) = &mut *self.open.lock() else { return };
+        let Some(record) = self.changed(open, membership, active) else { return };
+        let Open { directory, latest, is_behind } = open;
         let bytes = rmp_serde::to_vec_named(&record).expect("ids and text can be encoded");
         let written = directory.write_blob(BLOB, &bytes);
         if let (Err(error), false) = (&written, *is_behind) {
@@ -138,6 +150,6 @@ pub(crate) async fn keep_recorded(file: Weak<ClusterFile>) {
     let running = || file.upgrade().filter(|file| !file.home.host.is_closed());
     while let Some(recorded) = running().map(|file| file.record()) {
         recorded.await;
-        task::sleep(INTERVAL).await;
+        tick(INTERVAL).await;
     }
 }

@@ -12,6 +12,7 @@ use super::Admin;
 use super::partitioned::{Partitioned, report};
 use super::status::{self, Status, SyncStatus};
 use crate::net::RefusedReason;
+use crate::net::tick;
 use crate::protocol::cluster::overview::Overview;
 use crate::protocol::cluster::readiness::{self, Readiness};
 use crate::protocol::lifecycle::rebuild::LONELY_MAX;
@@ -154,7 +155,7 @@ pub(crate) async fn halted(replicas: &Replicas) -> String {
         if let Some(halted) = replicas.all().into_iter().find(is_halted) {
             return halted.enter().shard().halted().unwrap_or_default().to_owned();
         }
-        task::sleep(HALT_POLL_INTERVAL).await;
+        tick(HALT_POLL_INTERVAL).await;
     }
 }
 

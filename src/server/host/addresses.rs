@@ -17,7 +17,7 @@ use super::Host;
 use super::send::wrap;
 use crate::lock::Mutex;
 use crate::net::discovery::{Interface, interfaces};
-use crate::net::{Lane, Net};
+use crate::net::{Lane, Net, tick};
 use crate::protocol::id::NodeId;
 use crate::protocol::message::{MEMBERS_MAX, Member, Message};
 use crate::task;
@@ -136,7 +136,7 @@ pub(crate) async fn keep_advertising(node: Weak<Host>, host: String, port: u16) 
             _ => {}
         }
         was_failing = resolved.is_err();
-        task::sleep(ADVERTISE_INTERVAL).await;
+        tick(ADVERTISE_INTERVAL).await;
     }
 }
 
@@ -150,7 +150,7 @@ async fn keep_advertising_interfaces(node: Weak<Host>) {
             advertise(&node, found.into_iter());
         }
         drop(node);
-        task::sleep(ADVERTISE_INTERVAL).await;
+        tick(ADVERTISE_INTERVAL).await;
     }
 }
 

@@ -12,7 +12,6 @@ use std::sync::Weak;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
-use async_io::Timer;
 use bytes::Bytes;
 use futures_lite::future;
 use serde::Serialize;
@@ -20,7 +19,7 @@ use serde::Serialize;
 use super::Host;
 use super::wakeup::{NEVER, Wakeup};
 use crate::lock::Mutex;
-use crate::net::{Lane, Net};
+use crate::net::{Alarm, Lane, Net};
 use crate::protocol::id::NodeId;
 use crate::protocol::membership::{
     Membership, MembershipCounters, MembershipEvent, MembershipInput, MembershipOutput, PeerState,
@@ -173,9 +172,12 @@ pub(crate) async fn keep_time(host: Weak<Host>) {
         }
         detector.wakeup.arm(wake_at);
         if detector.wake_at.load(Ordering::SeqCst) == wake_at {
-            let timer = host.instant(wake_at).map_or_else(Timer::never, Timer::at);
+            let timer = host.instant(wake_at).map(Alarm::new);
             drop(host);
-            future::or(async { _ = timer.await }, sooner).await;
+            match timer {
+                Some(timer) => future::or(timer, sooner).await,
+                None => sooner.await,
+            }
         }
     }
 }

@@ -9,6 +9,7 @@ pub(crate) mod calls;
 pub(crate) mod counters;
 pub(crate) mod detect;
 pub(crate) mod identity;
+mod in_flight;
 pub(crate) mod listeners;
 mod memory;
 pub(crate) mod pending;
@@ -62,6 +63,7 @@ pub(crate) struct Host {
     pub(crate) memory: Memory,
     pub(crate) stopping: Stopping,
     pub(crate) sent: Sent,
+    pub(crate) in_flight: in_flight::InFlight,
     calls: Calls,
     /// Is told the events while an attached comparison measures.
     recorder: Mutex<Option<Observer>>,
@@ -100,6 +102,7 @@ impl Host {
             recorder: Mutex::default(),
             is_recording: AtomicBool::new(false),
             sent: Sent::default(),
+            in_flight: in_flight::InFlight::default(),
             damaged: Damaged::default(),
             aside: Aside::default(),
             closed: AtomicBool::new(false),

@@ -47,7 +47,10 @@ impl Host {
                 (envelope.version, encoded) = (level, None);
             }
             let frame = encoded.get_or_insert_with(|| frame(&envelope));
-            match net.send(*peer, link, frame.clone()) {
+            let Some(admitted) = self.in_flight.admit(*peer, &envelope, frame.clone()) else {
+                continue;
+            };
+            match net.send(*peer, link, admitted) {
                 Queued::Queued => self.sent.count(kind, frame.len()),
                 // A push that finds no room is made good by a round.
                 Queued::QueueFull => self.sent.count_dropped(),

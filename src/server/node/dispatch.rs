@@ -82,6 +82,7 @@ impl Parts {
                 replicas.home.peer_down(peer);
                 requests.router.follow_link(peer, None);
                 host.addresses.unlinked(peer);
+                host.in_flight.unlinked(peer);
                 host.detector.unlinked(net, host.now(), peer);
             }
             NetEvent::Frame { peer, lane: Lane::Datagram, bytes } => {

@@ -1,5 +1,6 @@
 //! Follows the placement table: creates and deletes replicas, and writes this node's edits.
 
+use crate::net::{Alarm, tick};
 use crate::protocol::strong::voters::fault_tolerance;
 use crate::protocol::wire::outcome::Failure;
 use crate::task;
@@ -204,10 +205,11 @@ async fn keep_placed(weak: Weak<Partition>) {
             task::spawn(propose(Arc::clone(&partition), proposal));
         }
         let is_searching = partition.tick_routes();
-        let rest = partition.agent.lock().interval(is_searching).saturating_sub(PASS_INTERVAL_MIN);
+        let rest = partition.agent.lock().interval(is_searching);
         drop(partition);
-        Timer::after(PASS_INTERVAL_MIN).await;
-        future::or(hurry, async { _ = Timer::after(rest).await }).await;
+        let earliest = Alarm::new(Instant::now() + PASS_INTERVAL_MIN);
+        future::or(hurry, tick(rest)).await;
+        earliest.await;
     }
 }
 

@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::sync::Weak;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use async_io::Timer;
 use futures_lite::future;
 
 use super::{Replica, Slot};
-use crate::net::{Alarm, Net};
+use crate::net::{Alarm, Net, tick};
 use crate::protocol::boundary::Input;
 use crate::protocol::id::NodeId;
 use crate::protocol::model::replica_state::ServiceState;
@@ -19,10 +19,13 @@ use crate::server::host::wall;
 /// How often the measured round trips are told to the shard.
 const ROUND_TRIP_INTERVAL: Duration = Duration::from_millis(500);
 
+/// The longest wait in which a millisecond matters.
+const FINE_WAIT_MAX: Duration = Duration::from_millis(5);
+
 /// Wakes the shard when it wants to be woken; on the thread of QUIC, which sends what it says.
 ///
 /// A busy voter's deadlines are always a few milliseconds away, and may be a millisecond late: that thread's own alarm wakes
-/// nobody else for them. Gossip has the fine timer, since a relay waits for less than that.
+/// nobody else for them. Gossip's short waits have the fine timer, since a relay waits for less than that.
 pub(super) async fn keep_time(replica: Weak<Replica>) {
     while let Some(replica) = replica.upgrade() {
         let sooner = replica.wakeup.listen();
@@ -44,7 +47,8 @@ pub(super) async fn keep_time(replica: Weak<Replica>) {
             continue;
         }
         let deadline = replica.host.instant(wake_at);
-        let may_be_late = replica.state().service == ServiceState::Propose
+        let may_be_late = deadline > Some(Instant::now() + FINE_WAIT_MAX)
+            || replica.state().service == ServiceState::Propose
             || replica.speaks_at.load(Ordering::Acquire) == wake_at;
         drop(replica);
         let woken = async {
@@ -63,7 +67,7 @@ pub(super) async fn keep_time(replica: Weak<Replica>) {
 pub(super) async fn keep_round_trips(replica: Weak<Replica>) {
     let mut told = BTreeMap::new();
     loop {
-        Timer::after(ROUND_TRIP_INTERVAL).await;
+        tick(ROUND_TRIP_INTERVAL).await;
         let Some(replica) = replica.upgrade().filter(|it| !it.host.is_closed()) else { return };
         replica.convergence.expire(replica.host.now());
         let links = replica.host.net.get().map(Net::round_trips).unwrap_or_default().into_iter();

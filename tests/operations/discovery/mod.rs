@@ -13,6 +13,7 @@ mod graphs;
 mod invite;
 mod mistakes;
 mod operation;
+mod paths;
 mod platforms;
 mod readme;
 mod unlinked;

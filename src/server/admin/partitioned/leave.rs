@@ -8,6 +8,7 @@ use async_std::future::timeout;
 
 use super::Partitioned;
 use super::notices::listed;
+use crate::net::{Alarm, tick};
 use crate::protocol::cluster::departure::{self, TooFew, is_drained, mark};
 use crate::protocol::cluster::overview::Overview;
 use crate::protocol::cluster::planner;
@@ -274,6 +275,8 @@ pub(super) async fn leave_when_drained(weak: Weak<Partitioned>) {
             node.finish_leave().await;
         }
         drop(node);
-        Timer::after(if is_due { RETRY_PAUSE } else { POLL_INTERVAL }).await;
+        let next =
+            if is_due { Alarm::new(Instant::now() + RETRY_PAUSE) } else { tick(POLL_INTERVAL) };
+        next.await;
     }
 }

@@ -7,10 +7,10 @@ use std::sync::Weak;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use async_io::Timer;
 use futures_lite::FutureExt;
 
 use super::{Durable, alive, tag};
+use crate::net::tick;
 use crate::protocol::id::Origin;
 use crate::protocol::model::integrity::Duty;
 use crate::protocol::record::Append;
@@ -87,7 +87,7 @@ impl Durable {
 
 /// Writes the state again when the journal has become long.
 pub(in crate::server) async fn keep_compact(weak: Weak<Replica>) {
-    let mut before = Position::default();
+    let (mut before, mut grew) = (Position::default(), false);
     loop {
         let has_grown = {
             let journal =
@@ -98,7 +98,7 @@ pub(in crate::server) async fn keep_compact(weak: Weak<Replica>) {
                 true
             };
             let waited = async {
-                Timer::after(SNAPSHOT_INTERVAL).await;
+                tick(SNAPSHOT_INTERVAL).await;
                 false
             };
             grown.or(waited).await
@@ -111,7 +111,9 @@ pub(in crate::server) async fn keep_compact(weak: Weak<Replica>) {
         let live_bytes = replicas.map(|replica| live_bytes(&replica.inside().shard)).sum();
         let position = durable.journal.appended();
         let records = position.0 - std::mem::replace(&mut before, position).0;
-        let is_quiet = !has_grown && records <= QUIET_RECORDS_MAX;
+        // The tick after a new segment may come at once.
+        let had_grown = std::mem::replace(&mut grew, has_grown);
+        let is_quiet = !has_grown && !had_grown && records <= QUIET_RECORDS_MAX;
         let disk_bytes = durable.journal.disk_bytes();
         durable.journal.directory().reserve(live_bytes);
         let due = durable.is_open()

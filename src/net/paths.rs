@@ -1,0 +1,132 @@
+//! Chooses among the paths to a peer, by one rule: a link is replaced when it has stalled (`outage`), or by a path that
+//! [beats](Path::beats) it.
+//!
+//! While a link could be beaten, the peer's other addresses get small probes, and one is dialled only if it would win.
+
+use std::collections::HashMap;
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+
+use async_std::channel::{self, Receiver, Sender};
+
+use super::Net;
+use super::emulation::canonical;
+use super::link::Link;
+use super::outage::PULSE;
+use super::sideband::{Addresses, Kind, Packet};
+use super::wait::unless;
+use crate::lock::Mutex;
+use crate::protocol::id::NodeId;
+
+/// A gain that does not justify a new link, which fails the requests in flight.
+const MARGIN: Duration = Duration::from_millis(5);
+/// How many probes in a row must win, so that an unsteady path is left alone, and the time between them.
+const PROBES: usize = 3;
+const PROBE_GAP: Duration = Duration::from_millis(300);
+/// The time between two series of probes. It is also the longest wait for an echo.
+pub(super) const PROBE_INTERVAL: Duration = Duration::from_millis(4500);
+
+/// What paths are compared by.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Path {
+    pub(super) hops: u8,
+    /// The least that was measured, as queues pass.
+    pub(super) round_trip: Duration,
+}
+
+/// The probes that await their echo, by nonce.
+#[derive(Default)]
+pub(super) struct Probes(Mutex<HashMap<[u8; 8], Sender<()>>>);
+
+/// Withdraws a probe when dropped.
+struct Pending<'a>(&'a Probes, [u8; 8]);
+
+impl Path {
+    /// Whether it has fewer hops, or as many and clearly less than half the round trip.
+    pub(super) fn beats(self, other: Self) -> bool {
+        (self.hops, 2 * self.round_trip + MARGIN) < (other.hops, other.round_trip)
+    }
+
+    pub(super) fn can_be_beaten(self) -> bool {
+        Self { hops: 1, round_trip: Duration::ZERO }.beats(self)
+    }
+}
+
+impl Drop for Pending<'_> {
+    fn drop(&mut self) {
+        self.0.0.lock().remove(&self.1);
+    }
+}
+
+impl Net {
+    /// Whether there is a link to `peer` that has not stalled.
+    pub(super) fn reaches(&self, peer: NodeId) -> bool {
+        self.link(peer).is_some_and(|link| !link.outage.is_stalled())
+    }
+
+    /// Lets a stalled link answer before it is replaced: the peer may have just come back on all paths.
+    pub(super) async fn await_recovery(&self, peer: NodeId) {
+        if let Some(link) = self.link(peer).filter(|link| link.outage.is_stalled()) {
+            let pause = self.pause(3 * PULSE + link.connection.min_rtt());
+            unless(pause, link.connection.closed()).await;
+        }
+    }
+
+    /// Whether a direct link at `address` should replace `link`.
+    pub(super) async fn is_better_at(&self, address: SocketAddr, link: &Link) -> bool {
+        if !link.has_sideband() {
+            return link.hops() > 1;
+        }
+        for _ in 0..PROBES {
+            let (pending, sent) =
+                (Pending(&self.inner.probes, fastrand::u64(..).to_be_bytes()), Instant::now());
+            let (sender, echo) = channel::bounded(1);
+            self.inner.probes.0.lock().insert(pending.1, sender);
+            let probe = Packet { kind: Kind::Probe, node: self.node_id(), body: &pending.1 };
+            link.send_sideband(Addresses { remote: address, local: None }, probe);
+            let is_echoed = unless(self.pause(PROBE_INTERVAL), echo.recv()).await.is_some();
+            if !is_echoed || !(Path { hops: 1, round_trip: sent.elapsed() }).beats(link.path()) {
+                return false;
+            }
+            self.pause(PROBE_GAP).await;
+        }
+        true
+    }
+
+    /// Handles sideband packets for as long as the socket lives.
+    pub(super) async fn read_sideband(self, inbox: Receiver<(Addresses, Vec<u8>)>) {
+        while let Ok((from, bytes)) = inbox.recv().await {
+            let Some(Packet { kind, node, body }) = Packet::parse(&bytes) else { continue };
+            let link = match kind {
+                Kind::To | Kind::From => self.direct_link_at(canonical(from.remote)),
+                Kind::Probe | Kind::Echo => self.link(node),
+            };
+            let Some(link) = link.filter(|link| link.has_sealed(&bytes)) else { continue };
+            match kind {
+                Kind::To => self.forward(&link, node, body),
+                Kind::From => self.deliver(&link, node, body),
+                Kind::Probe => link
+                    .send_sideband(from, Packet { kind: Kind::Echo, node: self.node_id(), body }),
+                // Closing the channel wakes the prober.
+                Kind::Echo => drop(self.inner.probes.0.lock().remove(body)),
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_path_beats_exactly_those_of_a_worse_class() {
+        let path = |hops, micros| Path { hops, round_trip: Duration::from_micros(micros) };
+        let (lan, vpn) = ([path(1, 100), path(1, 4_000)], [path(1, 25_000), path(1, 40_000)]);
+        let classes = [lan, vpn, [path(2, 200), path(2, 900)], [path(3, 10), path(3, 10)]];
+        let ranked = || classes.iter().enumerate().flat_map(|(rank, it)| it.map(|it| (rank, it)));
+        for (rank, one) in ranked() {
+            assert_eq!(one.can_be_beaten(), rank > 0);
+            assert!(ranked().all(|(its, other)| one.beats(other) == (rank < its)), "{one:?}");
+        }
+    }
+}

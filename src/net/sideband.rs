@@ -1,0 +1,167 @@
+//! UDP packets that linked nodes exchange beside QUIC, from wire level 24: relayed packets and path probes.
+//!
+//! They pass no queue or congestion control of the link, and are never acknowledged. A packet is a byte for its kind,
+//! [`VERSION`], a node id, a body, and a tag under a key from the link's TLS session. These 29 bytes and QUIC's smallest
+//! full packet fit an IPv6 MTU of 1280. A replay does no harm: QUIC drops duplicates, and a probe's nonce counts once.
+
+use std::io::IoSliceMut;
+use std::net::{IpAddr, SocketAddr};
+
+use async_std::channel::{self, Receiver, Sender};
+use quinn::Connection;
+use quinn::udp::RecvMeta;
+use ring::hmac;
+
+use super::tuning::LOOPBACK_PACKET_BYTES;
+use crate::protocol::id::NodeId;
+
+/// Stands where a QUIC long header has its version, so that no QUIC packet is taken for one of these.
+const VERSION: [u8; 4] = *b"QRMR";
+const TAG_BYTES: usize = 8;
+/// Packets that wait to be handled; further ones are dropped, as by a socket.
+const INBOX_MAX: usize = 1024;
+
+/// What a packet is for, and so which node it names. The values have the bits of a QUIC long header.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Kind {
+    /// Asks a relay to pass the body to the node.
+    To = 0xc0,
+    /// A relay passes on a body from the node.
+    From = 0xc1,
+    /// The node asks for an echo of the body.
+    Probe = 0xc2,
+    /// The node's answer to a probe.
+    Echo = 0xc3,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct Packet<'a> {
+    pub(super) kind: Kind,
+    pub(super) node: NodeId,
+    pub(super) body: &'a [u8],
+}
+
+/// The peer's address on a path, and ours if the system may not choose it.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Addresses {
+    pub(super) remote: SocketAddr,
+    pub(super) local: Option<IpAddr>,
+}
+
+/// A link's key for each direction.
+pub(super) struct Keys {
+    ours: hmac::Key,
+    theirs: hmac::Key,
+}
+
+/// The sideband packets that a socket has received.
+pub(super) struct Inbox {
+    sender: Sender<(Addresses, Vec<u8>)>,
+    pub(super) receiver: Receiver<(Addresses, Vec<u8>)>,
+}
+
+impl<'a> Packet<'a> {
+    /// Does not check the tag: see [`Keys::verify`].
+    pub(super) fn parse(bytes: &'a [u8]) -> Option<Self> {
+        let (first, rest) = bytes.split_first()?;
+        let (node, rest) = rest.strip_prefix(&VERSION)?.split_first_chunk()?;
+        let kinds = [Kind::To, Kind::From, Kind::Probe, Kind::Echo];
+        let kind = kinds.into_iter().find(|kind| *kind as u8 == *first)?;
+        let (body, _) = rest.split_last_chunk::<TAG_BYTES>()?;
+        Some(Self { kind, node: NodeId(u128::from_be_bytes(*node)), body })
+    }
+}
+
+impl Keys {
+    pub(super) fn of(connection: &Connection, me: NodeId, peer: NodeId) -> Option<Self> {
+        let key = |sender: NodeId| {
+            let (mut key, label) = ([0; 32], b"EXPORTER-quorumor-sideband");
+            connection.export_keying_material(&mut key, label, &sender.0.to_be_bytes()).ok()?;
+            Some(hmac::Key::new(hmac::HMAC_SHA256, &key))
+        };
+        Some(Self { ours: key(me)?, theirs: key(peer)? })
+    }
+
+    pub(super) fn seal(&self, Packet { kind, node, body }: Packet<'_>) -> Vec<u8> {
+        let mut bytes = [&[kind as u8][..], &VERSION, &node.0.to_be_bytes(), body].concat();
+        bytes.extend(tag(&self.ours, &bytes).to_be_bytes());
+        bytes
+    }
+
+    /// Whether the peer has sealed these bytes. The tags are compared as one word, so in constant time.
+    pub(super) fn verify(&self, bytes: &[u8]) -> bool {
+        let parts = bytes.split_last_chunk();
+        parts.is_some_and(|(text, its)| tag(&self.theirs, text) == u64::from_be_bytes(*its))
+    }
+}
+
+fn tag(key: &hmac::Key, text: &[u8]) -> u64 {
+    u64::from_be_bytes(*hmac::sign(key, text).as_ref().first_chunk().expect("SHA-256 has 32 bytes"))
+}
+
+impl Inbox {
+    pub(super) fn new() -> Self {
+        let (sender, receiver) = channel::unbounded();
+        Self { sender, receiver }
+    }
+
+    /// Takes the sideband packets out of received buffers, in which the kernel may have joined them with QUIC's.
+    pub(super) fn extract(&self, buffers: &mut [IoSliceMut<'_>], metas: &mut [RecvMeta]) {
+        for (buffer, meta) in buffers.iter_mut().zip(metas) {
+            let (end, stride) = (std::mem::take(&mut meta.len), meta.stride.max(1));
+            for at in (0..end).step_by(stride).map(|at| at..end.min(at + stride)) {
+                if Packet::parse(&buffer[at.clone()]).is_none() {
+                    if at.start > meta.len {
+                        buffer.copy_within(at.clone(), meta.len);
+                    }
+                    meta.len += at.len();
+                } else if self.sender.len() < INBOX_MAX && at.len() <= LOOPBACK_PACKET_BYTES.into()
+                {
+                    let from = Addresses { remote: meta.addr, local: meta.dst_ip };
+                    self.sender.try_send((from, buffer[at].to_vec())).ok();
+                }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn keys(ours: u8, theirs: u8) -> Keys {
+        let key = |byte| hmac::Key::new(hmac::HMAC_SHA256, &[byte]);
+        Keys { ours: key(ours), theirs: key(theirs) }
+    }
+
+    const PACKET: Packet<'_> = Packet { kind: Kind::To, node: NodeId(7), body: &[9; 1200] };
+
+    #[test]
+    fn only_the_peers_unchanged_packet_passes() {
+        let (bytes, peer) = (keys(1, 2).seal(PACKET), keys(2, 1));
+        assert!(bytes.len() + 48 <= 1280);
+        assert_eq!(Packet::parse(&bytes), Some(PACKET));
+        assert!(peer.verify(&bytes) && !keys(1, 2).verify(&bytes));
+        for at in 0..bytes.len() {
+            let mut changed = bytes.clone();
+            changed[at] ^= 1;
+            assert!(!peer.verify(&changed) && !peer.verify(&bytes[..at]), "{at}");
+            assert_eq!(Packet::parse(&bytes[..at]).is_some(), at >= 29);
+        }
+    }
+
+    #[test]
+    fn joined_packets_are_separated_and_the_inbox_is_bounded() {
+        let (inbox, ours) = (Inbox::new(), keys(1, 2).seal(PACKET));
+        let (full, short) = (vec![0x41; ours.len()], vec![0x42; 50]);
+        for round in 1..=INBOX_MAX {
+            let mut buffer = [&ours[..], &full, &ours, &short].concat();
+            let mut metas =
+                [RecvMeta { len: buffer.len(), stride: ours.len(), ..RecvMeta::default() }];
+            inbox.extract(&mut [IoSliceMut::new(&mut buffer)], &mut metas);
+            assert_eq!(buffer[..metas[0].len], [&full[..], &short].concat());
+            assert_eq!(inbox.receiver.len(), INBOX_MAX.min(2 * round));
+        }
+        assert_eq!(inbox.receiver.try_recv().unwrap().1, ours);
+    }
+}

@@ -1,0 +1,56 @@
+//! The large writes that are on their way to a peer.
+//!
+//! On a narrow link one takes many gossip rounds, and each of them finds it missing. A delta that would begin with another
+//! copy is therefore dropped, as any step of a round may be.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Weak};
+
+use bytes::Bytes;
+
+use crate::lock::Mutex;
+use crate::protocol::id::{NodeId, ShardId};
+use crate::protocol::message::{Envelope, Message};
+use crate::protocol::stamp::Dot;
+use crate::protocol::wire::boundary::PUSH_BYTES_MAX;
+
+#[derive(Default)]
+pub(crate) struct InFlight(Mutex<HashMap<(NodeId, ShardId, Dot), Weak<Bytes>>>);
+
+/// A frame, which the link drops when it is acknowledged or given up.
+struct Tracked(Arc<Bytes>);
+
+impl AsRef<[u8]> for Tracked {
+    fn as_ref(&self) -> &[u8] {
+        &self.0
+    }
+}
+
+impl InFlight {
+    /// The frame to send for `envelope`, unless it would be another copy.
+    #[inline]
+    pub(super) fn admit(&self, peer: NodeId, envelope: &Envelope, frame: Bytes) -> Option<Bytes> {
+        let (writes, may_drop) = match &envelope.message {
+            _ if frame.len() <= PUSH_BYTES_MAX => return Some(frame),
+            Message::Push { writes, .. } => (writes, false),
+            Message::Delta { chunk, .. } => (&chunk.writes, chunk.number == 0),
+            _ => return Some(frame),
+        };
+        let Some(large) = writes.iter().rfind(|it| it.bytes() > PUSH_BYTES_MAX) else {
+            return Some(frame);
+        };
+        let (mut all, name) = (self.0.lock(), (peer, envelope.shard, large.dot()));
+        if may_drop && all.get(&name).is_some_and(|it| it.strong_count() > 0) {
+            return None;
+        }
+        all.retain(|_, it| it.strong_count() > 0);
+        let frame = Arc::new(frame);
+        all.insert(name, Arc::downgrade(&frame));
+        Some(Bytes::from_owner(Tracked(frame)))
+    }
+
+    /// A closed connection may keep its frames for a while.
+    pub(crate) fn unlinked(&self, peer: NodeId) {
+        self.0.lock().retain(|(to, ..), _| *to != peer);
+    }
+}
