@@ -20,6 +20,8 @@ pub(crate) enum System<'a> {
     Beside(&'a str),
     Strong(&'a str),
     Valkey(&'a str),
+    /// With TLS between the nodes.
+    ValkeyTls(&'a str),
 }
 
 pub(crate) struct Cluster {
@@ -44,6 +46,7 @@ impl System<'_> {
             Self::Beside(_) => "Other build",
             Self::Strong(_) => "Quorumor, strong mode",
             Self::Valkey(_) => "Valkey",
+            Self::ValkeyTls(_) => "Valkey, TLS",
         }
     }
 
@@ -62,7 +65,8 @@ impl System<'_> {
                 servers.swap(0, primary);
                 servers
             }
-            Self::Valkey(binary) => valkey(binary, size),
+            Self::Valkey(binary) => valkey(binary, size, false),
+            Self::ValkeyTls(binary) => valkey(binary, size, true),
         };
         let cluster =
             Cluster { servers, reorders: matches!(self, Self::Eventual(_) | Self::Beside(_)) };
@@ -72,7 +76,11 @@ impl System<'_> {
 }
 
 /// A primary and its replicas. Without a limit on their buffers, a replica that lags is not made to resync.
-fn valkey(binary: &str, size: usize) -> Vec<Server> {
+fn valkey(binary: &str, size: usize, has_tls: bool) -> Vec<Server> {
+    let (folder, tls_port) = (tempfile::tempdir().unwrap(), crate::common::free_port());
+    let (pem, made) =
+        (folder.path().join("tls.pem"), rcgen::generate_simple_self_signed([]).unwrap());
+    fs::write(&pem, made.cert.pem() + &made.signing_key.serialize_pem()).unwrap();
     let mut servers: Vec<Server> = Vec::new();
     for _ in 0..size {
         servers.push(Server::start(|redis, _, _| {
@@ -81,7 +89,16 @@ fn valkey(binary: &str, size: usize) -> Vec<Server> {
             command.args(["--save", "", "--repl-diskless-sync-delay", "0"]);
             command.args(["--client-output-buffer-limit", "replica", "0", "0", "0"]);
             if let Some(first) = servers.first() {
-                command.args(["--replicaof", "127.0.0.1", &first.redis.port().to_string()]);
+                let port = if has_tls { tls_port } else { first.redis.port() };
+                command.args(["--replicaof", "127.0.0.1", &port.to_string()]);
+            } else if has_tls {
+                command.args(["--tls-port", &tls_port.to_string()]);
+            }
+            if has_tls {
+                command.args(["--tls-replication", "yes"]);
+                for flag in ["--tls-cert-file", "--tls-key-file", "--tls-ca-cert-file"] {
+                    command.arg(flag).arg(&pem);
+                }
             }
             command
         }));

@@ -15,7 +15,8 @@ const GAP: Duration = Duration::from_millis(5);
 const SETTLING: Duration = Duration::from_secs(3);
 
 pub(crate) fn run(settings: &Settings) {
-    let (writes, systems) = (settings.number("writes", 600) as u32, settings.systems());
+    let (writes, mut systems) = (settings.number("writes", 600) as u32, settings.systems());
+    systems.extend(settings.valkey.as_deref().map(System::ValkeyTls));
     let names = systems.iter().map(System::name).collect();
     let table = Table::measure(names, settings.number("rounds", 3), |at, column| {
         for size in settings.numbers("sizes", "5,20") {
