@@ -190,9 +190,9 @@ mod tests {
         }
         assert_eq!(controller.window(), WINDOW_BYTES_MIN);
         let patient = controller.clone_box().into_any().downcast::<Patient>().unwrap();
-        patient.grace.extend();
+        patient.watch.extend_grace();
         assert_eq!(controller.window(), WINDOW_BYTES_MIN + GRACE_PACKETS_PER_PROBE * 1200);
-        patient.grace.end();
+        patient.watch.end_grace();
         assert_eq!(controller.window(), WINDOW_BYTES_MIN);
         controller.on_mtu_update(6_500);
         assert_eq!(controller.window(), WINDOW_PACKETS_MIN * 6_500);

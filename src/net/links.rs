@@ -48,7 +48,10 @@ impl Net {
             let alive = old.connection.close_reason().is_none() && old.run == link.run;
             let on_its_way = old.since.elapsed() < hellos_max(old.round_trip());
             let works = alive && (linked || on_its_way) && !old.outage.is_stalled();
-            if works && !link.path().beats(old.path()) {
+            // The first round trips of a link measure the handshake's work more than its path.
+            let is_comparable =
+                old.hops() != link.hops() || !on_its_way && old.address != link.address;
+            if works && !(is_comparable && link.path().beats(old.path())) {
                 return Ok(false);
             }
         }

@@ -4,10 +4,10 @@
 //! it lacks directly, and then through that peer (`tunnels`). The layers above therefore see a full mesh on any connected
 //! network. A stalled link counts as missing, and `paths` says when a relayed one is replaced.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_lite::future;
 use serde::{Deserialize, Serialize};
@@ -16,7 +16,7 @@ use super::hello::{Farewell, FarewellCode};
 use super::link::Link;
 use super::listener::Met;
 use super::sideband::{Kind, Packet};
-use super::tuning::LOOPBACK_PACKET_BYTES;
+use super::tuning::{IDLE_TIMEOUT, LOOPBACK_PACKET_BYTES};
 use super::tunnels::{Carrier, Remote, Route, Tunnels};
 use super::{Net, driver};
 use crate::lock::Mutex;
@@ -54,6 +54,8 @@ pub(super) struct Relays {
     to_ask: Mutex<VecDeque<NodeId>>,
     /// The nodes that are being dialled, each with the hops of the way.
     attempts: Mutex<BTreeSet<(NodeId, u8)>>,
+    /// The peers whose link has just ended with that to their relay.
+    cut_off: Mutex<BTreeMap<NodeId, Instant>>,
 }
 
 /// A peer that is linked through another.
@@ -137,6 +139,7 @@ impl Net {
         let is_carried = |it: &Route| std::ptr::addr_eq(it.carrier.as_ptr(), Arc::as_ptr(ended));
         for link in self.links().iter().filter(|link| link.route.as_ref().is_some_and(is_carried)) {
             link.close(&Farewell::new(FarewellCode::Unanswered, "the link to its relay has ended"));
+            self.inner.relays.cut_off.lock().insert(link.peer, self.now());
         }
     }
 
@@ -144,6 +147,7 @@ impl Net {
         let (relays, mut seen) = (&self.inner.relays, (0, 0));
         while !self.is_closing() {
             let now = (self.sum_of_ids(), self.inner.links_up.load(Ordering::Relaxed));
+            relays.cut_off.lock().retain(|_, since| since.elapsed() < IDLE_TIMEOUT);
             let has_changed = std::mem::replace(&mut seen, now) != now;
             for link in self.relay_links() {
                 if has_changed {
@@ -177,18 +181,19 @@ impl Net {
         let net = self.unguarded();
         driver::spawn(async move {
             // Only a new member needs time for its direct links.
-            net.pause(HOP_PAUSE * u32::from(hops - 1).saturating_sub(net.is_linked(node).into()))
-                .await;
-            net.pause(net.attempt(&route).await).await;
+            let is_new =
+                !net.is_linked(node) && !net.inner.relays.cut_off.lock().contains_key(&node);
+            net.pause(HOP_PAUSE * u32::from(hops - 1).saturating_sub((!is_new).into())).await;
+            net.pause(net.attempt(&route, is_new).await).await;
             net.inner.relays.attempts.lock().remove(&(node, hops));
             net.inner.relays.ask_later(route.relay);
         });
     }
 
-    /// Dials a node through its relay, but first directly if it has no link. Returns the pause before the next attempt.
-    async fn attempt(&self, route: &Route) -> Duration {
+    /// Dials a node through its relay, but a new one first directly. Returns the pause before the next attempt.
+    async fn attempt(&self, route: &Route, is_new: bool) -> Duration {
         let alias = self.inner.tunnels.open(route.clone()).map(|ip| (ip, Tunnels::PORT).into());
-        let direct = Some(route.to.address).filter(|_| !self.is_linked(route.to.node));
+        let direct = is_new.then_some(route.to.address);
         for address in direct.into_iter().chain(alias) {
             if self.reaches(route.to.node) {
                 break;

@@ -376,7 +376,7 @@ mod tests {
                 }
             }
             for (_, block) in &index.blocks {
-                prop_assert!(block.homes.len() <= LEFT_MAX.max(2 * block.len()));
+                prop_assert!(block.homes.len() <= LEFT_MAX.max(2 * block.len));
             }
             for dot in probes.into_iter().chain(model.keys().copied()) {
                 prop_assert_eq!(index.home(dot), model.get(&dot).copied());

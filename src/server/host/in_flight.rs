@@ -1,7 +1,7 @@
 //! The large writes that are on their way to a peer.
 //!
-//! On a narrow link one takes many gossip rounds, and each of them finds it missing. A delta that would begin with another
-//! copy is therefore dropped, as any step of a round may be.
+//! On a narrow link one takes many gossip rounds, and each of them finds it missing. A delta whose first chunk has
+//! another copy is therefore dropped, as any step of a round may be. Its other writes come in a later round.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};

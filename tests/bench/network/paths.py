@@ -7,6 +7,7 @@ import fcntl
 import http.client
 import os
 import queue
+import random
 import statistics
 import struct
 import subprocess
@@ -111,7 +112,7 @@ def takeover() -> Rows:
             newest = node.log.read_text().rsplit("link up: ", 1)[1].split()[0]
             cut(node.host, newest)
             until(lambda it: write(it, 1, 0.1) or it.listed("relayed"), node)
-            yield f"A relay replaces a failed link, {size} nodes, s", f"{time.monotonic() - began:.1f}"
+            yield f"A relay replaces a failed link under writes, {size} nodes, s", f"{time.monotonic() - began:.1f}"
             drop([node.host])
 
 
@@ -147,7 +148,7 @@ def vpn() -> Rows:
             until(is_at, VPN[0])
             drop([node.host])
             times.append(seconds(until, is_at, HOSTS[0]))
-            time.sleep(6)
+            time.sleep(random.uniform(6, 10.5))
         yield "Back on the LAN from a 40 ms VPN, longest of 3, s", f"{max(times):.1f}"
 
 
