@@ -31,14 +31,6 @@ pub(crate) struct Cluster {
     reorders: bool,
 }
 
-/// Times from the end of a load.
-pub(crate) struct Lag {
-    /// Until every other node shows a marker that was written then.
-    pub(crate) marker: Duration,
-    /// Until they also hold every earlier write. A marker overtakes pushes that were dropped.
-    pub(crate) complete: Duration,
-}
-
 impl System<'_> {
     pub(crate) fn name(&self) -> &'static str {
         match self {
@@ -117,8 +109,8 @@ impl Cluster {
         &self.servers[0]
     }
 
-    /// Runs a load, and then waits until every node holds its writes.
-    pub(crate) fn lag_after<T>(&self, load: impl FnOnce(&Server) -> T) -> (T, Lag) {
+    /// Runs a load, and returns how long every node then takes to hold its writes.
+    pub(crate) fn lag_after<T>(&self, load: impl FnOnce(&Server) -> T) -> (T, Duration) {
         let connect = |it: &Server| Client::connect_within(it.redis, CATCH_UP_MAX).unwrap();
         let mut clients: Vec<_> = self.servers.iter().map(connect).collect();
         let (writer, readers) = clients.split_first_mut().unwrap();
@@ -133,10 +125,11 @@ impl Cluster {
         for reader in readers.iter_mut() {
             poll("a marker to arrive", LAG_POLL, || reader.ask(&["GET", "marker"]) == expected);
         }
-        let marker = start.elapsed();
+
         if !self.reorders {
-            return (result, Lag { marker, complete: marker });
+            return (result, start.elapsed());
         }
+        // A marker overtakes pushes that were dropped.
         let Reply::Bulk(stamp) = writer.ask(&["QUORUMOR.STAMP"]) else {
             panic!("the marker has no stamp");
         };
@@ -145,7 +138,7 @@ impl Cluster {
                 reader.ask(&["QUORUMOR.WAITFOR", &stamp, "1000"]) == Reply::Integer(1)
             });
         }
-        (result, Lag { marker, complete: start.elapsed() })
+        (result, start.elapsed())
     }
 
     /// The node with the most resident memory.

@@ -23,7 +23,6 @@ pub(crate) fn run(settings: &Settings) {
             let fullest = cluster.fullest();
             let (resident, used) = (megabytes(resident(fullest)), megabytes(used_memory(fullest)));
             column.compare(&format!("{count} {shape}, resident MB"), 0, resident);
-            column.note(&format!("{count} {shape}, resident / `used_memory`"), 2, resident / used);
             column.note(
                 &format!("{count} {shape}, growth / `used_memory`"),
                 2,

@@ -25,8 +25,7 @@ pub(crate) fn run(settings: &Settings) {
     println!(
         "Three nodes in memory. The first six tests are `redis-benchmark {flags}`. The Zipf tests \
          (exponent 0.99) use {range} existing keys, and the last writes {hashes} hashes of 5 fields. \
-         Lag runs from the last reply (or the exit of redis-benchmark) until both other nodes show \
-         a marker written then, and until they hold all earlier writes too. \
+         Lag runs from the last reply (or the exit of redis-benchmark) until both other nodes hold all writes. \
          Memory is that of the written node.\n"
     );
     table.print();
@@ -72,7 +71,6 @@ fn writes(
 ) -> f64 {
     let (rate, lag) = cluster.lag_after(load);
     column.compare(&format!("{name}, per s"), 0, rate);
-    column.note(&format!("{name}, lag of the marker, ms"), 1, milliseconds(lag.marker));
-    column.note(&format!("{name}, lag of all writes, ms"), 1, milliseconds(lag.complete));
+    column.note(&format!("{name}, lag, ms"), 1, milliseconds(lag));
     rate
 }
