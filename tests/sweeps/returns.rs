@@ -21,9 +21,37 @@ fn rare_histories_match_the_model() {
         ("302277", "a write with an unknown outcome is decided after its key has expired"),
         ("302567", "both sides recreate an expired key, and one writes it again"),
     ] {
-        let mut simulate = Command::new(env!("CARGO_BIN_EXE_quorumor"));
-        let done =
-            simulate.args(["simulate", "--scenario", "laptops", "--seed", seed]).output().unwrap();
-        assert!(done.status.success(), "{history}: {}", String::from_utf8_lossy(&done.stdout));
+        replay(seed, history);
     }
+}
+
+fn replay(seed: &str, history: &str) {
+    let mut simulate = Command::new(env!("CARGO_BIN_EXE_quorumor"));
+    let done =
+        simulate.args(["simulate", "--scenario", "laptops", "--seed", seed]).output().unwrap();
+    assert!(done.status.success(), "{history}: {}", String::from_utf8_lossy(&done.stdout));
+}
+
+#[test]
+#[ignore = "an open fault past the backlog: the write stays under the old TTL"]
+fn a_write_to_a_key_that_a_laptop_confirmed_expired_alone_shows() {
+    replay("400608", "only the writer has confirmed the expiry");
+}
+
+#[test]
+#[ignore = "an open fault past the backlog: the removed member returns"]
+fn a_forgotten_delete_of_another_laptops_write_holds() {
+    replay("402634", "the other laptop returns first");
+}
+
+#[test]
+#[ignore = "an open fault past the backlog: the element returns"]
+fn an_element_that_another_laptop_popped_stays_gone() {
+    replay("402636", "the pop returns two switches before its push");
+}
+
+#[test]
+#[ignore = "open: the model excuses only a write that its own node's orphan replaced"]
+fn a_write_that_another_laptops_orphan_replaced_is_set_aside() {
+    replay("404080", "two laptops set one string in turn");
 }
