@@ -156,7 +156,17 @@ impl Startup {
     }
 
     /// Says why start-up has not finished.
+    ///
+    /// In strong mode only [`Self::advance`] ends it. A vote can be owed again before the next step, as when the
+    /// primary changes, and readiness must not be taken back.
     pub(crate) fn unready(&self, now: Time, view: &StartupView) -> Option<Unready> {
+        let is_ending =
+            matches!(self.stage, Stage::Joined { .. }) && view.is_strong && !view.awaits_strong;
+        self.awaited(now, view).or(is_ending.then_some(Unready::NotVoting))
+    }
+
+    /// What the next step waits for.
+    pub(crate) fn awaited(&self, now: Time, view: &StartupView) -> Option<Unready> {
         match self.stage {
             Stage::Ready => None,
             Stage::Alone { since } if !view.has_peer => {
@@ -202,7 +212,7 @@ impl Startup {
                 Stage::Alone { since: now }
             }
             Stage::Linking { since } if has_linked(since) => Stage::Joined { since: now },
-            Stage::Joined { .. } if !view.awaits_strong && self.unready(now, view).is_none() => {
+            Stage::Joined { .. } if !view.awaits_strong && self.awaited(now, view).is_none() => {
                 Stage::Ready
             }
             stage => stage,
@@ -247,7 +257,14 @@ mod tests {
         (view.is_catching_up, view.owes_vote) = (false, true);
         assert_eq!(step(&view), (true, Some(Unready::NotVoting)));
         view.owes_vote = false;
-        assert_eq!(step(&view), (false, None));
+        assert_eq!(
+            startup.unready(now, &view),
+            Some(Unready::NotVoting),
+            "not before the next step"
+        );
+        assert!(!startup.advance(now, [NodeId(2)].into_iter(), &view));
+        view.owes_vote = true;
+        assert_eq!(startup.unready(now, &view), None);
         assert!(startup.is_ready() && startup.has_met(NodeId(2)));
     }
 

@@ -220,7 +220,7 @@ impl Shard {
             self.feed(now, StrongInput::Replaces(latest), output);
             next.replace(replaces);
         }
-        if self.unready(now) == Some(Unready::NotVoting) {
+        if self.startup.as_ref().and_then(|it| it.awaited(now, &view)) == Some(Unready::NotVoting) {
             // Only a voter's handshake says that a change of the voter set is complete.
             let voters: Vec<_> = self.peers().filter(|peer| self.votes(*peer)).collect();
             voters.into_iter().for_each(|voter| self.request_handshake(now, voter, output));
