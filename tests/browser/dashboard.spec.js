@@ -118,8 +118,9 @@ test("a cut makes peers differ, and healing makes them agree on the conflict's w
   await dashboard.write("dev1", "colour", "red");
   await expect(dashboard.spread).toContainText("From dev1 to 2 of 3 peers");
   await dashboard.write("dev3", "colour", "green");
-  await expect(dashboard.peer("dev1")).toHaveAccessibleName("dev1: group 1, lacks 1 write");
-  await expect(dashboard.peer("dev3")).toHaveAccessibleName("dev3: group 2, lacks 2 writes");
+  // A group keeps the number that its members had, which depends on when the page saw each write.
+  await expect(dashboard.peer("dev1")).toHaveAccessibleName(/^dev1: group [12], lacks 1 write$/);
+  await expect(dashboard.peer("dev3")).toHaveAccessibleName(/^dev3: group [12], lacks 2 writes$/);
   await expect(dashboard.verdict).toHaveText("2 versions of the data");
   await expect.poll(() => dashboard.colours()).toBe(2);
   await expect(await dashboard.inspect("colour")).toHaveText([/^dev1, dev2red/, /^dev3green/]);

@@ -11,7 +11,10 @@ fn the_pages_work_in_chromium() {
     playwright.current_dir(installed("tests/browser")).env("QUORUMOR_BIN", PROGRAM);
     let output = playwright.env("FORCE_COLOR", "0").output().unwrap();
     let report = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-    assert!(output.status.success(), "{report}");
+    // On one line and first, because `tests/run` repeats the start of each panic.
+    let first: Vec<_> =
+        report.split("\n  1) ").nth(1).unwrap_or_default().split_whitespace().take(80).collect();
+    assert!(output.status.success(), "{}\n{report}", first.join(" "));
     // Playwright also succeeds if it skips tests. Its summary has lines such as `20 passed (2.1m)`.
     let counts = |outcome| report.lines().any(|it| it.split_whitespace().nth(1) == Some(outcome));
     assert!(counts("passed") && !counts("skipped"), "{report}");

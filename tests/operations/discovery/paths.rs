@@ -73,12 +73,14 @@ fn small_writes_pass_a_large_one_at_a_narrow_relay() {
 
 /// Another address of `target` for one client, with a delay each way. It passes packets while its switch is on.
 fn detour(target: SocketAddr, delay: Duration) -> (SocketAddr, Arc<AtomicBool>) {
-    let (socket, switch) =
-        (Arc::new(UdpSocket::bind("127.0.0.1:0").unwrap()), Arc::new(AtomicBool::new(true)));
+    let (socket, switch) = (
+        Arc::new(UdpSocket::bind("127.0.0.1:0").expect("a port")),
+        Arc::new(AtomicBool::new(true)),
+    );
     let (address, is_on, out) =
-        (socket.local_addr().unwrap(), Arc::downgrade(&switch), socket.clone());
+        (socket.local_addr().expect("an address"), Arc::downgrade(&switch), socket.clone());
     let (sender, line) = std::sync::mpsc::channel::<(Instant, Vec<u8>, SocketAddr)>();
-    socket.set_read_timeout(Some(Duration::from_secs(1))).unwrap();
+    socket.set_read_timeout(Some(Duration::from_secs(1))).expect("a timeout");
     thread::spawn(move || {
         let (mut client, mut buffer) = (target, [0; 8192]);
         while let Some(is_on) = is_on.upgrade() {
@@ -87,7 +89,9 @@ fn detour(target: SocketAddr, delay: Duration) -> (SocketAddr, Arc<AtomicBool>) 
             {
                 client = if from == target { client } else { from };
                 let to = if from == target { client } else { target };
-                sender.send((Instant::now() + delay, buffer[..length].to_vec(), to)).unwrap();
+                sender
+                    .send((Instant::now() + delay, buffer[..length].to_vec(), to))
+                    .expect("a receiver");
             }
         }
     });
