@@ -359,6 +359,7 @@ pub async fn run(args: CompareArgs) -> Exit {
 /// Like [`run`], with all flags.
 pub(super) async fn run_with(options: Options) -> Exit {
     let args = &options.args;
+    options.lists.ambiguous.iter().for_each(|line| eprintln!("{line}"));
     let mut plan = match Plan::of(&options) {
         Ok(plan) => plan,
         Err(error) => return Exit::Usage.because(error),
@@ -376,7 +377,7 @@ pub(super) async fn run_with(options: Options) -> Exit {
         Ok(export) => export,
         Err(error) => return Exit::Usage.because(export_failed(error)),
     };
-    plan.ambiguous_lists().iter().for_each(|line| eprintln!("{line}"));
+
     let mut failed = match options.endpoint() {
         Some(endpoint) => attach::measure(&endpoint, &mut plan, &mut measurements).await.err(),
         None => runs::measure(&plan, baseline.as_ref(), &mut measurements, export.as_mut())
@@ -409,7 +410,7 @@ pub(super) async fn run_with(options: Options) -> Exit {
         failed.get_or_insert((Exit::Failed, export_failed(error)));
     }
     if let Some((exit, error)) = failed {
-        return exit.because(format!("{error}; the table shows the completed runs"));
+        return exit.because(format!("{error}\nThe table shows the completed runs."));
     }
     match report.outcome() {
         Outcome::Ok => written,
@@ -421,6 +422,8 @@ pub(super) async fn run_with(options: Options) -> Exit {
 /// Checks that the reports can be written, and leaves no new file behind.
 fn check_outputs(options: &Options) -> Result<(), String> {
     let (args, mut created) = (&options.args, Vec::new());
+    let export = options.more.export.as_deref();
+    export.map_or(Ok(()), std::fs::create_dir_all).map_err(export_failed)?;
     let mut files = options.outputs().filter(|path| !is_dash(path));
     let writable = files.try_for_each(|path| {
         created.extend(path.symlink_metadata().is_err().then_some(path));
@@ -429,8 +432,13 @@ fn check_outputs(options: &Options) -> Result<(), String> {
     });
     let others = || [&args.json, &args.csv, &args.baseline].into_iter().flatten();
     let shared = options.more.html.as_ref().filter(|html| others().any(|it| same_file(it, html)));
+    let tables = || export.iter().flat_map(|it| Export::TABLES.map(|name| it.join(name)));
+    let exported = options.outputs().find(|path| tables().any(|it| same_file(&it, path)));
     // It is absent if it could not be created.
     created.into_iter().for_each(|path| drop(std::fs::remove_file(path)));
+    if let Some(path) = exported {
+        return Err(format!("--export also writes {}: choose another file", path.display()));
+    }
     writable.and(shared.map_or(Ok(()), |html| {
         Err(format!("--html {} is also used by another flag: choose another file", html.display()))
     }))

@@ -325,13 +325,17 @@ impl Attached<'_> {
 
 fn summarize(reads: &[Read]) -> String {
     let stale = reads.iter().filter(|read| read.stale).map(|read| read.after);
-    let count =
-        format!("{} of {} GETs at other peers were stale", stale.clone().count(), reads.len());
+    let latest = reads.iter().map(|read| read.after).max().unwrap_or_default().as_secs_f64() * 1e3;
+    let count = format!(
+        "Of the GETs that were delayed by up to {latest:.1} ms, unlike reads right at the acknowledgement, {} of {} were stale",
+        stale.clone().count(),
+        reads.len()
+    );
     match stale.max().map(|last| last.as_secs_f64() * 1e3) {
         Some(ms) => {
             format!("{count}; the last stale one began {ms:.2} ms after the acknowledgement")
         }
-        None => count,
+        None => format!("None of {} GETs delayed by up to {latest:.1} ms was stale", reads.len()),
     }
 }
 

@@ -8,12 +8,15 @@ use std::time::Duration;
 use super::config::{CompareConfig, Configuration, Consistency, Spreading, joined, spaceless};
 use super::layouts::Shape;
 use super::point::{Guarantee, Joiner, Point};
+use super::program;
 use super::workload::VALUE_BYTES_DISTINCT;
 use crate::protocol::clock::Clock;
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::config::Strategy;
 use crate::protocol::profile::Fault;
 use crate::protocol::profile::topology::Topology;
+use crate::system::advice::quoted;
+use crate::text::printable;
 
 /// The greatest K of a rumor. It then misses about one node in 60,000.
 const RUMOR_MAX: u8 = 10;
@@ -32,6 +35,10 @@ pub(crate) struct Axes {
     pub(crate) topologies: Vec<Topology>,
     pub(crate) missed: Vec<usize>,
     pub(crate) clocks: Vec<Clock>,
+    pub(crate) voters: Vec<usize>,
+    /// Whether each cluster has as many nodes as voters.
+    pub(crate) do_all_vote: bool,
+    pub(crate) programs: Vec<String>,
     /// The layout to compare with the others.
     pub(crate) layout: Option<Layout>,
 }
@@ -71,7 +78,12 @@ impl Axes {
     pub(crate) fn is_focused(&self) -> bool {
         self.varies_gossip()
             || self.rates.len() > 1
-            || self.losses.len() + self.downs.len() + self.missed.len() > 0
+            || self.losses.len()
+                + self.downs.len()
+                + self.missed.len()
+                + self.voters.len()
+                + self.programs.len()
+                > 0
             || self.reads_back()
             || self.layout.is_some()
     }
@@ -81,7 +93,8 @@ impl Axes {
         let lengths = [
             config.links.iter().map(|links| links.nodes.len()).sum(),
             self.levels.len().max(config.consistency.len()),
-            self.methods.len().max(config.strategies.len()),
+            self.methods.len().max(config.strategies.len()) + self.programs.len(),
+            self.voters.len(),
             self.intervals.len(),
             self.fanouts.len(),
             self.rates.len(),
@@ -102,6 +115,9 @@ impl Axes {
         for (links, nodes) in
             config.links.iter().flat_map(|it| it.nodes.iter().map(move |nodes| (it, *nodes)))
         {
+            points.extend(
+                self.programs.iter().map(|it| program::point(it, config, &links.profile, nodes)),
+            );
             for (at, method) in methods.iter().enumerate() {
                 for level in
                     levels.iter().filter(|level| at == 0 || level.mode == Consistency::Eventual)
@@ -129,8 +145,21 @@ impl Axes {
 
     fn vary_all(&self, mut points: Vec<Point>) -> Vec<Point> {
         let (all, gossips) = (|_: &Point| true, |point: &Point| !point.is_strong());
-        let fans_out =
-            |it: &Point| gossips(it) && it.conditions.has_fanout(it.configuration.spreading.eager);
+        let is_tunable = |it: &Point| gossips(it) && it.conditions.program.is_none();
+        let fans_out = |it: &Point| {
+            is_tunable(it) && it.conditions.has_fanout(it.configuration.spreading.eager)
+        };
+        vary(
+            &mut points,
+            &self.voters,
+            |it| it.is_strong() || self.do_all_vote,
+            |it, voters| {
+                it.conditions.voters_wanted = it.is_strong().then_some(voters);
+                if self.do_all_vote {
+                    it.configuration.nodes = voters;
+                }
+            },
+        );
         vary(&mut points, &self.topologies, gossips, |it, topology| {
             it.conditions.topology = if it.is_strong() { Topology::Mesh } else { topology };
         });
@@ -142,7 +171,9 @@ impl Axes {
         vary(&mut points, &absences, all, |it, (joiner, missed)| {
             (it.conditions.joiner, it.config.writes) = (Some(joiner), missed);
         });
-        vary(&mut points, &self.intervals, gossips, |it, interval| it.config.interval = interval);
+        vary(&mut points, &self.intervals, is_tunable, |it, interval| {
+            it.config.interval = interval
+        });
         vary(&mut points, &self.fanouts, fans_out, |it, fanout| it.config.fanout = Some(fanout));
         vary(&mut points, &self.rates, all, |it, rate| it.config.rate = rate);
         vary(&mut points, &self.losses, all, |it, loss| {
@@ -153,7 +184,13 @@ impl Axes {
             Down::Random(count) => it.conditions.down = count,
             Down::Chosen(fault) => it.add_fault(fault),
         });
-        vary(&mut points, &self.clocks, gossips, |it, clock| it.clock = clock);
+        vary(&mut points, &self.clocks, is_tunable, |it, clock| it.clock = clock);
+        for point in &mut points {
+            point.has_distinct_keys = self.missed.len() + self.programs.len() > 0;
+            if !self.programs.is_empty() {
+                point.config.keys = point.config.writes;
+            }
+        }
         let Some(layout) = self.layout else { return points };
         let shaped = |point: Point| {
             let shapes = Shape::compared(layout, point.configuration.nodes).into_iter();
@@ -179,6 +216,7 @@ impl Axes {
             ("fanout", joined(&self.fanouts)),
             ("rate", joined(&self.rates)),
             ("loss", joined(&self.losses.iter().map(|it| format!("{it}%")).collect::<Vec<_>>())),
+            ("voters", joined(&self.voters)),
             ("down", joined(&self.downs)),
             ("topology", joined(&self.topologies)),
             ("missed", joined(&self.missed)),
@@ -191,12 +229,15 @@ impl Axes {
         {
             let list = lists.iter_mut().find(|(flag, list)| *flag == name && !list.is_empty());
             let value = list.map_or(value.to_owned(), |(_, list)| std::mem::take(list));
-            if keeps(name) {
+            if keeps(name) && !(name == "nodes" && self.do_all_vote) {
                 command += format!(" --{name} {value}").trim_end();
             }
         }
         let rest = lists.iter().filter(|(name, list)| !list.is_empty() && keeps(name));
         command.extend(rest.map(|(name, list)| format!(" --{name} {list}")));
+        command.extend(
+            self.programs.iter().map(|it| format!(" --program {}", quoted(&printable(it)))),
+        );
         command.extend(self.layout.map(|layout| format!(" {layout}")));
         command
     }
@@ -300,7 +341,7 @@ impl fmt::Display for Down {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Random(count) => count.fmt(f),
-            Self::Chosen(fault) => fault.fmt(f),
+            Self::Chosen(fault) => write!(f, "{fault:#}"),
         }
     }
 }

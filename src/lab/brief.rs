@@ -7,6 +7,7 @@ use super::layouts::panel;
 use super::question::{Question, Topic};
 use super::report::{median, write_wrapped};
 use super::row::{Row, all_caveats, split_by};
+use super::sentence;
 use super::table;
 use crate::text::printable;
 
@@ -21,7 +22,8 @@ pub(crate) fn table(rows: &[Row]) -> String {
     } else if Question::all(rows).first().is_some_and(Question::is_specific) {
         return by_question(rows);
     }
-    let width = rows.iter().map(|row| row.variant().len()).max().unwrap_or(0);
+    let name = |row: &Row| row.variant() + &row.voters_suffix();
+    let width = rows.iter().map(|row| name(row).len()).max().unwrap_or(0);
     let has_clocks = rows.iter().any(|row| row.names_clock);
     let line = |name: &str, cells: [&str; 7], older: &str| {
         let cells = cells.map(|cell| format!(" {cell:>6}")).concat();
@@ -45,10 +47,10 @@ pub(crate) fn table(rows: &[Row]) -> String {
                 median(summary.converge_from_issue_ms.p50),
                 median(summary.converge_from_issue_ms.p99),
                 percent(row.stale()),
-                percent(median(summary.available_percent)),
+                percent(row.available()),
                 median(row.costs()[0]),
             ];
-            text += &line(&row.variant(), cells.each_ref().map(String::as_str), &row.older_won());
+            text += &line(&name(row), cells.each_ref().map(String::as_str), &row.older_won());
             let _ = match row.totals.complete {
                 true => writeln!(text, "  ok"),
                 false => writeln!(text, "\n    ^ {}", row.outcome()),
@@ -94,27 +96,16 @@ pub(super) fn answers(rows: &[Row], columns: Option<usize>) -> String {
     text
 }
 
-/// The notes, then the sentence that states the trade-off.
+/// The notes, then the answer to the first question.
 pub(crate) fn conclusion(rows: &[Row], notes: &[String]) -> String {
     let mut text = String::new();
     for note in notes.iter().chain(&all_caveats(rows)).chain(&finding::clock_error(rows)) {
         write_wrapped(&mut text, "", &printable(note), "  ");
     }
-    if let Some(question) = Question::all(rows).first().filter(|it| it.is_specific()) {
-        let _ = writeln!(text, "\nResult: {}", question.title());
-        for number in question.numbers() {
-            write_wrapped(
-                &mut text,
-                "  ",
-                &format!("{}: {}, with {}.", number.meaning, number.value, number.row),
-                "    ",
-            );
-        }
-    } else if let Some(conclusion) = panel::conclusion(rows) {
-        text += &conclusion;
-    } else if let Some(headline) = finding::headline(rows) {
-        text.push('\n');
-        write_wrapped(&mut text, "", &headline, "");
+    if let Some(question) = Question::all(rows).first() {
+        let result = format!("Result ({}): {}", question.setting(), sentence::answer(question));
+        write_wrapped(&mut text, "\n", &result, "");
+        text.extend(panel::conclusion(rows).filter(|_| !question.is_specific()));
     }
     text
 }

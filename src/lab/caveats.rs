@@ -5,19 +5,19 @@
 use super::baseline::SAMPLES_MIN;
 use super::format::short;
 use super::measures::Measures;
-use super::outside::WRITERS;
-use super::point::Guarantee;
+use super::outside::WRITERS_MIN;
 use super::result::{RunResult, Summarised, Verdict};
 use super::run::Run;
 use super::saturation::{BUSY_PERCENT_MAX, ISSUE_LAG_MS_MAX, QUEUED_PERCENT_MAX};
-use super::statistics::milliseconds;
 use super::sweep::Swept;
 use crate::protocol::config::FANOUT_DEFAULT;
 use crate::protocol::gossip::Peers;
-use crate::server::replica::ask::{PATIENCE_FIRST, PATIENCE_MAX};
 
 /// With headers, acknowledgements and bursts, this load fills the queue of a shared medium.
 const MEDIUM_PERCENT_MAX: f64 = 60.0;
+
+/// A program that answers this late has a long queue of messages.
+const RESOLUTION_MS_MAX: f64 = 250.0;
 
 /// The work that the runs of a row left undone, if any.
 pub(super) fn shortfall(runs: &[Run]) -> Option<String> {
@@ -58,6 +58,12 @@ pub(super) fn saturation(
             .queued_percent
             .filter(|it| *it > QUEUED_PERCENT_MAX)
             .map(|_| "other processes kept the nodes waiting for a core".to_owned()),
+        measures
+            .resolution_p99_ms
+            .filter(|it| run.detail.conditions.program.is_some() && *it > RESOLUTION_MS_MAX)
+            .map(|it| {
+                format!("the program's reads were {} ms apart (p99), unless it blocks", short(it))
+            }),
         lag(summary).filter(|_| !lacks_connections(run, summary)),
     ];
     let signs = signs.into_iter().flatten().reduce(|all, next| format!("{all}, {next}"))?;
@@ -79,12 +85,12 @@ pub(super) fn of_method(
         has_few.then(|| {
             format!("with fewer than {SAMPLES_MIN} writes in a run, p99 is only its slowest write")
         }),
-        lag(summary).filter(|_| lacks_connections(run, summary)).map(|lag| {
-            format!("{lag}, because all {WRITERS} connections waited for replies; lower --rate")
-        }),
+        lag(summary)
+            .filter(|_| lacks_connections(run, summary))
+            .map(|lag| format!("{lag}, because all connections waited for replies; lower --rate")),
         capped_fanout(run, swept),
         full_medium(run),
-        polling(run, summary),
+        coarse_polling(run),
     ];
     all.into_iter().flatten()
 }
@@ -97,7 +103,15 @@ fn lag(summary: &Summarised) -> Option<String> {
 /// Whether a store replies so slowly that a burst of writes finds no free connection.
 fn lacks_connections(run: &Run, summary: &Summarised) -> bool {
     let in_flight = summary.ack_ms.p99.max.map(|ms| run.result.rate * ms / 1e3);
-    run.detail.conditions.store.is_some() && in_flight > Some(WRITERS as f64 / 3.0)
+    run.detail.conditions.store.is_some() && in_flight > Some(WRITERS_MIN as f64 / 3.0)
+}
+
+fn coarse_polling(run: &Run) -> Option<String> {
+    let resolution =
+        run.detail.conditions.program.as_ref().and(run.detail.measures.resolution_p50_ms)?;
+    (4.0 * resolution > run.result.converge_from_issue_ms.p50?).then(|| {
+        "much of its time to all may be the wait for the next read; use slower links, as with --profiles glomers".to_owned()
+    })
 }
 
 fn full_medium(run: &Run) -> Option<String> {
@@ -121,20 +135,6 @@ fn capped_fanout(run: &Run, swept: &[Swept]) -> Option<String> {
     (hubs < fanout && fanout < peers && !run.detail.conditions.classic).then(|| format!(
         "the fan-out acts as {hubs}, because a writer that cannot push to all {peers} peers uses as many relays \
          as the square root of the size at most"
-    ))
-}
-
-/// `WAIT` asks right behind a direct push. In all other cases it has to ask again.
-fn polling(run: &Run, summary: &Summarised) -> Option<String> {
-    let conditions = &run.detail.conditions;
-    let is_direct = run.result.eager
-        && conditions.has_fanout(true)
-        && replicas(run).saturating_sub(1) <= run.result.fanout;
-    let is_late = summary.ack_ms.p99.median.is_none_or(|ms| ms >= milliseconds(PATIENCE_FIRST));
-    let is_disturbed = summary.available_percent.min < Some(100.0);
-    (conditions.guarantee == Some(Guarantee::Majority) && is_late && (!is_direct || is_disturbed)).then(|| format!(
-        "the writer's wait includes polling, because WAIT asks a peer that lacks the write again after {} ms, \
-         doubling up to {} ms", PATIENCE_FIRST.as_millis(), PATIENCE_MAX.as_millis()
     ))
 }
 

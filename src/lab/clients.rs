@@ -45,18 +45,24 @@ impl<B: Testbed> Clients<'_, B> {
     /// Issues the planned writes, and waits for their clients until the deadline.
     /// A node that is going to fail has no clients.
     pub(super) async fn load(&self, outages: &Outages) -> Vec<ReadBack> {
-        let mut steady = self.bed.running();
-        steady.retain(|node| outages.spares(*node));
-        let moved = |write: &PlannedWrite| {
-            let other =
-                self.random(!write.index).choice(&steady).filter(|_| !outages.spares(write.node));
-            (write.at, PlannedWrite { node: *other.unwrap_or(&write.node), ..*write })
+        let moved = |write: PlannedWrite| {
+            if outages.spares(write.node) && self.bed.id(write.node).is_some() {
+                return write;
+            }
+            let mut nodes = self.bed.running();
+            if nodes.iter().any(|node| outages.spares(*node)) {
+                nodes.retain(|node| outages.spares(*node));
+            }
+            PlannedWrite {
+                node: self.random(!write.index).choice(nodes).unwrap_or(write.node),
+                ..write
+            }
         };
-        let clients = self.notes.plan.iter().map(moved).collect();
+        let clients = self.notes.plan.iter().map(|write| (write.at, *write)).collect();
         open_loop(
             self.bed,
             clients,
-            |write| self.client(write, outages),
+            |write| self.client(moved(write), outages),
             self.point.config.deadline,
         )
         .await

@@ -13,6 +13,7 @@ use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use async_io::Timer;
+use futures_lite::future;
 use tempfile::TempDir;
 
 use super::config::{CompareConfig, Configuration};
@@ -59,15 +60,22 @@ pub async fn measure(
     configuration: &Configuration,
     run: usize,
 ) -> Result<RunResult, MeasureError> {
-    match measure_point(&Point::new(config, configuration), run).await {
+    match measure_point(&Point::new(config, configuration), run, future::pending()).await {
         Ok(run) => Ok(run.result),
         Err(RunError::Cluster(error)) => Err(error),
-        // Neither arises without shards and data directories.
-        Err(RunError::NotFormed | RunError::Directory(_)) => Err(MeasureError::NotOpened),
+        // None arises without shards, data directories and a way to stop.
+        Err(RunError::Interrupted | RunError::NotFormed | RunError::Directory(_)) => {
+            Err(MeasureError::NotOpened)
+        }
     }
 }
 
-pub(crate) async fn measure_point(point: &Point, run: usize) -> Result<Run, RunError> {
+/// If `stop` comes first, it still closes the nodes and removes their files.
+pub(crate) async fn measure_point(
+    point: &Point,
+    run: usize,
+    stop: impl Future<Output = ()>,
+) -> Result<Run, RunError> {
     let bed = Real::new(point, Arc::new(Notes::new(point, run)))?;
     let measured = Box::pin(async {
         for node in 0..point.founders() {
@@ -75,7 +83,12 @@ pub(crate) async fn measure_point(point: &Point, run: usize) -> Result<Run, RunE
         }
         driver::measure(&bed, point, &bed.notes).await
     });
-    let measured = measured.await;
+    let stopped = async {
+        stop.await;
+        drop(bed.changing.lock().await);
+        Err(RunError::Interrupted)
+    };
+    let measured = future::or(stopped, measured).await;
     bed.close().await;
     measured
 }
@@ -94,6 +107,8 @@ struct Real<'a> {
     first: Mutex<usize>,
     /// Holds the data directories, if a node will be started later.
     folder: Option<TempDir>,
+    /// Held while a node starts or stops: it may write files, and is not in `nodes`.
+    changing: async_lock::Mutex<()>,
 }
 
 impl<'a> Real<'a> {
@@ -111,6 +126,7 @@ impl<'a> Real<'a> {
             identities,
             silent: Mutex::default(),
             first: Mutex::default(),
+            changing: async_lock::Mutex::default(),
             folder: point.conditions.joiner.map(|_| tempfile::tempdir()).transpose()?,
         })
     }
@@ -157,6 +173,7 @@ impl<'a> Real<'a> {
             allow_faults: conditions.down > 0 || conditions.faults.is_some(),
             ..StartOptions::default()
         };
+        let _changing = self.changing.lock().await;
         let node = Node::start_with(node, options).await?;
         *self.nodes[number].lock() = Some(node.clone());
         Ok(node)
@@ -224,7 +241,7 @@ impl Testbed for Real<'_> {
             Timer::at(self.epoch + at.since(Time::START)).await;
         } else {
             // Others take their turn even when the load is late.
-            futures_lite::future::yield_now().await;
+            future::yield_now().await;
         }
     }
 
@@ -294,6 +311,7 @@ impl Testbed for Real<'_> {
     }
 
     async fn stop(&self, node: usize) {
+        let _changing = self.changing.lock().await;
         let node = self.nodes[node].lock().take();
         if let Some(node) = node {
             node.close().await;

@@ -25,7 +25,9 @@ pub(super) fn write(
         let objects = [serde_json::json!(detail.conditions), serde_json::json!(detail.measures)];
         let fields = objects.iter().filter_map(Value::as_object).flatten();
         cells.extend(fields.map(|(name, value)| (name.clone(), cell(value))));
-        cells.sort_by_key(|(name, _)| SINCE_FORMAT_4.contains(&name.as_str()));
+        cells.sort_by_key(|(name, _)| {
+            LATER_COLUMNS.iter().position(|it| it.contains(&name.as_str()))
+        });
         cells.into_iter()
     };
     csv.write_record(names().chain(later(details.first().unwrap_or(&none)).map(|(name, _)| name)))?;
@@ -50,8 +52,11 @@ fn count(number: f64) -> String {
     if number.is_nan() { String::new() } else { number.to_string() }
 }
 
-const SINCE_FORMAT_4: [&str; 5] =
-    ["classic", "faults", "latency_ms", "medium_percent", "queued_percent"];
+/// The columns that formats 4 and 5 add.
+const LATER_COLUMNS: [&[&str]; 2] = [
+    &["classic", "faults", "latency_ms", "medium_percent", "queued_percent"],
+    &["program", "voters_wanted", "voters", "voters_down"],
+];
 
 const PERCENTILE_NAMES: [&str; 6] = ["p50", "p90", "p99", "max", "n", "censored"];
 

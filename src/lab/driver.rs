@@ -51,13 +51,22 @@ pub(super) async fn measure(
     }
 
     let first = placement.shards[0].primary(bed).unwrap_or(placement.shards[0].replicas[0]);
-    let outages = Outages::new(point, first, &notes.down);
+    // Profiles and charts count from the first primary.
+    let mut numbers: Vec<_> = (0..bed.size()).collect();
+    numbers.swap(0, first);
+    let mut down = notes.failure_order.clone();
+    if point.conditions.voters_wanted.is_some() {
+        down.sort_by_key(|node| !placement.shards[0].voters.contains(node));
+    }
+    down.truncate(point.conditions.down);
+    let outages = Outages::new(point, &numbers, &placement, &down);
     bed.begin(first);
-    notes.down.iter().for_each(|node| bed.silence(*node, true));
+    down.iter().for_each(|node| bed.silence(*node, true));
     let traffic = || Traffic::of(bed.sent(), point.is_strong());
     let (meter, before) = ((!point.config.simulate).then(LoadMeter::start), traffic());
     notes.begin(bed.now());
-    let (reads_back, ()) = future::zip(clients.load(&outages), outages.apply(bed)).await;
+    let (reads_back, voters_down) =
+        future::zip(clients.load(&outages), outages.apply(bed, &placement)).await;
     until(bed, deadline, || agree(bed, &placement).then_some(())).await;
     let (seconds, sent) = (notes.elapsed(bed.now()).as_secs_f64(), traffic().since(before));
     let load = meter.and_then(|meter| meter.read());
@@ -71,8 +80,9 @@ pub(super) async fn measure(
     let live =
         placement.shards.iter().flat_map(|it| &it.replicas).filter(|node| bed.id(**node).is_some());
     let copies = live.count() as f64 / placement.shards.len() as f64;
+    let peers = numbers.iter().map(|it| format!("n{}", it + 1)).collect();
     let mut observed =
-        Observed { costs, copies, routes: routes(bed, &placement), ..Observed::default() };
+        Observed { costs, peers, copies, routes: routes(bed, &placement), ..Observed::default() };
     let by_shard = judge(bed, point, notes, &placement, &mut observed);
     let memory = placement.memory_bytes(bed);
     let mut counted = placement.clone();
@@ -87,6 +97,9 @@ pub(super) async fn measure(
     let mut run = Run::new(point, notes.run, &notes.recorder, observed);
     (run.detail.busy_percent, run.detail.measures.queued_percent) =
         load.map(|it| (it.busy_percent, it.queued_percent)).unzip();
+    let voters = Some(placement.shards[0].voters.len()).filter(|it| *it > 0);
+    (run.detail.measures.voters, run.detail.measures.voters_down) =
+        (voters, voters.and(Some(voters_down)));
     run.detail.layout = point.shape.map(|shape| {
         Footprint::of_run(
             shape,
@@ -110,7 +123,10 @@ pub(super) async fn measure(
 /// Links the nodes and waits until every shard is placed and takes requests.
 async fn form(bed: &impl Testbed, point: &Point) -> Result<Placement, RunError> {
     bed.link().await?;
-    let is_in_mode = |shard: &Holders| shard.voters.is_empty() != point.is_strong();
+    let is_in_mode = |shard: &Holders| {
+        shard.voters.is_empty() != point.is_strong()
+            && shard.voters.len() >= point.conditions.voters_wanted.unwrap_or(0)
+    };
     let settled = || Placement::read(bed).filter(|it| it.shards.iter().all(is_in_mode));
     let placement = match until(bed, FORMING_TIME_MAX, settled).await {
         Some(placement) => placement,

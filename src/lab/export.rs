@@ -11,6 +11,8 @@ use super::saved::Comparison;
 use super::statistics::milliseconds;
 use crate::text::spreadsheet_cell;
 
+const WRITES: &str = "writes.csv";
+const ROWS: &str = "rows.csv";
 const COLUMNS: [&str; 9] =
     ["row", "run", "write", "node", "key", "issued_ms", "ack_ms", "to_all_ms", "read_ms"];
 
@@ -23,13 +25,15 @@ pub(crate) struct Export {
 }
 
 impl Export {
+    pub(crate) const TABLES: [&str; 2] = [WRITES, ROWS];
+
     /// Refuses a directory with files, which could be overwritten or taken for results.
     pub(crate) fn create(directory: &Path) -> io::Result<Self> {
         fs::create_dir_all(directory)?;
         if fs::read_dir(directory)?.next().is_some() {
             return Err(io::Error::other("it is not empty; name a new directory"));
         }
-        let mut writes = csv::Writer::from_path(directory.join("writes.csv"))?;
+        let mut writes = csv::Writer::from_path(directory.join(WRITES))?;
         writes.write_record(COLUMNS)?;
         Ok(Self { directory: directory.to_owned(), writes, rows: Vec::new() })
     }
@@ -59,7 +63,7 @@ impl Export {
     }
 
     pub(crate) fn finish(self, comparison: &Comparison) -> io::Result<()> {
-        let mut rows = csv::Writer::from_path(self.directory.join("rows.csv"))?;
+        let mut rows = csv::Writer::from_path(self.directory.join(ROWS))?;
         rows.write_record(["row", "setting", "name"])?;
         for (at, row) in comparison.rows.iter().enumerate() {
             rows.write_record([

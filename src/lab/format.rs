@@ -19,3 +19,11 @@ pub(super) fn short(number: f64) -> String {
     };
     format!("{number:.places$}")
 }
+
+/// A percentage that reads as 0 or 100 only if it is.
+pub(super) fn share(percent: f64) -> String {
+    match percent {
+        ..=0.0 | 100.0.. => plain(percent),
+        _ => short(percent.clamp(0.001, 99.9)),
+    }
+}

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::point::Point;
 use super::record::{History, Observed};
 use super::result::rounded;
+use super::statistics::Samples;
 use super::statistics::{Spread, milliseconds};
 use super::theory;
 use crate::protocol::overlay::Carrier;
@@ -29,7 +30,7 @@ pub(super) struct Measures {
     pub(super) rumor_theory_percent: Option<f64>,
     /// From issue to all, for the writes whose rumor missed a node.
     pub(super) repair_p50_ms: Option<f64>,
-    /// The latency of the hops to the farthest node, from the median writer and from the worst.
+    /// The latency of the hops to the farthest node, for the median write and for the worst.
     pub(super) hops_p50_ms: Option<f64>,
     pub(super) hops_max_ms: Option<f64>,
     /// From the joiner's first dial until it agrees, and what all nodes sent meanwhile.
@@ -44,6 +45,9 @@ pub(super) struct Measures {
     pub(super) latency_ms: Option<f64>,
     /// The bytes of all messages, as a share of what a shared medium carries during the load, or in a second.
     pub(super) medium_percent: Option<f64>,
+    /// The voters of a shard as the load begins, and the most of them that were down at once.
+    pub(super) voters: Option<usize>,
+    pub(super) voters_down: Option<usize>,
 }
 
 impl Measures {
@@ -54,8 +58,7 @@ impl Measures {
         observed: &Observed,
         is_partitioned: bool,
     ) -> Self {
-        let (mut measures, graph, nodes) =
-            (Self::default(), point.graph(), point.configuration.nodes);
+        let (mut measures, graph) = (Self::default(), point.graph());
         let is_ideal = !is_partitioned && !point.is_disturbed();
         let latency = point.configuration.profile.common_latency();
         measures.latency_ms =
@@ -76,12 +79,23 @@ impl Measures {
             && point.configuration.spreading.eager
             && observed.clock_error.is_none()
         {
-            let farthest = |from| graph.hops(from).into_iter().flatten().max().unwrap_or(0) as f64;
-            let times =
-                Spread::of_numbers((0..nodes).map(|from| farthest(from) * milliseconds(latency)));
-            (measures.hops_p50_ms, measures.hops_max_ms) = (times.median, times.max);
+            let mut farthest = BTreeMap::new();
+            let hops =
+                |from: &usize| graph.hops(*from).into_iter().flatten().max().unwrap_or(0) as u32;
+            let times = history
+                .writes
+                .iter()
+                .map(|it| latency * *farthest.entry(it.planned.node).or_insert_with_key(hops));
+            let times = Samples::new(times.collect(), 0).summary();
+            (measures.hops_p50_ms, measures.hops_max_ms) = (times.p50, times.max);
         }
         measures
+    }
+
+    /// Takes, for each polled arrival, by how much it may be timed late.
+    pub(super) fn note_resolution(&mut self, gaps: Vec<Duration>) {
+        let gaps = Samples::new(gaps, 0).summary();
+        (self.resolution_p50_ms, self.resolution_p99_ms) = (gaps.p50, gaps.p99);
     }
 
     fn note_rumors(&mut self, history: &History, observed: &Observed) {
@@ -111,16 +125,22 @@ impl Measures {
         self.repair_p50_ms = Spread::of(&missed.map(repair).collect::<Vec<_>>()).median;
     }
 
-    /// The median of each number over runs.
-    pub(super) fn median(runs: &[Self]) -> Self {
+    /// Over runs of equal size: pooled shares, the most hops and voters down, and the median of the rest.
+    pub(super) fn over(runs: &[Self]) -> Self {
+        let pooled = |share: fn(&Self) -> Option<f64>| {
+            Spread::pooled(runs.iter().map(|it| (share(it), 1))).median
+        };
         let median = |number: fn(&Self) -> Option<f64>| {
             Spread::of(&runs.iter().map(number).collect::<Vec<_>>()).median
         };
         Self {
             read_p50_ms: median(|it| it.read_p50_ms),
             read_p99_ms: median(|it| it.read_p99_ms),
-            pairs_available_percent: median(|it| it.pairs_available_percent),
-            rumor_missed_percent: median(|it| it.rumor_missed_percent),
+            voters_down: runs.iter().filter_map(|it| it.voters_down).max(),
+            pairs_available_percent: pooled(|it| it.pairs_available_percent),
+            rumor_missed_percent: pooled(|it| it.rumor_missed_percent),
+            hops_p50_ms: median(|it| it.hops_p50_ms),
+            hops_max_ms: runs.iter().filter_map(|it| it.hops_max_ms).reduce(f64::max),
             repair_p50_ms: median(|it| it.repair_p50_ms),
             catch_up_ms: median(|it| it.catch_up_ms),
             catch_up_bytes: median(|it| it.catch_up_bytes),

@@ -1,5 +1,8 @@
 //! The numbers by which rows are compared.
 
+use super::format::share;
+use super::row::pooled;
+use super::run::Run;
 use bytesize::ByteSize;
 
 use super::format::short;
@@ -13,7 +16,7 @@ const TAIL_MS_MIN: f64 = 100.0;
 #[derive(Clone, Copy)]
 pub(super) struct Metric {
     pub(super) title: &'static str,
-    unit: &'static str,
+    pub(super) unit: &'static str,
     pub(super) of: fn(&Row) -> Spread,
     pub(super) theory: fn(&Row) -> Option<f64>,
     /// The p99 of a median.
@@ -66,15 +69,19 @@ pub(super) const STALE: Metric = metric("Stale reads", "%", |row| {
     Spread { median: row.totals.stale_reads.map(|it| it.percent()), ..Spread::of(&runs) }
 });
 pub(super) const AVAILABLE: Metric =
-    metric("Served in 1 s", "%", |row| match row.totals.conditions.reads_back {
-        true => row.spread(|it| it.pairs_available_percent),
-        false => row.summary.available_percent,
-    });
+    metric("Served in 1 s", "%", |row| pooled(&row.runs, Run::served_percent));
+pub(super) const EVERYWHERE: Metric = metric("On every node", "%", |row| {
+    pooled(&row.runs, |it| {
+        Some(100.0 * it.result.converged as f64 / it.result.writes.max(1) as f64)
+    })
+});
 pub(super) const MESSAGES: Metric = metric("Messages per write", "", |row| row.costs()[0]);
 pub(super) const BYTES: Metric = metric("Bytes per write", "B", |row| row.costs()[1]);
 pub(super) const MISSED: Metric = Metric {
     theory: |row| row.totals.measures.rumor_theory_percent,
-    ..metric("Nodes missed", "%", |row| row.spread(|it| it.rumor_missed_percent))
+    ..metric("Nodes missed", "%", |row| {
+        pooled(&row.runs, |it| it.detail.measures.rumor_missed_percent)
+    })
 };
 pub(super) const REPAIRED: Metric =
     metric("Time until repaired", "ms", |row| row.spread(|it| it.repair_p50_ms));
@@ -86,6 +93,10 @@ pub(super) const CATCH_UP_BYTES: Metric =
     metric("Traffic", "B", |row| row.spread(|it| it.catch_up_bytes));
 
 impl Metric {
+    pub(super) fn without_theory(self) -> Self {
+        Self { theory: |_| None, ..self }
+    }
+
     /// Infinite if it was not reached; `None` if it was not measured.
     pub(super) fn value(&self, row: &Row) -> Option<f64> {
         let has_unserved = !row.totals.complete
@@ -112,6 +123,7 @@ impl Metric {
             Some(f64::INFINITY) => format!("not reached{theory}"),
             None => format!("-{theory}"),
             Some(bytes) if self.unit == "B" => ByteSize(bytes as u64).display().si().to_string(),
+            Some(percent) if self.unit == "%" => format!("{} %{theory}", share(percent)),
             Some(0.0) => format!("0 {}", self.unit).trim_end().to_owned() + &theory,
             Some(value) => {
                 format!("{} {}", short(value), self.unit).trim_end().to_owned() + &theory

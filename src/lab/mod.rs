@@ -14,7 +14,7 @@
 //! 5. [`theory`]: what epidemics are known to need, beside what was measured;
 //! 6. [`result`]: the numbers, as JSON holds them; `row` and `caveats`: the runs of a configuration, summed up;
 //! 7. [`threshold`] and [`baseline`]: when a comparison fails, and what changed since the last;
-//! 8. [`report`]: the wide table, JSON and CSV; `brief`: the terminal table; `question`: the answers; `html`: the charts.
+//! 8. [`report`]: the wide table, JSON and CSV; `brief`: the terminal table; `question` and `sentence`: the answers; `html`: the charts.
 //!
 //! [`parallel`] runs many simulations at once. `layouts` compares replicated and partitioned clusters, with
 //! [`placement`] and [`availability`].
@@ -23,7 +23,8 @@
 //! table; the load of a run follows from its parameters and seed alone; a write is never dropped
 //! from the statistics because it was slow.
 //!
-//! `attached` measures peers that already run on a LAN, where there is no common clock, and `outside` other stores.
+//! `attached` measures peers that already run on a LAN, where there is no common clock, `outside` other stores,
+//! and `program` nodes that the user wrote.
 
 pub(crate) mod attached;
 pub mod availability;
@@ -46,12 +47,13 @@ pub(crate) mod layouts;
 mod measures;
 mod metric;
 mod notes;
-mod outages;
+pub(crate) mod outages;
 pub(crate) mod outside;
 pub mod parallel;
 pub mod placement;
 mod plots;
 pub(crate) mod point;
+pub(crate) mod program;
 mod question;
 pub(crate) mod ratios;
 pub mod record;
@@ -61,6 +63,7 @@ pub(crate) mod row;
 pub(crate) mod run;
 mod saturation;
 pub(crate) mod saved;
+mod sentence;
 pub mod simulated;
 pub(crate) mod staleness;
 pub mod statistics;

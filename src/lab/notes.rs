@@ -14,10 +14,10 @@ use crate::protocol::time::Time;
 pub(super) struct Notes {
     pub(super) run: usize,
     pub(super) workload: Workload,
-    /// Names only nodes that stay up.
+    /// Spares the first nodes of `failure_order`.
     pub(super) plan: Vec<PlannedWrite>,
-    /// The nodes that crash as the load begins.
-    pub(super) down: Vec<usize>,
+    /// The nodes in the order in which `--down` takes them.
+    pub(super) failure_order: Vec<usize>,
     pub(super) recorder: Recorder,
     /// The writes that lost to a concurrent one, by key number and stamp: stamps repeat across shards.
     losers: Mutex<BTreeSet<(Option<usize>, Stamp)>>,
@@ -30,14 +30,14 @@ impl Notes {
         let (nodes, has_joiner) = (point.configuration.nodes, point.conditions.joiner.is_some());
         let mut writers: Vec<_> = (0..nodes - usize::from(has_joiner)).collect();
         fastrand::Rng::with_seed(!point.config.run_seed(run)).shuffle(&mut writers);
-        let down = writers.drain(..point.conditions.down).collect();
+        let failure_order = writers.clone();
+        writers.drain(..point.conditions.down);
         writers.sort_unstable();
         let mut workload = point.config.workload(writers.len(), run);
         let mut plan = workload.plan();
         for write in &mut plan {
             write.node = writers[write.node];
-            // A joiner would not have to fetch what was overwritten.
-            if has_joiner {
+            if point.has_distinct_keys {
                 (write.key, workload.keys) = (write.index, workload.writes);
             }
         }
@@ -46,7 +46,7 @@ impl Notes {
             run,
             workload,
             plan,
-            down,
+            failure_order,
             recorder,
             losers: Mutex::default(),
             start: Mutex::default(),

@@ -18,7 +18,6 @@ use super::point::Point;
 use super::record::{NodeEnd, Observed, Recorder};
 use super::result::Costs;
 use super::run::Run;
-use super::statistics::Samples;
 use super::workload::{PlannedWrite, Workload};
 use crate::protocol::config::Strategy;
 use crate::protocol::id::Origin;
@@ -27,8 +26,9 @@ use crate::protocol::stamp::{Epoch, Lamport, Stamp};
 use crate::server::rpc::probe::{key_name, key_prefix};
 use crate::text::printable;
 
-/// Connections to the first server. With more writes in flight, the report shows issue lag.
-pub(super) const WRITERS: usize = 16;
+/// Connections to the first server: more for a distant one. With more writes in flight, the report shows issue lag.
+pub(super) const WRITERS_MIN: usize = 16;
+const WRITERS_MAX: usize = 512;
 
 /// The most keys of one poll, and the pause between two polls.
 const POLLED_MAX: usize = 256;
@@ -38,6 +38,9 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long the keys outlive the planned end of a run.
 const TTL_MARGIN: Duration = Duration::from_secs(600);
+
+/// Each key is written once, so one stamp serves all.
+pub(super) const STAMP: Stamp = Stamp { epoch: Epoch(0), lamport: Lamport(1), origin: Origin(1) };
 
 /// A named set of servers, of which the first takes the writes.
 #[derive(Debug, Clone)]
@@ -61,12 +64,21 @@ impl FromStr for Store {
         let is_name = |name: &str| !name.is_empty() && !name.contains("://");
         let (name, urls) = text.split_once('=').filter(|it| is_name(it.0)).ok_or_else(expected)?;
         let (mut servers, mut shown) = (Vec::new(), Vec::new());
+        let mut addresses = Vec::new();
         for url in urls.split(',').map(str::trim) {
             let url =
                 redis::parse_redis_url(url).filter(|it| it.query().or(it.fragment()).is_none());
             let mut url =
                 url.filter(|it| matches!(it.scheme(), "redis" | "rediss")).ok_or_else(expected)?;
             servers.push(Client::open(url.clone()).map_err(|_| expected())?);
+            // Connecting reports a name that does not resolve.
+            let own = url.socket_addrs(|| Some(6379)).unwrap_or_default();
+            if let Some(twice) = own.iter().find(|it| addresses.contains(*it)) {
+                return Err(format!(
+                    "--against names the server {twice} twice, which measures no replication: list each server of a store once"
+                ));
+            }
+            addresses.extend(own);
             // `redis-cli` takes a user name without a password for the password.
             let hidden = match url.password() {
                 Some(_) => url.set_password(Some("PASSWORD")),
@@ -102,7 +114,7 @@ impl Store {
         let workload = point.config.workload(1, run);
         let plan: Vec<_> =
             workload.plan().into_iter().map(|it| PlannedWrite { key: it.index, ..it }).collect();
-        let writers = (0..WRITERS).map(|_| self.connect(0)).collect::<Result<Vec<_>, _>>()?;
+        let writers = self.connect_writers(point.config.rate)?;
         let readers =
             (1..self.servers.len()).map(|it| self.connect(it)).collect::<Result<Vec<_>, _>>()?;
         let trial = Trial {
@@ -122,6 +134,20 @@ impl Store {
         let cleaned = trial.clean_up();
         let run = trial.evaluate(run, &sightings?, seconds);
         cleaned.map(|()| run)
+    }
+
+    /// Opens enough connections for bursts of twice the `rate`.
+    fn connect_writers(&self, rate: f64) -> Result<Vec<Connection>, String> {
+        let (mut first, began) = (self.connect(0)?, Instant::now());
+        // A refusal takes a round trip too, and the first write reports it.
+        let _ = cmd("PING").exec(&mut first);
+        let in_flight = (2.0 * rate * began.elapsed().as_secs_f64()) as usize;
+        let each = (WRITERS_MIN + in_flight).min(WRITERS_MAX) / WRITERS_MIN;
+        thread::scope(|scope| {
+            let connect = || (0..each).map(|_| self.connect(0)).collect::<Vec<_>>();
+            let threads: Vec<_> = (0..WRITERS_MIN).map(|_| scope.spawn(connect)).collect();
+            threads.into_iter().flat_map(|it| it.join().expect("no panic")).collect()
+        })
     }
 
     fn connect(&self, server: usize) -> Result<Connection, String> {
@@ -278,8 +304,6 @@ impl Trial<'_> {
     }
 
     fn evaluate(&self, run: usize, sightings: &[Vec<Sighting>], seconds: f64) -> Run {
-        // Each key is written once, so one stamp serves all.
-        let stamp = Stamp { epoch: Epoch(0), lamport: Lamport(1), origin: Origin(1) };
         let end = NodeEnd {
             stamps: vec![None; self.plan.len()],
             digest_hash: <_>::default(),
@@ -289,14 +313,14 @@ impl Trial<'_> {
         for (write, acked) in
             self.acks.iter().enumerate().filter_map(|(write, at)| Some((write, *at.get()?)))
         {
-            self.recorder.acked(write, stamp, acked);
-            self.recorder.seen(0, write, stamp, acked);
-            ends[0].stamps[write] = Some(stamp);
+            self.recorder.acked(write, STAMP, acked);
+            self.recorder.seen(0, write, STAMP, acked);
+            ends[0].stamps[write] = Some(STAMP);
             for (server, sighting) in (1..).zip(sightings).map(|(server, all)| (server, all[write]))
             {
                 if let Some((at, gap)) = sighting.seen {
-                    self.recorder.seen(server, write, stamp, at);
-                    ends[server].stamps[write] = Some(stamp);
+                    self.recorder.seen(server, write, STAMP, at);
+                    ends[server].stamps[write] = Some(STAMP);
                     gaps.push(gap);
                 }
             }
@@ -310,10 +334,8 @@ impl Trial<'_> {
         let (ends, costs) =
             (ends.into_iter().map(Some).collect(), Costs { seconds, ..Costs::default() });
         let observed = Observed { ends, costs, peers, ..Observed::default() };
-        let (mut run, gaps) =
-            (Run::new(self.point, run, &self.recorder, observed), Samples::new(gaps, 0).summary());
-        (run.detail.measures.resolution_p50_ms, run.detail.measures.resolution_p99_ms) =
-            (gaps.p50, gaps.p99);
+        let mut run = Run::new(self.point, run, &self.recorder, observed);
+        run.detail.measures.note_resolution(gaps);
         (run.result.messages_per_write, run.result.bytes_per_write) = (f64::NAN, f64::NAN);
         run
     }

@@ -75,6 +75,13 @@ impl Placement {
         after_failures(&quorums, self.nodes, failures)
     }
 
+    /// The most voters of one shard that do not run.
+    pub(super) fn voters_down(&self, hosts: &impl Hosts) -> usize {
+        let down =
+            |shard: &Holders| shard.voters.iter().filter(|it| hosts.id(**it).is_none()).count();
+        self.shards.iter().map(down).max().unwrap_or(0)
+    }
+
     /// Updates the key counts.
     pub(super) fn count_keys(&mut self, hosts: &(impl Hosts + ?Sized)) {
         for shard in &mut self.shards {
@@ -96,8 +103,9 @@ impl Holders {
     /// The node that is primary by its own account.
     pub(super) fn primary(&self, hosts: &impl Hosts) -> Option<usize> {
         let is_primary = |it: &Shard, _| it.strong_status().primary == Some(it.config().node);
-        self.voters
+        self.replicas
             .iter()
+            .filter(|_| !self.voters.is_empty())
             .copied()
             .find(|node| hosts.look(*node, self.id, is_primary) == Some(true))
     }

@@ -28,6 +28,8 @@ pub(crate) struct Point {
     /// Present only if layouts are compared.
     pub(crate) shape: Option<Shape>,
     pub(crate) conditions: Conditions,
+    /// Whether each write has its own key. An overwritten write need not spread, nor be fetched by a joiner.
+    pub(super) has_distinct_keys: bool,
 }
 
 /// The axes that [`Configuration`] lacks, as JSON holds them.
@@ -52,9 +54,18 @@ pub(crate) struct Conditions {
     pub(crate) classic: bool,
     /// The chosen faults, as `--down` takes them, with spaces between.
     pub(crate) faults: Option<String>,
+    /// The value of `--voters`, in strong mode.
+    pub(crate) voters_wanted: Option<usize>,
+    /// The shell command that runs in place of each node.
+    pub(crate) program: Option<String>,
 }
 
 impl Conditions {
+    /// The store or program that is measured in place of Quorumor's nodes.
+    pub(super) fn outsider(&self) -> Option<&str> {
+        self.store.as_deref().or(self.program.as_deref())
+    }
+
     /// Whether gossip depends on the fan-out.
     pub(super) fn has_fanout(&self, is_eager: bool) -> bool {
         self.classic || is_eager && self.rumor.is_none() && self.topology == Topology::Mesh
@@ -94,6 +105,7 @@ impl Point {
             configuration: configuration.clone(),
             clock: Clock::default(),
             shape: None,
+            has_distinct_keys: false,
             conditions: Conditions { topology, ..Conditions::default() },
         };
         configuration.profile.faults.iter().for_each(|fault| point.add_fault(*fault));
@@ -128,7 +140,7 @@ impl Point {
     }
 
     pub(super) fn voters(&self) -> usize {
-        self.founders().min(VOTERS_DEFAULT)
+        self.founders().min(self.conditions.voters_wanted.unwrap_or(VOTERS_DEFAULT))
     }
 
     pub(super) fn graph(&self) -> Option<Graph> {
@@ -197,10 +209,10 @@ impl Point {
 
 impl fmt::Display for Point {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Conditions { topology, loss_percent, down, rumor, guarantee, joiner, store, .. } =
+        let Conditions { topology, loss_percent, down, rumor, guarantee, joiner, .. } =
             &self.conditions;
-        if let Some(store) = store {
-            return f.write_str(&printable(store));
+        if let Some(name) = self.conditions.outsider() {
+            return f.write_str(&printable(name));
         }
         let more = [
             guarantee.map(|it| it.to_string()),

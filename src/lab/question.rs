@@ -1,14 +1,15 @@
-//! The questions that a comparison answers, each with three numbers. Text and HTML reports lead with the first.
+//! The questions that a comparison answers. Text and HTML reports lead with the first.
 
 use std::collections::BTreeSet;
 
-use super::format::short;
+use super::metric::EVERYWHERE;
 use super::metric::{
     AVAILABLE, BYTES, CATCH_UP, CATCH_UP_BYTES, LONGEST_WAIT, MESSAGES, MISSED, Metric, READER,
     REPAIRED, RESOLUTION, ROUNDS, STALE, TAIL, TO_ALL, WORST, WRITER,
 };
 use super::row::{Row, split_by};
 use super::sweep::Swept;
+use crate::text::counted;
 use crate::text::printable;
 
 /// From this many sizes on, they are a sweep.
@@ -17,6 +18,8 @@ const SIZES_MIN: usize = 3;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Topic {
     Stores,
+    Programs,
+    Voters,
     Fault,
     TradeOff,
     Rumor,
@@ -31,20 +34,8 @@ pub(super) struct Question<'a> {
     pub(super) rows: Vec<&'a Row>,
 }
 
-/// A value with its unit, what it is, and whose.
-pub(super) struct Number {
-    pub(super) value: String,
-    pub(super) meaning: String,
-    pub(super) row: String,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Extreme {
-    /// The lowest time or cost among the rows that did all the work.
-    Best,
-    Lowest,
-    Highest,
-}
+/// Rows that differ only in a swept value, each with that value, in ascending order.
+pub(super) type Curve<'a> = Vec<(f64, &'a Row)>;
 
 impl<'a> Question<'a> {
     /// All questions, the most specific first. Of those on one topic, the last setting comes first: by default it is
@@ -61,17 +52,27 @@ impl<'a> Question<'a> {
         let at = usize::from(topics.first() == Some(&Topic::Sweep(Swept::Missed)));
         topics.splice(
             at..at,
-            [Topic::Stores, Topic::Fault, Topic::TradeOff, Topic::Rumor, Topic::Topology],
+            [
+                Topic::Stores,
+                Topic::Programs,
+                Topic::Fault,
+                Topic::TradeOff,
+                Topic::Rumor,
+                Topic::Topology,
+            ],
         );
         let ask =
             |topic: Topic| settings.iter().filter_map(move |(_, rows)| Self::new(topic, rows));
         let specific: Vec<_> = topics.into_iter().flat_map(ask).collect();
         let profiles = split_by(rows, |row| row.summary.profile.clone());
-        let sizes = profiles
-            .iter()
-            .rev()
-            .filter_map(|(_, rows)| Self::new(Topic::Sweep(Swept::Nodes), rows));
-        sizes
+        let across_sizes =
+            |topic| profiles.iter().rev().filter_map(move |(_, rows)| Self::new(topic, rows));
+        let voters: Vec<_> = across_sizes(Topic::Voters).collect();
+        if !voters.is_empty() {
+            let others = specific.into_iter().filter(|it| it.topic != Topic::Sweep(Swept::Down));
+            return voters.into_iter().chain(others).collect();
+        }
+        across_sizes(Topic::Sweep(Swept::Nodes))
             .chain(if specific.is_empty() { ask(Topic::Modes).collect() } else { specific })
             .collect()
     }
@@ -80,6 +81,11 @@ impl<'a> Question<'a> {
         let sizes: BTreeSet<_> = all.iter().map(|row| row.summary.nodes).collect();
         let applies = |row: &&Row| match topic {
             Topic::Stores => row.totals.conditions.store.is_some(),
+            Topic::Programs => all.iter().any(|it| it.totals.conditions.program.is_some()),
+            Topic::Voters => {
+                row.swept.contains(&Swept::Down)
+                    && all.iter().any(|it| it.totals.conditions.voters_wanted.is_some())
+            }
             Topic::Fault => all.iter().any(|it| it.totals.conditions.faults.is_some()),
             Topic::Sweep(Swept::Nodes) => {
                 sizes.len() >= SIZES_MIN
@@ -88,7 +94,9 @@ impl<'a> Question<'a> {
             }
             Topic::TradeOff => all.iter().any(|it| it.totals.conditions.guarantee.is_some()),
             Topic::Rumor => row.totals.conditions.rumor.is_some(),
-            Topic::Topology => row.names_topology,
+            Topic::Topology => {
+                row.names_topology && all.iter().all(|it| it.totals.conditions.program.is_none())
+            }
             Topic::Sweep(Swept::Missed) => row.value(Swept::Missed).is_some(),
             Topic::Sweep(axis) => row
                 .value(axis)
@@ -101,14 +109,9 @@ impl<'a> Question<'a> {
 
     pub(super) fn title(&self) -> String {
         let question = match self.topic {
-            Topic::Stores => return "How soon does each store have a write everywhere?".to_owned(),
-            Topic::Sweep(axis @ Swept::Nodes) => {
-                return format!(
-                    "{} ({})",
-                    axis.titles().2,
-                    printable(&self.rows[0].summary.profile)
-                );
-            }
+            Topic::Stores => "How soon does each store have a write everywhere?",
+            Topic::Programs => "How does your protocol compare?",
+            Topic::Voters => "How many failures do 2f+1 voters survive?",
             Topic::Fault => "What happens when a node fails?",
             Topic::TradeOff => "What lies between eventual and strong?",
             Topic::Rumor => "How many nodes does a rumor miss?",
@@ -116,17 +119,57 @@ impl<'a> Question<'a> {
             Topic::Sweep(axis) => axis.titles().2,
             Topic::Modes => "How long does a write take, and what does it cost?",
         };
-        format!("{question} ({})", self.rows[0].setting())
+        format!("{question} ({})", self.setting())
+    }
+
+    /// What all rows have in common.
+    pub(super) fn setting(&self) -> String {
+        match self.topic {
+            Topic::Stores => "seen from outside".to_owned(),
+            Topic::Voters | Topic::Sweep(Swept::Nodes) => printable(&self.rows[0].summary.profile),
+            _ => match self.rows[0].totals.conditions.down {
+                down @ 1.. if self.rows.iter().all(|it| it.totals.conditions.down == down) => {
+                    format!("{}, {down} down", self.rows[0].setting())
+                }
+                _ => self.rows[0].setting(),
+            },
+        }
+    }
+
+    /// The axis of its curves.
+    pub(super) fn axis(&self) -> Option<Swept> {
+        match self.topic {
+            Topic::Sweep(axis) => Some(axis),
+            Topic::Voters => Some(Swept::Down),
+            _ => None,
+        }
+    }
+
+    /// The curves along an axis, with their names.
+    pub(super) fn curves(&self, axis: Swept) -> Vec<(String, Curve<'a>)> {
+        let points = self.rows.iter().filter_map(|row| Some((row.value(axis)?, *row)));
+        let size = |row| if axis == Swept::Nodes { String::new() } else { self.size_suffix(row) };
+        let mut all =
+            split_by(points, |(_, row)| row.label(Some(axis)) + &row.layout_suffix() + &size(row));
+        all.iter_mut().for_each(|(_, curve)| curve.sort_by(|one, other| one.0.total_cmp(&other.0)));
+        all
+    }
+
+    fn size_suffix(&self, row: &Row) -> String {
+        let nodes = row.summary.nodes;
+        let is_known = row.totals.conditions.voters_wanted == Some(nodes)
+            || self.rows.iter().all(|it| it.summary.nodes == nodes);
+        if is_known { String::new() } else { format!(", {}", counted(nodes, "node")) }
     }
 
     /// What tells a row from the others here.
     pub(super) fn name(&self, row: &Row) -> String {
-        match self.topic {
-            Topic::Sweep(axis @ Swept::Nodes) => {
-                format!("{}, {}{}", row.variant(), axis.label(row.summary.nodes as f64), row.mark())
-            }
-            _ => row.variant() + row.mark(),
-        }
+        self.subject(row) + &row.voters_suffix() + row.mark()
+    }
+
+    /// The name of a row within a sentence.
+    pub(super) fn subject(&self, row: &Row) -> String {
+        row.variant() + &self.size_suffix(row)
     }
 
     /// Whether it needs a table of its own.
@@ -147,7 +190,8 @@ impl<'a> Question<'a> {
             Topic::Rumor => &[MISSED, REPAIRED, MESSAGES, BYTES],
             Topic::Topology => &[TO_ALL, WORST, MESSAGES, BYTES],
             Topic::Sweep(Swept::Missed) => &[CATCH_UP, CATCH_UP_BYTES],
-            Topic::Sweep(Swept::Down) => &[TO_ALL, TAIL, AVAILABLE, MESSAGES],
+            Topic::Programs => &[WRITER, TO_ALL, EVERYWHERE, MESSAGES],
+            Topic::Voters | Topic::Sweep(Swept::Down) => &[TO_ALL, TAIL, AVAILABLE, MESSAGES],
             _ if self.counts_rounds() => &[ROUNDS, TO_ALL, MESSAGES, BYTES],
             Topic::Sweep(_) => &[TO_ALL, TAIL, MESSAGES, BYTES],
             Topic::Modes => &[WRITER, TO_ALL, STALE, MESSAGES],
@@ -159,83 +203,6 @@ impl<'a> Question<'a> {
             .collect();
         all.dedup_by_key(|it| it.title);
         all
-    }
-
-    pub(super) fn numbers(&self) -> [Number; 3] {
-        let best = |metric| self.extreme(metric, Extreme::Best);
-        let high =
-            |it: Metric| self.extreme(it.notable_tail(&self.rows).unwrap_or(it), Extreme::Highest);
-        let (served, metrics) = (self.extreme(AVAILABLE, Extreme::Lowest), self.metrics());
-        match self.topic {
-            Topic::Fault => [high(LONGEST_WAIT), served, high(WORST)],
-            _ if self.rivals().len() == 1 && metrics.len() >= 3 => {
-                [0, 1, 2].map(|at| self.extreme(metrics[at], Extreme::Highest))
-            }
-            Topic::Stores => [best(TO_ALL), high(TO_ALL), high(RESOLUTION)],
-            Topic::TradeOff => [high(WRITER), high(STALE), served],
-            Topic::Rumor => [high(MISSED), best(MISSED), high(REPAIRED)],
-            Topic::Topology => [best(WORST), high(WORST), best(MESSAGES)],
-            Topic::Sweep(Swept::Missed) => [best(CATCH_UP), high(CATCH_UP), high(CATCH_UP_BYTES)],
-            Topic::Sweep(Swept::Down) => [served, best(TO_ALL), high(TAIL)],
-            _ if self.rows.iter().all(|row| row.totals.conditions.classic) => {
-                [best(ROUNDS), high(ROUNDS), best(MESSAGES)]
-            }
-            Topic::Modes if self.counts_rounds() => [best(TO_ALL), high(TO_ALL), best(MESSAGES)],
-            Topic::Sweep(_) => [best(TO_ALL), high(TO_ALL), best(MESSAGES)],
-            Topic::Modes => [best(TO_ALL), high(WRITER), high(STALE)],
-        }
-    }
-
-    /// Only rows of the largest size compete: that a small cluster is faster says nothing.
-    fn rivals(&self) -> Vec<&'a Row> {
-        let largest = self.rows.iter().map(|row| row.summary.nodes).max();
-        let mut rivals = self.rows.clone();
-        rivals.retain(|row| self.topic == Topic::Stores || Some(row.summary.nodes) == largest);
-        rivals
-    }
-
-    fn extreme(&self, metric: Metric, extreme: Extreme) -> Number {
-        let rivals = self.rivals();
-        let competes = |row: &&&Row| extreme != Extreme::Best || row.totals.complete;
-        let ranked: Vec<_> = rivals
-            .iter()
-            .filter(competes)
-            .filter_map(|row| Some((metric.value(row)?, *row)))
-            .collect();
-        let sign = if extreme == Extreme::Highest { -1.0 } else { 1.0 };
-        let Some(&(value, row)) =
-            ranked.iter().min_by(|one, other| (sign * one.0).total_cmp(&(sign * other.0)))
-        else {
-            let row = if rivals.iter().any(|row| competes(&row)) {
-                "no measurement"
-            } else {
-                "no complete row"
-            };
-            return Number {
-                value: "-".to_owned(),
-                meaning: metric.title.to_owned(),
-                row: row.to_owned(),
-            };
-        };
-        let equal = ranked.iter().filter(|it| short(it.0) == short(value)).count();
-        let rank = match extreme {
-            _ if equal == rivals.len() => "",
-            Extreme::Highest => ", highest",
-            _ if rivals.iter().all(|row| competes(&row)) => ", lowest",
-            _ => ", lowest of the complete rows",
-        };
-        let size =
-            (rivals.len() < self.rows.len()).then(|| format!(" at {} nodes", row.summary.nodes));
-        let name = row.variant() + row.mark();
-        Number {
-            value: metric.text(row),
-            meaning: format!("{}{}{rank}", metric.title, size.unwrap_or_default()),
-            row: match equal {
-                1 => name,
-                _ if equal == rivals.len() => "all of them".to_owned(),
-                _ => format!("{name} and {} more", equal - 1),
-            },
-        }
     }
 
     /// How to read the answer.
@@ -279,9 +246,14 @@ impl<'a> Question<'a> {
                 "Loss applies to packets. QUIC resends them, and a resent packet is no new message. \
                  The simulator resends them too, after a timeout and without congestion control."
             }
-            Topic::Sweep(Swept::Down) => {
-                "Random nodes crash as the load begins, and the others notice after about 2 s. \
-                 Times count the nodes that are up at the end."
+            Topic::Voters | Topic::Sweep(Swept::Down) => {
+                "Random nodes crash as the load begins. Strong mode needs a majority of its voters: \
+                 at most 5 nodes unless --voters says more, or the replicas of a shard. Times \
+                 count the nodes that are up at the end."
+            }
+            Topic::Programs => {
+                "On every node: the writes that all nodes held at the end. Theory is flooding: the \
+                 links' latency times the hops to the farthest node."
             }
             _ if self.counts_rounds() => {
                 "In a classic round every node calls fan-out random peers at once. Rounds are those of \

@@ -1,5 +1,7 @@
 //! How the rows of one comparison differ from those of another.
 
+use std::collections::BTreeSet;
+
 use super::baseline::Change;
 use super::metric::{BYTES, CATCH_UP, CATCH_UP_BYTES, Metric, TAIL, TO_ALL, WRITER};
 use super::row::Row;
@@ -20,9 +22,19 @@ impl Ratios {
         };
         let axes: Vec<_> =
             a.first().into_iter().chain(b.first()).flat_map(|row| &row.swept).collect();
+        // A file's only program is taken for a version of the other's, whatever its command.
+        let programs = |rows: &[Row]| {
+            BTreeSet::from_iter(rows.iter().flat_map(|it| &it.totals.conditions.program)).len()
+        };
+        let are_versions = (programs(a), programs(b)) == (1, 1);
+        let terms = |row: &Row| {
+            let mut conditions = row.totals.conditions.clone();
+            conditions.program.iter_mut().filter(|_| are_versions).for_each(String::clear);
+            (row.totals.clock, row.shape(), conditions)
+        };
         let is_like = |one: &Row, other: &Row| {
             one.summary.name() == other.summary.name()
-                && one.runs[0].detail.is_like(&other.runs[0].detail)
+                && terms(one) == terms(other)
                 && axes.iter().all(|axis| one.value(**axis) == other.value(**axis))
         };
         let line = |row: &Row| {

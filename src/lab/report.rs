@@ -23,6 +23,7 @@ use super::metric::{CATCH_UP, CATCH_UP_BYTES, TO_ALL};
 use super::point::Conditions;
 use super::ratios::{self, change};
 use super::result::{RunResult, Summarised, Verdict};
+use super::row::pooled;
 use super::row::{Row, Totals};
 use super::run::{Detail, Measurements, Run};
 use super::statistics::Spread;
@@ -32,7 +33,7 @@ use super::threshold::{Finding, Threshold};
 use crate::text::printable;
 
 /// The latest version of the JSON and CSV formats. Reports without one have version 1.
-pub(super) const FORMAT_VERSION: u32 = 4;
+pub(super) const FORMAT_VERSION: u32 = 5;
 
 /// The definitions that stand under every table and in every JSON.
 pub const DEFINITIONS: &[(&str, &str)] = &[
@@ -51,7 +52,8 @@ pub const DEFINITIONS: &[(&str, &str)] = &[
     (
         "available, gap",
         "the share of the writes that were acknowledged within a second of their issue, in per \
-         cent, and the longest time, from the first issue on, in which none was acknowledged",
+         cent, and the longest time, from the first issue on, in which none was acknowledged; \
+         both over all runs",
     ),
     (
         "percentiles",
@@ -211,7 +213,7 @@ impl Report {
         baseline: Option<&Baseline>,
     ) -> Self {
         let Measurements { runs, mut notes, command } = measurements;
-        notes.extend(missed_partitions(config).chain(absent_nodes(config)));
+        notes.extend(missed_partitions(config, &runs).chain(absent_nodes(config)));
         let rows = Row::group(&runs);
         let (runs, details): (Vec<_>, _) =
             runs.into_iter().map(|run| (run.result, run.detail)).unzip();
@@ -308,7 +310,8 @@ impl Report {
     /// An earlier reader would take runs that differ only in their conditions for repetitions.
     fn format_version(&self) -> u32 {
         let needs = |detail: &Detail| match &detail.conditions {
-            it if it.classic || it.faults.is_some() || it.store.is_some() => FORMAT_VERSION,
+            it if it.program.is_some() || it.voters_wanted.is_some() => FORMAT_VERSION,
+            it if it.classic || it.faults.is_some() || it.store.is_some() => 4,
             it if *it != Conditions::default() => 3,
             _ => 2,
         };
@@ -340,6 +343,8 @@ impl Report {
         names.extend(swept.contains(&Swept::Missed).then_some("joiner"));
         let has_faults = self.rows.iter().any(|row| row.totals.conditions.faults.is_some());
         names.extend(has_faults.then_some("faults"));
+        let has_voters = self.rows.iter().any(|row| row.totals.measures.voters.is_some());
+        names.extend(has_voters.then_some("voters down"));
         let mut rows = Vec::new();
         for more in &self.rows {
             let (found, conditions) = (&more.summary, &more.totals.conditions);
@@ -347,13 +352,17 @@ impl Report {
             let mut row = vec![
                 printable(&found.profile),
                 found.nodes.to_string(),
-                conditions.store.as_ref().map_or(more.method().to_string(), |_| "-".to_owned()),
+                conditions.outsider().map_or(more.method().to_string(), |_| "-".to_owned()),
             ];
             row.extend(modes.then(|| more.level()));
             row.push(found.verdict.word().to_owned());
             row.extend([to_all.p50, to_all.p90, to_all.p99, to_all.max.worst()].map(median));
             row.extend([found.ack_ms.p50, found.ack_ms.p99].map(median));
-            row.extend([found.acked_per_second, found.available_percent, found.gap_ms].map(median));
+            row.extend([
+                median(pooled(&more.runs, |it| Some(it.result.acked_per_second))),
+                more.available(),
+                median(found.gap_ms.worst()),
+            ]);
             row.extend(more.costs().map(median));
             row.push(found.conflicts.to_string());
             if several {
@@ -366,10 +375,8 @@ impl Report {
             }
             if has_details {
                 row.resize(earlier, "-".to_owned());
-                let clock = conditions
-                    .store
-                    .as_ref()
-                    .map_or(more.totals.clock.to_string(), |_| "-".to_owned());
+                let clock =
+                    conditions.outsider().map_or(more.totals.clock.to_string(), |_| "-".to_owned());
                 row.extend([found.converge_ms.p50, found.converge_ms.p99].map(median));
                 row.extend([more.stale(), clock, more.older_won()]);
                 row.push(if more.totals.saturated { "yes" } else { "no" }.to_owned());
@@ -382,6 +389,12 @@ impl Report {
                 row.extend(
                     has_faults
                         .then(|| conditions.faults.as_deref().unwrap_or("-").replace(' ', ",")),
+                );
+                let voters = more.totals.measures.voters_down.zip(more.totals.measures.voters);
+                row.extend(
+                    has_voters.then(|| {
+                        voters.map_or("-".to_owned(), |(down, all)| format!("{down}/{all}"))
+                    }),
                 );
             }
             rows.push(row);
@@ -416,7 +429,10 @@ impl Report {
             let mut row = vec![
                 printable(&summary.profile),
                 summary.nodes.to_string(),
-                now.method().to_string(),
+                now.totals
+                    .conditions
+                    .outsider()
+                    .map_or(now.method().to_string(), |_| "-".to_owned()),
                 match now.is_plain() {
                     true => now.level() + &now.clock_suffix() + &now.layout_suffix(),
                     false => now.variant(),
@@ -462,16 +478,15 @@ impl Report {
 
     fn write_findings(&self, text: &mut String) {
         for row in self.rows.iter().filter(|row| row.summary.verdict != Verdict::Ok) {
-            let found = &row.summary;
             let _ = writeln!(
                 text,
-                "{}: {}: {} lost, {} diverged, {} unfinished of {} writes in the worst run",
-                found.verdict.word(),
+                "{}: {}: {} lost, {} diverged, {} unfinished of {} writes",
+                row.summary.verdict.word(),
                 row.name(),
-                found.lost,
-                found.diverged,
-                found.unfinished,
-                found.writes
+                row.total(|it| it.lost),
+                row.total(|it| it.diverged),
+                row.total(|it| it.unfinished),
+                row.total(|it| it.writes)
             );
         }
         for Crossed { condition, configuration } in &self.crossed {
@@ -486,7 +501,7 @@ impl Report {
         let config = &self.config;
         let shared = format!(
             "Times in ms{}. n = {} writes in each run, {} per second over all nodes, open-loop, \
-             to {} keys, values of {} bytes; rounds every {} ms{}; unfinished after {} s.",
+             to {} keys, values of {} bytes; rounds every {} ms{}; unfinished after {} s.{}",
             if config.runs > 1 {
                 format!(", medians over {} runs (their range beside them)", config.runs)
             } else {
@@ -499,6 +514,7 @@ impl Report {
             short(super::statistics::milliseconds(config.interval)),
             if config.simulate { ", in virtual time" } else { ", real QUIC links" },
             config.deadline.as_secs_f64(),
+            finding::batching(&self.rows),
         );
         let method = finding::method(&self.rows).filter(|_| {
             !self.rows.iter().all(|row| row.is_plain() && row.runs.len() == config.runs)
@@ -530,14 +546,22 @@ pub(super) fn definitions<'a>(
 }
 
 /// A note for each profile whose first partition comes after the last write.
-fn missed_partitions(config: &CompareConfig) -> impl Iterator<Item = String> {
+fn missed_partitions(config: &CompareConfig, runs: &[Run]) -> impl Iterator<Item = String> {
     config.links.iter().filter_map(|links| {
-        let cut = links.profile.first_cut().filter(|cut| *cut >= config.issuing())?;
+        let cut = links.profile.first_cut()?.as_secs_f64();
+        let own =
+            || runs.iter().map(|it| &it.result).filter(|it| it.profile == links.profile.name());
+        if own().any(|it| it.writes as f64 / it.rate > cut) {
+            return None;
+        }
+        let effect = match own().any(|it| it.seconds > cut) {
+            true => "The partition met only the writes that were still spreading",
+            false => "No partition was met",
+        };
         Some(format!(
-            "No partition was met: {} cuts its links after {} s, when all writes had been \
+            "{effect}: {} cuts its links after {cut} s, when all writes had been \
              issued; more --writes show it.",
-            printable(links.profile.name()),
-            cut.as_secs_f64()
+            printable(links.profile.name())
         ))
     })
 }

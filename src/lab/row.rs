@@ -5,7 +5,7 @@ use serde::Serialize;
 use super::axes::{Level, Method};
 use super::caveats;
 use super::config::{Consistency, Spreading};
-use super::format::number;
+use super::format::share;
 use super::inversions::Inversions;
 use super::layouts::{Footprint, Shape};
 use super::measures::Measures;
@@ -18,6 +18,7 @@ use super::statistics::Spread;
 use super::sweep::Swept;
 use crate::protocol::clock::Clock;
 use crate::protocol::profile::topology::Topology;
+use crate::text::counted;
 use crate::text::printable;
 
 /// The repeated runs of one configuration.
@@ -43,6 +44,8 @@ pub(super) struct Totals {
     pub(super) saturated: bool,
     /// Whether every write was acknowledged and reached all live replicas. Only such a row can be named best.
     pub(super) complete: bool,
+    /// The share of the writes of all runs that was acknowledged within a second.
+    pub(super) served_percent: Option<f64>,
     /// What a reader must know beside the numbers.
     pub(super) caveats: Vec<String>,
     pub(super) stale_reads: Option<StaleReads>,
@@ -74,7 +77,7 @@ impl Row {
         let details = || runs.iter().map(|run| &run.detail);
         let busy_percent = details().filter_map(|it| it.busy_percent).reduce(f64::max);
         let Run { result: first, detail: Detail { conditions, .. }, .. } = &runs[0];
-        let measures = Measures::median(&details().map(|it| it.measures).collect::<Vec<_>>());
+        let measures = Measures::over(&details().map(|it| it.measures).collect::<Vec<_>>());
         let saturation = caveats::saturation(&runs[0], &summary, busy_percent, &measures);
         let shortfall = caveats::shortfall(&runs);
         let totals = Totals {
@@ -88,8 +91,15 @@ impl Row {
             busy_percent,
             saturated: saturation.is_some(),
             complete: shortfall.is_none(),
+            served_percent: pooled(&runs, |it| Some(it.result.available_percent)).median,
             caveats: shortfall
                 .into_iter()
+                .chain(
+                    details()
+                        .map(|it| it.findings.clone())
+                        .find(|it| !it.is_empty())
+                        .unwrap_or_default(),
+                )
                 .chain(saturation)
                 .chain(caveats::of_method(&runs[0], &summary, swept))
                 .collect(),
@@ -100,7 +110,10 @@ impl Row {
             ),
         };
         let gossips = summary.consistency == Consistency::Eventual;
-        let (names_clock, names_topology) = (has_clocks && gossips, has_topologies && gossips);
+        let (names_clock, names_topology) = (
+            has_clocks && gossips && totals.conditions.program.is_none(),
+            has_topologies && gossips,
+        );
         Self { summary, totals, runs, names_clock, names_topology, swept: swept.to_vec() }
     }
 
@@ -121,11 +134,11 @@ impl Row {
         }
     }
 
-    /// The value of `--consistency`, or the name of a store.
+    /// The value of `--consistency`, or the name of a store or program.
     pub(super) fn level(&self) -> String {
-        let Conditions { store, guarantee, .. } = &self.totals.conditions;
-        let level = Level { mode: self.summary.consistency, guarantee: *guarantee };
-        store.as_deref().map_or(level.to_string(), printable)
+        let level =
+            Level { mode: self.summary.consistency, guarantee: self.totals.conditions.guarantee };
+        self.totals.conditions.outsider().map_or(level.to_string(), printable)
     }
 
     pub(super) fn value(&self, axis: Swept) -> Option<f64> {
@@ -139,7 +152,10 @@ impl Row {
 
     /// Messages and bytes per write, which cannot be counted from outside, and mean nothing if no write succeeded.
     pub(super) fn costs(&self) -> [Spread; 2] {
-        let costs = [self.summary.messages_per_write, self.summary.bytes_per_write];
+        let costs = [
+            pooled(&self.runs, |it| Some(it.result.messages_per_write)),
+            pooled(&self.runs, |it| Some(it.result.bytes_per_write)),
+        ];
         if self.totals.conditions.store.is_some() || self.summary.samples == 0 {
             Default::default()
         } else {
@@ -172,17 +188,20 @@ impl Row {
 
     /// The variant without its layout, and `without` one of its axes.
     pub(super) fn label(&self, without: Option<Swept>) -> String {
-        let Conditions { topology, joiner, store, .. } = &self.totals.conditions;
-        let mut parts = vec![match self.is_strong() || store.is_some() {
+        let conditions @ Conditions { topology, joiner, .. } = &self.totals.conditions;
+        let mut parts = vec![match self.is_strong() || conditions.outsider().is_some() {
             true => self.level(),
             false => format!("{} {}{}", self.level(), self.method(), self.clock_suffix()),
         }];
         parts.extend(self.names_topology.then(|| topology.to_string()));
         parts.extend(joiner.map(|it| it.to_string()));
-        parts.extend(
-            self.totals.conditions.faults.iter().map(|it| format!("{} down", printable(it))),
-        );
-        let axes = self.swept.iter().filter(|axis| Some(**axis) != without);
+        parts.extend(conditions.voters_wanted.map(|it| counted(it, "voter")));
+        let faults: Vec<_> =
+            conditions.chosen_faults().iter().map(|it| format!("{it:#} ")).collect();
+        parts.extend((!faults.is_empty()).then(|| faults.concat() + "down"));
+        let is_implied =
+            |axis: Swept| axis == Swept::Down && conditions.down == 0 && !faults.is_empty();
+        let axes = self.swept.iter().filter(|axis| Some(**axis) != without && !is_implied(**axis));
         parts.extend(axes.filter_map(|axis| Some(axis.label(self.value(*axis)?))));
         parts.join(", ")
     }
@@ -205,9 +224,37 @@ impl Row {
 
     /// The percentage of stale reads, as a table cell.
     pub(super) fn stale(&self) -> String {
-        match self.totals.stale_reads {
-            Some(StaleReads { stale: 0, .. }) => "0".to_owned(),
-            reads => number(reads.map(StaleReads::percent)),
+        self.totals.stale_reads.map_or("-".to_owned(), |it| share(it.percent()))
+    }
+
+    /// The percentage of writes acknowledged within a second, as a table cell.
+    pub(super) fn available(&self) -> String {
+        self.totals.served_percent.map_or("-".to_owned(), share)
+    }
+
+    /// A count over all runs.
+    pub(super) fn total(&self, count: fn(&RunResult) -> usize) -> usize {
+        self.runs.iter().map(|it| count(&it.result)).fold(0, usize::saturating_add)
+    }
+
+    /// Follows the name of a strong row: its voters, and how many of them failed.
+    pub(super) fn voters_suffix(&self) -> String {
+        let Some(voters) = self.totals.measures.voters.map(|it| counted(it, "voter")) else {
+            return String::new();
+        };
+        let down = || self.runs.iter().filter_map(|it| it.detail.measures.voters_down);
+        let conditions = &self.totals.conditions;
+        match (down().min().unwrap_or(0), down().max().unwrap_or(0)) {
+            (least, _)
+                if conditions.voters_wanted.is_some()
+                    && least == conditions.down
+                    && conditions.faults.is_none() =>
+            {
+                String::new()
+            }
+            _ if conditions.down == 0 && conditions.faults.is_none() => format!(": {voters}"),
+            (least, most) if least < most => format!(": {least} to {most} of {voters} down"),
+            (_, most) => format!(": {most} of {voters} down"),
         }
     }
 
@@ -229,6 +276,14 @@ impl Row {
     pub(super) fn mark(&self) -> &'static str {
         if self.totals.complete { "" } else { " (incomplete)" }
     }
+}
+
+/// A share or a cost per write, over the writes of all `runs`.
+pub(super) fn pooled<'a>(
+    runs: impl IntoIterator<Item = &'a Run>,
+    value: fn(&Run) -> Option<f64>,
+) -> Spread {
+    Spread::pooled(runs.into_iter().map(|run| (value(run), run.result.writes)))
 }
 
 /// Splits items by a key, in the order in which each key first occurs.

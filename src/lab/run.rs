@@ -58,6 +58,9 @@ pub(crate) struct Detail {
     /// Present only if layouts are compared.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) layout: Option<Footprint>,
+    /// What a program got wrong, with examples.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) findings: Vec<String>,
     #[serde(flatten)]
     pub(super) conditions: Conditions,
     #[serde(flatten)]
@@ -99,7 +102,8 @@ impl Run {
         );
         result.verdict = Verdict::of(&measured, point.may_refuse());
         let history = recorder.history(&observed.ends);
-        let has_reads = point.is_strong() || conditions.reads_back || conditions.store.is_some();
+        let has_reads =
+            point.is_strong() || conditions.reads_back || conditions.outsider().is_some();
         let staleness = match is_whole && !has_reads {
             true => Staleness::of_replicas(&history),
             false if point.shape.is_some() && !has_reads => {
@@ -123,6 +127,7 @@ impl Run {
                 }
             }),
             layout: None,
+            findings: Vec::new(),
             conditions: conditions.clone(),
             measures: Measures::of_spreading(point, &history, &observed, !is_whole),
         };
@@ -148,6 +153,11 @@ impl Run {
             hop,
             classic,
         })
+    }
+
+    /// The percentage of clients that were served within a second: their write, and their read if they make one.
+    pub(super) fn served_percent(&self) -> Option<f64> {
+        self.detail.measures.pairs_available_percent.or(Some(self.result.available_percent))
     }
 
     /// Whether both are runs of one row.

@@ -5,7 +5,7 @@
 //! measured is the protocol over the links. The same seed gives the same numbers on every machine.
 
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -27,10 +27,10 @@ use crate::protocol::config::FANOUT_DEFAULT;
 use crate::protocol::id::{NodeId, ShardId};
 use crate::protocol::operation::Answer;
 use crate::protocol::shard::Shard;
+use crate::protocol::shard::copies::{Copies, PATIENCE_FIRST};
 use crate::protocol::stamp::{Dot, Stamp};
 use crate::protocol::time::Time;
 use crate::protocol::wire::outcome::{Token, Written};
-use crate::server::replica::ask::{PATIENCE_FIRST, PATIENCE_MAX};
 use crate::sim::experiment::Experiment;
 use crate::sim::plan::{Settings, StrongSettings};
 use crate::sim::rig::{Extras, Heard, Rig};
@@ -49,7 +49,7 @@ pub(crate) fn measure_point(point: &Point, run: usize) -> Result<Run, RunError> 
         numbers: 0,
         waiting: BTreeMap::new(),
         replies: BTreeMap::new(),
-        holders: BTreeMap::new(),
+        copies: BTreeMap::new(),
     };
     let bed = Simulated { point, notes: &notes, state: RefCell::new(state) };
     let woken = Arc::new(Woken::default());
@@ -121,8 +121,8 @@ struct State {
     numbers: u64,
     waiting: BTreeMap<(Awaited, u64), Waker>,
     replies: BTreeMap<Token, Reply>,
-    /// The peers that have confirmed a write, for each open `WAIT`.
-    holders: BTreeMap<Token, BTreeSet<NodeId>>,
+    /// Each open `WAIT`.
+    copies: BTreeMap<Token, Copies>,
 }
 
 impl State {
@@ -146,8 +146,8 @@ impl State {
                 self.replies.insert(token, reply);
                 wake(&mut self.waiting, Awaited::Reply(token));
             }
-            Heard::Holds(token, peer) => {
-                self.holders.entry(token).and_modify(|peers| peers.extend([peer]));
+            Heard::Answer(token, answer) => {
+                self.copies.entry(token).and_modify(|it| it.hear(answer));
                 wake(&mut self.waiting, Awaited::Reply(token));
             }
         });
@@ -267,24 +267,24 @@ impl Testbed for Simulated<'_> {
             self.look(**it, written.shard, |shard, _| shard.holds(written.dot)) == Some(true)
         };
         let asker = *[node].iter().chain(replicas).find(is_holder).unwrap_or(&replicas[0]);
-        let (token, mut patience) = (Token(self.next_number()), PATIENCE_FIRST);
-        let mut is_enough = false;
-        self.state.borrow_mut().holders.insert(token, BTreeSet::new());
+        let (token, mut is_enough) = (Token(self.next_number()), false);
         while !is_enough {
-            for peer in replicas.iter().filter(|peer| **peer != asker).map(|peer| Rig::id(*peer)) {
-                if !self.state.borrow().holders[&token].contains(&peer) {
-                    self.act(asker, |rig| rig.ask(asker, written.shard, token, peer, written.dot));
-                }
+            {
+                let state = &mut *self.state.borrow_mut();
+                let copies =
+                    state.copies.entry(token).or_insert_with(|| Copies::new(token, written.dot));
+                state.rig.ask(asker, written.shard, copies);
+                state.hear(self.notes, asker);
             }
-            let enough = |state: &mut State| (state.holders[&token].len() >= count).then_some(true);
+            let enough =
+                |state: &mut State| (state.copies[&token].confirmed() >= count).then_some(true);
             let late = async {
-                self.sleep(patience).await;
+                self.sleep(PATIENCE_FIRST).await;
                 false
             };
             is_enough = future::or(self.wait(Awaited::Reply(token), enough), late).await;
-            patience = (patience * 2).min(PATIENCE_MAX);
         }
-        self.state.borrow_mut().holders.remove(&token);
+        self.state.borrow_mut().copies.remove(&token);
         let trip = (asker != node).then(|| self.state.borrow_mut().rig.round_trip(node, asker));
         self.sleep(trip.unwrap_or(Duration::ZERO)).await;
     }

@@ -150,6 +150,19 @@ impl Spread {
         }
     }
 
+    /// The range of a share or rate over runs, represented by its value for all their writes together.
+    /// Takes each run's value and writes.
+    pub(super) fn pooled(runs: impl Iterator<Item = (Option<f64>, usize)>) -> Self {
+        let runs: Vec<_> =
+            runs.filter_map(|(value, writes)| Some((value?, writes as f64))).collect();
+        let (sum, writes) =
+            runs.iter().fold((0.0, 0.0), |all, it| (all.0 + it.0 * it.1, all.1 + it.1));
+        Self {
+            median: Some(sum / writes).filter(|it| it.is_finite()),
+            ..Self::of_numbers(runs.iter().map(|it| it.0))
+        }
+    }
+
     /// The same range, represented by its worst run.
     pub(super) fn worst(self) -> Self {
         Self { median: self.max, ..self }

@@ -42,7 +42,7 @@ impl Swept {
     /// `None` if the run does not depend on this axis.
     pub(super) fn value(self, run: &Run) -> Option<f64> {
         let (result, conditions) = (&run.result, &run.detail.conditions);
-        let gossips = result.consistency == Consistency::Eventual;
+        let gossips = result.consistency == Consistency::Eventual && conditions.program.is_none();
         let fans_out = gossips && conditions.has_fanout(result.eager);
         match self {
             Self::Missed => conditions.joiner.map(|_| result.writes as f64),

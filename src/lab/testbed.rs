@@ -25,6 +25,8 @@ pub(crate) enum RunError {
          --nodes, or a faster profile"
     )]
     NotFormed,
+    #[error("interrupted")]
+    Interrupted,
 }
 
 /// Nodes to look into, by number. Each method gives `None` for a node that does not run.

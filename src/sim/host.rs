@@ -6,6 +6,7 @@
 
 mod partition;
 
+use crate::protocol::shard::copies::Copies;
 use crate::protocol::wire::outcome::{Outcome, Token};
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -245,6 +246,12 @@ impl Running<'_> {
     pub(super) fn input(&mut self, shard: ShardId, input: Input<'_>) {
         let Some(replica) = self.host.replica(shard) else { return };
         replica.shard.handle(self.now, input, &mut replica.output);
+        self.carry_out(shard);
+    }
+
+    pub(super) fn ask_for_copies(&mut self, shard: ShardId, copies: &mut Copies) {
+        let Some(replica) = self.host.replica(shard) else { return };
+        copies.ask(&mut replica.shard, self.now, &mut replica.output);
         self.carry_out(shard);
     }
 

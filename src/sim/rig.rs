@@ -10,7 +10,7 @@ use super::requests::{Command, Told};
 use super::setup::Setup;
 use super::tally::Count;
 use super::world::World;
-use crate::protocol::boundary::{Input, Reply, Request};
+use crate::protocol::boundary::Reply;
 use crate::protocol::clock::Clock;
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::cluster::table::Stored;
@@ -20,6 +20,7 @@ use crate::protocol::id::{NodeId, ShardId};
 use crate::protocol::operation::{Answer, Mode};
 use crate::protocol::overlay::Overlay;
 use crate::protocol::shard::Shard;
+use crate::protocol::shard::copies::Copies;
 use crate::protocol::stamp::{Dot, Stamp};
 use crate::protocol::time::Time;
 use crate::protocol::wire::outcome::Token;
@@ -46,8 +47,8 @@ pub(crate) enum Heard<'a> {
     Event(usize, &'a Event),
     /// The reply to a command, with its write; `None` if it was refused.
     Reply(Token, Option<(Answer, Option<(Stamp, Dot)>)>),
-    /// A peer that was asked about a write holds it.
-    Holds(Token, NodeId),
+    /// A peer says whether it holds a write.
+    Answer(Token, &'a Reply),
 }
 
 pub(crate) struct Rig {
@@ -126,17 +127,9 @@ impl Rig {
         self.world.with_host(node, |host| host.submit(vec![(token, Command::new(words))]));
     }
 
-    /// Lets a replica ask a peer whether it holds a write.
-    pub(crate) fn ask(
-        &mut self,
-        node: usize,
-        shard: ShardId,
-        token: Token,
-        peer: NodeId,
-        dot: Dot,
-    ) {
-        let request = Request::Ask { peer, dot: Some(dot) };
-        self.world.with_host(node, |host| host.input(shard, Input::Request(token, request)));
+    /// Has a replica send the questions of a wait that are due.
+    pub(crate) fn ask(&mut self, node: usize, shard: ShardId, copies: &mut Copies) {
+        self.world.with_host(node, |host| host.ask_for_copies(shard, copies));
     }
 
     /// Hands out what has come of the last step or request.
@@ -146,8 +139,8 @@ impl Rig {
             hear(Heard::Event(*node, event));
         }
         for (token, reply) in &effects.output.reply {
-            if let Reply::Answer { peer, covers: true, .. } = reply {
-                hear(Heard::Holds(*token, *peer));
+            if let Reply::Answer { .. } = reply {
+                hear(Heard::Answer(*token, reply));
             }
         }
         for (token, told) in effects.told.drain(..) {

@@ -4,7 +4,9 @@ use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use nix::sys::resource::{UsageWho, getrusage};
@@ -147,6 +149,40 @@ pub(crate) fn raise_open_files_max() {
         {
             return;
         }
+    }
+}
+
+/// Processes that are killed, with their descendants, when this is dropped or this process ends in any way.
+///
+/// The group's leader is a shell that waits for the end of its input.
+pub(crate) struct ProcessGroup(Child);
+
+impl ProcessGroup {
+    pub(crate) fn new() -> io::Result<Self> {
+        let mut leader = Command::new("/bin/sh");
+        leader
+            .args(["-c", "trap '' HUP INT TERM TTIN TTOU; read -r line; kill -KILL 0"])
+            .process_group(0);
+        leader.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().map(Self)
+    }
+
+    /// A shell that runs `line`. Pass its process to [`Self::adopt`].
+    pub(crate) fn shell(&self, line: &str) -> Command {
+        let mut shell = Command::new("/bin/sh");
+        shell.args(["-c", line]).process_group(self.0.id().cast_signed());
+        shell
+    }
+
+    /// Here a shell starts in the group.
+    pub(crate) fn adopt(&self, _process: u32) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl Drop for ProcessGroup {
+    fn drop(&mut self) {
+        // This closes the leader's input first, and fails only if the leader is gone.
+        let _ = self.0.wait();
     }
 }
 

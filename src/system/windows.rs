@@ -22,7 +22,7 @@ use windows_sys::Win32::Foundation::{
 use windows_sys::Win32::Storage::FileSystem::{FILE_FLAG_BACKUP_SEMANTICS, FILE_SHARE_DELETE};
 use windows_sys::Win32::System::Console::{CTRL_BREAK_EVENT, CTRL_C_EVENT, CTRL_LOGOFF_EVENT};
 
-pub(crate) use calls::{owns_console, usage, use_fine_timers};
+pub(crate) use calls::{ProcessGroup, owns_console, usage, use_fine_timers};
 
 use super::sddl;
 

@@ -11,6 +11,7 @@ use crate::cli::settings::parse;
 use crate::lab::axes::{Axes, Down, Level, Method};
 use crate::protocol::clock::Clock;
 use crate::protocol::profile::topology::Topology;
+use crate::protocol::strong::VOTERS_MAX;
 
 #[derive(Debug, Clone, Args)]
 #[command(mut_arg("consistency", |arg| arg.default_value(None).value_parser(value_parser!(Level)).help(CONSISTENCY_HELP)))]
@@ -48,7 +49,11 @@ fn with_lists(arg: Arg) -> Arg {
 /// What the command line allows for flags of [`CompareArgs`] beyond the types of its fields. A list is empty unless
 /// its flag was given.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Lists(pub(super) Axes);
+pub(super) struct Lists {
+    pub(super) axes: Axes,
+    /// Spells out each list that could be one number with a thousands separator.
+    pub(super) ambiguous: Vec<String>,
+}
 
 impl FromArgMatches for Lists {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
@@ -62,14 +67,27 @@ impl FromArgMatches for Lists {
                 .filter(|_| matches.value_source(flag) != Some(ValueSource::DefaultValue));
             values.into_iter().flatten().copied().collect()
         }
-        Ok(Self(Axes {
+        let spelled = |flag: &str| {
+            let all: Vec<_> = matches.get_raw(flag)?.filter_map(|it| it.to_str()).collect();
+            let is_ambiguous = all.len() > 1 && all[1..].iter().all(|it| it.len() == 3);
+            is_ambiguous.then(|| {
+                format!(
+                    "--{flag} is a list: comparing {}. For one number, leave out the comma.",
+                    all.join(" and ")
+                )
+            })
+        };
+        let ambiguous =
+            ["rate", "nodes", "missed", "fanout"].into_iter().filter_map(spelled).collect();
+        let axes = Axes {
             levels: matches.remove_many("consistency").into_iter().flatten().collect(),
             methods: matches.remove_many("strategies").into_iter().flatten().collect(),
             intervals: given(matches, "interval"),
             fanouts: given(matches, "fanout"),
             rates: given(matches, "rate"),
             ..Axes::default()
-        }))
+        };
+        Ok(Self { axes, ambiguous })
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
@@ -110,9 +128,20 @@ pub(super) struct More {
     pub(super) loss: Vec<f64>,
 
     /// Who fails: a number of random nodes as the load begins, or NODE@START[+LENGTH]. Each value is a row, as in
-    /// 0,2,primary@1s,3@500ms+2s.
+    /// 0,2,primary@1s,n3@500ms+2s.
     #[arg(long, value_name = "LIST", value_delimiter = ',', value_parser = down)]
     pub(super) down: Vec<Down>,
+
+    /// Numbers of voters in strong mode, such as 3,5,7. Without --nodes every node votes, and without --down more and
+    /// more nodes fail [default: 5, or all nodes if there are fewer].
+    #[arg(long, value_name = "LIST", value_delimiter = ',', value_parser = voters)]
+    #[arg(conflicts_with_all = ["attach", "against", "missed"])]
+    pub(super) voters: Vec<usize>,
+
+    /// Also measure your own node: a shell command that speaks Maelstrom's broadcast protocol. Repeat the flag to
+    /// compare programs. The defaults become --profiles glomers, --topology grid and --rate 100.
+    #[arg(long, value_name = "COMMAND", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    pub(super) program: Vec<String>,
 
     /// Who gossips with whom: mesh, line, ring, star, grid, tree, or profile for the profile's edges.
     #[arg(long, value_name = "LIST", value_delimiter = ',')]
@@ -159,6 +188,13 @@ fn down(text: &str) -> Result<Down, String> {
         .or_else(|_| text.parse().map(Down::Chosen).map_err(|why| why + ", or a number of nodes"))
 }
 
+fn voters(text: &str) -> Result<usize, String> {
+    let count = parse::count(text).ok().filter(|it| it % 2 == 1 && *it <= VOTERS_MAX);
+    count.ok_or(format!(
+        "expected an odd number up to {VOTERS_MAX}, since one more voter survives no more failures"
+    ))
+}
+
 fn loss(text: &str) -> Result<f64, String> {
     let number = text.trim().strip_suffix('%').or(Some(text.trim()).filter(|it| *it == "0"));
     let percent =
@@ -169,7 +205,11 @@ fn loss(text: &str) -> Result<f64, String> {
 impl From<CompareArgs> for Options {
     fn from(args: CompareArgs) -> Self {
         let levels = args.consistency.iter().map(|mode| (*mode).into()).collect();
-        Self { lists: Lists(Axes { levels, ..Axes::default() }), args, more: More::default() }
+        Self {
+            lists: Lists { axes: Axes { levels, ..Axes::default() }, ambiguous: Vec::new() },
+            args,
+            more: More::default(),
+        }
     }
 }
 

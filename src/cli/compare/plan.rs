@@ -12,7 +12,9 @@ use super::{
 };
 use crate::cli::settings::parse;
 use crate::lab::axes::Axes;
+use crate::lab::axes::Down;
 use crate::lab::config::{CompareConfig, Consistency};
+use crate::lab::outages::victims;
 use crate::lab::outside::Store;
 use crate::lab::point::{Guarantee, Point};
 use crate::protocol::profile::topology::Topology;
@@ -25,7 +27,10 @@ const POINTS_MAX: usize = 2_000;
 /// The default rate with `--missed`, where the load only prepares the measurement.
 const CATCH_UP_RATE: f64 = 5_000.0;
 
-/// A sweep beyond this size has fewer defaults: the handshakes of strong mode grow with its cube.
+/// The default rate with `--program`: that of the Gossip Glomers exercises.
+const PROGRAM_RATE: f64 = 100.0;
+
+/// A cluster beyond this size has fewer defaults: the handshakes of strong mode grow with its cube.
 const SWEEP_NODES_MAX: usize = 256;
 const SWEEP_WRITES: usize = 100;
 
@@ -44,22 +49,30 @@ impl Plan {
     pub(super) fn of(options: &Options) -> Result<Self, String> {
         let (more, is_attached) = (&options.more, options.endpoint().is_some());
         let replicas = more.replicas.or(more.shards.map(|_| Layout::REPLICAS_DEFAULT));
-        let axes = Axes {
+        let mut axes = Axes {
+            voters: more.voters.clone(),
+            do_all_vote: !more.voters.is_empty() && options.args.nodes.is_none(),
+            programs: more.program.clone(),
             losses: more.loss.clone(),
             downs: more.down.clone(),
             topologies: more.topology.clone(),
             missed: more.missed.clone(),
             clocks: more.clock.clone(),
             layout: parse::layout(more.shards, replicas)?,
-            ..options.lists.0.clone()
+            ..options.lists.axes.clone()
         };
         let stores = more.against.iter().map(|it| it.parse()).collect::<Result<Vec<Store>, _>>()?;
         check_lists(&axes, &stores, is_attached).map_err(|error| error.to_string())?;
         let config = config(&options.args, &axes).map_err(|error| error.to_string())?;
+        check_programs(options, &axes, &config)?;
+        add_default_lists(&mut axes, &config);
         if axes.product(&config) > POINTS_MAX {
             return Err(format!("the lists make over {POINTS_MAX} combinations: shorten some"));
         }
         let mut points = axes.points(&config);
+        // Of several sizes, each takes the numbers of failures that leave it a node.
+        let largest = points.iter().map(|it| it.configuration.nodes).max().unwrap_or(0);
+        points.retain(|it| !(it.configuration.nodes..largest).contains(&it.conditions.down));
         for point in &points {
             check(point).map_err(|error| error.to_string())?;
             check_faults(point)?;
@@ -103,23 +116,6 @@ impl Plan {
         once.saturating_mul(self.config.runs as u32)
     }
 
-    /// Spells out each list that could be one number with a thousands separator.
-    pub(super) fn ambiguous_lists(&self) -> Vec<String> {
-        let words = |list: &[usize]| list.iter().map(usize::to_string).collect::<Vec<_>>();
-        let lists = [
-            ("--rate", self.axes.rates.iter().map(f64::to_string).collect()),
-            ("--nodes", words(self.config.links.first().map_or(&[], |it| &it.nodes))),
-            ("--missed", words(&self.axes.missed)),
-            ("--fanout", words(&self.axes.fanouts)),
-        ];
-        let ambiguous = lists
-            .iter()
-            .filter(|(_, all)| all.len() > 1 && all[1..].iter().all(|it| it.len() == 3));
-        ambiguous
-            .map(|(flag, all)| format!("{flag} is a list: comparing {}.", all.join(" and ")))
-            .collect()
-    }
-
     /// The command that repeats the comparison.
     pub(super) fn command_line(&self) -> String {
         let is_of_load = |flag: &str| {
@@ -146,10 +142,7 @@ fn config(args: &CompareArgs, axes: &Axes) -> Result<CompareConfig, CompareArgsE
         ..args.clone()
     };
     let sizes = args.nodes.clone().unwrap_or_default();
-    if sizes.len() > 1
-        && sizes.iter().any(|nodes| *nodes > SWEEP_NODES_MAX)
-        && axes.levels.is_empty()
-    {
+    if sizes.iter().any(|nodes| *nodes > SWEEP_NODES_MAX) && axes.levels.is_empty() {
         args.consistency.truncate(1);
         args.profiles.get_or_insert_with(|| vec!["lan".to_owned()]);
         args.writes.get_or_insert(SWEEP_WRITES);
@@ -157,11 +150,22 @@ fn config(args: &CompareArgs, axes: &Axes) -> Result<CompareConfig, CompareArgsE
     if !axes.is_focused() {
         return args.config();
     }
-    args.profiles.get_or_insert_with(|| vec!["lan".to_owned()]);
+    // Polling cannot resolve the hops of a LAN.
+    let profile = if axes.programs.is_empty() { "lan" } else { "glomers" };
+    args.profiles.get_or_insert_with(|| vec![profile.to_owned()]);
     args.rate = args.rate.or(axes.missed.first().map(|_| CATCH_UP_RATE));
+    args.rate = args.rate.or(axes.programs.first().map(|_| PROGRAM_RATE));
+    args.nodes = args.nodes.or(axes.voters.iter().max().map(|most| vec![*most]));
     let mut config = args.config()?;
     config.strategies.truncate(if args.strategies.is_none() { 1 } else { usize::MAX });
-    config.consistency.truncate(if axes.varies_gossip() { 1 } else { 2 });
+    config.consistency.truncate(if axes.varies_gossip() || !axes.programs.is_empty() {
+        1
+    } else {
+        2
+    });
+    if !axes.voters.is_empty() {
+        config.consistency = vec![Consistency::Strong];
+    }
     let size = match axes.layout {
         // With 3 copies, each node holds half of the keys.
         Some(layout) => 6.max(2 * layout.replicas()),
@@ -183,6 +187,44 @@ fn config(args: &CompareArgs, axes: &Axes) -> Result<CompareConfig, CompareArgsE
         return Err(out_of_bounds("--nodes", nodes, &expected));
     }
     Ok(config)
+}
+
+/// Voters fail until their majority is gone. Programs get a grid, as in Maelstrom, since flooding a mesh takes n² messages.
+fn add_default_lists(axes: &mut Axes, config: &CompareConfig) {
+    let profiles = || config.links.iter().map(|links| &links.profile);
+    if let Some(most) = axes.voters.iter().max()
+        && axes.downs.is_empty()
+        && profiles().all(|it| it.faults.is_empty())
+    {
+        axes.downs = (0..=most.div_ceil(2).min(most - 1)).map(Down::Random).collect();
+    }
+    if !axes.programs.is_empty()
+        && axes.topologies.is_empty()
+        && profiles().all(|it| Topology::of(it) == Topology::Mesh)
+    {
+        axes.topologies = vec![Topology::Grid];
+    }
+}
+
+fn check_programs(options: &Options, axes: &Axes, config: &CompareConfig) -> Result<(), String> {
+    let has_faults = axes.downs.len() + axes.missed.len() + axes.voters.len() > 0
+        || config.links.iter().any(|it| !it.profile.faults.is_empty());
+    let why = match () {
+        () if axes.programs.is_empty() => return Ok(()),
+        () if config.simulate => "runs in real time, with timers of its own: leave out --simulate",
+        () if options.endpoint().is_some() || !options.more.against.is_empty() => {
+            "runs on emulated links, not on those of running servers: leave out --attach and --against"
+        }
+        () if has_faults => {
+            "has nodes that never stop, as in Maelstrom: leave out --down, --missed, --voters and a profile's `down`, and cut links with --profiles split"
+        }
+        () if axes.layout.is_some() => "broadcasts every write to every node: leave out --shards",
+        () if axes.levels.iter().any(|it| it.guarantee.is_some()) => {
+            "has no request that waits for a write: leave out session and majority"
+        }
+        () => return Ok(()),
+    };
+    Err(format!("--program {why}"))
 }
 
 fn check_lists(axes: &Axes, stores: &[Store], is_attached: bool) -> Result<(), CompareArgsError> {
@@ -211,17 +253,28 @@ fn check_lists(axes: &Axes, stores: &[Store], is_attached: bool) -> Result<(), C
     once("--topology", &axes.topologies)?;
     once("--missed", &axes.missed)?;
     once("--clock", &axes.clocks)?;
+    once("--voters", &axes.voters)?;
+    once("--program", &axes.programs)?;
     once("--against", &stores.iter().map(|store| &store.name).collect::<Vec<_>>())?;
     axes.missed
         .iter()
         .try_for_each(|missed| bounds("--missed", *missed, 1, WRITES_MAX, "writes"))?;
-    let is_only_strong =
-        !axes.levels.is_empty() && axes.levels.iter().all(|it| it.mode == Consistency::Strong);
+    let is_only_strong = axes.levels.len() + axes.voters.len() > 0
+        && axes.levels.iter().all(|it| it.mode == Consistency::Strong);
     let has_session = axes.levels.iter().any(|level| level.guarantee == Some(Guarantee::Session));
     Err(CompareArgsError::Together(match () {
         () if is_only_strong && axes.varies_gossip() => {
             "strong mode does not gossip its writes, so topologies, rumors, classic rounds and lists of --interval or --fanout \
              change nothing: add eventual to --consistency"
+        }
+        () if !axes.voters.is_empty() && axes.layout.is_some() => {
+            "all replicas of a shard vote: with --shards, use --replicas in place of --voters"
+        }
+        () if !axes.voters.is_empty()
+            && !is_only_strong
+            && axes.levels.iter().all(|it| it.mode != Consistency::Strong) =>
+        {
+            "only strong mode has voters: add it to --consistency, or leave out --voters"
         }
         () if is_attached && axes.layout.is_some() => {
             "--shards starts its own clusters, because a running one cannot change its layout: leave out --shards \
@@ -244,18 +297,26 @@ fn check(point: &Point) -> Result<(), CompareArgsError> {
     let nodes = point.configuration.nodes;
     check_numbers(&point.config)?;
     bounds("--down", point.conditions.down, 0, nodes - 1, "nodes, since one must stay up")?;
+    bounds(
+        "--voters",
+        point.conditions.voters_wanted.unwrap_or(1),
+        1,
+        nodes,
+        "voters, the number of nodes",
+    )?;
     let least = if point.conditions.joiner.is_some() { 3 } else { 1 };
     bounds("--nodes", nodes, least, NODES_SIMULATED_MAX, "nodes with --missed")
 }
 
 fn check_faults(point: &Point) -> Result<(), String> {
     let (faults, nodes) = (point.conditions.chosen_faults(), point.configuration.nodes);
-    let failing: BTreeSet<_> = faults.iter().map(|fault| fault.node).collect();
+    let failing: BTreeSet<_> =
+        victims(faults.clone(), &Vec::from_iter(0..nodes)).iter().map(|it| it.0).collect();
     for fault in faults {
         let why = if point.conditions.joiner.is_some() {
             "cannot be combined with --missed: use another profile".to_owned()
-        } else if fault.node >= nodes {
-            format!("names no node: they are 0 to {}", nodes - 1)
+        } else if fault.node >= Some(nodes) {
+            format!("names no node: they are n1 to n{nodes}, or 0 to {}", nodes - 1)
         } else if fault.start >= point.config.issuing() {
             "begins after the last write: raise --writes, or lower --rate".to_owned()
         } else if failing.len() + point.conditions.down >= nodes {
@@ -263,7 +324,7 @@ fn check_faults(point: &Point) -> Result<(), String> {
         } else {
             continue;
         };
-        return Err(format!("the fault {fault} {why}"));
+        return Err(format!("the fault {fault:#} {why}"));
     }
     Ok(())
 }

@@ -10,6 +10,7 @@ use super::plan::Plan;
 use crate::lab::baseline::Baseline;
 use crate::lab::export::Export;
 use crate::lab::point::Point;
+use crate::lab::program;
 use crate::lab::run::{Measurements, Run};
 use crate::lab::{cluster, simulated};
 use crate::system::{Signal, Signals};
@@ -50,10 +51,7 @@ pub(super) async fn measure(
     }
     // Not SIGHUP, which `nohup` is to ignore.
     let mut signals = Signals::new([Signal::Int, Signal::Term]).map_err(|it| it.to_string())?;
-    let interrupted = async {
-        signals.next().await;
-        Err("interrupted".to_owned())
-    };
+
     let progress = runs_bar(runs as u64);
     let all = async {
         for number in 0..plan.config.runs {
@@ -65,8 +63,12 @@ pub(super) async fn measure(
                         results.notes.push(note.to_owned());
                     }
                 }
-                let mut run =
-                    one(plan, aligned, number).await.map_err(|why| format!("{point}: {why}"))?;
+                let stop = async {
+                    signals.next().await;
+                };
+                let mut run = one(plan, aligned, number, stop)
+                    .await
+                    .map_err(|why| format!("{point}: {why}"))?;
                 let exported = Export::take(export.as_deref_mut(), &mut run);
                 results.runs.push(run);
                 exported.map_err(export_failed)?;
@@ -75,19 +77,31 @@ pub(super) async fn measure(
         }
         Ok(())
     };
-    let result = future::or(Box::pin(all), interrupted).await;
+    let result = Box::pin(all).await;
     progress.finish_and_clear();
     result
 }
 
-async fn one(plan: &Plan, point: Point, run: usize) -> Result<Run, String> {
-    match plan.stores.iter().find(|it| Some(&it.name) == point.conditions.store.as_ref()).cloned() {
-        Some(store) => task::spawn_blocking(move || store.measure(&point, run)).await,
-        None if plan.config.simulate => {
-            task::spawn_blocking(move || simulated::measure_point(&point, run))
-                .await
-                .map_err(|it| it.to_string())
+async fn one(
+    plan: &Plan,
+    point: Point,
+    run: usize,
+    stop: impl Future<Output = ()>,
+) -> Result<Run, String> {
+    let store = plan.stores.iter().find(|it| Some(&it.name) == point.conditions.store.as_ref());
+    let measured: future::Boxed<_> = match (store.cloned(), point.conditions.program.clone()) {
+        (Some(store), _) => Box::pin(task::spawn_blocking(move || store.measure(&point, run))),
+        (_, Some(command)) => {
+            Box::pin(async move { program::measure(&command, &point, run).await })
         }
-        None => cluster::measure_point(&point, run).await.map_err(|it| it.to_string()),
-    }
+        _ if plan.config.simulate => Box::pin(task::spawn_blocking(move || {
+            simulated::measure_point(&point, run).map_err(|it| it.to_string())
+        })),
+        _ => return cluster::measure_point(&point, run, stop).await.map_err(|it| it.to_string()),
+    };
+    let stopped = async {
+        stop.await;
+        Err("interrupted".to_owned())
+    };
+    future::or(stopped, measured).await
 }

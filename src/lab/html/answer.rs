@@ -6,16 +6,17 @@ use super::chart::{Chart, HALF, Mark, Pen, THIRD, WIDE};
 use super::graph::Drawing;
 use crate::lab::metric::{self, Metric};
 use crate::lab::plots::outages;
-use crate::lab::question::{Number, Question, Topic};
-use crate::lab::row::{Row, split_by};
+use crate::lab::question::{Curve, Question, Topic};
+use crate::lab::row::Row;
+use crate::lab::sentence;
 use crate::lab::sweep::Swept;
 
 pub(super) struct Answer {
     pub(super) title: String,
-    pub(super) numbers: [Number; 3],
+    pub(super) sentence: String,
     pub(super) note: &'static str,
     /// The columns and rows of a bar chart, and curves with their key.
-    pub(super) columns: Vec<Metric>,
+    pub(super) columns: Vec<Column>,
     pub(super) bars: Vec<BarRow>,
     pub(super) keys: Vec<(String, Pen)>,
     pub(super) figures: Vec<Figure>,
@@ -37,30 +38,32 @@ pub(super) struct Bar {
     pub(super) high: f64,
 }
 
-/// The rows that differ only in the swept value, each with that value.
-type Curve<'a> = Vec<(f64, &'a Row)>;
+/// Beyond this ratio of its values a column has a log scale, or else the shortest bar would be a sliver.
+const LINEAR_RATIO_MAX: f64 = 20.0;
+
+/// A metric with the scale of its bars.
+pub(super) struct Column {
+    pub(super) metric: Metric,
+    /// Where a log scale begins.
+    start: Option<f64>,
+    end: f64,
+}
 
 impl Answer {
     pub(super) fn new(tag: &str, question: &Question<'_>, pen: impl Fn(&Row) -> Pen) -> Self {
         let (mut bars, mut keys, mut figures) = (Vec::new(), Vec::new(), Vec::new());
-        if let Topic::Sweep(axis) = question.topic {
-            let points = question.rows.iter().filter_map(|row| Some((row.value(axis)?, *row)));
-            let mut all = split_by(points, |(_, row)| row.label(Some(axis)) + &row.layout_suffix());
-            all.iter_mut()
-                .for_each(|(_, curve)| curve.sort_by(|one, other| one.0.total_cmp(&other.0)));
-            let (labels, curves): (Vec<_>, Vec<_>) = all.into_iter().unzip();
+        let columns: Vec<_> =
+            question.metrics().into_iter().map(|it| Column::new(it, &question.rows)).collect();
+        if let Some(axis) = question.axis() {
+            let (labels, curves): (Vec<_>, Vec<_>) = question.curves(axis).into_iter().unzip();
             keys = labels.into_iter().zip((0..).map(Pen)).collect();
             figures = sweep(axis, &curves, question.counts_rounds());
         } else {
             let row = |row: &&Row| BarRow {
                 label: question.name(row),
                 pen: pen(row),
-                graph: Drawing::of(row),
-                bars: question
-                    .metrics()
-                    .iter()
-                    .map(|metric| Bar::new(metric, row, &question.rows))
-                    .collect(),
+                graph: Drawing::of(row).filter(|_| question.topic != Topic::Programs),
+                bars: columns.iter().map(|column| column.bar(row)).collect(),
             };
             bars = question.rows.iter().map(row).collect();
         }
@@ -69,28 +72,37 @@ impl Answer {
             keys = hit.map(|row| (question.name(row), pen(row))).collect();
             figures.push(waits(&question.rows, pen));
         }
-        let (title, numbers) = (format!("{tag}{}", question.title()), question.numbers());
-        Self {
-            title,
-            numbers,
-            note: question.note(),
-            columns: question.metrics(),
-            bars,
-            keys,
-            figures,
-        }
+        let (title, sentence) = (format!("{tag}{}", question.title()), sentence::answer(question));
+        Self { title, sentence, note: question.note(), columns, bars, keys, figures }
     }
 }
 
-impl Bar {
-    fn new(metric: &Metric, row: &Row, all: &[&Row]) -> Self {
-        let ends = all.iter().map(|row| (metric.of)(row)).filter_map(|it| it.max.or(it.median));
-        let (full, spread) = (ends.fold(f64::MIN_POSITIVE, f64::max), (metric.of)(row));
-        let length =
-            |value: Option<f64>| (1e3 * value.unwrap_or(0.0) / full).clamp(0.0, 1e3).round() / 10.0;
-        let (median, low, high) =
-            (length(metric.value(row)), length(spread.min), length(spread.max.or(spread.min)));
-        Self { text: metric.text(row), median, low, high }
+impl Column {
+    fn new(metric: Metric, rows: &[&Row]) -> Self {
+        let spreads = || rows.iter().map(|row| (metric.of)(row));
+        let end = spreads().filter_map(|it| it.max.or(it.median)).fold(f64::MIN_POSITIVE, f64::max);
+        let least = spreads().filter_map(|it| it.median).filter(|it| *it > 0.0).fold(end, f64::min);
+        let is_log = metric.unit != "%" && end / least > LINEAR_RATIO_MAX;
+        Self { metric, start: is_log.then(|| least / (end / least).powf(0.2)), end }
+    }
+
+    pub(super) fn scale(&self) -> &'static str {
+        if self.start.is_some() { " (log scale)" } else { "" }
+    }
+
+    fn bar(&self, row: &Row) -> Bar {
+        let length = |value: Option<f64>| {
+            let value = value.unwrap_or(0.0);
+            let share = self.start.map_or(value / self.end, |it| (value / it).log(self.end / it));
+            (1e3 * share).clamp(0.0, 1e3).round() / 10.0
+        };
+        let spread = (self.metric.of)(row);
+        Bar {
+            text: self.metric.text(row),
+            median: length(self.metric.value(row)),
+            low: length(spread.min),
+            high: length(spread.max.or(spread.min)),
+        }
     }
 }
 

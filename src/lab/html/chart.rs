@@ -9,7 +9,7 @@ use plotters::prelude::*;
 use super::axis::Axis;
 
 /// Sizes of charts that stand alone, two and three in a row. Text appears equally large in all.
-pub(super) const WIDE: (u32, u32) = (2_560, 560);
+pub(super) const WIDE: (u32, u32) = (1_400, 500);
 pub(super) const HALF: (u32, u32) = (1_260, 800);
 pub(super) const THIRD: (u32, u32) = (840, 680);
 

@@ -20,7 +20,7 @@ use super::finding;
 use super::layouts::footprint::PLOTTED_RUNS_MAX;
 use super::layouts::panel::Panel;
 use super::plots::Plots;
-use super::question::{Question, Topic};
+use super::question::Question;
 use super::ratios::Ratios;
 use super::report::{definitions, median, range};
 use super::row::{Row, all_caveats, split_by};
@@ -107,7 +107,7 @@ struct Source<'a> {
     comparison: &'a Comparison,
     tag: &'static str,
     method: String,
-    /// For each profile at its largest size, the trade-off and further sentences.
+    /// A heading and its sentences for each comparison of layouts.
     findings: Vec<(String, Vec<String>)>,
     notes: Vec<String>,
 }
@@ -137,14 +137,7 @@ impl<'a> Source<'a> {
     fn new(comparison: &'a Comparison, tag: &'static str) -> Self {
         let rows = &comparison.rows;
         let of_layouts = |it: &Panel<'_>| (format!("Result ({}):", it.title), it.sentences());
-        let mut findings: Vec<_> = Panel::all(rows).iter().map(of_layouts).collect();
-        let has_modes = Question::all(rows).iter().any(|question| question.topic == Topic::Modes);
-        let others = rows.iter().filter(|row| has_modes && row.shape().is_none());
-        for (_, mut rows) in split_by(others, |row| row.summary.profile.clone()) {
-            let largest = rows.iter().map(|row| row.summary.nodes).max();
-            rows.retain(|row| Some(row.summary.nodes) == largest);
-            findings.extend(finding::trade_off(&rows).map(|it| (it, finding::details(&rows))));
-        }
+        let findings = Panel::all(rows).iter().map(of_layouts).collect();
         let mut notes = [comparison.notes.clone(), all_caveats(rows)].concat();
         notes.extend(finding::clock_error(rows));
         if rows.iter().all(|row| row.runs[0].detail.plots.is_none()) {
@@ -162,23 +155,24 @@ impl Series<'_> {
         self.row.runs.iter().filter_map(|run| run.detail.plots.as_ref())
     }
 
-    fn cells(&self) -> [String; 11] {
-        let summary = &self.row.summary;
+    /// Each with the title that it has on a narrow screen.
+    fn cells(&self) -> [(&'static str, String); 11] {
+        let (row, summary) = (self.row, &self.row.summary);
+        let to_all = summary.converge_from_issue_ms;
+        let spread =
+            if summary.runs == 1 { "-".to_owned() } else { range(to_all.p50).replace("..", "–") };
         [
-            median(summary.ack_ms.p50),
-            median(summary.ack_ms.p99),
-            median(summary.converge_from_issue_ms.p50),
-            match summary.runs {
-                1 => "-".to_owned(),
-                _ => range(summary.converge_from_issue_ms.p50).replace("..", "–"),
-            },
-            median(summary.converge_from_issue_ms.p99),
-            self.row.stale(),
-            median(summary.available_percent),
-            self.row.older_won(),
-            median(self.row.costs()[0]),
-            median(self.row.costs()[1]),
-            self.row.outcome().to_owned(),
+            ("Ack p50, ms", median(summary.ack_ms.p50)),
+            ("Ack p99, ms", median(summary.ack_ms.p99)),
+            ("To all p50, ms", median(to_all.p50)),
+            ("p50 range", spread),
+            ("To all p99, ms", median(to_all.p99)),
+            ("Stale reads, %", row.stale()),
+            ("Acked in 1 s, %", row.available()),
+            ("Older won", row.older_won()),
+            ("Messages", median(row.costs()[0])),
+            ("Bytes", median(row.costs()[1])),
+            ("Verdict", row.outcome().to_owned()),
         ]
     }
 }

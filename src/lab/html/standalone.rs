@@ -30,7 +30,9 @@ pub(super) fn files<'a>(page: &'a Page<'_>, command: &str) -> Vec<(String, Strin
     let mut add = |heading: &str, keys: &[(String, Pen)], body: Body<'a>| {
         let (title, caption) = match body {
             Body::Figure(figure) => (figure.title, figure.caption.as_str()),
-            Body::Bars(answer, column) => (answer.columns[column].title, ""),
+            Body::Bars(answer, column) => {
+                (answer.columns[column].metric.title, answer.columns[column].scale())
+            }
         };
         let mut text = String::new();
         [heading, caption].iter().for_each(|it| write_wrapped(&mut text, "", it, ""));

@@ -79,10 +79,10 @@ impl Footprint {
         }
     }
 
-    /// Combines the runs of one configuration: median costs, mean and worst availability.
+    /// Combines the runs of one configuration: mean costs, mean and worst availability.
     pub(in crate::lab) fn over(runs: &[&Self]) -> Option<Self> {
-        let median = |number: fn(&Self) -> f64| {
-            Spread::of_numbers(runs.iter().map(|run| number(run))).median
+        let mean = |number: fn(&Self) -> f64| {
+            Spread::pooled(runs.iter().map(|run| (Some(number(run)), 1))).median.map(rounded)
         };
         let availability = (0..).map_while(|at| {
             let all: Vec<_> = runs.iter().filter_map(|run| run.availability.get(at)).collect();
@@ -95,12 +95,12 @@ impl Footprint {
         });
         Some(Self {
             shape: runs.first()?.shape,
-            memory_bytes_max: median(|it| it.memory_bytes_max)?,
-            memory_bytes_mean: median(|it| it.memory_bytes_mean)?,
-            keys_percent_max: median(|it| it.keys_percent_max)?,
-            replication_per_write: median(|it| it.replication_per_write)?,
-            forwarding_per_write: median(|it| it.forwarding_per_write)?,
-            rounds_per_write: median(|it| it.rounds_per_write)?,
+            memory_bytes_max: mean(|it| it.memory_bytes_max)?,
+            memory_bytes_mean: mean(|it| it.memory_bytes_mean)?,
+            keys_percent_max: mean(|it| it.keys_percent_max)?,
+            replication_per_write: mean(|it| it.replication_per_write)?,
+            forwarding_per_write: mean(|it| it.forwarding_per_write)?,
+            rounds_per_write: mean(|it| it.rounds_per_write)?,
             availability: availability.collect(),
             placement: Vec::new(),
         })

@@ -93,7 +93,7 @@ impl<'a> Panel<'a> {
             self.line("Keys on the fullest node (%)", |_, it| percent(it.keys_percent_max)),
             self.line("Memory, fullest node", |_, it| bytes(it.memory_bytes_max)),
             self.line("Memory, mean of nodes", |_, it| bytes(it.memory_bytes_mean)),
-            self.line("Messages per write", |row, _| median(row.summary.messages_per_write)),
+            self.line("Messages per write", |row, _| median(row.costs()[0])),
             part(self.line("replication", |_, it| format!("{:.2}", it.replication_per_write))),
             part(self.line("forwarding", |_, it| format!("{:.2}", it.forwarding_per_write))),
             part(self.line("rounds", |_, it| format!("{:.2}", it.rounds_per_write))),
@@ -101,9 +101,7 @@ impl<'a> Panel<'a> {
             self.line("On all copies, p50 / p99 (ms)", |row, _| {
                 times(row.summary.converge_from_issue_ms)
             }),
-            self.line("Acknowledged within 1 s (%)", |row, _| {
-                median(row.summary.available_percent)
-            }),
+            self.line("Acknowledged within 1 s (%)", |row, _| row.available()),
             self.line("Stale reads (%)", |row, _| row.stale()),
             self.line("Verdict", |row, _| row.outcome().to_owned()),
             self.line("Keys available, mean / worst (%)", |_, _| String::new()),

@@ -172,7 +172,7 @@ impl Gossip {
         self.exchanges.forget(peer);
         self.source.take_if(|source| *source == peer);
         self.lag.forget(peer);
-        self.asked.retain(|(_, _, asked)| *asked != peer);
+        self.questions.forget(peer);
         if !self.peers.down(peer) {
             return;
         }

@@ -7,6 +7,7 @@
 //! - `overlay`: topologies and rumors, for experiments.
 //! - `round`, `delta`: digests and the deltas that answer them.
 //! - `repair`: a full comparison when equal vectors hide different cells.
+//! - `questions`: whether a peer holds a write.
 //! - `lag`: how far this node is behind its peers.
 
 pub mod delta;
@@ -15,16 +16,16 @@ mod link;
 pub(crate) mod overlay;
 mod peers;
 mod push;
+pub(crate) mod questions;
 mod repair;
 mod round;
 
 pub(crate) use peers::Peers;
 pub(crate) use round::{INLINE_RANGES_MAX, Opening, PeerRound, load_of};
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
-use super::wire::outcome::Token;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::stamp::Dot;
 use crate::protocol::model::time::Time;
@@ -49,8 +50,7 @@ pub(crate) struct Gossip {
     exchanges: Exchanges,
     /// The peer whose full copy this node fetches. Closing the link ends that.
     source: Option<NodeId>,
-    /// Questions to peers, and who waits for each answer.
-    asked: VecDeque<(RoundId, Token, NodeId)>,
+    pub(crate) questions: questions::Questions,
     repair: Repair,
     lag: Lag,
     overlay: Overlay,

@@ -22,7 +22,6 @@ use crate::protocol::model::cell::{CellWrite, Write};
 use crate::protocol::model::config::Strategy;
 use crate::protocol::model::digest::{Digest, DigestHash};
 use crate::protocol::model::id::NodeId;
-use crate::protocol::model::stamp::Dot;
 use crate::protocol::model::time::Time;
 use crate::protocol::model::version::VersionVector;
 use crate::protocol::state::Replicated;
@@ -31,7 +30,6 @@ use crate::protocol::wire::boundary::{Lane, Output};
 use crate::protocol::wire::chunk::{Captured, Chunk, ExchangeId, Load, Progress};
 use crate::protocol::wire::event::{Event, ProtocolViolation};
 use crate::protocol::wire::message::{Interest, Message, RoundId};
-use crate::protocol::wire::outcome::Token;
 
 /// The longest vector, in ranges, that opens a round along with its hash: at about 12 bytes each
 /// it costs less than one message more.
@@ -42,10 +40,6 @@ fn name_and_value_bytes(cell: &CellWrite) -> u64 {
     let value = cell.content.value().map_or(0, <[u8]>::len);
     (cell.key.len() + cell.field.as_bytes().len() + value) as u64
 }
-
-/// How many questions to peers may wait for an answer; the oldest is forgotten, and its asker asks
-/// again or gives up.
-const ASKED_MAX: usize = 4_096;
 
 /// A round with one peer.
 #[derive(Clone, Copy)]
@@ -344,20 +338,6 @@ impl Gossip {
         }
     }
 
-    pub(crate) fn receive_ask(
-        &mut self,
-        state: &Replicated,
-        peer: NodeId,
-        round: RoundId,
-        dot: Option<Dot>,
-        output: &mut Output,
-    ) {
-        let covers = dot.is_none_or(|dot| state.holds(dot));
-        let (hash, fingerprint) = state.summary();
-        let answer = Message::Answer { round, covers, hash, fingerprint };
-        state.sender().send(peer, Lane::Push, answer, output);
-    }
-
     /// What slow links add to [`PATIENCE`]: a chunk takes several round trips while QUIC's window grows.
     pub(crate) fn exchange_slack(&self, now: Time) -> Duration {
         self.peers.slack.times(6, now)
@@ -477,29 +457,6 @@ impl Gossip {
             let lane = Lane::Exchange { round, last: true };
             state.sender().send(peer, lane, Message::Credit { round }, output);
         }
-    }
-
-    /// Asks a peer what it holds. The answer goes to `token`.
-    pub(crate) fn ask(
-        &mut self,
-        state: &mut Replicated,
-        token: Token,
-        peer: NodeId,
-        dot: Option<Dot>,
-        output: &mut Output,
-    ) {
-        let round = RoundId(state.rng().u64(..));
-        if self.asked.len() == ASKED_MAX {
-            self.asked.pop_front();
-        }
-        self.asked.push_back((round, token, peer));
-        state.sender().send(peer, Lane::Push, Message::Ask { round, dot }, output);
-    }
-
-    /// Who waits for this answer of a peer.
-    pub(crate) fn take_asker(&mut self, peer: NodeId, round: RoundId) -> Option<Token> {
-        let at = self.asked.iter().position(|asked| asked.0 == round && asked.2 == peer)?;
-        self.asked.remove(at).map(|(_, token, _)| token)
     }
 
     /// Opens the first round with a new peer. If a round moves writes both ways, one of the two suffices.

@@ -10,8 +10,8 @@ const TIME_MAX: Duration = Duration::from_secs(3_600);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Fault {
-    /// A number of the profile, in which the primary is 0.
-    pub(crate) node: usize,
+    /// A number of the profile, in which the first primary is 0. `None` is the primary at that time.
+    pub(crate) node: Option<usize>,
     /// From the start of the load.
     pub(crate) start: Duration,
     /// `None` if the node never returns.
@@ -30,8 +30,11 @@ impl Fault {
     fn parse(text: &str) -> Option<Self> {
         let time = |text: &str| parse_duration(text.trim()).ok().filter(|it| *it <= TIME_MAX);
         let (who, when) = text.split_once('@')?;
-        let node =
-            if who.trim().eq_ignore_ascii_case("primary") { 0 } else { who.trim().parse().ok()? };
+        let node = match who.trim().strip_prefix(['n', 'N']) {
+            _ if who.trim().eq_ignore_ascii_case("primary") => None,
+            Some(name) => Some(name.parse::<usize>().ok()?.checked_sub(1)?),
+            None => Some(who.trim().parse().ok()?),
+        };
         let (start, length) = match when.split_once('+') {
             Some((start, length)) => (start, Some(time(length).filter(|it| !it.is_zero())?)),
             None => (when, None),
@@ -46,17 +49,21 @@ impl FromStr for Fault {
     fn from_str(text: &str) -> Result<Self, String> {
         Self::parse(text).ok_or(format!(
             "{text:?} is not a fault: expected NODE@START or NODE@START+LENGTH with times up to 1h, such as \
-             primary@1s or 2@500ms+3s"
+             primary@1s or n3@500ms+3s (the first node is n1)"
         ))
     }
 }
 
+/// The alternate form names the node as charts do.
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let time = |it| format_duration(it).to_string().replace(' ', "");
         match self.node {
-            0 => write!(f, "primary@{}", time(self.start))?,
-            node => write!(f, "{node}@{}", time(self.start))?,
+            None => write!(f, "primary@{}", time(self.start))?,
+            Some(node) if f.alternate() => {
+                write!(f, "n{}@{}", node.saturating_add(1), time(self.start))?
+            }
+            Some(node) => write!(f, "{node}@{}", time(self.start))?,
         }
         self.length.map_or(Ok(()), |length| write!(f, "+{}", time(length)))
     }

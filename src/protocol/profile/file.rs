@@ -43,7 +43,7 @@ struct FileText {
     description: String,
     nodes: Option<usize>,
     medium: Option<Rate>,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "faults")]
     down: Vec<String>,
     #[serde(default)]
     edges: Vec<Vec<NodesText>>,
@@ -402,6 +402,19 @@ struct Rate(Option<NonZeroU64>);
 
 /// A set of nodes as written: words to be looked up.
 struct NodesText(Vec<String>);
+
+fn faults<'de, D: Deserializer<'de>>(source: D) -> Result<Vec<String>, D::Error> {
+    #[derive(Deserialize)]
+    #[serde(untagged, expecting = "expected a fault such as \"primary@1s\", or a list of them")]
+    enum Faults {
+        One(String),
+        Several(Vec<String>),
+    }
+    Ok(match Faults::deserialize(source)? {
+        Faults::One(fault) => vec![fault],
+        Faults::Several(all) => all,
+    })
+}
 
 impl<'de> Deserialize<'de> for Time {
     fn deserialize<D: Deserializer<'de>>(source: D) -> Result<Self, D::Error> {

@@ -9,6 +9,7 @@ use super::Shard;
 use crate::protocol::command::context::Context;
 use crate::protocol::command::operation::{Answer, Argument, Moment};
 use crate::protocol::command::task::{Step, Task};
+use crate::protocol::gossip::questions;
 use crate::protocol::lifecycle::budget::{Budget, Usage};
 use crate::protocol::lifecycle::restore::{BackedUp, RestoreRefused, Restored, skip_known};
 use crate::protocol::lifecycle::sweep::Sweep;
@@ -106,7 +107,8 @@ impl Shard {
             }
             Request::Ask { peer, dot } => {
                 self.feed(now, StrongInput::SendDecisions, output);
-                self.gossip.ask(&mut self.state, token, peer, dot, output);
+                let asker = questions::Asker { token, awaits_yes: false };
+                self.gossip.questions.ask(&mut self.state, asker, peer, dot, output);
                 return false;
             }
             Request::Switch(order) => {

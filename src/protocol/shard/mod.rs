@@ -67,6 +67,7 @@ use crate::protocol::wire::standing::Standing;
 pub(crate) use crate::protocol::state::Careless;
 
 mod clients;
+pub(crate) mod copies;
 mod effects;
 mod handshake;
 mod host;
@@ -292,6 +293,7 @@ impl Shard {
         if self.waiters.has_changes() && self.halted().is_none() {
             self.settle_waiters(now);
         }
+        self.gossip.questions.confirm_arrivals(&self.state, output);
         self.gossip.hold_back_pushes(now, output);
         // Before any message leaves: once a member has confirmed a fence, no reader may answer locally.
         self.publish_state();
@@ -422,14 +424,14 @@ impl Shard {
             }
             Message::Ask { round, dot } => {
                 self.feed(now, StrongInput::SendDecisions, output);
-                self.gossip.receive_ask(&self.state, peer, round, dot, output);
+                self.gossip.questions.receive(&self.state, peer, round, dot, output);
             }
             // Links and subscribers are the caller's affair.
             Message::Members { .. } | Message::Publish { .. } => {
                 self.state.counters_mut().messages_refused += 1;
             }
             Message::Answer { round, covers, hash, fingerprint } => {
-                if let Some(token) = self.gossip.take_asker(peer, round) {
+                if let Some(token) = self.gossip.questions.take_asker(peer, round, covers) {
                     output.reply.push((token, Reply::Answer { peer, covers, hash, fingerprint }));
                 }
             }

@@ -1,7 +1,6 @@
 //! Requests to a replica that complete later: tasks, a mode switch, and which peers hold a write.
 //!
-//! Peers acknowledge writes only when asked. The question follows the writes on the push stream. If a push was dropped,
-//! it is repeated until a round has repaired that.
+//! Peers acknowledge writes only when asked. The question follows the writes on the push stream.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -17,6 +16,7 @@ use crate::protocol::digest::DigestHash;
 use crate::protocol::id::NodeId;
 use crate::protocol::operation::Operation;
 use crate::protocol::roster::State;
+use crate::protocol::shard::copies::{Copies, PATIENCE_FIRST, PATIENCE_MAX};
 use crate::protocol::stamp::Dot;
 use crate::protocol::store::Fingerprint;
 use crate::protocol::strong::{Refusal, SwitchOrder, Switched};
@@ -26,12 +26,6 @@ use crate::server::host::moment;
 use crate::server::host::pending::Mailbox;
 use crate::server::rpc::member::Holder;
 use crate::storage::Position;
-
-/// How long the first question waits for answers before it is asked again; doubled each time.
-pub(crate) const PATIENCE_FIRST: Duration = Duration::from_millis(20);
-
-/// The longest that a question waits before it is asked again.
-pub(crate) const PATIENCE_MAX: Duration = Duration::from_millis(500);
 
 /// How long the shard may take for an answer: longer than it lets anybody wait.
 const INQUIRY_PATIENCE: Duration = Duration::from_secs(120);
@@ -180,27 +174,23 @@ impl Replica {
     /// Waits until `count` peers hold `dot` and all before it of its origin. Returns how many have said so.
     pub(crate) async fn wait(&self, dot: Dot, count: usize, deadline: Option<Instant>) -> usize {
         let question = self.replies.open(ANSWERS_MAX);
-        let mut covered = BTreeSet::new();
-        let mut patience = PATIENCE_FIRST;
+        let mut copies = Copies::new(question.token, dot);
+        // Who waits for nobody is told how many hold it once all say so, or have had their time.
+        let wanted = if count == 0 { self.peers().count() } else { count };
         loop {
-            let until = Instant::now() + patience;
-            let until = deadline.map_or(until, |deadline| deadline.min(until));
-            let open: Vec<_> = self.peers().filter(|peer| !covered.contains(peer)).collect();
-            // Who waits for nobody is told how many hold it once all say so, or have had their time.
-            let wanted = if count == 0 { open.len() } else { count };
-            self.ask(&question, open, Some(dot));
-            while covered.len() < wanted {
+            self.enter().change(|shard, now, output| copies.ask(shard, now, output));
+            let until = Instant::now() + time_left(deadline).min(PATIENCE_FIRST);
+            while copies.confirmed() < wanted {
                 let Some(reply) = question.receive(until).await else { break };
-                covered.extend(reply.covering());
+                copies.hear(&reply);
             }
-            if covered.len() >= count || deadline.is_some_and(|it| it <= Instant::now()) {
+            if copies.confirmed() >= count || time_left(deadline).is_zero() {
                 // Others may have answered as well.
                 while let Some(reply) = question.receive(question.opened).await {
-                    covered.extend(reply.covering());
+                    copies.hear(&reply);
                 }
-                return covered.len();
+                return copies.confirmed();
             }
-            patience = (patience * 2).min(PATIENCE_MAX);
         }
     }
 

@@ -7,7 +7,9 @@ use std::fs::File;
 use std::io;
 use std::os::windows::ffi::OsStrExt;
 use std::os::windows::io::{AsRawHandle, FromRawHandle, OwnedHandle};
+use std::os::windows::process::CommandExt;
 use std::path::Path;
+use std::process::Command;
 use std::ptr::{self, null_mut};
 use std::sync::Once;
 use std::time::Duration;
@@ -24,11 +26,17 @@ use windows_sys::Win32::Security::{
     SetFileSecurityW, TOKEN_QUERY, TOKEN_USER, TokenUser,
 };
 use windows_sys::Win32::System::Console::{GetConsoleProcessList, SetConsoleCtrlHandler};
+use windows_sys::Win32::System::JobObjects::{
+    AssignProcessToJobObject, CreateJobObjectW, JOB_OBJECT_LIMIT_KILL_ON_JOB_CLOSE,
+    JOBOBJECT_EXTENDED_LIMIT_INFORMATION, JobObjectExtendedLimitInformation,
+    SetInformationJobObject,
+};
 use windows_sys::Win32::System::ProcessStatus::{K32GetProcessMemoryInfo, PROCESS_MEMORY_COUNTERS};
 use windows_sys::Win32::System::Threading::{
-    GetCurrentProcess, GetProcessTimes, OpenProcessToken, PROCESS_POWER_THROTTLING_CURRENT_VERSION,
-    PROCESS_POWER_THROTTLING_IGNORE_TIMER_RESOLUTION, PROCESS_POWER_THROTTLING_STATE,
-    ProcessPowerThrottling, SetProcessInformation,
+    CREATE_NEW_PROCESS_GROUP, GetCurrentProcess, GetProcessTimes, OpenProcess, OpenProcessToken,
+    PROCESS_POWER_THROTTLING_CURRENT_VERSION, PROCESS_POWER_THROTTLING_IGNORE_TIMER_RESOLUTION,
+    PROCESS_POWER_THROTTLING_STATE, PROCESS_SET_QUOTA, PROCESS_TERMINATE, ProcessPowerThrottling,
+    SetProcessInformation,
 };
 use windows_sys::core::BOOL;
 
@@ -50,6 +58,48 @@ fn check(result: BOOL) -> io::Result<()> {
 
 fn wide(text: &OsStr) -> Vec<u16> {
     text.encode_wide().chain([0]).collect()
+}
+
+/// Processes that are killed, with their descendants, when this is dropped or this process ends in any way.
+pub(crate) struct ProcessGroup(OwnedHandle);
+
+impl ProcessGroup {
+    pub(crate) fn new() -> io::Result<Self> {
+        // SAFETY: Both arguments are optional, and the result is null or a new handle.
+        let job = unsafe { owned(CreateJobObjectW(ptr::null(), ptr::null())) }?;
+        let mut limits = JOBOBJECT_EXTENDED_LIMIT_INFORMATION::default();
+        limits.BasicLimitInformation.LimitFlags = JOB_OBJECT_LIMIT_KILL_ON_JOB_CLOSE;
+        let (class, size) = (JobObjectExtendedLimitInformation, size_of_val(&limits) as u32);
+        // SAFETY: The structure and its size are those of the class.
+        check(unsafe {
+            SetInformationJobObject(job.as_raw_handle(), class, (&raw const limits).cast(), size)
+        })?;
+        Ok(Self(job))
+    }
+
+    /// A shell that runs `line`. Pass its process to [`Self::adopt`].
+    pub(crate) fn shell(&self, line: &str) -> Command {
+        let mut shell = Command::new("cmd");
+        shell.raw_arg(format!("/D /S /C \"{line}\"")).creation_flags(CREATE_NEW_PROCESS_GROUP);
+        shell
+    }
+
+    /// Adds a process, and those that it starts from now on.
+    pub(crate) fn adopt(&self, process: u32) -> io::Result<()> {
+        // SAFETY: The result is null or a new handle.
+        let process =
+            unsafe { owned(OpenProcess(PROCESS_SET_QUOTA | PROCESS_TERMINATE, 0, process)) }?;
+        // SAFETY: Both handles are open.
+        check(unsafe { AssignProcessToJobObject(self.0.as_raw_handle(), process.as_raw_handle()) })
+    }
+}
+
+/// # Safety
+/// `handle` must be null, or open and without another owner.
+unsafe fn owned(handle: *mut c_void) -> io::Result<OwnedHandle> {
+    check(BOOL::from(!handle.is_null()))?;
+    // SAFETY: The caller says so.
+    Ok(unsafe { OwnedHandle::from_raw_handle(handle) })
 }
 
 /// Takes the text that `call` returns.

@@ -98,3 +98,29 @@ fn a_size_sweep_is_exported_with_its_keys_and_its_command() {
     }
     assert!(folder.path().join("03-bytes-per-write.svg").exists());
 }
+
+#[test]
+fn one_large_size_runs_and_its_page_may_lie_in_the_export() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let out = folder.path().join("out");
+    compare(&format!(
+        "--simulate --nodes 1000 --writes 1 --export {0} --html {0}/a.html",
+        out.display()
+    ));
+    assert!(out.join("a.html").exists() && out.join("rows.csv").exists());
+}
+
+#[test]
+fn a_fault_takes_the_name_that_charts_show() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let profile = file(&folder, "p.toml", "description = ''\ndown = 'n1@100ms'", 0o600);
+    for kind in KINDS {
+        let report = compare(&format!("--profiles {profile} --down n3@0s --writes 40 {kind}"));
+        for run in report["runs"].as_array().expect("runs") {
+            let lanes = run["plots"]["timeline"]["peers"].as_array().expect("lanes");
+            let mut names: Vec<_> = lanes.iter().filter_map(|it| it["name"].as_str()).collect();
+            names.sort_unstable();
+            assert_eq!(names, ["n2", "n4", "n5"]);
+        }
+    }
+}

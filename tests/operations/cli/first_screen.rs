@@ -21,7 +21,7 @@ struct Write {
 
 struct Row {
     name: String,
-    nodes: u64,
+
     runs: Vec<(Value, Vec<Write>)>,
 }
 
@@ -43,17 +43,15 @@ impl Row {
         let report: Value =
             serde_json::from_slice(&fs::read(folder.join("a.json")).unwrap()).unwrap();
         let (names, writes) = (records("out/rows.csv"), records("out/writes.csv"));
-        let mut rows: Vec<_> = names
-            .iter()
-            .map(|it| Self { name: it[2].to_owned(), nodes: 0, runs: Vec::new() })
-            .collect();
+        let mut rows: Vec<_> =
+            names.iter().map(|it| Self { name: it[2].to_owned(), runs: Vec::new() }).collect();
         for (at, run) in report["runs"].as_array().unwrap().iter().enumerate() {
             let own = writes.iter().filter(|it| {
                 it[0].parse() == Ok(at % names.len()) && it[1].parse() == Ok(at / names.len())
             });
             let times = own.map(|it| [6, 7, 8].map(|column| it[column].parse().unwrap_or(NEVER)));
             let row = &mut rows[at % names.len()];
-            row.nodes = run["nodes"].as_u64().unwrap();
+
             row.runs.push((
                 run.clone(),
                 times.map(|[ack, to_all, read]| Write { ack, to_all, read }).collect(),
@@ -64,10 +62,6 @@ impl Row {
 
     fn is_complete(&self) -> bool {
         self.runs.iter().flat_map(|it| &it.1).all(|it| it.ack.max(it.to_all) < NEVER)
-    }
-
-    fn label(&self) -> String {
-        self.name.clone() + if self.is_complete() { "" } else { " (incomplete)" }
     }
 
     /// NaN if it was not measured.
@@ -85,6 +79,9 @@ impl Row {
                 if self.runs.iter().all(|it| it.0["acked"] == 0) =>
             {
                 f64::NAN
+            }
+            "Served in 1 s" | "Messages per write" | "Bytes per write" => {
+                runs.iter().sum::<f64>() / runs.len() as f64
             }
             _ => median,
         }
@@ -144,32 +141,27 @@ fn between<'a>(text: &'a str, open: &str, close: &str) -> Vec<&'a str> {
     text.split(open).skip(1).map(|it| it.split(close).next().unwrap()).collect()
 }
 
-fn check_superlative(html: &str, rows: &[Row], flags: &str) {
-    let (meaning, text, whose) = (
-        html.split('<').next().unwrap(),
-        between(html, "<b>", "<")[0],
-        between(html, "small\">", "<")[0],
-    );
-    let title = meaning.split(',').next().unwrap().split(" at ").next().unwrap();
-    let is_praise =
-        whose == "no complete row" || meaning.contains("lowest") && title != "Served in 1 s";
-    let largest = rows.iter().map(|it| it.nodes).max().unwrap();
-    let rivals: Vec<_> =
-        rows.iter().filter(|it| it.nodes == largest && (!is_praise || it.is_complete())).collect();
-    let pick = if meaning.contains("highest") { f64::max } else { f64::min };
-    let extreme = rivals.iter().map(|it| it.value(title)).fold(f64::NAN, pick);
-    assert!(shows(text, extreme), "{flags}: {html} is not {extreme}");
-    let name = whose.split(" and ").next().unwrap();
-    let named: Vec<_> =
-        rivals.iter().filter(|it| whose == "all of them" || it.label() == name).collect();
-    assert!(
-        named.is_empty() == extreme.is_nan() && named.iter().all(|it| shows(text, it.value(title))),
-        "{flags}: {html}"
-    );
+/// Each time in the sentence is one of a row, and the row with the most writes undone is named with their number.
+fn check_sentence(sentence: &str, rows: &[Row], flags: &str) {
+    let titles =
+        ["Writer's wait", "Longest wait", "Time from issue to all", "p99 from issue to all"];
+    let words: Vec<_> = sentence.split(' ').collect();
+    for time in words.windows(3).filter(|it| it[2].starts_with("ms") && it[0] != "every") {
+        let is_known = |row: &Row| titles.iter().any(|title| shows(time[1], row.value(title)));
+        assert!(rows.iter().any(is_known), "{flags}: {time:?} in {sentence}");
+    }
+    let undone = |row: &Row| {
+        row.runs.iter().flat_map(|it| &it.1).filter(|it| it.ack.max(it.to_all) == NEVER).count()
+    };
+    let counts = words.windows(4).filter(|it| (it[1], it[3]) == ("of", "writes"));
+    let named: usize = counts.map(|it| it[0].parse::<usize>().unwrap()).sum();
+    // That answer states the share served for each number of failures.
+    let is_survival = sentence.starts_with("Strong mode");
+    assert!(is_survival || Some(named) == rows.iter().map(undone).max(), "{flags}: {sentence}");
 }
 
 #[test]
-fn every_number_and_superlative_follows_from_the_writes() {
+fn every_number_follows_from_the_writes() {
     let questions = [
         "--nodes 4",
         "--nodes 2,3,7",
@@ -210,14 +202,17 @@ fn every_number_and_superlative_follows_from_the_writes() {
             Row::read_all(folder.path()),
         );
         let screen = between(&page, "<body>", "<details")[0];
-        let numbers = between(screen, "<p>", "</p>");
-        assert_eq!(numbers.len(), 3, "{flags}");
-        numbers.iter().for_each(|it| check_superlative(it, &rows, &flags));
+        check_sentence(between(screen, "<p class=\"answer\">", "</p>")[0], &rows, &flags);
         for (html, row) in between(screen, "<th scope=\"row\">", "</tr>").into_iter().zip(&rows) {
-            assert!(html.contains(&format!("{}</th>", row.label())), "{flags}: {html}");
-            for (text, title) in
-                between(html, "<td>", "<").into_iter().zip(between(screen, "<th>", "<"))
+            assert!(
+                html.contains(&row.name)
+                    && html.contains(" (incomplete)</th>") != row.is_complete(),
+                "{flags}: {html}"
+            );
+            for (cell, title) in
+                between(html, "<td ", "<").into_iter().zip(between(screen, "<th>", "<"))
             {
+                let text = cell.split_once('>').unwrap().1;
                 assert!(
                     shows(text, row.value(title)),
                     "{flags}: {}: {title} is {}, not {text}",

@@ -8,12 +8,12 @@ use super::{file, run};
 use crate::common::{eventually, quorumor, succeed};
 
 /// All output of a simulated comparison, on one line.
-fn text(flags: &str) -> String {
+pub(super) fn text(flags: &str) -> String {
     let done = run(&format!("compare --simulate {flags}").split(' ').collect::<Vec<_>>());
     (done.stdout + &done.stderr).split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
-fn assert_says(flags: &str, words: &str) {
+pub(super) fn assert_says(flags: &str, words: &str) {
     let text = text(flags);
     assert!(text.contains(words), "{flags}: no {words:?} in {text}");
 }
@@ -24,17 +24,31 @@ fn refused_writes_are_named() {
 }
 
 #[test]
-fn a_row_that_missed_the_deadline_is_not_the_cheapest() {
-    let text = text("--strategies push --interval 20ms,1h --writes 20 --deadline 1s");
-    let cheapest = text.rsplit("Messages per write, lowest").next().expect("a result");
-    assert!(cheapest.contains("rounds every 20 ms"), "{cheapest}");
+fn the_result_names_the_writes_that_were_left_undone() {
+    for (flags, words) in [
+        (
+            "--strategies push --interval 20ms,1h --deadline 1s",
+            "60 of 60 writes did not reach every node",
+        ),
+        (
+            "--consistency strong --profiles split --rate 5 --deadline 1ms",
+            "of 60 writes were refused",
+        ),
+        (
+            "--shards 3 --profiles split --rate 5 --deadline 1ms --consistency strong",
+            "of 60 writes were refused",
+        ),
+    ] {
+        let text = text(&format!("{flags} --writes 20"));
+        assert!(text.split_once("Result (").expect("a result").1.contains(words), "{text}");
+    }
 }
 
 #[test]
 fn the_tail_is_shown_if_it_is_the_finding() {
     assert_says(
         "--profiles split --consistency session,strong --rate 40 --writes 200 --runs 1",
-        "Writer's p99, highest",
+        "Writer's p99",
     );
 }
 
@@ -42,7 +56,13 @@ fn the_tail_is_shown_if_it_is_the_finding() {
 fn a_method_that_decides_the_result_is_named() {
     assert_says("--writes 3 --runs 1", "p99 is only its slowest write");
     assert_says("--nodes 50 --fanout 8,16 --writes 5 --runs 1", "the fan-out acts as 7");
-    assert_says("--nodes 30 --consistency majority --writes 5 --runs 1", "includes polling");
+    assert_says("--strategies classic-push --writes 5 --runs 1", "Rounds batch writes");
+    assert_says(
+        "--quick --profiles split --runs 1",
+        "met only the writes that were still spreading",
+    );
+    assert_says("--profiles split --writes 5 --runs 1", "No partition was met");
+    assert_says("--nodes 1,024 --writes 1 --runs 1 --consistency eventual", "comparing 1 and 024");
     assert_says("--rate 1,500 --writes 5 --runs 1", "comparing 1 and 500");
     assert_says(
         "--profiles wifi --nodes 10 --values 20kb --writes 30 --runs 1 --consistency eventual",
@@ -101,7 +121,7 @@ fn ratios_come_first_and_include_catching_up() {
     assert_says(&format!("{flags} --baseline {json}"), "catch-up time");
     let page = run(&["report", &json, &json, "--html=-"]).stdout;
     let first = page.split("<details").next().expect("a first screen");
-    for part in ["<h1>How does B differ", "Time to agree", "<td>1.00</td>", "--missed"] {
+    for part in ["<h1>How does B differ", "Time to agree", ">1.00</td>", "--missed"] {
         assert!(first.contains(part), "{part}: {first}");
     }
 }
@@ -139,17 +159,17 @@ fn an_incomplete_row_has_no_ratio() {
     let folder = tempfile::tempdir().expect("a folder");
     let report = compare("--simulate --consistency strong --down 3 --writes 5").to_string();
     let json = file(&folder, "a.json", &report.replace("\"acked\":0", "\"acked\":1"), 0o600);
-    assert!(!run(&["report", &json, &json, "--html=-"]).stdout.contains("<td>1.00</td></tr>"));
+    assert!(!run(&["report", &json, &json, "--html=-"]).stdout.contains(">1.00</td></tr>"));
 }
 
 #[test]
 fn classic_rounds_stand_beside_ours_with_a_formula_only_where_it_holds() {
     assert_says(
         "--writes 5 --strategies classic-push,eager+push,push",
-        "Time from issue to all, lowest",
+        "until every node had a write was",
     );
     let slow = text("--writes 5 --strategies classic-push --profiles wan --interval 20ms");
-    let rounds = slow.rsplit("Rounds: ").next().and_then(|it| it.split(',').next());
+    let rounds = slow.rsplit("median write was ").next().and_then(|it| it.split(" with").next());
     assert!(rounds.is_some_and(|it| it.parse::<f64>().is_ok()), "{slow}");
 }
 
@@ -159,4 +179,19 @@ fn the_failing_primary_holds_a_shard() {
         "--shards 4 --down primary@100ms --consistency eventual --writes 80 --runs 1",
         "partitioned (incomplete)",
     );
+}
+
+#[test]
+fn an_interruption_leaves_no_temporary_directory() {
+    for pause in [0, 5, 20, 300, 400, 500] {
+        let folder = tempfile::tempdir().expect("a folder");
+        let entries = || fs::read_dir(&folder).expect("a folder").count();
+        let mut command = quorumor();
+        command.args(["compare", "--missed=20000"]).env("TMPDIR", folder.path());
+        let mut child = command.stdout(Stdio::null()).spawn().expect("a start");
+        eventually("a directory", || (entries() > 0).then_some(()));
+        std::thread::sleep(std::time::Duration::from_millis(pause));
+        succeed(Command::new("kill").args(["-INT", &child.id().to_string()]));
+        assert_eq!((child.wait().expect("an end").code(), entries()), (Some(1), 0));
+    }
 }

@@ -5,9 +5,11 @@ mod experiments;
 mod first_screen;
 mod honesty;
 mod import;
+mod programs;
 mod questions;
 mod quoted;
 mod report;
+mod theory;
 
 use std::fs;
 use std::io::{Read, Write};

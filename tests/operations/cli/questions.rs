@@ -303,6 +303,17 @@ fn what_cannot_be_compared_is_refused_and_leaves_no_file() {
         ("--down 5", "one must stay up"),
         ("--down primary", "primary@1s"),
         ("--down 5@1s", "0 to 4"),
+        ("--down n6@1s", "n1 to n5"),
+        ("--down n0@1s", "first node is n1"),
+        ("--voters 4", "odd"),
+        ("--voters 7 --nodes 5", "1 to 5"),
+        ("--voters 3 --shards 4", "--replicas"),
+        ("--voters 3 --consistency eventual", "only strong mode"),
+        ("--program x --simulate", "real time"),
+        ("--program x --down 1", "never stop"),
+        ("--program x --shards 4", "every node"),
+        ("--export out --csv out/rows.csv", "another file"),
+        ("--against x=redis://127.0.0.1:1,redis://localhost:1/0", "twice"),
         ("--down primary@9s", "raise --writes"),
         ("--down primary@1s --nodes 1", "raise --nodes"),
         ("--simulate --nodes 9000 --consistency strong", "memory"),
@@ -330,21 +341,6 @@ fn what_cannot_be_compared_is_refused_and_leaves_no_file() {
     assert!(!page.exists());
 }
 
-#[test]
-fn the_answer_names_an_outage_and_no_loser_of_a_tie() {
-    let answer = |flags: &str| {
-        let words = format!("compare --simulate --runs 1 --writes 40 {flags}");
-        run(&words.split(' ').collect::<Vec<_>>()).stdout
-    };
-    let down = answer("--down 0,3");
-    assert!(
-        down.contains("Served in 1 s, lowest: 0 %, with strong, 3 down (incomplete)."),
-        "{down}"
-    );
-    let tie = answer("--consistency eventual,majority");
-    assert!(tie.contains("Served in 1 s: 100 %, with all of them."), "{tie}");
-}
-
 /// Strong mode has a write everywhere sooner after its acknowledgement, and later after its issue.
 #[test]
 fn the_wide_table_leads_with_the_time_from_issue() {
@@ -360,4 +356,32 @@ fn the_wide_table_leads_with_the_time_from_issue() {
         row.split_whitespace().nth(5).and_then(|it| it.parse::<f64>().ok()).expect("a time")
     };
     assert!(first(" eventual ") < first(" strong "), "{}", done.stdout);
+}
+
+#[test]
+fn a_distant_store_is_written_at_the_rate() {
+    use std::io::{Read, Write};
+    use std::net::{TcpListener, TcpStream};
+    use std::thread;
+
+    let (nodes, listener) = (cluster(2), TcpListener::bind("127.0.0.1:0").unwrap());
+    let (far, near) = (listener.local_addr().unwrap(), nodes[0].resp);
+    let copy = |mut from: TcpStream, mut to: TcpStream| {
+        let mut buffer = [0; 65_536];
+        while let Ok(length @ 1..) = from.read(&mut buffer) {
+            thread::sleep(std::time::Duration::from_millis(100));
+            to.write_all(&buffer[..length]).ok();
+        }
+    };
+    thread::spawn(move || {
+        for client in listener.incoming().flatten() {
+            let server = TcpStream::connect(near).unwrap();
+            let back = (server.try_clone().unwrap(), client.try_clone().unwrap());
+            thread::spawn(move || copy(client, server));
+            thread::spawn(move || copy(back.0, back.1));
+        }
+    });
+    let report = compare(&format!("--against x=redis://{far},redis://{}", nodes[1].resp));
+    // Sixteen connections make 80 of the 200 writes per second, so that the median one is 1.9 s late.
+    assert!(column(&report, "/issue_lag_ms/p50")[0] < 1_000.0, "{report}");
 }

@@ -88,11 +88,11 @@ fn a_saved_comparison_gives_the_same_page_and_names_stay_text() {
 fn a_released_report_is_drawn_and_compared() {
     let page = output("report --html -", &[RELEASED, RELEASED]);
     assert_eq!(page.matches("<figure>").count(), 3);
-    assert!(page.contains("no plot data") && page.contains("<td>1.00</td>"));
+    assert!(page.contains("no plot data") && page.contains(">1.00</td>"));
     for file in [WITH_PLOTS, WITH_CONDITION, WITH_FAULT] {
         let page = output("report --html -", &[file, file]);
         assert!(page.matches("<figure>").count() > 3);
-        assert!(!page.contains("no plot data") && page.contains("<td>1.00</td>"));
+        assert!(!page.contains("no plot data") && page.contains(">1.00</td>"));
     }
 }
 

@@ -1,0 +1,201 @@
+//! One process for each node, with lines in and out and the end of its standard error.
+
+use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::io;
+use std::pin::Pin;
+use std::process::Stdio;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use async_io::Timer;
+use async_process::{Child, ChildStdin, Command};
+use futures_lite::io::BufReader;
+use futures_lite::{
+    AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, StreamExt, future, stream,
+};
+use futures_util::stream::SelectAll;
+
+use crate::system::ProcessGroup;
+use crate::text::printable;
+
+/// How much of a standard error is kept, and how much of a line is shown.
+const LOG_BYTES_MAX: usize = 2_048;
+const LOG_LINES_MAX: usize = 12;
+const SHOWN_BYTES_MAX: usize = 200;
+
+/// How long a node that has failed may take to finish its standard error and exit.
+const LAST_WORDS: Duration = Duration::from_millis(300);
+
+/// What a node did wrong.
+pub(super) struct Failure {
+    pub(super) node: usize,
+    /// Continues a sentence that begins with the node's name.
+    pub(super) what: String,
+}
+
+type Chunks = SelectAll<stream::Boxed<(usize, Vec<u8>)>>;
+
+pub(super) struct Processes {
+    // First, so that the processes are killed before they see their pipes close.
+    _group: ProcessGroup,
+    all: Vec<Process>,
+    /// An empty line stands for the end of an output.
+    lines: Chunks,
+    logs: Chunks,
+    line_bytes_max: usize,
+}
+
+struct Process {
+    child: Child,
+    input: ChildStdin,
+    unwritten: VecDeque<u8>,
+    log: Vec<u8>,
+    lines: u64,
+    last_line: Vec<u8>,
+}
+
+impl Processes {
+    pub(super) fn start(command: &str, nodes: usize, line_bytes_max: usize) -> io::Result<Self> {
+        let (group, mut all) = (ProcessGroup::new()?, Vec::new());
+        let (mut lines, mut logs) = (Chunks::new(), Chunks::new());
+        for node in 0..nodes {
+            let mut shell = Command::from(group.shell(command));
+            shell.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+            let mut child = shell.kill_on_drop(true).spawn()?;
+            group.adopt(child.id())?;
+            lines.push(lines_of(node, child.stdout.take().expect("a pipe"), line_bytes_max));
+            logs.push(chunks_of(node, child.stderr.take().expect("a pipe")));
+            let input = child.stdin.take().expect("a pipe");
+            all.push(Process {
+                child,
+                input,
+                unwritten: VecDeque::new(),
+                log: Vec::new(),
+                lines: 0,
+                last_line: Vec::new(),
+            });
+        }
+        Ok(Self { _group: group, all, lines, logs, line_bytes_max })
+    }
+
+    /// Queues a line. [`Self::next_line`] writes it.
+    pub(super) fn send(&mut self, node: usize, line: &str) {
+        self.all[node].unwritten.extend(line.as_bytes());
+    }
+
+    pub(super) fn queued_bytes(&self) -> usize {
+        self.all.iter().map(|it| it.unwritten.len()).sum()
+    }
+
+    /// The node that has printed the most lines.
+    pub(super) fn loudest(&self) -> usize {
+        (0..self.all.len()).max_by_key(|node| self.all[*node].lines).unwrap_or(0)
+    }
+
+    /// The next line of any node. Dropping the future loses nothing.
+    pub(super) async fn next_line(&mut self) -> Result<(usize, Vec<u8>), Failure> {
+        let next = poll_fn(|context| {
+            self.all.iter_mut().for_each(|it| it.write(context));
+            self.read_log(context);
+            self.lines.poll_next(context)
+        });
+        let (node, line) = next.await.unwrap_or_default();
+        if line.is_empty() {
+            return Err(Failure {
+                node,
+                what: "ended early. A node must run until its input ends".to_owned(),
+            });
+        }
+        self.all[node].lines += 1;
+        line[..line.len().min(SHOWN_BYTES_MAX + 1)].clone_into(&mut self.all[node].last_line);
+        if line.len() >= self.line_bytes_max {
+            let what = format!(
+                "printed a line of over {} bytes. End each message with a newline",
+                line.len()
+            );
+            return Err(Failure { node, what });
+        }
+        Ok((node, line))
+    }
+
+    /// Takes one chunk, so that a node that logs without end holds up nothing else.
+    fn read_log(&mut self, context: &mut Context<'_>) {
+        if let Poll::Ready(Some((node, chunk))) = self.logs.poll_next(context) {
+            let log = &mut self.all[node].log;
+            log.extend(chunk);
+            log.drain(..log.len().saturating_sub(LOG_BYTES_MAX));
+            context.waker().wake_by_ref();
+        }
+    }
+
+    /// The message for the user.
+    pub(super) async fn explain(&mut self, Failure { node, what }: Failure) -> String {
+        let listen = poll_fn(|context| {
+            self.read_log(context);
+            Poll::Pending
+        });
+        future::or(Timer::after(LAST_WORDS), listen).await;
+        let Process { child, log, lines, last_line, .. } = &mut self.all[node];
+        let mut text = vec![format!("n{node} {what}.")];
+        text.extend(
+            child.try_status().ok().flatten().map(|status| format!("It ended with {status}.")),
+        );
+        text.push(match lines {
+            0 => "It has printed no line.".to_owned(),
+            _ => format!("Line {lines} of its output, the last: {}", excerpt(last_line)),
+        });
+        let log = String::from_utf8_lossy(log);
+        text.push(format!(
+            "Its standard error {}",
+            if log.is_empty() { "is empty." } else { "ends with:" }
+        ));
+        let skipped = log.lines().count().saturating_sub(LOG_LINES_MAX);
+        text.extend(log.lines().skip(skipped).map(|line| format!("  {}", printable(line))));
+        text.join("\n")
+    }
+}
+
+impl Process {
+    fn write(&mut self, context: &mut Context<'_>) {
+        while !self.unwritten.is_empty() {
+            match Pin::new(&mut self.input).poll_write(context, self.unwritten.as_slices().0) {
+                Poll::Pending => return,
+                Poll::Ready(Ok(written @ 1..)) => drop(self.unwritten.drain(..written)),
+                // The end of its output, or its silence, is reported.
+                Poll::Ready(_) => self.unwritten.clear(),
+            }
+        }
+        self.unwritten.shrink_to(1 << 16);
+    }
+}
+
+/// The beginning of a program's text, safe to print.
+pub(super) fn excerpt(text: &[u8]) -> String {
+    let shown = String::from_utf8_lossy(&text[..text.len().min(SHOWN_BYTES_MAX)]);
+    printable(shown.trim_end()) + if text.len() > SHOWN_BYTES_MAX { "..." } else { "" }
+}
+
+fn lines_of(
+    node: usize,
+    pipe: impl AsyncRead + Unpin + Send + 'static,
+    bytes_max: usize,
+) -> stream::Boxed<(usize, Vec<u8>)> {
+    Box::pin(stream::unfold(BufReader::new(pipe), move |mut reader| async move {
+        let mut line = Vec::new();
+        let length = (&mut reader).take(bytes_max as u64).read_until(b'\n', &mut line).await;
+        line.truncate(length.unwrap_or(0));
+        Some(((node, line), reader))
+    }))
+}
+
+fn chunks_of(
+    node: usize,
+    pipe: impl AsyncRead + Unpin + Send + 'static,
+) -> stream::Boxed<(usize, Vec<u8>)> {
+    Box::pin(stream::unfold(BufReader::new(pipe), move |mut reader| async move {
+        let chunk = reader.fill_buf().await.ok().filter(|it| !it.is_empty())?.to_vec();
+        reader.consume(chunk.len());
+        Some(((node, chunk), reader))
+    }))
+}

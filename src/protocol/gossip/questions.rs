@@ -1,0 +1,113 @@
+//! Questions whether a peer holds a write.
+//!
+//! A peer answers at once. If it lacks the write, it answers again when the write arrives. Earlier releases ignore
+//! that second answer, and send none.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use crate::protocol::model::id::NodeId;
+use crate::protocol::model::stamp::Dot;
+use crate::protocol::model::time::Time;
+use crate::protocol::state::Replicated;
+use crate::protocol::wire::boundary::{Lane, Output};
+use crate::protocol::wire::message::{Message, RoundId};
+use crate::protocol::wire::outcome::Token;
+
+/// The most open questions in each direction. The oldest is dropped, and its asker repeats it.
+const OPEN_MAX: usize = 4_096;
+
+/// How long a peer remembers a question about a write that it lacks.
+pub(crate) const REMEMBERED: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Asker {
+    pub(crate) token: Token,
+    /// Whether it also wants the second answer.
+    pub(crate) awaits_yes: bool,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Questions {
+    asked: VecDeque<(NodeId, RoundId, Asker)>,
+    /// Those that this node has answered with no, and when.
+    denied: VecDeque<(NodeId, RoundId, Dot, Time)>,
+}
+
+impl Questions {
+    pub(crate) fn ask(
+        &mut self,
+        state: &mut Replicated,
+        asker: Asker,
+        peer: NodeId,
+        dot: Option<Dot>,
+        output: &mut Output,
+    ) {
+        let round = RoundId(state.rng().u64(..));
+        push_bounded(&mut self.asked, (peer, round, asker));
+        state.sender().send(peer, Lane::Push, Message::Ask { round, dot }, output);
+    }
+
+    pub(crate) fn receive(
+        &mut self,
+        state: &Replicated,
+        peer: NodeId,
+        round: RoundId,
+        dot: Option<Dot>,
+        output: &mut Output,
+    ) {
+        let lacking = dot.filter(|dot| !state.holds(*dot));
+        answer(state, peer, round, lacking.is_none(), output);
+        if let Some(dot) = lacking {
+            push_bounded(&mut self.denied, (peer, round, dot, state.now()));
+        }
+    }
+
+    /// Sends the second answers that are due.
+    pub(crate) fn confirm_arrivals(&mut self, state: &Replicated, output: &mut Output) {
+        self.denied.retain(|&(peer, round, dot, since)| {
+            let (is_open, holds) = (state.now().since(since) < REMEMBERED, state.holds(dot));
+            if is_open && holds {
+                answer(state, peer, round, true, output);
+            }
+            is_open && !holds
+        });
+    }
+
+    /// Who waits for this answer.
+    pub(crate) fn take_asker(
+        &mut self,
+        peer: NodeId,
+        round: RoundId,
+        holds: bool,
+    ) -> Option<Token> {
+        let at = self.asked.iter().rposition(|it| (it.0, it.1) == (peer, round))?;
+        let asker = self.asked[at].2;
+        if holds || !asker.awaits_yes {
+            self.asked.remove(at);
+        }
+        Some(asker.token)
+    }
+
+    pub(super) fn forget(&mut self, peer: NodeId) {
+        self.asked.retain(|it| it.0 != peer);
+        self.denied.retain(|it| it.0 != peer);
+    }
+}
+
+fn push_bounded<T>(queue: &mut VecDeque<T>, item: T) {
+    if queue.len() == OPEN_MAX {
+        queue.pop_front();
+    }
+    queue.push_back(item);
+}
+
+fn answer(state: &Replicated, peer: NodeId, round: RoundId, covers: bool, output: &mut Output) {
+    let (hash, fingerprint) = state.summary();
+    state.sender().send(
+        peer,
+        Lane::Push,
+        Message::Answer { round, covers, hash, fingerprint },
+        output,
+    );
+}

@@ -1,0 +1,80 @@
+//! One client's wait for peers to hold a write, as in `WAIT`.
+//!
+//! Peers confirm the write when it arrives. A question is repeated because it can be lost with its link, and because
+//! a peer below wire level 24 answers only once.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use super::Shard;
+use crate::protocol::gossip::questions::{Asker, REMEMBERED};
+use crate::protocol::model::id::NodeId;
+use crate::protocol::model::level::LEVEL_0_5;
+use crate::protocol::model::stamp::Dot;
+use crate::protocol::model::time::Time;
+use crate::protocol::strong::event::StrongInput;
+use crate::protocol::wire::boundary::{Output, Reply};
+use crate::protocol::wire::outcome::Token;
+
+/// The first pause before a question is repeated. It doubles each time.
+pub(crate) const PATIENCE_FIRST: Duration = Duration::from_millis(20);
+pub(crate) const PATIENCE_MAX: Duration = Duration::from_millis(500);
+const _: () = assert!(PATIENCE_MAX.as_millis() < REMEMBERED.as_millis());
+
+pub(crate) struct Copies {
+    token: Token,
+    dot: Dot,
+    holders: BTreeSet<NodeId>,
+    /// For each linked peer: when it was last asked, and the pause after that.
+    asked: BTreeMap<NodeId, (Time, Duration)>,
+    do_peers_confirm: bool,
+}
+
+impl Copies {
+    /// The answers are replies to `token`.
+    pub(crate) fn new(token: Token, dot: Dot) -> Self {
+        Self {
+            token,
+            dot,
+            holders: BTreeSet::new(),
+            asked: BTreeMap::new(),
+            do_peers_confirm: false,
+        }
+    }
+
+    pub(crate) fn confirmed(&self) -> usize {
+        self.holders.len()
+    }
+
+    /// Asks the peers that are new or due. Call it every [`PATIENCE_FIRST`].
+    pub(crate) fn ask(&mut self, shard: &mut Shard, now: Time, output: &mut Output) {
+        self.do_peers_confirm = shard.wire_level() >= LEVEL_0_5;
+        self.asked.retain(|peer, _| shard.gossip.peers().live(*peer).is_some());
+        let open =
+            shard.peers().filter(|it| !self.holders.contains(it) && shard.halted().is_none());
+        for peer in open.collect::<Vec<_>>() {
+            let pause = match self.asked.get(&peer) {
+                Some((at, pause)) if now.since(*at) < *pause => continue,
+                Some((_, pause)) => 2 * *pause,
+                None => {
+                    PATIENCE_FIRST
+                        + shard.gossip.peers().live(peer).map_or(Duration::ZERO, |it| it.round_trip)
+                }
+            };
+            self.asked.insert(peer, (now, pause.min(PATIENCE_MAX)));
+            shard.feed(now, StrongInput::SendDecisions, output);
+            let asker = Asker { token: self.token, awaits_yes: true };
+            shard.gossip.questions.ask(&mut shard.state, asker, peer, Some(self.dot), output);
+        }
+    }
+
+    pub(crate) fn hear(&mut self, reply: &Reply) {
+        match *reply {
+            Reply::Answer { peer, covers: true, .. } => self.holders.extend([peer]),
+            Reply::Answer { peer, .. } if self.do_peers_confirm => {
+                self.asked.entry(peer).and_modify(|(_, pause)| *pause = PATIENCE_MAX);
+            }
+            _ => {}
+        }
+    }
+}

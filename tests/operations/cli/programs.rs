@@ -1,0 +1,150 @@
+//! `compare --program`, with the example node and faulty variants of it.
+
+use std::fs;
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use serde_json::Value;
+
+use super::questions::column;
+use super::{file, run};
+use crate::common::needs::require;
+use crate::common::{eventually, quorumor, succeed};
+
+const EXAMPLE: &str = include_str!("../../../examples/gossip_node.py");
+
+/// Runs a node's source, and returns the exit code, the report and the messages on one line.
+fn measure(source: &str, flags: &str) -> (Option<i32>, Value, String) {
+    require("python3");
+    let folder = tempfile::tempdir().expect("a folder");
+    file(&folder, "node.py", source, 0o600);
+    let mut command = quorumor();
+    command.args(["compare", "--runs=1", "--json=-", "--program=python3 node.py"]);
+    let done = command.args(flags.split(' ')).current_dir(&folder).output().expect("a start");
+    eventually("the nodes to end", || (processes_in(folder.path()) == 0).then_some(()));
+    let said =
+        String::from_utf8_lossy(&done.stderr).split_whitespace().collect::<Vec<_>>().join(" ");
+    (done.status.code(), serde_json::from_slice(&done.stdout).unwrap_or_default(), said)
+}
+
+fn processes_in(folder: &Path) -> usize {
+    let all = fs::read_dir("/proc").expect("Linux").flatten();
+    all.filter(|it| fs::read_link(it.path().join("cwd")).is_ok_and(|it| it == folder)).count()
+}
+
+/// The example, in which n1 executes a statement before it replies to a kind of request.
+fn with_fault(kind: &str, statement: &str) -> String {
+    let reply = "        if \"msg_id\" in body:";
+    EXAMPLE.replace(
+        reply,
+        &format!(
+            "        if (self.name, kind) == ('n1', '{kind}'):\n            {statement}\n{reply}"
+        ),
+    )
+}
+
+#[test]
+fn flooding_takes_the_hops_and_the_messages_of_its_graph() {
+    let (code, report, said) =
+        measure(EXAMPLE, "--profiles glomers --nodes 6 --topology line,grid --writes 40");
+    assert_eq!((code, column(&report, "/converged")), (Some(0), vec![40.0; 4]), "{said}");
+    // A busy machine can only add to the times.
+    let worst = column(&report, "/converge_from_issue_ms/max");
+    assert!(worst[0] >= 500.0 && worst[1] >= 300.0, "{worst:?}");
+    // Each node tells all its neighbours but one, and the writer all.
+    assert_eq!(column(&report, "/messages_per_write")[..2], [5.0, 9.0]);
+    assert_eq!(column(&report, "/keys"), [40.0; 4]);
+    assert!(said.contains("at most the resolution") && said.contains("QUIC resends"), "{said}");
+
+    let folder = tempfile::tempdir().expect("a folder");
+    let json = file(&folder, "a.json", &report.to_string().replace("node.py", "<u>"), 0o600);
+    let page = run(&["report", &json, "--html=-"]).stdout;
+    assert!(page.contains("<h1>How does your protocol") && !page.contains("<u>"), "{page}");
+    let renamed = file(&folder, "b.json", &report.to_string(), 0o600);
+    assert!(run(&["report", &json, &renamed]).stdout.contains("6 nodes: python3 node.py, line"));
+}
+
+#[test]
+fn flooding_loses_values_until_the_exercise_adds_anti_entropy() {
+    for flags in ["--profiles split --writes 150", "--nodes 5 --loss 30% --writes 50"] {
+        let (code, report, said) = measure(EXAMPLE, &format!("{flags} --deadline 1s"));
+        assert!(code == Some(5) && column(&report, "/unfinished")[0] > 0.0, "{said}");
+        assert!(said.contains("and is missing at n"), "{said}");
+    }
+    let page = include_str!("../../../docs/teaching.md");
+    let solution = page.split_once("```python\n").unwrap().1.split("```").next().unwrap();
+    let repaired = EXAMPLE.split("if __name__").next().unwrap().to_owned() + solution;
+    let (code, report, said) = measure(&repaired, "--profiles split --writes 150 --deadline 30s");
+    assert_eq!((code, column(&report, "/converged")), (Some(0), vec![150.0; 2]), "{said}");
+}
+
+#[test]
+fn wrong_values_are_reported_with_an_example() {
+    for (kind, statement, words) in [
+        (
+            "read",
+            "reply['messages'].append('7')",
+            "n1 returned \"7\", which had not been broadcast",
+        ),
+        ("read", "self.values.discard(3)", "is missing at n1."),
+        ("broadcast", "reply.update(type='error', code=11, text='busy')", "at n1 got {"),
+        ("broadcast", "return", "at n1 got no reply"),
+        ("read", "reply['messages'].append(-1)", "1 node held data that the writes do not explain"),
+    ] {
+        let (code, _, said) = measure(
+            &with_fault(kind, statement),
+            "--profiles lan --nodes 2 --writes 20 --deadline 1s",
+        );
+        assert!(code == Some(5) && said.contains(words), "{statement}: {said}");
+    }
+}
+
+#[test]
+fn a_broken_node_is_named_with_its_line_and_its_standard_error() {
+    for (kind, statement, words) in [
+        ("broadcast", "1 / 0", ["n1 ended early", "ZeroDivisionError"]),
+        (
+            "topology",
+            "print('\\x1bhello')",
+            [
+                "n1 printed a line that is no message",
+                "Line 2 of its output, the last: \\u{1b}hello",
+            ],
+        ),
+        (
+            "read",
+            "print('stuck', file=sys.stderr); self.lock.acquire()",
+            ["n1 did not answer", "ends with: stuck"],
+        ),
+        (
+            "read",
+            "reply['values'] = reply.pop('messages')",
+            ["n1 answered read", "a list named messages"],
+        ),
+        ("init", "reply['type'] = 'ok'", ["n1 answered init", "init_ok"]),
+        ("read", "self.send('seq-kv', {})", ["n1 sent a message", "no services"]),
+        ("read", "while True: print('x' * 999, end='')", ["n1 printed a line of over", "xxx..."]),
+        ("read", "while True: self.send('n1', ['x' * 9999])", ["n1 floods the network", "xxx..."]),
+    ] {
+        let (code, _, said) = measure(
+            &with_fault(kind, statement),
+            "--profiles lan --nodes 2 --writes 20 --deadline 1s",
+        );
+        assert!(code == Some(1) && words.iter().all(|it| said.contains(it)), "{statement}: {said}");
+    }
+}
+
+#[test]
+fn no_process_outlives_the_command() {
+    for signal in ["-INT", "-KILL"] {
+        let folder = tempfile::tempdir().expect("a folder");
+        let mut command = quorumor();
+        command.args(["compare", "--deadline=1m", "--program=trap '' TERM; sleep 200 & sleep 200"]);
+        let mut child =
+            command.current_dir(&folder).stdout(Stdio::null()).spawn().expect("a start");
+        eventually("the nodes", || (processes_in(folder.path()) > 10).then_some(()));
+        succeed(Command::new("kill").args([signal, &child.id().to_string()]));
+        assert!(!child.wait().expect("an end").success());
+        eventually("the nodes to end", || (processes_in(folder.path()) == 0).then_some(()));
+    }
+}
