@@ -20,6 +20,7 @@ fn rare_histories_match_the_model() {
         ("302122", "a join purges the key that it writes"),
         ("302277", "a write with an unknown outcome is decided after its key has expired"),
         ("302567", "both sides recreate an expired key, and one writes it again"),
+        ("400608", "a node from a backup holds an expired key that the others are about to purge"),
     ] {
         replay(seed, history);
     }
@@ -27,21 +28,17 @@ fn rare_histories_match_the_model() {
 
 fn replay(seed: &str, history: &str) {
     let mut simulate = Command::new(env!("CARGO_BIN_EXE_quorumor"));
-    let done =
-        simulate.args(["simulate", "--scenario", "laptops", "--seed", seed]).output().unwrap();
+    let done = simulate
+        .args(["simulate", "--scenario", "laptops", "--seed", seed])
+        .output()
+        .expect("a start");
     assert!(done.status.success(), "{history}: {}", String::from_utf8_lossy(&done.stdout));
-}
-
-#[test]
-#[ignore = "an open fault past the backlog: the write stays under the old TTL"]
-fn a_write_to_a_key_that_a_laptop_confirmed_expired_alone_shows() {
-    replay("400608", "only the writer has confirmed the expiry");
 }
 
 #[test]
 #[ignore = "an open fault past the backlog: the removed member returns"]
 fn a_forgotten_delete_of_another_laptops_write_holds() {
-    replay("402634", "the other laptop returns first");
+    replay("402634", "the write has reached the cluster, but not yet the peer that gives the copy");
 }
 
 #[test]

@@ -63,7 +63,6 @@ use super::roster::Roster;
 use crate::protocol::command::change::Change;
 use crate::protocol::gossip::Gossip;
 use crate::protocol::model::cell::{CellWrite, Content, Field, Key};
-use crate::protocol::model::config::Config;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::integrity::Duty;
 use crate::protocol::model::stamp::Stamp;
@@ -72,7 +71,6 @@ use crate::protocol::model::version::VersionVector;
 #[cfg(test)]
 use crate::protocol::state::Careless;
 use crate::protocol::state::Replicated;
-use crate::protocol::store::Store;
 use crate::protocol::store::claim::CLAIMS_KEY;
 use crate::protocol::store::deadlines::bound_before;
 use crate::protocol::store::index::Slot;
@@ -143,10 +141,17 @@ struct Slice {
 
 impl Expiry {
     /// What a shard finds in its store when it rises.
-    pub(crate) fn of(config: &Config, store: &Store) -> Self {
-        let own = store.claims().into_iter().find(|(node, ..)| *node == config.node);
-        let Some((_, stamp, _, own)) = own else { return Self::default() };
-        Self { own, stamp: Some(stamp), ..Self::default() }
+    ///
+    /// A directory that was restored from a backup has only the claims of others. It takes one over, as after a join,
+    /// because they already write keys without the end that would remove the expired cells here.
+    pub(crate) fn of(state: &Replicated) -> Self {
+        let claims = state.store().claims();
+        if let Some((_, stamp, _, own)) = claims.iter().find(|it| it.0 == state.config().node) {
+            return Self { own: own.clone(), stamp: Some(*stamp), ..Self::default() };
+        }
+        let valid = claims.into_iter().map(|it| it.3).filter(|it| state.vector().spans(&it.held));
+        let own = valid.max_by_key(|it| (it.purgeable.until, it.agreed.until)).unwrap_or_default();
+        Self { own, ..Self::default() }
     }
 
     /// The wall clock was set back to `wall`.

@@ -108,7 +108,7 @@ impl Shard {
             strong.orphans().memory_bytes(),
             need.is_some(),
         );
-        let expiry = Expiry::of(state.config(), state.store());
+        let expiry = Expiry::of(&state);
         expiry.go_on_claiming(&mut state);
         let shard = Self {
             roster: Roster::of(state.config(), state.store()),

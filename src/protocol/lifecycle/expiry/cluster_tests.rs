@@ -6,7 +6,7 @@ use super::*;
 use crate::protocol::command::operation::{
     Answer, Ends, Expiry as Deadline, Hash, Keys, Mode, Moment, Only, Operation, Text,
 };
-use crate::protocol::model::config::Durability;
+use crate::protocol::model::config::{Config, Durability};
 use crate::protocol::model::id::Origin;
 use crate::protocol::shard::Careless;
 use crate::protocol::shard::Shard;
