@@ -21,6 +21,8 @@ fn rare_histories_match_the_model() {
         ("302277", "a write with an unknown outcome is decided after its key has expired"),
         ("302567", "both sides recreate an expired key, and one writes it again"),
         ("400608", "a node from a backup holds an expired key that the others are about to purge"),
+        ("402634", "a forgotten delete of a write that the peer with the copy has yet to get"),
+        ("402636", "a pop returns two switches before the other laptop's push"),
     ] {
         replay(seed, history);
     }
@@ -33,18 +35,6 @@ fn replay(seed: &str, history: &str) {
         .output()
         .expect("a start");
     assert!(done.status.success(), "{history}: {}", String::from_utf8_lossy(&done.stdout));
-}
-
-#[test]
-#[ignore = "an open fault past the backlog: the removed member returns"]
-fn a_forgotten_delete_of_another_laptops_write_holds() {
-    replay("402634", "the write has reached the cluster, but not yet the peer that gives the copy");
-}
-
-#[test]
-#[ignore = "an open fault past the backlog: the element returns"]
-fn an_element_that_another_laptop_popped_stays_gone() {
-    replay("402636", "the pop returns two switches before its push");
 }
 
 #[test]

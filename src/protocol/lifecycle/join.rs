@@ -13,6 +13,7 @@ mod verdict;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::roster::declared_level;
+use crate::protocol::command::operation::Mode;
 use crate::protocol::model::cell::{CellWrite, Content, Key, Stamped, Write};
 use crate::protocol::model::fold::{Context, FOLD_KEY, Fold};
 use crate::protocol::model::id::{NodeId, Origin};
@@ -330,7 +331,11 @@ impl Join<'_> {
                 .chain(own.iter().map(|(origin, _)| origin))
                 .for_each(|it| ours.merge(&fold.held(it)));
         }
-        if !self.deletes() || trust.is_stranger {
+        // New tombstones cover only what this peer holds. In eventual mode the horizon makes the others join as well.
+        let joins_nobody = |it: &Ledger| {
+            it.mode() == Mode::Strong || !it.merges_late_writes() || it.legacy_epoch().is_some()
+        };
+        if trust.is_damaged || trust.is_stranger || trust.left_out.is_some_and(joins_nobody) {
             forgotten = nothing.clone();
         }
         if let Some(marker) = state.vector().marker() {

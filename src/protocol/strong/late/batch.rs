@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use super::beyond_base;
 use crate::msgpack;
 use crate::protocol::command::operation::{Answer, Moment};
 use crate::protocol::lifecycle::write_path::WritePath;
@@ -19,6 +20,7 @@ use crate::protocol::model::version::VersionVector;
 use crate::protocol::state::Replicated;
 use crate::protocol::store::Store;
 use crate::protocol::wire::boundary::Output;
+use crate::protocol::wire::chunk::Captured;
 use crate::protocol::wire::ledger::{Call, Ledger};
 
 /// Starts an encoded batch: MessagePack's `true`, which starts no other call.
@@ -46,6 +48,8 @@ pub(crate) struct LateBatch {
     writes: Vec<Write>,
     /// The sender's version vector.
     seen: VersionVector,
+    /// In the last batch: the late dots whose cells were replaced or deleted. Another member may still hold those cells.
+    superseded: Option<Captured>,
 }
 
 impl LateBatch {
@@ -64,12 +68,16 @@ impl LateBatch {
                 .peekable()
         };
         let mut origins: Vec<_> = late.iter().map(of_origin).collect();
-        let mut batch = Self { writes: Vec::new(), seen: state.vector().to_send() };
+        let mut batch =
+            Self { writes: Vec::new(), seen: state.vector().to_send(), superseded: None };
         let (mut settled, mut ends, mut bytes) = (VersionVector::default(), BTreeSet::new(), 0);
         loop {
             let heads = origins.iter_mut().filter_map(|cells| Some((cells.peek()?.0, cells)));
             let next = heads.min_by_key(|(stamp, _)| *stamp).and_then(|(_, cells)| cells.next());
-            let Some((stamp, dot, cell)) = next else { break };
+            let Some((stamp, dot, cell)) = next else {
+                batch.superseded = Some(superseded(state, ledger));
+                break;
+            };
             let room = |last: &Write| if last.stamp == stamp { WRITE_BYTES_MAX } else { bytes_max };
             bytes += cell.bytes();
             if batch.writes.last().is_some_and(|last| bytes > room(last)) {
@@ -131,7 +139,25 @@ impl LateBatch {
             writer.state.reach(write.stamp.lamport);
             writer.merge(write, output);
         }
+        if let Some(Captured { vector, lamport, .. }) = self.superseded {
+            writer.state.reach(lamport);
+            writer.state.hold(&vector, output);
+        }
     }
+}
+
+/// What ends a delta, for the dots beyond the base that have no cell. Cells that are not late come by gossip.
+fn superseded(state: &Replicated, ledger: &Ledger) -> Captured {
+    let (dots, mut stored) = (beyond_base(state, ledger), VersionVector::default());
+    let cells = dots.iter().flat_map(|(origin, held)| state.store().cells_by(origin, held));
+    cells.for_each(|(_, dot, _)| _ = stored.insert(dot));
+    let gone = dots.without(&stored);
+    let mut vector = gone.clone();
+    if let Some(fold) = state.fold() {
+        vector.insert(fold.terms.marker);
+        gone.iter().for_each(|(origin, _)| vector.merge(&fold.held(origin)));
+    }
+    Captured { vector: vector.to_send(), ..state.capture(false) }
 }
 
 /// Counts the cells that lose to a later epoch. The store would not, as it assumes that the winner saw them.
