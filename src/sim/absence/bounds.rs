@@ -20,16 +20,11 @@ struct Step<'a> {
 pub(super) fn check(history: &History, shown: &Contents, wall: WallTime) -> Result<(), String> {
     let steps = steps(history);
     let is_orphan = |step: &Step<'_>| history.orphans.contains(&step.write.stamp);
-    // An offline write that an orphan of the same node has replaced has no cell of its own, and is set aside with it.
+    // An offline write that an orphan has replaced has no cell of its own, and is set aside with it.
     let is_aside = |step: &Step<'_>| {
         is_orphan(step)
             || step.write.is_past_backlog
-                && steps.iter().any(|it| {
-                    is_orphan(it)
-                        && it.write.view.node == step.write.view.node
-                        && it.follows(step)
-                        && it.removes(step)
-                })
+                && steps.iter().any(|it| is_orphan(it) && it.follows(step) && it.removes(step))
     };
     let is_removed = |step: &Step<'_>| {
         let took_effect = |it: &Step<'_>| it.reply.is_some() && !is_aside(it);
