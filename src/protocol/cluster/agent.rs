@@ -15,7 +15,7 @@ use super::route::OwnReplica;
 use super::table::{NodeEntry, Placement, Proposal, Role, Stored, Table};
 use crate::protocol::command::operation::Mode;
 use crate::protocol::model::id::{NodeId, ShardId};
-use crate::protocol::model::level::LEVEL_0_4;
+use crate::protocol::model::level::{LEVEL_0_4, LEVEL_0_5};
 use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::shard::Shard;
 use crate::protocol::strong::mode::LEAVE_OUT_AFTER;
@@ -101,6 +101,11 @@ pub(crate) struct NodeAgent {
 }
 
 impl Draft {
+    /// The incarnation for the tickets of routes; `None` below level 24.
+    pub(crate) fn tickets(&self) -> Option<u64> {
+        (self.level >= LEVEL_0_5).then_some(self.incarnation)
+    }
+
     /// The placement of `shard`, which the table must have.
     pub(super) fn placement(&mut self, shard: &Shard) -> &mut Placement {
         &mut self.table.shards[usize::from(shard.config().shard.0)]

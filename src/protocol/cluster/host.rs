@@ -14,7 +14,7 @@ use super::replica::{Event, Fate};
 use super::route::{Route, Routed};
 use super::table::{Stored, Table};
 use crate::protocol::model::id::{NodeId, ShardId};
-use crate::protocol::model::level::LEVEL_0_5;
+
 use crate::protocol::model::time::Time;
 
 /// A node's data replicas, routes and links.
@@ -69,9 +69,9 @@ pub(crate) fn follow_table(host: &mut impl Host, pass: Pass) -> Draft {
             host.delete(shard);
         }
     }
-    if draft.level >= LEVEL_0_5 {
+    if let Some(incarnation) = draft.tickets() {
         for shard in host.routed() {
-            host.with_route(shard, |route, _| route.use_tickets(draft.incarnation));
+            host.with_route(shard, |route, _| route.use_tickets(incarnation));
         }
     }
     // After the replicas, so that a route to a local one is not declined.

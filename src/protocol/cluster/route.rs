@@ -278,7 +278,7 @@ impl<T> Route<T> {
     }
 
     /// Gives strong writes to other nodes a ticket from now on, so that they survive the loss of their replica.
-    pub(super) fn use_tickets(&mut self, incarnation: u64) {
+    pub(crate) fn use_tickets(&mut self, incarnation: u64) {
         self.incarnation = Some(incarnation);
     }
 

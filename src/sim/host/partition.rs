@@ -38,6 +38,8 @@ pub(super) struct Partition {
     pub(super) links: BTreeMap<NodeId, Duration>,
     /// Each is created at its first use, which keeps large clusters small in memory.
     routes: BTreeMap<ShardId, Route<Asker>>,
+    /// What the last pass would have told the routes that do not exist yet.
+    tickets: Option<u64>,
 }
 
 /// What checkers learn about placement.
@@ -87,6 +89,7 @@ impl Running<'_> {
             stored: Arc::default(),
             links: BTreeMap::new(),
             routes: BTreeMap::new(),
+            tickets: None,
         }
     }
 
@@ -99,6 +102,7 @@ impl Running<'_> {
             (None, None) => return,
         };
         let draft = host::follow_table(self, pass);
+        self.partition().tickets = draft.tickets();
         let (held, has_control) = (self.held(), setup.fixed.is_none());
         if has_control && let Some(proposal) = self.partition().agent.propose(now, draft, &held) {
             let token = self.propose(&proposal);
@@ -251,10 +255,13 @@ impl host::Host for Running<'_> {
         change: impl FnOnce(&mut Route<Asker>, &mut Routed<Asker>),
     ) {
         let Host { partition: Some(partition), rng, number, .. } = &mut *self.host else { return };
-        let (Partition { routes, stored, links, .. }, now) = (&mut **partition, self.now);
+        let (Partition { routes, stored, links, tickets, .. }, now) = (&mut **partition, self.now);
         let mut out = Routed::default();
         let route = routes.entry(shard).or_insert_with(|| {
             let mut route = Route::new(id_of(*number), shard, rng.u32(..));
+            if let Some(incarnation) = *tickets {
+                route.use_tickets(incarnation);
+            }
             route.update(
                 now,
                 stored.table.placement(shard),
