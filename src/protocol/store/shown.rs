@@ -177,9 +177,9 @@ impl<'a> Shown<'a> {
     }
 
     /// When what is left has ended, for whoever writes the key again: at its deadline, but after all that anybody knew
-    /// who wrote it, whose clock may have been ahead.
+    /// who wrote it, whose clock may have been ahead. Tombstones do not count, as replicas collect them at different times.
     pub(in crate::protocol) fn end(&self) -> WallTime {
-        let cells = self.left.into_iter().flat_map(Entry::cells);
+        let cells = self.left.into_iter().flat_map(Entry::cells).filter(|(_, cell)| cell.shows());
         let known = cells.map(|(_, cell)| cell.seen().ends()).max().filter(|known| known.0 > 0);
         let after = known.map(|known| WallTime(known.0.saturating_add(1)));
         after.max(self.left_deadline()).unwrap_or_default()
