@@ -24,7 +24,7 @@ use crate::protocol::model::version::VersionVector;
 use crate::protocol::state::Replicated;
 use crate::protocol::store::claim::{CLAIMS_KEY, Claim, Purgeable};
 use crate::protocol::wire::ledger::Ledger;
-use verdict::{Sides, Verdict};
+use verdict::{Sides, Verdict, is_live_count};
 
 /// A peer's cells, as far as they have come.
 #[derive(Debug, Default)]
@@ -33,6 +33,8 @@ pub(crate) struct FullCopy {
     is_streamed: bool,
     /// The dots of those that this replica holds too.
     shared: VersionVector,
+    /// The live counts among them. If one is incremented before the join, the peer must not seem to have deleted it.
+    shared_counts: Vec<Stamped>,
     /// The others.
     cells: BTreeMap<Key, Vec<Stamped>>,
     /// The number and counter of each origin's latest cell.
@@ -129,7 +131,11 @@ impl FullCopy {
             }
             for (dot, cell) in dots.zip(write.cells) {
                 match holds(state, &(stamp, dot, cell.clone())) {
-                    true => _ = self.shared.insert(dot),
+                    true => {
+                        self.shared.insert(dot);
+                        self.shared_counts
+                            .extend(is_live_count(&cell).then_some((stamp, dot, cell)));
+                    }
                     false => {
                         self.cells.entry(cell.key.clone()).or_default().push((stamp, dot, cell))
                     }
@@ -206,6 +212,9 @@ pub(crate) fn plan(
     let foreign = state.fold().filter(|own| !theirs.has_applied(own.terms.marker));
     let purgeable = copy.claim(state, node).unwrap_or_default().purgeable;
     let mut cells = std::mem::take(&mut copy.cells);
+    for count in copy.shared_counts.drain(..).filter(|it| state.store().stamp(it.1).is_none()) {
+        cells.entry(count.2.key.clone()).or_default().push(count);
+    }
     let unshared = state.store().folded_dots(&nothing).without(&copy.shared);
     for (_, cell) in state.store().cells_among(&unshared) {
         cells.entry(cell.key).or_default();

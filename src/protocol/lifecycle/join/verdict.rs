@@ -70,7 +70,7 @@ fn has_expired<'c>(mut cells: impl Iterator<Item = &'c Stamped>, by: WallTime) -
     })
 }
 
-fn is_live_count(cell: &CellWrite) -> bool {
+pub(super) fn is_live_count(cell: &CellWrite) -> bool {
     role::is_count(cell) && is_live(cell)
 }
 
