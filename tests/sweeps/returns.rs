@@ -23,6 +23,10 @@ fn rare_histories_match_the_model() {
         ("400608", "a node from a backup holds an expired key that the others are about to purge"),
         ("402634", "a forgotten delete of a write that the peer with the copy has yet to get"),
         ("402636", "a pop returns two switches before the other laptop's push"),
+        ("404080", "an orphan that has replaced another laptop's write"),
+        ("501825", "a key is recreated while the tombstone of an earlier expiry remains"),
+        ("502766", "a node increments a counter while it fetches a copy"),
+        ("504402", "a joining voter meets the one that it replaces before it has caught up"),
     ] {
         replay(seed, history);
     }
@@ -35,10 +39,4 @@ fn replay(seed: &str, history: &str) {
         .output()
         .expect("a start");
     assert!(done.status.success(), "{history}: {}", String::from_utf8_lossy(&done.stdout));
-}
-
-#[test]
-#[ignore = "open: the model excuses only a write that its own node's orphan replaced"]
-fn a_write_that_another_laptops_orphan_replaced_is_set_aside() {
-    replay("404080", "two laptops set one string in turn");
 }

@@ -13,6 +13,7 @@ use crate::protocol::model::majority::majority_of;
 use crate::protocol::model::stamp::Epoch;
 use crate::protocol::state::clock::Clock;
 use crate::protocol::strong::context::{Context, Next, View};
+use crate::protocol::strong::group::Group;
 use crate::protocol::strong::history::Verdict;
 use crate::protocol::wire::event::ProtocolViolation;
 use crate::protocol::wire::ledger::{Ledger, Phase, Voter};
@@ -144,7 +145,13 @@ pub(crate) fn knows(view: View<'_>, peer: NodeId) -> Option<Box<Knows>> {
 /// this member does not follow the log.
 pub(crate) fn votes_alone(view: View<'_>) -> BTreeSet<Voter> {
     let slot = view.standing.ledger.slot;
-    let Some(group) = view.log.group().filter(|_| view.log.follows(view.standing)) else {
+    // A joining voter has the ledger before its library has caught up, and until then knows only past voters.
+    let is_current = |group: &&Group| {
+        group.committed() >= slot || group.orders(slot).any(|it| it.contains(&group.voter()))
+    };
+    let Some(group) =
+        view.log.group().filter(is_current).filter(|_| view.log.follows(view.standing))
+    else {
         return BTreeSet::new();
     };
     let since = group.since(slot);
