@@ -247,8 +247,10 @@ fn peers(shard: &Shard, placement: &Placement, driver: Option<NodeId>) -> BTreeS
     let others = placement.members.iter().filter(|(node, _)| *node != me);
     match placement.role(me) {
         None => BTreeSet::new(),
-        // One source until the copy has begun, or each would send its first chunk.
-        Some(Role::Joining { .. }) if !has_source && !is_damaged && driver.is_some() => {
+        // One source until the copy has begun, or each would send its first chunk. A voter needs its majority.
+        Some(Role::Joining { .. })
+            if !has_source && !shard.votes(me) && !is_damaged && driver.is_some() =>
+        {
             driver.into_iter().collect()
         }
         // A joining replica may be empty, and must not be the source of a resync while a serving one exists.
