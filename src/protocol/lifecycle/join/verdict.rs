@@ -203,9 +203,10 @@ impl<'a> Sides<'a> {
     /// Tombstones for the peer's cells that a left-out replica has deleted, where it has collected the real ones.
     fn forgotten_deletes(&self) -> impl Iterator<Item = Stamped> {
         let Join { state, trust, .. } = self.join;
-        let counts = trust.left_out.is_some()
-            && !trust.is_damaged
-            && !has_expired(self.theirs(), state.wall());
+        // An expired key needs none, unless it was written again and its old TTL would hide that.
+        let is_over = has_expired(self.theirs(), state.wall())
+            && self.only_ours.iter().all(|it| self.join.theirs.contains(it.1));
+        let counts = trust.left_out.is_some() && !trust.is_damaged && !is_over;
         let is_deleted = move |(stamp, dot, cell): &&Stamped| {
             counts
                 && is_live(cell)
