@@ -287,9 +287,10 @@ fn the_collected_delete_of_a_member_that_was_left_out_counts() {
         fleet.cluster.pass(if after == "del|z" { 10 * SECOND } else { SECOND / 10 });
         (0..2).for_each(|other| fleet.cluster.set_cut(2, other, false));
         fleet.settle();
+        // In eventual mode both sides join, as after any absence past the backlog. In strong mode a voter joins no copy.
         assert_eq!(
             (fleet.number(0, "k"), fleet.shard(0).counters().rebuilds),
-            (0, 0),
+            (0, u64::from(!stays_strong)),
             "{before} {after}"
         );
     }
