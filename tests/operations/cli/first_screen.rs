@@ -21,7 +21,6 @@ struct Write {
 
 struct Row {
     name: String,
-
     runs: Vec<(Value, Vec<Write>)>,
 }
 
@@ -51,7 +50,6 @@ impl Row {
             });
             let times = own.map(|it| [6, 7, 8].map(|column| it[column].parse().unwrap_or(NEVER)));
             let row = &mut rows[at % names.len()];
-
             row.runs.push((
                 run.clone(),
                 times.map(|[ack, to_all, read]| Write { ack, to_all, read }).collect(),
@@ -62,6 +60,26 @@ impl Row {
 
     fn is_complete(&self) -> bool {
         self.runs.iter().flat_map(|it| &it.1).all(|it| it.ack.max(it.to_all) < NEVER)
+    }
+
+    /// A strong row names its voters, and how many of them failed.
+    fn label(&self) -> String {
+        let down = sorted(self.runs.iter().filter_map(|it| it.0["voters_down"].as_f64()));
+        let run = &self.runs[0].0;
+        let all = run["voters"]
+            .as_u64()
+            .map(|it| format!("{it} voter{}", if it == 1 { "" } else { "s" }));
+        let voters = match (all, down.first().zip(down.last())) {
+            (None, _) => String::new(),
+            (Some(all), _) if run["down"].as_u64() < Some(1) && run["faults"].is_null() => {
+                format!(": {all}")
+            }
+            (Some(all), Some((least, most))) if least < most => {
+                format!(": {least} to {most} of {all} down")
+            }
+            (Some(all), _) => format!(": {} of {all} down", down[0]),
+        };
+        self.name.clone() + &voters + if self.is_complete() { "" } else { " (incomplete)" }
     }
 
     /// NaN if it was not measured.
@@ -204,11 +222,7 @@ fn every_number_follows_from_the_writes() {
         let screen = between(&page, "<body>", "<details")[0];
         check_sentence(between(screen, "<p class=\"answer\">", "</p>")[0], &rows, &flags);
         for (html, row) in between(screen, "<th scope=\"row\">", "</tr>").into_iter().zip(&rows) {
-            assert!(
-                html.contains(&row.name)
-                    && html.contains(" (incomplete)</th>") != row.is_complete(),
-                "{flags}: {html}"
-            );
+            assert!(html.contains(&format!("{}</th>", row.label())), "{flags}: {html}");
             for (cell, title) in
                 between(html, "<td ", "<").into_iter().zip(between(screen, "<th>", "<"))
             {

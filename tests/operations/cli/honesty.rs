@@ -24,6 +24,27 @@ fn refused_writes_are_named() {
 }
 
 #[test]
+fn a_row_that_missed_the_deadline_is_not_the_cheapest() {
+    let text =
+        text("--strategies eager+push --fanout 1,4 --profiles wan --writes 20 --deadline 100ms");
+    let costs = text.split_once("the messages per write ").expect("a result").1;
+    let cheapest = costs.split_once(" with ").expect("a row").1;
+    assert!(text.contains("fan-out 1 (incomplete)") && cheapest.starts_with("fan-out 4"), "{text}");
+}
+
+#[test]
+fn the_answer_names_an_outage_and_no_loser_of_a_tie() {
+    assert_says(
+        "--runs 1 --writes 40 --down 0,3",
+        "Strong mode served every write with 0 of 5 voters down, and none with 3;",
+    );
+    assert_says(
+        "--runs 1 --writes 40 --consistency eventual,majority",
+        "served within 1 s was 100 % throughout.",
+    );
+}
+
+#[test]
 fn the_result_names_the_writes_that_were_left_undone() {
     for (flags, words) in [
         (
