@@ -12,5 +12,8 @@ pub(crate) const LEVEL_0_4: u8 = 23;
 /// The level of 0.5.0.
 pub(crate) const LEVEL_0_5: u8 = 24;
 
+/// The level of 0.6.0.
+pub(crate) const LEVEL_0_6: u8 = 25;
+
 /// The highest level of this build.
-pub(crate) const LEVEL_MAX: u8 = LEVEL_0_5;
+pub(crate) const LEVEL_MAX: u8 = LEVEL_0_6;
