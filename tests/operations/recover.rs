@@ -5,6 +5,7 @@ use std::path::Path;
 use tempfile::TempDir;
 
 use crate::common::fixtures::{fixture, unpacked};
+use crate::common::fleet::await_highest_level;
 use crate::common::{Finished, NodeProcess, cluster, eventually, finish, quorumor, succeed};
 
 const DATA: &[&str] = &["--data", "data"];
@@ -128,7 +129,7 @@ fn assert_whole(node: &NodeProcess, name: &str) {
 
 #[test]
 fn released_directories_open_whole() {
-    for name in ["0.1.0", "0.2.0", "0.3.0", "0.4.0"]
+    for name in ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0"]
         .map(|it| [format!("{it}/eventual"), format!("{it}/snapshot")])
         .concat()
     {
@@ -145,6 +146,9 @@ fn released_directories_open_whole() {
         ("0.4.0/strong", "strong", &[]),
         ("0.4.0/sharded-eventual", "eventual", &["--shards=3", "--replicas=2"]),
         ("0.4.0/sharded-strong", "strong", &["--shards=2", "--replicas=3"]),
+        ("0.5.0/strong", "strong", &[]),
+        ("0.5.0/sharded-eventual", "eventual", &["--shards=3", "--replicas=2"]),
+        ("0.5.0/sharded-strong", "strong", &["--shards=2", "--replicas=3"]),
     ] {
         let start = |at, peer| start_with(unpacked(&format!("{name}-{at}")), peer, flags);
         let first = start(0, None);
@@ -153,7 +157,7 @@ fn released_directories_open_whole() {
         for (node, _) in &others {
             wait_for(node, "GET counter", "43");
             assert_eq!(node.status()["strong"]["mode"], mode);
-            eventually("wire level 24", || (node.status()["wire"]["level"] == 24).then_some(()));
+            await_highest_level(node);
         }
     }
 }
@@ -175,6 +179,10 @@ fn released_backups_restore_into_a_directory_and_a_cluster_in_either_mode() {
         "0.4.0/strong",
         "0.4.0/sharded-eventual",
         "0.4.0/sharded-strong",
+        "0.5.0/eventual",
+        "0.5.0/strong",
+        "0.5.0/sharded-eventual",
+        "0.5.0/sharded-strong",
     ] {
         let file = fixture(&format!("{name}.backup")).display().to_string();
         if !name.contains("sharded") {

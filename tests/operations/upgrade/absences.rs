@@ -1,4 +1,5 @@
-//! Orphans and the backlog in directories of 0.4.0. `absences` in `fixtures/write.sh` has their history.
+//! What absent members left in released directories: orphans and the backlog in 0.4.0, late writes and tickets in 0.5.0.
+//! `absences` and `late` in `fixtures/write.sh` have their history.
 
 use tempfile::TempDir;
 
@@ -6,11 +7,12 @@ use crate::common::fixtures::unpacked;
 use crate::common::fleet::{await_highest_level, await_mode, command, run};
 use crate::common::{NodeProcess, eventually};
 
-/// A fixture's name and flags.
-type Layout = (&'static str, &'static [&'static str]);
+/// A fixture's name, flags and release.
+type Layout = (&'static str, &'static [&'static str], &'static str);
 
-const REPLICATED: Layout = ("absences", &[]);
-const PARTITIONED: Layout = ("sharded-absences", &["--shards=2", "--replicas=5"]);
+const SHARDS: &[&str] = &["--shards=2", "--replicas=5"];
+const REPLICATED: Layout = ("absences", &[], "0.4.0");
+const PARTITIONED: Layout = ("sharded-absences", SHARDS, "0.4.0");
 
 struct Upgraded {
     layout: Layout,
@@ -32,7 +34,7 @@ impl Upgraded {
 
     fn start_next(&mut self) {
         let name = format!("{}-{}", self.layout.0, self.nodes.len());
-        let directory = unpacked(&format!("0.4.0/{name}"));
+        let directory = unpacked(&format!("{}/{name}", self.layout.2));
         let data = format!("--data={}", directory.path().display());
         let peers: Vec<_> = self.nodes.iter().map(|node| node.listen).collect();
         self.nodes.push(NodeProcess::start_with(
@@ -43,7 +45,7 @@ impl Upgraded {
         self.directories.push(directory);
     }
 
-    /// Kills and restarts the node that has the orphans.
+    /// Kills and restarts the node that has returned.
     fn crash(&mut self) {
         self.nodes[3].kill();
         self.nodes[3].start_again(&[]);
@@ -126,4 +128,37 @@ fn a_member_returns_from_the_backlog() {
 #[test]
 fn a_member_returns_from_the_backlog_with_shards() {
     backlog_survives(PARTITIONED);
+}
+
+/// The log's late and forwarded writes count once, also when the retired member brings some of them again.
+fn late_writes_survive(layout: Layout) {
+    let mut cluster = Upgraded::start(layout);
+    cluster.assert_reply("MGET late visits deleted conflict", "nil 115 nil strong");
+    assert_eq!(cluster.nodes[0].ask(&["LPOP", "merged"]).text(), "a");
+    // No stored ticket may pass for that of a new write.
+    for (length, node) in (5..).zip(&cluster.nodes) {
+        assert_eq!(node.ask(&["RPUSH", "forwarded", "new"]).text(), length.to_string());
+    }
+
+    cluster.start_next();
+    await_mode(&cluster.nodes[4], "strong");
+    eventually("the late writes", || {
+        (cluster.nodes[4].ask(&["MGET", "late", "visits"]).text() == "v 117").then_some(())
+    });
+    cluster.assert_reply("MGET late visits deleted conflict", "v 117 nil strong");
+    cluster.assert_reply("LRANGE merged 0 -1", "b");
+    cluster.assert_reply("LRANGE forwarded 0 -1", "0 1 2 3 new new new new");
+    for node in &cluster.nodes {
+        assert_eq!(run(node, &["orphans"]), "no orphans at this peer\n");
+    }
+}
+
+#[test]
+fn late_writes_and_tickets_survive() {
+    late_writes_survive(("late", &[], "0.5.0"));
+}
+
+#[test]
+fn late_writes_and_tickets_survive_with_shards() {
+    late_writes_survive(("sharded-late", SHARDS, "0.5.0"));
 }

@@ -17,8 +17,11 @@ use quorumor::server::{Layout, Node, NodeConfig, StartError, StartOptions, Stora
 use tempfile::TempDir;
 
 const DEADLINE: Duration = Duration::from_secs(60);
-const OLD: (u8, u8) = (21, 23);
-const NEW: (u8, u8) = (21, 24);
+/// The highest levels of the previous release and of this build.
+const OLD_LEVEL: u8 = 24;
+const NEW_LEVEL: u8 = 25;
+const OLD: (u8, u8) = (21, OLD_LEVEL);
+const NEW: (u8, u8) = (21, NEW_LEVEL);
 
 async fn until(what: &str, holds: impl AsyncFn() -> bool) {
     let deadline = Instant::now() + DEADLINE;
@@ -160,10 +163,10 @@ async fn upgrade_under_load(mode: Mode) {
     let writers = [0, 1, 2].map(|at| spawn(Arc::clone(&cluster).write(at, Arc::clone(&is_over))));
     for at in 0..3 {
         cluster.progress().await;
-        assert_eq!(cluster.levels(), [23; 3], "with {at} upgraded");
+        assert_eq!(cluster.levels(), [OLD_LEVEL; 3], "with {at} upgraded");
         cluster.restart(at, release(NEW, None)).await;
     }
-    until("level 24", async || cluster.levels() == [24; 3]).await;
+    until("the new level", async || cluster.levels() == [NEW_LEVEL; 3]).await;
     cluster.progress().await;
     is_over.store(true, Ordering::SeqCst);
     for writer in writers {
@@ -198,9 +201,9 @@ fn a_member_that_is_down_holds_the_level_until_it_is_retired() {
         cluster.stop(2).await;
         // A restart reads the absent member's level from disk.
         cluster.restart(1, release(NEW, None)).await;
-        assert_eq!(cluster.levels(), [23; 2]);
+        assert_eq!(cluster.levels(), [OLD_LEVEL; 2]);
         cluster.running()[0].retire(&old.to_string()).unwrap();
-        until("level 24", async || cluster.levels() == [24; 2]).await;
+        until("the new level", async || cluster.levels() == [NEW_LEVEL; 2]).await;
         cluster.close().await;
     });
 }
@@ -208,13 +211,13 @@ fn a_member_that_is_down_holds_the_level_until_it_is_retired() {
 #[test]
 fn a_held_level_allows_a_rollback_and_a_risen_one_does_not() {
     block_on(async {
-        let cluster = Cluster::new(Mode::Eventual, NEW, Some(23)).await;
+        let cluster = Cluster::new(Mode::Eventual, NEW, Some(OLD_LEVEL)).await;
         cluster.restart(0, release(OLD, None)).await;
         for at in 0..3 {
-            assert_eq!(cluster.levels(), [23; 3]);
+            assert_eq!(cluster.levels(), [OLD_LEVEL; 3]);
             cluster.restart(at, release(NEW, None)).await;
         }
-        until("level 24", async || cluster.levels() == [24; 3]).await;
+        until("the new level", async || cluster.levels() == [NEW_LEVEL; 3]).await;
 
         let joiner = Node::start_with(cluster.config("joiner"), release(OLD, None)).await.unwrap();
         until("three refusals", async || joiner.status().refused >= 3).await;
@@ -223,15 +226,15 @@ fn a_held_level_allows_a_rollback_and_a_risen_one_does_not() {
         joiner.close().await;
 
         cluster.stop(0).await;
-        for options in [release(OLD, None), release(NEW, Some(23))] {
+        for options in [release(OLD, None), release(NEW, Some(OLD_LEVEL))] {
             let error = cluster.start(0, options).await.unwrap_err().to_string();
             assert!(error.contains("already uses a higher one"), "{error}");
         }
         let error = cluster.start(0, release(NEW, Some(20))).await.unwrap_err().to_string();
         assert!(error.contains("no longer speaks it"), "{error}");
-        cluster.start(0, release((24, 25), None)).await.unwrap();
+        cluster.start(0, release((NEW_LEVEL, NEW_LEVEL + 1), None)).await.unwrap();
         cluster.settle().await;
-        assert_eq!(cluster.levels(), [24; 3]);
+        assert_eq!(cluster.levels(), [NEW_LEVEL; 3]);
         cluster.close().await;
     });
 }
@@ -247,7 +250,7 @@ fn a_newer_node_joins_at_the_level_in_use() {
         let joiner = Node::start_with(config, release(NEW, None)).await.unwrap();
         until("readiness", async || joiner.unready().await.is_none()).await;
         until("the roster", async || joiner.wire_status().members.len() == 3).await;
-        assert_eq!((joiner.wire_status().level, cluster.levels()), (23, vec![23; 3]));
+        assert_eq!((joiner.wire_status().level, cluster.levels()), (OLD_LEVEL, vec![OLD_LEVEL; 3]));
         joiner.close().await;
         cluster.close().await;
     });
@@ -273,10 +276,10 @@ fn data_shards_follow_the_level_of_the_cluster() {
             until("six replicas each", async || node.wire_status().shards.len() == 6).await;
             until("readiness", async || node.unready().await.is_none()).await;
         }
-        assert_eq!(levels(&nodes), [23; 24]);
+        assert_eq!(levels(&nodes), [OLD_LEVEL; 24]);
         nodes[0].leave(DEADLINE).await.unwrap();
         nodes.remove(0).close().await;
-        until("level 24 in every shard", async || levels(&nodes) == [24; 24]).await;
+        until("the new level in every shard", async || levels(&nodes) == [NEW_LEVEL; 24]).await;
         for node in nodes {
             node.close().await;
         }

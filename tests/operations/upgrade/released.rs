@@ -12,14 +12,13 @@ use std::sync::{Arc, LazyLock, Mutex};
 use std::time::Duration;
 use std::{env, fs, thread};
 
+use super::{NEW_LEVEL, OLD_LEVEL};
 use crate::common::{
     Client, Launch, NodeProcess, PROGRAM, Reply, eventually, free_port, quorumor, succeed,
 };
 
-/// The commit of 0.4.0.
-const COMMIT: &str = "ebba5e8";
-const OLD_LEVEL: u8 = 23;
-const NEW_LEVEL: u8 = 24;
+/// The commit of 0.5.0.
+const COMMIT: &str = "57f402a";
 
 /// One more than the replicas and the voters, so that some shards are held by upgraded nodes only.
 const NODES: usize = 4;
@@ -30,6 +29,10 @@ const WRITES_PER_STEP: usize = 20;
 
 /// A writer's pause after each round, which bounds the data to verify.
 const PAUSE: Duration = Duration::from_millis(10);
+
+/// The sizes of the large values. A writer takes the next one after every [`LARGE_EVERY`] increments.
+const LARGE_BYTES: [usize; 4] = [20_000, 1_000_000, 70_000, 300_000];
+const LARGE_EVERY: usize = WRITES_PER_STEP / 2;
 
 const SCRIPT: &str = "return redis.call('RPUSH', KEYS[1], ARGV[1])";
 
@@ -65,10 +68,16 @@ fn build_release() -> PathBuf {
     source.join("target").join(folder).join("quorumor")
 }
 
+fn large_value(key: &str, bytes: usize) -> String {
+    key.repeat(bytes / key.len())
+}
+
 /// What one writer was told. Each write carries an id that no other round uses.
 #[derive(Default)]
 struct Acknowledged {
     keys: Vec<String>,
+    /// The key and size of each large value.
+    large: Vec<(String, usize)>,
     increments: usize,
     /// Increments that failed, and may or may not have been applied.
     increments_in_doubt: usize,
@@ -122,6 +131,13 @@ fn write_round(
     };
     write(&["SET", id, id])?;
     acknowledged.lock().unwrap().keys.push(id.to_owned());
+    let increments = acknowledged.lock().unwrap().increments;
+    if increments.is_multiple_of(LARGE_EVERY) {
+        let key = format!("large-{id}");
+        let bytes = LARGE_BYTES[increments / LARGE_EVERY % LARGE_BYTES.len()];
+        write(&["SET", &key, &large_value(&key, bytes)])?;
+        acknowledged.lock().unwrap().large.push((key, bytes));
+    }
     if is_strong {
         write(&["EVAL", SCRIPT, "1", "scripted", id])?;
         acknowledged.lock().unwrap().scripts.push(id.to_owned());
@@ -150,6 +166,10 @@ fn assert_nothing_lost(node: &NodeProcess, all: &[Acknowledged]) {
     for keys in all.iter().flat_map(|it| it.keys.chunks(500)) {
         let request: Vec<_> = ["MGET"].into_iter().chain(keys.iter().map(String::as_str)).collect();
         eventually("all keys", || (node.ask(&request).text() == keys.join(" ")).then_some(()));
+    }
+    for (key, bytes) in all.iter().flat_map(|it| &it.large) {
+        let value = large_value(key, *bytes);
+        eventually(key, || (node.ask(&["GET", key]).text() == value).then_some(()));
     }
     let least: usize = all.iter().map(|it| it.increments).sum();
     let in_doubt: usize = all.iter().map(|it| it.increments_in_doubt).sum();
