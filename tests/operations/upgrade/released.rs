@@ -30,9 +30,8 @@ const WRITES_PER_STEP: usize = 20;
 /// A writer's pause after each round, which bounds the data to verify.
 const PAUSE: Duration = Duration::from_millis(10);
 
-/// The sizes of the large values. A writer takes the next one after every [`LARGE_EVERY`] increments.
+/// The sizes of the large values. Each writer stores one per step, so that a slow node can catch up.
 const LARGE_BYTES: [usize; 4] = [20_000, 1_000_000, 70_000, 300_000];
-const LARGE_EVERY: usize = WRITES_PER_STEP / 2;
 
 const SCRIPT: &str = "return redis.call('RPUSH', KEYS[1], ARGV[1])";
 
@@ -78,6 +77,8 @@ struct Acknowledged {
     keys: Vec<String>,
     /// The key and size of each large value.
     large: Vec<(String, usize)>,
+    /// The size of the large value that has yet to be acknowledged.
+    large_due: Option<usize>,
     increments: usize,
     /// Increments that failed, and may or may not have been applied.
     increments_in_doubt: usize,
@@ -131,12 +132,13 @@ fn write_round(
     };
     write(&["SET", id, id])?;
     acknowledged.lock().unwrap().keys.push(id.to_owned());
-    let increments = acknowledged.lock().unwrap().increments;
-    if increments.is_multiple_of(LARGE_EVERY) {
+    let large_due = acknowledged.lock().unwrap().large_due;
+    if let Some(bytes) = large_due {
         let key = format!("large-{id}");
-        let bytes = LARGE_BYTES[increments / LARGE_EVERY % LARGE_BYTES.len()];
         write(&["SET", &key, &large_value(&key, bytes)])?;
-        acknowledged.lock().unwrap().large.push((key, bytes));
+        let mut acknowledged = acknowledged.lock().unwrap();
+        acknowledged.large.push((key, bytes));
+        acknowledged.large_due = None;
     }
     if is_strong {
         write(&["EVAL", SCRIPT, "1", "scripted", id])?;
@@ -150,6 +152,14 @@ fn write_round(
         None => acknowledged.lock().unwrap().increments_in_doubt += 1,
     }
     reply.map(drop)
+}
+
+fn begin_large_writes(writers: &[Writer]) {
+    for (at, writer) in writers.iter().enumerate() {
+        let mut acknowledged = writer.acknowledged.lock().unwrap();
+        let turn = at + acknowledged.large.len();
+        acknowledged.large_due = Some(LARGE_BYTES[turn % LARGE_BYTES.len()]);
+    }
 }
 
 fn await_progress(writers: &[Writer]) {
@@ -236,6 +246,7 @@ fn upgrade(mode: &str, layout: &[&str]) {
             let levels = levels(node);
             assert!(levels.iter().all(|it| *it == OLD_LEVEL), "{}: {levels:?}", node.name());
         }
+        begin_large_writes(&writers);
         nodes[at].end();
         nodes[at].program = program.to_owned();
         nodes[at].start_again(&[]);
@@ -246,6 +257,7 @@ fn upgrade(mode: &str, layout: &[&str]) {
         let levels: Vec<_> = nodes.iter().flat_map(levels).collect();
         (levels == vec![NEW_LEVEL; NODES + replicas]).then_some(())
     });
+    begin_large_writes(&writers);
     await_progress(&writers);
     let acknowledged: Vec<_> = writers.into_iter().map(Writer::finish).collect();
 
