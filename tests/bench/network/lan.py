@@ -27,6 +27,20 @@ def enter(hosts: list[str], programs: list[str]) -> None:
         run(f"ip -n {host} -batch -", f"addr add {host}/24 dev eth0\nlink set eth0 up\nlink set lo up\n")
 
 
+def bypass(host: str) -> None:
+    """Gives the benchmark a link of its own to the host, so that `eth0` carries only the peers' traffic."""
+    run(f"ip link add c{host} up type veth peer name client netns {host}")
+    run(f"ip -n {host} -batch -", "link set client up\nroute add 10.77.0.254 dev client\n")
+    run(f"ip route add {host} dev c{host} src 10.77.0.254")
+
+
+def limit(host: str, sent_mbit: int, received_mbit: int = 10_000) -> None:
+    """Sets the rates of a host's link. Without segmentation offload, every packet's headers count."""
+    run(f"ip -n {host} link set eth0 gso_max_segs 1")
+    for tc, device, mbit in ((f"tc -n {host}", "eth0", sent_mbit), ("tc", host, received_mbit)):
+        run(f"{tc} qdisc replace dev {device} root tbf rate {mbit}mbit burst {max(32, mbit)}k latency 50ms")
+
+
 def drop(hosts: list[str], *matches: str) -> None:
     """Makes the hosts drop the arriving packets that match, and no others."""
     rules = "".join(f"iif eth0 {match} drop; " for match in matches)

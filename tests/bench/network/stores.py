@@ -13,8 +13,12 @@ from collections.abc import Callable
 from pathlib import Path
 
 HOSTS = [f"10.77.0.{number}" for number in range(1, 6)]
-VALUE = "x" * 100
+VALUE = b"x" * 100
 PATIENCE = 180
+
+
+class ReplyError(OSError):
+    """An error reply. Its first word is the code."""
 
 
 def until(condition: Callable[..., object], *arguments: object) -> None:
@@ -31,7 +35,7 @@ def fetch(connection: http.client.HTTPConnection, path: str, body: dict | None =
     connection.request(*(("GET", path) if body is None else ("POST", path, json.dumps(body).encode())))
     response = connection.getresponse()
     if response.status != 200:
-        raise OSError(f"{path}: {response.read()!r}")
+        raise ReplyError(f"HTTP-{response.status} at {path}: {response.read()!r}")
     return json.load(response)
 
 
@@ -44,9 +48,10 @@ class RedisClient:
         self.socket.sendall(f"{line}\r\n".encode())
         return self.replies.readline().strip()
 
-    def put(self, key: str) -> None:
-        if (reply := self.ask(f"SET {key} {VALUE}")) != "+OK":
-            raise OSError(f"SET: {reply}")
+    def put(self, key: str, value: bytes = VALUE) -> None:
+        self.socket.sendall(b"*3\r\n$3\r\nSET\r\n$%d\r\n%b\r\n$%d\r\n%b\r\n" % (len(key), key.encode(), len(value), value))
+        if (reply := self.replies.readline().strip()) != "+OK":
+            raise ReplyError(reply.removeprefix("-") or "EOF")
 
     def has(self, keys: list[str]) -> bool:
         return self.ask(f"EXISTS {' '.join(keys)}") == f":{len(keys)}"
@@ -56,16 +61,17 @@ class EtcdClient:
     def __init__(self, host: str) -> None:
         self.connection = http.client.HTTPConnection(host, 2379, PATIENCE)
 
-    def put(self, key: str) -> None:
-        fetch(self.connection, "/v3/kv/put", {"key": self.encoded(key), "value": self.encoded(VALUE)})
+    def put(self, key: str, value: bytes = VALUE) -> None:
+        fetch(self.connection, "/v3/kv/put", {"key": self.encoded(key.encode()), "value": self.encoded(value)})
 
     def has(self, keys: list[str]) -> bool:
         """The log is applied in order, so the last key stands for all."""
-        return "kvs" in fetch(self.connection, "/v3/kv/range", {"key": self.encoded(keys[-1]), "serializable": True})
+        request = {"key": self.encoded(keys[-1].encode()), "serializable": True, "keys_only": True}
+        return "kvs" in fetch(self.connection, "/v3/kv/range", request)
 
     @staticmethod
-    def encoded(text: str) -> str:
-        return base64.b64encode(text.encode()).decode()
+    def encoded(data: bytes) -> str:
+        return base64.b64encode(data).decode()
 
 
 Client = RedisClient | EtcdClient
@@ -73,6 +79,10 @@ Client = RedisClient | EtcdClient
 
 class Store(ABC):
     name: str
+
+    def __init__(self, hosts: list[str] = HOSTS, flags: str = "") -> None:
+        self.hosts, self.flags = hosts, flags
+        self.processes: dict[str, subprocess.Popen[bytes]] = {}
 
     @abstractmethod
     def command(self, host: str) -> str: ...
@@ -83,37 +93,56 @@ class Store(ABC):
 
     def writer(self) -> str:
         """The primary, if there is one."""
-        return HOSTS[0]
+        return self.hosts[0]
 
     def start(self, folder: Path) -> None:
-        for host in HOSTS:
+        for host in self.hosts:
             (folder / host).mkdir(parents=True)
-            line = f"ip netns exec {host} {self.command(host)}".split()
+            line = f"ip netns exec {host} {self.command(host)} {self.flags}".split()
             environment = {"PATH": os.environ["PATH"], "HOME": str(folder / host)}
-            subprocess.Popen(line, cwd=folder / host, env=environment, stdout=subprocess.DEVNULL, stderr=subprocess.STDOUT)
-        until(self.is_ready)
+            with (folder / host / "output").open("w") as output:
+                self.processes[host] = subprocess.Popen(line, cwd=folder / host, env=environment, stdout=output, stderr=output)
+        until(lambda: self.ended() or self.is_ready())
+        for host in self.ended():
+            raise RuntimeError(f"{self.name} did not start: {(folder / host / 'output').read_text()}")
+
+    def ended(self) -> list[str]:
+        return [host for host, process in self.processes.items() if process.poll() is not None]
+
+    def stop(self) -> None:
+        for process in self.processes.values():
+            process.kill()
+            process.wait()
 
     def is_ready(self) -> bool:
         with contextlib.suppress(OSError, StopIteration):
             self.connect(self.writer()).put("ready")
-            return all(self.connect(host).has(["ready"]) for host in HOSTS)
+            return all(self.connect(host).has(["ready"]) for host in self.hosts)
         return False
 
 
 class Quorumor(Store):
-    def __init__(self, mode: str, port: int) -> None:
-        self.name, self.mode, self.port = f"Quorumor, {mode}", mode, port
+    def __init__(self, mode: str, port: int, hosts: list[str] = HOSTS, flags: str = "", program: str = "quorumor") -> None:
+        super().__init__(hosts, flags)
+        self.name, self.mode, self.port, self.program = f"Quorumor, {mode}", mode, port, program
 
     def start(self, folder: Path) -> None:
         folder.mkdir()
-        subprocess.run(["quorumor", "keygen", folder / "secret"], check=True, capture_output=True)
+        subprocess.run([self.program, "keygen", folder / "secret"], check=True, capture_output=True)
         super().start(folder)
         if self.mode == "strong":
-            until(lambda: len(self.status(HOSTS[0])["strong"]["voters"]) == len(HOSTS))
+            until(lambda: all(map(self.has_formed, self.hosts)))
+
+    def has_formed(self, host: str) -> bool:
+        """Whether all hosts vote, at the highest wire level."""
+        status, shards = self.status(host), self.status(host, "/shards?within=0s")
+        wire, voters = status["wire"], [it for it in status["strong"]["voters"] if not it["joins"]]
+        all_vote = shards["at_rest"] if shards["partitioned"] else len(voters) == len(self.hosts)
+        return all_vote and all(it["level"] == wire["max"] for it in [wire, *wire.get("shards", [])])
 
     def command(self, host: str) -> str:
         return (
-            f"quorumor node --name {host} --consistency {self.mode} --secret-file ../secret --protected-mode no "
+            f"{self.program} node --name {host} --consistency {self.mode} --secret-file ../secret --protected-mode no "
             f"--listen {host}:{self.port} --resp {host}:{self.port + 1} --http {host}:{self.port + 2}"
         )
 
@@ -122,20 +151,25 @@ class Quorumor(Store):
         client.ask("READONLY")
         return client
 
-    def status(self, host: str) -> dict:
-        return fetch(http.client.HTTPConnection(host, self.port + 2, PATIENCE), "/status")
+    def status(self, host: str, path: str = "/status") -> dict:
+        return fetch(http.client.HTTPConnection(host, self.port + 2, PATIENCE), path)
 
     def writer(self) -> str:
         if self.mode == "eventual":
-            return HOSTS[0]
-        return next(host for host in HOSTS if (it := self.status(host))["strong"].get("primary") == it["node"])
+            return self.hosts[0]
+
+        def is_primary(host: str) -> bool:
+            status, shards = self.status(host), self.status(host, "/shards?within=0s").get("shards")
+            return (shards[0] if shards else status["strong"]).get("primary") == status["node"]
+
+        return next(filter(is_primary, self.hosts))
 
 
 class Valkey(Store):
     name = "Valkey"
 
     def command(self, host: str) -> str:
-        return "valkey-server --protected-mode no" + ("" if host == HOSTS[0] else f" --replicaof {HOSTS[0]} 6379")
+        return "valkey-server --protected-mode no" + ("" if host == self.hosts[0] else f" --replicaof {self.hosts[0]} 6379")
 
     def connect(self, host: str) -> Client:
         return RedisClient(host, 6379)
@@ -145,7 +179,7 @@ class Etcd(Store):
     name = "etcd"
 
     def command(self, host: str) -> str:
-        members = ",".join(f"{member}=http://{member}:2380" for member in HOSTS)
+        members = ",".join(f"{member}=http://{member}:2380" for member in self.hosts)
         return (
             f"etcd --name {host} --initial-cluster {members} "
             f"--listen-peer-urls http://{host}:2380 --initial-advertise-peer-urls http://{host}:2380 "
@@ -160,4 +194,4 @@ class Etcd(Store):
             status = fetch(EtcdClient(host).connection, "/v3/maintenance/status", {})
             return status.get("leader") == status["header"]["member_id"]
 
-        return next(filter(is_leader, HOSTS))
+        return next(filter(is_leader, self.hosts))
