@@ -28,10 +28,12 @@ use quinn::{Connection, ReadError, RecvStream, SendStream};
 
 use super::congestion::recent_round_trip;
 use super::driver::{self, Alarm};
+use super::fallback::Fallback;
 use super::frame::{self, Frame, FrameReader, STREAM_EXCHANGE, STREAM_PUSH};
 use super::hello::{Ending, Farewell, FarewellCode, PeerHello, Seniority};
 use super::outage::Outage;
 use super::paths::Path;
+use super::probes::Probes;
 use super::round_trip::{ANNOUNCEMENT_INTERVAL, RoundTrip};
 use super::sideband::{Addresses, Keys, Packet};
 use super::socket::Socket;
@@ -90,6 +92,8 @@ pub(super) struct Link {
     pub(super) addresses: Addresses,
     /// `None` below wire level 24.
     sideband: Option<Keys>,
+    pub(super) probes: Probes,
+    pub(super) fallback: Fallback,
     socket: Weak<Socket>,
     handler: Handler,
     gate: Mutex<Gate>,
@@ -223,6 +227,8 @@ impl Link {
             },
             sideband: Keys::of(&connection, net.node_id(), peer)
                 .filter(|_| peer_hello.level >= LEVEL_0_5),
+            probes: Probes::new(net.node_id()),
+            fallback: Fallback::default(),
             socket: net.inner.socket.clone(),
             outage: Outage::default(),
             round_trip: RoundTrip::new(recent_round_trip(&connection)),
@@ -246,6 +252,11 @@ impl Link {
         self.route.as_ref().map_or(1, |route| route.to.hops)
     }
 
+    /// The first relay, unless the link is direct.
+    pub(super) fn relay(&self) -> Option<NodeId> {
+        self.route.as_ref().map(|route| route.relay)
+    }
+
     pub(super) fn path(&self) -> Path {
         Path { hops: self.hops(), round_trip: self.connection.min_rtt() }
     }
@@ -257,6 +268,13 @@ impl Link {
     pub(super) fn send_sideband(&self, to: Addresses, packet: Packet<'_>) {
         if let (Some(keys), Some(socket)) = (&self.sideband, self.socket.upgrade()) {
             socket.send_to(to, &keys.seal(packet));
+        }
+    }
+
+    /// Sends a sideband packet to the peer through a relay.
+    pub(super) fn send_sideband_by(&self, route: &Route, packet: Packet<'_>) {
+        if let (Some(keys), Some(carrier)) = (&self.sideband, route.carrier.upgrade()) {
+            carrier.carry(self.peer, &keys.seal(packet));
         }
     }
 

@@ -48,9 +48,9 @@ impl Net {
             let alive = old.connection.close_reason().is_none() && old.run == link.run;
             let on_its_way = old.since.elapsed() < hellos_max(old.round_trip());
             let works = alive && (linked || on_its_way) && !old.outage.is_stalled();
+            let is_other_path = old.address != link.address || old.relay() != link.relay();
             // The first round trips of a link measure the handshake's work more than its path.
-            let is_comparable =
-                old.hops() != link.hops() || !on_its_way && old.address != link.address;
+            let is_comparable = old.hops() != link.hops() || !on_its_way && is_other_path;
             if works && !(is_comparable && link.path().beats(old.path())) {
                 return Ok(false);
             }

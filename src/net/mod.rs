@@ -29,7 +29,8 @@
 //! - `candidates`: which addresses are worth dialling; `dial`: keeping them dialled; `discovery`:
 //!   finding them on the LAN; `outage` and `congestion`: a cut is survived, and that it has healed is
 //!   noticed at once.
-//! - `relay`, `tunnels`: links through a third node; `paths`: which path a link takes; `sideband`: their packets.
+//! - `relay`, `tunnels`: links through a third node; `paths`, `probes`: which path a link takes; `sideband`: their
+//!   packets; `fallback`: noticing that those do not pass.
 //! - `resolve`: peers given by host name.
 //! - `boundary`: the values that cross to the layers above; `links`: which peers are linked.
 //! - `frame`: frames on a stream; `link`: one connection with its queues and tasks.
@@ -66,6 +67,7 @@ mod dial;
 pub mod discovery;
 mod driver;
 mod emulation;
+mod fallback;
 mod faults;
 mod frame;
 mod hello;
@@ -77,6 +79,7 @@ mod listener;
 mod obstacle;
 mod outage;
 mod paths;
+mod probes;
 mod relay;
 mod resolve;
 mod round_trip;
@@ -165,7 +168,6 @@ struct Inner {
     affiliation: Mutex<Affiliation>,
     unlinked: Unlinked,
     relays: relay::Relays,
-    probes: paths::Probes,
     tunnels: Arc<tunnels::Tunnels>,
     traffic: Arc<Traffic>,
     emulation: Option<Emulation>,
@@ -304,7 +306,6 @@ impl Net {
             affiliation: Mutex::new(affiliation),
             unlinked: Unlinked::new(),
             relays: relay::Relays::default(),
-            probes: paths::Probes::default(),
             tunnels,
             traffic,
             emulation,

@@ -1,13 +1,13 @@
 //! Chooses among the paths to a peer, by one rule: a link is replaced when it has stalled (`outage`), or by a path that
 //! [beats](Path::beats) it.
 //!
-//! While a link could be beaten, the peer's other addresses get small probes, and one is dialled only if it would win.
+//! While a link could be beaten, small probes go to the peer's other addresses (`dial`) and through other relays (`relay`).
+//! A path is dialled only if it would win.
 
-use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use async_std::channel::{self, Receiver, Sender};
+use async_std::channel::Receiver;
 
 use super::Net;
 use super::emulation::canonical;
@@ -15,7 +15,6 @@ use super::link::Link;
 use super::outage::PULSE;
 use super::sideband::{Addresses, Kind, Packet};
 use super::wait::unless;
-use crate::lock::Mutex;
 use crate::protocol::id::NodeId;
 
 /// A gain that does not justify a new link, which fails the requests in flight.
@@ -26,20 +25,13 @@ const PROBE_GAP: Duration = Duration::from_millis(300);
 /// The time between two series of probes. It is also the longest wait for an echo.
 pub(super) const PROBE_INTERVAL: Duration = Duration::from_millis(4500);
 
-/// What paths are compared by.
-#[derive(Clone, Copy, Debug)]
+/// What paths are compared by. The better one sorts first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct Path {
     pub(super) hops: u8,
     /// The least that was measured, as queues pass.
     pub(super) round_trip: Duration,
 }
-
-/// The probes that await their echo, by nonce.
-#[derive(Default)]
-pub(super) struct Probes(Mutex<HashMap<[u8; 8], Sender<()>>>);
-
-/// Withdraws a probe when dropped.
-struct Pending<'a>(&'a Probes, [u8; 8]);
 
 impl Path {
     /// Whether it has fewer hops, or as many and clearly less than half the round trip.
@@ -49,12 +41,6 @@ impl Path {
 
     pub(super) fn can_be_beaten(self) -> bool {
         Self { hops: 1, round_trip: Duration::ZERO }.beats(self)
-    }
-}
-
-impl Drop for Pending<'_> {
-    fn drop(&mut self) {
-        self.0.0.lock().remove(&self.1);
     }
 }
 
@@ -77,15 +63,17 @@ impl Net {
         if !link.has_sideband() {
             return link.hops() > 1;
         }
+        let to = Addresses { remote: address, local: None };
+        self.is_better(link, 1, |probe| link.send_sideband(to, probe)).await
+    }
+
+    /// Whether `link` should be replaced by the path of `hops` on which `send` puts a probe.
+    pub(super) async fn is_better(&self, link: &Link, hops: u8, send: impl Fn(Packet<'_>)) -> bool {
         for _ in 0..PROBES {
-            let (pending, sent) =
-                (Pending(&self.inner.probes, fastrand::u64(..).to_be_bytes()), Instant::now());
-            let (sender, echo) = channel::bounded(1);
-            self.inner.probes.0.lock().insert(pending.1, sender);
-            let probe = Packet { kind: Kind::Probe, node: self.node_id(), body: &pending.1 };
-            link.send_sideband(Addresses { remote: address, local: None }, probe);
-            let is_echoed = unless(self.pause(PROBE_INTERVAL), echo.recv()).await.is_some();
-            if !is_echoed || !(Path { hops: 1, round_trip: sent.elapsed() }).beats(link.path()) {
+            let (probe, sent) = (link.probes.open(0), Instant::now());
+            send(probe.packet());
+            let is_echoed = unless(self.pause(PROBE_INTERVAL), probe.echoed()).await.is_some();
+            if !is_echoed || !(Path { hops, round_trip: sent.elapsed() }).beats(link.path()) {
                 return false;
             }
             self.pause(PROBE_GAP).await;
@@ -96,7 +84,9 @@ impl Net {
     /// Handles sideband packets for as long as the socket lives.
     pub(super) async fn read_sideband(self, inbox: Receiver<(Addresses, Vec<u8>)>) {
         while let Ok((from, bytes)) = inbox.recv().await {
-            let Some(Packet { kind, node, body }) = Packet::parse(&bytes) else { continue };
+            let Some(packet @ Packet { kind, node, body }) = Packet::parse(&bytes) else {
+                continue;
+            };
             let link = match kind {
                 Kind::To | Kind::From => self.direct_link_at(canonical(from.remote)),
                 Kind::Probe | Kind::Echo => self.link(node),
@@ -105,10 +95,11 @@ impl Net {
             match kind {
                 Kind::To => self.forward(&link, node, body),
                 Kind::From => self.deliver(&link, node, body),
-                Kind::Probe => link
-                    .send_sideband(from, Packet { kind: Kind::Echo, node: self.node_id(), body }),
-                // Closing the channel wakes the prober.
-                Kind::Echo => drop(self.inner.probes.0.lock().remove(body)),
+                Kind::Probe | Kind::Echo => {
+                    if let Some(echo) = link.probes.receive(packet) {
+                        link.send_sideband(from, echo);
+                    }
+                }
             }
         }
     }

@@ -2,9 +2,13 @@
 //!
 //! After its links have changed, a node asks its peers, one by one, whom they are linked with. It dials each node that
 //! it lacks directly, and then through that peer (`tunnels`). The layers above therefore see a full mesh on any connected
-//! network. A stalled link counts as missing, and `paths` says when a relayed one is replaced.
+//! network. A stalled link counts as missing.
+//!
+//! A relayed link is replaced by the rule of `paths`. From wire level 25, a node probes the way through each peer that is
+//! near enough to win, so nothing is sent for this where there is one relay, or all are about as far.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -12,9 +16,11 @@ use std::time::{Duration, Instant};
 use futures_lite::future;
 use serde::{Deserialize, Serialize};
 
+use super::fallback::sideband_carries;
 use super::hello::{Farewell, FarewellCode};
 use super::link::Link;
-use super::listener::Met;
+use super::listener::{Met, hellos_max};
+use super::paths::{PROBE_INTERVAL, Path};
 use super::sideband::{Kind, Packet};
 use super::tuning::{IDLE_TIMEOUT, LOOPBACK_PACKET_BYTES};
 use super::tunnels::{Carrier, Remote, Route, Tunnels};
@@ -22,7 +28,7 @@ use super::{Net, driver};
 use crate::lock::Mutex;
 use crate::msgpack;
 use crate::protocol::id::NodeId;
-use crate::protocol::model::level::LEVEL_0_4;
+use crate::protocol::model::level::{LEVEL_0_4, LEVEL_0_6};
 
 /// The time between two questions.
 const ASK_INTERVAL: Duration = Duration::from_millis(500);
@@ -33,8 +39,10 @@ const RETRY_PAUSE: Duration = Duration::from_secs(2);
 const REFUSED_PAUSE: Duration = Duration::from_secs(30);
 /// Each relay adds a layer of QUIC.
 const HOPS_MAX: u8 = 8;
-/// Attempts at once: a classroom's.
+/// Attempts at once, and comparisons at once: a classroom's.
 const ATTEMPTS_MAX: usize = 64;
+/// A sum of ids that no node has, so that the question is answered.
+const NO_SUM: u128 = 0;
 
 /// What travels in a link's relay exchange, from wire level 23.
 #[derive(Serialize, Deserialize)]
@@ -42,7 +50,8 @@ enum Frame<'a> {
     /// The sum of the ids of the sender and its peers. A receiver with another sum answers with its peers.
     Ask(u128),
     Peers(Vec<Remote>),
-    /// A packet on its way to the relay, and from there. QUIC repeats it if it is lost.
+    /// A packet on its way to the relay, and from there. QUIC repeats it if it is lost. Between ends at wire level 25,
+    /// it may be a probe or an echo.
     To(NodeId, #[serde(with = "serde_bytes")] &'a [u8]),
     From(Remote, #[serde(with = "serde_bytes")] &'a [u8]),
 }
@@ -54,6 +63,8 @@ pub(super) struct Relays {
     to_ask: Mutex<VecDeque<NodeId>>,
     /// The nodes that are being dialled, each with the hops of the way.
     attempts: Mutex<BTreeSet<(NodeId, u8)>>,
+    /// The linked nodes that are being probed, each with the relay. They hold up no attempt.
+    comparisons: Mutex<BTreeSet<(NodeId, NodeId)>>,
     /// The peers whose link has just ended with that to their relay.
     cut_off: Mutex<BTreeMap<NodeId, Instant>>,
 }
@@ -67,6 +78,12 @@ pub(crate) struct RelayedPeer {
 }
 
 impl Relays {
+    fn ask_next(&self, peer: NodeId) {
+        let mut to_ask = self.to_ask.lock();
+        to_ask.retain(|it| *it != peer);
+        to_ask.push_front(peer);
+    }
+
     fn ask_later(&self, peer: NodeId) {
         let mut to_ask = self.to_ask.lock();
         if !to_ask.contains(&peer) {
@@ -90,7 +107,7 @@ impl Net {
 
     pub(crate) fn relayed(&self) -> Vec<RelayedPeer> {
         let describe = |link: &Arc<Link>| {
-            let through = self.relay_link(link.route.as_ref()?.relay)?.name.clone();
+            let through = self.relay_link(link.relay()?)?.name.clone();
             Some(RelayedPeer { node: link.peer.to_string(), through })
         };
         self.links().iter().filter_map(describe).collect()
@@ -104,13 +121,18 @@ impl Net {
             Ok(Frame::Ask(_)) => {
                 send(&link, &Frame::Peers(self.relay_links().map(|it| remote(&it)).collect()));
             }
-            Ok(Frame::Peers(peers)) => peers.into_iter().for_each(|it| self.seek(route(&link, it))),
+            Ok(Frame::Peers(peers)) => {
+                for route in peers.into_iter().map(|it| route(&link, it)) {
+                    match self.link(route.to.node).filter(|it| !it.outage.is_stalled()) {
+                        Some(current) => self.compare(current, &link, route),
+                        None => self.seek(route),
+                    }
+                }
+            }
             Ok(Frame::To(_, packet) | Frame::From(_, packet))
                 if packet.len() > LOOPBACK_PACKET_BYTES.into() => {}
             Ok(Frame::To(node, packet)) => self.forward(&link, node, packet),
-            Ok(Frame::From(sender, packet)) => {
-                self.inner.tunnels.deliver(route(&link, sender), packet)
-            }
+            Ok(Frame::From(sender, packet)) => self.receive_by(route(&link, sender), packet),
             Err(error) => link.close(&Farewell::new(FarewellCode::Malformed, error.to_string())),
         }
     }
@@ -143,7 +165,20 @@ impl Net {
         }
     }
 
+    /// Takes in a packet from the relay exchange. A probe opens no tunnel.
+    fn receive_by(&self, route: Route, bytes: &[u8]) {
+        let Some(packet) = Packet::parse(bytes) else {
+            return self.inner.tunnels.deliver(route, bytes);
+        };
+        if let Some(link) = self.link(route.to.node).filter(|link| link.has_sealed(bytes))
+            && let Some(echo) = link.probes.receive(packet)
+        {
+            link.send_sideband_by(&route, echo);
+        }
+    }
+
     async fn keep_asking(self) {
+        let mut near = BTreeSet::new();
         let (relays, mut seen) = (&self.inner.relays, (0, 0));
         while !self.is_closing() {
             let now = (self.sum_of_ids(), self.inner.links_up.load(Ordering::Relaxed));
@@ -157,10 +192,12 @@ impl Net {
                     self.hint(link.address);
                 }
             }
+            let were_near = std::mem::replace(&mut near, self.near_relays());
+            near.difference(&were_near).for_each(|peer| relays.ask_next(*peer));
             let mut waiting = std::iter::from_fn(|| relays.to_ask.lock().pop_front());
             if let Some(link) =
                 waiting.find(|peer| self.reaches(*peer)).and_then(|peer| self.relay_link(peer))
-                && !send(&link, &Frame::Ask(now.0))
+                && !send(&link, &Frame::Ask(if near.contains(&link.peer) { NO_SUM } else { now.0 }))
             {
                 relays.ask_later(link.peer);
             }
@@ -168,10 +205,51 @@ impl Net {
         }
     }
 
-    /// Begins an attempt unless the node is reached. Its relay is asked again until then.
+    /// The peers through which a path could beat one of the relayed links.
+    fn near_relays(&self) -> BTreeSet<NodeId> {
+        let worst = self.relay_links().filter(|it| can_change_relay(it)).map(|it| it.path()).max();
+        let Some(worst) = worst else { return BTreeSet::new() };
+        self.relay_links()
+            .filter(|relay| at_best(relay, relay.hops().saturating_add(1)).beats(worst))
+            .map(|relay| relay.peer)
+            .collect()
+    }
+
+    /// Probes `route` if it could beat `link`, and dials it if it does. Its relay is asked again for as long as it could.
+    fn compare(&self, link: Arc<Link>, relay: &Link, route: Route) {
+        let (key, hops) = ((link.peer, relay.peer), route.to.hops);
+        let is_other = can_change_relay(&link) && link.relay() != Some(relay.peer);
+        if !is_other || !at_best(relay, hops).beats(link.path()) {
+            return;
+        }
+        let mut comparisons = self.inner.relays.comparisons.lock();
+        if comparisons.len() >= ATTEMPTS_MAX {
+            return self.inner.relays.ask_later(relay.peer);
+        }
+        if !comparisons.insert(key) {
+            return;
+        }
+        let net = self.unguarded();
+        driver::spawn(async move {
+            if hops == link.hops() {
+                // Until then, `admit_unless_linked` does not compare round trips.
+                net.pause(hellos_max(link.round_trip()).saturating_sub(link.since.elapsed())).await;
+            }
+            if net.is_better(&link, hops, |probe| link.send_sideband_by(&route, probe)).await
+                && let Some(alias) = net.alias(&route)
+            {
+                net.connect(alias, false, Duration::ZERO, future::pending()).await;
+            }
+            net.pause(PROBE_INTERVAL).await;
+            net.inner.relays.comparisons.lock().remove(&key);
+            net.inner.relays.ask_later(route.relay);
+        });
+    }
+
+    /// Begins an attempt to reach a node. Its relay is asked again until it is reached.
     fn seek(&self, route: Route) {
         let Remote { node, hops, .. } = route.to;
-        if node == self.node_id() || self.reaches(node) || hops > HOPS_MAX {
+        if node == self.node_id() || hops > HOPS_MAX {
             return;
         }
         let mut attempts = self.inner.relays.attempts.lock();
@@ -192,7 +270,7 @@ impl Net {
 
     /// Dials a node through its relay, but a new one first directly. Returns the pause before the next attempt.
     async fn attempt(&self, route: &Route, is_new: bool) -> Duration {
-        let alias = self.inner.tunnels.open(route.clone()).map(|ip| (ip, Tunnels::PORT).into());
+        let alias = self.alias(route);
         let direct = is_new.then_some(route.to.address);
         for address in direct.into_iter().chain(alias) {
             if self.reaches(route.to.node) {
@@ -206,6 +284,10 @@ impl Net {
             }
         }
         if self.reaches(route.to.node) { Duration::ZERO } else { RETRY_PAUSE }
+    }
+
+    fn alias(&self, route: &Route) -> Option<SocketAddr> {
+        self.inner.tunnels.open(route.clone()).map(|ip| (ip, Tunnels::PORT).into())
     }
 
     fn relay_links(&self) -> impl Iterator<Item = Arc<Link>> {
@@ -222,14 +304,25 @@ impl Net {
     }
 }
 
+/// Whether a link is relayed, and its peer answers probes through a relay.
+fn can_change_relay(link: &Link) -> bool {
+    link.hops() > 1 && link.level >= LEVEL_0_6
+}
+
+/// The best that a path of `hops` through `relay` can be.
+fn at_best(relay: &Link, hops: u8) -> Path {
+    Path { hops, ..relay.path() }
+}
+
 fn send(link: &Arc<Link>, frame: &Frame<'_>) -> bool {
     link.send_relayed(msgpack::encode(frame).into())
 }
 
-/// Sends a relayed packet in the sideband of a direct link. The relay exchange takes it if there is none, and takes the
-/// packets of a handshake (QUIC's long headers), as only its frames describe the sender.
+/// Sends a relayed packet in the link's sideband if that carries it, and else in the relay exchange. The exchange also takes
+/// handshakes and probes (both have long headers), as only its frames describe the sender.
 fn pass(link: &Arc<Link>, packet: Packet<'_>, frame: &Frame<'_>) {
-    if link.hops() == 1 && link.has_sideband() && packet.body.first().is_some_and(|it| *it < 0x80) {
+    if sideband_carries(link, packet.body.len()) && packet.body.first().is_some_and(|it| *it < 0x80)
+    {
         link.send_sideband(link.addresses, packet);
     } else {
         send(link, frame);

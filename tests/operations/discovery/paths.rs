@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use super::unlinked::lan;
 use super::{World, ip};
+use crate::common::needs::require;
 use crate::common::{NodeProcess, eventually, succeed};
 
 fn isolate(world: &World, laptops: &[&str], how: &str) {
@@ -69,6 +70,83 @@ fn small_writes_pass_a_large_one_at_a_narrow_relay() {
         assert!(sent < 13_000_000, "{name} sent {sent} bytes, over two copies for each peer");
     }
     assert!(names.iter().all(|name| !world.said(name).contains("is down")));
+}
+
+#[test]
+fn a_link_returns_to_the_nearer_relay_and_stays() {
+    let names = ["hub", "ada", "bob", "far"];
+    let (mut world, laptops) = (lan(&names), &names[1..3]);
+    let await_relay = |world: &World, relay: &str| {
+        for laptop in laptops {
+            eventually(&format!("{laptop} to be relayed by {relay}"), || {
+                let relayed = &world.status(laptop)["relayed"];
+                (relayed.as_array()?.len() == 1 && relayed[0]["through"] == relay).then_some(())
+            });
+        }
+    };
+    isolate(&world, laptops, "on");
+    names[..3].iter().for_each(|name| world.start(name, "secret", &[]));
+    await_relay(&world, "hub");
+    world.start("far", "secret", &["--allow-faults"]);
+    world.meet(&names);
+    succeed(world.quorumor("far").args(["link", "set", "far", "--latency", "20ms"]));
+    world.stop("hub");
+    await_relay(&world, "far");
+    world.start("hub", "secret", &[]);
+    await_relay(&world, "hub");
+    let links = || world.said("ada").matches("link up: bob").count();
+    let before = links();
+    thread::sleep(Duration::from_secs(7));
+    assert_eq!(links(), before);
+}
+
+/// A hub and the isolated laptops `ada` and `bob`. Each laptop has a subscriber to its own name.
+fn subscribed_laptops(hub_mtu: u16) -> World {
+    require("redis-cli");
+    let names = ["hub", "ada", "bob"];
+    let mut world = lan(&names);
+    isolate(&world, &names[1..], "on");
+    ip(&world.namespace("hub"), &format!("link set eth0 mtu {hub_mtu}"));
+    names.iter().for_each(|name| world.start(name, "secret", &[]));
+    world.meet(&names);
+    for name in &names[1..] {
+        let mut client = world.on(name, Path::new("redis-cli"));
+        world.spawn(&format!("{name}-subscriber"), client.args(["-p", "7401", "SUBSCRIBE", name]));
+    }
+    world
+}
+
+/// Waits until a message of many packets has passed each way. Unlike a key, it has no way but the relayed link.
+fn exchange_messages(world: &World, word: &str) {
+    let message = word.repeat(10_000 / word.len());
+    for (from, to) in [("ada", "bob"), ("bob", "ada")] {
+        eventually(&format!("the message {word:?} at {to}"), || {
+            world.ask(from, &format!("PUBLISH {to} {message}"));
+            thread::sleep(Duration::from_millis(200));
+            world.said(&format!("{to}-subscriber")).contains(&message).then_some(())
+        });
+    }
+}
+
+#[test]
+fn a_relay_works_where_its_udp_packets_exceed_the_mtu() {
+    exchange_messages(&subscribed_laptops(1240), "narrow");
+}
+
+#[test]
+fn a_relay_uses_the_stream_for_as_long_as_its_udp_packets_are_lost() {
+    let world = subscribed_laptops(1500);
+    let nft = |rules: &str| succeed(world.on("hub", Path::new("nft")).arg(rules));
+    exchange_messages(&world, "open");
+    // Drops the packets from `ada` that have "QRMR" in place of QUIC's version.
+    nft("add table ip wall; add chain ip wall in { type filter hook input priority 0; }; \
+         add rule ip wall in ip saddr 10.77.0.2 udp dport 7400 @th,72,32 0x51524d52 drop");
+    exchange_messages(&world, "filtered");
+    nft("delete table ip wall");
+    eventually("UDP", || world.said("ada").contains("to hub use UDP again").then_some(()));
+    exchange_messages(&world, "reopened");
+    ip(&world.namespace("hub"), "link set eth0 mtu 1240");
+    exchange_messages(&world, "narrowed");
 }
 
 /// Another address of `target` for one client, with a delay each way. It passes packets while its switch is on.

@@ -1,0 +1,73 @@
+//! Notices that a direct link's sideband does not carry relayed packets, so that `relay` uses the link's stream instead.
+//!
+//! QUIC may pass where the sideband does not: an MTU can be too small for its extra bytes, and a firewall can admit only
+//! QUIC. So while a link relays, it sends probes of about the size of those packets. A link that relays nothing sends none.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use super::driver;
+use super::link::Link;
+use super::outage::PULSE;
+use super::socket::pause;
+use super::wait::unless;
+use crate::lock::Mutex;
+
+/// The packet that QUIC requires of every path (RFC 9000, section 14). It finds out by itself whether larger ones pass.
+const FULL_PACKET_BYTES: usize = 1200;
+/// How long a result holds: short enough for the stream to take over before a relayed link times out.
+const CHECK_LIFETIME: Duration = Duration::from_secs(3);
+/// How many probes in a row must be lost, so that a full queue is not taken for a blocked path.
+const PROBES_LOST_MAX: usize = 10;
+
+/// What is known of one link's sideband.
+#[derive(Default)]
+pub(super) struct Fallback(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    is_blocked: bool,
+    is_checking: bool,
+    /// The size and the time of the last check.
+    checked: Option<(usize, Instant)>,
+}
+
+/// Whether `link` should send a relayed packet of this size in its sideband. Starts a check if no recent one covers it.
+pub(super) fn sideband_carries(link: &Arc<Link>, bytes: usize) -> bool {
+    if link.hops() > 1 || !link.has_sideband() {
+        return false;
+    }
+    let mut state = link.fallback.0.lock();
+    let is_blocked = state.is_blocked;
+    let bytes = match is_blocked {
+        true => FULL_PACKET_BYTES,
+        false => bytes.next_power_of_two().min(FULL_PACKET_BYTES),
+    };
+    let is_covered =
+        state.checked.is_some_and(|(size, at)| bytes <= size && at.elapsed() < CHECK_LIFETIME);
+    if !is_covered && !std::mem::replace(&mut state.is_checking, true) {
+        driver::spawn(check(Arc::clone(link), bytes, is_blocked));
+    }
+    !is_blocked
+}
+
+async fn check(link: Arc<Link>, bytes: usize, was_blocked: bool) {
+    let probe = link.probes.open(bytes);
+    let copies = if was_blocked { 1 } else { PROBES_LOST_MAX };
+    let lost = async {
+        for _ in 0..copies {
+            link.send_sideband(link.addresses, probe.packet());
+            pause(PULSE).await;
+        }
+        pause(2 * link.connection.rtt().max(link.round_trip())).await;
+    };
+    let closed = async { drop(link.connection.closed().await) };
+    let Some(echo) = unless(closed, unless(lost, probe.echoed())).await else { return };
+    let is_blocked = echo.is_none();
+    if is_blocked != was_blocked {
+        let how = if is_blocked { "a stream, as UDP packets are lost" } else { "UDP again" };
+        log::info!("relayed packets to {} use {how}", link.name);
+    }
+    *link.fallback.0.lock() =
+        State { is_blocked, is_checking: false, checked: Some((bytes, Instant::now())) };
+}
