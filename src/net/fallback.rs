@@ -1,14 +1,15 @@
 //! Notices that a direct link's sideband does not carry relayed packets, so that `relay` uses the link's stream instead.
 //!
 //! QUIC may pass where the sideband does not: an MTU can be too small for its extra bytes, and a firewall can admit only
-//! QUIC. So while a link relays, it sends probes of about the size of those packets. A link that relays nothing sends none.
+//! QUIC. So while a link relays, it sends probes, of full size if those packets are. Other links send none.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::driver;
 use super::link::Link;
-use super::outage::PULSE;
+use super::outage::{PULSE, ping};
+use super::sideband::OVERHEAD_BYTES;
 use super::socket::pause;
 use super::wait::unless;
 use crate::lock::Mutex;
@@ -39,10 +40,8 @@ pub(super) fn sideband_carries(link: &Arc<Link>, bytes: usize) -> bool {
     }
     let mut state = link.fallback.0.lock();
     let is_blocked = state.is_blocked;
-    let bytes = match is_blocked {
-        true => FULL_PACKET_BYTES,
-        false => bytes.next_power_of_two().min(FULL_PACKET_BYTES),
-    };
+    let may_not_fit = is_blocked || bytes + OVERHEAD_BYTES > FULL_PACKET_BYTES;
+    let bytes = if may_not_fit { FULL_PACKET_BYTES } else { 0 };
     let is_covered =
         state.checked.is_some_and(|(size, at)| bytes <= size && at.elapsed() < CHECK_LIFETIME);
     if !is_covered && !std::mem::replace(&mut state.is_checking, true) {
@@ -54,8 +53,15 @@ pub(super) fn sideband_carries(link: &Arc<Link>, bytes: usize) -> bool {
 async fn check(link: Arc<Link>, bytes: usize, was_blocked: bool) {
     let probe = link.probes.open(bytes);
     let copies = if was_blocked { 1 } else { PROBES_LOST_MAX };
+    let received = || link.connection.stats().udp_rx.datagrams;
+    let mut received_before = 0;
     let lost = async {
-        for _ in 0..copies {
+        for copy in 0..copies {
+            // Loss counts only if QUIC passes meanwhile, and an idle link would not show that.
+            if copy == PROBES_LOST_MAX / 2 {
+                received_before = received();
+                ping(&link);
+            }
             link.send_sideband(link.addresses, probe.packet());
             pause(PULSE).await;
         }
@@ -63,7 +69,7 @@ async fn check(link: Arc<Link>, bytes: usize, was_blocked: bool) {
     };
     let closed = async { drop(link.connection.closed().await) };
     let Some(echo) = unless(closed, unless(lost, probe.echoed())).await else { return };
-    let is_blocked = echo.is_none();
+    let is_blocked = echo.is_none() && (was_blocked || received() > received_before);
     if is_blocked != was_blocked {
         let how = if is_blocked { "a stream, as UDP packets are lost" } else { "UDP again" };
         log::info!("relayed packets to {} use {how}", link.name);

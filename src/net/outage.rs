@@ -77,8 +77,7 @@ impl Net {
             }
             if silent > 2 * stats.path.rtt {
                 watch.extend_grace();
-                // Nothing is lost with a probe that cannot be sent: it is a reminder, not a message.
-                link.connection.send_datagram(Bytes::from_static(b"?")).ok();
+                ping(link);
             }
             if silent.is_zero() {
                 watch.end_grace();
@@ -88,6 +87,12 @@ impl Net {
             }
         }
     }
+}
+
+/// Makes the peer send an acknowledgement.
+pub(super) fn ping(link: &Link) {
+    // Nothing is lost with a probe that cannot be sent: it is a reminder, not a message.
+    link.connection.send_datagram(Bytes::from_static(b"?")).ok();
 }
 
 /// How many frames were sent that a peer has to acknowledge.

@@ -24,6 +24,7 @@ use super::paths::{PROBE_INTERVAL, Path};
 use super::sideband::{Kind, Packet};
 use super::tuning::{IDLE_TIMEOUT, LOOPBACK_PACKET_BYTES};
 use super::tunnels::{Carrier, Remote, Route, Tunnels};
+use super::wait::unless;
 use super::{Net, driver};
 use crate::lock::Mutex;
 use crate::msgpack;
@@ -41,6 +42,8 @@ const REFUSED_PAUSE: Duration = Duration::from_secs(30);
 const HOPS_MAX: u8 = 8;
 /// Attempts at once, and comparisons at once: a classroom's.
 const ATTEMPTS_MAX: usize = 64;
+/// How often a route is probed before its relay is asked again, which takes a turn among all peers.
+const SERIES_PER_ANSWER: usize = 3;
 /// A sum of ids that no node has, so that the question is answered.
 const NO_SUM: u128 = 0;
 
@@ -216,7 +219,7 @@ impl Net {
     }
 
     /// Probes `route` if it could beat `link`, and dials it if it does. Its relay is asked again for as long as it could.
-    fn compare(&self, link: Arc<Link>, relay: &Link, route: Route) {
+    fn compare(&self, link: Arc<Link>, relay: &Arc<Link>, route: Route) {
         let (key, hops) = ((link.peer, relay.peer), route.to.hops);
         let is_other = can_change_relay(&link) && link.relay() != Some(relay.peer);
         if !is_other || !at_best(relay, hops).beats(link.path()) {
@@ -229,21 +232,35 @@ impl Net {
         if !comparisons.insert(key) {
             return;
         }
-        let net = self.unguarded();
+        let (net, relay) = (self.unguarded(), Arc::clone(relay));
         driver::spawn(async move {
-            if hops == link.hops() {
-                // Until then, `admit_unless_linked` does not compare round trips.
-                net.pause(hellos_max(link.round_trip()).saturating_sub(link.since.elapsed())).await;
-            }
-            if net.is_better(&link, hops, |probe| link.send_sideband_by(&route, probe)).await
+            let ended = future::or(link.connection.closed(), relay.connection.closed());
+            let ended = async { drop(ended.await) };
+            if unless(ended, net.wins(&route, &link)).await == Some(true)
                 && let Some(alias) = net.alias(&route)
             {
                 net.connect(alias, false, Duration::ZERO, future::pending()).await;
             }
-            net.pause(PROBE_INTERVAL).await;
             net.inner.relays.comparisons.lock().remove(&key);
             net.inner.relays.ask_later(route.relay);
         });
+    }
+
+    /// Whether `route` beats `link` in one of a few series of probes.
+    async fn wins(&self, route: &Route, link: &Link) -> bool {
+        if route.to.hops == link.hops() {
+            // Until then, `admit_unless_linked` does not compare round trips.
+            self.pause(hellos_max(link.round_trip()).saturating_sub(link.since.elapsed())).await;
+        }
+        // If all links moved at once, their handshakes would slow down each other's probes.
+        self.pause(PROBE_INTERVAL.mul_f64(fastrand::f64())).await;
+        for _ in 0..SERIES_PER_ANSWER {
+            if self.is_better(link, route.to.hops, |it| link.send_sideband_by(route, it)).await {
+                return true;
+            }
+            self.pause(PROBE_INTERVAL).await;
+        }
+        false
     }
 
     /// Begins an attempt to reach a node. Its relay is asked again until it is reached.

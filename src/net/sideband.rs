@@ -18,6 +18,8 @@ use crate::protocol::id::NodeId;
 /// Stands where a QUIC long header has its version, so that no QUIC packet is taken for one of these.
 const VERSION: [u8; 4] = *b"QRMR";
 const TAG_BYTES: usize = 8;
+/// What a packet adds to its body.
+pub(super) const OVERHEAD_BYTES: usize = 1 + VERSION.len() + size_of::<u128>() + TAG_BYTES;
 /// Packets that wait to be handled; further ones are dropped, as by a socket.
 const INBOX_MAX: usize = 1024;
 
