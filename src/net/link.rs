@@ -43,6 +43,7 @@ use super::{Handler, Lane, Net, NetEvent, PeerInfo, Sent, URGENT_EXCHANGE};
 use crate::lock::Mutex;
 use crate::protocol::id::NodeId;
 use crate::protocol::model::level::{LEVEL_0_4, LEVEL_0_5};
+use crate::protocol::transfer::PIECES;
 
 /// Exchanges of a link that may be written, or wait for a stream, at once: a few times what a peer
 /// that keeps up ever has, so that one that takes nothing costs no more tasks than this.
@@ -469,7 +470,7 @@ impl Link {
         }
         let writers = self.writers.load(Ordering::Relaxed);
         let is_crowded = exchanges.len() >= EXCHANGES_MAX || writers >= WRITERS_MAX;
-        if is_crowded && ![URGENT_EXCHANGE, RELAY].contains(&id) {
+        if is_crowded && ![URGENT_EXCHANGE, RELAY, PIECES.0].contains(&id) {
             return false;
         }
         self.writers.fetch_add(1, Ordering::Relaxed);

@@ -1,6 +1,6 @@
 //! The replication protocol as a deterministic state machine: see [`shard::Shard`].
 //!
-//! Its parts, lowest first, are `model`, `store`, `command`, `wire`, `state`, `gossip`, `lifecycle`, `strong`,
+//! Its parts, lowest first, are `model`, `store`, `command`, `wire`, `transfer`, `state`, `gossip`, `lifecycle`, `strong`,
 //! `shard` and `cluster`. A part imports only parts before it. The modules that programs use are re-exported here.
 
 #![deny(clippy::disallowed_macros, clippy::disallowed_methods, clippy::disallowed_types)]
@@ -16,6 +16,7 @@ pub mod shard;
 mod state;
 pub mod store;
 pub mod strong;
+pub(crate) mod transfer;
 pub(crate) mod wire;
 
 pub use command::{change, operation};

@@ -186,6 +186,7 @@ impl Node {
         self.replicas().all().iter().for_each(|replica| replica.stop());
         // While the links still know the peers' addresses.
         let recorded = self.0.cluster_file.record();
+        self.host().drain_transfers().await;
         self.net().close().await;
         recorded.await;
         let node = self.clone();

@@ -7,6 +7,7 @@
 mod partition;
 
 use crate::protocol::shard::copies::Copies;
+use crate::protocol::transfer::{Packet, Transfers};
 use crate::protocol::wire::outcome::{Outcome, Token};
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -52,6 +53,7 @@ pub(super) struct Host {
     waiting: Vec<(usize, ShardId, Deferred)>,
     /// Whether it was told to leave, and so refuses clients' writes.
     pub(super) is_leaving: bool,
+    pub(super) transfers: Transfers,
 }
 
 /// A host with what one input to it needs.
@@ -72,6 +74,7 @@ pub(super) struct Effects {
     /// The node and shard of each event.
     pub(super) sources: Vec<(usize, ShardId)>,
     pub(super) routed: Vec<(ShardId, Outgoing)>,
+    pub(super) packets: Vec<Packet>,
     /// When each new sync ends, and its position.
     pub(super) syncs: Vec<(Duration, usize)>,
     /// The replies that have reached their clients, and what those to commands mean.
@@ -121,6 +124,7 @@ impl Host {
             asked: BTreeMap::new(),
             waiting: Vec::new(),
             is_leaving: false,
+            transfers: Transfers::default(),
         }
     }
 
@@ -147,6 +151,11 @@ impl Host {
     pub(super) fn wake_at(&self) -> Option<Time> {
         let pass_at = self.partition.as_ref().and_then(|partition| partition.pass_at);
         self.replicas.iter().filter_map(|replica| replica.wake_at).chain(pass_at).min()
+    }
+
+    /// Makes a replica's timer due.
+    pub(super) fn wake_soon(&mut self, now: Time, shard: ShardId) {
+        self.replica(shard).into_iter().for_each(|it| it.wake_at = Some(now));
     }
 
     fn index(&self, shard: ShardId) -> Result<usize, usize> {
@@ -228,6 +237,10 @@ impl Running<'_> {
     /// The link to a peer has begun with this round trip, or has ended.
     pub(super) fn link(&mut self, peer: usize, round_trip: Option<Duration>) {
         let peer = id_of(peer);
+        match round_trip {
+            Some(round_trip) => self.host.transfers.link_up(peer, round_trip),
+            None => self.host.transfers.link_down(peer),
+        }
         let input = round_trip.map_or(Input::PeerDown(peer), |it| Input::PeerUp(peer, it));
         self.input(self.home(), input);
         if self.host.partition.is_some() {
@@ -377,6 +390,7 @@ impl Running<'_> {
                 (shard, Output { append, ..Output::default() })
             }
         };
+        shard.use_transfers(&self.host.transfers);
         let mut agent = None;
         if let Some(partition) = self.host.partition.as_ref().filter(|_| id != CONTROL) {
             partition.template.launch(self.now, &mut shard, launch.entropy, &mut output);
@@ -457,6 +471,7 @@ impl Running<'_> {
             Vec::new()
         });
         replica.shard.take_notices();
+        self.effects.packets.extend(replica.shard.take_packets());
         let Output { append, send, reply, events, wake, .. } = &mut replica.output;
         replica.wake_at = wake.iter().copied().chain(replica.shard.speaks_at()).min();
         if self.plan.has_disks() && !append.records.is_empty() {

@@ -6,6 +6,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use bytes::Bytes;
+
 use super::happening::{Incident, Timer};
 use crate::protocol::codec;
 use crate::protocol::message::{Envelope, RoundId};
@@ -38,6 +40,8 @@ pub(super) enum Due {
     Sync { node: u32, instance: u32, frames: usize },
     /// Two nodes connect if they can.
     Connect(u32, u32),
+    /// A node's transfers get their tick.
+    Transfers(u32),
     /// A timer of whoever drives the world.
     Timer(Timer),
 }
@@ -60,6 +64,8 @@ pub(super) enum Cargo {
     Replication(Arc<Payload>),
     /// An encoded message of `protocol::cluster`.
     Routed(Arc<Vec<u8>>),
+    /// A frame of `protocol::transfer`.
+    Transfer(Bytes),
 }
 
 impl Cargo {
@@ -68,6 +74,7 @@ impl Cargo {
         match self {
             Self::Replication(payload) => payload.bytes,
             Self::Routed(frame) => frame.len(),
+            Self::Transfer(frame) => frame.len(),
         }
     }
 }
@@ -77,20 +84,13 @@ impl Cargo {
 pub(super) struct Payload {
     pub(super) envelope: Envelope,
     /// The bytes that travel, if they do.
-    pub(super) frame: Option<Vec<u8>>,
+    pub(super) frame: Option<Bytes>,
     pub(super) bytes: usize,
 }
 
 impl Payload {
-    pub(super) fn new(envelope: Envelope, encode: bool) -> Self {
-        if encode {
-            let frame = codec::encode(&envelope);
-            let bytes = frame.len();
-            Self { envelope, frame: Some(frame), bytes }
-        } else {
-            let bytes = codec::encoded_bytes(&envelope);
-            Self { envelope, frame: None, bytes }
-        }
+    pub(super) fn new(envelope: Envelope, frame: Bytes, encode: bool) -> Self {
+        Self { envelope, bytes: frame.len(), frame: encode.then_some(frame) }
     }
 
     /// The message as its receiver reads it.

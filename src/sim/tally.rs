@@ -3,12 +3,10 @@
 //! A message is what one node hands to the network for one receiver, whether it arrives or not. Its
 //! bytes are those of its encoding, without what the transport adds.
 
-use crate::protocol::message::Message;
-
-/// The kinds of messages, by the words that [`Message::kind`] has for them.
-const KINDS: [&str; 12] = [
+/// The kinds of messages, by the words that `Message::kind` has for them, and the frames of transfers.
+const KINDS: [&str; 13] = [
     "push", "open", "digest", "delta", "credit", "decline", "ask", "answer", "members", "greet",
-    "report", "strong",
+    "report", "strong", "transfer",
 ];
 
 /// A number of messages and the bytes that they have together.
@@ -27,12 +25,11 @@ pub struct Tally {
 }
 
 impl Tally {
-    /// Adds a message of so many bytes to so many receivers.
-    pub(super) fn add(&mut self, message: &Message, bytes: usize, receivers: usize) {
-        let kind = message.kind();
+    /// Adds a message to one receiver.
+    pub(super) fn add(&mut self, kind: &str, bytes: usize) {
         if let Some(at) = KINDS.iter().position(|known| *known == kind) {
-            self.counts[at].messages += receivers as u64;
-            self.counts[at].bytes += (bytes * receivers) as u64;
+            self.counts[at].messages += 1;
+            self.counts[at].bytes += bytes as u64;
         }
     }
 

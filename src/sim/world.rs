@@ -9,6 +9,8 @@
 //!
 //! Left out: clocks that run at different speeds, and the time that handling takes.
 
+mod traffic;
+
 use std::collections::VecDeque;
 use std::fmt;
 use std::sync::Arc;
@@ -18,12 +20,12 @@ use super::disk::Disk;
 use super::happening::{Happening, Incident, Timer, token};
 use super::host::{Effects, Host, Running, last_dot};
 use super::network::{Network, Sending};
-use super::plan::{Act, Delivery, ID_SHIFT, Plan, id_of};
-use super::schedule::{Cargo, Due, Parcel, Payload, Schedule, small};
+use super::plan::{Act, ID_SHIFT, Plan, id_of};
+use super::schedule::{Due, Parcel, Payload, Schedule, small};
 use super::setup::Setup;
 use super::sparse::Sparse;
 use super::tally::{Count, Tally};
-use crate::protocol::boundary::{Input, Lane, Output, Request};
+use crate::protocol::boundary::{Input, Output, Request};
 use crate::protocol::cell::{CellWrite, Content, Write};
 use crate::protocol::config::Config;
 use crate::protocol::id::{NodeId, Origin, ShardId};
@@ -70,6 +72,10 @@ pub(super) struct Node {
     pub(super) is_known: bool,
     /// What it will handle when it goes on.
     backlog: VecDeque<Incident>,
+    /// Frames of transfers that came meanwhile.
+    unread: Vec<Parcel>,
+    /// Whether a tick of its transfers is scheduled.
+    is_ticking: bool,
     wants_wake: Option<Time>,
     /// The earliest wake that is scheduled.
     wake_scheduled: Option<Time>,
@@ -414,47 +420,6 @@ impl World {
         self.set_wake(node, wake);
     }
 
-    fn send_all(&mut self, from: usize) {
-        let mut sends = std::mem::take(&mut self.effects.output.send);
-        for send in sends.drain(..) {
-            let mut envelope = send.envelope;
-            // The server marks a message with the level of its link.
-            envelope.version = self.setup.level;
-            #[cfg(test)]
-            if let Some(tamper) = &mut self.tamper
-                && let Some(shard) = self.nodes[from].host.as_ref().and_then(Host::home)
-                && !tamper(shard, number_of(send.to[0]), &mut envelope)
-            {
-                continue;
-            }
-            let payload = Arc::new(Payload::new(envelope, self.plan.encode));
-            self.tally.add(&payload.envelope.message, payload.bytes, send.to.len());
-            for to in send.to.iter().map(|id| number_of(*id)) {
-                let cargo = Cargo::Replication(Arc::clone(&payload));
-                let sending = self.send(from, to, send.lane, cargo);
-                if self.tells {
-                    self.sent.push(Sent { to, sending, payload: Arc::clone(&payload) });
-                }
-            }
-        }
-        // The memory is kept for the next step.
-        self.effects.output.send = sends;
-        for (shard, outgoing) in std::mem::take(&mut self.effects.routed) {
-            let frame = outgoing.message.encode(shard);
-            self.routed.messages += 1;
-            self.routed.bytes += frame.len() as u64;
-            // The server sends these on the stream of votes, too.
-            let cargo = Cargo::Routed(Arc::new(frame));
-            self.send(from, number_of(outgoing.to), Lane::Vote, cargo);
-        }
-    }
-
-    fn send(&mut self, from: usize, to: usize, lane: Lane, cargo: Cargo) -> Sending {
-        let (connection, incarnation) = (self.network.connection(from, to), self.incarnation(to));
-        let parcel = Parcel { from: small(from), to: small(to), connection, incarnation, cargo };
-        self.network.send(self.now, parcel, lane, &mut self.schedule)
-    }
-
     fn set_wake(&mut self, node: usize, wake: Option<Time>) {
         let state = &mut self.nodes[node];
         state.wants_wake = wake;
@@ -479,6 +444,10 @@ impl World {
             Due::Deliver(parcel) => self.arrival(parcel),
             Due::Resend(resend) => {
                 self.network.resend(self.now, resend, &mut self.schedule);
+                None
+            }
+            Due::Transfers(node) => {
+                self.tick_transfers(node as usize);
                 None
             }
             Due::Wake(node) => self.waking(node as usize),
@@ -554,29 +523,6 @@ impl World {
             }
             act => Some(Happening::Act(act.clone()).into()),
         }
-    }
-
-    fn arrival(&mut self, parcel: Parcel) -> Option<Incident> {
-        let Parcel { from, to, connection, incarnation, cargo } = parcel;
-        let (from, to) = (from as usize, to as usize);
-        let same_incarnation = self.still_runs(to, incarnation);
-        let same_connection =
-            self.network.connection(from, to) == connection && self.network.is_connected(from, to);
-        if !same_incarnation || (self.plan.delivery == Delivery::Reliable && !same_connection) {
-            return None;
-        }
-        let envelope = match cargo {
-            Cargo::Routed(frame) => {
-                return self.unless_paused(Incident::Routed { from, to, frame });
-            }
-            Cargo::Replication(payload) => {
-                Arc::try_unwrap(payload).map_or_else(|shared| shared.read(), Payload::open)
-            }
-        };
-        if let Message::Strong(word) = &envelope.message {
-            self.take_turns(from, to, word);
-        }
-        self.unless_paused(Happening::Message { from, to, envelope })
     }
 
     fn waking(&mut self, node: usize) -> Option<Incident> {
@@ -690,6 +636,9 @@ impl World {
         for late in std::mem::take(&mut self.nodes[node].backlog) {
             self.schedule.push(self.now, Due::Late(Box::new(late)));
         }
+        for parcel in std::mem::take(&mut self.nodes[node].unread) {
+            self.schedule.push(self.now, Due::Deliver(parcel));
+        }
         self.review_links(node);
     }
 
@@ -713,6 +662,7 @@ impl World {
             state.last_incarnation.max(host.home().map_or(0, |it| it.config().incarnation));
         state.paused = false;
         state.backlog.clear();
+        state.unread.clear();
         state.wants_wake = None;
         state.sees.fill(0);
         for peer in 0..self.nodes.len() {

@@ -11,6 +11,7 @@ const PROTOCOL: &[&str] = &[
     "store",
     "command",
     "wire",
+    "transfer",
     "state",
     "gossip",
     "lifecycle",

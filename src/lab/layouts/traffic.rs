@@ -18,7 +18,7 @@ impl Traffic {
             match kind {
                 // In eventual mode only the control shard has a log.
                 "strong" if !is_strong => sum.rounds += messages,
-                "push" | "strong" => sum.replication += messages,
+                "push" | "strong" | "transfer" => sum.replication += messages,
                 "route" => sum.forwarding += messages,
                 _ => sum.rounds += messages,
             }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::reply::Reply;
@@ -9,6 +10,7 @@ use crate::msgpack;
 use crate::protocol::model::id::{NodeId, ShardId};
 use crate::protocol::model::stamp::{Dot, Epoch};
 use crate::protocol::model::version::VersionVector;
+use crate::protocol::transfer::{Cutter, Kind};
 use crate::protocol::wire::outcome::Refusal;
 use crate::protocol::wire::ticket::Ticket;
 
@@ -90,6 +92,18 @@ impl Message {
         bytes.extend(FRAME_MARK);
         msgpack::append(&mut bytes, &(shard, self));
         bytes
+    }
+
+    /// Chooses the parts of `frame`, this message's encoding. Returns `None` if it is sent as it is.
+    pub(crate) fn cut<'a>(&self, shard: ShardId, frame: &'a Bytes) -> Option<Cutter<'a>> {
+        let (kind, choose): (_, fn(&mut Cutter<'a>, &[u8])) = match self {
+            Self::Batch(_) => (Kind::Request, Cutter::requests),
+            Self::Replies { .. } => (Kind::Reply, Cutter::replies),
+            _ => return None,
+        };
+        let mut cutter = Cutter::new(shard, kind, frame);
+        choose(&mut cutter, &frame[FRAME_MARK.len()..]);
+        cutter.end()
     }
 
     /// `None` if the frame is of another kind.

@@ -69,7 +69,7 @@ impl Outbound {
     #[inline]
     fn push(&mut self, client: u64, shard: ShardId, call: Call, asker: Asker) {
         let calls = self.open.entry(shard).or_default();
-        if calls.is_full_for(client) {
+        if calls.is_full_for(client, &call) {
             self.full.push((shard, std::mem::take(calls)));
         }
         calls.push(client, call, asker);

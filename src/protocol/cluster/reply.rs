@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::protocol::command::operation::Answer;
 use crate::protocol::model::id::ShardId;
-use crate::protocol::model::level::LEVEL_0_5;
+use crate::protocol::model::level::{LEVEL_0_5, LEVEL_0_6};
 use crate::protocol::model::replica_state::Wait;
 use crate::protocol::model::stamp::{Dot, Stamp};
 use crate::protocol::wire::compat::Relayed;
@@ -22,6 +22,8 @@ pub(crate) enum Reply {
     Waited(Refusal, Wait),
     /// The replica cannot propose the write in its ticket's epoch.
     TicketUnused,
+    /// That epoch has ended, and no replica has applied the write. Level 25.
+    TicketExpired,
 }
 
 impl Reply {
@@ -30,7 +32,8 @@ impl Reply {
             Err(Failure::Waited(refusal, wait)) if level >= LEVEL_0_5 => {
                 Self::Waited(refusal, wait)
             }
-            Err(Failure::TicketUnused) => Self::TicketUnused,
+            Err(Failure::TicketExpired) if level >= LEVEL_0_6 => Self::TicketExpired,
+            Err(Failure::TicketUnused | Failure::TicketExpired) => Self::TicketUnused,
             _ => match outcome.into() {
                 Relayed::Executed { answer, written } => Self::Executed { answer, written },
                 Relayed::Refused(why) => Self::Refused(why),
@@ -53,7 +56,7 @@ impl Reply {
             Self::Executed { answer, written } => Relayed::Executed { answer, written }.open(shard),
             Self::Refused(why) => Outcome::failed(why),
             Self::Waited(why, wait) => Outcome::failed(Failure::ShardWaited(why, wait, shard)),
-            Self::TicketUnused => Outcome::failed(Refusal::Busy),
+            Self::TicketUnused | Self::TicketExpired => Outcome::failed(Refusal::Busy),
         }
     }
 }

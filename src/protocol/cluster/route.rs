@@ -20,8 +20,9 @@ use crate::protocol::model::id::{NodeId, ShardId};
 use crate::protocol::model::silence::Silence;
 use crate::protocol::model::stamp::{Dot, Epoch};
 use crate::protocol::model::time::Time;
+use crate::protocol::transfer::{LARGE_BYTES, ShardTransfers, Transfers};
 use crate::protocol::wire::outcome::{Failure, Outcome, Refusal};
-use crate::protocol::wire::ticket::Ticket;
+use crate::protocol::wire::ticket::{Issuer, Ticket};
 
 /// How long a batch looks for a replica that takes it.
 const SEARCH_TIME: Duration = Duration::from_secs(5);
@@ -44,9 +45,6 @@ const RECENT_MAX: usize = 8;
 
 /// The most bytes of requests under way.
 const PENDING_BYTES_MAX: usize = 256 << 20;
-
-/// A batch takes no further client beyond this many bytes, so that it fits a frame.
-const BATCH_BYTES: usize = 1 << 20;
 
 /// Calls for one shard, each with whoever waits for its reply.
 #[derive(Debug)]
@@ -97,8 +95,9 @@ pub(crate) struct Route<T> {
     next_id: u64,
     /// The incarnation in this route's tickets; `None` below level 24.
     incarnation: Option<u64>,
-    last_ticket: u64,
+    tickets: Issuer,
     silence: Silence,
+    transfers: ShardTransfers,
     /// Whether a batch had waited half of its time to a hedge at the last tick.
     hedges_soon: bool,
 }
@@ -122,12 +121,14 @@ struct Pending<T> {
     began: Time,
     target: Option<(NodeId, Time)>,
     after: Vec<Dot>,
-    first_ticket: Option<u64>,
+    first_ticket: Option<Ticket>,
     /// Whether a lost replica may have proposed the calls that have tickets.
     is_in_doubt: bool,
     /// How many calls have come back with their tickets unused.
     returned: usize,
     hedge: Hedge,
+    /// The replicas that have refused the whole batch for lack of a quorum.
+    isolated: Vec<NodeId>,
 }
 
 impl<T> Default for Calls<T> {
@@ -143,9 +144,10 @@ impl<T> Default for Routed<T> {
 }
 
 impl<T> Calls<T> {
-    /// Whether the calls of `client` belong in another batch.
-    pub(crate) fn is_full_for(&self, client: u64) -> bool {
-        self.bytes >= BATCH_BYTES && self.client.is_some_and(|(last, ..)| last != client)
+    /// Whether this call belongs in another batch, so that no client waits for another's large requests.
+    pub(crate) fn is_full_for(&self, client: u64, call: &Call) -> bool {
+        self.bytes + call.bytes() > LARGE_BYTES / 2
+            && self.client.is_some_and(|(last, ..)| last != client)
     }
 
     /// Adds a call. Those of one client must be added without others in between.
@@ -168,7 +170,7 @@ impl<T> Calls<T> {
 
 impl<T> Route<T> {
     /// `first_id` is random, so that a late answer to an earlier run of this node matches no batch.
-    pub(crate) fn new(me: NodeId, shard: ShardId, first_id: u32) -> Self {
+    pub(crate) fn new(me: NodeId, shard: ShardId, first_id: u32, transfers: &Transfers) -> Self {
         Self {
             me,
             shard,
@@ -184,8 +186,9 @@ impl<T> Route<T> {
             pending: BTreeMap::new(),
             pending_bytes: 0,
             incarnation: None,
-            last_ticket: 0,
+            tickets: Issuer::default(),
             silence: Silence::default(),
+            transfers: ShardTransfers::new(transfers, shard),
             hedges_soon: false,
             next_id: u64::from(first_id) << 31,
         }
@@ -256,22 +259,13 @@ impl<T> Route<T> {
             && self.replicas.len() > 1
             && self.replicas[0] != self.me
         {
-            let oldest = self
-                .pending
-                .values()
-                .filter_map(|it| it.first_ticket)
-                .min()
-                .unwrap_or(self.last_ticket + 1);
-            let (epoch, sender) = (self.epoch, !Ticket::sender_of(self.me));
+            let mut open = Vec::from_iter(self.pending.values().filter_map(|it| it.first_ticket));
+            open.sort_unstable_by_key(|it| it.number);
+            let sender = (self.epoch, !Ticket::sender_of(self.me), incarnation);
+            let mut ticket =
+                self.tickets.issue(sender, calls.bytes > LARGE_BYTES, &mut open.into_iter());
             for call in calls.calls.iter_mut().filter(|it| !is_independent_read(it)) {
-                self.last_ticket += 1;
-                call.ticket = Some(Box::new(Ticket {
-                    epoch,
-                    sender,
-                    incarnation,
-                    number: self.last_ticket,
-                    oldest,
-                }));
+                call.ticket = Some(Box::new(ticket()));
             }
         }
         self.begin(now, calls, false, out);
@@ -287,7 +281,7 @@ impl<T> Route<T> {
         self.pending_bytes += bytes;
         let pending = Pending {
             unanswered: calls.len(),
-            first_ticket: calls.iter().find_map(|it| Some(it.ticket.as_ref()?.number)),
+            first_ticket: calls.iter().find_map(|it| it.ticket.as_deref().copied()),
             calls: Arc::new(calls),
             askers,
             bytes,
@@ -297,6 +291,7 @@ impl<T> Route<T> {
             is_in_doubt,
             returned: 0,
             hedge: Hedge::default(),
+            isolated: Vec::new(),
         };
         self.send(now, pending, out);
     }
@@ -311,6 +306,17 @@ impl<T> Route<T> {
         out: &mut Routed<T>,
     ) {
         let Some(mut pending) = self.take(from, batch) else { return };
+        if !pending.hedge.is_spent
+            && replies.len() == pending.calls.len()
+            && replies.iter().all(|(_, it)| *it == Reply::Refused(Refusal::NoQuorum))
+        {
+            // Another replica may have one, as when this one has only begun to reconnect.
+            pending.isolated.push(from);
+            if self.untried(now, &pending).is_some() && self.hopeless(now, pending.began).is_none()
+            {
+                return self.send(now, pending, out);
+            }
+        }
         for write in self.recent.iter_mut().filter(|write| pending.after.contains(&write.dot)) {
             write.holder = from;
         }
@@ -318,9 +324,9 @@ impl<T> Route<T> {
         for (index, reply) in replies {
             let Some(mut reply) = pending.settling(from, index, reply) else { continue };
             if !reply.is_executed() && pending.calls[index as usize].ticket.is_some() {
-                if pending.is_in_doubt {
+                if pending.is_in_doubt && reply != Reply::TicketExpired {
                     reply = Reply::Refused(Refusal::Unknown);
-                } else if reply == Reply::TicketUnused {
+                } else if matches!(reply, Reply::TicketUnused | Reply::TicketExpired) {
                     pending.returned += 1;
                     continue;
                 }
@@ -395,7 +401,7 @@ impl<T> Route<T> {
         self.pinned.take_if(|_| self.recent.is_empty());
         self.avoided.retain(|_, at| now.since(*at) < AVOID_TIME);
         let is_due = |_: &u64, it: &mut Pending<T>| {
-            it.target.is_none_or(|(_, at)| now.since(at) >= REPLY_TIME)
+            it.target.is_none_or(|(_, at)| self.transfers.is_overdue(at + REPLY_TIME, now))
         };
         let due: Vec<_> = self.pending.extract_if(.., is_due).collect();
         for (_, pending) in due {
@@ -405,6 +411,10 @@ impl<T> Route<T> {
             }
         }
         self.hedge(now, out);
+    }
+
+    fn untried(&self, now: Time, pending: &Pending<T>) -> Option<NodeId> {
+        self.usable(now).find(|node| !pending.isolated.contains(node))
     }
 
     fn writable(&self) -> impl Iterator<Item = &NodeId> {
@@ -450,7 +460,8 @@ impl<T> Route<T> {
             return self.fail(now, pending, failure, out);
         }
         self.next_id += 1;
-        pending.target = self.target(now).map(|to| (to, now));
+        pending.target =
+            self.untried(now, &pending).or_else(|| self.target(now)).map(|to| (to, now));
         if let Some((to, _)) = pending.target {
             let batch = self.batch(self.next_id, to, &pending);
             pending.after.clone_from(&batch.after);
@@ -478,7 +489,7 @@ impl<T> Route<T> {
         }
         let failure =
             if self.is_open { Failure::ShardBusy(self.shard) } else { Failure::NotFormed };
-        (now.since(began) >= SEARCH_TIME).then_some(failure)
+        self.transfers.is_overdue(began + SEARCH_TIME, now).then_some(failure)
     }
 
     fn fail(&mut self, now: Time, pending: Pending<T>, failure: Failure, out: &mut Routed<T>) {

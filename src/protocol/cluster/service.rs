@@ -137,6 +137,7 @@ impl Service {
                         outbox,
                     );
                 }
+                step.shard.next_client();
             }
             Some(Decline::Behind)
                 if step.now.since(since) < WAIT_TIME && self.waiting.len() < WAITING_MAX =>

@@ -172,6 +172,14 @@ impl Exchanges {
         outgoing.chain(self.incoming.iter().map(|(_, delta)| delta.deadline)).min()
     }
 
+    /// Gives all exchanges at least until then.
+    pub(crate) fn postpone(&mut self, until: Time) {
+        let outgoing = self.outgoing.iter_mut().map(|(_, it)| &mut it.deadline);
+        for deadline in outgoing.chain(self.incoming.iter_mut().map(|(_, it)| &mut it.deadline)) {
+            *deadline = until.max(*deadline);
+        }
+    }
+
     /// Where the exchange of `round` with `peer` stands among the outgoing ones.
     pub(crate) fn position(&self, peer: NodeId, round: RoundId) -> Option<usize> {
         self.outgoing.iter().position(|(to, exchange)| *to == peer && exchange.round == round)

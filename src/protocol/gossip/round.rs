@@ -26,6 +26,7 @@ use crate::protocol::model::time::Time;
 use crate::protocol::model::version::VersionVector;
 use crate::protocol::state::Replicated;
 use crate::protocol::store::Fingerprint;
+use crate::protocol::transfer::Kind;
 use crate::protocol::wire::boundary::{Lane, Output};
 use crate::protocol::wire::chunk::{Captured, Chunk, ExchangeId, Load, Progress};
 use crate::protocol::wire::event::{Event, ProtocolViolation};
@@ -86,7 +87,7 @@ impl Gossip {
         let short = state.vector().ranges() <= INLINE_RANGES_MAX;
         let digest = short.then(|| self.tell(state, peer, round));
         let strategy = state.config().strategy;
-        let take = strategy.takes() && self.exchanges.may_ask(peer, now);
+        let take = strategy.takes() && self.may_ask(state, peer, now);
         let interest = Interest { take, give: strategy.gives() };
         let (hash, fingerprint) = state.summary();
         let open = Message::Open { round, hash, fingerprint, digest, wish: interest };
@@ -96,6 +97,12 @@ impl Gossip {
             output.events.push(Event::RoundOpened { peer, round });
         }
         state.sender().send(peer, Lane::Exchange { round, last: true }, open, output);
+    }
+
+    /// Whether to ask `peer` for a delta now. It would repeat a delta or log entries that are arriving.
+    fn may_ask(&mut self, state: &Replicated, peer: NodeId, now: Time) -> bool {
+        self.exchanges.may_ask(peer, now)
+            && !state.transfers().is_receiving(&[Kind::Delta, Kind::Log], now)
     }
 
     /// How far the delta has come that brings this node most of what it lacks, if one does.
@@ -127,7 +134,7 @@ impl Gossip {
             Some(digest) => self.receive_digest(state, now, with, digest, interest, output),
             None => {
                 // The opener's wishes, seen from here.
-                let asks = self.exchanges.may_ask(peer, now);
+                let asks = self.may_ask(state, peer, now);
                 let interest = Interest { take: interest.give && asks, give: interest.take };
                 if interest.take || interest.give {
                     self.send_digest(state, peer, round, interest, output);
@@ -187,7 +194,7 @@ impl Gossip {
             self.note_lag(now, peer, state.vector().without(&theirs).dots());
         }
         // "Give" needs our digest, and only where the peer has something that we lack.
-        let lacks = !state.vector().covers(&theirs) && self.exchanges.may_ask(peer, now);
+        let lacks = !state.vector().covers(&theirs) && self.may_ask(state, peer, now);
         let tells = interest.give && lacks;
         if interest.take && self.send_delta(state, now, with, &theirs, tells, output) {
             return;
@@ -479,6 +486,13 @@ impl Gossip {
         now: Time,
         output: &mut Output,
     ) {
+        let transfers = state.transfers();
+        if self.exchanges.deadline().is_some()
+            && (transfers.is_sending(Kind::Delta, now)
+                || transfers.is_receiving(&[Kind::Delta], now))
+        {
+            self.exchanges.postpone(now + PATIENCE / 2);
+        }
         let slack = self.exchange_slack(now);
         self.give_up(state, |_, deadline| deadline + slack <= now, output);
     }

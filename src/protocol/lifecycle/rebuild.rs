@@ -17,6 +17,7 @@ use crate::protocol::model::id::NodeId;
 use crate::protocol::model::level::LEVEL_0_4;
 use crate::protocol::model::time::Time;
 use crate::protocol::state::Replicated;
+use crate::protocol::transfer::Kind;
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::event::{Distrust, Event};
 use crate::protocol::wire::ledger::Ledger;
@@ -144,7 +145,10 @@ impl Resync {
         output: &mut Output,
     ) {
         self.copy.take_if(|(round, _)| !gossip.is_receiving(*round));
-        if self.copy.is_some() || now < self.resumes {
+        if self.copy.is_some()
+            || now < self.resumes
+            || state.transfers().is_receiving(&[Kind::Delta], now)
+        {
             return;
         }
         let gives = |gossip: &Gossip, peer| gossip.peers().live(peer).is_some_and(|it| it.takes);

@@ -8,9 +8,6 @@ pub(crate) const SILENCE_MIN: Duration = Duration::from_millis(50);
 /// Slow replies raise the wait up to this, a quarter of a request's timeout.
 const SILENCE_MAX: Duration = Duration::from_millis(1_250);
 
-/// The time added for each byte in flight, so that large values are not sent twice over a slow link.
-const TIME_PER_BYTE: Duration = Duration::from_nanos(400);
-
 /// How long replies have recently taken. It rises at once and falls slowly.
 #[derive(Debug, Default)]
 pub(crate) struct Silence(Duration);
@@ -20,8 +17,7 @@ impl Silence {
         self.0 = waited.max(self.0 * 7 / 8);
     }
 
-    pub(crate) fn limit(&self, round_trip: Duration, bytes: usize) -> Duration {
-        let transfer = TIME_PER_BYTE * u32::try_from(bytes).unwrap_or(u32::MAX);
-        (SILENCE_MIN + 4 * round_trip).max((2 * self.0).min(SILENCE_MAX)) + transfer
+    pub(crate) fn limit(&self, round_trip: Duration) -> Duration {
+        (SILENCE_MIN + 4 * round_trip).max((2 * self.0).min(SILENCE_MAX))
     }
 }

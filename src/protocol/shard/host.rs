@@ -12,6 +12,7 @@ use crate::protocol::model::stamp::Dot;
 use crate::protocol::model::time::Time;
 use crate::protocol::state::Replicated;
 use crate::protocol::strong::event::StrongInput;
+use crate::protocol::transfer::{Packet, ShardTransfers, Transfers};
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::notice::Notice;
 
@@ -50,6 +51,20 @@ impl Shard {
 
     pub(crate) fn use_overlay(&mut self, overlay: Overlay) {
         self.gossip.use_overlay(overlay);
+    }
+
+    /// Shares the node's transfers. The caller then sends [`Self::take_packets`] with each output.
+    pub(crate) fn use_transfers(&mut self, transfers: &Transfers) {
+        *self.state.transfers_mut() = ShardTransfers::new(transfers, self.config().shard);
+    }
+
+    pub(crate) fn take_packets(&mut self) -> Vec<Packet> {
+        self.state.transfers_mut().take_packets()
+    }
+
+    /// The next tasks are another client's, and may pass the earlier ones of this output.
+    pub(crate) fn next_client(&mut self) {
+        self.strong.end_run();
     }
 
     /// Links a simulated node with all others at once.

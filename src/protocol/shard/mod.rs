@@ -68,6 +68,7 @@ pub(crate) use crate::protocol::state::Careless;
 
 mod clients;
 pub(crate) mod copies;
+pub(crate) mod cutting;
 mod effects;
 mod handshake;
 mod host;

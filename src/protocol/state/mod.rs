@@ -32,10 +32,12 @@ use crate::protocol::model::digest::DigestHash;
 use crate::protocol::model::fold::Fold;
 use crate::protocol::model::id::Origin;
 use crate::protocol::model::integrity::Integrity;
+use crate::protocol::model::level::LEVEL_0_6;
 use crate::protocol::model::stamp::{Dot, Epoch, Lamport, Stamp};
 use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::model::version::{Intervals, VersionVector};
 use crate::protocol::store::{Fingerprint, Store};
+use crate::protocol::transfer::ShardTransfers;
 use crate::protocol::wire::boundary::{Counters, Output, Sender};
 use crate::protocol::wire::chunk::Captured;
 use crate::protocol::wire::level::{ClusterLevel, Levels};
@@ -50,6 +52,7 @@ pub(crate) struct Replicated {
     config: Config,
     /// The cluster's wire level.
     level: ClusterLevel,
+    transfers: ShardTransfers,
     epoch: Epoch,
     lamport: Lamport,
     /// How many cells this origin has written here.
@@ -114,6 +117,7 @@ impl Replicated {
             integrity: if doubted { Integrity::Damaged } else { Integrity::Sound },
             recording,
             level: ClusterLevel::new(Levels::BUILD),
+            transfers: ShardTransfers::default(),
             epoch: Epoch::default(),
             forgot: false,
             orphan_bytes: 0,
@@ -249,6 +253,19 @@ impl Replicated {
 
     pub(crate) fn level(&self) -> &ClusterLevel {
         &self.level
+    }
+
+    pub(crate) fn transfers(&self) -> &ShardTransfers {
+        &self.transfers
+    }
+
+    pub(crate) fn transfers_mut(&mut self) -> &mut ShardTransfers {
+        &mut self.transfers
+    }
+
+    /// Whether large values travel as transfers between all members.
+    pub(crate) fn uses_transfers(&self) -> bool {
+        self.transfers.is_attached() && self.level.get() >= LEVEL_0_6
     }
 
     pub(crate) fn epoch(&self) -> Epoch {

@@ -21,10 +21,11 @@ use quepaxa::{Action, Config, Error, Input, NodeId, PersistId, Replica, Slot, Ti
 
 use super::log::parts;
 use crate::protocol::model::time::Time;
+use crate::protocol::transfer::LARGE_BYTES;
 use crate::protocol::wire::ledger::{ENTRY_BYTES_MAX, InitialConfig, Voter};
 use format::{are_decisions, entries_of, mark_of, orders, unabridge};
 
-pub(crate) use format::{Head, Purpose};
+pub(crate) use format::{Head, Purpose, batches_in, entries_in};
 pub(crate) use timing::Timing;
 
 mod format;
@@ -32,6 +33,9 @@ mod timing;
 
 /// An upper bound on an entry's overhead in a slot.
 const ENTRY_BYTES_EXTRA: usize = 1024;
+
+/// The most early requests that are kept: the deepest pipeline.
+const EARLY_MAX: usize = 64;
 
 /// An action that the caller must carry out for the library.
 #[derive(Debug)]
@@ -99,12 +103,19 @@ pub(crate) struct Group {
     replica: Replica,
     /// The links at the start, which fix the depth of the pipeline.
     pub(crate) timing: Timing,
-    /// The delay added to the library's timers on slow links.
-    lag: Duration,
+    /// The links now.
+    current: Timing,
+    /// The time of the last call, and how far [`Group::fill`] has put the library's clock ahead of it.
+    now: Time,
+    lead: Duration,
+    /// Until when the voters may be storing a large proposal.
+    busy_until: Time,
+    /// No timer fires before this.
+    paused_until: Time,
     voter: Voter,
     actions: Vec<Action>,
-    /// The last request that arrived too far ahead of this voter's log, with its slot.
-    early: Option<(u64, Bytes)>,
+    /// The latest requests that arrived too far ahead of this voter's log, by slot.
+    early: BTreeMap<u64, Bytes>,
     waiting: VecDeque<Unsynced>,
     /// The number of the last record.
     number: u64,
@@ -121,10 +132,6 @@ pub(crate) struct Group {
     orders: Vec<(u64, Vec<Voter>)>,
     /// Whether this voter has been in a configuration, and may still be needed for slots that it voted on.
     is_needed: bool,
-}
-
-fn at(now: Time) -> Timestamp {
-    Timestamp(now.as_nanos())
 }
 
 fn refused(error: Error) -> Refused {
@@ -157,7 +164,7 @@ impl Group {
         let records: Vec<_> =
             (0..).zip(&records).map(|(at, it)| unabridge(it, &records[..at])).collect();
         let (records_bytes, mark) = (records.iter().map(Bytes::len).sum(), mark_of(&records));
-        let replica = Replica::new(config, records.clone(), at(now));
+        let replica = Replica::new(config, records.clone(), Timestamp(now.as_nanos()));
         let mut replica = replica.map_err(|error| error.to_string())?;
         let mut actions = Vec::new();
         replica.poll_actions(&mut actions);
@@ -167,10 +174,14 @@ impl Group {
         Ok(Self {
             replica,
             timing,
-            lag: timing.lag(),
+            current: timing,
+            now,
+            lead: Duration::ZERO,
+            busy_until: now,
+            paused_until: now,
             voter,
             actions,
-            early: None,
+            early: BTreeMap::new(),
             waiting: VecDeque::new(),
             number,
             durable: number,
@@ -221,7 +232,9 @@ impl Group {
 
     /// Queues an entry for the log.
     pub(crate) fn propose(&mut self, now: Time, entry: Bytes) -> Result<(), Refused> {
-        let result = self.replica.propose(at(now), entry).map(drop).map_err(refused);
+        let at = self.at(now);
+        self.note_size(entry.len());
+        let result = self.replica.propose(at, entry).map(drop).map_err(refused);
         self.drain();
         result
     }
@@ -259,15 +272,22 @@ impl Group {
         if let Purpose::Request(slot) | Purpose::SlowRequest(slot) = Purpose::of(&bytes)
             && slot >= self.committed() + self.timing.slots_recorded()
         {
-            self.early = Some((slot, bytes.clone()));
+            self.early.retain(|_, it| it.len() <= LARGE_BYTES);
+            self.early.insert(slot, bytes.clone());
+            if self.early.len() > EARLY_MAX {
+                self.early.pop_first();
+            }
         }
         self.feed(now, Input::Message(bytes));
         let next = self.committed();
-        if let Some((slot, bytes)) =
-            self.early.take_if(|(slot, _)| *slot < next + self.timing.slots_recorded())
-            && slot >= next
+        while let Some(first) =
+            self.early.first_entry().filter(|it| *it.key() < next + self.timing.slots_recorded())
         {
-            self.feed(now, Input::Message(bytes));
+            if let (slot, bytes) = first.remove_entry()
+                && slot >= next
+            {
+                self.feed(now, Input::Message(bytes));
+            }
         }
     }
 
@@ -291,29 +311,80 @@ impl Group {
     /// A joining voter waits longer than the configured voters. They do not accept its decisions, so they would make no
     /// progress if it always retried a stalled slot first.
     pub(crate) fn deadline(&self) -> Option<Time> {
-        let deadline =
-            self.replica.next_deadline().map(|deadline| Time::from_nanos(deadline.0) + self.lag);
-        if self.is_needed {
-            deadline
+        let due = Time::START
+            + Duration::from_nanos(self.replica.next_deadline()?.0).saturating_sub(self.lead);
+        let pause = if self.is_needed {
+            Duration::ZERO
         } else {
-            deadline.map(|deadline| deadline + timing::OUTSIDER_PAUSE + 5 * self.lag)
-        }
+            timing::OUTSIDER_PAUSE + 5 * self.current.lag()
+        };
+        let open = u32::try_from(self.mark() - self.committed())
+            .unwrap_or(u32::MAX)
+            .min(self.timing.slots_in_flight());
+        Some(self.delayed(due + pause).max(due + timing::SLOT_TIME * open.saturating_sub(1)))
     }
 
-    /// How long a live voter may take to answer a request.
-    pub(crate) fn patience(&self) -> Duration {
-        timing::RETRANSMIT + self.lag
+    /// When a primary that was asked at `asked` counts as silent.
+    pub(crate) fn silent_at(&self, asked: Time) -> Time {
+        self.delayed(asked + timing::PRIMARY_PATIENCE)
+    }
+
+    /// Adapts a LAN's timer to the links and to the size of the proposals.
+    fn delayed(&self, due: Time) -> Time {
+        (self.busy_until.clamp(due, due + timing::BUSY_MAX) + self.current.lag())
+            .max(self.paused_until)
     }
 
     /// Adapts the timers to the links as they are now.
     pub(crate) fn retime(&mut self, current: Timing) {
-        self.lag = current.lag();
+        self.current = current;
+    }
+
+    pub(crate) fn pause_until(&mut self, until: Time) {
+        self.paused_until = self.paused_until.max(until);
+    }
+
+    /// Starts slots for copies of `entry` without the primary, up to the slot at which the next one takes over.
+    /// Returns whether it started any.
+    ///
+    /// A backup gives each entry a slot of its own if their hedge timers fire one by one. They fire now, because the
+    /// library's clock is put forward, which is safe like any other timing.
+    pub(crate) fn fill(&mut self, now: Time, entry: &Bytes) -> bool {
+        let (next, window) = (self.committed(), u64::from(self.timing.slots_in_flight()));
+        let change = orders(&self.core())
+            .into_iter()
+            .flatten()
+            .map(|(from, _)| from)
+            .find(|from| *from > next);
+        let end = change.unwrap_or(u64::MAX).min(next + window);
+        let count = end.saturating_sub(self.mark());
+        // Each step of the clock also brings retransmissions closer, so it waits for half a window.
+        if count == 0 || count < window / 2 && Some(end) != change {
+            return false;
+        }
+        let mut hedged = self.replica.metrics().hedged;
+        for _ in 0..count {
+            self.lead += Duration::from_nanos(1);
+            hedged += u64::from(self.propose(now, entry.clone()).is_ok());
+        }
+        let last = self.at(now).0 + timing::HEDGE_MAX.as_nanos() as u64;
+        for _ in 0..count + 2 * EARLY_MAX as u64 {
+            let is_needed = self.replica.metrics().hedged < hedged;
+            let Some(due) = self.replica.next_deadline().filter(|due| is_needed && due.0 <= last)
+            else {
+                break;
+            };
+            self.lead = self.lead.max(Time::from_nanos(due.0).since(self.now));
+            self.wake(now);
+        }
+        true
     }
 
     /// Fires the timers that are due.
     pub(crate) fn wake(&mut self, now: Time) {
         // It fails only if actions were left behind, which `take` never does.
-        let result = self.replica.handle_timeout(at(now));
+        let at = self.at(now);
+        let result = self.replica.handle_timeout(at);
         debug_assert!(result.is_ok(), "{result:?}");
         self.drain();
     }
@@ -321,7 +392,8 @@ impl Group {
     /// Proposes a new voter set, with the first voter as primary.
     pub(crate) fn reconfigure(&mut self, now: Time, voters: &[Voter]) -> Result<(), Refused> {
         let voters: Vec<_> = voters.iter().map(|voter| NodeId(voter.0)).collect();
-        let result = self.replica.propose_reconfiguration(at(now), voters.clone(), voters);
+        let at = self.at(now);
+        let result = self.replica.propose_reconfiguration(at, voters.clone(), voters);
         self.drain();
         result.map(drop).map_err(refused)
     }
@@ -346,7 +418,8 @@ impl Group {
         let core = self.replica.core_state();
         self.slots = 0;
         if let Some(through) = self.replica.emitted_index().checked_sub(1) {
-            let result = self.replica.compact(at(now), Slot(through), core);
+            let at = self.at(now);
+            let result = self.replica.compact(at, Slot(through), core);
             debug_assert!(result.is_ok(), "{result:?}");
             self.drain();
         }
@@ -356,7 +429,8 @@ impl Group {
     /// to another log.
     pub(crate) fn install(&mut self, now: Time, slot: u64, core: Bytes) -> Result<bool, Refused> {
         let Some(through) = slot.checked_sub(1) else { return Ok(false) };
-        let result = self.replica.install_snapshot(at(now), Slot(through), core);
+        let at = self.at(now);
+        let result = self.replica.install_snapshot(at, Slot(through), core);
         self.drain();
         self.learn_orders();
         result.map_err(refused)
@@ -392,10 +466,23 @@ impl Group {
             self.records_bytes = 0;
         }
         self.mark = self.mark.max(mark_of(records));
+        records.iter().for_each(|record| self.note_size(record.len()));
         self.records_bytes += records.iter().map(Bytes::len).sum::<usize>();
         self.records.extend_from_slice(records);
         self.number += parts(records).len() as u64;
         self.number
+    }
+
+    /// The library's clock.
+    fn at(&mut self, now: Time) -> Timestamp {
+        self.now = self.now.max(now);
+        Timestamp((self.now + self.lead).as_nanos())
+    }
+
+    fn note_size(&mut self, bytes: usize) {
+        if bytes > LARGE_BYTES {
+            self.busy_until = self.busy_until.max(self.now + self.current.busy_time(bytes));
+        }
     }
 
     fn learn_orders(&mut self) {
@@ -407,7 +494,8 @@ impl Group {
     }
 
     fn feed(&mut self, now: Time, input: Input) {
-        let result = self.replica.handle(at(now), input);
+        let at = self.at(now);
+        let result = self.replica.handle(at, input);
         debug_assert!(result.is_ok(), "{result:?}");
         self.drain();
     }
@@ -434,6 +522,10 @@ impl Group {
                 }
                 Action::Commit { slot, entries } => {
                     self.slots += 1;
+                    if self.timing.slots_in_flight() > 1 && self.orders(slot.0 + 1).nth(1).is_some()
+                    {
+                        self.pause_until(self.now + timing::CHANGE_PAUSE + self.current.lag());
+                    }
                     let entries = entries.into_iter().map(|entry| entry.payload).collect();
                     done.push(Done::Commit { slot: slot.0, entries });
                 }
@@ -575,7 +667,12 @@ mod tests {
     fn tell(from: &mut Group, disk: &mut (u64, Vec<Bytes>), to: &mut Group) -> Vec<Purpose> {
         let mut said = settle(from, disk);
         said.retain(|(voter, _)| *voter == to.voter());
-        said.iter().for_each(|(_, bytes)| to.receive(Time::START, bytes.clone()));
+        for (_, bytes) in &said {
+            let mut entries = 0;
+            batches_in(bytes, |batch| entries += entries_in(batch).count()).unwrap();
+            assert_eq!(entries, usize::from(!matches!(Purpose::of(bytes), Purpose::Reply(_))));
+            to.receive(Time::START, bytes.clone());
+        }
         said.iter().map(|(_, bytes)| Purpose::of(bytes)).collect()
     }
 

@@ -27,10 +27,9 @@ use crate::protocol::wire::event::Distrust;
 use crate::protocol::wire::ledger::{Call, Ledger};
 use crate::protocol::wire::member::{Clearance, Handshake};
 use crate::protocol::wire::notice::Notice;
-use crate::protocol::wire::outcome::Refusal;
 use crate::protocol::wire::standing::Standing;
 pub(crate) use batch::LateBatch;
-use batch::{BATCH_BYTES, SLOW_BATCH_BYTES, TEARS_STREAM, is_late, tears_stream};
+use batch::{TEARS_STREAM, is_late, tears_stream};
 
 /// The pause after a batch has failed.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
@@ -45,7 +44,6 @@ pub(crate) struct LateWrites {
     /// The dots of the batch that is under way.
     sent: Option<VersionVector>,
     retry_at: Time,
-    has_timed_out: bool,
     /// The last dot of each origin whose writes were left to gossip.
     released: Vec<Dot>,
 }
@@ -149,7 +147,6 @@ impl LateWrites {
     /// Takes the next step. Returns a batch to forward to a voter.
     pub(crate) fn advance(&mut self, cx: &mut Context<'_>) -> Option<Call> {
         if let Some(outcome) = cx.requests.take_late() {
-            self.has_timed_out |= outcome.answer == Err(Refusal::Unknown.into());
             match (self.sent.take(), outcome.answer) {
                 (Some(dots), Ok(Answer::Ok)) => cx.state.store_mut().remove_late(&dots),
                 (_, Ok(answer)) if answer == TEARS_STREAM => resync(cx),
@@ -169,9 +166,8 @@ impl LateWrites {
                 return None;
             }
         }
-        let bytes_max = if self.has_timed_out { SLOW_BATCH_BYTES } else { BATCH_BYTES };
         if cx.standing.has_log()
-            && let Some((batch, dots)) = LateBatch::oldest(cx.state, ledger, bytes_max)
+            && let Some((batch, dots)) = LateBatch::oldest(cx.state, ledger)
         {
             self.sent = Some(dots);
             return Some(batch.call(cx.state.wall()));

@@ -124,6 +124,11 @@ impl Strong {
         self.requests.answered()
     }
 
+    /// Ends one client's run of requests.
+    pub(crate) fn end_run(&mut self) {
+        self.requests.end_run();
+    }
+
     /// The late writes that were just left to gossip, for the router.
     pub(crate) fn take_released(&mut self) -> Vec<Dot> {
         self.control.late.take_released()

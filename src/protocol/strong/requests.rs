@@ -4,8 +4,8 @@
 //! reads, except reads that follow a write of the same client. A non-voter forwards requests to a voter (`passing`,
 //! `in_flight`, `replies`). The queues are bounded in count, bytes and time.
 //!
-//! Requests that overflow an entry or a forwarded message wait for its outcome, to keep their order. If it times out,
-//! they are refused without effect, because the earlier requests may still be decided.
+//! Small requests pass other clients' large ones (`queue`), and a large entry travels before it is proposed
+//! (`proposing`, `staging`). If a batch times out, the requests that overflowed it are refused without effect.
 //!
 //! A request that arrives during a switch is held, and runs in the mode that follows. So does a request that the log
 //! decides after its epoch has ended.
@@ -13,13 +13,12 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
+use super::LOOK_INTERVAL;
 use super::log::Log;
 use super::restoring::Batch;
-use super::{LOOK_INTERVAL, group};
 #[cfg(test)]
 use crate::protocol::command::operation;
 use crate::protocol::command::operation::{Argument, Expiry, Keys, Moment, Operation, Text};
-use crate::protocol::command::script::SharedCode;
 use crate::protocol::command::task::Task;
 use crate::protocol::gossip::Peers;
 use crate::protocol::model::id::{NodeId, Origin};
@@ -27,22 +26,27 @@ use crate::protocol::model::replica_state::{ServiceState, Wait};
 #[cfg(test)]
 use crate::protocol::model::stamp::{Dot, Stamp};
 use crate::protocol::model::time::{Time, WallTime};
-#[cfg(test)]
-use crate::protocol::state::Careless;
+use crate::protocol::model::version::Intervals;
 use crate::protocol::state::Replicated;
 use crate::protocol::strong::late::LateBatch;
 use crate::protocol::wire::boundary::{Output, Reply, Request};
 use crate::protocol::wire::compat::Relayed;
-use crate::protocol::wire::ledger::{CALL_BYTES_MAX, Call, CallRef, Entry, Phase};
+use crate::protocol::wire::ledger::{CALL_BYTES_MAX, Call, Phase};
 use crate::protocol::wire::outcome::Failure;
 use crate::protocol::wire::outcome::{Answered, Outcome, Refusal, Token};
 use crate::protocol::wire::standing::Standing;
+use proposing::{Draft, Proposed};
+use queue::Queue;
 use reads::Question;
+use staging::{Staging, Stragglers};
 
 mod in_flight;
 mod passing;
+mod proposing;
+mod queue;
 mod reads;
 mod replies;
+mod staging;
 #[cfg(test)]
 mod tests;
 
@@ -55,24 +59,14 @@ const ROUND_TRIPS_MAX: u32 = 10;
 /// How long a request waits for the end of a switch.
 const HELD_PATIENCE: Duration = Duration::from_secs(20);
 
-/// The size limit of a batched entry: large enough to amortise a sync, small enough not to delay the next entry.
-const ENTRY_BYTES: usize = 1 << 20;
-
-/// The most entries in flight per voter; further requests are batched. With fewer, a write could miss the next slot.
-/// More would only add messages.
-const ENTRIES_IN_FLIGHT_MAX: usize = 16;
-
-/// The limit once the entries total [`ENTRY_BYTES`]. A link's queue holds this many maximal entries.
-const LARGE_ENTRIES_IN_FLIGHT_MAX: usize = 4;
-
 /// The most requests that wait at one member.
 pub(crate) const WAITING_MAX: usize = 262_144;
 
 /// The most bytes of requests that wait at one member.
 const WAITING_BYTES_MAX: usize = 256 << 20;
 
-/// The request numbers remembered per member: more than are ever in flight.
-const TAKEN_MAX: usize = 8_192;
+/// The gaps that are remembered in a member's request numbers. Older ones count as duplicates.
+const GAPS_MAX: usize = 1_024;
 
 /// The recipient of a request's outcome.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -111,37 +105,19 @@ pub(crate) struct RequestContext<'a> {
 /// Requests that wait for the same thing.
 pub(crate) type Waiting = Vec<(Asker, Call)>;
 
-/// The approximate encoded size of each call.
-fn sizes(waiting: &[(Asker, Call)]) -> impl Iterator<Item = usize> {
-    waiting
-        .iter()
-        .map(|(_, call)| call.operation.len() + if call.ticket.is_some() { 72 } else { 32 })
-}
-
-/// How many leading items fit into one entry or message; at least 1.
-fn fitting(sizes: impl Iterator<Item = usize>) -> usize {
-    let mut bytes = 0;
-    let fit = sizes.take_while(|size| {
-        bytes += size;
-        bytes <= ENTRY_BYTES
-    });
-    fit.count().max(1)
-}
-
 /// The pending requests at one member.
 #[derive(Debug, Default)]
 pub(crate) struct Requests {
     late: Option<Outcome>,
-    writes: Waiting,
-    /// Whether `writes` overflowed the previous entry.
-    writes_left: bool,
+    writes: Queue,
     reads: Waiting,
-    passing: Waiting,
-    /// Whether `passing` overflowed the previous forwarded message.
-    passing_left: bool,
+    passing: Queue,
     held: VecDeque<(Time, Asker, Call)>,
     /// Entries of this voter that are not decided.
     proposed: BTreeMap<u64, Proposed>,
+    /// Those of them that are on their way to the voters.
+    staged: BTreeMap<u64, (Staging, Draft)>,
+    stragglers: Stragglers,
     question: Option<Question>,
     /// Forwarded requests that await a reply.
     passed: in_flight::InFlight,
@@ -172,9 +148,7 @@ pub(crate) struct Requests {
 /// The numbers of the requests that one member has forwarded.
 #[derive(Debug, Default)]
 struct Taken {
-    numbers: BTreeSet<u64>,
-    /// Numbers up to this one are forgotten, and count as duplicates.
-    forgotten: u64,
+    numbers: Intervals,
     /// Whether the member's requests are returned until it acknowledges the first return.
     returns: bool,
 }
@@ -182,23 +156,13 @@ struct Taken {
 impl Taken {
     /// Whether a number is new.
     fn take(&mut self, number: u64) -> bool {
-        if number <= self.forgotten || !self.numbers.insert(number) {
-            return false;
-        }
-        if self.numbers.len() > TAKEN_MAX
-            && let Some(least) = self.numbers.pop_first()
+        if let [_, (second, _), rest @ ..] = self.numbers.ranges()
+            && rest.len() >= GAPS_MAX
         {
-            self.forgotten = least;
+            self.numbers.merge(&Intervals::up_to(*second));
         }
-        true
+        number > 0 && self.numbers.insert(number)
     }
-}
-
-#[derive(Debug)]
-struct Proposed {
-    deadline: Time,
-    bytes: usize,
-    askers: Vec<Asker>,
 }
 
 impl Requests {
@@ -215,9 +179,10 @@ impl Requests {
         self.writes.len()
     }
 
-    /// Whether no entry of this voter is under way.
-    pub(crate) fn is_answered(&self) -> bool {
-        self.proposed.is_empty()
+    /// Later requests may pass those that were queued so far.
+    pub(crate) fn end_run(&mut self) {
+        self.writes.end_run();
+        self.passing.end_run();
     }
 
     /// Whether any request needs the poll timer.
@@ -245,23 +210,9 @@ impl Requests {
         self.taken.get(&peer).is_some_and(|(_, taken)| taken.returns)
     }
 
-    /// How many entries may be under way.
-    fn in_flight_max(&self, depth: Option<usize>) -> usize {
-        match self.proposed.values().map(|entry| entry.bytes).sum() {
-            _ if self.writes_left => 1,
-            ..ENTRY_BYTES => depth.unwrap_or(ENTRIES_IN_FLIGHT_MAX),
-            _ => LARGE_ENTRIES_IN_FLIGHT_MAX,
-        }
-    }
-
     /// Requeues the waiting reads, because replies to a former voter id no longer count.
     pub(crate) fn reopen_question(&mut self) {
         self.reads.extend(self.question.take().into_iter().flat_map(|it| it.reads));
-    }
-
-    /// Removes a proposed entry, and returns its askers.
-    pub(crate) fn decided(&mut self, number: u64) -> Option<Vec<Asker>> {
-        self.proposed.remove(&number).map(|entry| entry.askers)
     }
 
     /// Turns a client's request into a call.
@@ -412,7 +363,7 @@ impl Requests {
                 self.answer(asker, Outcome::failed(Refusal::Switching), cx.output)
             }
             ServiceState::Wait(_) => {
-                self.held.push_back((cx.now + HELD_PATIENCE, asker, call));
+                self.held.push_back((cx.now, asker, call));
             }
             ServiceState::Forward => self.send_elsewhere(asker, call),
             ServiceState::Propose if !cx.log.has_quorum(cx.state, cx.peers, cx.standing) => {
@@ -438,15 +389,10 @@ impl Requests {
         let gathered = self.writes.len() + self.reads.len() + self.passing.len();
         let gathered = gathered + self.returned.len();
         self.waiting = proposed + asked.len() + gathered + self.held.len() + self.passed.size().0;
-        let bytes = |calls: &[(Asker, Call)]| -> usize {
-            calls.iter().map(|(_, call)| call.operation.len()).sum()
-        };
+        let queued = self.writes.iter().chain(&self.reads).chain(self.passing.iter()).chain(asked);
         let held: usize = self.held.iter().map(|(.., call)| call.operation.len()).sum();
         let returned: usize = self.returned.values().map(|(_, call)| call.operation.len()).sum();
-        self.waiting_bytes = bytes(&self.writes)
-            + bytes(&self.reads)
-            + bytes(&self.passing)
-            + bytes(asked)
+        self.waiting_bytes = queued.map(|(_, call)| call.operation.len()).sum::<usize>()
             + returned
             + held
             + self.passed.size().1;
@@ -475,98 +421,6 @@ impl Requests {
     /// The outcomes that the shard's caller has yet to take.
     pub(crate) fn answered(&mut self) -> &mut Answered {
         &mut self.answered
-    }
-
-    /// Proposes the queued writes, and starts a query for the queued reads.
-    pub(crate) fn propose(&mut self, cx: &mut RequestContext<'_>) {
-        let depth = cx.log.pipeline_depth(cx.peers, cx.standing);
-        // Limiting the entries in flight makes batches larger. Entries may be decided in any order, so one entry's
-        // overflow waits for its decision. That keeps a client's pipelined writes in order.
-        if !self.writes.is_empty() && self.proposed.len() < self.in_flight_max(depth) {
-            let count = fitting(sizes(&self.writes));
-            let rest = self.writes.split_off(count);
-            self.writes_left = !rest.is_empty();
-            let writes = std::mem::replace(&mut self.writes, rest);
-            let (askers, calls) = writes.into_iter().unzip();
-            self.propose_calls(cx, askers, calls);
-        }
-        #[cfg(test)]
-        if cx.state.is_careless(Careless::ReadsAlone) {
-            let reads = std::mem::take(&mut self.reads);
-            self.answer_reads(cx, reads);
-        }
-        self.ask_marks(cx);
-    }
-
-    /// Proposes an empty entry, one at a time, until a reconfiguration takes effect. Returns whether it proposed one.
-    pub(crate) fn hasten_reconfiguration(&mut self, cx: &mut RequestContext<'_>) -> bool {
-        let is_due = cx.log.awaits_reconfiguration(cx.standing) && self.is_answered();
-        if is_due {
-            self.propose_calls(cx, Vec::new(), Vec::new());
-        }
-        is_due && !self.is_answered()
-    }
-
-    /// Proposes an empty entry if other voters are ahead and nothing more arrives. The answers bring what is missing.
-    pub(crate) fn catch_up(&mut self, cx: &mut RequestContext<'_>) {
-        if cx.log.is_stuck(cx.peers, cx.standing, cx.now, self.is_answered()) {
-            self.propose_calls(cx, Vec::new(), Vec::new());
-        }
-    }
-
-    fn propose_calls(&mut self, cx: &mut RequestContext<'_>, askers: Vec<Asker>, calls: Vec<Call>) {
-        #[cfg(test)]
-        let askers = match cx.state.is_careless(Careless::AnswersEarly) {
-            true => self.answer_early(cx.state, askers, &calls, cx.output),
-            false => askers,
-        };
-        let number = self.next_entry;
-        self.next_entry += 1;
-        let calls = cx.log.timed(cx.state, cx.standing, cx.now, calls);
-        let (by, epoch) = (cx.log.incarnation().unwrap_or_default(), cx.standing.ledger.epoch);
-        let mut code = SharedCode::default();
-        let shortened: Vec<_> = calls.iter().map(|call| code.omit(&call.operation)).collect();
-        let refs = calls.iter().zip(&shortened).map(|(call, shortened)| CallRef {
-            operation: shortened.as_ref().unwrap_or(&call.operation),
-            ..call.into()
-        });
-        let entry = Entry::Calls {
-            by,
-            number,
-            epoch,
-            calls: refs.collect(),
-            rewinds: cx.standing.ledger.rewinds,
-        };
-        let entry = entry.encode();
-        let bytes = entry.len();
-        let refusal = match cx.log.propose(cx.now, entry) {
-            Ok(()) => {
-                self.proposed
-                    .insert(number, Proposed { deadline: cx.now + PATIENCE, bytes, askers });
-                return;
-            }
-            // This member no longer votes.
-            Err(group::Refused::Stopped) => {
-                let calls = askers.into_iter().zip(calls);
-                if self.proposed.is_empty() {
-                    return calls.for_each(|(asker, call)| self.send_elsewhere(asker, call));
-                }
-                // Earlier entries may still be decided, so these calls wait.
-                self.writes.splice(..0, calls);
-                self.writes_left = true;
-                return;
-            }
-            Err(group::Refused::TooLarge) => Refusal::TooLarge,
-            Err(group::Refused::Busy) => Refusal::Busy,
-        };
-        for asker in askers {
-            self.answer(asker, Outcome::failed(refusal), cx.output);
-        }
-        // Another voter may still propose the refused calls, and their overflow must not overtake them.
-        if calls.iter().any(|call| call.ticket.is_some()) && std::mem::take(&mut self.writes_left) {
-            let overflow = self.take_writes();
-            self.refuse_all(overflow, Refusal::Busy, cx.output);
-        }
     }
 
     /// A deliberate bug for tests: replies to writes before they are decided.
@@ -608,21 +462,20 @@ impl Requests {
         let has_quorum = cx.log.has_quorum(cx.state, cx.peers, cx.standing);
         let is_switching = cx.standing.ledger.phase != Phase::Settled;
         let slack = cx.peers.slack.times(ROUND_TRIPS_MAX, cx.now);
+        let is_late = |deadline: Time| cx.state.transfers().is_overdue(deadline + slack, cx.now);
         let mut refused: Vec<(Asker, Refusal)> = Vec::new();
         if !has_quorum {
-            let gathered = self.writes.drain(..).chain(self.reads.drain(..));
+            let gathered = self.writes.take_all().into_iter().chain(self.reads.drain(..));
             refused.extend(gathered.map(|(asker, _)| (asker, Refusal::NoQuorum)));
         }
         // The long timeout needs a quorum or a running switch. Otherwise the wait may never end.
-        let (early, refusal) = match (is_awaited, has_quorum || is_switching) {
-            (false, true) if cx.standing.has_late_writes => {
-                (HELD_PATIENCE - PATIENCE, Refusal::Switching)
-            }
-            (false, true) => (Duration::ZERO, Refusal::Switching),
-            (false, false) => (HELD_PATIENCE - PATIENCE, Refusal::NoQuorum),
-            (true, _) => (HELD_PATIENCE - PATIENCE, Refusal::NotBegun),
+        let (patience, refusal) = match (is_awaited, has_quorum || is_switching) {
+            (false, true) if cx.standing.has_late_writes => (PATIENCE, Refusal::Switching),
+            (false, true) => (HELD_PATIENCE, Refusal::Switching),
+            (false, false) => (PATIENCE, Refusal::NoQuorum),
+            (true, _) => (PATIENCE, Refusal::NotBegun),
         };
-        let late = self.held.partition_point(|(deadline, ..)| *deadline + slack <= cx.now + early);
+        let late = self.held.partition_point(|(since, ..)| is_late(*since + patience));
         let failure = match service {
             ServiceState::Wait(wait) => Failure::Waited(refusal, wait),
             _ => refusal.into(),
@@ -630,22 +483,8 @@ impl Requests {
         for (_, asker, _) in Vec::from_iter(self.held.drain(..late)) {
             self.answer(asker, Outcome::failed(failure.clone()), cx.output);
         }
-        let late: Vec<u64> = self
-            .proposed
-            .iter()
-            .filter(|(_, entry)| entry.deadline + slack <= cx.now)
-            .map(|(number, _)| *number)
-            .collect();
-        if self.writes_left && !late.is_empty() {
-            let behind = self.writes.drain(..);
-            refused.extend(behind.map(|(asker, _)| (asker, Refusal::Busy)));
-            self.writes_left = false;
-        }
-        for number in late {
-            let askers = self.decided(number).unwrap_or_default();
-            refused.extend(askers.into_iter().map(|asker| (asker, Refusal::Unknown)));
-        }
-        let question = self.question.take_if(|question| question.deadline + slack <= cx.now);
+        self.give_up_entries(is_late, &mut refused);
+        let question = self.question.take_if(|question| is_late(question.deadline));
         let reads = question.into_iter().flat_map(|question| question.reads);
         refused.extend(reads.map(|(asker, _)| (asker, Refusal::NoQuorum)));
         for (asker, refusal) in refused {
@@ -654,13 +493,14 @@ impl Requests {
         self.fail_over(cx);
     }
 
-    /// Takes the gathered writes, so that earlier ones can be queued before them.
-    pub(crate) fn take_writes(&mut self) -> Waiting {
-        std::mem::take(&mut self.writes)
+    /// The writes that are queued from now on come before all others. Pass the result to [`Self::end_requeue`].
+    pub(crate) fn begin_requeue(&mut self) -> Waiting {
+        self.writes.swap_run(Vec::new())
     }
 
-    pub(crate) fn put_back_writes(&mut self, writes: Waiting) {
-        self.writes.extend(writes);
+    pub(crate) fn end_requeue(&mut self, later: Waiting) {
+        let requeued = self.writes.swap_run(later);
+        self.writes.put_back(requeued);
     }
 
     /// Whether any request is held by a `Wait` state.

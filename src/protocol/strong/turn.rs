@@ -119,7 +119,7 @@ impl Turn<'_> {
                 self.step(|it, cx| it.late.note_handshake(cx, from.peer, handshake))
             }
             In::PeerAhead => self.log.hear_of_slots(self.standing, self.standing.ledger.slot + 1),
-            In::LinkUp => self.log.retime(self.gossip.peers(), self.standing),
+            In::LinkUp => self.log.retime(self.state, self.gossip.peers(), self.standing, self.now),
             In::LinkDown(peer) => {
                 self.with_requests(|requests, cx| requests.lost_peer(cx, peer));
                 self.handle(In::PollSoon);

@@ -14,7 +14,7 @@ use super::message::Envelope;
 use crate::msgpack;
 
 /// The bytes of the checksum before the message.
-const CHECKSUM_BYTES: usize = 4;
+pub(crate) const CHECKSUM_BYTES: usize = 4;
 
 /// Why bytes are not a message.
 #[derive(Debug, thiserror::Error)]

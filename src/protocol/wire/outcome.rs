@@ -48,6 +48,9 @@ pub(crate) enum Failure {
     /// For a router only: the replica cannot propose the write in its ticket's epoch.
     #[error("{}", Refusal::Busy)]
     TicketUnused,
+    /// For a router only: that epoch has ended, and no replica has applied the write.
+    #[error("{}", Refusal::Busy)]
+    TicketExpired,
     /// Another failure, with its remedy.
     #[error("{0} {1}")]
     Advised(Box<Self>, String),

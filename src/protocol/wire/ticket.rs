@@ -13,6 +13,9 @@ use crate::protocol::model::stamp::Epoch;
 /// How many senders one epoch remembers. Beyond that, the one that has been idle longest is forgotten.
 const SENDERS_MAX: usize = 2_048;
 
+/// Turns a sender's name into that of its large writes.
+const LARGE_MASK: u64 = 0x5555_5555_5555_5555;
+
 /// Names one forwarded write.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Ticket {
@@ -50,6 +53,32 @@ impl Ticket {
     }
 }
 
+/// Numbers a sender's writes. Large ones have a sender's name of their own, as a session lists every write that has
+/// overtaken another.
+#[derive(Debug, Default)]
+pub(crate) struct Issuer([u64; 2]);
+
+impl Issuer {
+    /// Tickets for one message. `open` are those that the sender still waits for, the oldest of each name first.
+    pub(crate) fn issue(
+        &mut self,
+        (epoch, sender, incarnation): (Epoch, u64, u64),
+        is_large: bool,
+        open: &mut dyn Iterator<Item = Ticket>,
+    ) -> impl FnMut() -> Ticket + use<'_> {
+        let (last, sender) = (
+            &mut self.0[usize::from(is_large)],
+            if is_large { sender ^ LARGE_MASK } else { sender },
+        );
+        let mut own = open.filter(|it| it.sender == sender);
+        let oldest = own.next().map_or(*last + 1, |it| it.number);
+        move || {
+            *last += 1;
+            Ticket { epoch, sender, incarnation, number: *last, oldest }
+        }
+    }
+}
+
 impl Sessions {
     /// Uses up a ticket at `slot`. Returns false if the write was applied before, or its sender has given it up.
     pub(crate) fn redeem(&mut self, ticket: Ticket, slot: u64) -> bool {
@@ -70,6 +99,13 @@ impl Sessions {
         session.ahead.drain(..closed);
         self.trim();
         true
+    }
+
+    /// Whether [`Self::redeem`] would accept the ticket.
+    pub(crate) fn is_unused(&self, ticket: Ticket) -> bool {
+        let session =
+            self.0.get_key_value(&ticket.sender).map(|(sender, it)| (*sender, it.clone()));
+        Self(session.into_iter().collect()).redeem(ticket, 0)
     }
 
     /// The sessions that `slot` has changed, for the journal.
@@ -129,6 +165,7 @@ mod tests {
                                 && (it.number == number || it.oldest > number))
                 };
                 let is_new = !applied.iter().any(excludes);
+                assert_eq!(sessions.is_unused(ticket), is_new, "seed {seed}");
                 assert_eq!(sessions.redeem(ticket, slot), is_new, "seed {seed}");
                 applied.extend(is_new.then_some(ticket));
                 replayed.update(sessions.changed_at(slot));

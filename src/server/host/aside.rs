@@ -22,7 +22,7 @@ use crate::protocol::message::RoundId;
 use crate::task;
 
 /// Messages longer than this are large: it takes a millisecond to copy one.
-const LARGE_BYTES: usize = 1 << 20;
+pub(in crate::server) const LARGE_BYTES: usize = 1 << 20;
 
 /// The most bytes of messages that are worked on aside: a few of the largest.
 const ASIDE_BYTES_MAX: usize = 256 << 20;

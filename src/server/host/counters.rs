@@ -8,9 +8,9 @@ use serde::Serialize;
 use crate::protocol::time::Time;
 
 /// The kinds of messages that are counted; see [`crate::protocol::message::Message::kind`].
-const KINDS: [&str; 15] = [
+const KINDS: [&str; 16] = [
     "push", "open", "digest", "delta", "credit", "decline", "ask", "answer", "members", "greet",
-    "report", "publish", "strong", "route", "reads",
+    "report", "publish", "strong", "route", "reads", "transfer",
 ];
 
 /// How many messages and bytes of one kind were sent.

@@ -1,4 +1,4 @@
-//! The large writes that are on their way to a peer.
+//! The large writes that are on their way to a peer outside a transfer: those of many small cells, and all below level 25.
 //!
 //! On a narrow link one takes many gossip rounds, and each of them finds it missing. A delta whose first chunk has
 //! another copy is therefore dropped, as any step of a round may be. Its other writes come in a later round.

@@ -4,7 +4,7 @@
 //! other servers, pub/sub listeners and the counters. It holds no replica and takes no shard's lock.
 
 pub(crate) mod addresses;
-mod aside;
+pub(super) mod aside;
 pub(crate) mod calls;
 pub(crate) mod counters;
 pub(crate) mod detect;
@@ -40,6 +40,7 @@ use crate::protocol::id::NodeId;
 use crate::protocol::operation::Moment;
 use crate::protocol::overlay::Overlay;
 use crate::protocol::time::{Time, WallTime};
+use crate::protocol::transfer::Transfers;
 use crate::protocol::wire::level::Levels;
 
 /// The state that all replicas of a node share.
@@ -64,6 +65,7 @@ pub(crate) struct Host {
     pub(crate) stopping: Stopping,
     pub(crate) sent: Sent,
     pub(crate) in_flight: in_flight::InFlight,
+    pub(crate) transfers: Transfers,
     calls: Calls,
     /// Is told the events while an attached comparison measures.
     recorder: Mutex<Option<Observer>>,
@@ -94,6 +96,7 @@ impl Host {
             net: OnceLock::new(),
             detector: Detector::new(id, since(epoch))?,
             addresses: Addresses::default(),
+            transfers: Transfers::default(),
             calls: Calls::default(),
             listeners: Listeners::default(),
             pending: Pending::default(),

@@ -1,6 +1,7 @@
 //! Encodes messages and queues them on the links. Nothing here waits.
 
 use std::cell::RefCell;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
@@ -10,7 +11,10 @@ use crate::protocol::boundary::{Lane, Send};
 use crate::protocol::codec;
 use crate::protocol::id::{NodeId, Origin, ShardId};
 use crate::protocol::message::{Envelope, Message, Scope, WIRE_VERSION};
+use crate::protocol::model::level::LEVEL_0_6;
+use crate::protocol::shard::cutting::cut;
 use crate::protocol::stamp::Epoch;
+use crate::protocol::transfer::{Cutter, Packet};
 
 /// Longer messages are not copied out of the buffer that they were encoded in.
 const SCRATCH_BYTES_MAX: usize = 64 << 10;
@@ -18,14 +22,38 @@ const SCRATCH_BYTES_MAX: usize = 64 << 10;
 /// A longer routed message gets a stream of its own, so that votes do not wait behind it.
 const URGENT_BYTES_MAX: usize = 1 << 20;
 
+/// How long a stopping node lets peers fetch what it has offered, as it does for queued pushes.
+const DRAIN_MAX: Duration = Duration::from_secs(1);
+
 impl Host {
     pub(super) fn send_one(&self, send: Send) {
-        let link = match send.lane {
-            Lane::Push => Link::Push,
-            Lane::Vote => Link::Exchange { id: URGENT_EXCHANGE, last: false },
-            Lane::Exchange { round, last } => Link::Exchange { id: round.0, last },
-        };
-        self.send(&send.to, link, send.envelope);
+        self.send_on(&send.to, link_of(send.lane), Some(send.lane), send.envelope);
+    }
+
+    /// Sends frames of transfers.
+    pub(in crate::server) fn send_packets(&self, packets: Vec<Packet>) {
+        let Some(net) = self.net.get() else { return };
+        for Packet { to, lane, bytes } in packets {
+            let length = bytes.len();
+            if net.level(to) >= Some(LEVEL_0_6)
+                && net.send(to, link_of(lane), bytes) == Queued::Queued
+            {
+                self.sent.count("transfer", length);
+            }
+        }
+    }
+
+    pub(in crate::server) async fn drain_transfers(&self) {
+        let began = Instant::now();
+        while self.transfers.has_offers() && began.elapsed() < DRAIN_MAX {
+            async_io::Timer::after(DRAIN_MAX / 100).await;
+        }
+    }
+
+    /// The offer of a routed message, unless it has to be sent whole.
+    pub(in crate::server) fn offer(&self, to: NodeId, cutter: Cutter<'_>) -> Option<Bytes> {
+        self.net.get()?.level(to).filter(|level| *level >= LEVEL_0_6)?;
+        Some(self.transfers.offer(self.now(), to, &self.transfers.outline(cutter))?.0)
     }
 
     /// Stops talking to peers that do not speak the cluster's wire level.
@@ -37,7 +65,12 @@ impl Host {
     }
 
     /// Sends a message to each peer at the level of its link.
-    pub(in crate::server) fn send(&self, to: &[NodeId], link: Link, mut envelope: Envelope) {
+    pub(in crate::server) fn send(&self, to: &[NodeId], link: Link, envelope: Envelope) {
+        self.send_on(to, link, None, envelope);
+    }
+
+    /// A shard's message has a `lane`, and may travel as a transfer.
+    fn send_on(&self, to: &[NodeId], link: Link, lane: Option<Lane>, mut envelope: Envelope) {
         let Some(net) = self.net.get() else { return };
         let only_level = Some(self.levels.max).filter(|max| *max == self.levels.min);
         let (kind, mut encoded) = (envelope.message.kind(), None);
@@ -46,12 +79,25 @@ impl Host {
             if level != envelope.version {
                 (envelope.version, encoded) = (level, None);
             }
-            let frame = encoded.get_or_insert_with(|| frame(&envelope));
-            let Some(admitted) = self.in_flight.admit(*peer, &envelope, frame.clone()) else {
-                continue;
+            let (frame, outline) = encoded.get_or_insert_with(|| {
+                let frame = frame(&envelope);
+                let cutter = (level >= LEVEL_0_6).then(|| cut(&envelope, &frame)).flatten();
+                let outline = cutter.map(|it| self.transfers.outline(it));
+                (frame, outline.zip(lane))
+            });
+            let (link, frame) = match outline {
+                None => (link, self.in_flight.admit(*peer, &envelope, frame.clone())),
+                Some((outline, lane)) => {
+                    let offer = self.transfers.offer(self.now(), *peer, outline);
+                    if offer.is_none() {
+                        self.sent.count_dropped();
+                    }
+                    (link_of(outline.lane(*lane)), offer.map(|(frame, _)| frame))
+                }
             };
-            match net.send(*peer, link, admitted) {
-                Queued::Queued => self.sent.count(kind, frame.len()),
+            let Some((bytes, frame)) = frame.map(|it| (it.len(), it)) else { continue };
+            match net.send(*peer, link, frame) {
+                Queued::Queued => self.sent.count(kind, bytes),
                 // A push that finds no room is made good by a round.
                 Queued::QueueFull => self.sent.count_dropped(),
                 Queued::NotConnected => {}
@@ -72,6 +118,14 @@ impl Host {
             self.sent.count("route", bytes);
         }
         queued
+    }
+}
+
+fn link_of(lane: Lane) -> Link {
+    match lane {
+        Lane::Push => Link::Push,
+        Lane::Vote => Link::Exchange { id: URGENT_EXCHANGE, last: false },
+        Lane::Exchange { round, last } => Link::Exchange { id: round.0, last },
     }
 }
 

@@ -8,12 +8,13 @@ use crate::protocol::boundary::Input;
 use crate::protocol::codec;
 use crate::protocol::id::NodeId;
 use crate::protocol::message::{Envelope, Message};
+use crate::protocol::transfer::{Actions, Kind, is_frame};
 use crate::server::admin::Admin;
 use crate::server::admin::backup::transfer;
 use crate::server::admin::partitioned::survey;
 use crate::server::config::options::StartOptions;
 use crate::server::config::setup::net_config;
-use crate::server::host::{Host, addresses, calls, detect};
+use crate::server::host::{Host, addresses, aside, calls, detect, wall};
 use crate::server::measure;
 use crate::server::replica::reads;
 use crate::server::rpc::{Request, Response};
@@ -73,12 +74,14 @@ impl Parts {
             NetEvent::Refused { .. } => {}
             NetEvent::GivesWay { why } => host.stopping.give_way(why),
             NetEvent::Up { peer, name, round_trip, .. } => {
+                host.transfers.link_up(peer, round_trip);
                 replicas.home.handle(Input::PeerUp(peer, round_trip));
                 requests.router.follow_link(peer, Some(round_trip));
                 host.detector.linked(net, host.now(), peer, &name);
                 host.addresses.introduce(host, net, peer);
             }
             NetEvent::Down { peer, .. } => {
+                host.transfers.link_down(peer);
                 replicas.home.peer_down(peer);
                 requests.router.follow_link(peer, None);
                 host.addresses.unlinked(peer);
@@ -98,11 +101,35 @@ impl Parts {
             NetEvent::Frame { peer, lane: Lane::Exchange { id: reads::EXCHANGE, .. }, bytes } => {
                 self.evictor.receive(peer, &bytes);
             }
+            NetEvent::Frame { peer, bytes, .. } if is_frame(&bytes) => {
+                match host.transfers.receive(host.now(), peer, &bytes) {
+                    Ok(actions) => self.carry_out(net, actions),
+                    Err(error) => host.drop_frame(peer, error),
+                }
+            }
             NetEvent::Frame { peer, lane, bytes } if Host::is_large(lane, bytes.len()) => {
                 let (parts, net) = (Arc::clone(&self), net.clone());
                 host.aside(bytes.len(), move |_| parts.receive(&net, peer, &bytes));
             }
             NetEvent::Frame { peer, bytes, .. } => self.receive(net, peer, &bytes),
+        }
+    }
+
+    fn carry_out(self: &Arc<Self>, net: &Net, Actions { send, arrived, wake }: Actions) {
+        let Admin { host, replicas, .. } = &*self.admin;
+        host.send_packets(send);
+        for message in arrived {
+            let (from, bytes) = (message.from, message.bytes());
+            // A voter would ask for a slot again if later ones passed it.
+            if message.kind == Kind::Log || bytes <= aside::LARGE_BYTES {
+                self.receive(net, from, &message.restore());
+            } else {
+                let (parts, net) = (Arc::clone(self), net.clone());
+                host.aside(bytes, move |_| parts.receive(&net, from, &message.restore()));
+            }
+        }
+        if let Some(replica) = wake.and_then(|shard| replicas.get(shard)) {
+            replica.handle(Input::Wake(wall()));
         }
     }
 

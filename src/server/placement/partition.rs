@@ -65,7 +65,8 @@ impl Partition {
         flag: Option<Mode>,
     ) -> Arc<Self> {
         let (host, layout) = (&replicas.home.host, replicas.home.host.shards());
-        let route = |shard| Mutex::new(Route::new(host.id, shard, fastrand::u32(..)));
+        let route =
+            |shard| Mutex::new(Route::new(host.id, shard, fastrand::u32(..), &host.transfers));
         Arc::new_cyclic(|this| Self {
             layout,
             replicas: Arc::clone(replicas),
@@ -124,6 +125,8 @@ impl Outbox for Partition {
             return self.receive(to, shard, message);
         }
         let frame = Bytes::from(message.encode(shard));
+        let frame =
+            message.cut(shard, &frame).and_then(|it| self.host.offer(to, it)).unwrap_or(frame);
         match (self.host.send_routed(to, frame.clone()), message) {
             (Sent::Queued, _) => {}
             // It has not left, so another replica may take it.

@@ -114,6 +114,7 @@ impl Replica {
         if has_data {
             slot.shard.use_overlay(host.overlay.clone());
         }
+        slot.shard.use_transfers(&host.transfers);
         let convergence = Convergence::new(&host, sampler, has_data);
         let replica = Arc::new_cyclic(|this| Self {
             id: slot.shard.config().shard,
@@ -320,6 +321,7 @@ impl Replica {
             self.recorder.handled(now, shard, sends);
         }
         output.send.drain(..).for_each(|send| self.host.send_aside(send));
+        self.host.send_packets(shard.take_packets());
         self.advance_samples(shard);
         self.answer(waits, &mut output.reply, shard.answered());
         if let Some(placed) = placed {

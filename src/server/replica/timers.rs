@@ -13,11 +13,12 @@ use crate::net::{Alarm, Net, tick};
 use crate::protocol::boundary::Input;
 use crate::protocol::id::NodeId;
 use crate::protocol::model::replica_state::ServiceState;
+use crate::protocol::transfer;
 use crate::server::host::wakeup::NEVER;
 use crate::server::host::wall;
 
 /// How often the measured round trips are told to the shard.
-const ROUND_TRIP_INTERVAL: Duration = Duration::from_millis(500);
+const ROUND_TRIP_INTERVAL: Duration = transfer::TICK;
 
 /// The longest wait in which a millisecond matters.
 const FINE_WAIT_MAX: Duration = Duration::from_millis(5);
@@ -63,15 +64,21 @@ pub(super) async fn keep_time(replica: Weak<Replica>) {
 }
 
 /// Tells the shard how long the links take, which sets how long a hub gathers. Also expires
-/// convergence samples.
+/// convergence samples, and at the home replica runs the node's transfers.
 pub(super) async fn keep_round_trips(replica: Weak<Replica>) {
     let mut told = BTreeMap::new();
     loop {
         tick(ROUND_TRIP_INTERVAL).await;
         let Some(replica) = replica.upgrade().filter(|it| !it.host.is_closed()) else { return };
         replica.convergence.expire(replica.host.now());
-        let links = replica.host.net.get().map(Net::round_trips).unwrap_or_default().into_iter();
+        let links = replica.host.net.get().map(Net::round_trips).unwrap_or_default();
+        if !replica.is_placed {
+            let host = &replica.host;
+            links.iter().for_each(|(peer, time)| host.transfers.link_up(*peer, *time));
+            host.send_packets(host.transfers.tick(host.now()));
+        }
         told = links
+            .into_iter()
             .filter(|(peer, time)| told.get(peer) == Some(time) || replica.retime(*peer, *time))
             .collect();
     }

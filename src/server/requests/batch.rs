@@ -57,6 +57,8 @@ pub(crate) struct Batch<'a> {
     stays: u64,
     /// How many commands were executed since it was left.
     commands: u64,
+    /// The client of the last task that entered the shard.
+    client: u64,
 }
 
 impl Submitted {
@@ -83,6 +85,7 @@ impl<'a> Batch<'a> {
             uses: 0,
             stays: 0,
             commands: 0,
+            client: 0,
         }
     }
 
@@ -119,6 +122,12 @@ impl<'a> Batch<'a> {
             } else if !is_direct {
                 return Submitted::Done(task.look(self.enter().shard().store(), moment).into());
             }
+        }
+        if std::mem::replace(&mut self.client, client.id) != client.id
+            && !is_direct
+            && let Some((entered, _)) = &mut self.entered
+        {
+            entered.change(|shard, _, _| shard.next_client());
         }
         let (entered, in_order) = (self.enter(), client.is_writing && !task.step.is_write());
         let token = if entered.answers_at_once(task) { Token::default() } else { token() };

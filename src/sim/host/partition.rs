@@ -254,11 +254,14 @@ impl host::Host for Running<'_> {
         shard: ShardId,
         change: impl FnOnce(&mut Route<Asker>, &mut Routed<Asker>),
     ) {
-        let Host { partition: Some(partition), rng, number, .. } = &mut *self.host else { return };
+        let Host { partition: Some(partition), rng, number, transfers, .. } = &mut *self.host
+        else {
+            return;
+        };
         let (Partition { routes, stored, links, tickets, .. }, now) = (&mut **partition, self.now);
         let mut out = Routed::default();
         let route = routes.entry(shard).or_insert_with(|| {
-            let mut route = Route::new(id_of(*number), shard, rng.u32(..));
+            let mut route = Route::new(id_of(*number), shard, rng.u32(..), transfers);
             if let Some(incarnation) = *tickets {
                 route.use_tickets(incarnation);
             }

@@ -12,6 +12,7 @@ use crate::protocol::cluster::reply::Reply;
 use crate::protocol::command::task::{Step, Task};
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::time::Time;
+use crate::protocol::transfer::{Kind, LARGE_BYTES};
 use crate::protocol::wire::outcome::Refusal;
 
 /// How long a replica is not asked after another has answered for it: about until a dead link ends.
@@ -20,7 +21,7 @@ const SILENT_PAUSE: Duration = Duration::from_secs(2);
 #[derive(Debug, Default)]
 pub(super) struct Hedge {
     /// A batch is hedged at most once.
-    is_spent: bool,
+    pub(super) is_spent: bool,
     /// The replica that has the batch besides its target.
     second: Option<NodeId>,
     /// The calls that only one of the two has refused, by index.
@@ -50,12 +51,19 @@ impl<T> Pending<T> {
 impl<T> Route<T> {
     /// Hedges the batches that have had no reply at all for too long.
     pub(super) fn hedge(&mut self, now: Time, out: &mut Routed<T>) {
-        let limit = self.silence.limit(Duration::ZERO, self.pending_bytes);
+        if self.pending.is_empty() || self.transfers.is_receiving(&[Kind::Reply], now) {
+            return self.hedges_soon = false;
+        }
+        let limit = self.silence.limit(self.transfers.delay(now));
         let is_silent = |it: &Pending<T>, limit| {
             self.epoch.is_strong()
                 && !it.hedge.is_spent
                 && (it.unanswered, it.returned) == (it.calls.len(), 0)
-                && it.target.is_some_and(|(to, at)| to != self.me && now.since(at) >= limit)
+                && it.target.is_some_and(|(to, at)| {
+                    to != self.me
+                        && now.since(at) >= limit
+                        && !(it.bytes > LARGE_BYTES && self.transfers.excuses(at, now))
+                })
         };
         let due = Vec::from_iter(self.pending.extract_if(.., |_, it| is_silent(it, limit)));
         self.hedges_soon = self.pending.values().any(|it| is_silent(it, limit / 2));
@@ -85,7 +93,7 @@ impl<T> Route<T> {
         if from != first && replies.iter().any(|(_, it)| it.is_executed()) {
             self.paused.insert(first, now + SILENT_PAUSE);
             self.paused.remove(&from);
-        } else if from == first && pending.first_ticket.is_some() {
+        } else if from == first && pending.first_ticket.is_some() && pending.bytes <= LARGE_BYTES {
             self.silence.observe(now.since(sent));
         }
     }

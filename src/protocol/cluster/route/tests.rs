@@ -16,7 +16,8 @@ struct Story(Route<usize>, Routed<usize>);
 
 impl Story {
     fn new() -> Self {
-        let mut story = Self(Route::new(NodeId(0), ShardId(3), 7), Routed::default());
+        let mut story =
+            Self(Route::new(NodeId(0), ShardId(3), 7, &Transfers::default()), Routed::default());
         story.place(&[A, B], &[A, B]);
         story
     }

@@ -340,14 +340,19 @@ impl<'a> Operation<'a> {
         bytes
     }
 
+    /// The key and value of an encoded plain `SET`, the one operation that is not MessagePack.
+    #[inline]
+    pub(crate) fn plain_set(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+        let [PLAIN_SET, length, rest @ ..] = bytes else { return None };
+        rest.split_at_checked(usize::from(*length))
+    }
+
     /// The operation that `bytes` are, which it borrows from.
     ///
     /// # Errors
     /// When the bytes are not exactly one operation. Memory is taken only for what is there.
     pub fn decode(bytes: &'a [u8]) -> Result<Self, DecodeError> {
-        if let [PLAIN_SET, length, rest @ ..] = bytes
-            && let Some((key, value)) = rest.split_at_checked(usize::from(*length))
-        {
+        if let Some((key, value)) = Self::plain_set(bytes) {
             return Ok(Self::set(key, value, Expiry::None));
         }
         let mut rest = bytes;

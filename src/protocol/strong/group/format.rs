@@ -20,6 +20,9 @@ const AS_RECORDED: &[u8] = b"QR\x01\xff";
 /// The offset of the first proposal in a [`RECORDED`] record: after the slot, the step and a tag.
 const PROPOSAL_AT: usize = RECORDED.len() + 8 + 4 + 1;
 
+/// A proposal's priority and its proposer's key, which precede its batch.
+const PROPOSAL_HEAD_BYTES: usize = 8 + 20;
+
 /// How many records before an abridged decision its proposal may be, as slots interleave. Part of the format.
 const LOOK_BACK_RECORDS: usize = 8;
 
@@ -162,16 +165,54 @@ pub(super) fn orders(core: &[u8]) -> Option<Vec<(u64, Vec<Voter>)>> {
 pub(super) fn entries_of(record: &[u8]) -> Option<(u64, Vec<&[u8]>)> {
     let decided = slot_of(record, DECIDED).map(|slot| (slot, DECIDED.len() + 8));
     let (slot, at) = decided.or_else(|| Some((slot_of(record, RECORDED)?, PROPOSAL_AT)))?;
-    // Skips the priority, the proposer's key, a tag and the length.
-    let (count, mut rest) = record.get(at + 8 + 20 + 1 + 4..)?.split_first_chunk()?;
-    let mut entries = Vec::new();
-    for _ in 0..u32::from_le_bytes(*count) {
-        let (kind, after) = rest.get(20..)?.split_first()?;
-        let (length, after) = after.split_first_chunk()?;
-        let entry;
-        (entry, rest) = after.split_at_checked(u32::from_le_bytes(*length) as usize)?;
-        // The other kinds are the library's own.
-        entries.extend((*kind == 0).then_some(entry));
-    }
-    Some((slot, entries))
+    Some((slot, entries_in(batch(&mut record.get(at + PROPOSAL_HEAD_BYTES..)?)?).collect()))
+}
+
+/// Passes the batches in a message to `found`, in order. Returns `None` if the message is malformed.
+pub(crate) fn batches_in<'a>(message: &'a [u8], mut found: impl FnMut(&'a [u8])) -> Option<()> {
+    let rest = &mut message.get(HEAD_BYTES..)?;
+    let (before, proposals) = match Purpose::of(message) {
+        Purpose::Forward => return batch(rest).map(&mut found),
+        Purpose::Request(_) | Purpose::SlowRequest(_) => (8 + 4, 1),
+        Purpose::Decision(_) => (8, 1),
+        Purpose::Decisions => (8 + 4, length(&mut rest.get(8..)?)?),
+        Purpose::Reply(_) => {
+            rest.split_off(..8 + 4 + 4)?;
+            // Two proposals, each absent (0), whole (1), or without its batch (2).
+            return (0..2).try_for_each(|_| {
+                let tag = *rest.split_off_first()?;
+                rest.split_off(..if tag == 0 { 0 } else { PROPOSAL_HEAD_BYTES })?;
+                if tag == 1 { batch(rest).map(&mut found) } else { Some(()) }
+            });
+        }
+        Purpose::CatchUp | Purpose::Other => (0, 0),
+    };
+    rest.split_off(..before)?;
+    (0..proposals).try_for_each(|_| {
+        rest.split_off(..PROPOSAL_HEAD_BYTES)?;
+        batch(rest).map(&mut found)
+    })
+}
+
+/// Our entries in a batch. The other kinds are the library's own.
+pub(crate) fn entries_in(batch: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let mut rest = batch.get(4..).unwrap_or_default();
+    let all = std::iter::from_fn(move || {
+        // The proposer's key, then the kind.
+        let is_ours = rest.split_off(..20 + 1)?.ends_with(&[0]);
+        let bytes = length(&mut rest)?;
+        Some(is_ours.then_some(rest.split_off(..bytes)?))
+    });
+    all.flatten()
+}
+
+/// Reads a batch after its tag and length.
+fn batch<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
+    rest.split_off_first()?;
+    let bytes = length(rest)?;
+    rest.split_off(..bytes)
+}
+
+fn length(rest: &mut &[u8]) -> Option<usize> {
+    Some(u32::from_le_bytes(*rest.split_off(..4)?.first_chunk()?) as usize)
 }

@@ -7,38 +7,74 @@
 use std::time::Duration;
 
 /// How long a request waits for its answer before it is resent, on a LAN: longer than a slow disk's sync.
-pub(super) const RETRANSMIT: Duration = Duration::from_millis(250);
+const RETRANSMIT: Duration = Duration::from_millis(250);
 
 /// The least time that a backup waits for the primary, on a LAN: a disk stall must not start a takeover.
 const HEDGE_MIN: Duration = Duration::from_millis(25);
 
 /// The longest such time on a LAN.
-const HEDGE_MAX: Duration = Duration::from_millis(200);
+pub(super) const HEDGE_MAX: Duration = Duration::from_millis(200);
 
 /// The extra delay of a joining voter on a LAN. At most 4 of 9 voters are down, and each waits one hedge longer than
 /// the previous one, so by then a voter has retried a stalled slot.
 pub(super) const OUTSIDER_PAUSE: Duration = HEDGE_MAX.saturating_mul(5);
 
-/// From this round trip on, slots are pipelined. On a LAN that is no faster and takes a third more CPU.
-const PIPELINE_FROM: Duration = Duration::from_millis(50);
+/// From this round trip on, slots are pipelined. On a wired LAN that is no faster and takes a third more CPU.
+const PIPELINE_FROM: Duration = Duration::from_millis(2);
 
 /// The round-trip time per pipelined slot. A deeper pipeline would only make batches smaller.
 const SLOT_INTERVAL: Duration = Duration::from_millis(3);
 
+/// The shallowest pipeline. It takes three waves for the 72 slots that replace a primary.
+const PIPELINE_SLOTS_MIN: u32 = 32;
+
 /// The deepest pipeline that the library allows.
 const PIPELINE_SLOTS: u32 = 64;
+
+/// How long a primary may leave a request unanswered before it is replaced, on a LAN.
+pub(super) const PRIMARY_PATIENCE: Duration = Duration::from_millis(150);
+
+/// How long the timers rest after each slot while the primary leads a pipelined log to new voters. The library would
+/// have every voter contest a whole window of those slots, which floods a narrow link.
+pub(super) const CHANGE_PAUSE: Duration = Duration::from_millis(300);
+
+/// The least delay of the timers for each further open slot: its messages on a narrow, shared medium. Retrying all
+/// slots of a full pipeline at once would keep them from ever finishing.
+pub(super) const SLOT_TIME: Duration = Duration::from_millis(20);
+
+/// The time allowed to check and store a byte of a proposal. Without transfers, sending it counts too.
+const STORE_TIME_PER_BYTE: Duration = Duration::from_nanos(100);
+const SEND_TIME_PER_BYTE: Duration = Duration::from_nanos(400);
+
+/// The most that large proposals delay a timer, as the primary may have died. It is below the clients' timeout.
+pub(super) const BUSY_MAX: Duration = Duration::from_secs(3);
 
 /// Timing for a given round trip between voters; the default suits a LAN.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Timing {
     round_trip: Duration,
+    uses_transfers: bool,
 }
 
 impl Timing {
     /// Uses the median round trip to the other voters, the upper one of two.
     pub(crate) fn of(mut round_trips: Vec<Duration>) -> Self {
         round_trips.sort_unstable();
-        Self { round_trip: round_trips.get(round_trips.len() / 2).copied().unwrap_or_default() }
+        Self {
+            round_trip: round_trips.get(round_trips.len() / 2).copied().unwrap_or_default(),
+            uses_transfers: false,
+        }
+    }
+
+    /// The same links with transfers, which add `delay` to the round trip.
+    pub(crate) fn with_transfers(self, delay: Duration) -> Self {
+        Self { round_trip: self.round_trip + delay, uses_transfers: true }
+    }
+
+    /// How long the voters may be busy with a proposal of this size.
+    pub(super) fn busy_time(self, bytes: usize) -> Duration {
+        let per_byte = if self.uses_transfers { STORE_TIME_PER_BYTE } else { SEND_TIME_PER_BYTE };
+        per_byte * u32::try_from(bytes).unwrap_or(u32::MAX)
     }
 
     /// How late the timers must fire. A write at a backup takes up to three round trips if it waits for a
@@ -54,18 +90,23 @@ impl Timing {
         (config.hedge_min, config.hedge_max) = (nanoseconds(HEDGE_MIN), nanoseconds(HEDGE_MAX));
     }
 
-    /// About how often a backup can decide a slot on links with the `current` timing.
-    pub(crate) fn slot_interval(self, current: Self) -> Duration {
-        SLOT_INTERVAL.max(2 * current.round_trip / self.slots_in_flight())
-    }
-
     /// For how many slots beyond the decided ones the library takes requests.
     pub(super) fn slots_recorded(self) -> u64 {
         4 * u64::from(self.slots_in_flight())
     }
 
+    /// The library's window, which only a takeover fills.
     pub(crate) fn slots_in_flight(self) -> u32 {
+        if self.round_trip < PIPELINE_FROM {
+            1
+        } else {
+            self.entries_in_flight().max(PIPELINE_SLOTS_MIN)
+        }
+    }
+
+    /// The most small entries of one voter in a pipelined log, where each takes a slot.
+    pub(crate) fn entries_in_flight(self) -> u32 {
         let slots = self.round_trip.div_duration_f32(SLOT_INTERVAL) as u32;
-        if self.round_trip < PIPELINE_FROM { 1 } else { slots.min(PIPELINE_SLOTS) }
+        if self.round_trip < PIPELINE_FROM { 1 } else { slots.clamp(2, PIPELINE_SLOTS) }
     }
 }

@@ -280,7 +280,6 @@ impl Log {
         &mut self,
         state: &mut Replicated,
         standing: &mut Standing,
-        now: Time,
         slot: u64,
         entries: &'a [Bytes],
         output: &mut Output,
@@ -296,7 +295,6 @@ impl Log {
         self.applier.slot_bytes = 0;
 
         standing.ledger.slot = slot + 1;
-        self.see_decision(now);
         Some(entries)
     }
 

@@ -15,6 +15,7 @@
 use std::time::Duration;
 
 use super::Log;
+use crate::protocol::transfer::Kind;
 
 use super::role::Voting;
 use crate::protocol::gossip::delta::{Chunk, Outgoing};
@@ -156,7 +157,9 @@ impl Log {
         let Some(donor) = state.rng().choice(others) else { return false };
         let round_trip = gossip.peers().live(donor).map(|it| it.round_trip).unwrap_or_default();
         let pause = LOOK_INTERVAL.max(4 * round_trip);
-        if catch_up.asked_state.is_some_and(|at| now.since(at) < pause) {
+        if catch_up.asked_state.is_some_and(|at| now.since(at) < pause)
+            || state.transfers().is_receiving(&[Kind::Delta], now)
+        {
             return false;
         }
         catch_up.asked_state = Some(now);

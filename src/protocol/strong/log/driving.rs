@@ -11,7 +11,9 @@ use crate::protocol::model::time::Time;
 #[cfg(test)]
 use crate::protocol::state::Careless;
 use crate::protocol::state::Replicated;
+use crate::protocol::strong::LOOK_INTERVAL;
 use crate::protocol::strong::group::{Done, Group, RecordBatch, Timing};
+use crate::protocol::transfer::Kind;
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::ledger::Voter;
 use crate::protocol::wire::standing::Standing;
@@ -51,10 +53,23 @@ impl Log {
     }
 
     /// Adapts the log's timers to the links to the other voters.
-    pub(crate) fn retime(&mut self, peers: &Peers, standing: &Standing) {
-        let timing = Self::link_timing(peers, standing);
-        if let Some(group) = self.role.group_mut() {
-            group.retime(timing);
+    pub(crate) fn retime(
+        &mut self,
+        state: &Replicated,
+        peers: &Peers,
+        standing: &Standing,
+        now: Time,
+    ) {
+        let Some(group) = self.role.group_mut() else { return };
+        let (timing, transfers) = (Self::link_timing(peers, standing), state.transfers());
+        group.retime(if state.uses_transfers() {
+            timing.with_transfers(transfers.delay(now))
+        } else {
+            timing
+        });
+        // This voter can do nothing about a slot until its entries have arrived.
+        if transfers.is_receiving(&[Kind::Log], now) {
+            group.pause_until(now + LOOK_INTERVAL);
         }
     }
 
@@ -62,7 +77,7 @@ impl Log {
     /// handshake, so that writes are still batched.
     pub(crate) fn pipeline_depth(&self, peers: &Peers, standing: &Standing) -> Option<usize> {
         let is_pipelined = self.group()?.timing.slots_in_flight() > 1;
-        is_pipelined.then(|| Self::link_timing(peers, standing).slots_in_flight() as usize)
+        is_pipelined.then(|| Self::link_timing(peers, standing).entries_in_flight() as usize)
     }
 
     /// Whether a reply may wait for records that were appended without a sync.
@@ -105,10 +120,20 @@ impl Log {
     }
 
     /// Runs the consensus timers that are due.
-    pub(crate) fn wake(&mut self, state: &mut Replicated, now: Time, output: &mut Output) {
-        if self.consensus_deadline().is_some_and(|at| at <= now)
-            && let Some(group) = self.role.group_mut()
-        {
+    pub(crate) fn wake(
+        &mut self,
+        state: &mut Replicated,
+        peers: &Peers,
+        standing: &Standing,
+        now: Time,
+        output: &mut Output,
+    ) {
+        let is_due = |group: &Group| group.deadline().is_some_and(|at| at <= now);
+        if !self.group().is_some_and(is_due) {
+            return;
+        }
+        self.retime(state, peers, standing, now);
+        if let Some(group) = self.role.group_mut().filter(|it| is_due(it)) {
             group.wake(now);
             // This voter may be about to take over, and its messages would wait for unsynced records.
             self.hurry(state, output);

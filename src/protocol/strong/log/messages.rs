@@ -4,11 +4,11 @@ use bytes::Bytes;
 
 use super::Log;
 use super::driving::RECORDS_BYTES_MAX;
-use crate::protocol::gossip::Peers;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::time::Time;
 use crate::protocol::state::Replicated;
 use crate::protocol::strong::group::{Head, Packet, Purpose};
+use crate::protocol::transfer::Kind;
 use crate::protocol::wire::boundary::{Lane, Output, PUSH_BYTES_MAX};
 use crate::protocol::wire::ledger::Voter;
 use crate::protocol::wire::message::{Message, RoundId};
@@ -89,10 +89,14 @@ impl Log {
         to: Voter,
         bytes: Bytes,
     ) {
-        self.see_message(now, bytes.len());
         let purpose = Purpose::of(&bytes);
         self.batching.hear(now, peer, purpose);
         self.syncs.is_asked |= !matches!(purpose, Purpose::Reply(_) | Purpose::Decision(_));
+        if matches!(purpose, Purpose::SlowRequest(_))
+            && standing.ledger.voter_of(peer).is_some_and(|it| it < to)
+        {
+            self.defer_takeover(now);
+        }
         let follows = self.follows(standing);
         match self.role.group_mut() {
             // Dropped, as if by the network: the others wait for this voter or continue without it.
@@ -118,7 +122,6 @@ impl Log {
     pub(crate) fn send(
         &mut self,
         state: &mut Replicated,
-        peers: &Peers,
         standing: &Standing,
         now: Time,
         Packet { to, bytes }: Packet,
@@ -126,18 +129,19 @@ impl Log {
     ) {
         let (Some(group), Some(node)) = (self.group(), standing.node_of(to)) else { return };
         let from = (group.voter(), group.durable());
-        if peers.live(node).is_some() {
-            self.see_message(now, bytes.len());
-        }
         let purpose = Purpose::of(&bytes);
-        if purpose == Purpose::CatchUp && !self.admits_catch_up(standing, now, node, &bytes) {
+        // Slots that are arriving would come a second time.
+        if purpose == Purpose::CatchUp
+            && (state.transfers().is_receiving(&[Kind::Log], now)
+                || !self.admits_catch_up(standing, now, node, &bytes))
+        {
             return;
         }
         if matches!(purpose, Purpose::SlowRequest(_))
             && self.primary() == Some(to)
             && let Some(voting) = self.role.voting_mut()
         {
-            voting.unanswered.get_or_insert((to, now));
+            voting.unanswered.get_or_insert((to, now, voting.group.committed()));
             self.poll_later(now);
         }
         let word = StrongMessage::Core { to, from, applied: self.slots_applied(standing), bytes };

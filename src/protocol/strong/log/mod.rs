@@ -4,7 +4,7 @@
 //!
 //! - `role`, `halt`: whether this member votes.
 //! - `driving`, `recording`: timers, syncs and compaction.
-//! - `messages`, `large`, `progress`: messages between voters.
+//! - `messages`, `progress`: messages between voters.
 //! - `takeover`: replacing a primary that is down.
 //! - `apply`, `catching_up`: applying slots, and state transfer.
 //! - `clock`, `rewind`: the time by which keys expire.
@@ -15,7 +15,6 @@ mod catching_up;
 mod clock;
 mod driving;
 mod halt;
-mod large;
 mod messages;
 mod progress;
 mod recording;
@@ -185,7 +184,7 @@ impl Log {
     }
 
     /// Proposes an encoded entry.
-    pub(crate) fn propose(&mut self, now: Time, entry: Vec<u8>) -> Result<(), Refused> {
+    pub(crate) fn propose(&mut self, now: Time, entry: impl Into<Bytes>) -> Result<(), Refused> {
         self.role.group_mut().ok_or(Refused::Stopped)?.propose(now, entry.into())
     }
 
@@ -343,6 +342,9 @@ impl Log {
 
     /// When a consensus timer, a held-back message or a poll is due.
     pub(crate) fn deadline(&self) -> Option<Time> {
-        [self.consensus_deadline(), self.batching.deadline(), self.next].into_iter().flatten().min()
+        [self.group().and_then(Group::deadline), self.batching.deadline(), self.next]
+            .into_iter()
+            .flatten()
+            .min()
     }
 }

@@ -83,7 +83,7 @@ impl Log {
         applied: u64,
     ) {
         if let Some(voting) = self.role.voting_mut() {
-            voting.unanswered.take_if(|(primary, _)| *primary == voter);
+            voting.unanswered.take_if(|(primary, ..)| *primary == voter);
         }
         let heard = &mut self.progress.heard;
         if heard.len() >= HEARD_MAX && !heard.contains_key(&voter) {

@@ -3,7 +3,6 @@
 use bytes::Bytes;
 
 use super::catching_up::CatchUp;
-use super::large::Still;
 use super::takeover::Takeover;
 use crate::protocol::model::time::Time;
 use crate::protocol::strong::group::Group;
@@ -27,10 +26,8 @@ pub(super) struct Voting {
     pub(super) incarnation: u64,
     pub(super) catch_up: CatchUp,
     pub(super) takeover: Option<Takeover>,
-    /// The primary, and since when it has sent nothing after a request of this voter.
-    pub(super) unanswered: Option<(Voter, Time)>,
-    /// Set while a large message is on its way.
-    pub(super) still: Option<Still>,
+    /// The primary, and since which time and slot it has sent nothing after a request of this voter.
+    pub(super) unanswered: Option<(Voter, Time, u64)>,
 }
 
 impl Default for Role {
@@ -47,7 +44,6 @@ impl Role {
             catch_up: CatchUp::default(),
             takeover: None,
             unanswered: None,
-            still: None,
         }))
     }
 

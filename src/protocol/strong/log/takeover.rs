@@ -2,7 +2,7 @@
 //!
 //! The library demotes a primary after 8 slots without it, with effect 64 slots later. Until then every write waits for
 //! it in vain, and so does a change of the voters, in either mode. One backup therefore fills those slots with empty
-//! entries.
+//! entries, a whole pipeline at a time.
 
 use std::time::Duration;
 
@@ -20,40 +20,52 @@ const SLOTS_MAX: u64 = 4 * 80;
 /// The pause after an attempt that found no primary, as when each voter misses a different link.
 const PAUSE: Duration = Duration::from_secs(30);
 
-/// How many entries may be proposed while no slot is decided.
-const UNDECIDED_MAX: u32 = 100;
-
 /// An attempt to replace the primary.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Takeover {
     first_slot: u64,
-    /// The slot when the last entry was proposed, and how many were proposed at it.
-    last: (u64, u32),
-    next_at: Time,
+    /// The first undecided slot when this voter last tried to start slots.
+    filled_at: Option<u64>,
+    begins: Time,
 }
 
 impl Log {
     /// Whether the primary has left this voter's request unanswered for too long. A dead node's links last for seconds.
     fn is_primary_silent(&mut self, now: Time) -> bool {
         let Some(voting) = self.role.voting_mut() else { return false };
-        voting.unanswered.take_if(|(voter, _)| Some(*voter) != self.progress.primary);
-        let Some((_, since)) = voting.unanswered else { return false };
-        let due = since + voting.group.patience();
-        let is_silent = self.after_large(due) <= now;
-        if !is_silent {
-            self.poll_later(now);
+        voting.unanswered.take_if(|(voter, ..)| Some(*voter) != self.progress.primary);
+        let Some((_, since, slot)) = voting.unanswered else { return false };
+        // Until the others have decided a slot without it, the network may merely be slow.
+        if voting.group.committed() == slot {
+            return false;
         }
-        is_silent
+        let due = voting.group.silent_at(since);
+        if now < due {
+            self.poll_by(now, due);
+        }
+        due <= now
     }
 
-    /// Proposes the next empty entry, if the primary is silent, or is down and this is the first voter that is up.
+    /// An earlier voter is proposing without the primary, so it will take over. Two would contest every slot.
+    pub(super) fn defer_takeover(&mut self, now: Time) {
+        if let Some((_, since, _)) = self.role.voting_mut().and_then(|it| it.unanswered.as_mut()) {
+            *since = now;
+        }
+    }
+
+    pub(crate) fn is_taking_over(&self) -> bool {
+        self.role.voting().is_some_and(|it| it.takeover.is_some())
+    }
+
+    /// Fills slots if the primary is silent, or is down and this is the first voter that is up. Returns whether it did.
     pub(crate) fn take_over(
         &mut self,
         state: &Replicated,
         peers: &Peers,
         standing: &Standing,
         now: Time,
-    ) {
+    ) -> bool {
+        self.refresh_primary();
         let is_silent = self.is_primary_silent(now);
         let (own, ledger) = (state.config().node, &standing.ledger);
         let is_up = |node: &NodeId| *node == own || peers.live(*node).is_some();
@@ -71,34 +83,22 @@ impl Log {
             && self.follows(standing)
             && self.hears_what_it_puts(standing)
             && self.has_quorum(state, peers, standing);
-        let Some(voting) = self.role.voting_mut() else { return };
+        let Some(voting) = self.role.voting_mut() else { return false };
         if !is_due {
-            return voting.takeover = None;
+            voting.takeover = None;
+            return false;
         }
-        let (timing, incarnation) = (voting.group.timing, voting.incarnation);
-        let fresh = Takeover { first_slot: ledger.slot, last: (ledger.slot, 0), next_at: now };
+        let fresh = Takeover { first_slot: ledger.slot, filled_at: None, begins: now };
         let takeover = voting.takeover.get_or_insert(fresh);
         if ledger.slot >= takeover.first_slot + SLOTS_MAX {
-            *takeover = Takeover { next_at: now + PAUSE, ..fresh };
+            *takeover = Takeover { begins: now + PAUSE, ..fresh };
         }
-        let undecided = if takeover.last.0 == ledger.slot { takeover.last.1 } else { 0 };
-        if undecided >= UNDECIDED_MAX {
-            return;
+        if now < takeover.begins || takeover.filled_at.replace(ledger.slot) == Some(ledger.slot) {
+            return false;
         }
-        let is_time = takeover.next_at <= now;
-        if is_time {
-            takeover.last = (ledger.slot, undecided + 1);
-            takeover.next_at = now + timing.slot_interval(Self::link_timing(peers, standing));
-        }
-        let next_at = takeover.next_at;
-        self.poll_by(now, next_at);
-        if is_time {
-            // The inverted incarnation keeps this entry from matching a waiting request.
-            let (by, epoch, rewinds) = (!incarnation, ledger.epoch, ledger.rewinds);
-            self.propose_entry(
-                now,
-                &Entry::Calls { by, number: 0, epoch, calls: Vec::new(), rewinds },
-            );
-        }
+        // The inverted incarnation keeps this entry from matching a waiting request.
+        let (by, epoch, rewinds) = (!voting.incarnation, ledger.epoch, ledger.rewinds);
+        let entry = Entry::Calls { by, number: 0, epoch, calls: Vec::new(), rewinds };
+        voting.group.fill(now, &entry.encode().into())
     }
 }

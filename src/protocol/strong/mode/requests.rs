@@ -417,8 +417,8 @@ pub(crate) fn conclude(
     request: SwitchRequest,
     outcome: Option<Switched>,
 ) -> Option<SwitchRequest> {
-    let is_late =
-        request.deadline + cx.gossip.peers().slack.times(REQUEST_ROUND_TRIPS, cx.now) <= cx.now;
+    let deadline = request.deadline + cx.gossip.peers().slack.times(REQUEST_ROUND_TRIPS, cx.now);
+    let is_late = cx.state.transfers().is_overdue(deadline, cx.now);
     let Some(outcome) = outcome.or(is_late.then_some(Switched::Unknown)) else {
         return Some(request);
     };

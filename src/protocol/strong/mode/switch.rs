@@ -149,7 +149,8 @@ impl Switch {
         let slack = cx.gossip.peers().slack.times(1, cx.now);
         let waited =
             drive.proposed.is_some_and(|at| cx.now.since(at) < Duration::from_secs(1) + 3 * slack);
-        if cx.now.since(drive.began) >= PATIENCE + ROUND_TRIPS_MAX * slack {
+        if cx.state.transfers().is_overdue(drive.began + PATIENCE + ROUND_TRIPS_MAX * slack, cx.now)
+        {
             if !waited {
                 self.propose_end(cx, &Entry::Abort { epoch });
             }

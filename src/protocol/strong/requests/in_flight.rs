@@ -4,22 +4,22 @@
 //! [`Ticket`], so the log applies it once. The first result counts. A write is refused only if every voter that was
 //! asked has refused it, because any other may still commit it.
 
-use std::collections::BTreeMap;
-use std::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
 
 use smallvec::{SmallVec, smallvec};
 
-use super::{Asker, PATIENCE, Shape, writes};
-use crate::protocol::gossip::Peers;
+use super::queue::size;
+use super::{Asker, PATIENCE, RequestContext, Shape, writes};
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::level::LEVEL_0_5;
 use crate::protocol::model::silence::{SILENCE_MIN, Silence};
 use crate::protocol::model::time::Time;
 use crate::protocol::state::Replicated;
+use crate::protocol::transfer::LARGE_BYTES;
 use crate::protocol::wire::compat::Relayed;
 use crate::protocol::wire::ledger::Call;
 use crate::protocol::wire::outcome::Refusal;
-use crate::protocol::wire::ticket::Ticket;
+use crate::protocol::wire::ticket::{Issuer, Ticket};
 
 #[derive(Debug, Default)]
 pub(super) struct InFlight {
@@ -27,7 +27,7 @@ pub(super) struct InFlight {
     requests: BTreeMap<u64, Forwarded>,
     bytes: usize,
     last_number: u64,
-    last_ticket: u64,
+    tickets: Issuer,
     /// The voter that was asked last, and since when it has been silent.
     target: Option<(NodeId, Time)>,
     silence: Silence,
@@ -40,7 +40,8 @@ struct Forwarded {
     writes: bool,
     /// The number of the first request in its message. Requests keep their order only within one message.
     message: u64,
-    deadline: Time,
+    is_large: bool,
+    sent: Time,
     /// The voters that got this request, and the state of each attempt.
     attempts: SmallVec<[(NodeId, Attempt); 1]>,
 }
@@ -60,9 +61,17 @@ impl Forwarded {
     }
 
     /// Whether the request is safe to repeat and `voter` has not had it. Late writes have retries of their own.
-    fn may_go_to(&self, voter: NodeId) -> bool {
+    fn is_new_to(&self, voter: NodeId) -> bool {
         (self.call.ticket.is_some() || !self.writes && !self.call.in_order)
             && self.attempts.iter().all(|(it, _)| *it != voter)
+    }
+
+    /// The same, except for a large request that is still on its way.
+    fn may_go_to(&self, cx: &RequestContext<'_>, voter: NodeId) -> bool {
+        self.is_new_to(voter)
+            && !(self.is_large
+                && self.has(Attempt::Open)
+                && cx.state.transfers().excuses(self.sent, cx.now))
     }
 
     /// Returns false if no reply of this voter is awaited.
@@ -90,6 +99,25 @@ impl InFlight {
         self.target.filter(|_| !self.is_empty()).map(|(voter, _)| voter)
     }
 
+    /// The number of the next message, which is that of its first request.
+    pub(super) fn next_number(&mut self, state: &mut Replicated) -> u64 {
+        if self.last_number == 0 {
+            // A late reply to an earlier run of this node must match no request.
+            self.last_number = state.rng().u64(1..1 << 62);
+        }
+        self.last_number + 1
+    }
+
+    /// Whether any request of this message is unanswered.
+    pub(super) fn has_message(&self, message: u64) -> bool {
+        self.requests.range(message..).next().is_some_and(|(_, it)| it.message == message)
+    }
+
+    /// Restarts the wait for the target.
+    pub(super) fn hear(&mut self, now: Time) {
+        self.target.iter_mut().for_each(|(_, since)| *since = now);
+    }
+
     /// Numbers requests for one message to `voter`.
     pub(super) fn send(
         &mut self,
@@ -98,25 +126,18 @@ impl InFlight {
         voter: NodeId,
         requests: Vec<(Asker, Call)>,
     ) -> Vec<(u64, Call)> {
-        if self.last_number == 0 {
-            // A late reply to an earlier run of this node must match no request.
-            self.last_number = state.rng().u64(1..1 << 62);
-        }
+        let (message, is_large) =
+            (self.next_number(state), requests.iter().map(size).sum::<usize>() > LARGE_BYTES);
         if self.target() != Some(voter) {
             self.target = Some((voter, now));
         }
-        let (config, message) = (state.config(), self.last_number + 1);
-        let mut ticket = Ticket {
-            epoch: state.epoch(),
-            sender: Ticket::sender_of(config.node),
-            incarnation: config.incarnation,
-            number: self.last_ticket,
-            oldest: self
-                .requests
-                .values()
-                .find_map(|it| it.call.ticket)
-                .map_or(self.last_ticket + 1, |it| it.number),
-        };
+        let config = state.config();
+        let sender = (state.epoch(), Ticket::sender_of(config.node), config.incarnation);
+        let mut ticket = self.tickets.issue(
+            sender,
+            is_large,
+            &mut self.requests.values().filter_map(|it| it.call.ticket),
+        );
         let has_tickets = state.level().get() >= LEVEL_0_5 && state.epoch().is_strong();
         let numbered = (message..).zip(requests).map(|(number, (asker, mut call))| {
             let writes = writes(&call);
@@ -124,14 +145,13 @@ impl InFlight {
             let needs_ticket = has_tickets
                 && (writes || call.in_order)
                 && !matches!(asker, Asker::Client(_, Shape::Late));
-            ticket.number += u64::from(needs_ticket);
-            call.ticket = needs_ticket.then_some(ticket);
-            (self.last_number, self.last_ticket) = (number, ticket.number);
+            call.ticket = needs_ticket.then(&mut ticket);
+            self.last_number = number;
             self.bytes += call.operation.len();
-            let (deadline, attempts) = (now + PATIENCE, smallvec![(voter, Attempt::Open)]);
+            let (sent, attempts) = (now, smallvec![(voter, Attempt::Open)]);
             self.requests.insert(
                 number,
-                Forwarded { asker, call: call.clone(), writes, message, deadline, attempts },
+                Forwarded { asker, call: call.clone(), writes, message, is_large, sent, attempts },
             );
             (number, call)
         });
@@ -139,10 +159,10 @@ impl InFlight {
     }
 
     /// When the target counts as silent.
-    pub(super) fn silent_at(&self, peers: &Peers) -> Option<Time> {
+    pub(super) fn silent_at(&self, cx: &RequestContext<'_>) -> Option<Time> {
         let (voter, since) = self.target.filter(|_| !self.is_empty())?;
-        let round_trip = peers.live(voter).map(|link| link.round_trip).unwrap_or_default();
-        Some(since + self.silence.limit(round_trip, self.bytes))
+        let round_trip = cx.peers.live(voter).map(|link| link.round_trip).unwrap_or_default();
+        Some(since + self.silence.limit(round_trip + cx.state.transfers().delay(cx.now)))
     }
 
     /// Whether any request has no voter left that could reply.
@@ -153,21 +173,43 @@ impl InFlight {
     /// Picks the first of `voters` that some request has not been sent to. Returns it, with the messages for it.
     pub(super) fn resend(
         &mut self,
-        now: Time,
+        cx: &RequestContext<'_>,
         voters: &[NodeId],
     ) -> Option<(NodeId, impl Iterator<Item = Vec<(u64, Call)>> + use<>)> {
-        self.target.iter_mut().for_each(|(_, since)| *since = now);
+        self.hear(cx.now);
         let voter = self
             .requests
             .values()
-            .find_map(|it| voters.iter().copied().find(|voter| it.may_go_to(*voter)))?;
-        self.target = Some((voter, now));
+            .find_map(|it| voters.iter().copied().find(|voter| it.may_go_to(cx, *voter)))?;
+        self.target = Some((voter, cx.now));
+        // All open requests of a message go together, or later ones would overtake.
+        let due = self.requests.values().filter(|it| it.may_go_to(cx, voter));
+        let due = BTreeSet::from_iter(due.map(|it| it.message));
         let mut messages = BTreeMap::<_, Vec<_>>::new();
-        for (number, request) in self.requests.iter_mut().filter(|(_, it)| it.may_go_to(voter)) {
+        for (number, request) in self
+            .requests
+            .iter_mut()
+            .filter(|(_, it)| due.contains(&it.message) && it.is_new_to(voter))
+        {
             request.attempts.push((voter, Attempt::Open));
             messages.entry(request.message).or_default().push((*number, request.call.clone()));
         }
         Some((voter, messages.into_values()))
+    }
+
+    /// Ends the attempt at a voter without a quorum, if the request can go to another of `voters`, which may have one.
+    pub(super) fn redirect(
+        &mut self,
+        cx: &RequestContext<'_>,
+        voter: NodeId,
+        number: u64,
+        voters: &[NodeId],
+    ) -> bool {
+        self.requests.get_mut(&number).is_some_and(|it| {
+            !cx.state.transfers().is_overdue(it.sent + PATIENCE / 2, cx.now)
+                && voters.iter().any(|other| it.is_new_to(*other))
+                && it.end_attempt(voter, Attempt::Refused)
+        })
     }
 
     /// Handles a voter's reply. Returns the asker if the reply settles the request.
@@ -188,6 +230,8 @@ impl InFlight {
         let may_apply = request.has(Attempt::Open) || request.writes && request.has(Attempt::Lost);
         let is_settled = match reply {
             Relayed::Executed { .. } => request.attempts.iter().any(|(it, _)| *it == voter),
+            // A voter takes off a ticket that has expired unused.
+            Relayed::Returned(call) if call.ticket != request.call.ticket => was_open,
             _ => was_open && !may_apply,
         };
         if !is_settled {
@@ -196,8 +240,7 @@ impl InFlight {
         if let Some((_, since)) = self.target.as_mut().filter(|(_, since)| *since < now) {
             // A reply from the first voter shows that it was merely slow, so the whole wait counts.
             let was_slow = request.attempts.len() > 1 && request.attempts[0].0 == voter;
-            let silence =
-                if was_slow { (now + PATIENCE).since(request.deadline) } else { now.since(*since) };
+            let silence = if was_slow { now.since(request.sent) } else { now.since(*since) };
             self.silence.observe(silence);
             *since = now;
         }
@@ -210,20 +253,24 @@ impl InFlight {
     }
 
     /// Whether the oldest request has waited [`SILENCE_MIN`] at an earlier voter. `silent_at` watches only the target.
-    pub(super) fn has_left_behind(&self, now: Time) -> bool {
-        let oldest =
-            self.requests.values().next().filter(|it| it.deadline + SILENCE_MIN <= now + PATIENCE);
-        oldest.zip(self.target()).is_some_and(|(it, target)| it.may_go_to(target))
+    pub(super) fn has_left_behind(&self, cx: &RequestContext<'_>) -> bool {
+        let oldest = self.requests.values().next().filter(|it| it.sent + SILENCE_MIN <= cx.now);
+        oldest.zip(self.target()).is_some_and(|(it, target)| it.may_go_to(cx, target))
     }
 
-    /// Removes the stranded and overdue requests. Returns each one's asker, and whether it may have written.
-    pub(super) fn give_up(&mut self, now: Time, slack: Duration) -> Vec<(Asker, bool)> {
-        let hopeless = self
-            .requests
-            .extract_if(.., |_, it| !it.has(Attempt::Open) || it.deadline + slack <= now);
+    /// Removes the stranded and overdue requests. Returns each one's asker, whether it may have written, and its message.
+    pub(super) fn give_up(&mut self, is_overdue: impl Fn(Time) -> bool) -> Vec<(Asker, bool, u64)> {
+        let hopeless =
+            self.requests.extract_if(.., |_, it| !it.has(Attempt::Open) || is_overdue(it.sent));
         hopeless
             .inspect(|(_, it)| self.bytes -= it.call.operation.len())
-            .map(|(_, it)| (it.asker, it.writes))
+            .map(|(_, it)| {
+                (
+                    it.asker,
+                    it.writes && (it.has(Attempt::Open) || it.has(Attempt::Lost)),
+                    it.message,
+                )
+            })
             .collect()
     }
 }

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use super::queue::fitting;
 use super::{
     Asker, Outcome, PATIENCE, ROUND_TRIPS_MAX, Refusal, Relayed, RequestContext, Requests, Waiting,
-    fitting, sizes,
 };
 use crate::protocol::command::task::{Step, Task};
 use crate::protocol::gossip::Peers;
@@ -13,6 +13,7 @@ use crate::protocol::model::id::NodeId;
 use crate::protocol::model::replica_state::ServiceState;
 use crate::protocol::state::Replicated;
 use crate::protocol::strong::log::Log;
+use crate::protocol::transfer::Kind;
 use crate::protocol::wire::ledger::{Call, Voter};
 use crate::protocol::wire::outcome::Failure;
 use crate::protocol::wire::standing::Standing;
@@ -46,6 +47,32 @@ impl Requests {
                 }
             }
         }
+    }
+
+    /// Answers a write whose ticket is of the strong epoch that has just ended. The ledger knows for good whether it was
+    /// applied, even if its first voter is lost. Returns any other call.
+    pub(crate) fn settle_expired(
+        &mut self,
+        cx: &mut RequestContext<'_>,
+        asker: Asker,
+        call: Call,
+    ) -> Option<Call> {
+        let ledger = &cx.standing.ledger;
+        let ended =
+            ledger.opened.as_ref().filter(|it| it.epoch.0.checked_add(1) == Some(ledger.epoch.0));
+        let Some((ticket, ended)) =
+            call.ticket.zip(ended).filter(|(ticket, ended)| ticket.epoch == ended.epoch)
+        else {
+            return Some(call);
+        };
+        match asker {
+            _ if !ended.extension.sessions.is_unused(ticket) => {
+                self.answer(asker, self.replies.recall(ticket), cx.output)
+            }
+            Asker::Peer(..) => self.send_elsewhere(asker, Call { ticket: None, ..call }),
+            _ => self.answer(asker, Outcome::failed(Failure::TicketExpired), cx.output),
+        }
+        None
     }
 
     /// The linked voters, the best one for new requests first.
@@ -95,43 +122,38 @@ impl Requests {
         {
             return false;
         }
-        let returned = std::mem::take(&mut self.returned).into_values();
-        let later = std::mem::take(&mut self.passing);
-        self.passing = returned.chain(later).collect();
+        self.passing.put_back(std::mem::take(&mut self.returned).into_values().collect());
         true
     }
 
-    /// Forwards the queued requests. Messages may be reordered, so one message's overflow waits for its replies.
-    /// Returns the requests to dispatch again.
+    /// Forwards the queued requests. Returns the requests to dispatch again.
     pub(crate) fn pass_on(
         &mut self,
         cx: &mut RequestContext<'_>,
 
         service: ServiceState,
     ) -> Waiting {
-        if !self.take_back(cx) {
-            return Vec::new();
-        }
-        if self.passing.is_empty() || self.passing_left && !self.passed.is_empty() {
+        self.passing.end_run();
+        if !self.take_back(cx) || self.passing.is_empty() {
             return Vec::new();
         }
         let sends_late = cx.standing.has_late_writes && cx.standing.has_log();
         if self.passed.is_empty() && service != ServiceState::Forward && !sends_late {
             // The service state has changed since these requests were queued.
-            self.passing_left = false;
-            return std::mem::take(&mut self.passing);
+            return self.passing.take_all();
         }
         let Some(to) = self.ranked_voters(cx.state, cx.peers, cx.standing, cx.log).first().copied()
         else {
-            let passing = std::mem::take(&mut self.passing);
+            let passing = self.passing.take_all();
             self.refuse_all(passing, Refusal::NoQuorum, cx.output);
             return Vec::new();
         };
-        let rest = self.passing.split_off(fitting(sizes(&self.passing)));
-        self.passing_left = !rest.is_empty();
-        let passing = std::mem::replace(&mut self.passing, rest);
-        let calls = self.passed.send(cx.state, cx.now, to, passing);
-        self.forward(cx, to, calls);
+        let number = self.passed.next_number(cx.state);
+        let mut large = self.passing.take_large(number, |it| self.passed.has_message(it));
+        while let Some(batch) = large.take().or_else(|| self.passing.take_small()) {
+            let calls = self.passed.send(cx.state, cx.now, to, batch);
+            self.forward(cx, to, calls);
+        }
         Vec::new()
     }
 
@@ -149,6 +171,12 @@ impl Requests {
         number: u64,
         outcome: Relayed,
     ) -> bool {
+        if outcome == Relayed::Refused(Refusal::NoQuorum) {
+            let voters = self.ranked_voters(cx.state, cx.peers, cx.standing, cx.log);
+            if self.passed.redirect(cx, peer, number, &voters) {
+                cx.log.poll_now(cx.now);
+            }
+        }
         let asker = self.passed.receive(cx.now, peer, number, &outcome);
         if let Relayed::Executed { written: Some((stamp, _)), .. } = &outcome
             && !cx.state.is_runaway(stamp.lamport)
@@ -206,29 +234,36 @@ impl Requests {
 
     /// Asks another voter if one is silent or lost, and gives up the requests that none has answered in time.
     pub(super) fn fail_over(&mut self, cx: &mut RequestContext<'_>) {
-        let is_silent = self.passed.silent_at(cx.peers).is_some_and(|at| at <= cx.now);
+        if self.passed.is_empty() {
+            return;
+        }
+        if cx.state.transfers().is_receiving(&[Kind::Reply], cx.now) {
+            self.passed.hear(cx.now);
+        }
+        let is_silent = self.passed.silent_at(cx).is_some_and(|at| at <= cx.now);
         let silent = self.passed.target().filter(|_| is_silent);
-        let mut is_due = is_silent || self.passed.has_left_behind(cx.now);
+        let mut is_due = is_silent || self.passed.has_left_behind(cx);
         while std::mem::take(&mut is_due) || self.passed.has_stranded() {
             let mut voters = self.ranked_voters(cx.state, cx.peers, cx.standing, cx.log);
             voters.sort_by_key(|voter| Some(*voter) == silent);
-            let Some((to, messages)) = self.passed.resend(cx.now, &voters) else { break };
+            let Some((to, messages)) = self.passed.resend(cx, &voters) else { break };
             self.refusing.extend(silent.map(|it| (it, cx.now + REFUSING_TIME)));
             messages.for_each(|calls| self.forward(cx, to, calls));
         }
-        if let Some(at) = self.passed.silent_at(cx.peers) {
+        if let Some(at) = self.passed.silent_at(cx) {
             cx.log.poll_by(cx.now, at);
         }
-        let hopeless = self.passed.give_up(cx.now, cx.peers.slack.times(ROUND_TRIPS_MAX, cx.now));
-        if hopeless.iter().any(|(_, writes)| *writes) {
+        let slack = cx.peers.slack.times(ROUND_TRIPS_MAX, cx.now);
+        let hopeless = self
+            .passed
+            .give_up(|sent| cx.state.transfers().is_overdue(sent + PATIENCE + slack, cx.now));
+        for (_, _, message) in hopeless.iter().filter(|(_, writes, _)| *writes) {
             // That write may still be applied, and the requests that were queued behind it must not overtake it.
             let mut behind: Waiting = std::mem::take(&mut self.returned).into_values().collect();
-            if std::mem::take(&mut self.passing_left) {
-                behind.append(&mut self.passing);
-            }
+            behind.extend(self.passing.take_overflow(*message));
             self.refuse_all(behind, Refusal::Busy, cx.output);
         }
-        for (asker, writes) in hopeless {
+        for (asker, writes, _) in hopeless {
             self.answer(
                 asker,
                 Outcome::failed(if writes { Refusal::Unknown } else { Refusal::NoQuorum }),

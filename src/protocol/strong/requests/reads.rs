@@ -100,12 +100,12 @@ impl Requests {
             cx.state.counters_mut().messages_refused += 1;
             return;
         }
+        // The proposer of a slot below the mark may be stuck, so this voter may have to finish it.
+        cx.log.hear_of_slots(cx.standing, mark);
         let question = self.question.as_mut();
         if let Some(question) = question.filter(|question| question.number == number) {
             question.answered.insert(from);
             question.mark = question.mark.max(mark);
-            // The proposer of a slot below the mark may have failed, so this voter may have to finish it.
-            cx.log.hear_of_slots(cx.standing, mark);
             self.settle_question(cx);
         }
     }

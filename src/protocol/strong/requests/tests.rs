@@ -55,3 +55,32 @@ fn requests_go_to_the_voter_whose_handshake_is_complete() {
         assert_eq!(chosen[0], open);
     }
 }
+
+#[test]
+fn a_large_message_goes_to_the_next_voter_whole() {
+    let state = &mut Replicated::empty(Config::new(NodeId(1), Origin(1), 1));
+    state.raise_level(crate::protocol::model::level::LEVEL_MAX);
+    state.begin_epoch(crate::protocol::model::stamp::Epoch(1));
+    let (mut passed, voters) = (in_flight::InFlight::default(), [NodeId(2), NodeId(3)]);
+    let requests = Vec::from([100_000, 10].map(|bytes| (Asker::Nobody, call(bytes))));
+    let sent = passed.send(state, Time::START, voters[0], requests);
+    let small = passed.send(state, Time::START, voters[1], vec![(Asker::Nobody, call(10))]);
+    let [large, small] = [&sent, &small].map(|it| it[0].1.ticket.unwrap());
+    assert!(
+        small.oldest == small.number && small.sender != large.sender,
+        "a session would list the small write"
+    );
+
+    let (peers, standing, log) = (&Peers::default(), &Standing::default(), &mut Log::default());
+    let cx = &RequestContext {
+        state,
+        peers,
+        standing,
+        log,
+        now: Time::START,
+        output: &mut Output::default(),
+    };
+    assert!(passed.redirect(cx, voters[0], sent[1].0, &voters));
+    let (to, messages) = passed.resend(cx, &voters).unwrap();
+    assert!(to == voters[1] && messages.eq([sent]));
+}

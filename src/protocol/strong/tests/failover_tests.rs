@@ -83,3 +83,42 @@ fn a_voter_that_wakes_up_reads_no_key_that_has_expired_meanwhile() {
     let reply = cluster.answer(token);
     assert!(matches!(reply, Reply::Operated { answer: Answer::Nil, .. }), "{reply:?}");
 }
+
+#[test]
+fn a_voter_without_a_quorum_costs_no_error_while_another_has_one() {
+    for position in 0..3 {
+        let (mut cluster, client, mut voters) = cluster();
+        let alone = voters.remove(position);
+        voters.iter().for_each(|it| cluster.set_cut(alone, *it, true));
+        pause(&mut cluster, client, 1..3);
+        cluster.set_cut(voters[0], voters[1], true);
+        let token = cluster.set(client, "k", "v");
+        assert_eq!(cluster.answer(token), Reply::Refused(Refusal::NoQuorum));
+    }
+}
+
+#[test]
+fn a_write_is_applied_once_if_its_voter_is_lost_during_a_switch() {
+    for was_applied in [false, true] {
+        let (mut cluster, client, voters) = cluster();
+        let lost = voters[(client + 1) % 3];
+        let others = Vec::from_iter(voters.into_iter().filter(|it| *it != lost));
+        others.iter().for_each(|it| cluster.set_cut(client, *it, true));
+        cluster.on_words(move |_, to, word| match word {
+            StrongMessage::Forward { .. } if to != lost || !was_applied => Passing::Waits,
+            StrongMessage::Forwarded { .. } => Passing::Lost,
+            _ => Passing::Arrives,
+        });
+        let token = cluster.set(client, "k", "v");
+        cluster.pass(Duration::from_millis(20));
+        others.iter().for_each(|it| cluster.set_cut(client, *it, false));
+        cluster.switch(others[0], crate::protocol::command::operation::Mode::Eventual, &[]);
+        cluster.stop(lost);
+        cluster.let_go();
+        let reply = cluster.answer(token);
+        assert!(
+            matches!(reply, Reply::Written { stamp, .. } if stamp.epoch.is_strong() == was_applied),
+            "{reply:?}"
+        );
+    }
+}

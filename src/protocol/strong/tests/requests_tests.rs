@@ -427,3 +427,24 @@ fn a_large_value_is_sent_once_or_twice_to_each_voter() {
         assert!(times <= 8, "sent {times} times from {at}");
     }
 }
+
+/// A node is ready if a read succeeds.
+#[test]
+fn reads_fail_at_every_member_while_the_log_is_stuck() {
+    for writer in 0..3 {
+        let mut cluster = Cluster::new(4, strong_with::<3>);
+        cluster.converge_after(Duration::from_secs(3));
+        cluster.lose(|_, _, word| matches!(word, StrongMessage::Core { .. }));
+        cluster.set(writer, "k", "1");
+        for _ in 0..2 {
+            (0..4).for_each(|at| _ = cluster.get(at, "k"));
+            cluster.pass(Duration::from_secs(1));
+        }
+        for read in [0, 1, 2, 3].map(|at| cluster.get(at, "k")) {
+            assert_eq!(cluster.answer(read), Reply::Refused(Refusal::NoQuorum));
+        }
+        cluster.let_go();
+        cluster.pass(Duration::from_secs(1));
+        (0..4).for_each(|at| assert_eq!(cluster.value(at, "k").as_deref(), Some("1")));
+    }
+}

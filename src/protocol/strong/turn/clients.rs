@@ -11,6 +11,9 @@ use crate::protocol::wire::outcome::Outcome;
 impl Turn<'_> {
     /// Executes, queues or refuses a request, according to the service state.
     pub(super) fn dispatch(&mut self, asker: Asker, call: Call) {
+        let Some(call) = self.with_requests(|it, cx| it.settle_expired(cx, asker, call)) else {
+            return;
+        };
         let Some(call) = self.requests.admit(self.now, asker, call, self.output) else { return };
         let service = self.service();
         if let Some(call) =

@@ -68,6 +68,7 @@ impl Turn<'_> {
                         self.dispatch(Asker::Peer(peer, number), call);
                     }
                 }
+                self.requests.end_run();
             }
             StrongMessage::Forwarded { outcomes } => {
                 for (number, outcome) in outcomes {

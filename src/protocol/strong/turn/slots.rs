@@ -23,13 +23,14 @@ impl Turn<'_> {
         if self.log.group().is_none() {
             return;
         }
-        self.log.wake(self.state, self.now, self.output);
+        self.log.wake(self.state, self.gossip.peers(), self.standing, self.now, self.output);
         let mut todo = VecDeque::new();
         loop {
             todo.extend(self.log.take_work());
             let Some(done) = todo.pop_front() else {
                 if !self.log.cut(self.gossip.peers(), self.standing, self.now)
                     && !self.with_requests(|requests, cx| requests.hasten_reconfiguration(cx))
+                    && !self.continue_takeover()
                 {
                     return self.with_requests(|requests, cx| requests.settle_question(cx));
                 }
@@ -39,19 +40,19 @@ impl Turn<'_> {
         }
     }
 
+    fn continue_takeover(&mut self) -> bool {
+        self.log.is_taking_over()
+            && self.log.take_over(self.state, self.gossip.peers(), self.standing, self.now)
+    }
+
     pub(super) fn carry_out(&mut self, done: Done, todo: &mut VecDeque<Done>) {
         if self.log.halted().is_some() && !matches!(done, Done::Persist(..) | Done::Send(..)) {
             return;
         }
         match done {
-            Done::Send(packet) => self.log.send(
-                self.state,
-                self.gossip.peers(),
-                self.standing,
-                self.now,
-                packet,
-                self.output,
-            ),
+            Done::Send(packet) => {
+                self.log.send(self.state, self.standing, self.now, packet, self.output)
+            }
             Done::Persist(batch) => {
                 todo.extend(self.log.persist(self.state, self.now, batch, self.output));
             }
@@ -71,7 +72,7 @@ impl Turn<'_> {
 
     pub(super) fn apply_slot(&mut self, slot: u64, entries: Vec<Bytes>) {
         let Some(entries) =
-            self.log.begin_slot(self.state, self.standing, self.now, slot, &entries, self.output)
+            self.log.begin_slot(self.state, self.standing, slot, &entries, self.output)
         else {
             return;
         };
@@ -92,9 +93,9 @@ impl Turn<'_> {
                 let undone = self.applier().apply_calls(by, number, epoch, calls, operations);
                 if !undone.is_empty() {
                     // Requeue the unapplied calls ahead of newer writes.
-                    let later = self.requests.take_writes();
+                    let later = self.requests.begin_requeue();
                     undone.into_iter().for_each(|(asker, call)| self.dispatch(asker, call));
-                    self.requests.put_back_writes(later);
+                    self.requests.end_requeue(later);
                 }
             }
             Entry::Open { .. } => self.apply_open(entry),

@@ -23,6 +23,7 @@ impl Turn<'_> {
         self.step(|_, cx| late::resync_if_needed(cx));
         let entropy = self.view().launched().map(|launch| launch.entropy).unwrap_or_default();
         self.log.begin_voting(self.state, self.gossip.peers(), self.standing, self.now, entropy);
+        self.with_requests(|requests, cx| requests.propose_staged(cx));
         self.advance_log();
         if !self.log.is_replaying(self.standing, self.now) {
             self.gossip.resume_deltas(self.state, self.now, self.output);
@@ -58,7 +59,7 @@ impl Turn<'_> {
         if self.state.is_careless(Careless::GoesOnAlone) {
             self.log.go_on_alone(self.state, self.gossip.peers(), self.standing, self.now);
         }
-        self.log.retime(self.gossip.peers(), self.standing);
+        self.log.retime(self.state, self.gossip.peers(), self.standing, self.now);
         if self.log.owes_sync() || self.requests.waits() {
             self.log.hurry(self.state, self.output);
         }
@@ -94,7 +95,6 @@ impl Turn<'_> {
             self.dispatch(Asker::Nobody, Call::tick(rewound));
         }
 
-        self.log.refresh_primary();
         self.log.take_over(self.state, self.gossip.peers(), self.standing, self.now);
         self.with_requests(|requests, cx| requests.send_forwarded(cx));
         self.advance_log();

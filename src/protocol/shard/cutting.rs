@@ -1,0 +1,53 @@
+//! Chooses the parts of a shard's message that travel as a transfer.
+
+use bytes::Bytes;
+
+use crate::protocol::model::cell::Write;
+use crate::protocol::strong::group::{Purpose, batches_in, entries_in};
+use crate::protocol::transfer::{Cutter, Kind, VALUE_BYTES_MIN};
+use crate::protocol::wire::codec::CHECKSUM_BYTES;
+use crate::protocol::wire::message::{Envelope, Message};
+use crate::protocol::wire::strong_message::StrongMessage;
+
+/// Cuts `frame`, the encoding of `envelope`. Returns `None` if it is sent as it is.
+pub(crate) fn cut<'a>(envelope: &Envelope, frame: &'a Bytes) -> Option<Cutter<'a>> {
+    if !Cutter::suits_entries(frame.len()) {
+        return None;
+    }
+    let cut = |kind, choose: &dyn Fn(&mut Cutter<'a>)| {
+        let mut cutter = Cutter::new(envelope.shard, kind, frame);
+        choose(&mut cutter);
+        cutter.end()
+    };
+    let cells =
+        |kind, writes| cut(kind, &|cutter| values(writes).for_each(|it| cutter.copy_of(it)));
+    let has_values = |writes| frame.len() >= VALUE_BYTES_MIN && values(writes).next().is_some();
+    let body = &frame[CHECKSUM_BYTES..];
+    match &envelope.message {
+        Message::Push { writes, .. } if has_values(writes) => cells(Kind::Push, writes),
+        Message::Delta { chunk, .. } if has_values(&chunk.writes) => {
+            cells(Kind::Delta, &chunk.writes)
+        }
+        Message::Strong(message) => match &**message {
+            StrongMessage::Core { bytes, .. } => {
+                let kind =
+                    if Purpose::of(bytes) == Purpose::Forward { Kind::Request } else { Kind::Log };
+                // The library's message is the last field.
+                let bytes = &frame[frame.len() - bytes.len()..];
+                cut(kind, &|cutter| {
+                    _ = batches_in(bytes, |batch| cutter.batch(batch, entries_in(batch)))
+                })
+            }
+            StrongMessage::Forward { .. } => cut(Kind::Request, &|cutter| cutter.requests(body)),
+            StrongMessage::Forwarded { .. } => cut(Kind::Reply, &|cutter| cutter.replies(body)),
+            StrongMessage::Install(install) => cells(Kind::Delta, &install.chunk.writes),
+            _ => None,
+        },
+        _ => None,
+    }
+}
+
+fn values(writes: &[Write]) -> impl Iterator<Item = &[u8]> {
+    let cells = writes.iter().flat_map(|write| &write.cells);
+    cells.filter_map(|cell| cell.content.value()).filter(|it| it.len() >= VALUE_BYTES_MIN)
+}

@@ -1,0 +1,196 @@
+//! Turns a voter's queued writes into log entries, and tracks them until they are decided.
+
+use bytes::Bytes;
+
+use super::queue::BATCH_BYTES;
+use super::staging::Staging;
+use super::{Asker, PATIENCE, RequestContext, Requests, Waiting};
+use crate::protocol::command::script::SharedCode;
+use crate::protocol::model::time::Time;
+#[cfg(test)]
+use crate::protocol::state::Careless;
+use crate::protocol::strong::group::Refused;
+use crate::protocol::wire::ledger::{Call, CallRef, Entry};
+use crate::protocol::wire::outcome::{Outcome, Refusal};
+
+/// The most entries in flight per voter; further requests are batched. With fewer, a write could miss the next slot.
+/// More would only add messages.
+const ENTRIES_MAX: usize = 16;
+
+/// The limit for large entries: one can travel while the other is decided.
+const LARGE_ENTRIES_MAX: usize = 2;
+
+/// An undecided entry of this voter.
+#[derive(Debug)]
+pub(super) struct Proposed {
+    deadline: Time,
+    bytes: usize,
+    is_large: bool,
+    pub(super) askers: Vec<Asker>,
+}
+
+/// An entry that the log has not seen yet.
+#[derive(Debug)]
+pub(super) struct Draft {
+    incarnation: Option<u64>,
+    entry: Bytes,
+    calls: Vec<Call>,
+}
+
+impl Requests {
+    /// Proposes the queued writes, and starts a query for the queued reads.
+    pub(crate) fn propose(&mut self, cx: &mut RequestContext<'_>) {
+        self.writes.end_run();
+        let large = self.proposed.values().filter(|it| it.is_large).count();
+        let small_max = match self.small_bytes() {
+            ..BATCH_BYTES => cx.log.pipeline_depth(cx.peers, cx.standing).unwrap_or(ENTRIES_MAX),
+            _ => LARGE_ENTRIES_MAX,
+        };
+        if self.proposed.len() - large < small_max
+            && let Some(batch) = self.writes.take_small()
+        {
+            self.propose_batch(cx, batch, false);
+        }
+        if large < LARGE_ENTRIES_MAX
+            && let Some(batch) =
+                self.writes.take_large(self.next_entry, |it| self.proposed.contains_key(&it))
+        {
+            self.propose_batch(cx, batch, true);
+        }
+        #[cfg(test)]
+        if cx.state.is_careless(Careless::ReadsAlone) {
+            let reads = std::mem::take(&mut self.reads);
+            self.answer_reads(cx, reads);
+        }
+        self.ask_marks(cx);
+    }
+
+    /// Fills half of the pipeline with empty entries until a reconfiguration takes effect. Returns whether it added one.
+    pub(crate) fn hasten_reconfiguration(&mut self, cx: &mut RequestContext<'_>) -> bool {
+        let before = self.proposed.len();
+        if cx.log.awaits_reconfiguration(cx.standing)
+            && 2 * (before - self.staged.len())
+                < cx.log.pipeline_depth(cx.peers, cx.standing).unwrap_or(1)
+        {
+            self.propose_batch(cx, Vec::new(), false);
+        }
+        self.proposed.len() > before
+    }
+
+    /// Proposes an empty entry if other voters are ahead and nothing more arrives. The answers bring what is missing.
+    pub(crate) fn catch_up(&mut self, cx: &mut RequestContext<'_>) {
+        if cx.log.is_stuck(cx.peers, cx.standing, cx.now, self.is_answered()) {
+            self.propose_batch(cx, Vec::new(), false);
+        }
+    }
+
+    /// Proposes the staged entries that enough voters have.
+    pub(crate) fn propose_staged(&mut self, cx: &mut RequestContext<'_>) {
+        let ready =
+            self.staged.extract_if(.., |_, (staging, _)| staging.advance(cx, &mut self.stragglers));
+        for (number, (_, draft)) in Vec::from_iter(ready) {
+            self.submit(cx, number, draft);
+        }
+    }
+
+    /// Whether the log has no undecided entry of this voter.
+    pub(crate) fn is_answered(&self) -> bool {
+        self.proposed.len() == self.staged.len()
+    }
+
+    /// Removes a proposed entry, and returns its askers.
+    pub(crate) fn decided(&mut self, number: u64) -> Option<Vec<Asker>> {
+        self.proposed.remove(&number).map(|entry| entry.askers)
+    }
+
+    /// Fails the entries whose deadline `is_late`, and refuses the writes that must not overtake them.
+    pub(super) fn give_up_entries(
+        &mut self,
+        is_late: impl Fn(Time) -> bool,
+        refused: &mut Vec<(Asker, Refusal)>,
+    ) {
+        for (number, entry) in self.proposed.extract_if(.., |_, it| is_late(it.deadline)) {
+            refused.extend(
+                self.writes
+                    .take_overflow(number)
+                    .into_iter()
+                    .map(|(asker, _)| (asker, Refusal::Busy)),
+            );
+            let refusal =
+                self.staged.remove(&number).map_or(Refusal::Unknown, |_| Refusal::NoQuorum);
+            refused.extend(entry.askers.into_iter().map(|asker| (asker, refusal)));
+        }
+    }
+
+    fn small_bytes(&self) -> usize {
+        self.proposed.values().filter(|it| !it.is_large).map(|it| it.bytes).sum()
+    }
+
+    fn propose_batch(&mut self, cx: &mut RequestContext<'_>, batch: Waiting, is_large: bool) {
+        let (askers, calls): (Vec<_>, Vec<_>) = batch.into_iter().unzip();
+        #[cfg(test)]
+        let askers = match cx.state.is_careless(Careless::AnswersEarly) {
+            true => self.answer_early(cx.state, askers, &calls, cx.output),
+            false => askers,
+        };
+        let number = self.next_entry;
+        self.next_entry += 1;
+        let draft = Draft::new(cx, number, calls);
+        let staging =
+            draft.incarnation.and_then(|_| Staging::begin(cx, &draft.entry, self.small_bytes()));
+        let proposed =
+            Proposed { deadline: cx.now + PATIENCE, bytes: draft.entry.len(), is_large, askers };
+        self.proposed.insert(number, proposed);
+        let Some(staging) = staging else { return self.submit(cx, number, draft) };
+        self.staged.insert(number, (staging, draft));
+        self.propose_staged(cx);
+    }
+
+    /// Gives an entry to the log.
+    fn submit(
+        &mut self,
+        cx: &mut RequestContext<'_>,
+        number: u64,
+        Draft { incarnation, entry, calls }: Draft,
+    ) {
+        let result = match incarnation == cx.log.incarnation() {
+            true => cx.log.propose(cx.now, entry),
+            false => Err(Refused::Stopped),
+        };
+        let Err(why) = result else {
+            self.proposed.entry(number).and_modify(|it| it.deadline = cx.now + PATIENCE);
+            return;
+        };
+        let askers = self.decided(number).unwrap_or_default();
+        if why == Refused::Stopped {
+            let requests = askers.into_iter().zip(calls).chain(self.writes.take_overflow(number));
+            return requests.for_each(|(asker, call)| self.send_elsewhere(asker, call));
+        }
+        let refusal = if why == Refused::Busy { Refusal::Busy } else { Refusal::TooLarge };
+        askers
+            .into_iter()
+            .for_each(|asker| self.answer(asker, Outcome::failed(refusal), cx.output));
+        // Another voter may still propose the refused calls, and their overflow must not overtake them.
+        if calls.iter().any(|call| call.ticket.is_some()) {
+            let overflow = self.writes.take_overflow(number);
+            self.refuse_all(overflow, Refusal::Busy, cx.output);
+        }
+    }
+}
+
+impl Draft {
+    fn new(cx: &RequestContext<'_>, number: u64, calls: Vec<Call>) -> Self {
+        let (incarnation, ledger) = (cx.log.incarnation(), &cx.standing.ledger);
+        let calls = cx.log.timed(cx.state, cx.standing, cx.now, calls);
+        let mut code = SharedCode::default();
+        let shortened: Vec<_> = calls.iter().map(|call| code.omit(&call.operation)).collect();
+        let refs = calls.iter().zip(&shortened).map(|(call, shortened)| CallRef {
+            operation: shortened.as_ref().unwrap_or(&call.operation),
+            ..call.into()
+        });
+        let (by, epoch, rewinds) = (incarnation.unwrap_or_default(), ledger.epoch, ledger.rewinds);
+        let entry =
+            Entry::Calls { by, number, epoch, calls: refs.collect(), rewinds }.encode().into();
+        Self { incarnation, entry, calls }
+    }
+}

@@ -1,0 +1,111 @@
+//! Batches requests for log entries or forwarded messages, so that small ones pass large ones.
+//!
+//! A *run* is the requests that one client has submitted together. Only they must keep their order, and batches may be
+//! decided in any order. So a small run is never split. Large runs have a queue of their own, in which the overflow of
+//! a batch waits for that batch's outcome.
+
+use std::collections::VecDeque;
+
+use super::{Asker, Waiting};
+use crate::protocol::transfer::LARGE_BYTES;
+use crate::protocol::wire::ledger::Call;
+
+/// The size limit of a batch: large enough to amortise a sync, small enough not to delay the next one.
+pub(super) const BATCH_BYTES: usize = 1 << 20;
+
+#[derive(Debug, Default)]
+pub(super) struct Queue {
+    /// The run that is being submitted.
+    run: Waiting,
+    /// Batches of small runs, with their sizes.
+    small: VecDeque<(Waiting, usize)>,
+    large: VecDeque<(Asker, Call)>,
+    /// The number of the batch that `large` overflowed.
+    head: Option<u64>,
+}
+
+/// The approximate encoded size of a request.
+pub(super) fn size((_, call): &(Asker, Call)) -> usize {
+    call.operation.len() + if call.ticket.is_some() { 72 } else { 32 }
+}
+
+/// How many leading items fit into one batch; at least 1.
+pub(super) fn fitting(sizes: impl Iterator<Item = usize>) -> usize {
+    let mut bytes = 0;
+    let fit = sizes.take_while(|size| {
+        bytes += size;
+        bytes <= BATCH_BYTES
+    });
+    fit.count().max(1)
+}
+
+impl Queue {
+    pub(super) fn is_empty(&self) -> bool {
+        self.run.is_empty() && self.small.is_empty() && self.large.is_empty()
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.run.len()
+            + self.small.iter().map(|(batch, _)| batch.len()).sum::<usize>()
+            + self.large.len()
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = &(Asker, Call)> {
+        self.small.iter().flat_map(|(batch, _)| batch).chain(&self.large).chain(&self.run)
+    }
+
+    pub(super) fn push(&mut self, request: (Asker, Call)) {
+        self.run.push(request);
+    }
+
+    pub(super) fn end_run(&mut self) {
+        match (self.run.iter().map(size).sum::<usize>(), self.small.back_mut()) {
+            (0, _) => {}
+            (bytes, _) if bytes > LARGE_BYTES => self.large.extend(std::mem::take(&mut self.run)),
+            (bytes, Some((batch, size))) if *size + bytes <= BATCH_BYTES => {
+                batch.append(&mut self.run);
+                *size += bytes;
+            }
+            (bytes, _) => self.small.push_back((std::mem::take(&mut self.run), bytes)),
+        }
+    }
+
+    /// Replaces the run that is being submitted.
+    pub(super) fn swap_run(&mut self, run: Waiting) -> Waiting {
+        std::mem::replace(&mut self.run, run)
+    }
+
+    /// Queues requests that came back without effect, ahead of any overflow of theirs.
+    pub(super) fn put_back(&mut self, requests: Waiting) {
+        requests.into_iter().rev().for_each(|it| self.large.push_front(it));
+    }
+
+    pub(super) fn take_small(&mut self) -> Option<Waiting> {
+        self.small.pop_front().map(|(batch, _)| batch)
+    }
+
+    /// Takes a batch of large runs, which gets `number`, unless the batch before it `is_open`.
+    pub(super) fn take_large(
+        &mut self,
+        number: u64,
+        is_open: impl Fn(u64) -> bool,
+    ) -> Option<Waiting> {
+        if self.large.is_empty() || self.head.is_some_and(is_open) {
+            return None;
+        }
+        let batch = self.large.drain(..fitting(self.large.iter().map(size))).collect();
+        self.head = (!self.large.is_empty()).then_some(number);
+        Some(batch)
+    }
+
+    /// Takes the requests that must not overtake batch `number`.
+    pub(super) fn take_overflow(&mut self, number: u64) -> Waiting {
+        let head = self.head.take_if(|head| *head == number);
+        head.map(|_| std::mem::take(&mut self.large).into()).unwrap_or_default()
+    }
+
+    pub(super) fn take_all(&mut self) -> Waiting {
+        let Self { run, small, large, .. } = std::mem::take(self);
+        large.into_iter().chain(small.into_iter().flat_map(|(batch, _)| batch)).chain(run).collect()
+    }
+}

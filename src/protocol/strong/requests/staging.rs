@@ -1,0 +1,104 @@
+//! Sends a large entry to the voters' memory before it is proposed, so that no slot waits for its bytes.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::RequestContext;
+use crate::protocol::model::id::NodeId;
+use crate::protocol::model::time::Time;
+use crate::protocol::transfer::{Kind, Outline, Receipt, VALUE_BYTES_MIN};
+
+/// The pause before an unconfirmed entry is offered again while nothing moves.
+const RETRY: Duration = Duration::from_secs(1);
+
+/// The voters that had not confirmed an entry when it was proposed. Nobody waits for them until they have.
+pub(super) type Stragglers = BTreeMap<NodeId, Receipt>;
+
+/// An entry on its way to the voters.
+#[derive(Debug)]
+pub(super) struct Staging {
+    outline: Outline,
+    receipts: BTreeMap<NodeId, Receipt>,
+    began: Time,
+    retry_at: Time,
+    /// Once a majority has it: until when the other voters are awaited.
+    ready_at: Option<Time>,
+}
+
+/// The other voters that have a link.
+fn linked_voters(cx: &RequestContext<'_>) -> Vec<NodeId> {
+    cx.standing
+        .ledger
+        .voter_set
+        .values()
+        .copied()
+        .filter(|it| cx.peers.live(*it).is_some())
+        .collect()
+}
+
+impl Staging {
+    /// Returns `None` if the entry fits into the links to a majority, beside `inline_bytes` of undecided entries.
+    pub(super) fn begin(
+        cx: &RequestContext<'_>,
+        entry: &Bytes,
+        inline_bytes: usize,
+    ) -> Option<Self> {
+        if entry.len() < VALUE_BYTES_MIN || !cx.state.uses_transfers() {
+            return None;
+        }
+        let transfers = cx.state.transfers();
+        let fits =
+            |voter: &&NodeId| inline_bytes + entry.len() <= transfers.window_bytes(**voter) / 2;
+        if 1 + linked_voters(cx).iter().filter(fits).count() >= cx.standing.ledger.majority() {
+            return None;
+        }
+        let (outline, receipts) = (transfers.outline(entry)?, BTreeMap::new());
+        Some(Self { outline, receipts, began: cx.now, retry_at: cx.now + RETRY, ready_at: None })
+    }
+
+    /// Offers the entry to the voters that lack it. Returns whether it is time to propose it.
+    ///
+    /// A voter's clients wait while it lacks a decided entry. So after a majority, the others get as long again.
+    pub(super) fn advance(
+        &mut self,
+        cx: &mut RequestContext<'_>,
+        stragglers: &mut Stragglers,
+    ) -> bool {
+        let is_stalled =
+            self.retry_at <= cx.now && !cx.state.transfers().is_sending(Kind::Stage, cx.now);
+        if self.retry_at <= cx.now {
+            self.retry_at = cx.now + RETRY + cx.peers.slack.times(2, cx.now);
+        }
+        let voters = linked_voters(cx);
+        self.receipts.retain(|voter, it| {
+            voters.contains(voter) && (it.is_open() && !is_stalled || it.is_confirmed())
+        });
+        for voter in voters {
+            if !self.receipts.contains_key(&voter)
+                && let Some(receipt) = cx.state.transfers_mut().stage(cx.now, voter, &self.outline)
+            {
+                self.receipts.insert(voter, receipt);
+            }
+        }
+        if 1 + self.receipts.values().filter(|it| it.is_confirmed()).count()
+            < cx.standing.ledger.majority()
+        {
+            return false;
+        }
+        let ready_at = *self.ready_at.get_or_insert(cx.now + cx.now.since(self.began));
+        stragglers.retain(|_, it| it.is_open());
+        if cx.now < ready_at
+            && self
+                .receipts
+                .iter()
+                .any(|(voter, it)| it.is_open() && !stragglers.contains_key(voter))
+        {
+            cx.log.poll_by(cx.now, ready_at);
+            return false;
+        }
+        stragglers.append(&mut self.receipts);
+        true
+    }
+}

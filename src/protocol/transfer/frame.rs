@@ -1,0 +1,101 @@
+//! The wire format of transfers: a mark, then MessagePack.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::cache::Name;
+use crate::msgpack;
+use crate::protocol::model::id::ShardId;
+
+/// Begins a frame. MessagePack never uses the fifth byte, and a routed message has 0 as its fourth.
+const MARK: [u8; 5] = [0, 0, 0, 1, 0xc1];
+
+/// What a message is for, and so who waits while it is in transit.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub(crate) enum Kind {
+    /// A log entry ahead of its votes. The receiver only caches it.
+    Stage,
+    /// A consensus message about a slot.
+    Log,
+    /// Requests for a voter or a replica, or entries for the primary.
+    Request,
+    Reply,
+    Push,
+    /// A chunk of a delta, or a state transfer.
+    Delta,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Frame {
+    /// Lost: so is its message.
+    Offer(Offer),
+    /// Asks for parts, each from an offset on. Repeated after a stall.
+    Want(Vec<(Name, usize)>),
+    /// Lost: the receiver asks again.
+    Piece(Piece),
+    /// Answers `Want` for parts that the sender no longer has. Its messages that name them are lost.
+    Gone(Vec<Name>),
+    /// Frees a part of the window, and may cancel a part. Lost: the mark expires.
+    Ack { mark: u64, unwanted: Option<Name> },
+    /// The receiver has all parts of this offer. Lost: the offer expires.
+    Done(u64),
+    /// The sender's bytes for these shards are moving, so requests that depend on them should not time out.
+    Moving(BTreeSet<ShardId>),
+}
+
+/// A message with some of its parts.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Offer {
+    /// Set if the sender keeps the parts until it gets `Done`.
+    pub(super) id: Option<u64>,
+    /// Set if the sender wants an `Ack`.
+    pub(super) mark: Option<u64>,
+    pub(super) shard: ShardId,
+    pub(super) kind: Kind,
+    pub(super) segments: Vec<Segment>,
+}
+
+#[derive(PartialEq, Debug, Serialize, Deserialize)]
+pub(super) enum Segment {
+    Inline(Bytes),
+    Named(Name),
+    Carried(Name, Bytes),
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Piece {
+    pub(super) name: Name,
+    pub(super) offset: usize,
+    pub(super) mark: Option<u64>,
+    pub(super) bytes: Bytes,
+}
+
+/// Whether a received frame belongs to a transfer.
+pub(crate) fn is_frame(frame: &[u8]) -> bool {
+    frame.starts_with(&MARK)
+}
+
+impl Frame {
+    pub(super) fn encode(&self) -> Bytes {
+        let mut bytes = Vec::with_capacity(256);
+        bytes.extend(MARK);
+        msgpack::append(&mut bytes, self);
+        bytes.into()
+    }
+
+    pub(super) fn decode(frame: &[u8]) -> Result<Self, rmp_serde::decode::Error> {
+        msgpack::decode(frame.strip_prefix(&MARK).unwrap_or_default())
+    }
+}
+
+impl Segment {
+    /// Its length in the restored message.
+    pub(super) fn bytes(&self) -> usize {
+        match self {
+            Self::Inline(bytes) => bytes.len(),
+            Self::Named(name) | Self::Carried(name, _) => name.bytes,
+        }
+    }
+}

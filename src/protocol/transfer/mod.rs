@@ -1,0 +1,208 @@
+//! Moves large values between nodes: once per receiver, and without delaying small messages. Wire level 25.
+//!
+//! A node has one [`Transfers`] for all of its shards, between the encoded messages and the links.
+//!
+//! 1. The sender cuts a message into an [`Outline`]: small inline segments, and *parts*, which are named by their hash.
+//! 2. It *offers* the outline. A part goes along if the peer is not known to have it and the link's window has room.
+//! 3. The receiver parks the message, and asks one peer for each part that it lacks, however many messages name it.
+//! 4. That peer sends the part in *pieces*, within the window.
+//! 5. The receiver restores the exact bytes. To the rest of the protocol, all this is only delay or loss.
+//!
+//! - `outline`, `frame`: cutting messages, and the wire format.
+//! - `cache`: the parts that this node has.
+//! - `sending`, `window`: offers, pieces and flow control on one link.
+//! - `receiving`: parked messages, and the parts that they wait for.
+//! - `view`: what one shard asks about its transfers.
+
+mod cache;
+mod frame;
+mod outline;
+mod receiving;
+mod sending;
+#[cfg(test)]
+mod tests;
+mod view;
+mod window;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use crate::lock::Mutex;
+use crate::protocol::model::id::{NodeId, ShardId};
+use crate::protocol::model::time::Time;
+use crate::protocol::wire::boundary::Lane;
+use crate::protocol::wire::message::RoundId;
+use cache::{Cache, Name, Part};
+use frame::Frame;
+pub(crate) use frame::{Kind, is_frame};
+pub(crate) use outline::{Cutter, LARGE_BYTES, Outline, VALUE_BYTES_MIN};
+pub(crate) use receiving::Arrived;
+use receiving::Receiving;
+pub(crate) use sending::Receipt;
+use sending::Sending;
+pub(crate) use view::ShardTransfers;
+
+/// The interval of [`Transfers::tick`].
+pub(crate) const TICK: Duration = Duration::from_millis(500);
+
+/// The long-lived stream of pieces. Votes and pushes go ahead of it.
+pub(crate) const PIECES: RoundId = RoundId(u64::MAX - 16);
+
+/// A transfer has stalled after this time without a piece, plus 4 round trips.
+const STALL: Duration = Duration::from_secs(1);
+
+/// The longest that anything waits for a transfer: a full request queue takes over 3 minutes at 20 Mbit/s.
+const WAIT_MAX: Duration = Duration::from_secs(300);
+
+/// A node's transfers in both directions. Clones share their state.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Transfers(Arc<Mutex<State>>);
+
+/// A frame to send.
+#[derive(Debug)]
+pub(crate) struct Packet {
+    pub(crate) to: NodeId,
+    pub(crate) lane: Lane,
+    pub(crate) bytes: Bytes,
+}
+
+/// What the caller carries out, in this order.
+#[derive(Debug, Default)]
+pub(crate) struct Actions {
+    pub(crate) send: Vec<Packet>,
+    pub(crate) arrived: Vec<Arrived>,
+    /// A shard to wake, because a peer has confirmed its staged entry.
+    pub(crate) wake: Option<ShardId>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    cache: Cache,
+    links: BTreeMap<NodeId, Sending>,
+    receiving: Receiving,
+    /// When each shard's bytes last moved, here or at a peer.
+    moved: BTreeMap<ShardId, Time>,
+    /// When this node last sent or received a piece, or met a queue.
+    busy_at: Option<Time>,
+}
+
+impl Transfers {
+    /// Notes a link, or its new round trip without queues.
+    pub(crate) fn link_up(&self, peer: NodeId, round_trip: Duration) {
+        self.0.lock().links.entry(peer).or_default().set_round_trip(round_trip);
+    }
+
+    /// Drops the messages to and from a peer.
+    pub(crate) fn link_down(&self, peer: NodeId) {
+        let mut state = self.0.lock();
+        state.links.remove(&peer);
+        state.receiving.link_down(peer);
+    }
+
+    /// Names the parts of a message. Hashing happens outside the lock, and once for a part that is cached.
+    pub(crate) fn outline(&self, cutter: Cutter<'_>) -> Outline {
+        cutter.finish(|bytes, own| {
+            let probe = Name::probe(bytes);
+            let known = self.0.lock().cache.candidate(probe);
+            known.filter(|it| it.bytes == bytes).unwrap_or_else(|| Part::new(probe, own()))
+        })
+    }
+
+    /// The frame that offers a message to `to`, or `None` if too much waits for that peer.
+    pub(crate) fn offer(
+        &self,
+        now: Time,
+        to: NodeId,
+        outline: &Outline,
+    ) -> Option<(Bytes, Receipt)> {
+        let (frame, receipt) = {
+            let State { cache, links, .. } = &mut *self.0.lock();
+            links.entry(to).or_default().offer(now, to, outline, cache)?
+        };
+        Some((frame.encode(), receipt))
+    }
+
+    /// Handles a frame for which [`is_frame`] holds.
+    pub(crate) fn receive(
+        &self,
+        now: Time,
+        from: NodeId,
+        frame: &[u8],
+    ) -> Result<Actions, rmp_serde::decode::Error> {
+        let (frame, mut actions) = (Frame::decode(frame)?, Actions::default());
+        let State { cache, links, receiving, moved, busy_at } = &mut *self.0.lock();
+        let link = links.entry(from).or_default();
+        match frame {
+            Frame::Offer(offer) => {
+                receiving.offer(now, (from, link.stall()), offer, cache, &mut actions)
+            }
+            Frame::Piece(piece) => {
+                *busy_at = Some(now);
+                receiving.piece(now, from, piece, cache, &mut actions);
+            }
+            Frame::Gone(names) => receiving.gone(now, from, &names, &mut actions),
+            Frame::Want(parts) => {
+                let gone = link.want(now, parts, cache);
+                if !gone.is_empty() {
+                    actions.say(from, &Frame::Gone(gone));
+                }
+            }
+            Frame::Ack { mark, unwanted } => {
+                if link.acknowledge(now, mark, unwanted) {
+                    *busy_at = Some(now);
+                }
+            }
+            Frame::Done(offer) => actions.wake = link.confirm(offer),
+            Frame::Moving(shards) => moved.extend(shards.into_iter().map(|shard| (shard, now))),
+        }
+        while let Some(piece) = link.next_piece(now) {
+            let lane = Lane::Exchange { round: PIECES, last: false };
+            actions.send.push(Packet { to: from, lane, bytes: Frame::Piece(piece).encode() });
+            *busy_at = Some(now);
+        }
+        Ok(actions)
+    }
+
+    /// Retries stalled transfers, frees memory, and tells all peers which shards wait for this node's bytes.
+    pub(crate) fn tick(&self, now: Time) -> Vec<Packet> {
+        let State { cache, links, receiving, moved, .. } = &mut *self.0.lock();
+        let mut actions = Actions::default();
+        receiving.tick(now, &mut actions);
+        links.values_mut().for_each(|link| link.tick(now));
+        cache.sweep(now);
+        let sent = || links.values().flat_map(|link| link.moving(now));
+        // The first tick is silent, so a short transfer costs no broadcast.
+        let has_lasted =
+            |shard: &ShardId| moved.get(shard).is_some_and(|at| now.since(*at) <= 3 * TICK);
+        let awaited = sent().filter(|(shard, kind)| *kind != Kind::Push && has_lasted(shard));
+        let awaited = BTreeSet::from_iter(awaited.map(|(shard, _)| shard));
+        if !awaited.is_empty() {
+            let frame = Frame::Moving(awaited);
+            links.keys().for_each(|peer| actions.say(*peer, &frame));
+        }
+        moved.extend(sent().chain(receiving.moving(now)).map(|(shard, _)| (shard, now)));
+        actions.send
+    }
+
+    /// Whether a peer may still ask for parts of a message.
+    pub(crate) fn has_offers(&self) -> bool {
+        self.0.lock().links.values().any(Sending::has_offers)
+    }
+
+    /// Whether [`Self::tick`] has nothing to do.
+    #[cfg(any(test, feature = "cli"))]
+    pub(crate) fn is_idle(&self) -> bool {
+        let state = self.0.lock();
+        state.cache.is_empty() && state.receiving.is_empty()
+    }
+}
+
+impl Actions {
+    /// Sends a control frame, ahead of bulk data.
+    fn say(&mut self, to: NodeId, frame: &Frame) {
+        self.send.push(Packet { to, lane: Lane::Vote, bytes: frame.encode() });
+    }
+}

@@ -1,0 +1,188 @@
+//! Cuts an encoded message into inline segments and parts.
+//!
+//! Any cut is correct, as the receiver only joins the segments. A good one makes a client's value the same part in a
+//! request, a log entry, a push, a delta and a reply.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use memchr::memmem;
+use rmp::Marker;
+
+use super::cache::Part;
+use super::frame::Kind;
+use crate::protocol::command::operation::Operation;
+use crate::protocol::model::id::ShardId;
+use crate::protocol::wire::boundary::Lane;
+
+/// A value of this size is a part of its own. It takes 3 ms at 20 Mbit/s.
+pub(crate) const VALUE_BYTES_MIN: usize = 8 << 10;
+
+/// A request or message above this size is *large*: others must not wait behind it.
+pub(crate) const LARGE_BYTES: usize = 64 << 10;
+
+/// The smallest part of a log entry. Below it, a name would save no packet.
+const ENTRY_BYTES_MIN: usize = 768;
+
+/// A message with named parts.
+#[derive(Debug)]
+pub(crate) struct Outline {
+    pub(super) shard: ShardId,
+    pub(super) kind: Kind,
+    pub(super) bytes: usize,
+    /// Each part after the inline bytes that precede it.
+    pub(super) parts: Vec<(Bytes, Arc<Part>)>,
+    pub(super) tail: Bytes,
+}
+
+/// Chooses the parts of a message, from front to back. Slices must lie within the message unless stated otherwise.
+pub(crate) struct Cutter<'a> {
+    shard: ShardId,
+    kind: Kind,
+    message: &'a Bytes,
+    parts: Vec<Range<usize>>,
+    /// Everything before this offset is cut.
+    done: usize,
+}
+
+impl Outline {
+    /// The lane of its offer. Gossip keeps that of the `whole` message, whose stream it may end.
+    pub(crate) fn lane(&self, whole: Lane) -> Lane {
+        if matches!(self.kind, Kind::Push | Kind::Delta) { whole } else { Lane::Vote }
+    }
+}
+
+impl<'a> Cutter<'a> {
+    pub(crate) fn new(shard: ShardId, kind: Kind, message: &'a Bytes) -> Self {
+        Self { shard, kind, message, parts: Vec::new(), done: 0 }
+    }
+
+    /// Whether a consensus message of this size can have parts.
+    pub(crate) fn suits_entries(bytes: usize) -> bool {
+        bytes >= ENTRY_BYTES_MIN
+    }
+
+    /// Cuts a slot's batch. A run of small entries is one part.
+    pub(crate) fn batch<'b>(&mut self, batch: &'b [u8], entries: impl Iterator<Item = &'b [u8]>) {
+        if batch.len() >= ENTRY_BYTES_MIN {
+            let start = self.offset(batch);
+            self.cut(start, LARGE_BYTES);
+            entries.for_each(|entry| self.entry(entry));
+            self.cut(start + batch.len(), ENTRY_BYTES_MIN);
+        }
+    }
+
+    /// Cuts a log entry, in the same way wherever it appears.
+    pub(super) fn entry(&mut self, entry: &[u8]) {
+        if entry.len() >= ENTRY_BYTES_MIN {
+            let start = self.offset(entry);
+            self.cut(start, ENTRY_BYTES_MIN);
+            arguments(entry).for_each(|value| self.value(value, ENTRY_BYTES_MIN));
+            self.cut(start + entry.len(), ENTRY_BYTES_MIN);
+        }
+    }
+
+    /// Cuts MessagePack that holds encoded operations.
+    pub(crate) fn requests(&mut self, bytes: &[u8]) {
+        arguments(bytes).for_each(|value| self.value(value, LARGE_BYTES));
+    }
+
+    /// Cuts MessagePack that holds answers.
+    pub(crate) fn replies(&mut self, bytes: &[u8]) {
+        strings(bytes).for_each(|value| self.value(value, LARGE_BYTES));
+    }
+
+    /// Cuts out the next copy of `value`, which lies outside the message.
+    pub(crate) fn copy_of(&mut self, value: &[u8]) {
+        let rest = &self.message[self.done..];
+        let guess = memmem::find(rest, &value[..value.len().min(32)]);
+        let found =
+            guess.filter(|at| rest[*at..].starts_with(value)).or_else(|| memmem::find(rest, value));
+        if let Some(at) = found {
+            self.value(&rest[at..at + value.len()], LARGE_BYTES);
+        }
+    }
+
+    /// Cuts the rest. Returns `None` if the message has no parts, and is sent as it is.
+    pub(crate) fn end(mut self) -> Option<Self> {
+        self.cut(self.message.len(), LARGE_BYTES);
+        (!self.parts.is_empty()).then_some(self)
+    }
+
+    /// `name` gets each part, and a way to own its bytes.
+    pub(super) fn finish(self, name: impl Fn(&[u8], &dyn Fn() -> Bytes) -> Arc<Part>) -> Outline {
+        let (Self { shard, kind, message, .. }, mut done) = (&self, 0);
+        let parts = Vec::from_iter(self.parts.iter().map(|range| {
+            let bytes = &message[range.clone()];
+            // A slice would keep the whole message in memory.
+            let own = || match bytes.len() > message.len() / 8 * 7 {
+                true => message.slice_ref(bytes),
+                false => Bytes::copy_from_slice(bytes),
+            };
+            (message.slice(std::mem::replace(&mut done, range.end)..range.start), name(bytes, &own))
+        }));
+        Outline {
+            shard: *shard,
+            kind: *kind,
+            bytes: message.len(),
+            parts,
+            tail: message.slice(done..),
+        }
+    }
+
+    fn value(&mut self, value: &[u8], gap_bytes_min: usize) {
+        let start = self.offset(value);
+        self.cut(start, gap_bytes_min);
+        self.cut(start + value.len(), 1);
+    }
+
+    /// Makes the bytes up to `end` a part, if there are enough.
+    fn cut(&mut self, end: usize, bytes_min: usize) {
+        let range = std::mem::replace(&mut self.done, end)..end;
+        self.parts.extend((range.len() >= bytes_min).then_some(range));
+    }
+
+    fn offset(&self, slice: &[u8]) -> usize {
+        slice.as_ptr().addr() - self.message.as_ptr().addr()
+    }
+}
+
+/// The large arguments of the operations in MessagePack.
+fn arguments(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
+    strings(bytes).flat_map(|operation| {
+        let plain = Operation::plain_set(operation).map(|(_, value)| value);
+        plain.into_iter().chain(strings(if plain.is_some() { &[] } else { operation }))
+    })
+}
+
+/// The large strings in MessagePack, at any depth.
+fn strings(mut bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
+    std::iter::from_fn(move || {
+        while bytes.len() >= VALUE_BYTES_MIN {
+            let (head, has_body) = match Marker::from_u8(*bytes.split_off_first()?) {
+                Marker::Bin8 | Marker::Str8 => (1, true),
+                Marker::Bin16 | Marker::Str16 => (2, true),
+                Marker::Bin32 | Marker::Str32 => (4, true),
+                Marker::FixStr(length) => (length.into(), false),
+                Marker::U8 | Marker::I8 => (1, false),
+                Marker::U16 | Marker::I16 | Marker::Array16 | Marker::Map16 => (2, false),
+                Marker::U32 | Marker::I32 | Marker::F32 | Marker::Array32 | Marker::Map32 => {
+                    (4, false)
+                }
+                Marker::U64 | Marker::I64 | Marker::F64 => (8, false),
+                _ => (0, false),
+            };
+            let head = bytes.split_off(..head)?;
+            if has_body {
+                let body = bytes.split_off(
+                    ..head.iter().fold(0, |length, byte| length << 8 | usize::from(*byte)),
+                )?;
+                if body.len() >= VALUE_BYTES_MIN {
+                    return Some(body);
+                }
+            }
+        }
+        None
+    })
+}

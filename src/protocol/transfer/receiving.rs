@@ -1,0 +1,293 @@
+//! The receiving side: messages that are parked until their parts have arrived.
+//!
+//! Each missing part is fetched from one of the peers whose messages name it. If that peer stalls or is lost, the next
+//! one continues at the same offset.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::cache::{Cache, Name, Part, lifetime};
+use super::frame::{Frame, Kind, Offer, Piece, Segment};
+use super::sending::{CLIENT_BYTES_MAX, OFFERS_MAX};
+use super::{Actions, WAIT_MAX};
+use crate::protocol::model::id::{NodeId, ShardId};
+use crate::protocol::model::time::Time;
+
+/// The longest message: the largest value, with room to spare.
+const MESSAGE_BYTES_MAX: usize = 72 << 20;
+
+/// The most bytes that parked messages hold or have asked for, not counting parts that they share.
+const PARKED_BYTES_MAX: usize = 2 * CLIENT_BYTES_MAX;
+
+/// A complete message.
+#[derive(Debug)]
+pub(crate) struct Arrived {
+    pub(crate) from: NodeId,
+    pub(crate) kind: Kind,
+    segments: Vec<Bytes>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Receiving {
+    /// In the order of their arrival.
+    parked: BTreeMap<u64, Parked>,
+    parked_bytes: usize,
+    last_key: u64,
+    fetches: BTreeMap<Name, Fetch>,
+    /// When each peer last sent a piece.
+    heard: BTreeMap<NodeId, Time>,
+}
+
+#[derive(Debug)]
+struct Parked {
+    from: NodeId,
+    /// The silence after which its sender has stalled.
+    stall: Duration,
+    lifetime: Duration,
+    since: Time,
+    /// Its share of `parked_bytes`.
+    bytes: usize,
+    offer: Offer,
+    parts: BTreeMap<Name, Arc<Part>>,
+    missing: BTreeSet<Name>,
+}
+
+#[derive(Debug)]
+struct Fetch {
+    bytes: Vec<u8>,
+    source: NodeId,
+    began: Time,
+    /// When it was last asked for, or got a piece.
+    asked: Time,
+    /// The keys of the parked messages that name it.
+    waiters: BTreeSet<u64>,
+}
+
+impl Arrived {
+    pub(crate) fn bytes(&self) -> usize {
+        self.segments.iter().map(Bytes::len).sum()
+    }
+
+    /// The bytes that the sender had encoded.
+    pub(crate) fn restore(self) -> Vec<u8> {
+        self.segments.concat()
+    }
+}
+
+impl Parked {
+    fn add(&mut self, now: Time, part: &Arc<Part>, cache: &mut Cache) {
+        let cached = cache.keep(now, part, self.lifetime);
+        cached.share_with(self.from);
+        cached.is_staged |= self.offer.kind == Kind::Stage;
+        self.parts.insert(part.name, Arc::clone(&cached.part));
+        self.missing.remove(&part.name);
+    }
+
+    fn confirm(&self, actions: &mut Actions) {
+        self.offer.id.into_iter().for_each(|id| actions.say(self.from, &Frame::Done(id)));
+    }
+
+    fn deliver(self, actions: &mut Actions) {
+        self.confirm(actions);
+        let Self { from, offer: Offer { kind, segments, .. }, parts, .. } = self;
+        let restore = |segment| match segment {
+            Segment::Inline(bytes) => Some(bytes),
+            Segment::Named(name) | Segment::Carried(name, _) => {
+                Some(parts.get(&name)?.bytes.clone())
+            }
+        };
+        if kind != Kind::Stage
+            && let Some(segments) = segments.into_iter().map(restore).collect()
+        {
+            actions.arrived.push(Arrived { from, kind, segments });
+        }
+    }
+}
+
+impl Receiving {
+    #[cfg(any(test, feature = "cli"))]
+    pub(super) fn is_empty(&self) -> bool {
+        self.parked.is_empty()
+    }
+
+    pub(super) fn offer(
+        &mut self,
+        now: Time,
+        (from, stall): (NodeId, Duration),
+        mut offer: Offer,
+        cache: &mut Cache,
+        actions: &mut Actions,
+    ) {
+        if let Some(mark) = offer.mark {
+            actions.say(from, &Frame::Ack { mark, unwanted: None });
+        }
+        let length = offer.segments.iter().map(Segment::bytes).fold(0, usize::saturating_add);
+        if length > MESSAGE_BYTES_MAX {
+            return;
+        }
+        let (mut present, mut missing, mut bytes) = (Vec::new(), BTreeSet::new(), 0);
+        for segment in &mut offer.segments {
+            let (name, part) = match segment {
+                Segment::Inline(inline) => {
+                    bytes += inline.len();
+                    continue;
+                }
+                Segment::Named(name) => (*name, cache.get(*name)),
+                Segment::Carried(name, carried) => {
+                    (*name, Part::received(*name, std::mem::take(carried)))
+                }
+            };
+            *segment = Segment::Named(name);
+            missing.insert(name);
+            present.extend(part);
+        }
+        let (lifetime, parts) = (lifetime(length, stall), BTreeMap::new());
+        let mut parked = Parked { from, stall, lifetime, since: now, bytes, offer, parts, missing };
+        for part in present {
+            parked.add(now, &part, cache);
+            self.complete(now, &part, cache, actions);
+        }
+        match parked.missing.is_empty() {
+            true => parked.deliver(actions),
+            false => self.park(now, parked, actions),
+        }
+    }
+
+    fn park(&mut self, now: Time, mut parked: Parked, actions: &mut Actions) {
+        let fetch = parked.missing.last().and_then(|name| self.fetches.get(name));
+        let mut others =
+            fetch.into_iter().flat_map(|it| &it.waiters).filter_map(|key| self.parked.get(key));
+        // A retransmission adds nothing to the copy that waits.
+        if parked.offer.kind == Kind::Log
+            && others.any(|it| it.offer.segments == parked.offer.segments)
+        {
+            return parked.confirm(actions);
+        }
+        if self.parked.len() >= 4 * OFFERS_MAX || self.parked_bytes >= PARKED_BYTES_MAX {
+            return;
+        }
+        self.last_key += 1;
+        let mut wanted = Vec::new();
+        for name in &parked.missing {
+            let fetch = self.fetches.entry(*name).or_insert_with(|| {
+                wanted.push((*name, 0));
+                parked.bytes += name.bytes;
+                let (bytes, waiters) = Default::default();
+                Fetch { bytes, source: parked.from, began: now, asked: now, waiters }
+            });
+            fetch.waiters.insert(self.last_key);
+        }
+        if !wanted.is_empty() {
+            actions.say(parked.from, &Frame::Want(wanted));
+        }
+        self.parked_bytes += parked.bytes;
+        self.parked.insert(self.last_key, parked);
+    }
+
+    pub(super) fn piece(
+        &mut self,
+        now: Time,
+        from: NodeId,
+        piece: Piece,
+        cache: &mut Cache,
+        actions: &mut Actions,
+    ) {
+        let Piece { name, offset, mark, bytes } = piece;
+        let fetch = self.fetches.get_mut(&name);
+        self.heard.insert(from, now);
+        if let Some(mark) = mark {
+            let unwanted = fetch.as_ref().is_none_or(|it| it.source != from).then_some(name);
+            actions.say(from, &Frame::Ack { mark, unwanted });
+        }
+        let Some(fetch) = fetch else { return };
+        let Some(known) = fetch.bytes.len().checked_sub(offset) else {
+            return;
+        };
+        fetch.asked = now;
+        fetch.bytes.reserve_exact(name.bytes - fetch.bytes.len());
+        fetch.bytes.extend_from_slice(bytes.get(known..).unwrap_or_default());
+        if fetch.bytes.len() >= name.bytes {
+            match Part::received(name, std::mem::take(&mut fetch.bytes).into()) {
+                Some(part) => self.complete(now, &part, cache, actions),
+                None => self.gone(now, from, &[name], actions),
+            }
+        }
+    }
+
+    /// Gives a part to the messages that wait for it.
+    fn complete(&mut self, now: Time, part: &Arc<Part>, cache: &mut Cache, actions: &mut Actions) {
+        for key in self.fetches.remove(&part.name).into_iter().flat_map(|it| it.waiters) {
+            let Some(parked) = self.parked.get_mut(&key) else { continue };
+            parked.add(now, part, cache);
+            if parked.missing.is_empty()
+                && let Some(parked) = self.parked.remove(&key)
+            {
+                self.parked_bytes -= parked.bytes;
+                parked.deliver(actions);
+            }
+        }
+    }
+
+    pub(super) fn gone(&mut self, now: Time, from: NodeId, names: &[Name], actions: &mut Actions) {
+        self.drop_where(|it| it.from == from && names.iter().any(|name| it.missing.contains(name)));
+        self.tick(now, actions);
+    }
+
+    pub(super) fn link_down(&mut self, peer: NodeId) {
+        self.heard.remove(&peer);
+        self.drop_where(|it| it.from == peer);
+    }
+
+    fn drop_where(&mut self, is_lost: impl Fn(&Parked) -> bool) {
+        let lost = self.parked.extract_if(.., |_, it| is_lost(it));
+        self.parked_bytes -= lost.map(|(_, it)| it.bytes).sum::<usize>();
+        self.fetches.retain(|_, fetch| {
+            fetch.waiters.retain(|key| self.parked.contains_key(key));
+            !fetch.waiters.is_empty()
+        });
+    }
+
+    /// Asks again for the parts whose source has stalled or is lost, at the next peer that has named them.
+    pub(super) fn tick(&mut self, now: Time, actions: &mut Actions) {
+        self.drop_where(|it| now.since(it.since) >= WAIT_MAX);
+        let mut wanted = BTreeMap::<_, Vec<_>>::new();
+        for (name, fetch) in &mut self.fetches {
+            let waiters = || fetch.waiters.iter().filter_map(|key| self.parked.get(key));
+            let heard = self.heard.get(&fetch.source);
+            let silence = now.since(heard.map_or(fetch.asked, |at| fetch.asked.max(*at)));
+            match waiters().find(|it| it.from == fetch.source && silence < it.stall) {
+                Some(it) if now.since(fetch.asked) < 3 * it.stall => continue,
+                // Its source is sending other parts, but a request or a piece may have been lost.
+                Some(_) => {}
+                None => {
+                    let next = waiters()
+                        .map(|it| it.from)
+                        .min_by_key(|peer| (*peer <= fetch.source, *peer));
+                    fetch.source = next.unwrap_or(fetch.source);
+                }
+            }
+            fetch.asked = now;
+            wanted.entry(fetch.source).or_default().push((fetch.began, *name, fetch.bytes.len()));
+        }
+        for (peer, mut parts) in wanted {
+            parts.sort_unstable();
+            actions.say(
+                peer,
+                &Frame::Want(parts.into_iter().map(|(_, name, offset)| (name, offset)).collect()),
+            );
+        }
+    }
+
+    /// The parked messages whose largest missing part comes from a peer that is sending pieces.
+    pub(super) fn moving(&self, now: Time) -> impl Iterator<Item = (ShardId, Kind)> {
+        self.parked.values().filter_map(move |parked| {
+            let fetch = self.fetches.get(parked.missing.last()?)?;
+            let moved =
+                self.heard.get(&fetch.source).map_or(fetch.began, |at| fetch.began.max(*at));
+            (now.since(moved) < parked.stall).then_some((parked.offer.shard, parked.offer.kind))
+        })
+    }
+}

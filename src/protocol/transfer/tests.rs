@@ -1,0 +1,165 @@
+//! Transfers between nodes without shards.
+
+use std::collections::VecDeque;
+
+use super::frame::Piece;
+use super::*;
+use crate::msgpack;
+use crate::protocol::command::operation::{End, Expiry, Operation};
+
+const SHARD: ShardId = ShardId(0);
+
+/// Three nodes. A frame takes 1 ms, and node 0 gets the messages.
+#[derive(Default)]
+struct Mesh {
+    nodes: [Transfers; 3],
+    now: Time,
+    frames: VecDeque<(usize, usize, Bytes)>,
+    bytes: usize,
+    arrived: Vec<Vec<u8>>,
+}
+
+impl Mesh {
+    fn offer(&mut self, from: usize, message: &Bytes) -> Receipt {
+        let mut cutter = Cutter::new(SHARD, Kind::Reply, message);
+        cutter.replies(message);
+        let outline = self.nodes[from].outline(cutter.end().unwrap());
+        let (frame, receipt) = self.nodes[from].offer(self.now, NodeId(0), &outline).unwrap();
+        self.frames.push_back((from, 0, frame));
+        receipt
+    }
+
+    /// Runs until all memory is free. `fate` gives the frames that arrive in place of one.
+    fn run(&mut self, mut fate: impl FnMut(usize, Bytes) -> Vec<Bytes>) {
+        let deadline = self.now + 2 * WAIT_MAX;
+        while !self.nodes.iter().all(Transfers::is_idle) {
+            while let Some((from, to, frame)) = self.frames.pop_front() {
+                self.now = self.now + Duration::from_millis(1);
+                for frame in fate(from, frame) {
+                    self.bytes += frame.len();
+                    let actions = self.nodes[to]
+                        .receive(self.now, NodeId(from as u128), &frame)
+                        .unwrap_or_default();
+                    self.send(to, actions.send);
+                    self.arrived.extend(actions.arrived.into_iter().map(Arrived::restore));
+                }
+            }
+            self.now = self.now + TICK;
+            (0..3).for_each(|node| self.send(node, self.nodes[node].tick(self.now)));
+            assert!(self.now < deadline, "the transfers do not end");
+        }
+    }
+
+    fn send(&mut self, from: usize, packets: Vec<Packet>) {
+        self.frames.extend(packets.into_iter().map(|it| (from, it.to.0 as usize, it.bytes)));
+    }
+}
+
+fn value(seed: u64, bytes: usize) -> Bytes {
+    let mut value = vec![0; bytes];
+    fastrand::Rng::with_seed(seed).fill(&mut value);
+    value.into()
+}
+
+fn message(number: usize, values: &[Bytes]) -> Bytes {
+    msgpack::encode(&(number, values, "end")).into()
+}
+
+#[test]
+fn a_value_arrives_once_whoever_names_it_also_if_its_source_freezes() {
+    for mut frames_left in [usize::MAX, 20] {
+        let (mut mesh, values) = (Mesh::default(), [value(1, 1_000_000)]);
+        let messages = Vec::from_iter((0..6).map(|number| message(number, &values)));
+        let receipts = Vec::from_iter(
+            messages.iter().zip([1, 2].repeat(3)).map(|(it, from)| mesh.offer(from, it)),
+        );
+        mesh.run(|from, frame| {
+            frames_left = frames_left.saturating_sub(usize::from(from == 1));
+            Vec::from_iter((from != 1 || frames_left > 0).then_some(frame))
+        });
+        assert!(mesh.arrived == messages && receipts.iter().all(Receipt::is_confirmed));
+        assert!(mesh.bytes < 1_020_000, "{} bytes", mesh.bytes);
+    }
+}
+
+#[test]
+fn a_short_value_passes_a_long_one() {
+    let mut mesh = Mesh::default();
+    let [long, short] = [3_000_000, 100_000].map(|bytes| message(0, &[value(1, bytes)]));
+    mesh.offer(1, &long);
+    mesh.offer(1, &short);
+    mesh.run(|_, frame| vec![frame]);
+    assert!(mesh.arrived == [short, long]);
+}
+
+#[test]
+fn an_offered_message_arrives_intact_although_other_frames_are_lost_repeated_or_cut_short() {
+    for seed in 0..40 {
+        let (mut mesh, mut rng) = (Mesh::default(), fastrand::Rng::with_seed(seed));
+        let values =
+            Vec::from_iter((0..5).map(|it| value(it, rng.usize(VALUE_BYTES_MIN..200_000))));
+        let messages = Vec::from_iter(
+            (0..6).map(|number| message(number, &rng.choose_multiple(values.clone(), 2))),
+        );
+        messages.iter().for_each(|it| _ = mesh.offer(rng.usize(1..3), it));
+        mesh.run(|_, frame| match (Frame::decode(&frame).unwrap(), rng.u8(..30)) {
+            (Frame::Offer(_), _) | (_, 3..) => vec![frame],
+            (_, 0) => vec![],
+            (_, 1) => vec![frame.clone(), frame],
+            (_, 2) => vec![frame.slice(..rng.usize(..frame.len()))],
+        });
+        mesh.arrived.sort();
+        assert!(mesh.arrived == messages, "seed {seed}");
+    }
+}
+
+#[test]
+fn a_damaged_part_loses_its_message() {
+    let mut mesh = Mesh::default();
+    mesh.offer(1, &message(0, &[value(1, 200_000)]));
+    mesh.run(|_, frame| match Frame::decode(&frame).unwrap() {
+        Frame::Piece(piece) => {
+            vec![Frame::Piece(Piece { bytes: value(2, piece.bytes.len()), ..piece }).encode()]
+        }
+        _ => vec![frame],
+    });
+    assert!(mesh.arrived.is_empty());
+}
+
+#[test]
+fn a_value_is_the_same_part_in_every_command() {
+    let value = value(1, 20_000);
+    let operations = [
+        Operation::set("key", &value[..], Expiry::None),
+        Operation::push("key".into(), vec!["small".into(), value[..].into()], End::Left),
+    ];
+    for operation in operations {
+        let entry = message(0, &[operation.encode().into()]);
+        let outline = ShardTransfers::new(&Transfers::default(), SHARD).outline(&entry).unwrap();
+        assert!(outline.parts.iter().map(|(_, part)| &part.bytes).eq([&value]));
+    }
+}
+
+#[test]
+fn deadlines_wait_for_moving_bytes_of_their_own_shard_only() {
+    let (node, at) = (Transfers::default(), |seconds| Time::START + Duration::from_secs(seconds));
+    let [ours, other] = [SHARD, ShardId(1)].map(|shard| ShardTransfers::new(&node, shard));
+    node.receive(at(400), NodeId(1), &Frame::Moving([SHARD].into()).encode()).unwrap();
+    assert!(!ours.is_overdue(at(390), at(404)) && other.is_overdue(at(390), at(404)));
+    assert!(ours.is_overdue(at(390), at(405)) && ours.is_overdue(at(100), at(400)));
+}
+
+#[test]
+fn a_lost_request_is_repeated_while_its_source_sends_other_parts() {
+    let mut mesh = Mesh::default();
+    mesh.offer(1, &message(0, &[value(1, 200_000)]));
+    let node = &mesh.nodes[0];
+    let lost = node.receive(mesh.now, NodeId(1), &mesh.frames[0].2).unwrap().send;
+    let other =
+        Frame::Piece(Piece { name: Name::probe(b"xy"), offset: 0, mark: None, bytes: "x".into() });
+    let mut repeated = (1..10).map(|ticks| mesh.now + ticks * TICK).flat_map(|now| {
+        node.receive(now, NodeId(1), &other.encode()).unwrap();
+        node.tick(now)
+    });
+    assert_eq!(repeated.next().unwrap().bytes, lost[0].bytes);
+}

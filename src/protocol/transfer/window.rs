@@ -1,0 +1,110 @@
+//! Bounds the bytes in flight to one peer, so that a vote finds only a short queue.
+//!
+//! QUIC's congestion control fills every queue on the path, and its priorities end at the socket. This window follows
+//! the delay instead: it is what the link delivers in a round trip and [`QUEUE_TIME`], plus a fixed share.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use crate::protocol::model::time::Time;
+
+/// The queue to aim for. It must outlast a busy receiver's pauses, or the link would idle.
+pub(super) const QUEUE_TIME: Duration = Duration::from_millis(20);
+
+/// What each link may add to that queue. Equal shares make links behind one bottleneck converge.
+const SHARE_BYTES: usize = 16 << 10;
+
+const BYTES_MIN: usize = 32 << 10;
+pub(super) const BYTES_FIRST: usize = 64 << 10;
+
+/// Twice QUIC's stream window.
+const BYTES_MAX: usize = 2 << 20;
+
+/// Flow control for one link.
+#[derive(Debug)]
+pub(super) struct Window {
+    /// Without queues.
+    pub(super) round_trip: Duration,
+    bytes: usize,
+    /// The acknowledgements that were requested, oldest first.
+    marks: VecDeque<Mark>,
+    marked_bytes: usize,
+    /// The bytes since the last mark, and when the first of them was sent.
+    unmarked: (usize, Time),
+    last_mark: u64,
+}
+
+#[derive(Debug)]
+struct Mark {
+    id: u64,
+    bytes: usize,
+    sent: Time,
+    /// The bytes in flight when it was sent, its own included.
+    behind: usize,
+}
+
+impl Default for Window {
+    fn default() -> Self {
+        Self {
+            round_trip: Duration::ZERO,
+            bytes: BYTES_FIRST,
+            marks: VecDeque::new(),
+            marked_bytes: 0,
+            unmarked: (0, Time::START),
+            last_mark: 0,
+        }
+    }
+}
+
+impl Window {
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub(super) fn in_flight(&self) -> usize {
+        self.marked_bytes
+    }
+
+    /// Counts sent bytes. Returns a mark for the peer to acknowledge once `mark_bytes` were sent in quick succession.
+    pub(super) fn send(&mut self, now: Time, bytes: usize, mark_bytes: usize) -> Option<u64> {
+        if now.since(self.unmarked.1) > 5 * QUEUE_TIME {
+            self.unmarked = (0, now);
+        }
+        self.unmarked.0 += bytes;
+        if self.unmarked.0 < mark_bytes {
+            return None;
+        }
+        let (bytes, _) = std::mem::replace(&mut self.unmarked, (0, now));
+        self.marked_bytes += bytes;
+        self.last_mark += 1;
+        self.marks.push_back(Mark {
+            id: self.last_mark,
+            bytes,
+            sent: now,
+            behind: self.marked_bytes,
+        });
+        Some(self.last_mark)
+    }
+
+    /// Returns whether the bytes have met a queue.
+    pub(super) fn acknowledge(&mut self, now: Time, id: u64) -> bool {
+        let at = self.marks.iter().position(|mark| mark.id == id);
+        let Some(mark) = at.and_then(|at| self.marks.remove(at)) else { return false };
+        self.marked_bytes -= mark.bytes;
+        let (took, goal) = (now.since(mark.sent), self.round_trip * 3 / 2 + QUEUE_TIME);
+        let fitting =
+            (mark.behind as f32 * goal.div_duration_f32(took).min(2.0)) as usize + SHARE_BYTES;
+        let bytes =
+            if took <= goal { self.bytes.max(fitting) } else { (3 * self.bytes + fitting) / 4 };
+        self.bytes = bytes.clamp(BYTES_MIN, BYTES_MAX);
+        took > goal
+    }
+
+    /// Gives up the acknowledgements that are older than `age`.
+    pub(super) fn expire(&mut self, now: Time, age: Duration) {
+        while let Some(mark) = self.marks.pop_front_if(|mark| now.since(mark.sent) >= age) {
+            self.marked_bytes -= mark.bytes;
+            self.bytes = BYTES_MIN;
+        }
+    }
+}

@@ -1,0 +1,160 @@
+//! Sends and delivers a world's messages. As in the server, large ones travel as transfers.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::{Sent, World, number_of};
+use crate::protocol::boundary::{Lane, Send};
+use crate::protocol::codec;
+use crate::protocol::message::{Envelope, Message};
+use crate::protocol::model::level::LEVEL_0_6;
+use crate::protocol::shard::cutting::cut;
+use crate::protocol::transfer::{Actions, Cutter, Outline, Packet, TICK};
+use crate::sim::happening::{Happening, Incident};
+use crate::sim::network::Sending;
+use crate::sim::plan::{Delivery, id_of};
+use crate::sim::schedule::{Cargo, Due, Parcel, Payload, small};
+
+impl World {
+    /// Gives the messages of a step to the network.
+    pub(super) fn send_all(&mut self, from: usize) {
+        let mut sends = std::mem::take(&mut self.effects.output.send);
+        sends.drain(..).for_each(|send| self.send_replication(from, send));
+        // The memory is kept for the next step.
+        self.effects.output.send = sends;
+        let packets = std::mem::take(&mut self.effects.packets);
+        self.send_packets(from, packets);
+        for (shard, outgoing) in std::mem::take(&mut self.effects.routed) {
+            let (to, frame) = (number_of(outgoing.to), Bytes::from(outgoing.message.encode(shard)));
+            let outline = self.outline(from, outgoing.message.cut(shard, &frame));
+            let offer = outline.and_then(|it| self.offer(from, to, &it));
+            let cargo = offer.unwrap_or_else(|| Cargo::Routed(Arc::new(frame.into())));
+            self.routed.messages += 1;
+            self.routed.bytes += cargo.bytes() as u64;
+            // The server sends these on the stream of votes, too.
+            self.send(from, to, Lane::Vote, cargo);
+        }
+    }
+
+    fn send_replication(&mut self, from: usize, send: Send) {
+        let mut envelope = send.envelope;
+        // The server marks a message with the level of its link.
+        envelope.version = self.setup.level;
+        #[cfg(test)]
+        if let Some(tamper) = &mut self.tamper
+            && let Some(shard) = self.nodes[from].host.as_ref().and_then(|host| host.home())
+            && !tamper(shard, number_of(send.to[0]), &mut envelope)
+        {
+            return;
+        }
+        let (kind, frame) = (envelope.message.kind(), Bytes::from(codec::encode(&envelope)));
+        let outline = self.outline(from, cut(&envelope, &frame));
+        let lane = outline.as_ref().map_or(send.lane, |it| it.lane(send.lane));
+        let payload = Arc::new(Payload::new(envelope, frame, self.plan.encode));
+        for to in send.to.iter().map(|id| number_of(*id)) {
+            let whole = || Some(Cargo::Replication(Arc::clone(&payload)));
+            let Some(cargo) = outline.as_ref().map_or_else(whole, |it| self.offer(from, to, it))
+            else {
+                continue;
+            };
+            self.tally.add(kind, cargo.bytes());
+            let sending = self.send(from, to, lane, cargo);
+            if self.tells {
+                self.sent.push(Sent { to, sending, payload: Arc::clone(&payload) });
+            }
+        }
+    }
+
+    fn outline(&self, node: usize, cutter: Option<Cutter<'_>>) -> Option<Outline> {
+        Some(self.host(node)?.transfers.outline(cutter.filter(|_| self.setup.level >= LEVEL_0_6)?))
+    }
+
+    fn offer(&mut self, from: usize, to: usize, outline: &Outline) -> Option<Cargo> {
+        let transfers = &self.host(from).filter(|_| self.nodes[from].sees[to] != 0)?.transfers;
+        // A node is not told of the links that a large world assumes.
+        transfers.link_up(id_of(to), self.network.round_trip(from, to));
+        Some(Cargo::Transfer(transfers.offer(self.now, id_of(to), outline)?.0))
+    }
+
+    fn send_packets(&mut self, from: usize, packets: Vec<Packet>) {
+        for Packet { to, lane, bytes } in packets {
+            self.tally.add("transfer", bytes.len());
+            self.send(from, number_of(to), lane, Cargo::Transfer(bytes));
+        }
+        if !self.nodes[from].is_ticking && self.host(from).is_some_and(|it| !it.transfers.is_idle())
+        {
+            self.nodes[from].is_ticking = true;
+            self.schedule.push(self.now + TICK, Due::Transfers(small(from)));
+        }
+    }
+
+    pub(super) fn tick_transfers(&mut self, node: usize) {
+        self.nodes[node].is_ticking = false;
+        let host = self.host(node).filter(|_| !self.is_paused(node));
+        self.send_packets(node, host.map(|it| it.transfers.tick(self.now)).unwrap_or_default());
+    }
+
+    fn send(&mut self, from: usize, to: usize, lane: Lane, cargo: Cargo) -> Sending {
+        let (connection, incarnation) = (self.network.connection(from, to), self.incarnation(to));
+        let parcel = Parcel { from: small(from), to: small(to), connection, incarnation, cargo };
+        self.network.send(self.now, parcel, lane, &mut self.schedule)
+    }
+
+    pub(super) fn arrival(&mut self, parcel: Parcel) -> Option<Incident> {
+        let (from, to) = (parcel.from as usize, parcel.to as usize);
+        let same_connection = self.network.connection(from, to) == parcel.connection
+            && self.network.is_connected(from, to);
+        if !self.still_runs(to, parcel.incarnation)
+            || (self.plan.delivery == Delivery::Reliable && !same_connection)
+        {
+            return None;
+        }
+        let incident = match parcel.cargo {
+            Cargo::Transfer(_) if self.is_paused(to) => {
+                self.nodes[to].unread.push(parcel);
+                return None;
+            }
+            Cargo::Transfer(frame) => self.receive_transfer(from, to, &frame)?,
+            Cargo::Routed(frame) => Incident::Routed { from, to, frame },
+            Cargo::Replication(payload) => self.message(
+                from,
+                to,
+                Arc::try_unwrap(payload).map_or_else(|shared| shared.read(), Payload::open),
+            ),
+        };
+        self.unless_paused(incident)
+    }
+
+    /// Returns the first message that the frame completes, and schedules the others.
+    fn receive_transfer(&mut self, from: usize, to: usize, frame: &[u8]) -> Option<Incident> {
+        let host = self.nodes[to].host.as_mut()?;
+        let actions = host.transfers.receive(self.now, id_of(from), frame);
+        let Actions { send, arrived, wake } = actions.expect("what was encoded can be decoded");
+        if let Some(shard) = wake {
+            host.wake_soon(self.now, shard);
+            self.set_wake(to, Some(self.now));
+        }
+        self.send_packets(to, send);
+        let mut first = None;
+        for message in arrived {
+            let (from, frame) = (number_of(message.from), message.restore());
+            let incident = match codec::decode(&frame) {
+                Ok(envelope) => self.message(from, to, envelope),
+                Err(_) => Incident::Routed { from, to, frame: Arc::new(frame) },
+            };
+            match first {
+                None => first = Some(incident),
+                Some(_) => self.schedule.push(self.now, Due::Late(Box::new(incident))),
+            }
+        }
+        first
+    }
+
+    fn message(&mut self, from: usize, to: usize, envelope: Envelope) -> Incident {
+        if let Message::Strong(message) = &envelope.message {
+            self.take_turns(from, to, message);
+        }
+        Happening::Message { from, to, envelope }.into()
+    }
+}
