@@ -14,6 +14,7 @@ mod invite;
 mod mistakes;
 mod operation;
 mod paths;
+mod pictures;
 mod platforms;
 mod readme;
 mod unlinked;
