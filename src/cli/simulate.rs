@@ -14,10 +14,10 @@ use super::Exit;
 use super::compare::runs_bar;
 use crate::lab::parallel;
 use crate::sim::absence::{self, Coverage};
-use crate::sim::partitioned;
 use crate::sim::scenario::{self, NODES_MAX, Scenario};
 use crate::sim::story::Story;
 use crate::sim::trial::{self, Verdict, VerdictJson};
+use crate::sim::{load, partitioned};
 
 /// Simulates a cluster in virtual time, injects faults and checks invariants.
 ///
@@ -60,6 +60,7 @@ enum Chosen {
     Replicated(Scenario),
     Partitioned(partitioned::Scenario),
     Absence,
+    Load(load::Scenario),
 }
 
 /// What was run, for programs.
@@ -91,7 +92,8 @@ fn print(args: &SimulateArgs, out: &mut impl Write) -> io::Result<Exit> {
     let more = partitioned::SCENARIOS
         .iter()
         .map(|it| (it.name, it.about))
-        .chain([(absence::NAME, absence::ABOUT)]);
+        .chain([(absence::NAME, absence::ABOUT)])
+        .chain(load::SCENARIOS.iter().map(|it| (it.name, it.about)));
     if args.list {
         for (name, about) in scenario::all().map(|it| (it.name, it.about)).chain(more) {
             writeln!(out, "{name:<19} {about}")?;
@@ -99,9 +101,11 @@ fn print(args: &SimulateArgs, out: &mut impl Write) -> io::Result<Exit> {
         return Ok(Exit::Ok);
     }
     let name = args.scenario.trim().to_ascii_lowercase();
-    let scenario = match (partitioned::Scenario::named(&name), Scenario::named(&name)) {
+    let other = partitioned::Scenario::named(&name).map(Chosen::Partitioned);
+    let other = other.or_else(|| load::Scenario::named(&name).map(Chosen::Load));
+    let scenario = match (other, Scenario::named(&name)) {
         _ if name == absence::NAME => Chosen::Absence,
-        (Some(scenario), _) => Chosen::Partitioned(scenario),
+        (Some(chosen), _) => chosen,
         (None, Ok(scenario)) => Chosen::Replicated(scenario),
         (None, Err(error)) => {
             let more: Vec<_> = more.map(|(name, _)| name).collect();
@@ -115,6 +119,7 @@ fn print(args: &SimulateArgs, out: &mut impl Write) -> io::Result<Exit> {
         let (verdict, coverage) = match scenario {
             Chosen::Replicated(scenario) => (trial::run(scenario.plan(seed, nodes), trace), None),
             Chosen::Partitioned(scenario) => (scenario.run(seed, nodes, trace), None),
+            Chosen::Load(scenario) => (scenario.run(seed, nodes, trace), None),
             Chosen::Absence => {
                 let (verdict, coverage) = absence::run(seed, nodes, trace);
                 (verdict, Some(coverage))

@@ -88,12 +88,15 @@ fn defects_of_scripts_transactions_and_streams_are_caught() {
     }
 }
 
-/// Nodes negotiate the level of this build, unless the seed holds them at the oldest.
+/// Nodes negotiate the level of this build, unless the seed holds them at an older one.
 #[test]
 fn a_trial_reaches_its_wire_level() {
-    for (scenario, seed, level) in
-        [("log", 1, LEVEL_MAX), ("calm", 1, LEVEL_MAX), ("log", 4, LEVEL_FIRST)]
-    {
+    for (scenario, seed, level) in [
+        ("log", 1, LEVEL_MAX),
+        ("calm", 1, LEVEL_MAX),
+        ("log", 2, super::setup::LEVEL_PREVIOUS),
+        ("log", 4, LEVEL_FIRST),
+    ] {
         let plan = Scenario::named(scenario).expect("it is one").plan(seed, Some(3));
         let mut world = World::with_setup(plan.clone(), Setup::trial(&plan), false);
         while let Some(happening) = world.next(world.faults_end() + plan.detection) {

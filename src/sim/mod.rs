@@ -16,7 +16,8 @@
 //!    and a stream (`streams`). The result is a verdict with the command that replays the run; `story` is its trace.
 //!
 //! An `experiment` runs a world without checkers, to measure how fast writes spread among up to 2,000 nodes.
-//! `absence` compares clusters whose members leave and return with a model of the merge rules. `detection` runs
+//! `absence` compares clusters whose members leave and return with a model of the merge rules, and `load` checks
+//! progress with large values on narrow links; both use `steering`. `detection` runs
 //! failure detectors alone, which the hosts of a world do not have.
 //!
 //! # What must stay true
@@ -47,6 +48,7 @@ mod host;
 mod judged;
 mod kept;
 pub mod linearizable;
+pub mod load;
 mod network;
 pub mod partitioned;
 mod periods;
@@ -58,6 +60,7 @@ pub mod scenario;
 mod schedule;
 mod setup;
 mod sparse;
+mod steering;
 pub mod story;
 mod streams;
 pub mod tally;

@@ -29,7 +29,7 @@ use crate::protocol::wire::outcome::Token;
 const NEVER: Duration = Duration::from_secs(10 * 365 * 86_400);
 
 /// How long the failure detector of real nodes takes to declare a silent peer down, on links without slack.
-const DETECTION: Duration = Duration::from_millis(1_700);
+pub(super) const DETECTION: Duration = Duration::from_millis(1_700);
 
 /// What an [`Experiment`] cannot say.
 pub(crate) struct Extras {

@@ -534,8 +534,14 @@ mod tests {
     fn naming_the_number_of_nodes_changes_nothing_else() {
         for scenario in all() {
             for seed in 0..20 {
-                let drawn = scenario.plan(seed, None);
-                let named = scenario.plan(seed, Some(drawn.nodes));
+                let mut drawn = scenario.plan(seed, None);
+                let mut named = scenario.plan(seed, Some(drawn.nodes));
+                // Formatting their values would take a minute.
+                assert!(
+                    std::mem::take(&mut drawn.acts) == std::mem::take(&mut named.acts),
+                    "{}",
+                    scenario.name
+                );
                 assert_eq!(format!("{drawn:?}"), format!("{named:?}"), "{}", scenario.name);
             }
         }

@@ -8,14 +8,17 @@ use super::plan::Plan;
 use crate::protocol::clock::Clock;
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::cluster::table::Stored;
-use crate::protocol::model::level::{LEVEL_FIRST, LEVEL_MAX};
+use crate::protocol::model::level::{LEVEL_0_5, LEVEL_FIRST, LEVEL_MAX};
 use crate::protocol::operation::Mode;
 use crate::protocol::overlay::Overlay;
 #[cfg(test)]
 use crate::protocol::shard::Careless;
 
-/// One trial in this many holds its nodes at the oldest wire level.
+/// One trial in this many holds its nodes at the oldest wire level, and another at the previous release's.
 const OLD_LEVEL_EVERY: u64 = 4;
+
+/// The level at which a cluster runs while it is upgraded to this build.
+pub(super) const LEVEL_PREVIOUS: u8 = LEVEL_0_5;
 
 /// One trial in this many has the default backlog. The others have none, so that retired members must join.
 const BACKLOG_EVERY: u64 = 3;
@@ -97,7 +100,11 @@ impl Setup {
 
     /// For a run under checkers.
     pub(super) fn trial(plan: &Plan) -> Self {
-        let level = if plan.seed.is_multiple_of(OLD_LEVEL_EVERY) { LEVEL_FIRST } else { LEVEL_MAX };
+        let level = if plan.seed.is_multiple_of(OLD_LEVEL_EVERY) {
+            LEVEL_FIRST
+        } else {
+            recent_level(plan.seed)
+        };
         let backlog_size = (!plan.seed.is_multiple_of(BACKLOG_EVERY)).then_some(0);
         let has_startup = plan.settings.roster;
         Self { level, backlog_size, has_startup, varies_forms: true, ..Self::plain(plan) }
@@ -106,4 +113,9 @@ impl Setup {
     pub(super) fn has(&self, defect: Defect) -> bool {
         self.defect == Some(defect)
     }
+}
+
+/// The wire level of this build, or for some seeds that of the previous release.
+pub(super) fn recent_level(seed: u64) -> u8 {
+    if seed % OLD_LEVEL_EVERY == 2 { LEVEL_PREVIOUS } else { LEVEL_MAX }
 }

@@ -98,6 +98,8 @@ pub struct World {
     /// The replication messages that were sent, and the routed ones.
     tally: Tally,
     pub(super) routed: Count,
+    /// The sender, receiver and size of each frame that a link has taken, if somebody drains this.
+    pub(super) carried: Option<Vec<(usize, usize, usize)>>,
     #[cfg(test)]
     pub(super) tamper: Option<Tamper>,
 }
@@ -152,6 +154,7 @@ impl World {
             sent: Vec::new(),
             tally: Tally::default(),
             routed: Count::default(),
+            carried: None,
             plan,
             setup,
             #[cfg(test)]

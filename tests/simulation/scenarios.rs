@@ -1,21 +1,50 @@
-//! One seed of every scenario, under all checkers. `tests/sweeps` runs the seeds from 1 on.
+//! Every scenario once at each wire level, under all checkers. `tests/sweeps` runs more seeds.
 
-use quorumor::sim::partitioned;
-use quorumor::sim::scenario::{SCENARIOS, STRONG, SWITCHING};
+use quorumor::sim::story::Story;
 use quorumor::sim::trial::{self, Verdict};
+use quorumor::sim::{load, partitioned, scenario};
+
+/// Seeds for the wire level of the first release, of this build, and of the previous release.
+const OLDEST: u64 = 0;
+const CURRENT: u64 = 1;
+const PREVIOUS: u64 = 2;
 
 fn assert_sound(verdicts: impl Iterator<Item = Verdict>) {
-    let sound = verdicts.inspect(|it| assert_eq!(it.fault, None, "{}", it.replay()));
+    let sound = verdicts.inspect(|it| {
+        if let Some(fault) = &it.fault {
+            panic!("{fault}\n{}", it.replay());
+        }
+    });
     assert!(sound.map(|it| it.writes).sum::<usize>() > 100);
 }
 
 #[test]
 fn every_scenario_holds() {
-    let all = SCENARIOS.iter().chain(STRONG).chain(SWITCHING);
-    assert_sound(all.map(|it| trial::run(it.plan(0, None), None)));
+    for seed in [CURRENT, PREVIOUS, OLDEST] {
+        assert_sound(scenario::all().map(|it| trial::run(it.plan(seed, None), None)));
+    }
 }
 
 #[test]
 fn every_partitioned_scenario_holds() {
-    assert_sound(partitioned::SCENARIOS.iter().map(|it| it.run(0, None, None)));
+    for seed in [CURRENT, PREVIOUS] {
+        assert_sound(partitioned::SCENARIOS.iter().map(|it| it.run(seed, None, None)));
+    }
+}
+
+#[test]
+fn every_scenario_with_pictures_holds() {
+    let run = |seed| load::SCENARIOS.iter().map(move |it| it.run(seed, None, None));
+    assert_sound([PREVIOUS, CURRENT].into_iter().flat_map(run));
+}
+
+#[test]
+fn the_seed_chooses_the_wire_level() {
+    for (seed, flag) in [(CURRENT, "--wire-level 25"), (PREVIOUS, "--wire-level 24")] {
+        let mut stories: [Story; 3] = Default::default();
+        trial::run(scenario::SCENARIOS[0].plan(seed, Some(1)), Some(&mut stories[0]));
+        partitioned::SCENARIOS[0].run(seed, Some(1), Some(&mut stories[1]));
+        load::SCENARIOS[0].run(seed, Some(3), Some(&mut stories[2]));
+        assert!(stories.iter().all(|it| it.text().contains(flag)), "seed {seed}");
+    }
 }

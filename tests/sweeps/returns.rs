@@ -48,3 +48,9 @@ fn replay(seed: &str, history: &str) {
 fn a_sum_that_two_laptops_have_folded_is_no_orphan() {
     replay("601058", "a laptop retires all servers, and folds with the other laptop");
 }
+
+#[test]
+#[ignore = "an open fault with shards: a returning node refuses a request after 1.2 s, instead of holding it for 5 s"]
+fn a_node_holds_its_clients_while_it_rejoins_its_shards() {
+    replay("80", "two laptops return past the backlog, with replicas of an old strong epoch");
+}

@@ -8,6 +8,7 @@ use std::ops::ControlFlow;
 
 use quorumor::lab::parallel;
 use quorumor::server::Layout;
+use quorumor::sim::load;
 use quorumor::sim::partitioned::{self, Defect};
 use quorumor::sim::scenario::{SCENARIOS, STRONG, SWITCHING, Scenario};
 use quorumor::sim::story::Story;
@@ -19,8 +20,8 @@ const SEEDS_DEFAULT: u64 = 80;
 /// The same for strong mode, of which there are fewer scenarios.
 const STRONG_SEEDS_DEFAULT: u64 = 150;
 
-/// The same for partitioned clusters, whose runs are longer.
-const PARTITIONED_SEEDS_DEFAULT: u64 = 10;
+/// The same for partitioned clusters and large values, whose runs are longer.
+const LONG_SEEDS_DEFAULT: u64 = 10;
 
 /// How many switches of the mode these seeds make at the least while nodes die, freeze and are cut off.
 const SWITCHES_MIN: usize = 1_000;
@@ -71,12 +72,23 @@ fn every_scenario_of_a_switch_holds_over_many_seeds() {
 /// Placement and routing, through moves, crashes, partitions and switches.
 #[test]
 fn every_partitioned_scenario_holds_over_many_seeds() {
-    let seeds = number_from_environment("QUORUMOR_TEST_SEEDS", PARTITIONED_SEEDS_DEFAULT);
+    let all = partitioned::SCENARIOS;
+    hold_long_runs(all.len(), 100, |kind, seed| all[kind].run(seed, None, None));
+}
+
+/// Progress with large values on narrow links.
+#[test]
+fn every_scenario_with_pictures_holds_over_many_seeds() {
+    let all = load::SCENARIOS;
+    hold_long_runs(all.len(), 20, |kind, seed| all[kind].run(seed, None, None));
+}
+
+/// Runs the seeds of `kinds` scenarios, which must average over `writes_min` writes.
+fn hold_long_runs(kinds: usize, writes_min: u64, run: impl Fn(usize, u64) -> Verdict + Sync) {
+    let seeds = number_from_environment("QUORUMOR_TEST_SEEDS", LONG_SEEDS_DEFAULT);
     let first = number_from_environment("QUORUMOR_TEST_SEED_FIRST", 1);
-    let kinds = partitioned::SCENARIOS.len() as u64;
-    let run = |number: u64| {
-        partitioned::SCENARIOS[(number % kinds) as usize].run(first + number / kinds, None, None)
-    };
+    let kinds = kinds as u64;
+    let run = |number: u64| run((number % kinds) as usize, first + number / kinds);
     let (mut failures, mut writes, mut switches) = (Vec::new(), 0, 0);
     parallel::in_order(seeds * kinds, run, |verdict| {
         failures.extend(verdict.fault.as_ref().map(|it| format!("{it}\n    {}", verdict.replay())));
@@ -84,7 +96,10 @@ fn every_partitioned_scenario_holds_over_many_seeds() {
         ControlFlow::Continue(())
     });
     assert!(failures.is_empty(), "{}", failures.join("\n"));
-    assert!(writes > 100 * seeds * kinds && switches > 0, "{writes} writes, {switches} switches");
+    assert!(
+        writes > writes_min * seeds * kinds && switches > 0,
+        "{writes} writes, {switches} switches"
+    );
 }
 
 #[test]

@@ -1,15 +1,14 @@
 //! A simulated cluster that is driven one command at a time.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::oracle::Oracle;
+use super::command::Action;
+use super::oracle::{Coverage, Oracle};
+use super::progress::{self, Progress, Unserved};
 use super::random::NAME;
-use crate::protocol::boundary::Request;
 use crate::protocol::clock::Clock;
 use crate::protocol::cluster::layout::Layout;
-use crate::protocol::cluster::switching;
 use crate::protocol::config::{
     DELTA_BYTES_MAX_DEFAULT, Durability, RETIRE_AFTER_DEFAULT, VOTERS_DEFAULT,
 };
@@ -17,16 +16,17 @@ use crate::protocol::event::Event;
 use crate::protocol::id::ShardId;
 use crate::protocol::lifecycle::folding::FOLD_INTERVAL;
 use crate::protocol::lifecycle::restore;
+use crate::protocol::model::level::LEVEL_MAX;
 use crate::protocol::operation::Mode;
 use crate::protocol::profile::Link;
 use crate::protocol::record::Append;
 use crate::protocol::shard::Shard;
 use crate::protocol::stamp::Epoch;
 use crate::protocol::store::Cursor;
-use crate::protocol::strong::{Posture, SwitchOrder};
+use crate::protocol::strong::SwitchOrder;
 use crate::protocol::time::{Time, WallTime};
 use crate::protocol::wire::outcome::Token;
-use crate::sim::happening::Happening;
+use crate::sim::happening::{Happening, Incident};
 use crate::sim::plan::{Act, Plan, Settings, StrongSettings, Wires, id_of, wall_at};
 use crate::sim::requests::{Command, Told};
 use crate::sim::setup::Setup;
@@ -62,6 +62,8 @@ pub(super) struct Conditions {
     pub(super) decides_locally: bool,
     /// Whether members retire and fold within seconds, and only 3 vote.
     pub(super) is_hurried: bool,
+    /// `--wire-level`.
+    pub(super) level: u8,
 }
 
 impl Default for Conditions {
@@ -76,6 +78,7 @@ impl Default for Conditions {
             chunk_bytes: DELTA_BYTES_MAX_DEFAULT,
             decides_locally: false,
             is_hurried: false,
+            level: LEVEL_MAX,
         }
     }
 }
@@ -86,6 +89,7 @@ pub(super) struct Lan {
     conditions: Conditions,
     pub(super) places: Vec<u8>,
     pub(super) oracle: Oracle,
+    progress: Progress,
     pub(super) mode: Mode,
     /// The reply to each request, by its token.
     replies: Vec<Option<String>>,
@@ -105,6 +109,7 @@ impl Lan {
             chunk_bytes,
             decides_locally,
             is_hurried,
+            level,
         } = conditions;
         let (retire_after, folds, voters) = match is_hurried {
             true => (8 * SECOND, 2 * SECOND, 3),
@@ -127,6 +132,7 @@ impl Lan {
             layout,
             founders,
             clock,
+            level,
             has_startup: true,
             folds: Some(folds),
             decides_locally,
@@ -140,6 +146,7 @@ impl Lan {
             world,
             conditions,
             oracle: Oracle::default(),
+            progress: Progress::default(),
             mode: Mode::Eventual,
             replies: Vec::new(),
             whole: 0,
@@ -163,6 +170,10 @@ impl Lan {
         Verdict { fault, lasted, tally: *self.world.tally(), ..self.verdict.clone() }
     }
 
+    pub(super) fn coverage(&self) -> Coverage {
+        self.oracle.coverage(self.progress.answered)
+    }
+
     fn fail(&mut self, what: &str) {
         self.oracle.fail(&self.world, None, what);
     }
@@ -178,6 +189,9 @@ impl Lan {
             && !is_done(self)
             && let Some(incident) = self.world.next_incident(end)
         {
+            if let Incident::Plain(Happening::PeerUp { node, peer }) = &incident {
+                self.progress.link(&self.world, *node, *peer);
+            }
             match incident.node() {
                 Some(node) => self.step(node, |world| world.perform_incident(incident)),
                 None => self.world.perform_incident(incident),
@@ -187,7 +201,7 @@ impl Lan {
 
     /// Performs a step at a node, and shows it to the oracle.
     fn step(&mut self, node: usize, perform: impl FnOnce(&mut World)) {
-        let Self { world, oracle, places, verdict, .. } = self;
+        let Self { world, oracle, progress, places, verdict, .. } = self;
         let position = world.frames(node);
         world.begin_step();
         perform(world);
@@ -210,9 +224,14 @@ impl Lan {
                 _ => {}
             }
         }
+        let mut unserved = progress.overdue(world.now());
         for (token, told) in &world.effects.told {
             verdict.writes += usize::from(matches!(told, Told::Answer(_, Some(_))));
             self.replies[token.0 as usize] = Some(oracle.answer(world, *token, told));
+            unserved = unserved.or(progress.answer(world.now(), *token, told));
+        }
+        if let Some(Unserved { key, what }) = unserved {
+            oracle.stall(world, Some(&key), &what);
         }
         let shard = world.shard(node).filter(|_| node < self.whole);
         if shard.is_some_and(|it| !it.store().reader().remains(FIXED.as_bytes())) {
@@ -233,6 +252,9 @@ impl Lan {
 
     pub(super) fn act(&mut self, act: Act) {
         self.note(&format!("{act:?}"));
+        if let Act::Crash(node) | Act::End(node) = act {
+            self.progress.lose(&self.world, &self.places, node);
+        }
         match act {
             Act::Restart(node) | Act::End(node) | Act::Retire { node, .. } => {
                 self.step(node, |world| world.perform(Happening::Act(act)))
@@ -250,15 +272,12 @@ impl Lan {
     pub(super) fn carry(&mut self, nodes: &[usize], place: u8) {
         self.note(&format!("{nodes:?} go to place {place}"));
         self.oracle.observe_keys(&self.world);
-        nodes.iter().for_each(|node| self.places[*node] = place);
-        for one in 0..self.places.len() {
-            for other in 0..one {
-                let is_cut = self.places[one] != self.places[other];
-                self.world.network.set_cut(one, other, is_cut);
-                self.world.network.set_cut(other, one, is_cut);
+        for node in nodes {
+            if std::mem::replace(&mut self.places[*node], place) != place {
+                self.progress.lose(&self.world, &self.places, *node);
             }
         }
-        self.world.links_changed();
+        self.world.set_places(&self.places);
     }
 
     /// Has a node retire all that are elsewhere.
@@ -277,33 +296,24 @@ impl Lan {
         self.note(&format!("switch to {to}"));
         let (order, layout) =
             (SwitchOrder { without, ..SwitchOrder::to(to) }, self.conditions.layout);
+        let must_finish = progress::can_switch(&self.world, &self.places);
         for _ in 0..10 {
-            self.step(0, |world| {
-                world.with_host(0, |host| match layout {
-                    None => host.order(Request::Switch(&order)),
-                    Some(_) => {
-                        for node in &order.without {
-                            host.order(Request::Retire { node: *node });
-                        }
-                        let level = host.setup.level;
-                        host.edit(|table| _ = switching::begin(table, &order, level));
-                    }
-                })
-            });
+            self.step(0, |world| world.order_switch(0, &order));
             self.pass(2 * SECOND);
             let Some(host) = self.world.host(0) else { break };
             self.mode = match layout {
                 None => host.home().map_or(self.mode, Shard::mode),
                 Some(_) => host.stored().table.mode,
             };
-            if self.mode == to
-                && (layout.is_none() || host.stored().table.settled_mode() == Some(to))
-            {
+            if self.world.settled_mode(0) == Some(to) {
                 self.verdict.switches += 1;
                 return true;
             }
         }
         self.note("the switch has not finished");
+        if must_finish {
+            self.oracle.stall(&self.world, None, "the office has a majority, but does not switch");
+        }
         false
     }
 
@@ -325,13 +335,8 @@ impl Lan {
         self.act(Act::Restart(spare));
     }
 
-    pub(super) fn all_replicas(&self) -> impl Iterator<Item = (usize, ShardId, &Shard)> {
-        let hosts = self.world.hosts();
-        hosts.flat_map(|(node, host)| host.data_shards().map(move |(id, shard)| (node, id, shard)))
-    }
-
     pub(super) fn orphans(&self) -> usize {
-        self.all_replicas().map(|(.., shard)| shard.orphans().count()).sum()
+        self.world.replicas().map(|(.., shard)| shard.orphans().count()).sum()
     }
 
     /// Sends a command, or a transaction of commands separated by `; `. Returns the reply if it comes in time.
@@ -342,7 +347,9 @@ impl Lan {
         patience: Duration,
     ) -> Option<String> {
         let lines: Vec<_> = line.split("; ").collect();
-        self.oracle.ask(&self.world, Token(self.replies.len() as u64), node, &lines);
+        let token = Token(self.replies.len() as u64);
+        self.oracle.ask(&self.world, token, node, &lines);
+        self.progress.ask(&self.world, &self.places, token, node, Action::parse(lines[0]).0);
         for (other, place) in self.places.iter().enumerate() {
             self.oracle.observe_views(&self.world, other, |client| self.places[client] == *place);
         }
@@ -370,50 +377,6 @@ impl Lan {
         self.replies.last()?.clone()
     }
 
-    /// Says what keeps the running nodes from being at rest.
-    fn unrest(&self) -> Option<String> {
-        if self.world.owes_reply() {
-            return Some("a client waits".to_owned());
-        }
-        let mut summaries = BTreeMap::new();
-        let running = self.world.hosts().count();
-        for (node, id, shard) in self.all_replicas() {
-            let table = self.world.host(node)?.stored();
-            if self.conditions.layout.is_some() {
-                if !table.table.is_at_rest() || table.table.nodes.len() != running {
-                    return Some(format!("node {node} has the table {:?}", table.table));
-                }
-                if table.table.placement(id)?.role(id_of(node)).is_none() {
-                    continue;
-                }
-            }
-            let is_waiting = shard.is_resync_pending() || shard.posture() == Posture::Held;
-            if is_waiting || *summaries.entry(id).or_insert(shard.summary()) != shard.summary() {
-                let all =
-                    self.all_replicas().filter(|(_, of, _)| *of == id).map(|(node, _, it)| {
-                        let open: Vec<_> = it
-                            .peers()
-                            .filter(|peer| it.is_open_to(*peer))
-                            .map(|it| self.world.node(it))
-                            .collect();
-                        let state = (
-                            it.state().epoch(),
-                            it.posture(),
-                            it.is_resync_pending(),
-                            it.summary().1,
-                        );
-                        format!("\n  {node}: {state:?} open to {open:?} {:?}", it.vector())
-                    });
-                return Some(format!(
-                    "shard {id} differs at node {node}:{}",
-                    all.collect::<String>()
-                ));
-            }
-        }
-        let shards = self.conditions.layout.map_or(1, Layout::shards);
-        (summaries.len() < shards).then(|| "a shard has no replica".to_owned())
-    }
-
     /// Brings everybody to the office, and compares every replica with the model.
     pub(super) fn meet(&mut self) {
         self.carry(&(0..self.places.len()).collect::<Vec<_>>(), OFFICE);
@@ -423,17 +386,18 @@ impl Lan {
             if self.oracle.fault.is_some() {
                 return;
             }
-            calm = if self.unrest().is_none() { calm + 1 } else { 0 };
+            calm = if self.world.unrest().is_none() { calm + 1 } else { 0 };
             if calm == 4 {
                 return self.compare();
             }
         }
-        self.fail(&format!("no rest: {}", self.unrest().unwrap_or_default()));
+        let what = format!("no rest: {}", self.world.unrest().unwrap_or_default());
+        self.oracle.stall(&self.world, None, &what);
     }
 
     fn compare(&mut self) {
         self.oracle.compare(&self.world);
-        let suspicious = self.all_replicas().find(|(.., it)| it.counters().quarantined > 0);
+        let suspicious = self.world.replicas().find(|(.., it)| it.counters().quarantined > 0);
         if let Some((node, ..)) = suspicious {
             self.fail(&format!("node {node} has quarantined a peer"));
         }

@@ -6,6 +6,7 @@
 //!
 //! The comparison is exact, with or without mode switches. Only a key of which a replica has forgotten something
 //! past the backlog is held to the weaker `bounds`. `random` draws the histories of `quorumor simulate`.
+//! `progress` says which requests must be answered, and which switches must finish.
 //!
 //! Left out: streams, scripts, two open requests on one key, and commands within seconds of their key's expiry.
 
@@ -17,6 +18,7 @@ mod history_tests;
 mod lan;
 mod model;
 mod oracle;
+mod progress;
 mod random;
 #[cfg(test)]
 mod random_tests;

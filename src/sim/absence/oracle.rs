@@ -12,7 +12,6 @@ use serde::Serialize;
 use super::command::{Action, Contents, text};
 use super::history::{Call, History, View, Write};
 use super::lan::SERVERS;
-use crate::protocol::id::ShardId;
 use crate::protocol::model::role::{self, Role};
 use crate::protocol::operation::{Answer, Moment};
 use crate::protocol::record::{self, Record};
@@ -39,6 +38,8 @@ pub(crate) struct Coverage {
     pub(crate) keys: usize,
     pub(crate) keys_exact: usize,
     pub(crate) replies_exact: usize,
+    /// The requests that had to be answered, and were.
+    pub(crate) answers_owed: usize,
 }
 
 #[derive(Default)]
@@ -115,6 +116,14 @@ impl Oracle {
         }
         let what = format!("{}: {what}{lines}", key.unwrap_or("the cluster"));
         self.fault.get_or_insert(Fault { at: world.now(), node: None, checker: "model", what });
+    }
+
+    /// The same for a lack of progress, with the state of each replica.
+    pub(super) fn stall(&mut self, world: &World, key: Option<&str>, what: &str) {
+        if self.fault.is_none() {
+            self.fail(world, key, &format!("{what}{}", world.describe_replicas()));
+            self.fault.iter_mut().for_each(|fault| fault.checker = "progress");
+        }
     }
 
     /// Whether the manual determines the result of a request on this key now. It does not beside another request,
@@ -380,10 +389,15 @@ impl Oracle {
         }
     }
 
-    pub(super) fn coverage(&self) -> Coverage {
+    pub(super) fn coverage(&self, answers_owed: usize) -> Coverage {
         let written = || self.keys.values().filter(|it| !it.writes.is_empty());
         let keys_exact = written().filter(|it| it.is_exact()).count();
-        Coverage { keys: written().count(), keys_exact, replies_exact: self.replies_exact }
+        Coverage {
+            keys: written().count(),
+            keys_exact,
+            replies_exact: self.replies_exact,
+            answers_owed,
+        }
     }
 }
 
@@ -392,16 +406,18 @@ impl AddAssign for Coverage {
         self.keys += other.keys;
         self.keys_exact += other.keys_exact;
         self.replies_exact += other.replies_exact;
+        self.answers_owed += other.answers_owed;
     }
 }
 
 impl fmt::Display for Coverage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { keys, keys_exact, replies_exact } = *self;
+        let Self { keys, keys_exact, replies_exact, answers_owed } = *self;
         let percent = (1_000 * keys_exact / keys.max(1)) as f64 / 10.0;
         write!(
             f,
-            "compared exactly: {keys_exact} of {keys} keys ({percent}%), and {replies_exact} replies"
+            "compared exactly: {keys_exact} of {keys} keys ({percent}%), and {replies_exact} replies; \
+             {answers_owed} requests had to be answered"
         )
     }
 }
@@ -411,13 +427,8 @@ pub(super) fn serving<'a>(
     world: &'a World,
     key: &'a str,
 ) -> impl Iterator<Item = (usize, &'a Shard)> {
-    replicas(world, key).filter(|(node, shard)| {
-        let stored = world.host(*node).map(|it| it.stored()).unwrap_or_default();
-        stored
-            .table
-            .placement(shard.config().shard)
-            .is_none_or(|it| it.role(id_of(*node)).is_some())
-    })
+    let shard = world.shard_of(key);
+    world.placed_replicas().filter(move |(_, id, _)| *id == shard).map(|(node, _, it)| (node, it))
 }
 
 /// Reads a key as a `READONLY` client does.
@@ -457,7 +468,7 @@ fn observe_forgetting(history: &mut History, key: &str, shard: &Shard, wall: Wal
 }
 
 fn replica<'a>(world: &'a World, node: usize, key: &str) -> Option<&'a Shard> {
-    world.host(node)?.shard(world.setup.layout.map_or(ShardId(0), |it| it.shard_of(key.as_bytes())))
+    world.host(node)?.shard(world.shard_of(key))
 }
 
 fn replicas<'a>(world: &'a World, key: &'a str) -> impl Iterator<Item = (usize, &'a Shard)> {

@@ -1,7 +1,8 @@
 //! Random histories: the scenario `laptops` of `quorumor simulate`.
 //!
 //! Odd seeds have default settings and switch the mode while laptops are away. Even seeds vary the clock, the backlog
-//! and the size of deltas, retire absent members within seconds, and bring back old directories.
+//! and the size of deltas, retire absent members within seconds, and bring back old directories. One seed in 16
+//! runs at the previous release's wire level.
 
 use std::time::Duration;
 
@@ -13,12 +14,12 @@ use crate::protocol::cluster::layout::Layout;
 use crate::protocol::operation::Mode;
 use crate::protocol::record::Append;
 use crate::sim::plan::Act;
+use crate::sim::setup::LEVEL_PREVIOUS;
 use crate::sim::story::Story;
 use crate::sim::trial::Verdict;
 
 pub(crate) const NAME: &str = "laptops";
-pub(crate) const ABOUT: &str =
-    "laptops write offline and return across mode switches; a model checks replies and data";
+pub(crate) const ABOUT: &str = "laptops write offline and return across mode switches; a model checks replies, data and progress";
 
 const STEPS: usize = 50;
 
@@ -33,6 +34,9 @@ pub(crate) fn run(
     let replicas = if rng.bool() && laptops > 1 { 5 } else { 3 };
     let layout = Layout::new(2, replicas).ok().filter(|_| rng.u8(..4) == 0);
     let mut conditions = Conditions { seed, laptops, layout, ..Conditions::default() };
+    if seed % 16 == 9 {
+        conditions.level = LEVEL_PREVIOUS;
+    }
     let is_default = seed % 2 == 1;
     if !is_default {
         conditions = Conditions {
@@ -60,7 +64,7 @@ pub(crate) fn run(
     if let Some(story) = story {
         driver.lan.oracle.trace.iter().for_each(|(at, _, line)| story.line(*at, line));
     }
-    (driver.lan.verdict(), driver.lan.oracle.coverage())
+    (driver.lan.verdict(), driver.lan.coverage())
 }
 
 struct Driver {

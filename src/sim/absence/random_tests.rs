@@ -18,6 +18,7 @@ fn random_histories_match_the_model_sampled() {
             );
             failed.push(seed);
         } else if seed % 2 == 1 {
+            assert!(coverage.answers_owed > 0, "seed {seed}: {coverage}");
             assert!(verdict.switches > 0, "seed {seed} has no switch");
             assert!(
                 coverage.keys > 0 && coverage.keys_exact == coverage.keys,

@@ -69,7 +69,7 @@ impl Lan {
 
     /// The sum of one number of every replica.
     pub(super) fn count(&self, of: impl Fn(&Shard) -> u64) -> u64 {
-        self.all_replicas().map(|(.., shard)| of(shard)).sum()
+        self.world.replicas().map(|(.., shard)| of(shard)).sum()
     }
 
     pub(super) fn leave(&mut self, laptops: &[usize]) {

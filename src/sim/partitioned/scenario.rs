@@ -14,6 +14,7 @@ use crate::protocol::operation::Mode;
 use crate::protocol::profile::Link;
 use crate::sim::defect::Defect;
 use crate::sim::plan::Act;
+use crate::sim::setup::recent_level;
 use crate::sim::story::Story;
 use crate::sim::trial::Verdict;
 
@@ -158,7 +159,7 @@ impl Scenario {
         let mut draft = Draft { rng, script };
         (self.draw)(&mut draft);
         let Script { setup, orders, starts_unformed, .. } = &mut draft.script;
-        setup.varies_forms = true;
+        (setup.varies_forms, setup.level) = (true, recent_level(seed));
         setup.is_always_strong = setup.flag == Some(Mode::Strong)
             && !orders.iter().any(|(_, order)| matches!(order, Order::Switch(_)));
         if *starts_unformed {

@@ -97,6 +97,11 @@ impl World {
 
     fn send(&mut self, from: usize, to: usize, lane: Lane, cargo: Cargo) -> Sending {
         let (connection, incarnation) = (self.network.connection(from, to), self.incarnation(to));
+        if let Some(carried) = &mut self.carried
+            && self.network.is_connected(from, to)
+        {
+            carried.push((from, to, cargo.bytes()));
+        }
         let parcel = Parcel { from: small(from), to: small(to), connection, incarnation, cargo };
         self.network.send(self.now, parcel, lane, &mut self.schedule)
     }

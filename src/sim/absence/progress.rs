@@ -1,0 +1,134 @@
+//! Which requests must get a real answer, and which switches must finish.
+//!
+//! A request is *owed* an answer if its node is in the office and has links to a majority of its shard, and both stay
+//! there. A refusal, an unknown outcome or a long silence is then a fault. Places and links are the simulator's
+//! own. From the nodes it takes only who votes and who holds a shard, never whom they believe to be up.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::lan::OFFICE;
+use crate::protocol::cluster::layout::CONTROL;
+use crate::protocol::id::{NodeId, ShardId};
+use crate::protocol::operation::Mode;
+use crate::protocol::time::Time;
+use crate::protocol::wire::outcome::Token;
+use crate::sim::requests::Told;
+use crate::sim::world::{World, number_of};
+
+/// The longest wait for an answer: several failures in a row may each take a second to detect.
+const WAIT_MAX: Duration = Duration::from_secs(10);
+
+/// A new link counts after so many round trips, in which its ends exchange handshakes and the placement table.
+const OPENING_ROUND_TRIPS: u32 = 5;
+
+#[derive(Default)]
+pub(super) struct Progress {
+    owed: BTreeMap<Token, Owed>,
+    /// From when a node can use a link, by node, peer and connection.
+    usable_at: BTreeMap<(usize, usize, u32), Time>,
+    /// When the last link to a node that left or stopped is known to be down.
+    loss_noticed: Time,
+    /// How many answers were owed and came.
+    pub(super) answered: usize,
+}
+
+struct Owed {
+    node: usize,
+    key: String,
+    asked: Time,
+    /// Whether it may be routed without a ticket, so that the loss of its replica leaves the outcome unknown.
+    lacks_ticket: bool,
+}
+
+/// A request that was owed an answer.
+pub(super) struct Unserved {
+    pub(super) key: String,
+    pub(super) what: String,
+}
+
+impl Progress {
+    pub(super) fn ask(
+        &mut self,
+        world: &World,
+        places: &[u8],
+        token: Token,
+        node: usize,
+        key: &str,
+    ) {
+        let is_usable = |peer: usize| {
+            let at = self.usable_at.get(&(node, peer, world.network.connection(node, peer)));
+            world.network.is_connected(node, peer) && at.is_some_and(|at| *at <= world.now())
+        };
+        let is_linked = |it: usize| places[it] == OFFICE && (it == node || is_usable(it));
+        if is_linked(node) && has_majority(world, world.shard_of(key), is_linked) {
+            let lacks_ticket =
+                world.setup.layout.is_some() && world.settled_mode(node) != Some(Mode::Strong);
+            self.owed.insert(
+                token,
+                Owed { node, key: key.to_owned(), asked: world.now(), lacks_ticket },
+            );
+        }
+    }
+
+    /// Takes note that a node learns of a new link.
+    pub(super) fn link(&mut self, world: &World, node: usize, peer: usize) {
+        let at = world.now() + world.network.round_trip(node, peer) * OPENING_ROUND_TRIPS;
+        self.usable_at.insert((node, peer, world.network.connection(node, peer)), at);
+    }
+
+    /// Takes note that a node has left its place or has stopped.
+    pub(super) fn lose(&mut self, world: &World, places: &[u8], node: usize) {
+        self.loss_noticed = world.now() + world.plan().detection * 9 / 8;
+        let stays = |it: usize| it != node && places[it] == OFFICE;
+        self.owed
+            .retain(|_, it| stays(it.node) && has_majority(world, world.shard_of(&it.key), stays));
+    }
+
+    pub(super) fn answer(&mut self, now: Time, token: Token, told: &Told) -> Option<Unserved> {
+        let owed = self.owed.remove(&token)?;
+        match told {
+            Told::Answer(..) | Told::NeedsStrong => self.answered += 1,
+            Told::Unknown if owed.lacks_ticket && owed.asked <= self.loss_noticed => {}
+            _ => return Some(owed.unserved(now, &told.to_string())),
+        }
+        None
+    }
+
+    pub(super) fn overdue(&self, now: Time) -> Option<Unserved> {
+        let oldest = self.owed.values().next().filter(|it| now.since(it.asked) > WAIT_MAX)?;
+        Some(oldest.unserved(now, "no reply"))
+    }
+}
+
+impl Owed {
+    fn unserved(&self, now: Time, reply: &str) -> Unserved {
+        let (node, wait) = (self.node, now.since(self.asked));
+        let what =
+            format!("node {node} reaches a majority, but its client has {reply} after {wait:.1?}");
+        Unserved { key: self.key.clone(), what }
+    }
+}
+
+/// Whether the office has a majority of every shard.
+pub(super) fn can_switch(world: &World, places: &[u8]) -> bool {
+    let mut shards = world.replicas().map(|(_, id, _)| id).chain([CONTROL]);
+    shards.all(|id| has_majority(world, id, |node| places[node] == OFFICE))
+}
+
+/// Whether the nodes that are present are a majority of a shard's holders, and in strong mode of its voters.
+fn has_majority(world: &World, shard: ShardId, is_present: impl Fn(usize) -> bool) -> bool {
+    let suffice = |all: Vec<NodeId>| {
+        all.is_empty()
+            || 2 * all.iter().filter(|it| is_present(number_of(**it))).count() > all.len()
+    };
+    world.hosts().filter(|(node, _)| is_present(*node)).all(|(_, host)| {
+        let status = host.shard(shard).map(|it| it.strong_status());
+        let voters = status.iter().filter(|it| it.mode == Mode::Strong).flat_map(|it| &it.voters);
+        let holders = match host.stored().table.placement(shard) {
+            Some(placement) => placement.serving().collect(),
+            None => (0..world.setup.founders).map(|node| world.id(node)).collect(),
+        };
+        suffice(holders) && suffice(voters.map(|it| it.node).collect())
+    })
+}

@@ -1,0 +1,206 @@
+//! Clients' requests, and which replies they may get. Each key is written once, with a value of its own.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::time::Duration;
+
+use crate::protocol::operation::{Answer, Moment};
+use crate::protocol::time::Time;
+use crate::protocol::wire::outcome::Token;
+use crate::sim::plan::wall_at;
+use crate::sim::requests::{Command, Told};
+use crate::sim::world::World;
+
+/// A key that a client has set.
+#[derive(Clone, Copy, Debug)]
+pub struct Key {
+    /// The request that wrote it.
+    number: usize,
+    pub(super) bytes: usize,
+}
+
+/// A request that got its answer.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct Answered {
+    /// The node that was asked.
+    pub node: usize,
+    /// The size of the value.
+    pub bytes: usize,
+    /// When it was sent.
+    pub asked: Time,
+    /// How long its client waited.
+    pub wait: Duration,
+}
+
+/// What a node owes a request.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum Owed {
+    Nothing,
+    AnswerOrRefusal,
+    Answer,
+}
+
+pub(super) struct Request {
+    pub(super) node: usize,
+    pub(super) key: Key,
+    pub(super) is_read: bool,
+    pub(super) asked: Time,
+    pub(super) owed: Owed,
+    /// The repeating client that sent it.
+    pub(super) client: Option<u32>,
+}
+
+#[derive(Clone, Copy)]
+enum Outcome {
+    Unknown,
+    Refused,
+    Answered(Time),
+}
+
+#[derive(Default)]
+pub(super) struct Requests {
+    /// By token.
+    all: Vec<(Request, Outcome)>,
+    /// Those that are still owed a reply.
+    open: BTreeSet<usize>,
+    /// How many were sent before the cluster was last at rest.
+    settled: usize,
+    /// Since when the cluster is in strong mode, unless a switch runs.
+    pub(super) strong_since: Option<Time>,
+}
+
+impl Key {
+    fn name(self) -> String {
+        format!("k{}", self.number)
+    }
+
+    fn value(self) -> Vec<u8> {
+        let name = self.name();
+        let mut value = name.as_bytes().repeat(self.bytes.div_ceil(name.len()));
+        value.truncate(self.bytes);
+        value
+    }
+
+    fn is_in(self, answer: &Answer) -> bool {
+        matches!(answer, Answer::Bulk(bytes) if bytes[..] == self.value()[..])
+    }
+
+    fn read(self) -> Command {
+        Command::new(["GET", &self.name()])
+    }
+}
+
+impl Requests {
+    /// The key for the next request to write.
+    pub(super) fn new_key(&self, bytes: usize) -> Key {
+        Key { number: self.all.len(), bytes }
+    }
+
+    pub(super) fn ask(&mut self, request: Request) -> (Token, Command) {
+        let (number, key) = (self.all.len(), request.key);
+        let command = match request.is_read {
+            true => key.read(),
+            false => Command::new([&b"SET"[..], key.name().as_bytes(), &key.value()]),
+        };
+        self.open.extend((request.owed > Owed::Nothing).then_some(number));
+        self.all.push((request, Outcome::Unknown));
+        (Token(number as u64), command)
+    }
+
+    /// Lowers what a node owes its open requests.
+    pub(super) fn excuse(&mut self, node: usize, owed: Owed) {
+        self.open.retain(|number| {
+            let (request, _) = &mut self.all[*number];
+            if request.node == node {
+                request.owed = request.owed.min(owed);
+            }
+            request.owed > Owed::Nothing
+        });
+    }
+
+    /// Judges a reply, and returns its request.
+    pub(super) fn reply(
+        &mut self,
+        now: Time,
+        token: Token,
+        told: &Told,
+    ) -> Result<&Request, String> {
+        let number = token.0 as usize;
+        let (request, _) = &self.all[number];
+        self.all[number].1 = match told {
+            Told::Answer(answer, _) if self.is_right(request, answer) => Outcome::Answered(now),
+            Told::Refused(_) if request.owed < Owed::Answer => Outcome::Refused,
+            Told::Unknown if request.owed == Owed::Nothing => Outcome::Unknown,
+            Told::Answer(Answer::Bulk(_), _) => return Err(format!("{request} got a wrong value")),
+            _ => {
+                return Err(format!("{request} got {told} after {:.1?}", now.since(request.asked)));
+            }
+        };
+        self.open.remove(&number);
+        Ok(&self.all[number].0)
+    }
+
+    /// The requests that wait, oldest first.
+    pub(super) fn open(&self) -> impl Iterator<Item = &Request> {
+        self.open.iter().map(|number| &self.all[*number].0)
+    }
+
+    pub(super) fn answered(&self) -> impl Iterator<Item = Answered> {
+        self.all.iter().filter_map(|(Request { node, key, asked, .. }, outcome)| {
+            let Outcome::Answered(at) = outcome else { return None };
+            Some(Answered { node: *node, bytes: key.bytes, asked: *asked, wait: at.since(*asked) })
+        })
+    }
+
+    /// The keys of acknowledged writes, oldest first.
+    pub(super) fn written(&self) -> impl DoubleEndedIterator<Item = Key> {
+        let done =
+            self.all.iter().filter(|it| !it.0.is_read && matches!(it.1, Outcome::Answered(_)));
+        done.map(|(request, _)| request.key)
+    }
+
+    /// Checks that the replicas of a cluster at rest have every acknowledged write, and no refused one.
+    pub(super) fn settle(&mut self, world: &World) -> Result<(), String> {
+        let moment = Moment { wall: wall_at(world.now()), dice: 0 };
+        let replicas: Vec<_> = world.placed_replicas().collect();
+        for (write, outcome) in self.all.iter().filter(|(it, _)| !it.is_read) {
+            let (read, shard) = (write.key.read().plain(), world.shard_of(&write.key.name()));
+            let task = read.task(moment.wall).expect("a GET is valid");
+            // At rest, the replicas of a shard have one fingerprint.
+            let replica = replicas.iter().find(|(_, id, _)| *id == shard);
+            let answer =
+                replica.map_or(Answer::Nil, |(.., it)| task.look(it.store(), moment).answer);
+            match outcome {
+                Outcome::Answered(_) if !write.key.is_in(&answer) => {
+                    return Err(format!("{write} was acknowledged, and is lost"));
+                }
+                Outcome::Refused if answer != Answer::Nil => {
+                    return Err(format!("{write} was refused, and took effect"));
+                }
+                _ => {}
+            }
+        }
+        self.settled = self.all.len();
+        Ok(())
+    }
+
+    fn is_right(&self, request: &Request, answer: &Answer) -> bool {
+        if !request.is_read {
+            return *answer == Answer::Ok;
+        }
+        let (write, outcome) = &self.all[request.key.number];
+        let is_ordered = self.strong_since.is_some_and(|since| since <= write.asked)
+            && write.owed.min(request.owed) == Owed::Answer;
+        let is_visible = matches!(outcome, Outcome::Answered(at) if *at <= request.asked)
+            && (is_ordered || request.key.number < self.settled);
+        request.key.is_in(answer) || *answer == Answer::Nil && !is_visible
+    }
+}
+
+impl fmt::Display for Request {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let name = if self.is_read { "GET" } else { "SET" };
+        write!(f, "{name} {} ({} bytes) at node {}", self.key.name(), self.key.bytes, self.node)
+    }
+}

@@ -1,0 +1,434 @@
+//! A simulated cluster that a script loads and disturbs, and whose progress is checked at every step.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::clients::{Answered, Key, Owed, Request, Requests};
+use super::meter::Meter;
+use super::trace::{self, Trace};
+use crate::protocol::cluster::layout::Layout;
+use crate::protocol::config::{Durability, VOTERS_DEFAULT};
+use crate::protocol::model::level::LEVEL_MAX;
+use crate::protocol::operation::Mode;
+use crate::protocol::profile::Profile;
+use crate::protocol::strong::SwitchOrder;
+use crate::protocol::time::Time;
+use crate::sim::check::Fault;
+use crate::sim::happening::{Happening, Incident, Timer};
+use crate::sim::plan::{Act, Plan, Settings, StrongSettings, Wires, id_of};
+use crate::sim::rig::DETECTION;
+use crate::sim::setup::Setup;
+use crate::sim::story::Story;
+use crate::sim::trial::Verdict;
+use crate::sim::world::{World, number_of};
+
+/// The size of a small value.
+pub(super) const SMALL_BYTES: usize = 20;
+
+/// How long a request, a switch and the way to rest may take, besides the time for their bytes. Rest includes moves.
+const REQUEST_TIME_MAX: Duration = Duration::from_secs(5);
+const SWITCH_TIME_MAX: Duration = Duration::from_secs(10);
+const REST_TIME_MAX: Duration = Duration::from_secs(30);
+
+/// How many seconds in a row the logs may go on without clients. Timers add voters, and hand a primary back.
+const UPKEEP_SECONDS_MAX: usize = 5;
+
+/// So long after the queued bytes have gone, a small request takes at most the normal time and round trips.
+const RECOVERY_TIME: Duration = Duration::from_secs(3);
+const NORMAL_TIME_MAX: Duration = Duration::from_millis(200);
+const NORMAL_ROUND_TRIPS_MAX: u32 = 10;
+
+/// How often a wait looks at its condition, and how often an edit of the placement table is repeated.
+const LOOK_INTERVAL: Duration = Duration::from_millis(50);
+const EDIT_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The disks are fast, so that the links set the pace.
+const SYNC_TIME_MAX: Duration = Duration::from_micros(500);
+
+/// How a [`Cluster`] is set up.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Conditions {
+    /// How many nodes there are.
+    pub nodes: usize,
+    /// `--voters`.
+    pub voters: usize,
+    /// `--shards` and `--replicas`.
+    pub layout: Option<Layout>,
+    /// Decides everything that is random.
+    pub seed: u64,
+    pub(super) name: &'static str,
+    pub(super) level: u8,
+    profile: Profile,
+}
+
+/// A cluster under load. Each method that lets time pass returns the first fault that it finds.
+pub struct Cluster {
+    world: World,
+    requests: Requests,
+    /// The clients that repeat a request, and how many there have been.
+    clients: BTreeMap<u32, Client>,
+    clients_started: u32,
+    /// What each node owes a new request.
+    owed: Vec<Owed>,
+    meter: Meter,
+    trace: Trace,
+    verdict: Verdict,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Client {
+    node: usize,
+    /// The size of its values; `None` reads the last small write.
+    bytes: Option<usize>,
+    pause: Duration,
+}
+
+impl Conditions {
+    /// An unpartitioned cluster with default settings and `--durability always`.
+    pub fn new(nodes: usize, profile: Profile) -> Self {
+        Self {
+            nodes,
+            voters: VOTERS_DEFAULT,
+            layout: None,
+            seed: 1,
+            name: "load",
+            level: LEVEL_MAX,
+            profile,
+        }
+    }
+}
+
+impl Cluster {
+    /// Starts the nodes; [`Cluster::form`] comes next.
+    pub fn new(conditions: Conditions) -> Self {
+        let Conditions { nodes, voters, layout, seed, name, level, profile } = conditions;
+        let shards = 1 + layout.map_or(0, Layout::shards);
+        let (meter, mut trace) = (Meter::new(&profile, nodes, shards), Trace::default());
+        let flags = layout.map_or(format!("--voters {voters}"), |it| it.to_string());
+        let links = profile.description();
+        trace.step(Time::START, format!("{nodes} nodes, {flags} --wire-level {level}; {links}"));
+        let settings = Settings {
+            roster: true,
+            durability: Durability::Always,
+            strong: Some(StrongSettings { starts: false, voters, is_judged: false }),
+            ..Settings::default()
+        };
+        let plan = Plan::idle(name, seed, nodes, settings, Wires::Profile(Box::new(profile)));
+        let plan = Plan { detection: DETECTION, ..plan };
+        let setup = Setup {
+            layout,
+            level,
+            has_startup: true,
+            sync_time_max: SYNC_TIME_MAX,
+            ..Setup::plain(&plan)
+        };
+        let world = World::with_setup(plan, setup, true);
+        Self {
+            verdict: Verdict::new(&world),
+            world,
+            requests: Requests::default(),
+            clients: BTreeMap::new(),
+            clients_started: 0,
+            owed: vec![Owed::Answer; nodes],
+            meter,
+            trace,
+        }
+    }
+
+    /// Lets the nodes meet and come to rest in a mode.
+    pub fn form(&mut self, mode: Mode) -> Result<(), Fault> {
+        self.pass(RECOVERY_TIME)?;
+        self.await_rest()?;
+        self.switch(mode)?;
+        self.settle().map(drop)
+    }
+
+    /// The virtual time.
+    pub fn now(&self) -> Time {
+        self.world.now()
+    }
+
+    /// The primary of the first shard.
+    pub fn primary(&self) -> Option<usize> {
+        let voters = self.world.replicas().filter(|(.., it)| it.has_vote());
+        voters.min_by_key(|(_, id, _)| *id)?.2.strong_status().primary.map(number_of)
+    }
+
+    /// Whether a node votes in a data shard.
+    pub fn is_voter(&self, node: usize) -> bool {
+        self.world.replicas().any(|(at, _, it)| at == node && it.has_vote())
+    }
+
+    /// The size of a value × (nodes − 1) / the lowest rate.
+    pub fn transfer_time(&self, bytes: usize) -> Duration {
+        self.meter.transfer_time(bytes)
+    }
+
+    /// The requests that were sent at `since` or later and have their answer.
+    pub fn answered(&self, since: Time) -> Vec<Answered> {
+        self.requests.answered().filter(|it| it.asked >= since).collect()
+    }
+
+    /// Sends a `SET` of a new key from a new client.
+    pub fn set(&mut self, node: usize, bytes: usize) -> Result<Key, Fault> {
+        let key = self.requests.new_key(bytes);
+        self.send(node, key, false, None).map(|()| key)
+    }
+
+    /// Sends a `GET` from a new client.
+    pub fn get(&mut self, node: usize, key: Key) -> Result<(), Fault> {
+        self.send(node, key, true, None)
+    }
+
+    /// Starts a client that writes values of one size until [`Cluster::settle`], with a pause after each reply.
+    pub fn start_writer(&mut self, node: usize, bytes: usize, pause: Duration) {
+        self.start(Client { node, bytes: Some(bytes), pause });
+    }
+
+    /// The same for a client that reads the latest small value.
+    pub fn start_reader(&mut self, node: usize, pause: Duration) {
+        self.start(Client { node, bytes: None, pause });
+    }
+
+    /// Declares that the load exceeds the links, so that requests may be refused until [`Cluster::settle`].
+    pub fn overload(&mut self) {
+        self.note("an overload begins".to_owned());
+        for (node, owed) in self.owed.iter_mut().enumerate() {
+            *owed = Owed::AnswerOrRefusal.min(*owed);
+            self.requests.excuse(node, *owed);
+        }
+    }
+
+    /// Takes a node off the network without notice. It keeps running.
+    pub fn cut_off(&mut self, node: usize) {
+        self.note(format!("node {node} is cut off"));
+        self.set_owed(node, Owed::Nothing);
+    }
+
+    /// Kills a node.
+    pub fn crash(&mut self, node: usize) {
+        self.note(format!("node {node} crashes"));
+        self.world.perform(Happening::Act(Act::Crash(node)));
+        self.clients.retain(|_, client| client.node != node);
+        self.set_owed(node, Owed::Nothing);
+    }
+
+    /// Brings back a node that was cut off or killed. It may refuse requests until [`Cluster::settle`].
+    pub fn bring_back(&mut self, node: usize) -> Result<(), Fault> {
+        self.note(format!("node {node} returns"));
+        self.set_owed(node, Owed::AnswerOrRefusal);
+        self.step(node, |world| world.perform(Happening::Act(Act::Restart(node))))
+    }
+
+    /// Switches the mode without the nodes that are away, and waits for that.
+    pub fn switch(&mut self, to: Mode) -> Result<(), Fault> {
+        let (away, present): (Vec<_>, Vec<_>) =
+            (0..self.owed.len()).partition(|node| self.owed[*node] == Owed::Nothing);
+        let has_switched =
+            |it: &Self| present.iter().all(|at| it.world.settled_mode(*at) == Some(to));
+        if has_switched(self) {
+            return Ok(());
+        }
+        self.note(format!("switch to {to}"));
+        let without = away.into_iter().filter(|_| to == Mode::Strong).map(id_of).collect();
+        let order = SwitchOrder { without, ..SwitchOrder::to(to) };
+        let layout = self.world.setup.layout;
+        if layout.is_some() && !order.without.is_empty() {
+            // The replicas of a member that is left out move away, and back at its return.
+            self.meter.offer(self.requests.written().map(|it| it.bytes).sum());
+        }
+        self.requests.strong_since = None;
+        let mut order_at = Some(self.now());
+        self.wait(SWITCH_TIME_MAX, |it| {
+            if order_at.is_some_and(|at| at <= it.now()) {
+                order_at = layout.map(|_| it.now() + EDIT_INTERVAL);
+                it.step(present[0], |world| world.order_switch(present[0], &order))?;
+            }
+            Ok((!has_switched(it)).then(|| format!("the switch to {to} has not finished")))
+        })?;
+        self.requests.strong_since = (to == Mode::Strong).then_some(self.now());
+        self.verdict.switches += 1;
+        Ok(())
+    }
+
+    /// Lets time pass.
+    pub fn pass(&mut self, time: Duration) -> Result<(), Fault> {
+        let end = self.now() + time;
+        while let Some(incident) = self.world.next_incident(end) {
+            if let Incident::Routed { from, to, frame } = &incident {
+                self.detail(frame.len(), || {
+                    format!("{to} <- {from}: {} routed bytes", frame.len())
+                });
+            }
+            match (incident.node(), incident) {
+                (_, Incident::Timer(Timer::Client(client))) => self.repeat(client)?,
+                (Some(node), incident) => self.step(node, |it| it.perform_incident(incident))?,
+                (None, incident) => self.world.perform_incident(incident),
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits for the replies to all requests so far.
+    pub fn await_replies(&mut self) -> Result<(), Fault> {
+        let now = self.now();
+        self.wait(REQUEST_TIME_MAX, |it| {
+            let oldest = it.requests.open().next().filter(|it| it.asked <= now);
+            Ok(oldest.map(|it| format!("{it} has no reply")))
+        })
+    }
+
+    /// Stops the clients and waits for rest, for which all nodes must be back. Then checks the data, that the traffic
+    /// has ended, and that service is normal. Returns the bytes sent to each node since the last call.
+    pub fn settle(&mut self) -> Result<Vec<usize>, Fault> {
+        self.clients.clear();
+        self.await_rest()?;
+        self.note(format!("at rest after {} bytes", self.meter.sent));
+        self.pass(RECOVERY_TIME)?;
+        let received = self.meter.received.clone();
+        self.requests.settle(&self.world).map_err(|what| self.fault(&what))?;
+        self.owed.fill(Owed::Answer);
+        for node in 0..self.owed.len() {
+            let key = self.set(node, SMALL_BYTES)?;
+            self.get(node, key)?;
+        }
+        let round_trip = 2 * self.world.plan().wires.latency_max(self.owed.len());
+        self.pass(NORMAL_TIME_MAX + NORMAL_ROUND_TRIPS_MAX * round_trip)?;
+        if let Some(slow) = self.requests.open().next() {
+            return Err(self.fault(&format!("{slow} is slow, although the links are idle")));
+        }
+        for _ in 0..=UPKEEP_SECONDS_MAX {
+            let slots = self.world.slots();
+            self.meter.reset(self.now());
+            self.pass(Duration::from_secs(1))?;
+            if self.world.slots() == slots {
+                break;
+            }
+        }
+        self.meter
+            .check_calm(self.now())
+            .map_err(|what| self.fault(&format!("at rest, {what}")))?;
+        self.meter.reset(self.now());
+        Ok(received)
+    }
+
+    /// The verdict on a script that has ended with `fault`.
+    pub(super) fn verdict(self, fault: Option<Fault>, story: Option<&mut Story>) -> Verdict {
+        story.into_iter().for_each(|story| self.trace.tell(story));
+        let (lasted, writes) = (self.now().since(Time::START), self.requests.written().count());
+        Verdict { fault, lasted, writes, tally: *self.world.tally(), ..self.verdict }
+    }
+
+    pub(super) fn note(&mut self, line: String) {
+        self.trace.step(self.world.now(), line);
+    }
+
+    fn detail(&mut self, bytes: usize, line: impl FnOnce() -> String) {
+        if bytes >= trace::BYTES_MIN {
+            self.trace.detail(self.world.now(), &line());
+        }
+    }
+
+    fn fault(&self, what: &str) -> Fault {
+        let what = format!("{what}{}{}", self.trace.summary(), self.world.describe_replicas());
+        Fault { at: self.now(), node: None, checker: "progress", what }
+    }
+
+    fn set_owed(&mut self, node: usize, owed: Owed) {
+        self.owed[node] = owed;
+        self.requests.excuse(node, owed);
+        self.world.set_places(&Vec::from_iter(self.owed.iter().map(|it| *it == Owed::Nothing)));
+    }
+
+    fn await_rest(&mut self) -> Result<(), Fault> {
+        self.wait(REST_TIME_MAX, |it| {
+            let (network, nodes) = (&it.world.network, it.owed.len());
+            let is_linked = (0..nodes).all(|one| (0..one).all(|it| network.is_connected(one, it)));
+            Ok(match is_linked && it.meter.is_drained(it.now()) {
+                true => it.world.unrest(),
+                false => Some("the links are busy or down".to_owned()),
+            })
+        })
+    }
+
+    /// Lets time pass while `obstacle` names one.
+    fn wait(
+        &mut self,
+        time_max: Duration,
+        mut obstacle: impl FnMut(&mut Self) -> Result<Option<String>, Fault>,
+    ) -> Result<(), Fault> {
+        let (begin, time_max) = (self.now(), time_max + self.meter.allowance());
+        while let Some(what) = obstacle(self)? {
+            if self.now().since(begin) > time_max {
+                return Err(self.fault(&format!("after {time_max:.1?}, {what}")));
+            }
+            self.pass(LOOK_INTERVAL)?;
+        }
+        Ok(())
+    }
+
+    fn start(&mut self, client: Client) {
+        self.clients_started += 1;
+        self.clients.insert(self.clients_started, client);
+        let at = self.now() + self.world.up_to(client.pause);
+        self.world.set_timer(at, Timer::Client(self.clients_started));
+    }
+
+    fn repeat(&mut self, number: u32) -> Result<(), Fault> {
+        let Some(&Client { node, bytes, .. }) = self.clients.get(&number) else { return Ok(()) };
+        let key = match bytes {
+            Some(bytes) => Some(self.requests.new_key(bytes)),
+            None => self.requests.written().rfind(|it| it.bytes <= SMALL_BYTES),
+        };
+        key.map_or(Ok(()), |key| self.send(node, key, bytes.is_none(), Some(number)))
+    }
+
+    fn send(
+        &mut self,
+        node: usize,
+        key: Key,
+        is_read: bool,
+        client: Option<u32>,
+    ) -> Result<(), Fault> {
+        let request =
+            Request { node, key, is_read, asked: self.now(), owed: self.owed[node], client };
+        self.detail(key.bytes, || request.to_string());
+        self.meter.offer(key.bytes);
+        let command = self.requests.ask(request);
+        self.step(node, |world| world.with_host(node, |host| host.submit(vec![command])))
+    }
+
+    /// Performs a step at a node, and judges it.
+    fn step(&mut self, node: usize, perform: impl FnOnce(&mut World)) -> Result<(), Fault> {
+        self.world.begin_step();
+        perform(&mut self.world);
+        self.verdict.steps += 1;
+        self.meter.observe(&mut self.world);
+        self.trace.observe(&self.world, node);
+        self.judge().map_err(|what| self.fault(&what))
+    }
+
+    fn judge(&mut self) -> Result<(), String> {
+        let now = self.now();
+        for (token, told) in std::mem::take(&mut self.world.effects.told) {
+            let request = self.requests.reply(now, token, &told)?;
+            if request.key.bytes >= trace::BYTES_MIN {
+                self.trace.detail(now, &format!("{request} has its reply"));
+            }
+            if let Some((number, client)) =
+                request.client.and_then(|it| self.clients.get_key_value(&it))
+            {
+                // Time must pass even if the reply came at once.
+                let pause = client.pause.max(Duration::from_micros(100));
+                self.world.set_timer(now + pause, Timer::Client(*number));
+            }
+        }
+        let wait_max = REQUEST_TIME_MAX + self.meter.allowance();
+        let oldest = self.requests.open().find(|it| it.owed == Owed::Answer);
+        match oldest.filter(|it| now.since(it.asked) > wait_max) {
+            Some(request) => Err(format!("after {wait_max:.1?}, {request} has no reply")),
+            None => self.meter.check(now),
+        }
+    }
+}

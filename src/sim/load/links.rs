@@ -1,0 +1,54 @@
+//! Networks of a chosen rate, as profiles.
+
+use crate::protocol::profile::Profile;
+
+/// A local network. Rates are in Mbit/s.
+#[derive(Clone, Copy, Debug)]
+pub struct Links {
+    rate: u32,
+    is_shared: bool,
+    is_wireless: bool,
+    slow: Option<(usize, u32)>,
+}
+
+impl Links {
+    /// Each direction between two nodes has this rate.
+    pub fn switched(rate: u32) -> Self {
+        Self { rate, is_shared: false, is_wireless: false, slow: None }
+    }
+
+    /// All nodes together have this rate.
+    pub fn shared(rate: u32) -> Self {
+        Self { is_shared: true, ..Self::switched(rate) }
+    }
+
+    /// Gives the links to and from one node another rate.
+    pub fn with_slow(self, node: usize, rate: u32) -> Self {
+        Self { slow: Some((node, rate)), ..self }
+    }
+
+    /// Adds the delay and the loss of the profile `wifi`.
+    pub(super) fn wireless(self) -> Self {
+        Self { is_wireless: true, ..self }
+    }
+
+    /// The same as a profile.
+    ///
+    /// # Panics
+    /// If a rate is 0 or above 1 Tbit/s.
+    pub fn profile(self) -> Profile {
+        let mut text = format!("description = '{self:?}'\n");
+        if self.is_shared {
+            text += &format!("medium = '{} Mbit/s'\n", self.rate);
+        }
+        text += &format!("[default]\nbandwidth = '{} Mbit/s'\n", self.rate);
+        text += match self.is_wireless {
+            true => "latency = '3ms'\njitter = '2ms'\nloss = '0.5%'\n",
+            false => "latency = '250us'\n",
+        };
+        if let Some((node, rate)) = self.slow {
+            text += &format!("[[link]]\nfrom = {node}\nto = '*'\nbandwidth = '{rate} Mbit/s'\n");
+        }
+        Profile::parse("links", &text).expect("the rates are in range")
+    }
+}

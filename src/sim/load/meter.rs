@@ -1,0 +1,134 @@
+//! Counts the bytes that clients offer and that nodes send, and turns them into time on the links.
+
+use std::collections::BTreeMap;
+use std::num::NonZeroU64;
+use std::time::Duration;
+
+use crate::protocol::profile::Profile;
+use crate::protocol::time::Time;
+use crate::sim::world::World;
+
+/// What a request may need on each link besides its value: its key, and the votes on it.
+const REQUEST_BYTES: usize = 500;
+
+/// What a request may add between any two nodes, as all voters propose while the primary is silent.
+const CONTEST_BYTES_MAX: usize = 2_000;
+
+/// How often a value may cross each link in a run with faults: ahead of a failover, after it, and in a catch-up.
+const COPIES_MAX: usize = 3;
+
+/// What a node may send to a peer for each shard, whatever the load: in each second, and for the empty log slots and
+/// handshakes of switches, failovers and moves.
+const IDLE_BYTES_MAX: usize = 1_000;
+const CONTROL_BYTES_MAX: usize = 100_000;
+
+/// The traffic since the cluster was last at rest.
+pub(super) struct Meter {
+    since: Time,
+    /// In bytes per second.
+    medium: Option<NonZeroU64>,
+    slowest: Option<NonZeroU64>,
+    /// The directions between two nodes, times the shards.
+    channels: usize,
+    requests: usize,
+    offered: usize,
+    pub(super) sent: usize,
+    /// By receiver.
+    pub(super) received: Vec<usize>,
+    /// When each link, and the medium under `None`, has carried what it was given.
+    free_at: BTreeMap<Option<(usize, usize)>, Time>,
+}
+
+impl Meter {
+    pub(super) fn new(profile: &Profile, nodes: usize, shards: usize) -> Self {
+        let medium = profile.medium().and_then(|it| it.link().bandwidth);
+        let pairs = (0..nodes).flat_map(|from| (0..nodes).map(move |to| (from, to)));
+        let rates = pairs.filter_map(|(from, to)| profile.link(from, to).bandwidth);
+        Self {
+            since: Time::START,
+            medium,
+            slowest: rates.chain(medium).min(),
+            channels: nodes * (nodes - 1) * shards,
+            requests: 0,
+            offered: 0,
+            sent: 0,
+            received: vec![0; nodes],
+            free_at: BTreeMap::new(),
+        }
+    }
+
+    pub(super) fn reset(&mut self, now: Time) {
+        (self.since, self.requests, self.offered, self.sent) = (now, 0, 0, 0);
+        self.received.fill(0);
+    }
+
+    /// Counts a request with a value of this size.
+    pub(super) fn offer(&mut self, bytes: usize) {
+        self.requests += 1;
+        self.offered += bytes + REQUEST_BYTES;
+    }
+
+    /// Counts what the nodes have sent since the last call.
+    pub(super) fn observe(&mut self, world: &mut World) {
+        for (from, to, bytes) in world.carried.replace(Vec::new()).unwrap_or_default() {
+            self.occupy(
+                world.now(),
+                Some((from, to)),
+                time_at(world.network.described(from, to).bandwidth, bytes),
+            );
+            self.occupy(world.now(), None, time_at(self.medium, bytes));
+            self.received[to] += bytes;
+            self.sent += bytes;
+        }
+    }
+
+    /// How long one copy for each other node takes at the lowest rate.
+    pub(super) fn transfer_time(&self, bytes: usize) -> Duration {
+        time_at(self.slowest, bytes * self.peers())
+    }
+
+    /// How much longer anything may take because of the load.
+    pub(super) fn allowance(&self) -> Duration {
+        self.transfer_time(COPIES_MAX * self.offered)
+    }
+
+    pub(super) fn is_drained(&self, now: Time) -> bool {
+        self.free_at.values().all(|at| *at <= now)
+    }
+
+    /// Fails as soon as the nodes have sent more than the load explains, which also bounds a run's memory.
+    pub(super) fn check(&self, now: Time) -> Result<(), String> {
+        self.check_with(now, CONTROL_BYTES_MAX)
+    }
+
+    /// The same for a time in which nothing has disturbed the cluster.
+    pub(super) fn check_calm(&self, now: Time) -> Result<(), String> {
+        self.check_with(now, 0)
+    }
+
+    fn check_with(&self, now: Time, control_bytes: usize) -> Result<(), String> {
+        let (time, needed) = (now.since(self.since), self.offered * self.peers());
+        let idle = ((time.as_secs() as usize + 1) * IDLE_BYTES_MAX + control_bytes) * self.channels;
+        let contest = self.requests * CONTEST_BYTES_MAX * self.received.len() * self.peers();
+        if self.sent <= COPIES_MAX * needed + contest + idle {
+            return Ok(());
+        }
+        Err(format!(
+            "the nodes have sent {} bytes in {time:.1?} for a load that needs {needed}; by receiver {:?}",
+            self.sent, self.received
+        ))
+    }
+
+    fn peers(&self) -> usize {
+        self.received.len() - 1
+    }
+
+    fn occupy(&mut self, now: Time, link: Option<(usize, usize)>, time: Duration) {
+        let free_at = self.free_at.entry(link).or_default();
+        *free_at = now.max(*free_at) + time;
+    }
+}
+
+fn time_at(rate: Option<NonZeroU64>, bytes: usize) -> Duration {
+    rate.map_or(Duration::ZERO, |it| Duration::from_secs_f64(bytes as f64 / it.get() as f64))
+}

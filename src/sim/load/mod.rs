@@ -1,0 +1,26 @@
+//! Large values on links of finite rate, and the checker `progress`.
+//!
+//! A script drives a [`Cluster`] of either layout. Its `clients` write each key once, so every reply is easy to judge,
+//! and the `meter` counts the bytes on the `links`. `random` draws the scripts of `quorumor simulate`.
+//!
+//! # What is checked
+//! A script keeps a majority connected. Time limits grow with the bytes that clients have offered, and never with
+//! those that the nodes send.
+//! - Each request at a healthy node gets its answer. During an overload, and at a returning node, it may be refused.
+//! - Switches and returns finish, and every replica then has the acknowledged writes and no refused one.
+//! - The traffic stays within a few copies of the values, and ends. Service is normal 3 s later.
+//!
+//! # What is left out
+//! Congestion control, priorities, memory, and a rate for each sender: a shared medium stands in for that.
+
+mod clients;
+mod cluster;
+mod links;
+mod meter;
+mod random;
+mod trace;
+
+pub use clients::{Answered, Key};
+pub use cluster::{Cluster, Conditions};
+pub use links::Links;
+pub use random::{SCENARIOS, Scenario};

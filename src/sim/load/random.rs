@@ -1,0 +1,225 @@
+//! Random scripts: the scenarios `pictures` and `shards-pictures` of `quorumor simulate`.
+//!
+//! A seed draws the links, the size of a picture, and a few episodes. Every node has clients with small requests
+//! during an episode, and the cluster comes to rest after it. At the previous release's wire level, values are small
+//! and there is no overload.
+
+use std::time::Duration;
+
+use twox_hash::XxHash3_64;
+
+use super::clients::Key;
+use super::cluster::{Cluster, Conditions, SMALL_BYTES};
+use super::links::Links;
+use crate::protocol::cluster::layout::Layout;
+use crate::protocol::model::level::LEVEL_0_6;
+use crate::protocol::operation::Mode;
+use crate::sim::check::Fault;
+use crate::sim::rig::DETECTION;
+use crate::sim::setup::recent_level;
+use crate::sim::story::Story;
+use crate::sim::trial::Verdict;
+
+const MS: Duration = Duration::from_millis(1);
+
+const EPISODES: usize = 3;
+
+/// In Mbit/s.
+const RATES: [u32; 7] = [5, 10, 20, 20, 50, 100, 1_000];
+
+/// The largest sizes are rare, because a run's cost follows its bytes.
+const PICTURE_BYTES: [usize; 10] =
+    [100, 2_000, 20_000, 20_000, 60_000, 200_000, 200_000, 1_000_000, 3_000_000, 5_000_000];
+
+/// Bounds on the writes of a burst, or of a laptop while it is away. Two writes are always allowed.
+const BURST_BYTES_MAX: usize = 6_000_000;
+const BURST_WRITES_MAX: usize = 1_000;
+
+/// Random loads on one layout.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct Scenario {
+    /// Its name.
+    pub name: &'static str,
+    /// What happens in it, in one sentence.
+    pub about: &'static str,
+    is_partitioned: bool,
+}
+
+/// The scenarios with large values.
+pub const SCENARIOS: &[Scenario] = &[
+    Scenario {
+        name: "pictures",
+        about: "values up to 5 MB on narrow links, through switches, failovers, returns and overload",
+        is_partitioned: false,
+    },
+    Scenario {
+        name: "shards-pictures",
+        about: "partitioned: values up to 5 MB on narrow links, through the same",
+        is_partitioned: true,
+    },
+];
+
+struct Script {
+    cluster: Cluster,
+    rng: fastrand::Rng,
+    nodes: usize,
+    mode: Mode,
+    bytes: usize,
+    overloads: bool,
+}
+
+impl Scenario {
+    /// The scenario with this name.
+    pub fn named(name: &str) -> Option<Self> {
+        SCENARIOS.iter().find(|scenario| scenario.name == name).copied()
+    }
+
+    /// Runs one seed. `nodes` is raised to 3, and by default drawn from the seed; `story` receives the trace.
+    pub fn run(&self, seed: u64, nodes: Option<usize>, story: Option<&mut Story>) -> Verdict {
+        let mut rng = fastrand::Rng::with_seed(seed ^ XxHash3_64::oneshot(self.name.as_bytes()));
+        // Drawn even if it is not used, so that a replay with `--nodes` is the same run.
+        let drawn = [3, 4, 5, 5][rng.usize(..4)];
+        let (nodes, level) = (nodes.unwrap_or(drawn).max(3), recent_level(seed));
+        let mut conditions = Conditions::new(nodes, draw_links(&mut rng, nodes).profile());
+        (conditions.name, conditions.seed, conditions.level) = (self.name, seed, level);
+        let voters = if nodes >= 5 && rng.bool() { 5 } else { 3 };
+        match self.is_partitioned {
+            true => conditions.layout = Layout::new(rng.usize(1..=4), voters).ok(),
+            false => conditions.voters = voters,
+        }
+        let sizes = if level >= LEVEL_0_6 { PICTURE_BYTES.len() } else { 1 };
+        let mut script = Script {
+            cluster: Cluster::new(conditions),
+            nodes,
+            mode: if rng.u8(..4) == 0 { Mode::Eventual } else { Mode::Strong },
+            bytes: PICTURE_BYTES[rng.usize(..sizes)],
+            overloads: level >= LEVEL_0_6,
+            rng,
+        };
+        let fault = script.run().err();
+        script.cluster.verdict(fault, story)
+    }
+}
+
+fn draw_links(rng: &mut fastrand::Rng, nodes: usize) -> Links {
+    let rate = RATES[rng.usize(..RATES.len())];
+    let links = if rng.bool() { Links::shared(rate) } else { Links::switched(rate) };
+    let links = if rng.u8(..3) == 0 { links.wireless() } else { links };
+    match rng.u8(..4) {
+        0 => links.with_slow(rng.usize(..nodes), RATES[0].max(rate / 10)),
+        _ => links,
+    }
+}
+
+impl Script {
+    fn run(&mut self) -> Result<(), Fault> {
+        self.cluster.form(self.mode)?;
+        for _ in 0..EPISODES {
+            match self.rng.u8(..9) {
+                0 | 1 => self.toggle()?,
+                2 | 3 => self.failover()?,
+                4 | 5 => self.late_writes()?,
+                6 if self.overloads => self.overload()?,
+                _ => self.post_and_view()?,
+            }
+            self.cluster.await_replies()?;
+            self.cluster.settle()?;
+        }
+        Ok(())
+    }
+
+    fn post_and_view(&mut self) -> Result<(), Fault> {
+        self.begin("posts");
+        let key = self.post()?;
+        self.cluster.await_replies()?;
+        (0..2).try_for_each(|_| self.cluster.get(self.rng.usize(..self.nodes), key))
+    }
+
+    fn toggle(&mut self) -> Result<(), Fault> {
+        self.begin("a toggle");
+        let key = self.post()?;
+        self.switch(if self.mode == Mode::Strong { Mode::Eventual } else { Mode::Strong })?;
+        self.cluster.get(self.rng.usize(..self.nodes), key)
+    }
+
+    /// A node fails while a picture is on its way. Mostly it is a primary.
+    fn failover(&mut self) -> Result<(), Fault> {
+        if self.mode == Mode::Eventual {
+            self.switch(Mode::Strong)?;
+            self.cluster.settle()?;
+        }
+        self.begin("a failover");
+        let any = self.rng.usize(..self.nodes);
+        let lost = self.cluster.primary().filter(|_| self.rng.u8(..4) > 0).unwrap_or(any);
+        let key = self.post()?;
+        match self.rng.bool() {
+            true => self.cluster.crash(lost),
+            false => self.cluster.cut_off(lost),
+        }
+        self.cluster.pass(MS * self.rng.u32(..3_000))?;
+        self.cluster.await_replies()?;
+        self.cluster.get((lost + self.rng.usize(1..self.nodes)) % self.nodes, key)?;
+        self.cluster.await_replies()?;
+        self.cluster.bring_back(lost)?;
+        self.cluster.pass(1_000 * MS)
+    }
+
+    /// A laptop writes offline, and mostly misses a switch to strong mode.
+    fn late_writes(&mut self) -> Result<(), Fault> {
+        if self.mode == Mode::Strong {
+            self.switch(Mode::Eventual)?;
+            self.cluster.settle()?;
+        }
+        let laptop = self.rng.usize(..self.nodes);
+        self.cluster.cut_off(laptop);
+        self.cluster.pass(2 * DETECTION)?;
+        let writes = self.burst();
+        self.begin(&format!("{writes} offline writes"));
+        (0..writes).try_for_each(|_| self.cluster.set(laptop, self.bytes).map(drop))?;
+        if self.rng.u8(..4) > 0 {
+            self.switch(Mode::Strong)?;
+        }
+        self.cluster.bring_back(laptop)?;
+        self.cluster.pass(1_000 * MS + self.cluster.transfer_time(writes * self.bytes))
+    }
+
+    /// Clients offer 10 times what the links carry.
+    fn overload(&mut self) -> Result<(), Fault> {
+        let writes = self.burst();
+        self.begin(&format!("a burst of {writes} writes"));
+        self.cluster.overload();
+        for _ in 0..writes {
+            self.cluster.set(self.rng.usize(..self.nodes), self.bytes)?;
+            self.cluster.pass(self.cluster.transfer_time(self.bytes) / 10)?;
+        }
+        Ok(())
+    }
+
+    fn begin(&mut self, episode: &str) {
+        self.cluster
+            .note(format!("{episode}, with values of {} bytes in {} mode", self.bytes, self.mode));
+        let pause = 100 * MS * self.nodes as u32 + self.cluster.transfer_time(self.bytes) / 8;
+        for node in 0..self.nodes {
+            self.cluster.start_writer(node, SMALL_BYTES, pause);
+            self.cluster.start_reader(node, pause);
+        }
+    }
+
+    /// Sends a picture, and returns at a random point of its transfer.
+    fn post(&mut self) -> Result<Key, Fault> {
+        let key = self.cluster.set(self.rng.usize(..self.nodes), self.bytes)?;
+        self.cluster
+            .pass((5 * MS + self.cluster.transfer_time(self.bytes)).mul_f64(self.rng.f64()))?;
+        Ok(key)
+    }
+
+    fn burst(&mut self) -> usize {
+        self.rng.usize(2..=(BURST_BYTES_MAX / self.bytes).clamp(2, BURST_WRITES_MAX))
+    }
+
+    fn switch(&mut self, to: Mode) -> Result<(), Fault> {
+        self.mode = to;
+        self.cluster.switch(to)
+    }
+}

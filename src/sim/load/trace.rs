@@ -1,0 +1,61 @@
+//! What happened in a run: the steps of its script, and details such as large messages.
+
+use std::io::Write;
+
+use crate::protocol::event::Event;
+use crate::protocol::time::Time;
+use crate::sim::story::Story;
+use crate::sim::world::World;
+
+/// Smaller requests and messages are left out.
+pub(super) const BYTES_MIN: usize = 10_000;
+
+/// How many of the last lines the report of a fault has in full.
+const RECENT_LINES: usize = 30;
+
+/// How much of a message is shown.
+const HEAD_BYTES: usize = 60;
+
+#[derive(Default)]
+pub(super) struct Trace {
+    /// Details are indented.
+    lines: Vec<(Time, String)>,
+}
+
+impl Trace {
+    pub(super) fn step(&mut self, now: Time, line: String) {
+        self.lines.push((now, line));
+    }
+
+    pub(super) fn detail(&mut self, now: Time, line: &str) {
+        self.lines.push((now, format!("  {line}")));
+    }
+
+    /// Notes what a node did in the last step.
+    pub(super) fn observe(&mut self, world: &World, node: usize) {
+        for (event, (_, shard)) in world.output().events.iter().zip(&world.effects.sources) {
+            if let Event::Strong(_) | Event::Rebuilding { .. } | Event::Rebuilt { .. } = event {
+                self.detail(world.now(), &format!("node {node}, shard {shard}: {event:?}"));
+            }
+        }
+        for sent in world.sent().iter().filter(|it| it.bytes() >= BYTES_MIN) {
+            // The full buffer ends the formatting before it reaches a value.
+            let mut head = [b' '; HEAD_BYTES];
+            _ = write!(&mut head[..], "{:?}", sent.message());
+            let (to, bytes, head) = (sent.to, sent.bytes(), String::from_utf8_lossy(&head));
+            self.detail(world.now(), &format!("{node} -> {to}: {bytes} bytes, {head}"));
+        }
+    }
+
+    /// All steps, and the last details.
+    pub(super) fn summary(&self) -> String {
+        let recent = self.lines.len().saturating_sub(RECENT_LINES);
+        let (old, recent) = self.lines.split_at(recent);
+        let shown = old.iter().filter(|(_, line)| !line.starts_with(' ')).chain(recent);
+        shown.map(|(at, line)| format!("\n  {at} {line}")).collect()
+    }
+
+    pub(super) fn tell(&self, story: &mut Story) {
+        self.lines.iter().for_each(|(at, line)| story.line(*at, line));
+    }
+}

@@ -1,0 +1,120 @@
+//! What scripts do to a running world of either layout, and ask of it: places, switches and rest.
+
+use std::collections::BTreeMap;
+
+use super::plan::id_of;
+use super::world::{World, number_of};
+use crate::protocol::boundary::Request;
+use crate::protocol::cluster::layout::{CONTROL, Layout};
+use crate::protocol::cluster::switching;
+use crate::protocol::id::ShardId;
+use crate::protocol::operation::Mode;
+use crate::protocol::shard::Shard;
+use crate::protocol::strong::{Posture, SwitchOrder};
+
+impl World {
+    /// Gives each node a place. Only nodes in one place reach each other.
+    pub(super) fn set_places<T: PartialEq>(&mut self, places: &[T]) {
+        for (one, here) in places.iter().enumerate() {
+            for (other, there) in places[..one].iter().enumerate() {
+                self.network.set_cut(one, other, here != there);
+                self.network.set_cut(other, one, here != there);
+            }
+        }
+        self.links_changed();
+    }
+
+    /// Asks a node for a switch. With a layout this is one compare-and-set, which the caller repeats.
+    pub(super) fn order_switch(&mut self, node: usize, order: &SwitchOrder) {
+        self.with_host(node, |host| match host.setup.layout {
+            None => host.order(Request::Switch(order)),
+            Some(_) => {
+                for node in &order.without {
+                    host.order(Request::Retire { node: *node });
+                }
+                let level = host.setup.level;
+                host.edit(|table| _ = switching::begin(table, order, level));
+            }
+        });
+    }
+
+    /// The mode that all shards have reached, as a node knows it.
+    pub(super) fn settled_mode(&self, node: usize) -> Option<Mode> {
+        match self.setup.layout {
+            None => self.shard(node).map(Shard::mode),
+            Some(_) => self.host(node)?.stored().table.settled_mode(),
+        }
+    }
+
+    pub(super) fn shard_of(&self, key: &str) -> ShardId {
+        self.setup.layout.map_or(ShardId(0), |it| it.shard_of(key.as_bytes()))
+    }
+
+    /// The data replicas of all running nodes.
+    pub(super) fn replicas(&self) -> impl Iterator<Item = (usize, ShardId, &Shard)> {
+        let hosts = self.hosts();
+        hosts.flat_map(|(node, host)| host.data_shards().map(move |(id, shard)| (node, id, shard)))
+    }
+
+    /// The same without those that are kept for their orphans alone.
+    pub(super) fn placed_replicas(&self) -> impl Iterator<Item = (usize, ShardId, &Shard)> {
+        self.replicas().filter(|(node, id, _)| {
+            let stored = self.host(*node).map(|it| it.stored()).unwrap_or_default();
+            stored.table.placement(*id).is_none_or(|it| it.role(id_of(*node)).is_some())
+        })
+    }
+
+    /// Says what keeps the running nodes from being at rest.
+    pub(super) fn unrest(&self) -> Option<String> {
+        if self.owes_reply() {
+            return Some("a client waits".to_owned());
+        }
+        let running = self.hosts().count();
+        for (node, ..) in self.replicas().filter(|_| self.setup.layout.is_some()) {
+            let table = &self.host(node)?.stored().table;
+            if !table.is_at_rest() || table.nodes.len() != running {
+                return Some(format!("node {node} has the table {table:?}"));
+            }
+        }
+        let mut summaries = BTreeMap::new();
+        for (node, id, shard) in self.placed_replicas() {
+            let is_waiting = shard.is_resync_pending() || shard.posture() == Posture::Held;
+            if is_waiting || *summaries.entry(id).or_insert(shard.summary()) != shard.summary() {
+                return Some(format!("shard {id} waits or differs at node {node}"));
+            }
+        }
+        let shards = self.setup.layout.map_or(1, Layout::shards);
+        (summaries.len() < shards).then(|| "a shard has no replica".to_owned())
+    }
+
+    /// The slots that all logs have applied.
+    pub(super) fn slots(&self) -> u64 {
+        let homes = self.shards().map(|(_, it)| it);
+        homes
+            .chain(self.replicas().map(|(.., it)| it))
+            .filter_map(|it| it.strong_status().applied)
+            .sum()
+    }
+
+    /// A line for each replica, for the report of a fault.
+    pub(super) fn describe_replicas(&self) -> String {
+        let control = self.hosts().filter_map(|(at, it)| Some((at, CONTROL, it.shard(CONTROL)?)));
+        let line = |(node, id, it): (usize, ShardId, &Shard)| {
+            let status = it.strong_status();
+            format!(
+                "\n  node {node}, shard {id}: epoch {}, {:?}{}, voters {:?}, primary {:?}, applied {:?}, \
+                 open to {:?}, {} dots, {:?}",
+                status.epoch,
+                it.service(),
+                if it.is_resync_pending() { ", resyncing" } else { "" },
+                Vec::from_iter(status.voters.iter().map(|voter| number_of(voter.node))),
+                status.primary.map(number_of),
+                status.applied,
+                Vec::from_iter(it.peers().filter(|peer| it.is_open_to(*peer)).map(number_of)),
+                it.vector().dots(),
+                it.summary().1,
+            )
+        };
+        self.replicas().chain(control).map(line).collect()
+    }
+}
