@@ -71,6 +71,11 @@ pub(crate) fn load_of(writes: &[Write]) -> Load {
     Load { cells: cells().count() as u64, bytes: cells().map(name_and_value_bytes).sum() }
 }
 
+/// Whether a delta would repeat another, or log entries, that are arriving.
+fn would_repeat(state: &Replicated, now: Time) -> bool {
+    state.transfers().is_receiving(&[Kind::Delta, Kind::Log], now)
+}
+
 impl Gossip {
     /// Opens a round with `peer`.
     pub(crate) fn open_round(
@@ -99,10 +104,10 @@ impl Gossip {
         state.sender().send(peer, Lane::Exchange { round, last: true }, open, output);
     }
 
-    /// Whether to ask `peer` for a delta now. It would repeat a delta or log entries that are arriving.
+    /// Whether to ask `peer` for a delta now. If not, it is asked as soon as the reason has passed.
     fn may_ask(&mut self, state: &Replicated, peer: NodeId, now: Time) -> bool {
+        self.exchanges.is_paused |= would_repeat(state, now);
         self.exchanges.may_ask(peer, now)
-            && !state.transfers().is_receiving(&[Kind::Delta, Kind::Log], now)
     }
 
     /// How far the delta has come that brings this node most of what it lacks, if one does.
@@ -328,7 +333,8 @@ impl Gossip {
 
     /// Ends a pause, and asks the peers that it has postponed.
     pub(crate) fn resume_deltas(&mut self, state: &mut Replicated, now: Time, output: &mut Output) {
-        if std::mem::take(&mut self.exchanges.is_paused) {
+        if self.exchanges.is_paused && !would_repeat(state, now) {
+            self.exchanges.is_paused = false;
             self.ask_postponed(state, now, output);
         }
     }
