@@ -227,7 +227,11 @@ pub(crate) fn run(site: &Site, shared: &Shared, number: usize, seed: u64) -> Led
         match done {
             Ok(true) => {}
             Ok(false) => thread::sleep(RETRY),
-            Err(complaint) => ledger.complaints.push(complaint),
+            Err(complaint) => {
+                // A client that gives up fails the test before its ledger is read.
+                eprintln!("{complaint}");
+                ledger.complaints.push(complaint);
+            }
         }
     }
     ledger

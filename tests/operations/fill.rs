@@ -122,10 +122,13 @@ fn a_node_that_fetches_a_copy_answers_no_reads() {
     eventually("the deletion to be forgotten", || {
         (full.status()["tombstones_collected"] == 1).then_some(())
     });
-    // Four megabytes: some four seconds.
-    let value = "v".repeat(10_000);
+    // Four megabytes: some four seconds. Equal values would be sent once.
+    let value = |key: usize| format!("{key:04}").repeat(2_500);
     for key in 0..400 {
-        assert_eq!(full.ask(&["SET", &format!("key:{key}"), &value]), Reply::Simple("OK".into()));
+        assert_eq!(
+            full.ask(&["SET", &format!("key:{key}"), &value(key)]),
+            Reply::Simple("OK".into())
+        );
     }
     let mut other = NodeProcess::start("other", &[]);
     assert_eq!(other.ask(&["SET", "own", "v"]), Reply::Simple("OK".into()));
@@ -144,7 +147,7 @@ fn a_node_that_fetches_a_copy_answers_no_reads() {
     assert!(other.get("/ready").starts_with("HTTP/1.1 503"));
     other.await_ready();
     assert_eq!(other.ask(&["GET", "own"]), Reply::Bulk("v".into()));
-    assert_eq!(other.ask(&["GET", "key:99"]), Reply::Bulk(value.clone()));
+    assert_eq!(other.ask(&["GET", "key:99"]), Reply::Bulk(value(99)));
     assert_eq!(other.ask(&["GET", "gone"]), Reply::Nothing);
 }
 

@@ -124,7 +124,7 @@ fn a_broken_node_is_named_with_its_line_and_its_standard_error() {
         ("init", "reply['type'] = 'ok'", ["n1 answered init", "init_ok"]),
         ("read", "self.send('seq-kv', {})", ["n1 sent a message", "no services"]),
         ("read", "while True: print('x' * 999, end='')", ["n1 printed a line of over", "xxx..."]),
-        ("read", "while True: self.send('n1', ['x' * 9999])", ["n1 floods the network", "xxx..."]),
+        ("read", "while True: self.send('n1', ['x' * 99999])", ["n1 floods the network", "xxx..."]),
     ] {
         let (code, _, said) = measure(
             &with_fault(kind, statement),
