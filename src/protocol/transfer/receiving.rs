@@ -44,7 +44,7 @@ pub(super) struct Receiving {
 #[derive(Debug)]
 struct Parked {
     from: NodeId,
-    /// The silence after which its sender has stalled.
+    /// The silence after which its sender has stalled. Other peers are asked after half of it.
     stall: Duration,
     lifetime: Duration,
     since: Time,
@@ -169,6 +169,12 @@ impl Receiving {
         if self.parked.len() >= 4 * OFFERS_MAX || self.parked_bytes >= PARKED_BYTES_MAX {
             return;
         }
+        let is_silent = |it: &Fetch| {
+            now.since(self.heard.get(&it.source).map_or(it.asked, |at| it.asked.max(*at)))
+                >= parked.stall / 2
+        };
+        let replaces_source =
+            parked.missing.iter().filter_map(|name| self.fetches.get(name)).any(is_silent);
         self.last_key += 1;
         let mut wanted = Vec::new();
         for name in &parked.missing {
@@ -185,6 +191,9 @@ impl Receiving {
         }
         self.parked_bytes += parked.bytes;
         self.parked.insert(self.last_key, parked);
+        if replaces_source {
+            self.tick(now, actions);
+        }
     }
 
     pub(super) fn piece(
@@ -258,7 +267,7 @@ impl Receiving {
             let waiters = || fetch.waiters.iter().filter_map(|key| self.parked.get(key));
             let heard = self.heard.get(&fetch.source);
             let silence = now.since(heard.map_or(fetch.asked, |at| fetch.asked.max(*at)));
-            match waiters().find(|it| it.from == fetch.source && silence < it.stall) {
+            match waiters().find(|it| it.from == fetch.source && silence < it.stall / 2) {
                 Some(it) if now.since(fetch.asked) < 3 * it.stall => continue,
                 // Its source is sending other parts, but a request or a piece may have been lost.
                 Some(_) => {}
@@ -287,7 +296,7 @@ impl Receiving {
             let fetch = self.fetches.get(parked.missing.last()?)?;
             let moved =
                 self.heard.get(&fetch.source).map_or(fetch.began, |at| fetch.began.max(*at));
-            (now.since(moved) < parked.stall).then_some((parked.offer.shard, parked.offer.kind))
+            (now.since(moved) < parked.stall / 2).then_some((parked.offer.shard, parked.offer.kind))
         })
     }
 }
