@@ -91,11 +91,9 @@ fn wrong_values_are_reported_with_an_example() {
         ("broadcast", "return", "at n1 got no reply"),
         ("read", "reply['messages'].append(-1)", "1 node held data that the writes do not explain"),
     ] {
-        // A busy machine takes seconds to fill the network, and the node must not time out first.
-        let deadline = if words[0].contains("floods") { "30s" } else { "1s" };
         let (code, _, said) = measure(
             &with_fault(kind, statement),
-            &format!("--profiles lan --nodes 2 --writes 20 --deadline {deadline}"),
+            "--profiles lan --nodes 2 --writes 20 --deadline 1s",
         );
         assert!(code == Some(5) && said.contains(words), "{statement}: {said}");
     }
@@ -128,9 +126,11 @@ fn a_broken_node_is_named_with_its_line_and_its_standard_error() {
         ("read", "while True: print('x' * 999, end='')", ["n1 printed a line of over", "xxx..."]),
         ("read", "while True: self.send('n1', ['x' * 9999])", ["n1 floods the network", "xxx..."]),
     ] {
+        // A busy machine takes seconds to fill the network, and the node must not time out first.
+        let deadline = if words[0].contains("floods") { "30s" } else { "1s" };
         let (code, _, said) = measure(
             &with_fault(kind, statement),
-            "--profiles lan --nodes 2 --writes 20 --deadline 1s",
+            &format!("--profiles lan --nodes 2 --writes 20 --deadline {deadline}"),
         );
         assert!(code == Some(1) && words.iter().all(|it| said.contains(it)), "{statement}: {said}");
     }
