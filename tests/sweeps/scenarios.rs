@@ -206,3 +206,22 @@ fn a_move_during_a_switch_keeps_every_increment_and_finishes() {
         assert_eq!(verdict.fault, None, "{}", verdict.replay());
     }
 }
+
+fn assert_pictures_hold(seeds: &[u64]) {
+    let scenario = load::Scenario::named("pictures").expect("it is a scenario");
+    let verdicts = seeds.iter().map(|seed| scenario.run(*seed, None, None));
+    let broken = Vec::from_iter(verdicts.filter(|it| it.fault.is_some()).map(|it| it.replay()));
+    assert!(broken.is_empty(), "{broken:#?}");
+}
+
+#[test]
+#[ignore = "open faults: a request at a connected node gets UNKNOWN, or no reply in time"]
+fn rare_loads_with_pictures_make_progress() {
+    assert_pictures_hold(&[900_223, 900_640, 900_820]);
+}
+
+#[test]
+#[ignore = "an open fault at wire level 24, which has no transfers: requests time out, or traffic multiplies"]
+fn rare_loads_make_progress_during_an_upgrade() {
+    assert_pictures_hold(&[900_122, 900_290, 900_810]);
+}
