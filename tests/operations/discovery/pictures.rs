@@ -175,7 +175,7 @@ impl Group {
     /// Runs a step while a client at each `healthy` peer writes comments.
     fn step(&self, name: &str, healthy: &[&str], step: impl FnOnce() + Send) {
         let began = Instant::now();
-        println!("{name}");
+        eprintln!("{name}");
         thread::scope(|scope| {
             let step = scope.spawn(step);
             at_once(healthy, |at| {
@@ -185,7 +185,7 @@ impl Group {
                 }
             });
         });
-        println!("  took {:.1?}", began.elapsed());
+        eprintln!("  took {:.1?}", began.elapsed());
     }
 
     fn switch(&self, at: &str, mode: &str) {
