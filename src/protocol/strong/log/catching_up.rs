@@ -185,7 +185,9 @@ impl Log {
             let is_known = *slot > 0;
             is_known && held == (opened.count, opened.count) && state.vector().spans(&opened.base.0)
         });
-        is_exact && self.can_go_on_at(*slot)
+        // A joining voter has its ledger from a handshake. Its log may know none of today's voters, and would ignore them.
+        let has_log = self.group().is_some_and(|it| it.is_needed() || it.decided() >= *slot);
+        is_exact && has_log && self.can_go_on_at(*slot)
     }
 
     /// Whether `slot` is buffered, or has yet to be delivered.
