@@ -116,6 +116,8 @@ pub(crate) struct Group {
     actions: Vec<Action>,
     /// The latest requests that arrived too far ahead of this voter's log, by slot.
     early: BTreeMap<u64, Bytes>,
+    /// The end of the next truncation, with the library's state at that slot.
+    next_cut: Option<(u64, Bytes)>,
     waiting: VecDeque<Unsynced>,
     /// The number of the last record.
     number: u64,
@@ -182,6 +184,7 @@ impl Group {
             voter,
             actions,
             early: BTreeMap::new(),
+            next_cut: None,
             waiting: VecDeque::new(),
             number,
             durable: number,
@@ -398,11 +401,6 @@ impl Group {
         result.map(drop).map_err(refused)
     }
 
-    /// The number of slots delivered since the last checkpoint.
-    pub(crate) fn slots_kept(&self) -> u64 {
-        self.slots
-    }
-
     /// Whether the log has grown enough for another checkpoint.
     pub(crate) fn is_long(&self, slots_max: u64, bytes_max: usize) -> bool {
         self.slots >= slots_max || self.slots > 0 && self.records_bytes >= bytes_max
@@ -413,11 +411,18 @@ impl Group {
         self.replica.core_state()
     }
 
-    /// Truncates all delivered slots. Their effects precede the resulting checkpoint in the journal.
-    pub(crate) fn cut(&mut self, now: Time) {
-        let core = self.replica.core_state();
-        self.slots = 0;
-        if let Some(through) = self.replica.emitted_index().checked_sub(1) {
+    /// The slot below which [`Self::cut`] truncates: the first undelivered one, unless an earlier call has fixed it.
+    pub(crate) fn plan_cut(&mut self) -> u64 {
+        let replica = &self.replica;
+        self.next_cut.get_or_insert_with(|| (replica.emitted_index(), replica.core_state())).0
+    }
+
+    /// Truncates the planned slots, or `all` that are delivered. Their effects precede the checkpoint in the journal.
+    pub(crate) fn cut(&mut self, now: Time, all: bool) {
+        let planned = self.next_cut.take().filter(|_| !all);
+        let (end, core) = planned.unwrap_or_else(|| (self.decided(), self.core()));
+        self.slots = self.decided() - end;
+        if let Some(through) = end.checked_sub(1) {
             let at = self.at(now);
             let result = self.replica.compact(at, Slot(through), core);
             debug_assert!(result.is_ok(), "{result:?}");

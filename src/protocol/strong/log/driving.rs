@@ -25,7 +25,8 @@ const CUT_SLOTS: u64 = 4_096;
 /// The bytes of records that trigger a truncation.
 pub(crate) const CUT_BYTES: usize = 16 << 20;
 
-/// Replaces `CUT_BYTES` while a reachable voter has yet to apply most of the log.
+/// The limits while a reachable voter has yet to apply the slots to truncate.
+const KEPT_SLOTS_MAX: u64 = 2 * CUT_SLOTS;
 const KEPT_BYTES_MAX: usize = 4 * CUT_BYTES;
 
 /// The most bytes of records at a voter that does not follow, and so cannot truncate. Beyond this, it stops
@@ -100,22 +101,20 @@ impl Log {
         let follows = self.follows(standing) && self.applier.pending.is_empty();
         let slot = standing.ledger.slot;
         let Some(group) = self.role.group_mut() else { return false };
-        let kept = group.slots_kept();
-        let is_far = |(voter, node): (&Voter, &NodeId)| {
-            let applied = self.progress.heard.get(voter).map(|(_, applied)| *applied);
-            peers.live(*node).is_some()
-                && applied.is_some_and(|it| it.saturating_add(kept / 2) < slot)
-        };
-        // Truncating would force a lagging voter into a state transfer, which cannot keep up with large entries.
-        let bytes = match standing.ledger.voter_set.iter().any(is_far) {
-            true => KEPT_BYTES_MAX,
-            false => CUT_BYTES,
-        };
-        let due = group.is_long(CUT_SLOTS, bytes);
-        if !follows || !due || group.decided() != slot {
+        if !follows || !group.is_long(CUT_SLOTS, CUT_BYTES) || group.decided() != slot {
             return false;
         }
-        group.cut(now);
+        // A state transfer would lose the replies to a voter's own writes, so the log waits for those that are up.
+        let end = group.plan_cut();
+        let lacks = |(voter, node): (&Voter, &NodeId)| {
+            peers.live(*node).is_some()
+                && self.progress.heard.get(voter).is_some_and(|(_, applied)| *applied < end)
+        };
+        let is_full = group.is_long(KEPT_SLOTS_MAX, KEPT_BYTES_MAX);
+        if !is_full && standing.ledger.voter_set.iter().any(lacks) {
+            return false;
+        }
+        group.cut(now, is_full);
         true
     }
 
