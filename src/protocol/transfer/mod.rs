@@ -44,6 +44,7 @@ use receiving::Receiving;
 pub(crate) use sending::Receipt;
 use sending::Sending;
 pub(crate) use view::ShardTransfers;
+use window::{QUEUE_TIME, QueueDelay};
 
 /// The interval of [`Transfers::tick`].
 pub(crate) const TICK: Duration = Duration::from_millis(500);
@@ -85,8 +86,7 @@ struct State {
     receiving: Receiving,
     /// When each shard's bytes last moved, here or at a peer.
     moved: BTreeMap<ShardId, Time>,
-    /// When this node last sent or received a piece, or met a queue.
-    busy_at: Option<Time>,
+    queue: QueueDelay,
 }
 
 impl Transfers {
@@ -133,14 +133,15 @@ impl Transfers {
         frame: &[u8],
     ) -> Result<Actions, rmp_serde::decode::Error> {
         let (frame, mut actions) = (Frame::decode(frame)?, Actions::default());
-        let State { cache, links, receiving, moved, busy_at } = &mut *self.0.lock();
+        let State { cache, links, receiving, moved, queue } = &mut *self.0.lock();
         let link = links.entry(from).or_default();
+        link.set_queue_delay(queue.at(now));
         match frame {
             Frame::Offer(offer) => {
                 receiving.offer(now, (from, link.stall()), offer, cache, &mut actions)
             }
             Frame::Piece(piece) => {
-                *busy_at = Some(now);
+                queue.observe(now, QUEUE_TIME);
                 receiving.piece(now, from, piece, cache, &mut actions);
             }
             Frame::Gone(names) => receiving.gone(now, from, &names, &mut actions),
@@ -151,8 +152,8 @@ impl Transfers {
                 }
             }
             Frame::Ack { mark, unwanted } => {
-                if link.acknowledge(now, mark, unwanted) {
-                    *busy_at = Some(now);
+                if let Some(delay) = link.acknowledge(now, mark, unwanted) {
+                    queue.observe(now, delay);
                 }
             }
             Frame::Done(offer) => actions.wake = link.confirm(offer),
@@ -161,7 +162,7 @@ impl Transfers {
         while let Some(piece) = link.next_piece(now) {
             let lane = Lane::Exchange { round: PIECES, last: false };
             actions.send.push(Packet { to: from, lane, bytes: Frame::Piece(piece).encode() });
-            *busy_at = Some(now);
+            queue.observe(now, QUEUE_TIME);
         }
         Ok(actions)
     }

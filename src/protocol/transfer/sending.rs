@@ -35,6 +35,7 @@ pub(crate) struct Receipt(Arc<AtomicBool>);
 #[derive(Debug, Default)]
 pub(super) struct Sending {
     window: Window,
+    queue_delay: Duration,
     offers: BTreeMap<u64, Open>,
     offered_bytes: usize,
     /// The parts to send, with the next offset, by the order of their requests.
@@ -77,9 +78,13 @@ impl Sending {
         self.window.round_trip = round_trip;
     }
 
+    pub(super) fn set_queue_delay(&mut self, delay: Duration) {
+        self.queue_delay = delay;
+    }
+
     /// The silence after which a transfer on this link has stalled.
     pub(super) fn stall(&self) -> Duration {
-        STALL + 4 * self.window.round_trip
+        STALL + 4 * (self.window.round_trip + self.queue_delay)
     }
 
     pub(super) fn has_offers(&self) -> bool {
@@ -191,8 +196,13 @@ impl Sending {
         }
     }
 
-    /// Returns whether the bytes have met a queue.
-    pub(super) fn acknowledge(&mut self, now: Time, mark: u64, unwanted: Option<Name>) -> bool {
+    /// Returns how long the bytes were queued, if that exceeds the aim.
+    pub(super) fn acknowledge(
+        &mut self,
+        now: Time,
+        mark: u64,
+        unwanted: Option<Name>,
+    ) -> Option<Duration> {
         self.moved = Some(now);
         unwanted.into_iter().for_each(|name| self.dequeue(name));
         self.window.acknowledge(now, mark)

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::window::{BYTES_FIRST, QUEUE_TIME};
+use super::window::BYTES_FIRST;
 use super::{Cutter, Kind, Outline, Packet, Receipt, State, Transfers, WAIT_MAX};
 use crate::protocol::model::id::{NodeId, ShardId};
 use crate::protocol::model::time::Time;
@@ -58,9 +58,7 @@ impl ShardTransfers {
 
     /// What the node's transfers, of any shard, may add to a round trip now.
     pub(crate) fn delay(&self, now: Time) -> Duration {
-        let is_busy =
-            self.ask(|state, _| state.busy_at.is_some_and(|at| now.since(at) < 10 * QUEUE_TIME));
-        if is_busy { 2 * QUEUE_TIME } else { Duration::ZERO }
+        self.ask(|state, _| state.queue.at(now))
     }
 
     /// The bytes that may be in flight to a peer.

@@ -20,6 +20,30 @@ pub(super) const BYTES_FIRST: usize = 64 << 10;
 /// Twice QUIC's stream window.
 const BYTES_MAX: usize = 2 << 20;
 
+/// The longest queue that timers allow for. A longer delay is more likely a peer that was suspended.
+const DELAY_MAX: Duration = Duration::from_secs(1);
+
+/// The queue that a node's transfers have met lately. Many links on one narrow medium exceed [`QUEUE_TIME`] even with
+/// the smallest windows, and timers that ignored this would fill the medium with retries.
+#[derive(Debug, Default)]
+pub(super) struct QueueDelay {
+    delay: Duration,
+    until: Time,
+}
+
+impl QueueDelay {
+    pub(super) fn observe(&mut self, now: Time, delay: Duration) {
+        let delay = delay.clamp(2 * QUEUE_TIME, DELAY_MAX);
+        if delay >= self.at(now) {
+            *self = Self { delay, until: now + 5 * delay };
+        }
+    }
+
+    pub(super) fn at(&self, now: Time) -> Duration {
+        if now < self.until { self.delay } else { Duration::ZERO }
+    }
+}
+
 /// Flow control for one link.
 #[derive(Debug)]
 pub(super) struct Window {
@@ -86,10 +110,10 @@ impl Window {
         Some(self.last_mark)
     }
 
-    /// Returns whether the bytes have met a queue.
-    pub(super) fn acknowledge(&mut self, now: Time, id: u64) -> bool {
-        let at = self.marks.iter().position(|mark| mark.id == id);
-        let Some(mark) = at.and_then(|at| self.marks.remove(at)) else { return false };
+    /// Returns how long the bytes were queued, if that exceeds the aim.
+    pub(super) fn acknowledge(&mut self, now: Time, id: u64) -> Option<Duration> {
+        let at = self.marks.iter().position(|mark| mark.id == id)?;
+        let mark = self.marks.remove(at)?;
         self.marked_bytes -= mark.bytes;
         let (took, goal) = (now.since(mark.sent), self.round_trip * 3 / 2 + QUEUE_TIME);
         let fitting =
@@ -97,7 +121,7 @@ impl Window {
         let bytes =
             if took <= goal { self.bytes.max(fitting) } else { (3 * self.bytes + fitting) / 4 };
         self.bytes = bytes.clamp(BYTES_MIN, BYTES_MAX);
-        took > goal
+        (took > goal).then(|| took - self.round_trip)
     }
 
     /// Gives up the acknowledgements that are older than `age`.
