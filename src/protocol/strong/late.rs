@@ -18,6 +18,7 @@ use std::time::Duration;
 use super::context::{Context, Next};
 use crate::protocol::command::operation::Answer;
 use crate::protocol::model::id::NodeId;
+use crate::protocol::model::level::LEVEL_0_6;
 use crate::protocol::model::stamp::Dot;
 use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::model::version::VersionVector;
@@ -29,10 +30,15 @@ use crate::protocol::wire::member::{Clearance, Handshake};
 use crate::protocol::wire::notice::Notice;
 use crate::protocol::wire::standing::Standing;
 pub(crate) use batch::LateBatch;
-use batch::{TEARS_STREAM, is_late, tears_stream};
+use batch::{BATCH_BYTES, TEARS_STREAM, is_late, tears_stream};
 
 /// The pause after a batch has failed.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
+
+/// Below wire level 25, every vote and retry copies a batch. So batches begin at this size, and double only while each
+/// merges within this time, before the log's timers add copies.
+const FIRST_BATCH_BYTES: usize = 2 << 10;
+const QUICK_MERGE: Duration = Duration::from_millis(25);
 
 /// The progress of merging this member's late writes. The store has their dots, and the standing a durable flag.
 #[derive(Debug, Default)]
@@ -43,6 +49,8 @@ pub(crate) struct LateWrites {
     has_checked_streams: bool,
     /// The dots of the batch that is under way.
     sent: Option<VersionVector>,
+    sent_at: Time,
+    bytes_max: usize,
     retry_at: Time,
     /// The last dot of each origin whose writes were left to gossip.
     released: Vec<Dot>,
@@ -166,10 +174,16 @@ impl LateWrites {
                 return None;
             }
         }
+        let bytes_max = match cx.now.since(self.sent_at) {
+            _ if cx.state.level().get() >= LEVEL_0_6 => BATCH_BYTES,
+            took if took < QUICK_MERGE => self.bytes_max * 2,
+            _ => self.bytes_max / 2,
+        };
+        self.bytes_max = bytes_max.clamp(FIRST_BATCH_BYTES, BATCH_BYTES);
         if cx.standing.has_log()
-            && let Some((batch, dots)) = LateBatch::oldest(cx.state, ledger)
+            && let Some((batch, dots)) = LateBatch::oldest(cx.state, ledger, self.bytes_max)
         {
-            self.sent = Some(dots);
+            (self.sent, self.sent_at) = (Some(dots), cx.now);
             return Some(batch.call(cx.state.wall()));
         }
         self.release(cx);

@@ -28,7 +28,7 @@ const TAG: u8 = 0xc3;
 
 /// The size limit of a batch, because clients' writes wait behind it. A lower limit would more often separate a
 /// transaction from a later write that has replaced one of its cells.
-const BATCH_BYTES: usize = 1 << 20;
+pub(super) const BATCH_BYTES: usize = 1 << 20;
 
 /// A larger write is split between its cells, so that it fits into entries.
 const WRITE_BYTES_MAX: usize = 4 << 20;
@@ -52,7 +52,11 @@ pub(crate) struct LateBatch {
 impl LateBatch {
     /// The oldest late writes by stamp, so that causes merge before their effects. Also returns the dots that they
     /// settle.
-    pub(super) fn oldest(state: &Replicated, ledger: &Ledger) -> Option<(Self, VersionVector)> {
+    pub(super) fn oldest(
+        state: &Replicated,
+        ledger: &Ledger,
+        bytes_max: usize,
+    ) -> Option<(Self, VersionVector)> {
         let (store, late) = (state.store(), state.store().late()?);
         let of_origin = |(origin, dots)| {
             store
@@ -71,8 +75,7 @@ impl LateBatch {
                 batch.superseded = Some(superseded(state, ledger));
                 break;
             };
-            let room =
-                |last: &Write| if last.stamp == stamp { WRITE_BYTES_MAX } else { BATCH_BYTES };
+            let room = |last: &Write| if last.stamp == stamp { WRITE_BYTES_MAX } else { bytes_max };
             bytes += cell.bytes();
             if batch.writes.last().is_some_and(|last| bytes > room(last)) {
                 break;
