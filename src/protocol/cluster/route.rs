@@ -312,8 +312,9 @@ impl<T> Route<T> {
         {
             // Another replica may have one, as when this one has only begun to reconnect.
             pending.isolated.push(from);
-            if self.untried(now, &pending).is_some() && self.hopeless(now, pending.began).is_none()
-            {
+            let has_untried = self.replicas.iter().any(|it| !pending.isolated.contains(it));
+            if has_untried && self.hopeless(now, pending.began).is_none() {
+                self.paused.insert(from, now + DECLINE_PAUSE);
                 return self.send(now, pending, out);
             }
         }
