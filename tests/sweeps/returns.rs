@@ -5,6 +5,7 @@ use std::process::Command;
 #[test]
 fn rare_histories_match_the_model() {
     for (seed, history) in [
+        ("80", "two laptops return past the backlog, with replicas of an old strong epoch"),
         ("1450", "a write after a collected expiry"),
         ("1859", "a missed fold under a late delete"),
         ("1885", "a return that is cut off before the next switch"),
@@ -47,10 +48,4 @@ fn replay(seed: &str, history: &str) {
 #[ignore = "an open fault past the backlog: the counter is right, but its sum is also shown as an orphan"]
 fn a_sum_that_two_laptops_have_folded_is_no_orphan() {
     replay("601058", "a laptop retires all servers, and folds with the other laptop");
-}
-
-#[test]
-#[ignore = "an open fault with shards: a returning node refuses a request after 1.2 s, instead of holding it for 5 s"]
-fn a_node_holds_its_clients_while_it_rejoins_its_shards() {
-    replay("80", "two laptops return past the backlog, with replicas of an old strong epoch");
 }

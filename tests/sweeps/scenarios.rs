@@ -26,9 +26,6 @@ const LONG_SEEDS_DEFAULT: u64 = 10;
 /// How many switches of the mode these seeds make at the least while nodes die, freeze and are cut off.
 const SWITCHES_MIN: usize = 1_000;
 
-/// A run that fails. It counts in `a_growing_cluster_serves_after_its_faults`, and not in the sweeps.
-const OPEN_FAULT: (&str, u64) = ("log-grows", 75);
-
 /// How many failures are reported in full.
 const FAILURES_TOLD_MAX: usize = 10;
 
@@ -156,7 +153,6 @@ fn hold(scenarios: &[Scenario], seeds: u64) -> Vec<Verdict> {
     let seeds = number_from_environment("QUORUMOR_TEST_SEEDS", seeds);
     let first = number_from_environment("QUORUMOR_TEST_SEED_FIRST", 1);
     let mut verdicts = run_all(scenarios, first, seeds);
-    verdicts.retain(|verdict| (verdict.scenario.as_str(), verdict.seed) != OPEN_FAULT);
 
     verdicts.sort_by_key(|verdict| (verdict.scenario.clone(), verdict.seed));
     for scenario in scenarios {
@@ -219,21 +215,17 @@ fn assert_pictures_hold(seeds: &[u64]) {
 }
 
 #[test]
-#[ignore = "open faults: a request at a connected node gets UNKNOWN, or no reply in time"]
 fn rare_loads_with_pictures_make_progress() {
     assert_pictures_hold(&[900_223, 900_640, 900_820]);
 }
 
 #[test]
-#[ignore = "an open fault at wire level 24, which has no transfers: requests time out, or traffic multiplies"]
 fn rare_loads_make_progress_during_an_upgrade() {
     assert_pictures_hold(&[900_122, 900_290, 900_810]);
 }
 
 #[test]
-#[ignore = "an open fault: the log stalls while a voter joins, and reads get NOQUORUM"]
 fn a_growing_cluster_serves_after_its_faults() {
-    let (name, seed) = OPEN_FAULT;
-    let plan = Scenario::named(name).expect("it is a scenario").plan(seed, None);
+    let plan = Scenario::named("log-grows").expect("it is a scenario").plan(75, None);
     assert_eq!(trial::run(plan, None).fault, None);
 }
