@@ -207,8 +207,8 @@ fn a_move_during_a_switch_keeps_every_increment_and_finishes() {
     }
 }
 
-fn assert_pictures_hold(seeds: &[u64]) {
-    let scenario = load::Scenario::named("pictures").expect("it is a scenario");
+fn assert_pictures_hold(name: &str, seeds: &[u64]) {
+    let scenario = load::Scenario::named(name).expect("it is a scenario");
     let verdicts = seeds.iter().map(|seed| scenario.run(*seed, None, None));
     let broken = Vec::from_iter(verdicts.filter(|it| it.fault.is_some()).map(|it| it.replay()));
     assert!(broken.is_empty(), "{broken:#?}");
@@ -216,12 +216,17 @@ fn assert_pictures_hold(seeds: &[u64]) {
 
 #[test]
 fn rare_loads_with_pictures_make_progress() {
-    assert_pictures_hold(&[900_223, 900_640, 900_820]);
+    assert_pictures_hold("pictures", &[900_223, 900_640, 900_820]);
+}
+
+#[test]
+fn rare_loads_with_shards_make_progress() {
+    assert_pictures_hold("shards-pictures", &[1_240_258, 1_250_416]);
 }
 
 #[test]
 fn rare_loads_make_progress_during_an_upgrade() {
-    assert_pictures_hold(&[900_122, 900_290, 900_810]);
+    assert_pictures_hold("pictures", &[900_122, 900_290, 900_810]);
 }
 
 #[test]

@@ -112,6 +112,10 @@ pub(crate) struct Group {
     busy_until: Time,
     /// No timer fires before this.
     paused_until: Time,
+    /// The same while the primary leads the log to new voters. It ends with the change.
+    changing_until: Option<Time>,
+    /// When the timers first fired after the last decision, and their present backoff.
+    retrying: Option<(Time, Duration)>,
     voter: Voter,
     actions: Vec<Action>,
     /// The latest requests that arrived too far ahead of this voter's log, by slot.
@@ -181,6 +185,8 @@ impl Group {
             lead: Duration::ZERO,
             busy_until: now,
             paused_until: now,
+            changing_until: None,
+            retrying: None,
             voter,
             actions,
             early: BTreeMap::new(),
@@ -324,7 +330,11 @@ impl Group {
         let open = u32::try_from(self.mark() - self.committed())
             .unwrap_or(u32::MAX)
             .min(self.timing.slots_in_flight());
-        Some(self.delayed(due + pause).max(due + timing::SLOT_TIME * open.saturating_sub(1)))
+        let backoff = self.retrying.map(|(_, backoff)| backoff).unwrap_or_default();
+        Some(
+            self.delayed(due + pause + backoff)
+                .max(due + timing::SLOT_TIME * open.saturating_sub(1)),
+        )
     }
 
     /// When a primary that was asked at `asked` counts as silent.
@@ -336,6 +346,7 @@ impl Group {
     fn delayed(&self, due: Time) -> Time {
         (self.busy_until.clamp(due, due + timing::BUSY_MAX) + self.current.lag())
             .max(self.paused_until)
+            .max(self.changing_until.unwrap_or_default())
     }
 
     /// Adapts the timers to the links as they are now.
@@ -385,6 +396,9 @@ impl Group {
 
     /// Fires the timers that are due.
     pub(crate) fn wake(&mut self, now: Time) {
+        let since = self.retrying.map_or(now, |(since, _)| since);
+        self.retrying =
+            (self.mark() > self.committed()).then(|| (since, timing::backoff(now.since(since))));
         // It fails only if actions were left behind, which `take` never does.
         let at = self.at(now);
         let result = self.replica.handle_timeout(at);
@@ -527,10 +541,11 @@ impl Group {
                 }
                 Action::Commit { slot, entries } => {
                     self.slots += 1;
-                    if self.timing.slots_in_flight() > 1 && self.orders(slot.0 + 1).nth(1).is_some()
-                    {
-                        self.pause_until(self.now + timing::CHANGE_PAUSE + self.current.lag());
-                    }
+                    self.retrying = None;
+                    let is_changing = self.timing.slots_in_flight() > 1
+                        && self.orders(slot.0 + 1).nth(1).is_some();
+                    self.changing_until =
+                        is_changing.then(|| self.now + timing::CHANGE_PAUSE + self.current.lag());
                     let entries = entries.into_iter().map(|entry| entry.payload).collect();
                     done.push(Done::Commit { slot: slot.0, entries });
                 }

@@ -49,6 +49,12 @@ const SEND_TIME_PER_BYTE: Duration = Duration::from_nanos(400);
 /// The most that large proposals delay a timer, as the primary may have died. It is below the clients' timeout.
 pub(super) const BUSY_MAX: Duration = Duration::from_secs(3);
 
+/// The delay of the timers while retries have decided nothing for so long. The retries of all voters and shards can
+/// fill a narrow medium by themselves.
+pub(super) fn backoff(retrying: Duration) -> Duration {
+    retrying.saturating_sub(RETRANSMIT).min(2 * RETRANSMIT)
+}
+
 /// Timing for a given round trip between voters; the default suits a LAN.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Timing {
