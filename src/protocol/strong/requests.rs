@@ -136,6 +136,8 @@ pub(crate) struct Requests {
     /// Whether this node's disk refuses writes. It then returns forwarded writes to their senders.
     is_unwritable: bool,
     next_entry: u64,
+    /// The slot after the last one that was applied whole.
+    next_slot: Option<u64>,
 
     waiting: usize,
     waiting_bytes: usize,

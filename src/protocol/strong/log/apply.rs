@@ -284,7 +284,7 @@ impl Log {
         entries: &'a [Bytes],
         output: &mut Output,
     ) -> Option<Vec<(Entry<'a>, Vec<Action<'a>>)>> {
-        let entries: Vec<_> = match entries.iter().map(|bytes| decode(bytes)).collect() {
+        let entries: Vec<_> = match entries.iter().map(|bytes| decode_entry(bytes)).collect() {
             Ok(entries) => entries,
             Err(what) => {
                 self.halt(state, &format!("slot {slot} of the replicated log has {what}"));
@@ -349,7 +349,7 @@ impl Log {
 }
 
 /// Decodes an entry and its calls. The error names the unreadable part.
-fn decode(bytes: &[u8]) -> Result<(Entry<'_>, Vec<Action<'_>>), String> {
+pub(crate) fn decode_entry(bytes: &[u8]) -> Result<(Entry<'_>, Vec<Action<'_>>), String> {
     let entry = Entry::decode(bytes).ok_or("an entry that this version cannot decode")?;
     let calls = if let Entry::Calls { calls, .. } = &entry { &calls[..] } else { &[] };
     let mut code = SharedCode::default();

@@ -53,6 +53,7 @@ use crate::protocol::wire::ledger::{Entry, Phase, VOTERS_MAX, Voter};
 use crate::protocol::wire::standing::Standing;
 use crate::protocol::wire::strong_message::StrongEvent;
 use apply::Applier;
+pub(crate) use apply::decode_entry;
 use clock::Clocks;
 use driving::Syncs;
 use progress::Progress;

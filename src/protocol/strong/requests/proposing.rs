@@ -27,6 +27,8 @@ pub(super) struct Proposed {
     bytes: usize,
     is_large: bool,
     pub(super) askers: Vec<Asker>,
+    /// The entry, while the log has it and this voter has applied every slot since.
+    watched: Option<Bytes>,
 }
 
 /// An entry that the log has not seen yet.
@@ -103,6 +105,23 @@ impl Requests {
         self.proposed.remove(&number).map(|entry| entry.askers)
     }
 
+    /// Notes the start of a slot. One that was skipped before it may have held any undecided entry.
+    pub(crate) fn begin_slot(&mut self, slot: u64) {
+        if self.next_slot.take() != Some(slot) {
+            self.proposed.values_mut().for_each(|it| it.watched = None);
+        }
+    }
+
+    /// Notes that all of a slot was applied.
+    pub(crate) fn end_slot(&mut self, slot: u64) {
+        self.next_slot = Some(slot + 1);
+    }
+
+    /// The entries that were certainly not decided so far, oldest first.
+    pub(crate) fn undecided(&self) -> Vec<Bytes> {
+        self.proposed.values().filter_map(|it| it.watched.clone()).collect()
+    }
+
     /// Fails the entries whose deadline `is_late`, and refuses the writes that must not overtake them.
     pub(super) fn give_up_entries(
         &mut self,
@@ -138,8 +157,13 @@ impl Requests {
         let draft = Draft::new(cx, number, calls);
         let staging =
             draft.incarnation.and_then(|_| Staging::begin(cx, &draft.entry, self.small_bytes()));
-        let proposed =
-            Proposed { deadline: cx.now + PATIENCE, bytes: draft.entry.len(), is_large, askers };
+        let proposed = Proposed {
+            deadline: cx.now + PATIENCE,
+            bytes: draft.entry.len(),
+            is_large,
+            askers,
+            watched: None,
+        };
         self.proposed.insert(number, proposed);
         let Some(staging) = staging else { return self.submit(cx, number, draft) };
         self.staged.insert(number, (staging, draft));
@@ -154,11 +178,13 @@ impl Requests {
         Draft { incarnation, entry, calls }: Draft,
     ) {
         let result = match incarnation == cx.log.incarnation() {
-            true => cx.log.propose(cx.now, entry),
+            true => cx.log.propose(cx.now, entry.clone()),
             false => Err(Refused::Stopped),
         };
         let Err(why) = result else {
-            self.proposed.entry(number).and_modify(|it| it.deadline = cx.now + PATIENCE);
+            self.proposed
+                .entry(number)
+                .and_modify(|it| (it.deadline, it.watched) = (cx.now + PATIENCE, Some(entry)));
             return;
         };
         let askers = self.decided(number).unwrap_or_default();

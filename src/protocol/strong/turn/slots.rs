@@ -11,6 +11,7 @@ use crate::protocol::model::stamp::Epoch;
 use crate::protocol::strong::event::Effect;
 use crate::protocol::strong::group::Done;
 use crate::protocol::strong::late;
+use crate::protocol::strong::log::decode_entry;
 use crate::protocol::strong::log::{Action, Base, Installed, Log};
 use crate::protocol::wire::event::Distrust;
 use crate::protocol::wire::ledger::Entry;
@@ -71,6 +72,7 @@ impl Turn<'_> {
     }
 
     pub(super) fn apply_slot(&mut self, slot: u64, entries: Vec<Bytes>) {
+        self.requests.begin_slot(slot);
         let Some(entries) =
             self.log.begin_slot(self.state, self.standing, slot, &entries, self.output)
         else {
@@ -81,6 +83,9 @@ impl Turn<'_> {
             if !self.log.follows(self.standing) {
                 break;
             }
+        }
+        if self.log.follows(self.standing) {
+            self.requests.end_slot(slot);
         }
         self.log.end_slot(self.state, self.standing, slot, self.output);
     }
@@ -102,6 +107,12 @@ impl Turn<'_> {
             Entry::Relax { epoch } => {
                 if self.applier().apply_relax(epoch) {
                     self.enter();
+                    // No voter will apply them now, and this one may be removed before it sees them decided.
+                    for bytes in self.requests.undecided() {
+                        if let Ok((entry, mut operations)) = decode_entry(&bytes) {
+                            self.apply_entry(entry, &mut operations);
+                        }
+                    }
                 }
             }
             Entry::Adopt { stamp, dot, cell } => {
