@@ -139,9 +139,14 @@ fn port(text: &str) -> Result<u16, String> {
     text.parse().map_err(|_| format!("{text:?} is not a port: expected 0 to 65535"))
 }
 
+/// The digits of an id that people see. They suffice to name a member in a command.
+pub(crate) fn short_id(id: impl fmt::Display) -> String {
+    format!("{:.8}", id.to_string())
+}
+
 /// A name with the start of an id.
 pub(crate) fn with_id(name: &str, id: impl fmt::Display) -> String {
-    format!("{name}-{:.4}", id.to_string())
+    format!("{name}-{}", short_id(id))
 }
 
 /// Appends the start of its id to each name that several peers have.

@@ -93,6 +93,7 @@ const NOT_IN_PROTOCOL: &[&str] = &[
 const TOP_LEVEL: &[&str] = &[
     ".ci",
     ".github",
+    ".gitattributes",
     ".gitignore",
     "ARCHITECTURE.md",
     "CHANGELOG.md",

@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::io;
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::time::Duration;
@@ -23,6 +23,7 @@ use smol_hyper::rt::FuturesIo;
 use super::Exit;
 use super::defaults::HTTP_PORT;
 use super::exit::print;
+use super::instance::{Instance, InstanceFlag};
 use super::settings::parse;
 use crate::api::http::HEADER;
 use crate::net::{IdentityError, read_private};
@@ -31,9 +32,12 @@ use crate::task;
 use crate::text;
 
 /// The node that is asked unless the command line or [`ADDRESS_VARIABLE`] names another.
-const DEFAULT_ADDRESS: &str = "127.0.0.1:7402";
+const DEFAULT_ADDRESS: &str = "127.0.0.1";
 
 const ADDRESS_VARIABLE: &str = "QUORUMOR_HTTP";
+
+/// What to do if no node answers on another machine.
+pub(super) const REMOTE_CURE: &str = "By default a node answers only on its own machine: run this there, or start it with --http 0.0.0.0";
 
 /// How long an answer may take beyond what it was asked to wait.
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -66,7 +70,7 @@ impl HttpArgs {
 /// A node's HTTP API and the credentials for it.
 #[derive(Debug, Clone, Args)]
 pub(super) struct Endpoint {
-    /// The node's HTTP address: HOST:PORT, HOST or PORT.
+    /// The node's HTTP address: HOST:PORT, HOST, PORT or a URL. The default port is 7402, or that of --instance.
     #[arg(
         long = "http",
         id = "http",
@@ -77,14 +81,51 @@ pub(super) struct Endpoint {
     pub(super) address: HttpAddress,
 
     #[command(flatten)]
+    pub(super) instance: InstanceFlag,
+
+    #[command(flatten)]
     pub(super) credentials: Credentials,
 }
 
 impl Endpoint {
+    pub(super) fn at(address: SocketAddr) -> Self {
+        let address = HttpAddress { host: address.ip().to_string(), port: Some(address.port()) };
+        Self { address, instance: InstanceFlag::default(), credentials: Credentials::default() }
+    }
+
+    /// The same node, for the routes that need no password.
+    pub(super) fn without_password(&self) -> Self {
+        Self { credentials: Credentials::default(), ..self.clone() }
+    }
+
+    fn port(&self) -> u16 {
+        self.address.port.unwrap_or(self.instance.get().port(HTTP_PORT, HTTP_PORT))
+    }
+
+    /// What to do if nothing listens at the address.
+    fn cure(&self) -> String {
+        let host = &self.address.host;
+        if host != "localhost" && !host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback()) {
+            return REMOTE_CURE.to_owned();
+        }
+        match self.instance.get() {
+            Instance::FIRST => {
+                "Start one with `quorumor node`, or name another with --instance N or --http PORT"
+                    .to_owned()
+            }
+            instance => format!("Start it with `quorumor node --instance {instance}`"),
+        }
+    }
+
     /// The flags with which another command reaches the same node, quoted for the shell.
     pub(super) fn flags(&self) -> Vec<String> {
-        let (mut flags, address) = (Vec::new(), self.address.to_string());
-        if address != DEFAULT_ADDRESS || std::env::var_os(ADDRESS_VARIABLE).is_some() {
+        let (mut flags, address) = (Vec::new(), self.to_string());
+        let is_default = address == text::address(DEFAULT_ADDRESS, HTTP_PORT);
+        if !is_default
+            || [ADDRESS_VARIABLE, "QUORUMOR_INSTANCE"]
+                .iter()
+                .any(|it| std::env::var_os(it).is_some())
+        {
             flags.push(format!("--http {}", quoted(&address)));
         }
         if let Some(file) = &self.credentials.password_file {
@@ -110,7 +151,7 @@ impl Endpoint {
 
 impl fmt::Display for Endpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.address.fmt(f)
+        f.write_str(&text::address(&self.address.host, self.port()))
     }
 }
 
@@ -177,7 +218,8 @@ pub(super) struct PasswordFile {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HttpAddress {
     host: String,
-    port: u16,
+    /// `None` is the default port of the instance.
+    port: Option<u16>,
 }
 
 impl HttpAddress {
@@ -190,27 +232,35 @@ impl FromStr for HttpAddress {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        parse::host_and_port(text, HTTP_PORT).map(|(host, port)| Self { host, port })
+        let parse = |default| parse::host_and_port(parse::without_url(text), default);
+        let (host, port) = parse(HTTP_PORT)?;
+        Ok(Self { host, port: (parse(0)?.1 == port).then_some(port) })
     }
 }
 
 impl fmt::Display for HttpAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&text::address(&self.host, self.port))
+        f.write_str(&text::address(&self.host, self.port.unwrap_or(HTTP_PORT)))
     }
 }
 
 /// Why there is no answer.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum FetchError {
-    #[error("cannot reach the node: {0}; is it running, and is this its --http address?")]
+    #[error("no node is listening. {0}")]
+    NoNode(String),
+    #[error("cannot reach the node: {0}; check the address and the network")]
     Unreachable(#[from] io::Error),
     #[error("the node does not answer; check its log and its --http address")]
     Silent,
     #[error(
-        "the server does not speak HTTP or closed the connection: {0}; a requested change may have been applied, so check with `quorumor status`"
+        "the server does not speak HTTP or closed the connection: {0}; check the --http address"
     )]
     Http(#[from] hyper::Error),
+    #[error(
+        "the connection ended: {0}; the change may have been applied, so check with `quorumor status`"
+    )]
+    Interrupted(hyper::Error),
     #[error("cannot read the response: {0}")]
     Body(Box<dyn std::error::Error + Send + Sync>),
     #[error("{1}")]
@@ -234,12 +284,12 @@ impl FetchError {
     pub(super) fn exit(&self) -> Exit {
         match self {
             Self::Password(error) => error.exit(),
-            Self::Unreachable(_) | Self::Silent => Exit::Unreachable,
+            Self::NoNode(_) | Self::Unreachable(_) | Self::Silent => Exit::Unreachable,
             Self::Refused(StatusCode::NOT_FOUND, _) => Exit::NotFound,
             Self::Refused(StatusCode::GATEWAY_TIMEOUT, _) => Exit::NotConverged,
             Self::Refused(StatusCode::BAD_REQUEST, _) => Exit::Usage,
             Self::Refused(..) => Exit::Refused,
-            Self::Http(_) | Self::Body(_) | Self::Json(_) => Exit::Failed,
+            Self::Http(_) | Self::Interrupted(_) | Self::Body(_) | Self::Json(_) => Exit::Failed,
         }
     }
 }
@@ -260,12 +310,16 @@ impl Connection {
 
     async fn connect(to: &Endpoint) -> Result<Self, FetchError> {
         let password = to.credentials.password()?;
-        let (host, port) = (to.address.host.clone(), to.address.port);
+        let (host, port) = (to.address.host.clone(), to.port());
         let look_up = move || {
             (host.as_str(), port).to_socket_addrs().map(Iterator::collect::<Vec<SocketAddr>>)
         };
         let addresses = task::spawn_blocking(look_up).await?;
-        let stream = TcpStream::connect(&addresses[..]).await?;
+        let stream =
+            TcpStream::connect(&addresses[..]).await.map_err(|error| match error.kind() {
+                io::ErrorKind::ConnectionRefused => FetchError::NoNode(to.cure()),
+                _ => error.into(),
+            })?;
         // The node is asked by its address, whatever name led to it: it takes no other.
         let address = stream.peer_addr()?;
         let (sender, driver) =
@@ -300,6 +354,7 @@ impl Connection {
         path: &str,
         body: Option<Body>,
     ) -> Result<Response<Incoming>, FetchError> {
+        let is_change = method == Method::POST && !path.ends_with("dry-run");
         let request = Request::builder().method(method).uri(path);
         let mut request = request.header(HOST, self.address.to_string()).header(HEADER, "1");
         if let Some(password) = &self.password {
@@ -310,7 +365,11 @@ impl Connection {
         let nothing = || Empty::new().map_err(|never| match never {}).boxed_unsync();
         let request = request.body(body.unwrap_or_else(nothing));
         let request = request.expect("a path of ours is well formed");
-        Ok(self.sender.send_request(request).await?)
+        self.sender.send_request(request).await.map_err(if is_change {
+            FetchError::Interrupted
+        } else {
+            FetchError::Http
+        })
     }
 }
 
@@ -406,11 +465,15 @@ mod tests {
             ("localhost", "localhost:7402"),
             ("[::1]:9", "[::1]:9"),
             ("::1", "[::1]:7402"),
+            ("http://localhost:1", "localhost:1"),
+            ("HTTP://[::1]:9/status?a", "[::1]:9"),
         ] {
             let address = text.parse::<HttpAddress>();
             assert_eq!(address.map(|it| it.to_string()).as_deref(), Ok(shown), "{text}");
         }
-        for text in ["", ":", "http://localhost:1", "a b", "localhost:x", "localhost:99999"] {
+        for text in
+            ["", ":", "https://localhost:1", "http://", "a b", "localhost:x", "localhost:99999"]
+        {
             assert!(text.parse::<HttpAddress>().is_err(), "{text}");
         }
     }

@@ -3,18 +3,20 @@
 //! The member's HTTP API says where its secret file is, and never what is in it. So only an account that can read
 //! the file can invite.
 
-use std::net::SocketAddr;
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::num::NonZeroU16;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use async_std::future::timeout;
 use clap::Args;
+use futures_lite::future;
 use hyper::Method;
 use serde::{Deserialize, Serialize};
 
 use super::Exit;
-use super::client::{FetchError, HttpArgs, fetch};
+use super::client::{Endpoint, FetchError, HttpArgs, fetch};
 use super::exit::print;
 use super::join::{Guest, Terms};
 use super::node::{first_address, own_address};
@@ -24,10 +26,15 @@ use crate::api::http::HttpListener;
 use crate::net::Secret;
 use crate::net::invitation::{Code, GUESSES_MAX, Invitation};
 use crate::server::Node;
+use crate::task;
 use crate::text::{counted, printable};
 
 /// How long the code of `--create` is valid.
 const FIRST_LIFETIME: Duration = Duration::from_secs(600);
+
+/// How often and at what interval the port is tried while the member closes its own invitation.
+const PORT_TRIES: usize = 40;
+const PORT_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The longest lifetime of a code: a lesson.
 const LIFETIME_MAX: Duration = Duration::from_secs(2 * 3600);
@@ -109,15 +116,22 @@ pub(super) fn offer(http: &HttpListener, node: &Node, settings: &Settings, guest
 }
 
 /// The invitation of `--create`, for any number of machines. The node runs on however it ends.
-pub(super) async fn first(node: &Node, settings: &Settings, guest: Guest) {
-    if let Some(member) = Member::of(node, settings, guest)
-        && let Ok((admitted, Some((_, why)))) = serve(&member, None, FIRST_LIFETIME).await
-    {
-        log::info!(
-            "{why}; {} joined. `quorumor invite` prints another code",
-            counted(admitted, "machine")
-        );
-    }
+pub(super) async fn first(http: &HttpListener, node: &Node, settings: &Settings, guest: Guest) {
+    let Some(member) = Member::of(node, settings, guest) else { return };
+    let replaced = http.invitation_replaced();
+    let replaced = async {
+        replaced.await;
+        log::info!("the code above has ended, because `quorumor invite` has printed another");
+    };
+    let served = async {
+        if let Ok((admitted, Some((_, why)))) = serve(&member, None, FIRST_LIFETIME, None).await {
+            log::info!(
+                "{why}; {} joined. `quorumor invite` prints another code",
+                counted(admitted, "machine")
+            );
+        }
+    };
+    future::or(replaced, served).await;
 }
 
 /// Runs until all machines have joined, or the code is void.
@@ -135,7 +149,9 @@ async fn invite(args: &InviteArgs) -> Result<Exit, Exit> {
     let member =
         answer.and_then(|it| serde_json::from_value::<Member>(it).map_err(FetchError::Json));
     let member = member.map_err(|error| error.report(endpoint))?;
-    let (admitted, Some((exit, why))) = serve(&member, Some(machines), lifetime).await? else {
+    let (admitted, Some((exit, why))) =
+        serve(&member, Some(machines), lifetime, Some(endpoint)).await?
+    else {
         return Ok(Exit::Ok);
     };
     Err(exit.because(format!(
@@ -148,14 +164,14 @@ async fn serve(
     member: &Member,
     machines: Option<usize>,
     lifetime: Duration,
+    endpoint: Option<&Endpoint>,
 ) -> Result<(usize, Option<(Exit, String)>), Exit> {
     let terms = terms(member)?;
     let code = Code::generate().map_err(|error| Exit::Failed.because(error))?;
-    let invitation = Invitation::open(member.listen, code).await.map_err(|error| {
+    let invitation = open(member.listen, code, endpoint).await.map_err(|error| {
         Exit::Failed.because(format!(
-            "cannot listen on TCP {}: {error}; run this on the member's machine, one invitation at a time. \
-             The code that --create has printed is one, for 10 minutes. \
-             If another program has that port, restart the member with another --listen",
+            "cannot listen on TCP {}: {error}. Run this on the member's machine, and end any other `quorumor invite` \
+             there. If another program has that port, restart the member with another --listen",
             member.listen
         ))
     })?;
@@ -184,6 +200,32 @@ async fn serve(
         Err(_) => Some((Exit::Failed, "the code has expired".to_owned())),
     };
     Ok((admitted, end))
+}
+
+/// Listens for guests. A member has one code at a time, so the one at `endpoint` ends that of its `--create`.
+async fn open(
+    address: SocketAddr,
+    code: Code,
+    endpoint: Option<&Endpoint>,
+) -> io::Result<Invitation> {
+    let is_taken =
+        |it: &io::Result<_>| it.as_ref().is_err_and(|it| it.kind() == io::ErrorKind::AddrInUse);
+    let mut opened = Invitation::open(address, code).await;
+    if let Some(endpoint) = endpoint.filter(|_| is_taken(&opened))
+        && fetch(endpoint, Method::POST, "/invitation", Duration::ZERO)
+            .await
+            .is_ok_and(|it| it["ended"] == true)
+    {
+        eprintln!("The code that --create has printed is no longer valid.");
+        for _ in 0..PORT_TRIES {
+            task::sleep(PORT_INTERVAL).await;
+            opened = Invitation::open(address, code).await;
+            if !is_taken(&opened) {
+                break;
+            }
+        }
+    }
+    opened
 }
 
 fn terms(member: &Member) -> Result<Vec<u8>, Exit> {
@@ -232,14 +274,14 @@ fn instructions(
     )
 }
 
-/// How others most likely reach an address that this node listens on.
+/// How others most likely reach an address that this node listens on. Without a network, they are on this machine.
 pub(super) fn reachable(address: SocketAddr) -> String {
     let own = own_address()
         .or_else(first_address)
         .filter(|_| address.ip().is_unspecified())
         .unwrap_or(address.ip());
     match own.is_unspecified() {
-        true => format!("THIS-MACHINE:{}", address.port()),
+        true => SocketAddr::from((Ipv4Addr::LOCALHOST, address.port())).to_string(),
         false => SocketAddr::new(own, address.port()).to_string(),
     }
 }

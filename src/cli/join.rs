@@ -7,18 +7,20 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 
 use super::Exit;
-use super::defaults::machine_name;
+use super::instance::Instance;
+use super::node::siblings;
 use super::settings::{LookOnLan, Settings};
 use super::stored::{self, Stored};
 use crate::net::Secret;
 use crate::net::invitation::{self, Code, Refused};
-use crate::server::admin::cluster_file::ClusterRecord;
 use crate::server::host::addresses::is_link_local;
-use crate::storage::Directory;
 use crate::text::counted;
 
 /// How often the LAN is asked before giving up. Each takes 2 s.
 const SEARCHES: usize = 3;
+
+/// How many instances of this machine are tried at their default ports. They may be in another folder.
+const LOCAL_INSTANCES: usize = 5;
 
 /// The line of the stored settings that marks a directory as FaceTwit's.
 pub(super) const BY_FACETWIT: &str = "# `quorumor facetwit` starts as this member.\n";
@@ -87,7 +89,7 @@ async fn join(settings: &Settings, code: Code, guest: Guest) -> Result<Stored, E
     }
     // Before the code is used up.
     let directory = stored::open(data)?;
-    check_unused(data, &directory, settings)?;
+    check_unused(data, settings)?;
     let (inviter, terms) = find(settings, code).await?;
     let mut own = heading + if guest == Guest::FaceTwit { BY_FACETWIT } else { "" };
     own += &stored::name_toml(settings, data);
@@ -118,13 +120,8 @@ async fn join(settings: &Settings, code: Code, guest: Guest) -> Result<Stored, E
 }
 
 /// Refuses a directory that holds another cluster's data, as that cluster's members would later.
-fn check_unused(data: &Path, directory: &Directory, settings: &Settings) -> Result<(), Exit> {
-    let is_unused = match ClusterRecord::read(data) {
-        Some(record) => !record.membership.has_data && record.membership.members.is_empty(),
-        // A restored directory has no record, nor has one of an earlier release.
-        None => !directory.has_journal().map_err(|error| Exit::Failed.because(error))?,
-    };
-    if settings.merge || is_unused {
+fn check_unused(data: &Path, settings: &Settings) -> Result<(), Exit> {
+    if settings.merge || !stored::is_used(data) {
         return Ok(());
     }
     Err(Exit::Refused.because(format!(
@@ -134,9 +131,9 @@ fn check_unused(data: &Path, directory: &Directory, settings: &Settings) -> Resu
     )))
 }
 
-/// Tries the named peers, or else every node on the LAN.
+/// Tries the named peers, or else this machine and every node on the LAN.
 async fn find(settings: &Settings, code: Code) -> Result<(SocketAddr, Vec<u8>), Exit> {
-    let name = settings.name.clone().unwrap_or_else(machine_name);
+    let name = settings.name();
     let peers: Vec<_> = settings.peer.iter().flatten().collect();
     let browses = peers.is_empty() && settings.discovery != Some(LookOnLan::Off);
     let mut addresses = Vec::new();
@@ -146,11 +143,17 @@ async fn find(settings: &Settings, code: Code) -> Result<(SocketAddr, Vec<u8>), 
             Err(error) => eprintln!("warning: cannot resolve {peer}: {error}"),
         }
     }
-    for _ in 0..if browses { SEARCHES } else { 1 } {
-        if browses {
+    let mut local = Vec::new();
+    if settings.peer.iter().flatten().next().is_none() {
+        local = siblings::running(settings);
+        local.extend(Instance::all().take(LOCAL_INSTANCES).map(siblings::default_address));
+    }
+    for search in 0..=if browses { SEARCHES } else { 0 } {
+        if search > 0 {
             addresses = invitation::browse(settings.listen_with(true)).await;
         }
-        match invitation::redeem(code, &name, &addresses).await {
+        let tried = [std::mem::take(&mut local), addresses.clone()].concat();
+        match invitation::redeem(code, &name, &tried).await {
             Ok(redeemed) => return Ok(redeemed),
             Err(Refused::WrongCode) => {
                 return Err(Exit::Refused.because(

@@ -8,15 +8,13 @@ use hyper::{Method, StatusCode};
 use serde_json::{Value, json};
 
 use super::Exit;
-use super::client::{Credentials, Endpoint, FetchError, HttpAddress, HttpArgs, fetch};
+use super::client::{Endpoint, FetchError, HttpAddress, HttpArgs, fetch};
 use super::exit::print;
 use super::shards::follow_moves;
+use crate::text::short_id;
 
 /// How long a node may take to answer `/leave`: a partitioned one waits a minute for its moves.
 const LEAVE_TIME: Duration = Duration::from_secs(80);
-
-/// The digits of an id that are shown: enough to tell members apart, and to name one.
-const ID_DIGITS: usize = 12;
 
 /// Lists the cluster's members as one node sees them.
 #[derive(Debug, Args)]
@@ -177,7 +175,7 @@ async fn take_address(args: &mut RetireArgs) -> Option<String> {
 /// Whether a node knows `word` as a member that is not up.
 async fn is_absent(node: &Endpoint, word: &str) -> bool {
     // The password may be meant for another node, and this route needs none.
-    let node = Endpoint { address: node.address.clone(), credentials: Credentials::default() };
+    let node = node.without_password();
     let members = fetch(&node, Method::GET, "/members", Duration::ZERO).await.unwrap_or_default();
     // A port must not become a member because some id happens to begin with it.
     let prefix = word.parse::<u16>().is_err().then(|| word.to_ascii_lowercase());
@@ -196,7 +194,7 @@ fn warn(answer: &Value) {
 
 /// The line that says what became of a member.
 fn gone(answer: &Value, how: &str) -> String {
-    format!("{} ({}) {how}\n", text(answer, "name"), text(answer, "node"))
+    format!("{} ({}) {how}\n", text(answer, "name"), short_id(text(answer, "node")))
 }
 
 /// What a member is called by in a request: its name, its id or the beginning of that.
@@ -223,7 +221,7 @@ fn table(members: &Value) -> String {
         let since = since.map(|since| humantime::format_duration(since).to_string());
         let round_trip = number("round_trip_ms").map(|ms| format!("{ms:.2} ms"));
         [
-            short_id(node).to_owned(),
+            short_id(node),
             format!("{}{}", text(member, "name"), if this { " (this)" } else { "" }),
             text(member, "state").to_owned(),
             since.unwrap_or_else(|| "-".to_owned()),
@@ -232,10 +230,6 @@ fn table(members: &Value) -> String {
         ]
     });
     columns(["NODE", "NAME", "STATE", "SINCE", "ROUND TRIP", "ADDRESS"], rows)
-}
-
-pub(super) fn short_id(node: &str) -> &str {
-    node.get(..ID_DIGITS).unwrap_or(node)
 }
 
 /// Aligns rows under a heading.
@@ -270,9 +264,9 @@ mod tests {
              "since_seconds": null, "round_trip_ms": 0.25, "address": null},
         ]);
         let expected = "\
-NODE          NAME        STATE  SINCE  ROUND TRIP  ADDRESS
-abababababab  ada (this)  up     1m 1s  -           127.0.0.1:1
-cdcdcdcdcdcd  eve         down   -      0.25 ms     -
+NODE      NAME        STATE  SINCE  ROUND TRIP  ADDRESS
+abababab  ada (this)  up     1m 1s  -           127.0.0.1:1
+cdcdcdcd  eve         down   -      0.25 ms     -
 ";
         assert_eq!(table(&members), expected);
     }

@@ -13,7 +13,9 @@ pub mod doctor;
 pub mod exit;
 mod facetwit;
 mod generate;
+mod help;
 mod import;
+mod instance;
 mod invite;
 mod join;
 mod key_count;
@@ -50,19 +52,11 @@ pub use exit::Exit;
 /// A replicated key-value store for a LAN: every peer accepts writes, and peers gossip over QUIC
 /// until all hold the same data. Any Redis client can talk to any peer.
 #[derive(Debug, Parser)]
-#[command(name = "quorumor", version, propagate_version = true, after_help = AFTER_HELP)]
+#[command(name = "quorumor", version, propagate_version = true)]
 struct Cli {
     #[command(subcommand)]
     command: Command,
 }
-
-const AFTER_HELP: &str = "\
-Start here:
-  quorumor dev                 three peers on this machine, nothing to configure
-  quorumor compare --quick     how long writes take to reach every node
-
-Exit codes: 0 ok, 1 failed, 2 usage, 3 unreachable, 4 not found, 5 not converged or a threshold was
-crossed, 6 wrong mode or no quorum, 7 refused, 8 too few samples for a verdict. QUORUMOR_LOG=debug logs more detail.";
 
 const BEGIN: &str = "\
 Quorumor is a replicated key-value store for a LAN.
@@ -70,6 +64,9 @@ Quorumor is a replicated key-value store for a LAN.
 Try it on this machine:
   PROGRAM dev                three peers and a dashboard
   PROGRAM compare --quick    how long writes take to reach every peer
+
+Or in three terminals:
+  PROGRAM node, then PROGRAM node --instance 2 and --instance 3
 
 Start peers on a LAN:
   PROGRAM node --create       on the first machine; prints a code
@@ -98,7 +95,7 @@ enum Command {
     ///
     /// Run it beside a node that has a secret, and on each new machine `quorumor node --join CODE`. It listens on
     /// the TCP port with the number of the node's UDP port, until the code is used up, has expired, or was guessed
-    /// wrongly 5 times.
+    /// wrongly 5 times. It ends the code that --create has printed.
     Invite(invite::InviteArgs),
     #[command(flatten)]
     Keys(Box<keys::KeyCommand>),
@@ -153,13 +150,17 @@ enum Command {
     Man(generate::ManArgs),
 }
 
+fn program() -> clap::Command {
+    help::arrange(Cli::command())
+}
+
 /// Parses the command line, or exits. A command that names two nodes is refused, since it might stop the wrong one.
 fn parse_command() -> Command {
     let arguments = usage::arguments();
     let is_short = arguments.iter().any(|word| word == "-h");
-    let program = if is_short { usage::shorten(Cli::command()) } else { Cli::command() };
+    let parser = if is_short { help::shorten(program()) } else { program() };
     let matches =
-        program.try_get_matches_from(arguments).unwrap_or_else(|error| usage::exit(&error));
+        parser.try_get_matches_from(arguments).unwrap_or_else(|error| usage::exit(&error));
     let second_address = matches.subcommand().and_then(|(name, given)| {
         let is_typed = |id: &str| {
             given.ids().any(|it| it == id)
@@ -209,10 +210,13 @@ pub fn main() -> ExitCode {
         // Only what the user did and what needs attention: every peer would report every link.
         Command::Dev(_) => {
             "warn,quinn=error,rustls=error,quorumor::server::host::detect=error,\
+             quorumor::server::admin::verdict=error,\
              quorumor::cli=info,quorumor::server::cluster=info,quorumor::server::measure=info"
         }
         Command::Node(_) => "warn,quorumor=info,quinn=error,rustls=error",
-        Command::Facetwit(ref args) if !args.is_class() => "warn,quinn=error,rustls=error",
+        Command::Facetwit(ref args) if !args.is_class() => {
+            "warn,quinn=error,rustls=error,quorumor::server::admin::verdict=error"
+        }
         // Nodes come and go by the dozen here, and the report says what matters.
         _ => "error",
     };
@@ -247,8 +251,8 @@ pub fn main() -> ExitCode {
             Command::Recover(args) => recover::run(args).await,
             Command::Simulate(args) => simulate::run(&args),
             Command::Doctor(args) => task::spawn_blocking(move || doctor::run(&args)).await,
-            Command::Completions(args) => generate::completions(&args, Cli::command()),
-            Command::Man(args) => generate::man(&args, Cli::command()),
+            Command::Completions(args) => generate::completions(&args, program()),
+            Command::Man(args) => generate::man(&args, program()),
             Command::Keygen(args) => keygen::run(&args),
         }
     }));

@@ -255,7 +255,7 @@ pub(super) fn strong_text(strong: &Value) -> Vec<String> {
                 (true, true) => "joining: it does not vote yet".to_owned(),
                 (true, false) => behind,
             };
-            let node = super::members::short_id(text("node"));
+            let node = crate::text::short_id(text("node"));
             lines.push(format!("  {:<12} {node}  {role:<7}  {state}", text("name")));
         }
     }

@@ -3,6 +3,7 @@
 mod banner;
 pub(super) mod earlier;
 pub(super) mod occupied;
+pub(super) mod siblings;
 
 use std::fmt;
 use std::fs;
@@ -18,7 +19,7 @@ use serde::Serialize;
 
 use self::banner::Occasion;
 use super::client::read_password;
-use super::defaults::{DATA_DIRECTORY, machine_name};
+use super::defaults::DATA_DIRECTORY;
 use super::exit::{print, with_sources};
 use super::join::Guest;
 use super::settings::{HttpAuth, Settings, YesNo, parse, tls};
@@ -43,7 +44,7 @@ use crate::system::Signals;
 
 /// Runs one node until Ctrl-C or SIGTERM.
 ///
-/// Without a secret it serves only this machine. It stores data in its data directory and catches
+/// Without a secret it serves only this machine; --instance starts more nodes there. It stores data in its data directory and catches
 /// up from its peers after a restart. SIGHUP reloads the TLS files.
 #[derive(Debug, Args)]
 pub struct NodeArgs {
@@ -57,18 +58,12 @@ pub struct NodeArgs {
 
     /// Creates a cluster: stores a new secret in the data directory, and prints a code for the other machines.
     /// Later starts need only this machine's own flags.
-    #[arg(long, conflicts_with = "join", display_order = 0)]
+    #[arg(long, conflicts_with = "join")]
     create: bool,
 
     /// Joins the cluster whose member has printed this code. The secret is kept in the data
     /// directory, so later starts need only this machine's own flags.
-    #[arg(
-        long,
-        value_name = "CODE",
-        env = "QUORUMOR_JOIN",
-        hide_env_values = true,
-        display_order = 0
-    )]
+    #[arg(long, value_name = "CODE", env = "QUORUMOR_JOIN", hide_env_values = true)]
     join: Option<Code>,
 }
 
@@ -124,6 +119,7 @@ pub async fn run(args: NodeArgs) -> Exit {
         Ok(opened) => opened,
         Err(exit) => return exit,
     };
+    siblings::announce(&opened.node, &settings);
     // A node does not end because nobody reads its banner.
     print(&banner::text(&opened, &settings, occasion, earlier::replace(&settings)));
     if let Some(path) = &settings.ready_file
@@ -133,7 +129,7 @@ pub async fn run(args: NodeArgs) -> Exit {
     }
     let joins = Box::pin(async {
         match occasion.invites {
-            true => invite::first(&opened.node, &settings, Guest::Node).await,
+            true => invite::first(&opened.http, &opened.node, &settings, Guest::Node).await,
             false => stored::finish_merge(&opened.node, &settings).await,
         }
         future::pending().await
@@ -158,12 +154,15 @@ pub async fn run(args: NodeArgs) -> Exit {
 
 /// Gathers the settings from the flags, the file and the data directory.
 async fn settle(args: NodeArgs) -> Result<(Settings, Occasion), Exit> {
-    let file = args.config.as_deref().map(Settings::read).transpose()?;
-    let settings = args.settings.or(file.unwrap_or_default());
+    let settings = args.settings.gather(args.config.as_deref())?;
     check_free(&settings, args.create, args.join.is_some())?;
     let is_new = settings.data_directory().is_some_and(earlier::is_new);
+    if args.join.is_none() {
+        siblings::copy_secret(&settings)?;
+    }
     let invites = args.create && stored::create(&settings, "")?;
-    let settings = join::settle(settings, args.join, Guest::Node).await?;
+    let settings = siblings::complete(join::settle(settings, args.join, Guest::Node).await?);
+    siblings::check_related(&settings)?;
     match (stored::missing_secret(&settings), settings.listen) {
         (Some(why), None | Some(parse::Listen::Port(_))) => {
             Err(Exit::Refused.because(format!("{why}. To run it alone, pass --listen 127.0.0.1")))
@@ -176,22 +175,29 @@ async fn settle(args: NodeArgs) -> Result<(Settings, Occasion), Exit> {
 fn check_free(settings: &Settings, creates: bool, joins: bool) -> Result<(), Exit> {
     let data = settings.data_directory();
     let brings_secret = creates || joins || settings.secret_file.is_some();
-    // A secret in another node's directory does not come along to the one that is suggested.
-    let is_stored = |data| Stored::JOINED.secret_file(data).exists() && lock_holder(data).is_none();
-    let has_secret = brings_secret || data.is_some_and(is_stored);
-    let listen = settings.listen_with(has_secret);
-    let addresses =
-        [("--listen", listen), ("--resp", settings.resp()), ("--http", settings.http())];
+    let is_locked = data.and_then(lock_holder).is_some();
+    let has_secret =
+        brings_secret || data.is_some_and(|it| Stored::JOINED.secret_file(it).exists());
+    let addresses = |it: &Settings| {
+        [("--listen", it.listen_with(has_secret)), ("--resp", it.resp()), ("--http", it.http())]
+    };
     let is_valid = || {
-        (has_secret || listen.ip().is_loopback())
+        (has_secret || settings.listen_with(has_secret).ip().is_loopback())
             && settings.secret_file.as_deref().is_none_or(|file| Secret::read(file).is_ok())
             && problems(settings).next().is_none()
     };
-    match occupied::report(data, &addresses).filter(|_| is_valid()) {
+    let instance = siblings::lowest_free(settings).filter(|_| is_locked);
+    let theirs = addresses(&Settings { instance, ..settings.clone() });
+    let other = instance.map(|it| (it, &theirs[..]));
+    match occupied::report(data, &addresses(settings), other).filter(|_| is_valid()) {
         None => Ok(()),
-        Some(report) if (has_secret && !creates) || !settings.peer.is_empty() => Err(Exit::Failed.because(report)),
+        Some(report) if is_locked || (has_secret && !creates) || !settings.peer.is_empty() => Err(Exit::Failed.because(report)),
+        Some(report) if data.is_none() => Err(Exit::Failed.because(format!(
+            "{report}\nFor another member of that node's cluster, add --peer 127.0.0.1:{}",
+            settings.listen().port()
+        ))),
         Some(report) => Err(Exit::Failed.because(format!(
-            "{report}\nFor another member of a running cluster, run `quorumor invite`, then `quorumor node --join CODE`"
+            "{report}\nFor another member of that node's cluster, run `quorumor node --instance 2` in its folder"
         ))),
     }
 }
@@ -311,8 +317,7 @@ fn node_config(settings: &Settings) -> Result<NodeConfig, Exit> {
         None => None,
     };
 
-    let name = settings.name.clone().unwrap_or_else(machine_name);
-    let mut config = NodeConfig::new(name, identity);
+    let mut config = NodeConfig::new(settings.name(), identity);
     config.listen = settings.listen();
     config.discovery = settings.discovers();
     config.secret = secret;

@@ -11,7 +11,7 @@ use serde_json::Value;
 use super::Exit;
 use super::client::{Endpoint, FetchError, HttpAddress, HttpArgs, fetch};
 use super::exit::print;
-use super::members::{columns, short_id};
+use super::members::columns;
 use super::settings::parse;
 use crate::server::{NodeShare, NoticeKind, ReplicaRole, ReplicaStatus, ShardStatus, ShardsStatus};
 use crate::text::{counted, printable, with_id};
@@ -190,7 +190,7 @@ fn node_row(node: &NodeShare) -> [String; 7] {
         (true, false) => "up",
     };
     [
-        short_id(&node.node).to_owned(),
+        crate::text::short_id(&node.node),
         format!("{}{}", printable(&node.name), if node.this { " (this)" } else { "" }),
         state.to_owned(),
         node.replicas.to_string(),

@@ -10,21 +10,25 @@ use serde_json::Value;
 use super::Exit;
 use super::client::{Credentials, Endpoint, HttpAddress, fetch};
 use super::exit::print;
+use super::instance::InstanceFlag;
 use super::mode::strong_text;
 use super::settings::parse;
 use crate::api::http::WITHIN_MAX;
-use crate::text::{counted, printable};
+use crate::text::{counted, printable, short_id};
 
 /// Shows the status of a running node.
 #[derive(Debug, Args)]
 pub struct StatusArgs {
     /// The node's HTTP address: HOST:PORT, HOST or PORT.
-    #[arg(value_name = "ADDR", default_value = "127.0.0.1:7402", env = "QUORUMOR_HTTP")]
+    #[arg(value_name = "ADDR", default_value = "127.0.0.1", env = "QUORUMOR_HTTP")]
     http: HttpAddress,
 
     /// Alternative to the ADDR argument.
     #[arg(long = "http", value_name = "ADDR", id = "named")]
     named: Option<HttpAddress>,
+
+    #[command(flatten)]
+    instance: InstanceFlag,
 
     #[command(flatten)]
     credentials: Credentials,
@@ -41,7 +45,11 @@ pub struct StatusArgs {
 
 /// Asks and prints.
 pub async fn run(args: StatusArgs) -> Exit {
-    let node = Endpoint { address: args.named.unwrap_or(args.http), credentials: args.credentials };
+    let node = Endpoint {
+        address: args.named.unwrap_or(args.http),
+        instance: args.instance,
+        credentials: args.credentials,
+    };
     let within = args.wait_converged.unwrap_or_default();
     let path = match args.wait_converged {
         Some(within) => format!("/agreement?within={}ms", within.as_millis()),
@@ -53,7 +61,10 @@ pub async fn run(args: StatusArgs) -> Exit {
     };
     let text = match (args.json, args.wait_converged) {
         (true, _) => format!("{answer:#}\n"),
-        (false, Some(_)) => agreement_text(&answer),
+        (false, Some(_)) => {
+            let members = fetch(&node, Method::GET, "/members", Duration::ZERO).await;
+            agreement_text(&answer, &members.unwrap_or_default())
+        }
         (false, None) => status_text(&answer),
     };
     let printed = print(&text);
@@ -94,7 +105,7 @@ fn status_text(status: &Value) -> String {
         None => "?".to_owned(),
     };
     let mut lines = vec![
-        format!("node         {} ({})", text("name"), text("node")),
+        format!("node         {} ({})", text("name"), short_id(text("node"))),
         format!("cluster      {}, {}", text("cluster"), text("security")),
         format!(
             "spreading    {} rounds every {} ms, eager push: {}",
@@ -112,7 +123,6 @@ fn status_text(status: &Value) -> String {
         format!("digest       {}", text("digest")),
         format!("fingerprint  {}", text("fingerprint")),
     ];
-    lines.splice(2..2, holding_texts(status).map(|text| format!("requests     held: {text}")));
     if let Some(strong) = status.get("strong") {
         lines.splice(2..2, strong_text(strong));
     }
@@ -191,12 +201,8 @@ fn status_text(status: &Value) -> String {
         lines.push(format!("  {:<12} {}", text("name"), text("state")));
     }
     lines.extend(unlinked_text(status));
+    lines.splice(..0, status["verdict"]["text"].as_str().map(|it| printable(it) + "\n"));
     lines.join("\n") + "\n"
-}
-
-/// Why the node holds requests.
-pub(super) fn holding_texts(status: &Value) -> impl Iterator<Item = &str> {
-    status["holding"].as_array().into_iter().flatten().filter_map(|it| it["text"].as_str())
 }
 
 /// The peers that were seen and are not linked, each with cause and remedy.
@@ -269,7 +275,7 @@ fn collection_text(status: &Value) -> Vec<String> {
             Some(seconds) => format!(", away for {seconds:.0} s{advice}"),
             None => String::new(),
         };
-        let (name, node, reason) = (text("name"), text("node"), text("reason"));
+        let (name, node, reason) = (text("name"), short_id(text("node")), text("reason"));
         format!("  collection blocked by {name} ({node}), {reason}{since}")
     });
     let lines: Vec<_> = lines.collect();
@@ -277,7 +283,13 @@ fn collection_text(status: &Value) -> Vec<String> {
     count.into_iter().chain(lines).collect()
 }
 
-fn agreement_text(agreement: &Value) -> String {
+/// `members` supplies the names.
+fn agreement_text(agreement: &Value, members: &Value) -> String {
+    let name = |node: &str| {
+        let member = members.as_array().into_iter().flatten().find(|it| it["node"] == node);
+        let name = member.and_then(|it| it["name"].as_str()).unwrap_or("a node");
+        format!("{} ({})", printable(name), short_id(node))
+    };
     let peers = agreement.get("peers").and_then(Value::as_array).cloned().unwrap_or_default();
     let is = |peer: &Value, name: &str| peer.get(name).and_then(Value::as_bool) == Some(true);
     let mut text = match agreement.get("converged").and_then(Value::as_bool) {
@@ -291,13 +303,13 @@ fn agreement_text(agreement: &Value) -> String {
         _ => "not converged\n".to_owned(),
     };
     for peer in peers.iter().filter(|peer| !is(peer, "agrees")) {
-        let node = peer.get("node").and_then(Value::as_str).unwrap_or("?");
+        let node = name(peer["node"].as_str().unwrap_or("?"));
         let what = if is(peer, "answered") { "has different data" } else { "did not answer" };
         text.push_str(&format!("  {node} {what}\n"));
     }
     for member in agreement.get("unreachable").and_then(Value::as_array).into_iter().flatten() {
         let field = |name: &str| member.get(name).and_then(Value::as_str).unwrap_or("?");
-        let (name, node) = (field("name"), field("node"));
+        let (name, node) = (field("name"), short_id(field("node")));
         text.push_str(&format!("  {name} ({node}) is unreachable and was not compared\n"));
     }
     text

@@ -12,7 +12,7 @@ use super::settings::{Settings, parse};
 use crate::net::Secret;
 use crate::server::Node;
 use crate::server::admin::cluster_file::ClusterRecord;
-use crate::storage::Directory;
+use crate::storage::{self, Directory};
 use crate::{system, task};
 
 /// How often a merging node looks whether it has met its new cluster.
@@ -208,6 +208,15 @@ pub(super) async fn finish_merge(node: &Node, settings: &Settings) {
     match renamed.and_then(|()| system::sync_directory(data)) {
         Ok(()) => log::info!("merged; later starts need neither --join nor --merge"),
         Err(error) => log::error!("cannot store the new secret in {}: {error}", data.display()),
+    }
+}
+
+/// Whether a directory holds data, or knows other members.
+pub(super) fn is_used(data: &Path) -> bool {
+    match ClusterRecord::read(data) {
+        Some(record) => record.membership.has_data || !record.membership.members.is_empty(),
+        // A restored directory has no record, nor has one of an earlier release.
+        None => storage::has_journal(data).unwrap_or(false),
     }
 }
 

@@ -1,51 +1,10 @@
-//! What happens around the parser: a short `-h`, codes typed with spaces, and errors without passwords.
+//! What happens around the parser: codes typed with spaces, `set --wait` before its key, and errors without passwords.
 
 use std::ffi::OsString;
 
-use clap::{Arg, Command};
+use super::keys::WAIT_DEFAULT;
 
-const OVERVIEW: &str = "\
-Quorumor is a replicated key-value store for a LAN.
-
-Start here:
-  quorumor dev                 three peers on this machine, with a dashboard
-  quorumor node --create       the first machine of a LAN; prints a code
-  quorumor node --join CODE    each other machine
-  quorumor compare --quick     how long writes take to reach every peer
-
-Commands:
-  Run         node, dev, facetwit
-  Keys        set, get, del, watch, call
-  Measure     compare, report, simulate, link
-  Inspect     status, members, shards, doctor
-  Change      mode, invite, leave, retire, recover
-  Data        backup, restore, import, orphans
-  Set up      keygen, completions, man
-
-`quorumor COMMAND -h` shows a command's main options, and --help shows everything.
-";
-
-/// The flags that `-h` shows, for the commands that have more than fit a screen.
-const MAIN_FLAGS: [(&str, &[&str]); 4] = [
-    ("node", &["create", "join", "name", "peer", "data", "consistency", "shards"]),
-    ("doctor", &["peer", "data", "secret-file", "config", "json"]),
-    ("dev", &["nodes", "consistency", "shards", "replicas", "profile"]),
-    ("compare", &["quick", "nodes", "consistency", "profiles", "simulate", "html", "attach"]),
-];
-
-/// Reduces the help of the program and its commands to a screen each.
-pub(super) fn shorten(program: Command) -> Command {
-    MAIN_FLAGS.iter().fold(program.override_help(OVERVIEW), |program, (name, main)| {
-        let shorten = |flag: Arg| {
-            let is_hidden = flag.get_long().is_some_and(|long| !main.contains(&long));
-            flag.hide_env(true).hide(is_hidden)
-        };
-        program
-            .mut_subcommand(name, |it| it.mut_args(shorten).after_help("--help shows all options."))
-    })
-}
-
-/// The program's arguments, in which the groups of digits after `--join` are one.
+/// The program's arguments, in which the groups of digits after `--join` are one, and `set --wait` has its time.
 pub(super) fn arguments() -> Vec<OsString> {
     let mut all: Vec<OsString> = Vec::new();
     let mut is_data = false;
@@ -59,6 +18,16 @@ pub(super) fn arguments() -> Vec<OsString> {
                     && (flag == "--join" || code.as_encoded_bytes().starts_with(b"--join=")) =>
             {
                 code.push(word)
+            }
+            // A time starts with a digit.
+            [_, command, .., flag]
+                if !is_data
+                    && command == "set"
+                    && flag == "--wait"
+                    && !word.as_encoded_bytes().first().is_some_and(u8::is_ascii_digit) =>
+            {
+                flag.push(format!("={WAIT_DEFAULT}"));
+                all.push(word);
             }
             _ => all.push(word),
         }

@@ -20,7 +20,7 @@ use super::watch::Watch;
 use crate::api::http::HttpListener;
 use crate::api::resp::listener::RespListener;
 use crate::protocol::operation::{Keys, Mode, Operation};
-use crate::server::admin::holding;
+use crate::server::admin::verdict;
 use crate::server::{Node, SwitchOptions};
 use crate::task;
 
@@ -132,10 +132,7 @@ impl Db {
     /// # Errors
     /// [`Error::Timeout`] with the reason why the node is not ready.
     pub async fn wait_ready(&self, within: Duration) -> Result<(), Error> {
-        let mut reason = match holding::of(self.node().admin()).pop() {
-            Some(held) => held.text,
-            None => "a majority of the voters does not answer".to_owned(),
-        };
+        let mut reason = "a majority of the voters does not answer".to_owned();
         let ready = async {
             while let Some(why) = self.unready().await {
                 reason = why;
@@ -143,7 +140,11 @@ impl Db {
             }
         };
         let outcome = self.within(within, ready).await?;
-        outcome.ok_or_else(|| Error::Timeout(format!("the node is not ready: {reason}")))
+        outcome.ok_or_else(|| {
+            let verdict = verdict::of(self.node().admin());
+            let reason = if verdict.is_serving() { reason } else { verdict.to_string() };
+            Error::Timeout(format!("the node is not ready: {reason}"))
+        })
     }
 
     /// Waits until this node has links to at least `count` peers.

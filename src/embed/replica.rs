@@ -15,6 +15,7 @@ use crate::protocol::model::replica_state::Need;
 use crate::protocol::model::replica_state::{ServiceState, Wait};
 use crate::protocol::operation::{Answer, Operation, Text, When};
 use crate::protocol::stamp::{Dot, Stamp};
+use crate::server::admin::verdict;
 use crate::server::requests::writes::Writes;
 use crate::server::{Cluster, Node, PeerError};
 
@@ -132,7 +133,8 @@ impl Replica {
             if operation.is_write() {
                 node.home().uncrowded().await;
             }
-            let outcome = node.requests().execute(operation.clone()).await;
+            let outcome =
+                verdict::explain(node.admin(), node.requests().execute(operation.clone()).await);
             self.writes.lock().note(&outcome);
             let written = outcome.last_write();
             outcome.checked().map(|answer| (answer, written)).map_err(Error::of_failure)

@@ -1,7 +1,7 @@
 //! The replication protocol as a deterministic state machine: see [`shard::Shard`].
 //!
 //! Its parts, lowest first, are `model`, `store`, `command`, `wire`, `transfer`, `state`, `gossip`, `lifecycle`, `strong`,
-//! `shard` and `cluster`. A part imports only parts before it. The modules that programs use are re-exported here.
+//! `shard`, `cluster` and `verdict`. A part imports only parts before it. The modules that programs use are re-exported here.
 
 #![deny(clippy::disallowed_macros, clippy::disallowed_methods, clippy::disallowed_types)]
 
@@ -17,6 +17,7 @@ mod state;
 pub mod store;
 pub mod strong;
 pub(crate) mod transfer;
+pub(crate) mod verdict;
 pub(crate) mod wire;
 
 pub use command::{change, operation};

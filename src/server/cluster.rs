@@ -111,8 +111,12 @@ impl Cluster {
     /// When there is none, or more than one.
     pub fn find(&self, wanted: &str) -> Result<Peer, PeerError> {
         let (mut found, prefix) = (self.peers(), wanted.to_ascii_lowercase());
-        let is_named =
-            |peer: &Peer| peer.name == wanted || peer.name == crate::text::with_id(wanted, peer.id);
+        let is_named = |peer: &Peer| {
+            peer.name == wanted || peer.name == crate::text::with_id(wanted, peer.id)
+                // 0.5.0 showed 4 digits of the id.
+                || peer.name.strip_prefix(wanted).is_some_and(|rest| rest.len() == 4)
+                    && peer.name.ends_with(&crate::text::with_id("", peer.id))
+        };
         match found.iter().any(is_named) {
             true => found.retain(is_named),
             false => {

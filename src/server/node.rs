@@ -155,6 +155,7 @@ impl Node {
             requests: Requests::new(router),
             members,
             procedures,
+            outage: Default::default(),
         });
         let cluster_file = Arc::new(ClusterFile::new(Arc::clone(&home), directory, stored.clone()));
         // Before a peer can delete the marker of an interrupted session.
@@ -173,6 +174,7 @@ impl Node {
         stored.addresses().for_each(|(member, address)| home.host.net().recall(member, address));
         task::spawn(cluster_file::keep_recorded(Arc::downgrade(&parts.cluster_file)));
         task::spawn(absence::keep_shared(Arc::downgrade(&parts.admin.replicas)));
+        task::spawn(super::admin::verdict::keep_logged(Arc::downgrade(&parts.admin)));
         Ok(Self(parts))
     }
 

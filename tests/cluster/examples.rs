@@ -25,7 +25,7 @@ fn examples_print_what_their_page_says() {
     let documented = documented();
     let folder = Path::new(env!("CARGO_BIN_EXE_quorumor")).parent().expect("a folder");
     for (name, output) in &documented {
-        let example = folder.join("examples").join(name);
+        let example = folder.join("examples").join(name.clone() + std::env::consts::EXE_SUFFIX);
         assert!(
             example.exists(),
             "{name} is missing: run `cargo build --examples` in this profile"

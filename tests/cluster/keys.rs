@@ -61,7 +61,7 @@ fn values_keep_their_bytes_and_failures_have_exit_codes() {
         ("set k \u{9b}2J", 0, "OK"),
         ("get k --json", 0, r"\u009b2J"),
         ("set k", 2, "standard input is empty"),
-        ("set --wait k v", 2, "put --wait after the value"),
+        ("set --wait 5 v", 2, "put --wait after the value"),
         ("set k --wait 5s", 2, "standard input is empty"),
         ("set k -1 --wait", 0, "OK on 1 of 1: ada "),
         ("call GET k --database 1", 4, "nil"),
@@ -224,7 +224,11 @@ fn a_value_that_reads_as_a_request_for_help_is_refused() {
 #[test]
 #[cfg(unix)]
 fn most_open_files_are_for_clients() {
-    // Half of the usual limit, which this process needs for its own sockets.
+    use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+    // This process needs as many sockets, and macOS starts it with 256.
+    let limit = getrlimit(Resource::Nofile);
+    setrlimit(Resource::Nofile, Rlimit { current: limit.current.map(|it| it.max(1_024)), ..limit })
+        .unwrap();
     let through =
         ["/bin/sh", "-c", "ulimit -n 512 && exec \"$0\" \"$@\""].map(str::to_owned).into();
     let arguments = ["listen", "resp", "http"].map(|it| format!("--{it}=127.0.0.1:0")).into();

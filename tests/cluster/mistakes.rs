@@ -32,12 +32,16 @@ impl Home {
         command
     }
 
-    /// Starts a command, and waits for its banner.
-    fn start(&self, folder: &str, line: &str) -> Running {
+    fn spawn(&self, folder: &str, line: &str) -> Running {
         let output = NamedTempFile::new().unwrap();
         let file = || File::options().append(true).open(output.path()).unwrap();
         let child = self.command(folder, line).stdout(file()).stderr(file()).spawn().unwrap();
-        let mut running = Running(child, output);
+        Running(child, output)
+    }
+
+    /// Starts a command, and waits for its banner.
+    fn start(&self, folder: &str, line: &str) -> Running {
+        let mut running = self.spawn(folder, line);
         eventually("a banner", || {
             assert!(running.0.try_wait().unwrap().is_none(), "{line}: {}", running.said());
             running.said().contains("dashboard").then_some(())
@@ -144,7 +148,85 @@ fn a_second_node_on_a_machine_gets_one_command_that_works() {
     // The suggested ports are the next that `free_port` would give to other tests.
     assert_eq!(flags.matches("127.0.0.1:").count(), 4, "{flags}");
     let flags = flags.split_once(" --listen").unwrap().0;
+    assert!(flags.ends_with("--instance 2"), "{flags}");
     assert!(home.node("a", flags).said().contains("quorumor-data-2"));
+}
+
+/// The three jobs, in both layouts, with and without a secret.
+#[test]
+fn instances_in_one_folder_form_a_cluster() {
+    for first in ["", "--create --shards 2"] {
+        let home = Home::new();
+        let start =
+            |number: usize, flags: &str| home.node("a", &format!("--instance {number} {flags}"));
+        let run = |node: &Running, line: &str| {
+            let http = node.after("  http   ");
+            finish(&mut home.command("a", &format!("{line} {}", http.split(' ').next().unwrap())))
+        };
+        let await_mode = |nodes: &[Running], mode: &str| {
+            nodes
+                .iter()
+                .for_each(|it| drop(it.after(&format!("In sync with 2 peers, {mode} mode"))));
+            eventually("the value", || {
+                (run(&nodes[2], "get greeting --http").stdout == "hello").then_some(())
+            });
+        };
+        let mut nodes = vec![start(1, first), start(2, ""), start(3, "")];
+        assert!(nodes[2].said().contains("quorumor-data-3") && nodes[2].said().contains("-3 ("));
+        eventually("a write", || {
+            run(&nodes[1], "set greeting hello --wait --http").status.success().then_some(())
+        });
+        await_mode(&nodes, "eventual");
+        if first.is_empty() {
+            let compared =
+                run(&nodes[0], "compare --consistency eventual --writes 10 --runs 1 --attach");
+            assert!(compared.status.success(), "{}", compared.stderr);
+        }
+        for mode in ["strong", "eventual"] {
+            nodes.clear();
+            nodes.extend([3, 1, 2].map(|number| start(number, &format!("--consistency {mode}"))));
+            await_mode(&nodes, mode);
+        }
+    }
+}
+
+#[test]
+fn separate_data_in_a_numbered_directory_is_merged_only_on_request() {
+    let home = Home::new();
+    let set = |node: &Running, value: &str| {
+        succeed(
+            &mut home.command("a", &format!("set k {value} --http {}", node.address("http://"))),
+        );
+    };
+    let mut island = home.node("a", "--data quorumor-data-2 --durability always");
+    let first = home.node("a", "");
+    first.after("Serving alone");
+    set(&first, "one");
+    set(&island, "two");
+    // Each notes within a second that it holds data.
+    std::thread::sleep(std::time::Duration::from_millis(2_500));
+    island.0.kill().and_then(|()| island.0.wait()).unwrap();
+    let node = format!("node {} --resp 0 --http 0", listen());
+    let advice = finish(&mut home.command("a", &node)).stderr;
+    assert!(advice.trim_end().ends_with("--instance 3"), "{advice}");
+    let refused = finish(&mut home.command("a", &format!("{node} --instance 2")));
+    assert!(
+        refused.status.code() == Some(7) && refused.stderr.contains("--merge"),
+        "{}",
+        refused.stderr
+    );
+    home.node("a", "--instance 2 --merge").after("In sync with 1 peer");
+}
+
+#[test]
+fn invite_replaces_the_code_of_create() {
+    let home = Home::new();
+    let first = home.node("a", "--create");
+    let old = first.join();
+    let invite = home.spawn("a", &format!("invite --http {}", first.address("http://")));
+    assert_ne!(invite.join(), old);
+    home.node("b", &invite.join()).after("In sync with 1 peer");
+    assert!(first.said().contains("the code above has ended"), "{}", first.said());
 }
 
 #[test]
@@ -154,7 +236,7 @@ fn shards_says_that_the_cluster_forms_and_tells_equal_names_apart() {
     let shards = || succeed(quorumor().arg("shards").arg(first.http.to_string()));
     assert!(shards().lines().next().unwrap().contains("forming"), "{}", shards());
     let second = NodeProcess::start_with("pi", &[first.listen], &flags);
-    let label = format!("pi-{:.4}", second.status()["node"].as_str().unwrap());
+    let label = format!("pi-{:.8}", second.status()["node"].as_str().unwrap());
     let page = eventually("the shards to open", || {
         let page = shards();
         assert!(!page.contains("UNAVAILABLE"), "{page}");

@@ -1,44 +1,159 @@
-//! A node that holds requests gives the same reason everywhere.
+//! A node says the same true sentence in `status`, its log, errors, `/ready` and `doctor`.
 
-use crate::common::fleet::{Fleet, await_highest_level, run};
-use crate::common::{NodeProcess, eventually, finish, quorumor};
+use crate::common::fleet::{Fleet, await_voters, command, run};
+use crate::common::{Finished, NodeProcess, cluster, eventually, finish, free_port, quorumor};
 
-/// Waits for `reason`, and checks that every report and a write's error contain `words`.
-fn assert_explained(node: &NodeProcess, reason: &str, words: &str) {
-    eventually(reason, || (node.status()["holding"][0]["reason"] == reason).then_some(()));
-    let error = node.ask(&["SET", "k", "v"]).text();
-    assert!(error.contains("NOQUORUM "), "{error}");
+fn doctor(node: &NodeProcess) -> Finished {
     let arguments = ["doctor", "--discovery=off", &format!("--http={}", node.http)];
-    let doctor = finish(quorumor().args(arguments).current_dir(node.folder())).stdout;
-    for said in [error, run(node, &["status"]), node.get("/ready"), doctor] {
-        assert!(said.contains(words), "{said}");
+    finish(quorumor().args(arguments).current_dir(node.folder()))
+}
+
+fn await_verdict(node: &NodeProcess, sentence: &str) {
+    eventually(sentence, || (node.status()["verdict"]["text"] == sentence).then_some(()));
+    assert_eq!(run(node, &["status"]).lines().next(), Some(sentence));
+    eventually("the log to say it", || node.output().contains(sentence).then_some(()));
+}
+
+fn assert_refuses(node: &NodeProcess, code: &str, situation: &str, advice: &str) {
+    let sentence = format!("{situation} {advice}");
+    await_verdict(node, &sentence);
+    assert_eq!(
+        node.ask(&["SET", "k", "v"]).text(),
+        format!("{code} nothing was changed. {sentence}")
+    );
+    assert!(node.get("/ready").contains(&sentence), "{}", node.get("/ready"));
+    let Finished { status, stdout, .. } = doctor(node);
+    assert!(
+        status.code() == Some(1) && stdout.contains(situation) && stdout.contains(advice),
+        "{stdout}"
+    );
+}
+
+#[test]
+fn a_flag_on_one_healthy_node_asks_for_a_second_restart() {
+    let mut fleet = Fleet::start(3, &[]);
+    await_verdict(&fleet.nodes[0], "In sync with 2 peers, eventual mode.");
+    for mode in ["strong", "eventual"] {
+        crate::common::fleet::switch(&fleet.nodes[0], &[mode]);
+        await_verdict(&fleet.nodes[1], &format!("In sync with 2 peers, {mode} mode."));
+    }
+    assert!(
+        !fleet.nodes.iter().any(|it| it
+            .output()
+            .lines()
+            .any(|it| it.contains("WARN") && it.contains("has begun")))
+    );
+    fleet.nodes[0].end();
+    await_verdict(&fleet.nodes[1], "In sync with 1 of 2 peers, eventual mode: n0 is unreachable.");
+    fleet.nodes[0].start_again(&["--mode=strong"]);
+    assert_refuses(
+        &fleet.nodes[0],
+        "NOQUORUM",
+        "Not serving: 1 of 3 members restarted with `--consistency strong`, and a switch takes 2.",
+        "Restart n1 or n2 with `--consistency strong`, or run `quorumor mode strong`.",
+    );
+    assert_eq!(fleet.nodes[0].status()["holding"][0]["reason"], "strong-start");
+    fleet.nodes[2].end();
+    fleet.nodes[2].start_again(&["--consistency=strong"]);
+    await_verdict(&fleet.nodes[0], "In sync with 2 peers, strong mode.");
+}
+
+#[test]
+fn the_first_voter_to_restart_names_the_others() {
+    for layout in [&[][..], &["--shards=2", "--replicas=3"]] {
+        let mut fleet = Fleet::start(3, &[layout, &["--consistency=strong"]].concat());
+        fleet.await_ready();
+        if layout.is_empty() {
+            await_voters(&fleet.nodes[0], 3)
+        } else {
+            fleet.await_rest()
+        }
+        fleet.nodes.iter_mut().for_each(NodeProcess::kill);
+        fleet.nodes[0].start_again(&[]);
+        let code = if layout.is_empty() { "NOQUORUM" } else { "CLUSTERDOWN NOQUORUM" };
+        assert_refuses(
+            &fleet.nodes[0],
+            code,
+            "Not serving: 1 of 3 voters is up.",
+            "Start n1 or n2.",
+        );
+        assert_eq!(fleet.nodes[0].status()["holding"][0]["reason"], "own-vote");
+        fleet.nodes[2].start_again(&[]);
+        await_verdict(
+            &fleet.nodes[0],
+            "In sync with 1 of 2 peers, strong mode: n1 is unreachable.",
+        );
+        assert_eq!(fleet.nodes[0].ask(&["SET", "k", "v"]).text(), "OK");
     }
 }
 
 #[test]
-fn a_switch_by_flag_is_explained() {
-    let mut first = NodeProcess::start("first", &[]);
-    let mut second = NodeProcess::start("second", &[first.listen]);
-    eventually("a link", || first.status()["peers"].get(0).map(drop));
-    first.ask(&["SET", "k", "v"]);
-    run(&first, &["status", "--wait-converged=30s"]);
-    second.await_ready();
-    assert_eq!(second.status()["holding"], serde_json::json!([]));
-    first.end();
-    second.end();
-    second.start_again(&["--consistency=strong"]);
-    let (banner, words) = (second.output(), "waits for strong mode to begin");
-    assert!(banner.contains("· switching to strong consistency"), "{banner}");
-    assert!(banner.contains(words), "{banner}");
-    assert_explained(&second, "strong-start", words);
+fn a_voter_that_loses_its_quorum_refuses_with_the_verdict() {
+    let mut fleet = Fleet::start(3, &["--consistency=strong"]);
+    await_voters(&fleet.nodes[0], 3);
+    fleet.await_ready();
+    fleet.nodes[1..].iter_mut().for_each(NodeProcess::kill);
+    assert_refuses(
+        &fleet.nodes[0],
+        "NOQUORUM",
+        "Not serving: 1 of 3 voters is up.",
+        "Start n1 or n2.",
+    );
 }
 
 #[test]
-fn a_shard_gives_its_reason() {
-    let mut fleet = Fleet::start(3, &["--shards=1", "--replicas=3", "--consistency=strong"]);
-    fleet.await_ready();
-    await_highest_level(&fleet.nodes[0]);
-    fleet.nodes.iter_mut().for_each(NodeProcess::kill);
-    fleet.nodes[0].start_again(&[]);
-    assert_explained(&fleet.nodes[0], "own-vote", "waits for its vote to count again");
+fn the_first_node_with_shards_says_how_many_it_needs() {
+    let node = NodeProcess::start_with("first", &[], &["--shards=4"]);
+    let situation =
+        "Not serving: a cluster with --shards 4 --replicas 3 needs 3 nodes, and 1 is up.";
+    assert_refuses(&node, "CLUSTERDOWN", situation, "Start 2 more nodes.");
+}
+
+#[test]
+fn without_a_node_commands_name_the_cure() {
+    let (folder, http) = (tempfile::tempdir().unwrap(), format!("--http={}", free_port()));
+    let said =
+        |words: &[&str]| finish(quorumor().args(words).arg(&http).current_dir(folder.path()));
+    for words in [&["status"][..], &["get", "k"], &["members", "--instance=2"]] {
+        let Finished { status, stderr, .. } = said(words);
+        assert!(
+            status.code() == Some(3)
+                && stderr.contains("`quorumor node")
+                && !stderr.contains("os error"),
+            "{stderr}"
+        );
+    }
+    let report = said(&["doctor", "--discovery=off"]).stdout;
+    assert!(report.starts_with("warn  service        no node is running"), "{report}");
+}
+
+#[test]
+#[cfg(unix)]
+fn doctor_fails_on_a_frozen_node() {
+    let node = NodeProcess::start("frozen", &[]);
+    node.signal(rustix::process::Signal::STOP);
+    let Finished { status, stdout, .. } = doctor(&node);
+    assert!(
+        status.code() == Some(1)
+            && stdout.contains(&format!("process {} does not answer", node.id())),
+        "{stdout}"
+    );
+}
+
+#[test]
+fn commands_accept_what_people_type() {
+    let nodes = cluster(2);
+    assert!(run(&nodes[0], &["set", "--wait", "key", "value"]).starts_with("OK on 2 of 2"));
+    assert!(
+        run(&nodes[0], &["set", "--wait", "30s", "other", "value"]).starts_with("OK on 2 of 2")
+    );
+    assert_eq!(command(&nodes[0], &["set", "key", "--wait", "5"]).status.code(), Some(2));
+    let url = format!("http://{}/status", nodes[1].http);
+    assert_eq!(
+        finish(quorumor().args(["get", "key", "--instance=2", "--http", &url])).stdout,
+        "value"
+    );
+    // The Redis listener closes the connection on an HTTP request.
+    let failed = finish(quorumor().arg("members").arg(nodes[0].resp.to_string()));
+    assert!(!failed.status.success() && !failed.stderr.contains("may have"), "{}", failed.stderr);
 }

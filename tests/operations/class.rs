@@ -333,14 +333,6 @@ fn dev_prints_each_fault_once_and_in_words() {
     let output = dev.output();
     let logged: Vec<_> = output.lines().filter_map(|line| Some(line.split_once("] ")?.1)).collect();
     let link = "the link between dev1 and dev2 is";
-    assert_eq!(
-        logged,
-        [
-            &format!("{link} cut"),
-            &format!("{link} healed"),
-            "strong mode has begun (epoch 1)",
-            "dev3 is stopped"
-        ]
-    );
+    assert_eq!(logged, [&format!("{link} cut"), &format!("{link} healed"), "dev3 is stopped"]);
     assert!(!run("status").stdout.contains("cell"));
 }

@@ -85,11 +85,11 @@ fn an_empty_node_says_how_far_it_is() {
     eventually("all keys", || (empty.ask(&["DBSIZE"]) == Reply::Integer(keys)).then_some(()));
     eventually("the end to be told", || {
         let output = empty.output();
-        let told: Vec<&str> = output.lines().filter(|it| it.contains("sync from node")).collect();
+        let told: Vec<&str> = output.lines().filter(|it| it.contains("sync from full")).collect();
         let (last, parts) = told.split_last()?;
         let (first, status) = (parts.first()?, full.status());
         let id = &status["node"].as_str()?[..8];
-        assert!(first.contains(&format!("sync from node {id}: ")), "{first}");
+        assert!(first.contains(&format!("sync from full ({id}): ")), "{first}");
         // The roster counts as well.
         assert!(first.contains(" of about 2000"), "{first}");
         last.contains(" complete: ").then_some(())

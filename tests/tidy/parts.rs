@@ -18,6 +18,7 @@ const PROTOCOL: &[&str] = &[
     "strong",
     "shard",
     "cluster",
+    "verdict",
 ];
 
 /// The parts of `server/`, lowest first.

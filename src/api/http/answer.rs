@@ -12,7 +12,7 @@ use super::shared::Caller;
 use super::{bulk, dashboard, faults, metrics};
 use crate::protocol::operation::Mode;
 use crate::protocol::strong::VOTERS_MAX;
-use crate::server::admin::holding;
+use crate::server::admin::verdict;
 use crate::server::{
     AbsentMember, Agreement, Layout, LeaveError, MemberError, MemberState, MemberStatus, Node,
     SwitchOptions, SwitchReport,
@@ -83,7 +83,7 @@ fn refused(node: &Node, caller: &Caller, request: &Request<Incoming>) -> Option<
     let changes = match path {
         "/restore" | "/retire" | "/leave" | "/stay" | "/mode" | "/dismiss" | "/recover"
         | "/probe" | "/orphans/apply" => true,
-        "/links" => request.method() == Method::POST,
+        "/links" | "/invitation" => request.method() == Method::POST,
         _ => faults::is_route(path) || dashboard::takes_post(path),
     };
     let is_right = match changes {
@@ -142,16 +142,17 @@ async fn page(node: &Node, caller: &Caller, request: Request<Incoming>) -> Respo
         }
         "/" => text(StatusCode::OK, INDEX),
         "/health" => text(StatusCode::OK, "ok\n"),
-        "/ready" => match node.unready().await {
-            None => text(StatusCode::OK, ready(node)),
-            Some(why) => text(StatusCode::SERVICE_UNAVAILABLE, with_waits(node, why + "\n")),
-        },
+        "/ready" => ready(node).await,
         "/status" => super::status::answer(node),
         "/members" => json(StatusCode::OK, &node.members()),
         "/shards" => match within(query.or(Some("within=0s"))) {
             Ok(within) => super::shards::answer(node, within).await,
             Err(error) => text(StatusCode::BAD_REQUEST, error),
         },
+        "/invitation" if request.method() == Method::POST => {
+            let ended = caller.shared.invitation_replaced.notify(usize::MAX) > 0;
+            json(StatusCode::OK, &serde_json::json!({ "ended": ended }))
+        }
         "/invitation" => match caller.shared.invitation.get() {
             Some(member) => json(StatusCode::OK, member),
             None => text(StatusCode::CONFLICT, NO_INVITATION),
@@ -187,24 +188,15 @@ async fn page(node: &Node, caller: &Caller, request: Request<Incoming>) -> Respo
     }
 }
 
-/// Who waits for others to begin with is ready: some start the next machine only then.
-fn ready(node: &Node) -> String {
-    match node.waits_to_begin() {
-        None => "ok\n".to_owned(),
-        Some(whom) => {
-            with_waits(node, format!("ok, but not serving clients yet: waiting for {whom}\n"))
-        }
+/// A node that waits for more nodes is ready, because some deployments start the next one only then.
+async fn ready(node: &Node) -> Response<Body> {
+    let (unready, verdict) = (node.unready().await, verdict::of(node.admin()));
+    match unready {
+        None if node.waits_to_begin().is_none() => text(StatusCode::OK, "ok\n"),
+        None => text(StatusCode::OK, format!("ok, but not serving clients yet\n{verdict}\n")),
+        Some(why) if verdict.is_serving() => text(StatusCode::SERVICE_UNAVAILABLE, why + "\n"),
+        Some(why) => text(StatusCode::SERVICE_UNAVAILABLE, format!("{verdict}\n{why}\n")),
     }
-}
-
-/// Adds a line for each reason to hold requests that `body` does not give yet.
-fn with_waits(node: &Node, mut body: String) -> String {
-    for held in holding::of(node.admin()) {
-        if !body.contains(&held.reason.to_string()) {
-            body.extend([&held.text, "\n"]);
-        }
-    }
-    body
 }
 
 /// Who was retired, and what follows.

@@ -158,6 +158,11 @@ impl HttpListener {
         self.shared.invitation.get_or_init(|| member);
     }
 
+    /// Completes when `quorumor invite` asks the node to end its own invitation.
+    pub(crate) fn invitation_replaced(&self) -> impl Future<Output = ()> + use<> {
+        self.shared.invitation_replaced.listen()
+    }
+
     /// Where it listens.
     pub fn address(&self) -> SocketAddr {
         self.address

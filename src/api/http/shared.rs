@@ -42,6 +42,8 @@ pub(super) struct Shared {
     pub(super) dashboard: Dashboard,
     /// The answer at `/invitation`.
     pub(super) invitation: OnceLock<serde_json::Value>,
+    /// Told when `quorumor invite` needs the port of the node's own invitation.
+    pub(super) invitation_replaced: Signal,
     pub(super) open: Arc<AtomicUsize>,
     viewers: Arc<AtomicUsize>,
     pub(super) refusals: Arc<AtomicUsize>,
@@ -99,6 +101,7 @@ impl Shared {
             access,
             dashboard: Dashboard::new(cluster),
             invitation: OnceLock::new(),
+            invitation_replaced: Signal::new(),
             open: Arc::default(),
             viewers: Arc::default(),
             refusals: Arc::default(),

@@ -6,11 +6,13 @@ use super::response::{Body, json};
 use crate::net::{RelayedPeer, UnlinkedPeer};
 use crate::server::admin::absence::{self, BacklogStatus, SetAside};
 use crate::server::admin::holding::{self, Holding};
+use crate::server::admin::verdict::{self, VerdictStatus};
 use crate::server::{Layout, Node, Status, WireStatus};
 
 /// The body of `/status`. [`Status`] is exhaustive, so later additions stand beside it.
 #[derive(serde::Serialize)]
 struct FullStatus {
+    verdict: VerdictStatus,
     #[serde(flatten)]
     status: Status,
     wire: WireStatus,
@@ -36,11 +38,22 @@ pub(super) fn answer(node: &Node) -> Response<Body> {
     let (backlog, set_aside) =
         (absence::backlog(node.replicas()), absence::set_aside(node.replicas()));
     let (unlinked, relayed) = (node.net().unlinked(), node.net().relayed());
-    let holding = holding::of(node.admin());
+    let (holding, verdict) = (holding::of(node.admin()), verdict::of(node.admin()).into());
     let listener = node.redis().redis_listeners().pop();
     let resp = listener.map(|it| RespStatus { address: it.bound_address(), tls: it.has_tls() });
     json(
         StatusCode::OK,
-        &FullStatus { status, wire, unlinked, relayed, backlog, set_aside, holding, layout, resp },
+        &FullStatus {
+            verdict,
+            status,
+            wire,
+            unlinked,
+            relayed,
+            backlog,
+            set_aside,
+            holding,
+            layout,
+            resp,
+        },
     )
 }

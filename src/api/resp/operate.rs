@@ -18,6 +18,7 @@ use crate::protocol::model::database::Database;
 use crate::protocol::operation::{Answer, Keys, Mode, Operation, Text, When};
 use crate::protocol::wire::outcome::Outcome;
 use crate::server::Node;
+use crate::server::admin::verdict;
 use crate::server::requests::Client;
 use crate::server::requests::batch::{Batch, Path, Submitted};
 use crate::server::requests::policy::ConditionalWrites;
@@ -161,7 +162,7 @@ impl Session {
                 if outcome.effects.is_some() {
                     self.published.extend(published_by(&mut outcome));
                 }
-                outcome.write(replies);
+                verdict::explain(shared.node().admin(), outcome).write(replies);
                 return false;
             }
             Submitted::Later(token) if task.step.has_script() => {

@@ -35,6 +35,7 @@ use crate::protocol::operation::{
     Answer, Argument, BATCH_MAX, Keys, Mode, Operation, Version, Why,
 };
 use crate::protocol::wire::outcome::Outcome;
+use crate::server::admin::verdict;
 use crate::server::requests::Client;
 use crate::server::requests::batch::{Batch, Submitted};
 
@@ -318,6 +319,7 @@ impl Session {
             }
             Submitted::Done(outcome) => {
                 self.writes.note(&outcome);
+                let outcome = verdict::explain(shared.node().admin(), outcome);
                 self.published.extend(asides.write(outcome, replies));
                 false
             }

@@ -7,6 +7,7 @@ use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches, value_pars
 
 use super::CompareArgs;
 use crate::cli::client::{Credentials, Endpoint, HttpAddress};
+use crate::cli::instance::InstanceFlag;
 use crate::cli::settings::parse;
 use crate::lab::axes::{Axes, Down, Level, Method};
 use crate::protocol::clock::Clock;
@@ -16,6 +17,7 @@ use crate::protocol::strong::VOTERS_MAX;
 #[derive(Debug, Clone, Args)]
 #[command(mut_arg("consistency", |arg| arg.default_value(None).value_parser(value_parser!(Level)).help(CONSISTENCY_HELP)))]
 #[command(mut_arg("strategies", |arg| arg.value_parser(value_parser!(Method)).help(STRATEGIES_HELP)))]
+#[command(mut_arg("instance", |arg| arg.env(None).requires("attach")))]
 #[command(mut_args(with_lists))]
 pub(crate) struct Options {
     // First, because it takes its values out before `args` reads the rest.
@@ -164,8 +166,8 @@ pub(super) struct More {
     /// Measure the running cluster of the node with this HTTP address.
     ///
     /// Measures the cluster as it is. --consistency, --strategies, --interval, --fanout and --topology change
-    /// the whole cluster, for its clients too, and restore it afterwards.
-    #[arg(long, value_name = "HTTP_ADDR")]
+    /// the whole cluster, for its clients too, and restore it afterwards. Without HTTP_ADDR: the node on this machine.
+    #[arg(long, value_name = "HTTP_ADDR", num_args = 0..=1, default_missing_value = "127.0.0.1")]
     #[arg(conflicts_with_all = ["simulate", "profiles", "nodes", "clock", "loss", "down", "missed"])]
     attach: Option<HttpAddress>,
 
@@ -177,6 +179,9 @@ pub(super) struct More {
         "replicas", "consistency", "strategies", "interval", "fanout", "keys",
     ])]
     pub(super) against: Vec<String>,
+
+    #[command(flatten)]
+    instance: InstanceFlag,
 
     #[command(flatten)]
     credentials: Credentials,
@@ -218,6 +223,7 @@ impl Options {
     pub(super) fn endpoint(&self) -> Option<Endpoint> {
         Some(Endpoint {
             address: self.more.attach.clone()?,
+            instance: self.more.instance,
             credentials: self.more.credentials.clone(),
         })
     }

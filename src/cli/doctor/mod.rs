@@ -46,8 +46,8 @@ const ANSWER_BYTES_MAX: u64 = 4 << 20;
 
 /// Checks whether a node can run on this machine and link with its peers, and suggests fixes.
 ///
-/// Pass the node's settings. Exits with code 1 if a check fails; warnings do not affect the exit
-/// code.
+/// Pass the node's settings. Exits with code 1 if a check fails, or if the node runs and cannot serve.
+/// Warnings do not affect the exit code.
 #[derive(Debug, Args)]
 pub struct DoctorArgs {
     #[command(flatten)]
@@ -117,12 +117,13 @@ struct Report {
 
 /// Looks, prints, and says whether a node can work here.
 pub fn run(args: &DoctorArgs) -> Exit {
-    let file = match args.config.as_deref().map(Settings::read).transpose() {
-        Ok(file) => file.unwrap_or_default(),
+    let given = match args.settings.clone().gather(args.config.as_deref()) {
+        Ok(given) => given,
         Err(exit) => return exit,
     };
-    let given = args.settings.clone().or(file);
-    let running = Running::ask(given.http());
+    let asked = Running::ask(given.http());
+    let service = running::service(&asked, &given);
+    let running = asked.ok();
     let settings = match &running {
         Some(node) => node.settle(given),
         None => Stored::JOINED.complete(given),
@@ -171,7 +172,7 @@ pub fn run(args: &DoctorArgs) -> Exit {
     findings.push(machine::open_files());
     findings.push(machine::buffers());
     findings.extend(running.as_ref().and_then(Running::consistency));
-    findings.extend(running.iter().flat_map(Running::holding));
+    findings.insert(0, service);
     let verdict = findings.iter().map(|finding| finding.health).max().unwrap_or(Health::Ok);
     let report = Report { verdict, findings };
     let text = if args.json { json_text(&report) } else { as_text(&report) };

@@ -10,10 +10,10 @@ use serde_json::Value;
 
 use super::Finding;
 use crate::cli::Exit;
-use crate::cli::client::{Credentials, Endpoint, fetch};
+use crate::cli::client::{Endpoint, FetchError, REMOTE_CURE, fetch};
+use crate::cli::instance::Instance;
 use crate::cli::settings::Settings;
 use crate::cli::settings::parse::Listen;
-use crate::cli::status::holding_texts;
 use crate::cli::stored::Stored;
 use crate::protocol::config::Durability;
 use crate::storage::lock_holder;
@@ -27,17 +27,14 @@ pub(super) struct Running {
 }
 
 impl Running {
-    /// `None` if no node answers at `http`.
-    pub(super) fn ask(mut http: SocketAddr) -> Option<Self> {
+    /// Asks the node at `http`.
+    pub(super) fn ask(mut http: SocketAddr) -> Result<Self, FetchError> {
         if http.ip().is_unspecified() {
             http.set_ip(Ipv4Addr::LOCALHOST.into());
         }
-        let endpoint = Endpoint {
-            address: http.to_string().parse().ok()?,
-            credentials: Credentials::default(),
-        };
-        let get = |path| future::block_on(fetch(&endpoint, Method::GET, path, Duration::ZERO)).ok();
-        Some(Self { status: get("/status")?, invitation: get("/invitation").unwrap_or_default() })
+        let endpoint = Endpoint::at(http);
+        let get = |path| future::block_on(fetch(&endpoint, Method::GET, path, Duration::ZERO));
+        Ok(Self { status: get("/status")?, invitation: get("/invitation").unwrap_or_default() })
     }
 
     /// Completes the `given` settings. The node counts for more than a directory that nobody has named.
@@ -96,23 +93,47 @@ impl Running {
             .as_str()
     }
 
-    /// Reports why the node holds requests.
-    pub(super) fn holding(&self) -> impl Iterator<Item = Finding> {
-        holding_texts(&self.status)
-            .map(|text| Finding::warn("requests", text, "`quorumor status` shows the progress"))
-    }
-
-    /// Reports a pending switch or a warning.
+    /// Reports a warning about the voters.
     pub(super) fn consistency(&self) -> Option<Finding> {
-        let text = |name: &str| self.status["strong"][name].as_str();
-        let waits = text("waits").map(|what| format!("the running node waits for {what}"));
-        Some(match waits.as_deref().or(text("warning")) {
-            Some(what) => {
-                Finding::warn("consistency", what, "`quorumor status` shows the members and voters")
-            }
-            None => {
-                Finding::ok("consistency", format!("the running node is in {} mode", text("mode")?))
-            }
-        })
+        let what = self.status["strong"]["warning"].as_str()?;
+        Some(Finding::warn("consistency", what, "`quorumor status` shows the members and voters"))
+    }
+}
+
+/// Whether a node runs with these settings, and its verdict.
+pub(super) fn service(asked: &Result<Running, FetchError>, settings: &Settings) -> Finding {
+    const CHECK: &str = "service";
+    let (http, holder) = (settings.http(), settings.data_directory().and_then(lock_holder));
+    let verdict = match asked {
+        Ok(node) => &node.status["verdict"],
+        Err(FetchError::Silent) => {
+            let who = holder.flatten().map_or("a program".to_owned(), |id| format!("process {id}"));
+            let fix = "if it is suspended, as by Ctrl-Z, resume it with `fg`; otherwise restart it";
+            return Finding::fail(CHECK, format!("{who} does not answer at {http}"), fix);
+        }
+        Err(_) if holder.is_some() => {
+            let what = format!("a node has this data directory, but does not listen at {http}");
+            return Finding::warn(CHECK, what, "pass its --http address, to check that it serves");
+        }
+        Err(_) => {
+            let fix = match settings.instance() {
+                _ if !http.ip().is_loopback() && !http.ip().is_unspecified() => {
+                    REMOTE_CURE.to_owned()
+                }
+                Instance::FIRST => "start it with `quorumor node`".to_owned(),
+                instance => format!("start it with `quorumor node --instance {instance}`"),
+            };
+            return Finding::warn(CHECK, format!("no node is running at {http}"), fix);
+        }
+    };
+    let text = |name: &str| verdict[name].as_str().filter(|it| !it.is_empty());
+    let Some(what) = text("situation") else {
+        return Finding::ok(CHECK, "a node of an earlier release is running");
+    };
+    let fix = text("advice").unwrap_or("`quorumor status` has the details");
+    match text("service") {
+        Some("normal") => Finding::ok(CHECK, what),
+        Some("blocked") => Finding::fail(CHECK, what, fix),
+        _ => Finding::warn(CHECK, what, fix),
     }
 }

@@ -9,12 +9,11 @@ use crate::cli::Exit;
 use crate::cli::join::{self, BY_FACETWIT, Guest};
 use crate::cli::node::occupied;
 use crate::cli::settings::Settings;
-use crate::cli::stored::{self, Stored};
+use crate::cli::stored::{self, Stored, is_used};
 use crate::net::Secret;
 use crate::net::invitation::Code;
 use crate::server::admin::cluster_file::ClusterRecord;
 use crate::server::config::CLUSTER_DEFAULT;
-use crate::storage;
 
 /// How far the numbers go. Directories may have been deleted, so a gap does not end the search.
 const DIRECTORIES_MAX: usize = 999;
@@ -84,12 +83,4 @@ fn after(first: &Path, is_taken: impl Fn(&Path) -> bool) -> PathBuf {
     let last = latest(first, is_taken);
     let mut later = series(first).skip_while(|it| last.as_ref().is_some_and(|last| it != last));
     later.nth(last.is_some().into()).or(last.clone()).unwrap_or_default()
-}
-
-/// Whether it holds data, or knows other members.
-fn is_used(directory: &Path) -> bool {
-    match ClusterRecord::read(directory) {
-        Some(record) => record.membership.has_data || !record.membership.members.is_empty(),
-        None => storage::has_journal(directory).unwrap_or(false),
-    }
 }

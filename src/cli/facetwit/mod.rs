@@ -130,8 +130,8 @@ async fn settle(args: &FaceTwitArgs) -> Result<(Settings, bool), Exit> {
     let listen = [("--listen", settings.listen_with(true))];
     // A directory in use is no obstacle by itself, since another group takes the next one.
     if (args.create || args.join.is_some() || args.secret_file.is_some())
-        && occupied::report(None, &listen).is_some()
-        && let Some(report) = occupied::report(settings.data_directory(), &listen)
+        && occupied::report(None, &listen, None).is_some()
+        && let Some(report) = occupied::report(settings.data_directory(), &listen, None)
     {
         return Err(Exit::Failed.because(report));
     }
@@ -218,7 +218,7 @@ async fn serve(
     let joins = Box::pin(async {
         if invites {
             print("\n");
-            invite::first(node, settings, Guest::FaceTwit).await;
+            invite::first(&http, node, settings, Guest::FaceTwit).await;
         }
         future::pending().await
     });

@@ -27,6 +27,7 @@ use self::summary::Summary;
 use super::Exit;
 use super::client::read_password;
 use super::defaults::RESP_PORT;
+use super::instance::InstanceFlag;
 use super::settings::parse;
 use crate::text;
 
@@ -47,9 +48,12 @@ pub(super) struct ImportArgs {
     )]
     source: String,
 
-    /// Any node's Redis address: HOST:PORT, HOST, PORT, or a redis:// or rediss:// URL.
-    #[arg(value_name = "TARGET", default_value = "127.0.0.1:7401")]
+    /// Any node's Redis address: HOST:PORT, HOST, PORT, or a redis:// or rediss:// URL. The default port is 7401, or that of --instance.
+    #[arg(value_name = "TARGET", default_value = "127.0.0.1")]
     target: String,
+
+    #[command(flatten)]
+    instance: InstanceFlag,
 
     /// What to do with a key that the cluster already has.
     #[arg(long, value_enum, default_value_t = Existing::Skip)]
@@ -147,7 +151,8 @@ fn endpoints(args: &ImportArgs) -> Result<(Endpoint, Endpoint), Exit> {
     let url = match args.target.contains("://") || args.target.contains('@') {
         true => args.target.clone(),
         false => {
-            let (host, port) = text::host_and_port(&args.target, RESP_PORT).map_err(usage)?;
+            let default = args.instance.get().port(RESP_PORT, RESP_PORT);
+            let (host, port) = text::host_and_port(&args.target, default).map_err(usage)?;
             format!("redis://{}", text::address(&host, port))
         }
     };

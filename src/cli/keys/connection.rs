@@ -15,7 +15,7 @@ use hyper::Method;
 use redis::{Cmd, FromRedisValue, Value, cmd};
 
 use crate::cli::Exit;
-use crate::cli::client::{Credentials, Endpoint, FetchError, fetch};
+use crate::cli::client::{Endpoint, FetchError, fetch};
 use crate::cli::defaults::RESP_PORT;
 use crate::cli::resp::{REPLY_TIMEOUT, Transport, command, tls};
 use crate::cli::settings::parse;
@@ -101,12 +101,12 @@ impl Target {
             }
         }
         connection.set_reply_timeout(Some(REPLY_TIMEOUT))?;
-        connection.advice = "the command may have been executed";
+        connection.advice = "nothing was changed";
         Ok(connection)
     }
 
     fn find(&self) -> Result<Listener, Exit> {
-        let http = Endpoint { credentials: Credentials::default(), ..self.endpoint.clone() };
+        let http = self.endpoint.without_password();
         let fail = |why: &str| Exit::Unreachable.because(format!("{http}: {why}"));
         let status = match future::block_on(fetch(&http, Method::GET, "/status", Duration::ZERO)) {
             Err(FetchError::Http(_)) => Err(fail("no HTTP here: pass a Redis address with --resp")),
@@ -136,6 +136,12 @@ impl Connection {
         // A node that closes the connection on a request says why first, so the read reports the failure.
         let _ = self.transport.send(std::slice::from_ref(command));
         self.receive()
+    }
+
+    /// Sends a command that may change data.
+    pub(super) fn change<T: FromRedisValue>(&mut self, command: &Cmd) -> Result<T, Exit> {
+        self.advice = "the command may have been executed";
+        self.query(command)
     }
 
     pub(super) fn receive<T: FromRedisValue>(&mut self) -> Result<T, Exit> {

@@ -22,7 +22,11 @@ use super::Exit;
 use super::resp::command;
 use super::settings::parse;
 use crate::protocol::cell::VALUE_BYTES_MAX;
+use crate::protocol::command::parse::{Flags, served};
 use crate::text::counted;
+
+/// How long `set --wait` waits.
+pub(super) const WAIT_DEFAULT: &str = "10s";
 
 /// Commands that only prepare later ones on the same connection.
 const PREPARING: [&str; 5] = ["multi", "watch", "select", "readonly", "auth"];
@@ -41,7 +45,7 @@ pub(super) enum KeyCommand {
         value: Option<OsString>,
         /// Prints when each replica had the write. Exits with code 5 if one is away or takes over TIME (10s).
         #[arg(long, value_name = "TIME", value_parser = time_limit)]
-        #[arg(num_args = 0..=1, default_missing_value = "10s")]
+        #[arg(num_args = 0..=1, default_missing_value = WAIT_DEFAULT)]
         wait: Option<Duration>,
         #[command(flatten)]
         options: Options,
@@ -123,7 +127,7 @@ fn set(
     let value = value.map_or_else(read_input, |value| Ok(value.into_encoded_bytes()))?;
     let mut connection = options.target.connect()?;
     let sent = Instant::now();
-    connection.query::<()>(&command("SET", (key, value)))?;
+    connection.change::<()>(&command("SET", (key, value)))?;
     match wait {
         Some(limit) => wait::report(&mut connection, sent, limit, options.json),
         None if options.json => output::json_line(&json!({ "written": true })),
@@ -164,7 +168,7 @@ fn get(key: &[u8], options: &Options) -> Result<(), Exit> {
 
 fn del(keys: &[OsString], options: &Options) -> Result<(), Exit> {
     let keys: BTreeSet<_> = keys.iter().map(|key| key.as_encoded_bytes()).collect();
-    let deleted: usize = options.target.connect()?.query(&command("DEL", &keys))?;
+    let deleted: usize = options.target.connect()?.change(&command("DEL", &keys))?;
     let missing = keys.len().saturating_sub(deleted);
     let printed = match options.json {
         true => output::json_line(&json!({ "deleted": deleted, "missing": missing })),
@@ -194,7 +198,11 @@ fn call(words: &[OsString], database: Option<u8>, options: &Options) -> Result<(
     connection.set_reply_timeout(None)?;
     let mut request = Cmd::new();
     request.arg(words.iter().map(|word| word.as_encoded_bytes()).collect::<Vec<_>>());
-    let mut reply: Value = connection.query(&request)?;
+    let only_reads =
+        served(words[0].as_encoded_bytes()).is_some_and(|it| it.flags.has(Flags::READONLY));
+    let is_read = only_reads || is(0, &STREAMING) || is(0, &["ping", "info", "time", "echo"]);
+    let mut reply: Value =
+        if is_read { connection.query(&request) } else { connection.change(&request) }?;
     loop {
         output::reply(&reply, options.json)?;
         reply = match reply {

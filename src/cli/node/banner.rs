@@ -1,21 +1,21 @@
 //! What a node prints at its start: its addresses, and what to do next.
+//!
+//! It names no mode, which a node learns from its peers. The verdict follows in the log.
 
 use std::path::{Path, PathBuf};
 
 use super::Opened;
 use super::earlier::Earlier;
-use super::occupied::free_directory;
-use crate::cli::defaults::{DATA_DIRECTORY, http_flag};
+use super::siblings;
+use crate::cli::defaults::{DATA_DIRECTORY, HTTP_PORT, http_flag};
+use crate::cli::instance::Instance;
 use crate::cli::invite::reachable;
 use crate::cli::settings::{HttpAuth, Settings, YesNo, tls};
 use crate::cli::stored;
 use crate::protocol::config::Durability;
-use crate::protocol::model::replica_state::Wait;
-use crate::protocol::operation::Mode;
 use crate::server::Node;
-use crate::server::admin::holding;
 use crate::system::advice::quoted;
-use crate::text::printable;
+use crate::text::{printable, short_id};
 
 const HOW_TO_JOIN: &str = "to join a cluster on the LAN: run `quorumor invite` on a member, and restart this node with --join CODE";
 
@@ -36,7 +36,9 @@ pub(super) fn text(
 ) -> String {
     // A node that names its peers was meant to be another one.
     let earlier = earlier.filter(|it| {
-        (occasion.is_new || it.is_preferred || settings.data.is_none()) && settings.peer.is_empty()
+        (occasion.is_new || it.is_preferred || settings.data.is_none())
+            && settings.peer.is_empty()
+            && settings.instance() == Instance::FIRST
     });
     let next = match &earlier {
         _ if occasion.invites => String::new(),
@@ -54,7 +56,6 @@ pub(super) fn text(
 fn summary(opened: &Opened, settings: &Settings, is_new: bool) -> String {
     let Opened { node, resp, http, .. } = opened;
     let config = node.config();
-    let id = node.id().to_string();
     let security = match config.secret {
         Some(_) if settings.second_secret_file.is_some() => {
             "rotating: either of two secrets is accepted"
@@ -98,55 +99,33 @@ fn summary(opened: &Opened, settings: &Settings, is_new: bool) -> String {
         tls::redis_cli(settings.tls_cert_file.as_deref(), settings.tls_ca_cert_file.as_deref());
     let password = settings.requirepass_file.as_ref().map(|file| quoted(&file.to_string_lossy()));
     let password = password.map(|file| format!(" --password-file {}", printable(&file)));
-    let flags = http_flag(http.address()) + &password.unwrap_or_default();
+    let target = match settings.instance() {
+        Instance::FIRST => http_flag(http.address()),
+        own if http.address().port() == own.port(HTTP_PORT, HTTP_PORT)
+            && settings.http.is_none() =>
+        {
+            format!(" --instance {own}")
+        }
+        _ => http_flag(http.address()),
+    };
+    let flags = target + &password.unwrap_or_default();
     let faults = if settings.allow_faults { "; link faults are allowed" } else { "" };
     format!(
-        "quorumor {} · {} ({}) in cluster {} · {}\n  data   {}\n{shards}  \
+        "quorumor {} · {} ({}) in cluster {}\n  data   {}\n{shards}  \
          peers  {}  (QUIC; {security}; {discovery})\n  \
          write  quorumor set greeting hello{flags}\n  read   quorumor get greeting{flags}\n  \
          redis  {}  ({redis_cli} -p {}; {guard})\n  \
          http   http://{http}/status  ({seen})\n  watch  http://{http}/  (the dashboard{faults})\n",
         env!("CARGO_PKG_VERSION"),
         config.name,
-        &id[..8],
+        short_id(node.id()),
         config.cluster,
-        consistency(node, settings),
         data(node, is_new),
         node.address(),
         resp.address(),
         resp.address().port(),
         http = http.address(),
     )
-}
-
-/// The mode, what it takes for the flag to apply if that differs, and why requests wait.
-fn consistency(node: &Node, settings: &Settings) -> String {
-    let mode = node.status().consistency;
-    let flag = settings.consistency.filter(|flag| flag.to_string() != mode);
-    let mut lines = vec![match flag.filter(|flag| requests_switch(node, *flag)) {
-        Some(flag) => format!("switching to {flag} consistency"),
-        None => format!("{mode} consistency"),
-    }];
-    if let Some(flag) = flag {
-        lines.push(format!(
-            "  mode   {flag} once a majority of the members have restarted with a changed \
-             --consistency {flag}, or after `quorumor mode {flag}`"
-        ));
-    }
-    // Every ordinary restart passes through these two.
-    let mut held = holding::of(node.admin());
-    held.retain(|it| !matches!(it.reason, Wait::UnknownMode | Wait::OwnVote));
-    lines.extend(held.iter().map(|it| format!("  held   {}", it.text)));
-    lines.join("\n")
-}
-
-/// Whether `flag` is a change. An unchanged flag switches nothing.
-fn requests_switch(node: &Node, flag: Mode) -> bool {
-    let stored = node.router().table();
-    match stored.table.shards.is_empty() {
-        true => node.enter().shard().is_flag_pending(),
-        false => stored.table.flag != Some(flag),
-    }
 }
 
 /// Where the data is and how safe.
@@ -182,10 +161,19 @@ fn next_peer(node: &Node, settings: &Settings) -> String {
                 "{HOW_TO_JOIN}\nto begin a new one: restart it with --create, which prints a code"
             ),
         };
+        let place = match settings.data_directory().map(|_| settings.first_directory()) {
+            None => " --durability none".to_owned(),
+            Some(first) if first == Path::new(DATA_DIRECTORY) => String::new(),
+            Some(first) => format!(" --data {}", printable(&quoted(&first.to_string_lossy()))),
+        };
+        let instance = siblings::lowest_free(settings).unwrap_or_default();
+        let peer = if settings.data_directory().is_some() {
+            String::new()
+        } else {
+            format!(" --peer {address}")
+        };
         return format!(
-            "\none more peer on this machine:\n  {command} --data {} --listen 127.0.0.1:0 \
-             --resp 127.0.0.1:0 --http 127.0.0.1:0 --peer {address}\n{elsewhere}",
-            free_directory(Path::new(DATA_DIRECTORY)).display()
+            "\none more peer on this machine:\n  {command}{place} --instance {instance}{peer}\n{elsewhere}"
         );
     }
     let peer = settings.advertise.as_ref().map_or_else(|| reachable(address), ToString::to_string);

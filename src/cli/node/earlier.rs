@@ -22,7 +22,8 @@ pub(in crate::cli) struct Earlier {
 impl Earlier {
     /// The recorded directory, if it still exists.
     pub(in crate::cli) fn find(settings: &Settings) -> Option<Self> {
-        let own = settings.data_directory()?.canonicalize().ok();
+        settings.data_directory()?;
+        let own = settings.first_directory().canonicalize().ok();
         let path = text::read(&record()?, SMALL_FILE_BYTES_MAX).ok()?;
         let other = Path::new(&path).canonicalize().ok().filter(|it| Some(it) != own.as_ref())?;
         let has_secret = Stored::JOINED.secret_file(&other).exists()
@@ -46,7 +47,7 @@ pub(super) fn is_new(data: &Path) -> bool {
 pub(super) fn replace(settings: &Settings) -> Option<Earlier> {
     let earlier = Earlier::find(settings);
     if !earlier.as_ref().is_some_and(|it| it.is_preferred) {
-        write(settings.data_directory()?);
+        write(settings.data_directory().and(Some(settings.first_directory()))?);
     }
     earlier
 }

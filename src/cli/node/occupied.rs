@@ -6,20 +6,21 @@ use std::io::{self, ErrorKind};
 use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 
+use crate::cli::instance::{self, Instance, PORT_STEP};
 use crate::cli::{Exit, usage};
 use crate::storage::{LOCK_FILE, lock_holder};
 use crate::system::{self, advice::quoted};
-
-/// How far the ports of two nodes on one machine are apart.
-const PORT_STEP: u16 = 10;
 
 /// How many steps are tried before the choice is left to the system.
 const STEPS_MAX: u16 = 100;
 
 /// Lists everything that is in use among a directory and the addresses of these flags, if anything is.
+///
+/// The advice is for the `other` instance with its addresses, if there is one.
 pub(in crate::cli) fn report(
     data: Option<&Path>,
     addresses: &[(&str, SocketAddr)],
+    other: Option<(Instance, &[(&str, SocketAddr)])>,
 ) -> Option<String> {
     let (mut text, mut changes) = (String::new(), Vec::new());
     if let Some(data) = data
@@ -27,10 +28,16 @@ pub(in crate::cli) fn report(
     {
         let holder = holder.map_or("another process".to_owned(), |id| format!("process {id}"));
         text += &format!("  --data {} is in use by {holder}\n", data.display());
-        changes.push(("--data", free_directory(data).display().to_string()));
+        changes.push(match other {
+            Some((instance, _)) => ("--instance", instance.to_string()),
+            None => ("--data", free_directory(data).display().to_string()),
+        });
     }
-    for &(flag, address) in addresses.iter().filter(|(flag, at)| is_taken(flag, *at)) {
+    for (flag, address) in addresses.iter().filter(|(flag, at)| is_taken(flag, *at)) {
         text += &format!("  {flag} {address} is in use\n");
+    }
+    let addresses = other.map_or(addresses, |(_, theirs)| theirs);
+    for &(flag, address) in addresses.iter().filter(|(flag, at)| is_taken(flag, *at)) {
         let ports = (1..=STEPS_MAX).filter_map(|step| address.port().checked_add(step * PORT_STEP));
         let mut others = ports.map(|port| SocketAddr::new(address.ip(), port));
         let is_wanted = |at: &SocketAddr| {
@@ -40,9 +47,11 @@ pub(in crate::cli) fn report(
         let free = others.find(|at| !is_wanted(at) && !is_taken(flag, *at));
         changes.push((flag, free.unwrap_or(SocketAddr::new(address.ip(), 0)).to_string()));
     }
-    if let Some((_, at)) = changes.iter().find(|(flag, _)| *flag == "--http") {
+    if let Some((flag, value)) =
+        changes.iter().rfind(|(flag, _)| ["--http", "--instance"].contains(flag))
+    {
         text += &format!(
-            "Beside it, commands such as `set` and `get` reach this node with --http {at}.\n"
+            "Beside it, commands such as `set` and `get` reach this node with {flag} {value}.\n"
         );
     }
     (!changes.is_empty()).then(|| {
@@ -69,20 +78,13 @@ pub(in crate::cli) fn check_owner(data: &Path) -> Result<(), Exit> {
 }
 
 /// The first of `DATA-2`, `DATA-3`, … that does not exist.
-pub(in crate::cli) fn free_directory(data: &Path) -> PathBuf {
+fn free_directory(data: &Path) -> PathBuf {
     numbered(data).find(|it| !it.exists()).unwrap_or_default()
 }
 
 /// `DATA-2`, `DATA-3`, …
 pub(in crate::cli) fn numbered(data: &Path) -> impl Iterator<Item = PathBuf> {
-    // Without a trailing slash, and by name even if it is `.`.
-    let base = std::path::absolute(data).ok().filter(|_| data.file_name().is_none());
-    let base: PathBuf = base.as_deref().unwrap_or(data).components().collect();
-    (2..u32::MAX).map(move |number| {
-        let mut name = base.clone().into_os_string();
-        name.push(format!("-{number}"));
-        PathBuf::from(name)
-    })
+    (2..u32::MAX).map(|number| instance::numbered(data, number))
 }
 
 fn is_taken(flag: &str, address: SocketAddr) -> bool {

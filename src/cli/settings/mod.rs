@@ -18,7 +18,8 @@ use serde::Deserialize;
 
 use self::parse::Listen;
 use super::Exit;
-use super::defaults::{DATA_DIRECTORY, HTTP_PORT, RESP_PORT};
+use super::defaults::{DATA_DIRECTORY, HTTP_PORT, RESP_PORT, machine_name};
+use super::instance::Instance;
 use crate::embed::PEER_PORT;
 use crate::protocol::clock::Clock;
 use crate::protocol::config::{Durability, Strategy};
@@ -33,6 +34,17 @@ use crate::text::{self, SMALL_FILE_BYTES_MAX};
 #[derive(Debug, Default, Clone, Args, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub struct Settings {
+    /// Runs the Nth node of this machine: DIR-N, the name HOST-N, and ports 7410 to 7412 for N = 2. The
+    /// instances in one folder form a cluster [default: 1].
+    #[arg(long, value_name = "N", env = "QUORUMOR_INSTANCE")]
+    #[serde(deserialize_with = "file::value")]
+    pub(super) instance: Option<Instance>,
+
+    /// The directory of instance 1, if `data` is another instance's.
+    #[arg(skip)]
+    #[serde(skip)]
+    pub(super) first_data: Option<PathBuf>,
+
     /// The node's display name [default: the host name].
     #[arg(long, env = "QUORUMOR_NAME")]
     pub(super) name: Option<String>,
@@ -158,10 +170,12 @@ pub struct Settings {
     #[serde(deserialize_with = "file::value")]
     pub(super) max_clients: Option<NonZeroUsize>,
 
-    /// The consistency mode: eventual or strong. To switch a cluster, restart a majority of its members
-    /// with the other value, or run `quorumor mode` [default: the cluster's mode; eventual for a new one].
+    /// The consistency mode: eventual or strong [default: the cluster's mode; eventual for a new one].
+    ///
+    /// One node with `strong` is enough for a cluster of 3 or more that has never been in strong mode. Later switches
+    /// take a majority of the members that restart with the other value, or `quorumor mode`.
     #[arg(long, value_name = "MODE", env = "QUORUMOR_CONSISTENCY")]
-    #[serde(deserialize_with = "file::value")]
+    #[serde(deserialize_with = "file::value", alias = "mode")]
     pub(super) consistency: Option<Mode>,
 
     /// Partition the keys into this many shards, up to 256; fixed when the cluster is created [default:
@@ -411,6 +425,38 @@ deserialize_as_text!(Interval);
 deserialize_as_text!(PeerAddress);
 
 impl Settings {
+    /// The flags, completed by the file that `--config` names, with the directory of their instance.
+    pub(super) fn gather(self, config: Option<&Path>) -> Result<Self, Exit> {
+        let all = self.or(config.map(Self::read).transpose()?.unwrap_or_default());
+        Ok(match all.data_directory().filter(|_| all.instance() != Instance::FIRST) {
+            Some(first) => {
+                let (data, first_data) =
+                    (Some(all.instance().directory(first)), Some(first.to_owned()));
+                Self { data, first_data, ..all }
+            }
+            None => all,
+        })
+    }
+
+    pub(super) fn instance(&self) -> Instance {
+        self.instance.unwrap_or_default()
+    }
+
+    /// The data directory of instance 1.
+    pub(super) fn first_directory(&self) -> &Path {
+        self.first_data.as_deref().or(self.data.as_deref()).unwrap_or(Path::new(DATA_DIRECTORY))
+    }
+
+    pub(super) fn name(&self) -> String {
+        self.name.clone().unwrap_or_else(|| machine_name() + &self.instance().suffix())
+    }
+
+    /// An address with this instance's port instead of the `default` one.
+    fn own(&self, mut address: SocketAddr, default: u16) -> SocketAddr {
+        address.set_port(self.instance().port(address.port(), default));
+        address
+    }
+
     /// Whether the node looks for peers by mDNS, which needs a secret and an address on the LAN.
     pub(super) fn discovers(&self) -> bool {
         self.discovery != Some(LookOnLan::Off)
@@ -424,19 +470,20 @@ impl Settings {
     }
 
     pub(super) fn listen_with(&self, has_secret: bool) -> SocketAddr {
-        match self.listen.unwrap_or(Listen::Port(PEER_PORT)) {
+        let address = match self.listen.unwrap_or(Listen::Port(PEER_PORT)) {
             Listen::Address(address) => address,
             Listen::Port(port) if has_secret => (Ipv4Addr::UNSPECIFIED, port).into(),
             Listen::Port(port) => (Ipv4Addr::LOCALHOST, port).into(),
-        }
+        };
+        self.own(address, PEER_PORT)
     }
 
     pub(super) fn resp(&self) -> SocketAddr {
-        self.resp.unwrap_or((Ipv4Addr::LOCALHOST, RESP_PORT).into())
+        self.own(self.resp.unwrap_or((Ipv4Addr::LOCALHOST, RESP_PORT).into()), RESP_PORT)
     }
 
     pub(super) fn http(&self) -> SocketAddr {
-        self.http.unwrap_or((Ipv4Addr::LOCALHOST, HTTP_PORT).into())
+        self.own(self.http.unwrap_or((Ipv4Addr::LOCALHOST, HTTP_PORT).into()), HTTP_PORT)
     }
 
     /// The data directory, unless the node runs in memory.
@@ -479,6 +526,8 @@ impl Settings {
     /// These settings, and those of `file` where these say nothing.
     pub(super) fn or(self, file: Self) -> Self {
         Self {
+            instance: self.instance.or(file.instance),
+            first_data: self.first_data,
             name: self.name.or(file.name),
             cluster: self.cluster.or(file.cluster),
             listen: self.listen.or(file.listen),

@@ -39,7 +39,14 @@ pub(super) fn resp(text: &str) -> Result<SocketAddr, String> {
 }
 
 pub(super) fn http(text: &str) -> Result<SocketAddr, String> {
-    bind_address(text, HTTP_PORT)
+    bind_address(without_url(text), HTTP_PORT)
+}
+
+/// The host and port of an `http://` URL, such as the banner prints. Any other text stays as it is.
+pub(in crate::cli) fn without_url(text: &str) -> &str {
+    let rest =
+        text.trim().split_once("://").filter(|(scheme, _)| scheme.eq_ignore_ascii_case("http"));
+    rest.and_then(|(_, rest)| rest.split(['/', '?', '#']).next()).unwrap_or(text)
 }
 
 /// A path with `~` expanded, which shells leave undone in `--flag=~/file`.

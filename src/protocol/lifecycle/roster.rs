@@ -25,6 +25,7 @@ use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::state::Replicated;
 use crate::protocol::store::Store;
 use crate::protocol::wire::declaration;
+use crate::text::short_id;
 
 pub use crate::protocol::wire::member::{
     Clearance, Former, Handshake, MEMBERS_MAX, Member, Rank, State,
@@ -466,8 +467,8 @@ impl Roster {
     /// A member's name, if it is known, and its id.
     pub(crate) fn label(&self, node: NodeId) -> String {
         match self.member(node) {
-            Some(member) => format!("{} ({node})", member.name.escape_debug()),
-            None => node.to_string(),
+            Some(member) => format!("{} ({})", member.name.escape_debug(), short_id(node)),
+            None => format!("a node ({})", short_id(node)),
         }
     }
 
@@ -488,9 +489,9 @@ impl Roster {
         };
         Some(format!(
             "Deleted and expired keys are kept for {}, which is down: start it, or run \
-             `quorumor retire {:.12}`.{others}",
+             `quorumor retire {}`.{others}",
             self.describe_member(node),
-            node.to_string()
+            short_id(node)
         ))
     }
 

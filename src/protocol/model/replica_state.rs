@@ -23,41 +23,31 @@ pub(crate) enum ServiceState {
     Halted,
 }
 
-/// Why a replica holds requests. Each text follows "waits for", and says what ends the wait.
+/// Why a replica holds requests. Each text follows "waits for"; `protocol::verdict` adds names and advice.
 ///
 /// The variants appear in `/status` and on the wire, so their names and order stay.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Wait {
-    #[error(
-        "an operator, because the cluster was recovered without this node: move its data directory aside and start it empty"
-    )]
+    #[error("an operator, because the cluster was recovered without this node")]
     Superseded,
-    #[error("a peer to confirm the mode after this start; without one it goes on in a few seconds")]
+    #[error("a peer to confirm the mode; without one it goes on in a few seconds")]
     UnknownMode,
-    #[error(
-        "a mode switch to end, which takes a majority of the voters; if they are lost for good, run `quorumor recover --dry-run`"
-    )]
+    #[error("a mode switch to end")]
     Switch,
-    #[error("its writes that missed a mode switch to merge; keep it connected until they have")]
+    #[error("its writes that missed a mode switch to merge")]
     LateWrites,
-    #[error(
-        "more replicas to vote, so that a write has enough copies; `quorumor shards` names the nodes to start"
-    )]
+    #[error("more replicas to vote, so that a write has enough copies")]
     MoreVoters,
-    #[error(
-        "its vote to count again, which takes contact with a majority of the voters; if they are lost for good, run `quorumor recover --dry-run`"
-    )]
+    #[error("its vote to count again")]
     OwnVote,
-    #[error("the last writes of strong mode; connect it to a member that has them")]
+    #[error("the last writes of strong mode")]
     StrongWrites,
-    #[error("a peer's copy, because its journal was damaged; connect it to a healthy member")]
+    #[error("a peer's copy, because its journal was damaged")]
     Repair,
-    #[error(
-        "strong mode to begin, as members are missing; `quorumor status` lists them: start them, or cancel strong mode with `quorumor mode eventual`"
-    )]
+    #[error("strong mode to begin")]
     StrongStart,
-    #[error("the writes that it is fetching from its peers; try again, or use another node")]
+    #[error("the writes that it is fetching from its peers")]
     CatchUp,
 }
 

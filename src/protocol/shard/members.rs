@@ -232,7 +232,8 @@ impl Shard {
             for node in replaced {
                 self.retire(now, node, self.roster.may_return(node, next.launch().site), output);
                 self.state.notify(Notice::Info(format!(
-                    "this node replaces member {node}, which is now retired"
+                    "this node replaces member {}, which is now retired",
+                    self.roster.label(node)
                 )));
             }
             next.replace(Vec::new());

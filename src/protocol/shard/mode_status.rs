@@ -135,6 +135,25 @@ impl Shard {
         standing.fenced <= self.state.epoch() || standing.fenced_with.contains(&peer)
     }
 
+    /// The mode that a changed flag requests, and what that switch waits for.
+    pub(crate) fn flag_obstacle(&self) -> Option<(Mode, mode::Obstacle)> {
+        self.strong.switch().flag_obstacle(self.view())
+    }
+
+    /// The sets of voters of which each needs a majority.
+    pub(crate) fn voter_sets(&self) -> impl Iterator<Item = Vec<NodeId>> {
+        self.strong.log().voter_sets(self.standing())
+    }
+
+    /// Whether a voter has said that it has lost its consensus state.
+    pub(crate) fn knows_lost_votes(&self) -> bool {
+        self.strong.generations().knows_lost_votes(self.view())
+    }
+
+    pub(crate) fn has_lost_only_vote(&self) -> bool {
+        self.view().has_lost_only_vote()
+    }
+
     /// Says what a switch requested by flag waits for, and what the operator can do.
     pub(crate) fn flag_waits_for(&self) -> Option<String> {
         self.strong.switch().flag_waits_for(self.view())
@@ -143,11 +162,6 @@ impl Shard {
     /// Whether this node holds requests for a switch that restarting more members would not bring about.
     pub(crate) fn is_flag_blocked(&self) -> bool {
         self.strong.switch().is_flag_blocked(self.view())
-    }
-
-    /// Whether this node's flag has changed, and the cluster has yet to follow it.
-    pub(crate) fn is_flag_pending(&self) -> bool {
-        mode::is_flag_pending(self.view())
     }
 
     /// Warns of a flag that disagrees with the cluster and will not switch it.

@@ -22,7 +22,8 @@ use start::Starting;
 use switch::{Drive, Fencing};
 
 pub(crate) use flag::{
-    LEAVE_OUT_AFTER, cancel_requests, flag_declaration, inherit_flag, is_flag_pending, is_switching,
+    LEAVE_OUT_AFTER, Obstacle, cancel_requests, flag_declaration, inherit_flag, is_flag_pending,
+    is_switching,
 };
 pub(crate) use requests::conclude;
 pub(crate) use switch::receive_fence;

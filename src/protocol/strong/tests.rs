@@ -26,6 +26,7 @@ mod slow_tests;
 mod start_tests;
 mod strangers_tests;
 mod switching_tests;
+mod verdict_tests;
 mod voter_recovery_tests;
 mod voters_tests;
 mod votes_tests;
@@ -222,6 +223,7 @@ fn the_same_log_gives_the_same_state() {
 
 /// "The log lets a replica that is out of date recover", also when the others have dropped what it lacks.
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn the_log_brings_a_replica_back_that_was_away() {
     let mut cluster = Cluster::new(3, strong);
     cluster.write(0, "note", "before");
@@ -242,6 +244,7 @@ fn the_log_brings_a_replica_back_that_was_away() {
 
 /// "2f+1 replicas survive f failures", in any order, one after the other as well: f = 2.
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn five_survive_any_two() {
     let mut cluster = Cluster::new(5, strong_with::<5>);
     cluster.write(0, "note", "before");

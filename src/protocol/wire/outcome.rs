@@ -40,10 +40,10 @@ pub(crate) enum Failure {
     #[error("{}", Refusal::OutOfMemory)]
     OutOfMemory,
     /// A refusal after a wait, under the refusal's code.
-    #[error("{} nothing was changed: this node waits for {}", .0.code(), .1)]
+    #[error("{} nothing was changed: this node waits for {}. See `quorumor status`", .0.code(), .1)]
     Waited(Refusal, Wait),
     /// The same from a shard's replica, which may be on another node.
-    #[error("{} nothing was changed: a replica of shard {} waits for {}", .0.code(), .2, .1)]
+    #[error("{} nothing was changed: a replica of shard {} waits for {}. See `quorumor shards`", .0.code(), .2, .1)]
     ShardWaited(Refusal, Wait, ShardId),
     /// For a router only: the replica cannot propose the write in its ticket's epoch.
     #[error("{}", Refusal::Busy)]
@@ -86,8 +86,7 @@ pub(crate) enum Failure {
     )]
     ShardBusy(ShardId),
     #[error(
-        "CLUSTERDOWN the cluster has not formed yet, or was recovered without this node; nothing was \
-         changed. `quorumor status` and `quorumor shards` say which"
+        "CLUSTERDOWN this node serves no shards yet; nothing was changed. See `quorumor status`"
     )]
     NotFormed,
     #[error(
@@ -146,12 +145,8 @@ pub enum Refusal {
     /// It cannot be answered at once in the present mode, and the caller cannot wait.
     #[error("ERR in strong mode this needs an answer that comes later: use the asynchronous call")]
     Later,
-    /// The cluster is to start strong and has not yet: members are missing. Nothing was changed.
-    #[error(
-        "NOQUORUM strong mode has not begun, as members are missing; nothing was changed. \
-         `quorumor status` lists them: start them, or cancel strong mode with `quorumor mode \
-         eventual`"
-    )]
+    /// The cluster is to start in strong mode, and has not yet. Nothing was changed.
+    #[error("NOQUORUM strong mode has not begun; nothing was changed. See `quorumor status`")]
     NotBegun,
 }
 
@@ -159,6 +154,23 @@ impl Refusal {
     /// The first word of the error.
     fn code(self) -> String {
         self.to_string().chars().take_while(char::is_ascii_uppercase).collect()
+    }
+}
+
+impl Failure {
+    /// The start of the error, if the cause is the state of the cluster and not the request.
+    pub(crate) fn outage(&self) -> Option<String> {
+        let opening = |code: &str| format!("{code} nothing was changed.");
+        match self {
+            Self::Refused(it @ (Refusal::NoQuorum | Refusal::Switching | Refusal::NotBegun))
+            | Self::Waited(it, _)
+            | Self::ShardWaited(it, ..) => Some(opening(&it.code())),
+            Self::NotFormed => Some(opening("CLUSTERDOWN")),
+            Self::ShardDown(shard) => {
+                Some(opening(&format!("CLUSTERDOWN shard {shard} has no live replica;")))
+            }
+            _ => None,
+        }
     }
 }
 

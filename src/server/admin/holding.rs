@@ -1,4 +1,4 @@
-//! Why a node holds requests, for `status`, `/ready`, `doctor`, the banner and the dashboard.
+//! Why a node holds requests, by reason and shard: `holding` in `/status`.
 
 use serde::Serialize;
 
@@ -12,7 +12,7 @@ pub(crate) struct Holding {
     /// Empty without `--shards`.
     shards: Vec<u64>,
     /// A sentence for people.
-    pub(crate) text: String,
+    text: String,
 }
 
 /// The reasons of the replicas that serve clients.

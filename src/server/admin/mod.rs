@@ -17,6 +17,7 @@ pub(super) mod ready;
 pub(crate) mod recover;
 pub(super) mod status;
 pub(super) mod unpartitioned;
+pub(crate) mod verdict;
 
 use self::backup::RestoreError;
 use crate::protocol::cluster::readiness::Readiness;
@@ -35,6 +36,8 @@ use super::host::Host;
 use super::replica::ask::Agreement;
 use super::replica::list::Replicas;
 use super::requests::Requests;
+use crate::lock::Mutex;
+use crate::protocol::cluster::overview::Overview;
 use crate::protocol::strong::SwitchOrder;
 
 /// The parts of a node that its administration works with.
@@ -44,6 +47,8 @@ pub(crate) struct Admin {
     pub(crate) requests: Requests,
     pub(crate) members: Members,
     pub(crate) procedures: Arc<dyn Procedures>,
+    /// The last verdict, if it needs an operator.
+    pub(crate) outage: Mutex<Option<String>>,
 }
 
 /// The future of a procedure.
@@ -86,6 +91,11 @@ pub(crate) trait Procedures: Send + Sync {
         cells: Vec<BackedUp>,
         counts: &'a mut Restored,
     ) -> Running<'a, Result<(), RestoreError>>;
+
+    /// What the node knows about the placement of shards.
+    fn overview(&self) -> Option<Overview> {
+        None
+    }
 
     /// For what only a partitioned cluster has.
     fn partitioned(&self) -> Option<&Partitioned> {

@@ -9,7 +9,7 @@ use crate::protocol::operation::Mode;
 use crate::protocol::shard::Shard;
 use crate::protocol::strong::voters::fault_tolerance;
 use crate::protocol::strong::{Posture, SwitchOrder, Switched};
-use crate::server::replica::advice::{self, ID_DIGITS, name_in, named};
+use crate::server::replica::advice::{self, name_in, named};
 
 /// One voter, as a node sees it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
@@ -168,10 +168,10 @@ impl AbsentMember {
         let others = || all.iter().filter(|other| other.node != node);
         let is_plain = name.starts_with(|first: char| first.is_ascii_alphanumeric())
             && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte));
-        let prefix = node.get(..ID_DIGITS).unwrap_or(&node);
+        let prefix = &crate::text::short_id(&node);
         let argument = if is_plain && others().all(|other| other.name != name) {
             &name
-        } else if others().all(|other| other.name != prefix && !other.node.starts_with(prefix)) {
+        } else if others().all(|other| other.name != *prefix && !other.node.starts_with(prefix)) {
             prefix
         } else {
             &node

@@ -146,7 +146,11 @@ impl Detector {
                     log::debug!("{} ({peer:?}) does not answer at the moment", name(&peer));
                 }
                 MembershipEvent::Down(peer) => {
-                    log::warn!("{} ({peer:?}) is down: no peer can reach it", name(&peer));
+                    log::warn!(
+                        "{} ({}) is down: no peer can reach it",
+                        name(&peer),
+                        crate::text::short_id(peer)
+                    );
                     net.give_up(peer, DOES_NOT_ANSWER);
                 }
                 MembershipEvent::Alive(peer) => log::debug!("{} ({peer:?}) answers", name(&peer)),

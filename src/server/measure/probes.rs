@@ -143,7 +143,8 @@ impl Probes {
             keeps_mode: AtomicBool::new(false),
         });
         *current = Some(Arc::clone(&session));
-        log::info!("comparison {id:016x} is attached through {coordinator:?}");
+        log::info!("a comparison is attached");
+        log::debug!("comparison {id:016x} runs through {coordinator:?}");
         let weak = Arc::downgrade(self);
         task::spawn(Arc::clone(&session).supervise(weak, coordinator == self.admin.host.id));
         Ok(session)

@@ -156,7 +156,7 @@ fn peers_with_one_name_are_told_apart() {
         assert!(Instant::now() < deadline, "no link");
         std::thread::sleep(Duration::from_millis(5));
     }
-    let name = format!("test-{:.4}", second.id().to_string());
+    let name = format!("test-{:.8}", second.id().to_string());
     assert_eq!(cluster.find(&name).unwrap().id, second.id());
     assert!(cluster.find("test").unwrap_err().to_string().contains("several"));
     async_std::task::block_on(futures_lite::future::zip(first.close(), second.close()));

@@ -3,12 +3,13 @@
 use crate::protocol::id::NodeId;
 use crate::protocol::operation::Mode;
 use crate::protocol::shard::Shard;
+use crate::text::short_id;
 
 /// What a node that waits for the first voters adds to their names.
-pub(crate) const TO_BEGIN: &str = " to begin strong mode; to begin with fewer pass a lower `--voters`, or cancel with `quorumor mode eventual`";
+const TO_BEGIN: &str = " to begin strong mode; to begin with fewer pass a lower `--voters`, or cancel with `quorumor mode eventual`";
 
 /// Lists `missing` unknown members and the named ones.
-pub(crate) fn awaited(missing: usize, names: impl Iterator<Item = String>) -> String {
+fn awaited(missing: usize, names: impl Iterator<Item = String>) -> String {
     let more = match missing {
         0 => None,
         1 => Some("one more member".to_owned()),
@@ -76,9 +77,6 @@ fn voters_warning(shard: &Shard) -> Option<String> {
     })
 }
 
-/// How many digits of an id name a member in a message.
-pub(crate) const ID_DIGITS: usize = 12;
-
 pub(crate) fn name_in(shard: &Shard, node: NodeId) -> Option<&str> {
     let member = shard.members().find(|(member, _)| *member == node);
     member.map(|(_, member)| member.name.as_str())
@@ -86,11 +84,10 @@ pub(crate) fn name_in(shard: &Shard, node: NodeId) -> Option<&str> {
 
 /// A member for people, as far as this shard knows it: see [`named`].
 pub(crate) fn called(shard: &Shard, node: NodeId) -> String {
-    named(name_in(shard, node).unwrap_or("an unnamed member"), node)
+    named(name_in(shard, node).unwrap_or("a node"), node)
 }
 
 /// A member for people: its name and the beginning of its id.
 pub(crate) fn named(name: &str, node: NodeId) -> String {
-    let id = node.to_string();
-    format!("{name} ({})", id.get(..ID_DIGITS).unwrap_or(&id))
+    format!("{name} ({})", short_id(node))
 }

@@ -327,7 +327,7 @@ impl Replica {
         if let Some(placed) = placed {
             self.send_routed(placed, shard, waits, routed);
         }
-        self.tell_all(now, output.events.drain(..));
+        self.tell_all(shard, now, output.events.drain(..));
         shard.take_notices().into_iter().for_each(|notice| self.log_notice(notice));
         let speaks_at = shard.speaks_at().map_or(NEVER, Time::as_nanos);
         self.speaks_at.store(speaks_at, Ordering::Release);

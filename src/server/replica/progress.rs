@@ -20,15 +20,21 @@ pub(crate) struct SyncLog {
 
 impl SyncLog {
     /// The line for a received part, if one is due.
-    pub(crate) fn part(&self, now: Time, progress: &Progress) -> Option<String> {
+    pub(crate) fn part(
+        &self,
+        now: Time,
+        progress: &Progress,
+        source: impl FnOnce() -> String,
+    ) -> Option<String> {
         if now.as_nanos() < self.next.load(Ordering::Relaxed) {
             return None;
         }
         self.next.store((now + LINE_INTERVAL).as_nanos(), Ordering::Relaxed);
         self.begun.store(true, Ordering::Relaxed);
-        let Progress { from, brought, expected, .. } = progress;
+        let Progress { brought, expected, .. } = progress;
         Some(format!(
-            "sync from {from:?}: {} %, {} of about {} entries, {:.1} of {:.1} MB",
+            "sync from {}: {} %, {} of about {} entries, {:.1} of {:.1} MB",
+            source(),
             progress.percent(),
             brought.cells,
             expected.cells,
@@ -71,8 +77,8 @@ mod tests {
         let words = SyncLog::default();
         assert!(!words.is_over());
         let at = |part: u64| Time::START + Duration::from_millis(10 * part);
-        let heard =
-            (0..=1_000).filter_map(|part| words.part(at(part), &progress(part, part * 200)));
+        let heard = (0..=1_000)
+            .filter_map(|part| words.part(at(part), &progress(part, part * 200), String::new));
         let heard: Vec<String> = heard.collect();
         assert_eq!(heard.len(), 11);
         assert!(

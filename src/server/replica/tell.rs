@@ -6,13 +6,16 @@ use std::time::Duration;
 use log::Level;
 
 use super::Replica;
-use super::advice::{TO_BEGIN, awaited};
+use super::advice::called;
 use crate::protocol::cluster::layout::CONTROL;
 use crate::protocol::event::{Distrust, Event};
+use crate::protocol::id::NodeId;
 use crate::protocol::roster::{MEMBERS_MAX, State};
+use crate::protocol::shard::Shard;
 use crate::protocol::strong::StrongEvent;
 use crate::protocol::time::Time;
 use crate::protocol::wire::notice::Notice;
+use crate::text::printable;
 
 /// How long a peer that misbehaved is kept out.
 const QUARANTINE: Duration = Duration::from_secs(60);
@@ -45,10 +48,10 @@ impl Replica {
     }
 
     /// Tells what happened, and those who listen which keys have changed.
-    pub(super) fn tell_all(&self, now: Time, events: impl Iterator<Item = Event>) {
+    pub(super) fn tell_all(&self, shard: &Shard, now: Time, events: impl Iterator<Item = Event>) {
         let mut changes = Vec::new();
         for event in events {
-            self.tell(now, &event);
+            self.tell(shard, now, &event);
             if let Event::Changed { key, change } = event {
                 changes.push((key, change));
             }
@@ -57,7 +60,8 @@ impl Replica {
     }
 
     /// Prints an event, draws its consequences for the links, and hands it to the observer.
-    fn tell(&self, now: Time, event: &Event) {
+    fn tell(&self, shard: &Shard, now: Time, event: &Event) {
+        let name = |node: &NodeId| printable(&called(shard, *node));
         match event {
             Event::Visible { .. } | Event::RoundOpened { .. } | Event::Changed { .. } => {}
             Event::Conflict(conflict) => say!(
@@ -69,41 +73,60 @@ impl Replica {
                 conflict.winner
             ),
             Event::Filling(progress) => {
-                if let Some(words) = self.sync_log.part(now, progress) {
+                if let Some(words) = self.sync_log.part(now, progress, || name(&progress.from)) {
                     say!(self, Info, "{words}");
                 }
             }
             Event::Filled { peer, writes, .. } if self.sync_log.is_over() => {
-                say!(self, Info, "sync from {peer:?} complete: {writes} writes were missing");
+                say!(
+                    self,
+                    Info,
+                    "sync from {peer} complete: {writes} writes were missing",
+                    peer = name(peer)
+                );
             }
             Event::Filled { peer, writes, .. } => {
-                say!(self, Debug, "{peer:?} brought {writes} writes that were missing");
+                say!(
+                    self,
+                    Debug,
+                    "{peer} brought {writes} writes that were missing",
+                    peer = name(peer)
+                );
             }
-            Event::GivenUp { peer, .. } => say!(self, Debug, "a delta with {peer:?} was given up"),
+            Event::GivenUp { peer, .. } => {
+                say!(self, Debug, "a delta with {peer} was given up", peer = name(peer))
+            }
             Event::Damage { peer, hash } => say!(
                 self,
                 Warn,
-                "{peer:?} holds the same writes ({hash}) but different data: one replica is damaged; \
-                 starting a full comparison"
+                "{peer} holds the same writes ({hash}) but different data: one replica is damaged; \
+                 starting a full comparison",
+                peer = name(peer)
             ),
             Event::Repaired { peer, cells } => {
-                say!(self, Warn, "full comparison with {peer:?}: repaired {cells} entries");
+                say!(
+                    self,
+                    Warn,
+                    "full comparison with {peer}: repaired {cells} entries",
+                    peer = name(peer)
+                );
             }
             Event::Enrolled { node, state: State::Active, .. } => {
                 if self.logged_members.lock().insert(*node) {
-                    say!(self, Info, "{node:?} is a member");
+                    say!(self, Info, "{node} is a member", node = name(node));
                 }
             }
             Event::Enrolled { node, .. } => {
                 self.logged_members.lock().remove(node);
-                say!(self, Info, "{node:?} is no longer a member");
+                say!(self, Info, "{node} is no longer a member", node = name(node));
             }
             Event::Unlisted { node } => say!(
                 self,
                 Error,
-                "cannot admit {node:?} or any other new member: the cluster has reached its limit \
+                "cannot admit {node} or any other new member: the cluster has reached its limit \
                  of {MEMBERS_MAX} past and present members. Create a new cluster with `quorumor \
-                 backup` and `quorumor restore --data`"
+                 backup` and `quorumor restore --data`",
+                node = name(node)
             ),
             Event::Collected { count } => say!(self, Debug, "{count} tombstones were collected"),
             Event::Claimed { dot } => say!(self, Trace, "{dot} says by when deadlines have passed"),
@@ -127,9 +150,14 @@ impl Replica {
                     "resync complete; kept {kept} writes or deletes that only this node held"
                 )
             }
-            Event::Strong(event) => self.tell_strong(event),
+            Event::Strong(event) => self.tell_strong(event, name),
             Event::Quarantined { peer, why } => {
-                say!(self, Warn, "{peer:?} is quarantined for {QUARANTINE:?}: {why}");
+                say!(
+                    self,
+                    Warn,
+                    "{peer} is quarantined for {QUARANTINE:?}: {why}",
+                    peer = name(peer)
+                );
                 if let Some(net) = self.host.net.get() {
                     net.disconnect(*peer, &why.to_string(), QUARANTINE);
                 }
@@ -141,29 +169,24 @@ impl Replica {
     }
 
     /// Prints an event about the replicated log and the mode.
-    fn tell_strong(&self, event: &StrongEvent) {
+    fn tell_strong(&self, event: &StrongEvent, name: impl Fn(&NodeId) -> String) {
+        let names = |nodes: &[NodeId]| Vec::from_iter(nodes.iter().map(&name)).join(", ");
         match event {
             StrongEvent::StaysEventual { peer } => say!(
                 self,
                 Warn,
-                "{peer:?} reports that an operator chose eventual mode for the cluster: `quorumor \
-                 mode strong` switches it"
+                "{peer} reports that an operator chose eventual mode for the cluster: `quorumor \
+                 mode strong` switches it",
+                peer = name(peer)
             ),
-            StrongEvent::Awaits { missing, nodes } => say!(
-                self,
-                Info,
-                "holding client requests and waiting for {}{TO_BEGIN}",
-                awaited(*missing, nodes.iter().map(|node| format!("{node:?}")))
-            ),
+            // The verdict says this.
+            StrongEvent::Awaits { .. } => {}
             StrongEvent::Founded => say!(self, Info, "accepted the initial voter configuration"),
             StrongEvent::Fenced { epoch } => {
                 say!(self, Info, "holding client writes until epoch {} begins", epoch.0);
             }
-            StrongEvent::Entered { epoch, mode } if self.is_placed || self.id == CONTROL => {
-                say!(self, Debug, "{mode} mode has begun (epoch {})", epoch.0);
-            }
             StrongEvent::Entered { epoch, mode } => {
-                say!(self, Warn, "{mode} mode has begun (epoch {})", epoch.0);
+                say!(self, Info, "{mode} mode has begun (epoch {})", epoch.0);
             }
             StrongEvent::Aborted { epoch } => {
                 say!(self, Warn, "the switch was aborted; epoch {} begins", epoch.0);
@@ -184,8 +207,9 @@ impl Replica {
             StrongEvent::Bereft { nodes } => say!(
                 self,
                 Warn,
-                "the only voter cannot continue its log: waiting for {nodes:?} to report their \
-                 data before starting a new log; remove a lost member with `quorumor retire`"
+                "the only voter cannot continue its log: waiting for {nodes} to report their \
+                 data before starting a new log; remove a lost member with `quorumor retire`",
+                nodes = names(nodes)
             ),
             StrongEvent::Succeeded { epoch } => say!(
                 self,
@@ -193,13 +217,18 @@ impl Replica {
                 "voting again in epoch {}, with a new log that starts from the members' data",
                 epoch.0
             ),
-            StrongEvent::Seated { nodes } => say!(self, Info, "the voters are {nodes:?}"),
+            StrongEvent::Seated { nodes } => {
+                say!(self, Info, "the voters are {nodes}", nodes = names(nodes))
+            }
             StrongEvent::Strangers { peer, ours, theirs } => say!(
                 self,
                 Error,
-                "this cluster (voters {ours:?}) has met the cluster of {peer:?} (voters \
-                 {theirs:?}): both have been in strong mode, so they cannot merge and stay \
-                 separate"
+                "this cluster (voters {ours}) has met the cluster of {peer} (voters \
+                 {theirs}): both have been in strong mode, so they cannot merge and stay \
+                 separate",
+                peer = name(peer),
+                ours = names(ours),
+                theirs = names(theirs)
             ),
             StrongEvent::Orphaned { count } => say!(
                 self,
@@ -216,11 +245,17 @@ impl Replica {
             StrongEvent::Away { nodes } => say!(
                 self,
                 Warn,
-                "switch aborted: {nodes:?} went down; start them and try again, or leave them out \
-                 with --without"
+                "switch aborted: {nodes} went down; start them and try again, or leave them out \
+                 with --without",
+                nodes = names(nodes)
             ),
             StrongEvent::Joined { nodes } => {
-                say!(self, Warn, "switch aborted: {nodes:?} joined after it began; try again")
+                say!(
+                    self,
+                    Warn,
+                    "switch aborted: {nodes} joined after it began; try again",
+                    nodes = names(nodes)
+                )
             }
         }
     }

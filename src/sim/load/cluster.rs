@@ -432,3 +432,6 @@ impl Cluster {
         }
     }
 }
+
+#[cfg(test)]
+mod verdict_tests;

@@ -74,7 +74,7 @@ fn modes_and_voters_are_named_when_they_are_wrong() {
     refuses(&["node", "--voters", "11"], 2, &["1 to 9"]);
     refuses(&["mode", "strong", "--without", "x&z"], 2, &["member's id"]);
     refuses(&["mode", "eventual", "--without", "ada"], 2, &["quorumor retire ada"]);
-    refuses(&["mode", "strong", "--http", "127.0.0.1:1"], 3, &["cannot reach"]);
+    refuses(&["mode", "strong", "--http", "127.0.0.1:1"], 3, &["no node is listening"]);
 }
 
 #[test]
@@ -310,10 +310,10 @@ fn short_help_fits_a_screen_and_long_help_has_everything() {
     let help = |words: &[&str]| finish(quorumor().args(words).env("COLUMNS", "100")).stdout;
     let (short, long) = (help(&["-h"]), help(&["--help"]));
     assert!(short.lines().count() <= 24, "{short}");
-    let rows = long.split_once("Commands:\n").unwrap().1.lines().take_while(|it| !it.is_empty());
-    for name in
-        rows.filter_map(|row| row[2..].split(' ').next()).filter(|it| !["", "help"].contains(it))
-    {
+    let rows = long.split_once("Usage:").unwrap().1.lines();
+    let names = Vec::from_iter(rows.filter_map(|row| row.strip_prefix("  ")?.split(' ').next()));
+    assert!(names.len() > 20, "{long}");
+    for name in names {
         assert!(short.split([' ', ',', '\n']).any(|it| it == name), "{name}");
         let own = help(&[name, "-h"]);
         assert!((1..=32).contains(&own.lines().count()), "{own}");

@@ -206,7 +206,7 @@ fn another_machine_needs_the_password_and_learns_the_slowest_peer() {
         ("7402 --writes 10001", 2, "at most 10000"),
         ("7402 --values 1MiB", 2, "64 MiB"),
         ("7402 --simulate", 2, "cannot be used with"),
-        ("7409", 3, "is it running"),
+        ("7409", 3, "no node is listening"),
     ] {
         let done = finish(&mut compare(&world, "dan", flags));
         assert!(

@@ -49,7 +49,7 @@ fn a_code_ends_when_it_is_used_up_expired_or_guessed_at() {
 
     let code = world.invite("ada", &[PROGRAM], &[]);
     assert!(listens_for_joins(&world, "ada"));
-    refuses(&world, "ada", "invite", 1, "one invitation at a time");
+    refuses(&world, "ada", "invite", 1, "end any other `quorumor invite`");
     (0..5).for_each(|_| refuses(&world, "bob", &join(&guess(&code)), 7, "refused the code"));
     assert_eq!(world.await_end("invite").code(), Some(7));
     refuses(&world, "bob", &join(&code), 3, "no invitation");
@@ -145,7 +145,7 @@ fn what_cannot_work_is_refused_with_the_remedy() {
         ("facetwit --name A", 2, "--join CODE"),
         ("invite --machines 0", 2, "--machines"),
         ("invite --expires 3h", 2, "at most 2h"),
-        ("invite", 3, "is it running"),
+        ("invite", 3, "no node is listening"),
     ] {
         refuses(&world, "ada", arguments, code, part);
     }

@@ -102,3 +102,76 @@ fn the_readme_works_with_client_isolation() {
     }
     follow_all(world, 1);
 }
+
+/// The README's three terminals, on a machine with only loopback.
+#[test]
+fn the_readme_works_on_one_machine() {
+    let mut world = World::new(&[]);
+    world.machine("laptop", &[]);
+    let (mut printed, mut modes) = (String::new(), Vec::new());
+    for (line, comment) in commands("## Three terminals on one machine") {
+        let words = Vec::from_iter(line.split_whitespace().skip(1));
+        let mut command = world.on("laptop", Path::new(AS_USER[0]));
+        command.args(&AS_USER[1..]).args(&words);
+        let Some(number) = comment.strip_prefix("terminal ").map(|it| &it[..1]) else {
+            let done = finish(&mut command);
+            assert!(done.status.success(), "{line}: {}{}", done.stdout, done.stderr);
+            printed += &done.stdout;
+            continue;
+        };
+        if world.nodes.iter().any(|(name, _)| name == number) {
+            world.signal(number, "-INT");
+        }
+        world.spawn(number, &mut command);
+        eventually("a banner", || world.said(number).contains("dashboard").then_some(()));
+        if number == "3" {
+            let mode = if line.contains("strong") { "strong" } else { "eventual" };
+            let verdict = format!("In sync with 2 peers, {mode} mode.");
+            for terminal in ["1", "2", "3"] {
+                eventually(&verdict, || world.said(terminal).contains(&verdict).then_some(()));
+            }
+            modes.push(mode);
+        }
+    }
+    assert_eq!(modes, ["eventual", "strong", "eventual"]);
+    assert!(printed.contains("OK on 3 of 3") && printed.contains("\nhello"), "{printed}");
+    assert!(fs::read_to_string(world.folder.path().join("report.html")).unwrap().contains("-3"));
+    assert_eq!(world.ask("laptop", "STRLEN greeting"), ":5");
+}
+
+/// `--create`, `--join` twice and a restart with the flag, each time with the command that the refusal advises.
+#[test]
+fn pasting_the_advice_keeps_the_cluster() {
+    let mut world = World::new(&[]);
+    world.machine("laptop", &[]);
+    let start = |world: &mut World, terminal: &str, flags: &str| {
+        let mut words =
+            Vec::from_iter(["node"].into_iter().chain(flags.split(' ')).map(str::to_owned));
+        if terminal != "1" {
+            let refused = finish(world.quorumor("laptop").args(&words)).stderr;
+            words = refused
+                .lines()
+                .last()
+                .unwrap()
+                .split_whitespace()
+                .skip(1)
+                .map(str::to_owned)
+                .collect();
+            assert!(refused.ends_with(&format!("{flags} --instance {terminal}\n")), "{refused}");
+        }
+        world.spawn(terminal, world.quorumor("laptop").args(words));
+        eventually("a banner", || world.said(terminal).contains("dashboard").then_some(()));
+    };
+    start(&mut world, "1", "--create");
+    let join = format!("--join {}", world.code("1"));
+    assert!(!world.said("1").contains("THIS-MACHINE"));
+    ["2", "3"].iter().for_each(|terminal| start(&mut world, terminal, &join));
+    eventually("two peers", || world.said("3").contains("In sync with 2 peers").then_some(()));
+    assert!(finish(world.quorumor("laptop").args(["set", "--wait", "k", "v"])).status.success());
+    ["1", "2", "3"].iter().for_each(|terminal| world.stop(terminal));
+    ["1", "2", "3"].iter().for_each(|terminal| start(&mut world, terminal, "--consistency strong"));
+    eventually("strong mode", || {
+        world.said("3").contains("In sync with 2 peers, strong").then_some(())
+    });
+    assert_eq!(finish(world.quorumor("laptop").args(["get", "k", "--instance", "3"])).stdout, "v");
+}

@@ -63,16 +63,16 @@ fn a_refused_switch_prints_the_command_that_works() {
 
     let hint =
         hint(&node, &["--without=bob", "--voters=1", "--password-file", file.to_str().unwrap()]);
-    let mut twins = [&ids[3][..12], &ids[4][..12]];
+    let mut twins = [&ids[3][..8], &ids[4][..8]];
     twins.sort_unstable();
-    let members = format!("ada,bob,{},{}", &ids[2][..12], twins.join(","));
+    let members = format!("ada,bob,{},{}", &ids[2][..8], twins.join(","));
     let expected = format!("--without {members} --voters 1 --http {} --password-file=", node.http);
     assert!(hint.contains(&expected), "{hint}");
     let report = command(&node, &["mode", "strong", "--json"]).stdout;
     let report: Value = serde_json::from_str(&report).unwrap();
     assert_eq!(report["outcome"], "unreachable");
     assert_eq!(report["without"][2]["name"], "it's $mine");
-    assert_eq!(report["without"][2]["argument"], ids[2][..12]);
+    assert_eq!(report["without"][2]["argument"], ids[2][..8]);
 
     assert!(paste(&hint).contains("strong mode is active"));
 }

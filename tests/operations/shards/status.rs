@@ -52,7 +52,7 @@ fn shards_says_that_a_cluster_is_not_partitioned() {
 #[test]
 fn status_covers_the_replicas_of_one_node() {
     let mut fleet = Fleet::start(1, &["--shards=4", "--replicas=1"]);
-    assert!(fleet.nodes[0].output().contains("quorumor node --shards 4 --replicas 1 --data"));
+    assert!(fleet.nodes[0].output().contains("quorumor node --shards 4 --replicas 1 --instance 2"));
     let empty = fleet.nodes[0].status();
     assert!(empty["keys"] == 0 && empty["consistency"] == "eventual", "{empty:#}");
     assert!(empty["strong"]["voters"] == Value::Array(Vec::new()), "{empty:#}");
@@ -70,7 +70,10 @@ fn status_covers_the_replicas_of_one_node() {
 
     fleet.nodes[0].end();
     fleet.nodes[0].start_again(&[]);
-    assert_eq!(fleet.nodes[0].output().matches("· eventual consistency").count(), 2);
+    eventually("a verdict", || {
+        let output = fleet.nodes[0].output();
+        output.rsplit_once("(the dashboard")?.1.contains(", eventual mode").then_some(())
+    });
 }
 
 /// Replicas that a cut link keeps apart are not converged, also as seen from a node without them.
@@ -96,5 +99,5 @@ fn a_node_that_waits_for_others_to_form_is_ready() {
     fleet.add();
     fleet.add();
     fleet.await_ready();
-    assert!(fleet.nodes[0].get("/ready").contains("waiting for 1 more node to form"));
+    assert!(fleet.nodes[0].get("/ready").contains("Start 1 more node."));
 }

@@ -9,8 +9,11 @@ use super::view::Observed;
 use crate::net::UnlinkedPeer;
 use crate::protocol::id::NodeId;
 use crate::protocol::operation::Mode;
+use crate::protocol::verdict::Service;
+use crate::server::Node;
 use crate::server::Presence;
 use crate::server::admin::absence::SetAside;
+use crate::server::admin::verdict;
 use crate::server::rpc::member::Snapshot;
 
 /// How long a difference must last to be reported. Snapshots are not simultaneous, and members purge
@@ -101,6 +104,14 @@ pub(super) fn of(all: &[Observed], is_local: bool, diverged: BTreeSet<NodeId>) -
         add("waiting", format!("Waiting at {who} for {what}."), remedy.to_owned());
     }
     alerts
+}
+
+/// The observer's verdict, if it refuses requests until an operator acts.
+pub(super) fn verdict(node: &Node) -> Option<Alert> {
+    let verdict = (!node.net().is_offline()).then(|| verdict::of(node.admin()));
+    let verdict = verdict.filter(|it| it.service == Service::Blocked)?;
+    let text = format!("{}: {}", node.name(), verdict.situation);
+    Some(Alert { kind: "verdict", text, remedy: verdict.advice })
 }
 
 /// The alert for writes that are set aside. Members below wire level 23 tell of them only in their snapshots.

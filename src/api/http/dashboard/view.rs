@@ -156,6 +156,7 @@ impl View {
             map
         });
         let mut alerts = alerts::of(&all, cluster.is_local(), diverged.clone());
+        alerts.splice(..0, alerts::verdict(node));
         alerts.extend(alerts::orphans(&all, absence::set_aside(node.replicas())));
         alerts.extend(alerts::unlinked(node.net().unlinked()));
         let view = Self {

@@ -118,6 +118,12 @@ impl Generations {
         view.has_quorum() && ledger.voter_set.iter().filter(votes).count() >= ledger.majority()
     }
 
+    /// Whether this node or a peer has lost the consensus state of a present voter.
+    pub(crate) fn knows_lost_votes(&self, view: View<'_>) -> bool {
+        let mut lost = self.peers.values().filter_map(|it| it.lost_vote).chain(view.lost_vote());
+        lost.any(|voter| view.standing.ledger.voter_set.contains_key(&voter))
+    }
+
     /// The new generation that carries out a plan.
     pub(crate) fn fork(&self, cx: &mut Context<'_>, plan: &RecoveryPlan) -> Lineage {
         let seen = plan.survivors.iter().filter_map(|it| self.peers.get(it));

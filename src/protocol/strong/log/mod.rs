@@ -118,6 +118,14 @@ impl Log {
         self.group().is_some_and(votes) && standing.is_voter_in(&standing.ledger)
     }
 
+    /// The ledger's voters, and the library's, which can differ during a reconfiguration.
+    pub(crate) fn voter_sets(&self, standing: &Standing) -> impl Iterator<Item = Vec<NodeId>> {
+        let orders = self.group().into_iter().flat_map(|group| group.orders(standing.ledger.slot));
+        let known =
+            orders.filter_map(|voters| voters.iter().map(|it| standing.node_of(*it)).collect());
+        [standing.ledger.voter_set.values().copied().collect()].into_iter().chain(known)
+    }
+
     /// Whether this node has links to a majority of the voters.
     pub(crate) fn has_quorum(
         &self,

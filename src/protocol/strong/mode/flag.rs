@@ -22,43 +22,57 @@ use crate::protocol::wire::ledger::Phase;
 use crate::protocol::wire::notice::Notice;
 use crate::protocol::wire::standing::{FlagChange, StoredFlag};
 use crate::protocol::wire::switch::SwitchOrder;
+use crate::text::counted;
 
 /// How long a switch to strong mode waits for a member before it leaves it out: long enough for a restart.
 pub(crate) const LEAVE_OUT_AFTER: Duration = Duration::from_secs(7);
 
 /// What a requested switch waits for.
 #[derive(Debug)]
-enum Obstacle {
+pub(crate) enum Obstacle {
     Contact,
-    Restarts(usize),
+    /// So many members have a changed flag, and so many of the others need one.
+    Restarts {
+        asking: usize,
+        missing: usize,
+        others: Vec<NodeId>,
+    },
     Members(Vec<NodeId>),
     Quorum,
 }
 
 impl Switch {
-    /// Says what a switch requested by flag waits for, and what the operator can do.
-    pub(crate) fn flag_waits_for(&self, view: View<'_>) -> Option<String> {
-        let (mode, to) = (view.standing.ledger.mode(), other_mode(view));
-        let is_initial_member =
-            self.awaits_first_strong(view) && view.members_without(&[]).len() == 1;
-        if is_initial_member || !has_changed_to(view, to) && requesters(view).is_empty() {
+    /// The mode that a changed flag requests, and what that switch waits for.
+    pub(crate) fn flag_obstacle(&self, view: View<'_>) -> Option<(Mode, Obstacle)> {
+        let (to, members) = (other_mode(view), view.members_without(&[]));
+        let is_first = self.awaits_first_strong(view);
+        if is_first && members.len() == 1
+            || !has_changed_to(view, to) && requesters(view).is_empty()
+        {
             return None;
         }
-        let (what, remedy) = match self.obstacle(view)? {
+        match self.obstacle(view)? {
+            // A single node's flag is enough for the first strong epoch.
+            Obstacle::Restarts { .. }
+                if is_first && members.iter().all(|it| view.is_open_to(*it)) =>
+            {
+                None
+            }
+            obstacle => Some((to, obstacle)),
+        }
+    }
+
+    /// The same as the text of `strong.waits` in `/status`.
+    pub(crate) fn flag_waits_for(&self, view: View<'_>) -> Option<String> {
+        let (mode, (to, obstacle)) = (view.standing.ledger.mode(), self.flag_obstacle(view)?);
+        let (what, remedy) = match obstacle {
             Obstacle::Contact => {
                 ("contact with a majority of the members".to_owned(), "start the others".to_owned())
             }
-            // A single node's flag is enough for the first strong epoch.
-            Obstacle::Restarts(_)
-                if self.awaits_first_strong(view)
-                    && view.members_without(&[]).iter().all(|it| view.is_open_to(*it)) =>
-            {
-                return None;
-            }
-            Obstacle::Restarts(count) => (
+            Obstacle::Restarts { missing, .. } => (
                 format!(
-                    "{count} more member{} to restart with a changed `--consistency {to}`",
-                    if count == 1 { "" } else { "s" }
+                    "{} to restart with a changed `--consistency {to}`",
+                    counted(missing, "more member")
                 ),
                 format!("`quorumor mode {to}` switches now"),
             ),
@@ -140,12 +154,13 @@ impl Switch {
     fn obstacle(&self, view: View<'_>) -> Option<Obstacle> {
         let mut members = view.members_without(&[]);
         let asking = requesters(view);
-        let asking = view.tally(|node| asking.contains(&node));
+        let tally = view.tally(|node| asking.contains(&node));
         members.retain(|node| !view.is_open_to(*node));
         if !self.knows_mode(view) {
             Some(Obstacle::Contact)
-        } else if !asking.switches_mode() {
-            Some(Obstacle::Restarts(asking.missing()))
+        } else if !tally.switches_mode() {
+            let others = view.members_without(&asking);
+            Some(Obstacle::Restarts { asking: asking.len(), missing: tally.missing(), others })
         } else if !view.standing.has_log() && !members.is_empty() {
             Some(Obstacle::Members(members))
         } else {
@@ -159,22 +174,18 @@ impl Switch {
     pub(crate) fn is_flag_blocked(&self, view: View<'_>) -> bool {
         let mut absent = view.members_without(&[]);
         absent.retain(|node| !view.gossip.is_linked(view.state, *node));
-        let awaits_restarts = matches!(self.obstacle(view), Some(Obstacle::Restarts(_)));
+        let awaits_restarts = matches!(self.obstacle(view), Some(Obstacle::Restarts { .. }));
         flag_awaits_strong(view)
             && is_flag_pending(view)
             && view.has_joined()
             && !(absent.is_empty() || awaits_restarts && may_leave_out(view, &absent))
     }
 
-    fn log_flag_advice(&mut self, cx: &mut Context<'_>) {
-        let holds = if flag_awaits_strong(cx.view()) { "holding client requests and " } else { "" };
-        let waits = self.flag_waits_for(cx.view()).filter(|_| is_flag_pending(cx.view()));
-        let advice = waits
-            .map(|what| format!("{holds}waiting for {what}"))
-            .or_else(|| self.flag_warning(cx.view()));
+    fn note_ignored_flag(&mut self, cx: &mut Context<'_>) {
+        let advice = self.flag_warning(cx.view());
         if let Some(advice) = advice.filter(|advice| *advice != self.starting.advice) {
             self.starting.advice.clone_from(&advice);
-            cx.state.notify(Notice::Warning(advice));
+            cx.state.notify(Notice::Info(advice));
         }
     }
 
@@ -215,7 +226,7 @@ impl Switch {
 
     /// Asks for the switch if this node has the smallest id among the linked requesters.
     pub(crate) fn request_switch(&mut self, cx: &mut Context<'_>) {
-        self.log_flag_advice(cx);
+        self.note_ignored_flag(cx);
         let started = *self.starting.polled_since.get_or_insert(cx.now);
         let first =
             requesters(cx.view()).into_iter().find(|node| cx.gossip.is_linked(cx.state, *node));

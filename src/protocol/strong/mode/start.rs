@@ -113,7 +113,7 @@ impl Switch {
             return self.starting.extend_attempt(cx.now);
         }
         let since = *self.starting.since.get_or_insert(cx.now);
-        if self.flag_waits_for(cx.view()).is_none() {
+        if self.flag_obstacle(cx.view()).is_none() {
             self.tell_start(cx, voters);
         }
         let Some((members, starter)) = self.starter(cx.view(), voters) else { return };

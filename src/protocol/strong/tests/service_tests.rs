@@ -4,6 +4,7 @@ use super::*;
 use crate::protocol::command::operation::Mode;
 use crate::protocol::model::replica_state::{Need, ServiceState, Wait};
 use crate::protocol::strong::requests::{Asker, Shape};
+use crate::protocol::verdict::{Judge, Service};
 use crate::protocol::wire::ledger::Call;
 
 /// The node that waits.
@@ -98,24 +99,24 @@ fn every_wait_is_reached_and_explained() {
         let (mut cluster, at) = reach(wait);
         cluster.pass(Duration::from_secs(1));
         assert_eq!(cluster.shard(at).replica_state().admit(Need::Value), ServiceState::Wait(wait));
-        let (code, cause, remedy) = match wait {
-            Wait::Superseded => ("NOQUORUM", "recovered without this node", "start it empty"),
-            Wait::UnknownMode => ("NOQUORUM", "confirm the mode", "goes on in a few seconds"),
-            Wait::Switch => ("NOQUORUM", "a mode switch to end", "recover --dry-run"),
-            Wait::LateWrites => ("SWITCHING", "missed a mode switch", "keep it connected"),
-            Wait::MoreVoters => ("SWITCHING", "enough copies", "quorumor shards"),
-            Wait::OwnVote => ("NOQUORUM", "its vote to count", "recover --dry-run"),
-            Wait::StrongWrites => ("SWITCHING", "last writes of strong mode", "connect it"),
-            Wait::Repair => ("NOQUORUM", "journal was damaged", "healthy member"),
-            Wait::StrongStart => ("NOQUORUM", "strong mode to begin", "quorumor mode eventual"),
+        let (code, cause) = match wait {
+            Wait::Superseded => ("NOQUORUM", "recovered without this node"),
+            Wait::UnknownMode => ("NOQUORUM", "confirm the mode"),
+            Wait::Switch => ("NOQUORUM", "a mode switch to end"),
+            Wait::LateWrites => ("SWITCHING", "missed a mode switch"),
+            Wait::MoreVoters => ("SWITCHING", "enough copies"),
+            Wait::OwnVote => ("NOQUORUM", "its vote to count"),
+            Wait::StrongWrites => ("SWITCHING", "last writes of strong mode"),
+            Wait::Repair => ("NOQUORUM", "journal was damaged"),
+            Wait::StrongStart => ("NOQUORUM", "strong mode to begin"),
             // The listener holds these requests, and adds its own code.
-            Wait::CatchUp => ("", "fetching from its peers", "use another node"),
+            Wait::CatchUp => ("", "fetching from its peers"),
         };
+        let verdict = Judge::new(cluster.shard(at), None, cluster.now).conclude(None);
+        let has_remedy = !verdict.advice.is_empty() || verdict.service == Service::Waiting;
+        assert!(!verdict.is_serving() && has_remedy, "{wait:?}: {verdict}");
         let text = if code.is_empty() { wait.to_string() } else { refusal(&mut cluster, at) };
-        assert!(
-            text.starts_with(code) && text.contains(cause) && text.contains(remedy),
-            "{wait:?}: {text}"
-        );
+        assert!(text.starts_with(code) && text.contains(cause), "{wait:?}: {text}");
     }
 }
 

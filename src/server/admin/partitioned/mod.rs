@@ -120,6 +120,10 @@ impl Procedures for Partitioned {
         Box::pin(async move { ClusterRecovery { partition: &self.partition, options }.run().await })
     }
 
+    fn overview(&self) -> Option<Overview> {
+        Some(self.partition.overview())
+    }
+
     fn partitioned(&self) -> Option<&Partitioned> {
         Some(self)
     }

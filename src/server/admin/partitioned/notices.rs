@@ -215,7 +215,7 @@ fn down(overview: &Overview, node: NodeId) -> ShardNotice {
         ""
     };
     let text = format!(
-        "{} is down with {}{blocks}: start it, or run `quorumor retire {:.12}` if it will not return",
+        "{} is down with {}{blocks}: start it, or run `quorumor retire {:.8}` if it will not return",
         label(overview, node),
         counted(overview.shards_of(node).len(), "replica"),
         node.to_string(),

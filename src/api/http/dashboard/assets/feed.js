@@ -140,7 +140,7 @@ export function nameOf(view, id) {
 function arranged(view) {
   const peers = view.peers.map((peer) => {
     const isShared = view.peers.some((other) => other !== peer && other.name === peer.name);
-    return isShared ? { ...peer, name: `${peer.id.slice(0, 4)} ${peer.name}` } : peer;
+    return isShared ? { ...peer, name: `${peer.id.slice(0, 8)} ${peer.name}` } : peer;
   });
   return { ...view, peers: peers.sort((a, b) => byName(a.name, b.name)) };
 }

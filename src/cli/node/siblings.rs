@@ -1,0 +1,207 @@
+//! Lets the instances in one folder form a cluster without a code or a network.
+//!
+//! Each node writes `instance.blob` into its data directory once it listens, and then dials the instances that are
+//! running. Of two that start together, the later one therefore finds the other. An instance also takes the secret and
+//! the shared settings from the lowest other one.
+//!
+//! All this concerns only *related* instances: those with a member in common, or of which one is unused. Linking others
+//! would let each overwrite the other's keys.
+
+use std::collections::BTreeSet;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+
+use super::earlier::is_new;
+use crate::cli::Exit;
+use crate::cli::instance::Instance;
+use crate::cli::settings::{PeerAddress, Settings};
+use crate::cli::stored::{self, Stored};
+use crate::embed::PEER_PORT;
+use crate::protocol::id::NodeId;
+use crate::server::Node;
+use crate::server::admin::cluster_file::ClusterRecord;
+use crate::server::host::identity::examine_id;
+use crate::storage::{self, lock_holder};
+
+const BLOB: &str = "instance";
+
+/// The contents of the file, as MessagePack with field names.
+#[derive(PartialEq, Serialize, Deserialize)]
+struct Record {
+    /// Tells `--instance 2` from a separate node with `--data quorumor-data-2`.
+    instance: String,
+    listen: SocketAddr,
+    secret_file: Option<PathBuf>,
+    /// What every member must be told alike, as TOML.
+    settings: String,
+}
+
+impl Record {
+    fn read(directory: &Path) -> Option<Self> {
+        rmp_serde::from_slice(&storage::read_blob(directory, BLOB).ok()??).ok()
+    }
+}
+
+/// Another instance that has run.
+struct Sibling {
+    instance: Instance,
+    record: Record,
+    is_running: bool,
+    is_used: bool,
+    is_related: bool,
+}
+
+/// The members that a directory knows, with its own node. `None` if it is unused.
+fn members(data: &Path) -> Option<BTreeSet<NodeId>> {
+    let others = ClusterRecord::read(data).into_iter().flat_map(|it| it.membership.members);
+    stored::is_used(data).then(|| others.chain(examine_id(data)).collect())
+}
+
+fn are_related(one: Option<&BTreeSet<NodeId>>, other: Option<&BTreeSet<NodeId>>) -> bool {
+    one.zip(other).is_none_or(|(one, other)| !one.is_disjoint(other))
+}
+
+/// The other instances, lowest first.
+fn siblings(settings: &Settings) -> Vec<Sibling> {
+    let sibling = |instance: Instance| {
+        let directory = instance.directory(settings.first_directory());
+        let record = Record::read(&directory).filter(|it| it.instance == instance.to_string())?;
+        let (own, theirs) = (settings.data_directory().and_then(members), members(&directory));
+        let is_related = settings.merge || are_related(own.as_ref(), theirs.as_ref());
+        let (is_running, is_used) = (lock_holder(&directory).is_some(), theirs.is_some());
+        Some(Sibling { instance, record, is_running, is_used, is_related })
+    };
+    Instance::all().filter(|it| *it != settings.instance()).filter_map(sibling).collect()
+}
+
+/// Refuses a directory with other data than another instance's, unless a secret keeps the two apart.
+pub(super) fn check_related(settings: &Settings) -> Result<(), Exit> {
+    let is_stranger = |it: &&Sibling| !it.is_related && it.record.secret_file.is_none();
+    match (siblings(settings).iter().find(is_stranger), settings.data_directory()) {
+        (Some(Sibling { instance, .. }), Some(data)) if settings.secret_file.is_none() => {
+            Err(Exit::Refused.because(format!(
+                "{} and instance {instance} hold separate data, and as one cluster each could overwrite the other's keys. \
+                 Move one of the directories to another folder, or pass --merge to combine them",
+                data.display()
+            )))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// The lowest other instance that is not running, and has no other cluster's data.
+pub(super) fn lowest_free(settings: &Settings) -> Option<Instance> {
+    let own = settings.data_directory().and_then(members);
+    let is_free = |it: &Instance| {
+        let directory = it.directory(settings.first_directory());
+        lock_holder(&directory).is_none()
+            && are_related(own.as_ref(), members(&directory).as_ref())
+            && default_address(*it).port() != settings.listen().port()
+    };
+    // Instances in memory leave no trace, so the lower ones count as running.
+    let first =
+        if settings.data_directory().is_some() { Instance::FIRST } else { settings.instance() };
+    Instance::all().filter(|it| *it >= first && *it != settings.instance()).find(is_free)
+}
+
+/// The addresses of the related instances that are running.
+pub(in crate::cli) fn running(settings: &Settings) -> Vec<SocketAddr> {
+    let running = siblings(settings).into_iter().filter(|it| it.is_running && it.is_related);
+    running.map(|it| it.record.listen).collect()
+}
+
+/// Where an instance on this machine takes peers by default.
+pub(in crate::cli) fn default_address(instance: Instance) -> SocketAddr {
+    (Ipv4Addr::LOCALHOST, instance.port(PEER_PORT, PEER_PORT)).into()
+}
+
+/// The secret and the shared settings of the lowest related instance.
+fn shared(settings: &Settings) -> Option<Settings> {
+    let data = settings.data_directory();
+    // An unused instance has no cluster that this one's data could belong to.
+    let is_source =
+        |it: &Sibling| it.is_related && (it.is_used || !data.is_some_and(stored::is_used));
+    let Sibling { record, .. } = siblings(settings).into_iter().find(is_source)?;
+    let shared =
+        Settings { secret_file: record.secret_file, ..toml::from_str(&record.settings).ok()? };
+    // A directory that has run keeps its own layout.
+    Some(if data.is_none_or(is_new) {
+        shared
+    } else {
+        Settings { shards: None, replicas: None, ..shared }
+    })
+}
+
+/// Stores another instance's secret if this one has none, so that it outlives that instance's directory.
+pub(super) fn copy_secret(settings: &Settings) -> Result<(), Exit> {
+    let lacks_secret =
+        |data| settings.secret_file.is_none() && !Stored::JOINED.secret_file(data).exists();
+    if settings.data_directory().is_some_and(lacks_secret)
+        && let Some(shared) = shared(settings).filter(|it| it.secret_file.is_some())
+    {
+        stored::create(&settings.clone().or(shared), "")?;
+    }
+    Ok(())
+}
+
+/// Adds the other instances as peers, and their settings where `settings` name none.
+pub(super) fn complete(settings: Settings) -> Settings {
+    let shared = shared(&settings).unwrap_or_default();
+    // A node with a secret of its own may have joined another cluster.
+    let mut settings = if settings.secret_file.is_none() { settings.or(shared) } else { settings };
+    let peer = |at: SocketAddr| Some(PeerAddress { host: at.ip().to_string(), port: at.port() });
+    settings.peer.extend(running(&settings).into_iter().map(peer));
+    settings
+}
+
+/// Warns of instances that this node cannot link with as they are.
+fn warn_of_others(settings: &Settings) {
+    let all = Vec::from_iter(siblings(settings).into_iter().filter(|it| it.is_related));
+    let lacks_secret = |it: &&Sibling| it.is_running && it.record.secret_file.is_none();
+    for Sibling { instance, .. } in
+        all.iter().filter(lacks_secret).filter(|_| settings.secret_file.is_some())
+    {
+        log::warn!(
+            "instance {instance} runs without this node's secret: restart it, and it takes the secret"
+        );
+    }
+    let is_empty = settings.data_directory().is_none_or(|it| !stored::is_used(it));
+    if let Some(Sibling { instance, .. }) = all.iter().find(|it| it.is_used && is_empty)
+        && all.iter().all(|it| !it.is_running)
+    {
+        log::warn!(
+            "this node is empty, and instance {instance} has data: start that one before you write here"
+        );
+    }
+}
+
+/// Writes the node's file, and dials the instances that have started meanwhile.
+pub(super) fn announce(node: &Node, settings: &Settings) {
+    warn_of_others(settings);
+    let Some(durable) = &node.home().durable else { return };
+    let (directory, mut listen) = (durable.journal.directory(), node.address());
+    if listen.ip().is_unspecified() {
+        listen.set_ip(Ipv4Addr::LOCALHOST.into());
+    }
+    let record = Record {
+        instance: settings.instance().to_string(),
+        listen,
+        secret_file: settings.secret_file.as_deref().and_then(|it| std::path::absolute(it).ok()),
+        settings: settings.shared_toml(node.layout()),
+    };
+    if Record::read(directory.path()).as_ref() != Some(&record) {
+        let bytes = rmp_serde::to_vec_named(&record).map_err(|error| error.to_string());
+        if let Err(error) =
+            bytes.and_then(|it| directory.write_blob(BLOB, &it).map_err(|it| it.to_string()))
+        {
+            log::warn!("other instances in this folder may not find this node: {error}");
+        }
+    }
+    let is_dialled =
+        |at: &SocketAddr| settings.peer.iter().flatten().any(|it| it.to_string() == at.to_string());
+    for address in running(settings).iter().filter(|at| !is_dialled(at)) {
+        node.dial_host(&address.ip().to_string(), address.port());
+    }
+}

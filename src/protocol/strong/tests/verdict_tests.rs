@@ -1,0 +1,83 @@
+//! Verdicts on switches by flag, against what the test knows: who is down, and whether a write gets through.
+
+use super::operator_tests::Fleet;
+use super::*;
+use crate::protocol::verdict::{Judge, Service, Step, Verdict};
+
+/// Longer than a switch waits for an absent member.
+const SETTLE_TIME: Duration = Duration::from_secs(15);
+
+fn verdict(fleet: &Fleet, machine: usize) -> Verdict {
+    Judge::new(fleet.shard(machine), None, fleet.cluster.now).conclude(None)
+}
+
+/// Follows one machine's advice until it has none. Returns the number of steps.
+fn follow_advice(
+    fleet: &mut Fleet,
+    at: usize,
+    down: &mut Vec<usize>,
+    rng: &mut fastrand::Rng,
+) -> usize {
+    for steps in 0..3 {
+        fleet.cluster.pass(SETTLE_TIME);
+        let verdict = verdict(fleet, at);
+        assert_ne!(verdict.service, Service::Waiting, "{verdict}");
+        let reply = fleet.cluster.try_write(fleet.nodes[at], "key", "value");
+        assert_eq!(
+            matches!(reply, Reply::Written { .. }),
+            verdict.is_serving(),
+            "{verdict}: {reply:?}"
+        );
+        let (count, nodes, flag) = match &verdict.step {
+            None => {
+                assert!(verdict.is_serving(), "{verdict}");
+                return steps;
+            }
+            Some(Step::Start(count, nodes)) => (*count, nodes, None),
+            Some(Step::Restart(count, nodes, to)) => (*count, nodes, Some(*to)),
+            Some(_) => panic!("{verdict}"),
+        };
+        let is_named = |machine: &usize| nodes.contains(&Cluster::id(fleet.nodes[*machine]));
+        let mut named = Vec::from_iter((0..fleet.nodes.len()).filter(is_named));
+        assert!(
+            flag.is_some() || named.iter().all(|it| down.contains(it)),
+            "{verdict}, {down:?} are down"
+        );
+        rng.shuffle(&mut named);
+        for machine in named.into_iter().take(count) {
+            if !down.contains(&machine) {
+                fleet.stop(machine, false);
+            }
+            down.retain(|it| *it != machine);
+            fleet.flags[machine] = flag.or(fleet.flags[machine]);
+            fleet.start(machine);
+        }
+    }
+    panic!("the advice leads nowhere: {}", verdict(fleet, at));
+}
+
+#[test]
+#[ignore = "needs the optimised build of tests/run"]
+fn the_advice_on_a_changed_flag_ends_the_wait() {
+    let mut advised = 0;
+    for seed in 0..48 {
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let size = rng.usize(3..=5);
+        let mut fleet = Fleet::new(size, None, false);
+        let modes = [Mode::Strong, Mode::Eventual];
+        let history = &modes[..rng.usize(..=2)];
+        history.iter().for_each(|mode| {
+            fleet.command(0, *mode);
+            fleet.check(*mode);
+        });
+        let to = modes[history.len() % 2];
+        let mut down = Vec::from_iter((1..size).filter(|_| rng.u8(..3) == 0));
+        down.iter().for_each(|machine| fleet.stop(*machine, false));
+        fleet.stop(0, false);
+        fleet.flags[0] = Some(to);
+        fleet.start(0);
+        advised += follow_advice(&mut fleet, 0, &mut down, &mut rng);
+        assert_eq!(fleet.shard(0).ledger().mode(), to, "seed {seed}: {}", verdict(&fleet, 0));
+    }
+    assert!(advised > 0);
+}

@@ -1,0 +1,104 @@
+//! Which members a node reaches, and what a verdict calls them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use super::{Service, Step, is_or_are};
+use crate::protocol::model::id::NodeId;
+use crate::protocol::model::time::Time;
+use crate::protocol::shard::Shard;
+use crate::protocol::wire::member::State;
+use crate::text::{counted, printable, short_id, with_id};
+
+/// The most members that a sentence names.
+const NAMED_MAX: usize = 5;
+
+/// A peer is not in sync if it lacked so many writes, so recently. Under load, a few are always in flight.
+const LAG_WRITES: u64 = 1_000;
+const LAG_TIME: Duration = Duration::from_secs(3);
+
+pub(super) struct Members {
+    names: BTreeMap<NodeId, String>,
+    /// This node and its linked peers.
+    pub(super) up: BTreeSet<NodeId>,
+    /// The active members without a link.
+    pub(super) absent: Vec<NodeId>,
+    /// The linked peers with which a handshake or a bulk transfer is under way.
+    pub(super) syncing: Vec<NodeId>,
+}
+
+impl Members {
+    pub(super) fn of(home: &Shard, now: Time) -> Self {
+        let peers = || home.peers().filter(|peer| !home.is_foreign(*peer));
+        let up = BTreeSet::from_iter(peers().chain([home.config().node]));
+        let active = home.members().filter(|(_, member)| member.state == State::Active);
+        let absent = active.map(|(node, _)| node).filter(|node| !up.contains(node)).collect();
+        let lags = |peer| {
+            home.lag(peer)
+                .is_some_and(|(writes, at)| writes >= LAG_WRITES && now.since(at) < LAG_TIME)
+        };
+        let source = home.progress().map(|it| it.from);
+        let syncing = peers()
+            .filter(|it| !home.is_open_to(*it) || lags(*it) || source == Some(*it))
+            .collect();
+        let names = home.members().map(|(node, member)| (node, member.name.clone())).collect();
+        Self { names, up, absent, syncing }
+    }
+
+    pub(super) fn absent_among(&self, nodes: impl IntoIterator<Item = NodeId>) -> Vec<NodeId> {
+        nodes.into_iter().filter(|node| !self.up.contains(node)).collect()
+    }
+
+    /// The verdict on a node without any finding.
+    pub(super) fn summary(&self, mode: &str) -> (Service, String, Option<Step>) {
+        let (linked, absent) = (self.up.len() - 1, self.absent.len());
+        let opening = match (linked, absent) {
+            (0, _) => "Serving alone".to_owned(),
+            _ if !self.syncing.is_empty() => {
+                format!("Syncing with {}", self.listed(&self.syncing, "and"))
+            }
+            (_, 0) => format!("In sync with {}", counted(linked, "peer")),
+            _ => format!("In sync with {linked} of {} peers", linked + absent),
+        };
+        if absent == 0 {
+            return (Service::Normal, format!("{opening}, {mode}"), None);
+        }
+        let (who, verb) = (self.listed(&self.absent, "and"), is_or_are(absent));
+        (Service::Degraded, format!("{opening}, {mode}: {who} {verb} unreachable"), None)
+    }
+
+    /// `bob or cy`, `bob and cy`, or `2 of bob, cy and dee`.
+    pub(super) fn choice(&self, count: usize, nodes: &[NodeId]) -> String {
+        match count {
+            _ if count >= nodes.len() => self.listed(nodes, "and"),
+            1 => self.listed(nodes, "or"),
+            _ => format!("{count} of {}", self.listed(nodes, "and")),
+        }
+    }
+
+    pub(super) fn listed(&self, nodes: &[NodeId], conjunction: &str) -> String {
+        let mut names = Vec::from_iter(nodes.iter().map(|node| self.name(*node)));
+        names.sort();
+        if names.len() > NAMED_MAX {
+            let rest = names.split_off(NAMED_MAX - 1);
+            names.push(format!("{} others", rest.len()));
+        }
+        match names.split_last() {
+            Some((last, rest)) if !rest.is_empty() => {
+                format!("{} {conjunction} {last}", rest.join(", "))
+            }
+            _ => names.concat(),
+        }
+    }
+
+    /// A member's name, with its id if another member has that name too.
+    fn name(&self, node: NodeId) -> String {
+        match self.names.get(&node).filter(|name| !name.is_empty()) {
+            Some(name) if self.names.values().filter(|it| *it == name).count() == 1 => {
+                printable(name)
+            }
+            Some(name) => printable(&with_id(name, node)),
+            None => format!("a new peer ({})", short_id(node)),
+        }
+    }
+}

@@ -1,0 +1,216 @@
+//! One sentence on whether a node serves, and what to do if it does not.
+//!
+//! `status`, the log, errors, `/ready`, `doctor` and the dashboard all show this [`Verdict`]. `replica` judges one
+//! replica, `shards` the placement of a partitioned cluster, and [`Judge`] picks the most serious finding. The advice is
+//! a [`Step`], so that a test can follow it.
+
+mod members;
+mod replica;
+mod shards;
+
+use std::fmt;
+
+use serde::Serialize;
+
+use self::members::Members;
+use crate::protocol::cluster::overview::Overview;
+use crate::protocol::command::operation::Mode;
+use crate::protocol::model::id::{NodeId, ShardId};
+use crate::protocol::model::time::Time;
+use crate::protocol::shard::Shard;
+use crate::text::counted;
+
+/// What clients can expect, from good to bad.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Service {
+    Normal,
+    /// The node serves, but a member is away or a switch is pending.
+    Degraded,
+    /// It holds requests for a reason that ends by itself.
+    Waiting,
+    /// It refuses requests until an operator acts.
+    Blocked,
+}
+
+/// What an operator should do next.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum Step {
+    /// Start so many of these members.
+    Start(usize, Vec<NodeId>),
+    /// Start so many nodes that are not members yet.
+    Add(usize),
+    /// Restart so many of these members with `--consistency`.
+    Restart(usize, Vec<NodeId>, Mode),
+    Other(&'static str),
+}
+
+/// A node's state, in words.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Verdict {
+    pub(crate) service: Service,
+    /// A sentence with the facts.
+    pub(crate) situation: String,
+    pub(crate) step: Option<Step>,
+    /// The step as a sentence, or empty.
+    pub(crate) advice: String,
+}
+
+/// What is wrong with one replica or shard.
+#[derive(Clone, PartialEq, Eq, Debug)]
+struct Finding {
+    service: Service,
+    what: String,
+    step: Option<Step>,
+}
+
+/// Collects the facts about a node. Each call needs only one replica's lock.
+pub(crate) struct Judge {
+    members: Members,
+    /// `None` while the shards switch.
+    mode: Option<Mode>,
+    /// How many shards a partitioned cluster has.
+    shards: usize,
+    /// By shard; `None` concerns the whole node.
+    findings: Vec<(Option<ShardId>, Finding)>,
+}
+
+impl Judge {
+    /// Begins with the home replica, and the overview of a partitioned cluster.
+    pub(crate) fn new(home: &Shard, overview: Option<&Overview>, now: Time) -> Self {
+        let members = Members::of(home, now);
+        let (mode, shards, findings) = match overview {
+            Some(it) => (it.mode(), it.layout.shards(), shards::judge(it, home, &members)),
+            None => {
+                let finding = replica::judge(home, &members).map(|it| (None, it));
+                (Some(home.ledger().mode()), 0, Vec::from_iter(finding))
+            }
+        };
+        Self { members, mode, shards, findings }
+    }
+
+    /// Adds a replica that serves a shard of a partitioned cluster. It knows its voters better than the table does.
+    pub(crate) fn add_replica(&mut self, replica: &Shard) {
+        let shard = Some(replica.config().shard);
+        self.findings.retain(|(of, _)| *of != shard);
+        self.findings.extend(replica::judge(replica, &self.members).map(|it| (shard, it)));
+    }
+
+    /// `unwritable` says why the journal takes no writes.
+    pub(crate) fn conclude(self, unwritable: Option<&str>) -> Verdict {
+        let mode = self.mode.map_or("switching the mode".to_owned(), |it| format!("{it} mode"));
+        let (service, situation, step) = match (self.worst(), unwritable) {
+            (Some((scope, it)), _) if it.service >= Service::Waiting => {
+                let yet = if it.service == Service::Waiting { " yet" } else { "" };
+                (it.service, format!("Not serving{scope}{yet}: {}", it.what), it.step)
+            }
+            (_, Some(why)) => (Service::Blocked, format!("Serving only reads: {why}"), None),
+            (Some((_, it)), None) => (it.service, format!("Serving, {mode}: {}", it.what), it.step),
+            (None, None) => self.members.summary(&mode),
+        };
+        let advice = step.as_ref().map(|it| self.advice(it)).unwrap_or_default();
+        Verdict {
+            service,
+            situation: format!("{}.", situation.trim_end_matches('.')),
+            step,
+            advice,
+        }
+    }
+
+    /// The most serious finding, and which shards have one as serious.
+    fn worst(&self) -> Option<(String, Finding)> {
+        let service = self.findings.iter().map(|(_, it)| it.service).max()?;
+        let worst = Vec::from_iter(self.findings.iter().filter(|(_, it)| it.service == service));
+        let (shard, mut finding) = worst[0].clone();
+        let scope = match (shard, worst.len()) {
+            (None, _) => return Some((String::new(), finding)),
+            (Some(_), count) if count == self.shards => String::new(),
+            (Some(shard), 1) => format!(" shard {shard}"),
+            (Some(_), count) => format!(" {count} of {} shards", self.shards),
+        };
+        // No choice among one shard's members need help the other shards.
+        if worst.iter().any(|(_, it)| it.step != finding.step) {
+            let absent = worst.iter().flat_map(|(_, it)| match &it.step {
+                Some(Step::Start(_, nodes)) => nodes.as_slice(),
+                _ => &[],
+            });
+            let mut absent = Vec::from_iter(absent.copied());
+            absent.sort_unstable();
+            absent.dedup();
+            finding.step = Step::start(absent.len(), absent).or(finding.step);
+            finding.what = format!("in shard {}, {}", shard?, finding.what);
+        }
+        Some((scope, finding))
+    }
+
+    fn advice(&self, step: &Step) -> String {
+        match step {
+            Step::Start(count, nodes) => format!("Start {}.", self.members.choice(*count, nodes)),
+            Step::Add(count) => format!("Start {}.", counted(*count, "more node")),
+            Step::Restart(count, nodes, to) => format!(
+                "Restart {} with `--consistency {to}`, or run `quorumor mode {to}`.",
+                self.members.choice(*count, nodes)
+            ),
+            Step::Other(advice) => format!("{advice}."),
+        }
+    }
+}
+
+impl Step {
+    fn start(count: usize, mut nodes: Vec<NodeId>) -> Option<Self> {
+        nodes.sort_unstable();
+        (!nodes.is_empty()).then(|| Self::Start(count.clamp(1, nodes.len()), nodes))
+    }
+}
+
+impl Finding {
+    fn waiting(what: impl Into<String>) -> Self {
+        Self { service: Service::Waiting, what: what.into(), step: None }
+    }
+
+    fn blocked(what: impl Into<String>, step: Option<Step>) -> Self {
+        Self { service: Service::Blocked, what: what.into(), step }
+    }
+
+    /// `needed` of `all` must be up, and `absent` are not.
+    fn too_few(noun: &str, all: usize, needed: usize, absent: Vec<NodeId>) -> Self {
+        let up = all.saturating_sub(absent.len());
+        let what = format!("{up} of {} {} up", counted(all, noun), is_or_are(up));
+        Self::blocked(what, Step::start(needed.saturating_sub(up), absent))
+    }
+
+    /// Something needs `missing` more nodes than the `up` that there are.
+    fn too_small(what: &str, up: usize, missing: usize) -> Self {
+        let what = format!("{what} needs {} nodes, and {up} {} up", up + missing, is_or_are(up));
+        Self::blocked(what, Some(Step::Add(missing)))
+    }
+
+    /// `asking` members have restarted with a changed flag, and `missing` of the `others` have yet to.
+    fn restarts(to: Mode, asking: usize, missing: usize, others: Vec<NodeId>) -> Self {
+        let all = counted(asking + others.len(), "member");
+        Self {
+            service: Service::Degraded,
+            what: format!(
+                "{asking} of {all} restarted with `--consistency {to}`, and a switch takes {}",
+                asking + missing
+            ),
+            step: Some(Step::Restart(missing, others, to)),
+        }
+    }
+}
+
+impl Verdict {
+    pub(crate) fn is_serving(&self) -> bool {
+        self.service < Service::Waiting
+    }
+}
+
+impl fmt::Display for Verdict {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(format!("{} {}", self.situation, self.advice).trim_end())
+    }
+}
+
+fn is_or_are(count: usize) -> &'static str {
+    if count == 1 { "is" } else { "are" }
+}

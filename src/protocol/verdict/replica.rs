@@ -1,0 +1,119 @@
+//! What keeps one replica from serving. The first reason that applies is reported.
+
+use super::{Finding, Members, Service, Step, is_or_are};
+use crate::protocol::command::operation::Mode;
+use crate::protocol::model::majority::majority_of;
+use crate::protocol::model::replica_state::{Need, ServiceState, Wait};
+use crate::protocol::shard::Shard;
+use crate::protocol::strong::mode::Obstacle;
+
+const RECOVER: Step = Step::Other("Run `quorumor recover --dry-run`");
+
+pub(super) fn judge(shard: &Shard, members: &Members) -> Option<Finding> {
+    if let Some(finding) = stopped(shard) {
+        return Some(finding);
+    }
+    let wait = match shard.replica_state().admit(Need::Value) {
+        ServiceState::Wait(wait) => Some(wait),
+        _ => None,
+    };
+    let needs_voters = shard.has_log() || wait == Some(Wait::Switch);
+    let quorum = needs_voters.then(|| quorum(shard, members)).flatten();
+    quorum.or_else(|| match wait {
+        None => flag(shard, members, Service::Degraded),
+        Some(wait) => Some(held(shard, members, wait)),
+    })
+}
+
+/// A replica that will not serve again before its next start.
+pub(super) fn stopped(shard: &Shard) -> Option<Finding> {
+    let superseded = || {
+        let step = Step::Other("Move its data directory aside and start it empty");
+        shard
+            .is_superseded()
+            .then(|| Finding::blocked("the cluster was recovered without this node", Some(step)))
+    };
+    shard.halted().map(|why| Finding::blocked(why, None)).or_else(superseded)
+}
+
+/// Too few voters that are up and have their votes.
+pub(super) fn quorum(shard: &Shard, members: &Members) -> Option<Finding> {
+    if shard.has_working_majority() || shard.ledger().voter_set.is_empty() || shard.is_recovering()
+    {
+        return None;
+    }
+    let short = shard.voter_sets().find_map(|voters| {
+        let (all, absent) = (voters.len(), members.absent_among(voters));
+        (all - absent.len() < majority_of(all))
+            .then(|| Finding::too_few("voter", all, majority_of(all), absent))
+    });
+    short.or_else(|| {
+        // The links suffice, so a voter has lost its vote, or has yet to greet this replica.
+        let voters = || shard.ledger().voter_set.values().copied();
+        let (absent, has_lost) = (members.absent_among(voters()), shard.knows_lost_votes());
+        let what = "too few of the voters that are up still have their votes";
+        let step = Step::start(absent.len(), absent).unwrap_or(RECOVER);
+        (has_lost && voters().count() > 1).then(|| Finding::blocked(what, Some(step)))
+    })
+}
+
+fn held(shard: &Shard, members: &Members, wait: Wait) -> Finding {
+    let status = shard.strong_status();
+    let absent = members.absent_among(status.waiting_for);
+    let awaited = |what: &str, absent: Vec<_>| {
+        let who = members.listed(&absent, "and");
+        let step = Step::start(absent.len(), absent)?;
+        Some(Finding::blocked(format!("{what} waits for {who}"), Some(step)))
+    };
+    let specific = match wait {
+        Wait::StrongStart => flag(shard, members, Service::Blocked)
+            .or_else(|| awaited("strong mode", absent))
+            .or_else(|| {
+                let missing = status.missing_to_start;
+                // The number of missing members leaves out peers in the middle of a handshake.
+                (missing > 0 && members.syncing.is_empty())
+                    .then(|| Finding::too_small("strong mode", members.up.len(), missing))
+            }),
+        Wait::Switch => awaited("the mode switch", absent),
+        Wait::OwnVote if shard.has_lost_only_vote() => {
+            awaited("the only voter has lost its log, and", members.absent.clone())
+        }
+        Wait::MoreVoters => awaited("a write needs more copies, and", members.absent.clone()),
+        // Any member that is up may have what it lacks.
+        Wait::StrongWrites | Wait::Repair | Wait::LateWrites if members.up.len() == 1 => {
+            let step = Step::start(1, members.absent.clone());
+            Some(Finding::blocked(format!("this node reaches no peer, and waits for {wait}"), step))
+        }
+        _ => None,
+    };
+    specific.unwrap_or_else(|| Finding::waiting(format!("this node waits for {wait}")))
+}
+
+/// What a switch by `--consistency` waits for. `service` is what clients get meanwhile.
+fn flag(shard: &Shard, members: &Members, service: Service) -> Option<Finding> {
+    let (to, obstacle): (Mode, _) = shard.flag_obstacle()?;
+    let finding = match obstacle {
+        Obstacle::Contact => {
+            let (all, up) = (members.up.len() + members.absent.len(), members.up.len());
+            let few = Finding::too_few("member", all, majority_of(all), members.absent.clone());
+            (up < majority_of(all)).then(|| Finding {
+                what: format!("{}, too few for a switch to {to} mode", few.what),
+                ..few
+            })?
+        }
+        Obstacle::Restarts { asking, missing, others } => {
+            Finding::restarts(to, asking, missing, others)
+        }
+        Obstacle::Members(nodes) => {
+            let absent = members.absent_among(nodes);
+            let (who, verb) = (members.listed(&absent, "and"), is_or_are(absent.len()));
+            let step = Step::start(absent.len(), absent)?;
+            Finding::blocked(
+                format!("the switch to {to} mode waits for {who}, which {verb} unreachable"),
+                Some(step),
+            )
+        }
+        Obstacle::Quorum => quorum(shard, members)?,
+    };
+    Some(Finding { service, ..finding })
+}

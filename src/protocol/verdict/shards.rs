@@ -1,0 +1,78 @@
+//! What the placement table says about the service of a partitioned cluster.
+
+use super::{Finding, Members, Service, Step, replica};
+use crate::protocol::cluster::overview::Overview;
+use crate::protocol::cluster::table::Placement;
+use crate::protocol::command::operation::Mode;
+use crate::protocol::model::id::ShardId;
+use crate::protocol::model::majority::{Tally, majority_of};
+use crate::protocol::shard::Shard;
+
+pub(super) fn judge(
+    overview: &Overview,
+    control: &Shard,
+    members: &Members,
+) -> Vec<(Option<ShardId>, Finding)> {
+    let unformed =
+        || overview.table().shards.is_empty().then(|| forming(overview, control, members));
+    if let Some(finding) = replica::stopped(control).or_else(unformed) {
+        return vec![(None, finding)];
+    }
+    let shards = overview.table().placements();
+    let shards = shards.filter_map(|(id, it)| Some((Some(id), shard(overview, members, it)?)));
+    shards.chain(switch(overview, members).map(|it| (None, it))).collect()
+}
+
+fn forming(overview: &Overview, control: &Shard, members: &Members) -> Finding {
+    let absent = || members.absent.clone();
+    match overview.layout.replicas().saturating_sub(members.up.len()) {
+        0 => {
+            replica::quorum(control, members).unwrap_or(Finding::waiting("the cluster is forming"))
+        }
+        missing => {
+            let what = format!("a cluster with {}", overview.layout);
+            let finding = Finding::too_small(&what, members.up.len(), missing);
+            Finding { step: Step::start(missing, absent()).or(finding.step), ..finding }
+        }
+    }
+}
+
+fn shard(overview: &Overview, members: &Members, placement: &Placement) -> Option<Finding> {
+    if placement.is_lost(&overview.gone) {
+        let step = Step::Other("See `quorumor shards`");
+        return Some(Finding::blocked("no member has a copy", Some(step)));
+    }
+    let (all, absent) = (placement.serving().count(), members.absent_among(placement.serving()));
+    if !placement.is_open {
+        let absent = members.absent_among(placement.nodes());
+        let all = placement.nodes().count();
+        return Some(match absent.is_empty() {
+            true => Finding::waiting("the cluster is forming"),
+            false => Finding::too_few("replica", all, all, absent),
+        });
+    }
+    // An even number of replicas has one that does not vote, and the table does not say which.
+    let needed =
+        if placement.epoch.is_strong() { majority_of(all.saturating_sub(1) | 1) } else { 1 };
+    (all - absent.len() < needed).then(|| Finding::too_few("replica", all, needed, absent))
+}
+
+/// What a switch waits for while the shards serve.
+fn switch(overview: &Overview, members: &Members) -> Option<Finding> {
+    let table = overview.table();
+    if overview.mode().is_none() {
+        let unsettled = table.shards.iter().filter(|it| !it.is_settled);
+        let holds = |node: &_| unsettled.clone().any(|it| it.role(*node).is_some());
+        let absent = Vec::from_iter(members.absent.iter().copied().filter(holds));
+        let what = format!("the switch waits for {}", members.listed(&absent, "and"));
+        let step = Step::start(absent.len(), absent)?;
+        return Some(Finding { service: Service::Degraded, what, step: Some(step) });
+    }
+    let is_change = |to: &Mode| *to != table.mode && table.flag != Some(*to);
+    let to = table.nodes.get(&overview.me)?.flag.filter(is_change)?;
+    let asks = |node: &_| table.nodes[node].flag == Some(to);
+    let tally = Tally::of(table.nodes.keys(), |node| overview.resting.contains(node), asks);
+    let others = Vec::from_iter(table.nodes.keys().copied().filter(|node| !asks(node)));
+    let asking = table.nodes.len() - others.len();
+    (!tally.switches_mode()).then(|| Finding::restarts(to, asking, tally.missing(), others))
+}

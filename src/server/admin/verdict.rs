@@ -1,0 +1,73 @@
+//! Computes a node's verdict, logs it when it changes, and puts it into clients' errors.
+
+use std::sync::Weak;
+use std::time::Duration;
+
+use serde::Serialize;
+
+use super::Admin;
+use crate::net::tick;
+use crate::protocol::verdict::{Judge, Service, Verdict};
+use crate::protocol::wire::outcome::{Failure, Outcome};
+
+/// The time between two looks, and so the age of a verdict in an error.
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// The verdict in `/status`.
+#[derive(Serialize)]
+pub(crate) struct VerdictStatus {
+    service: Service,
+    text: String,
+    situation: String,
+    advice: String,
+}
+
+impl From<Verdict> for VerdictStatus {
+    fn from(verdict: Verdict) -> Self {
+        let (text, Verdict { service, situation, advice, .. }) = (verdict.to_string(), verdict);
+        Self { service, text, situation, advice }
+    }
+}
+
+/// The verdict as of now. Takes the locks of the replicas, one at a time.
+pub(crate) fn of(admin: &Admin) -> Verdict {
+    let (home, overview) = (&admin.replicas.home, admin.procedures.overview());
+    let mut judge = Judge::new(home.enter().shard(), overview.as_ref(), admin.host.now());
+    for replica in admin.requests.router.serving().iter().filter(|it| it.is_placed) {
+        judge.add_replica(replica.enter().shard());
+    }
+    let verdict = judge.conclude(home.refuses_writes().as_deref());
+    *admin.outage.lock() = (verdict.service == Service::Blocked).then(|| verdict.to_string());
+    verdict
+}
+
+/// Replaces the fixed text of a refusal by the last verdict, if that explains it. Takes no replica's lock.
+#[inline]
+pub(crate) fn explain(admin: &Admin, mut outcome: Outcome) -> Outcome {
+    if let Err(failure) = &mut outcome.answer
+        && let Some(opening) = failure.outage()
+        && let Some(verdict) = &*admin.outage.lock()
+    {
+        *failure = Failure::Reported(format!("{opening} {verdict}"));
+    }
+    outcome
+}
+
+/// Logs each new verdict until the node closes.
+pub(crate) async fn keep_logged(admin: Weak<Admin>) {
+    let mut last = None;
+    loop {
+        tick(INTERVAL).await;
+        let Some(admin) = admin.upgrade().filter(|it| !it.host.is_closed()) else { return };
+        let verdict = of(&admin);
+        if last.as_ref() != Some(&verdict) {
+            let level = if verdict.service == Service::Blocked {
+                log::Level::Warn
+            } else {
+                log::Level::Info
+            };
+            log::log!(level, "{verdict}");
+            last = Some(verdict);
+        }
+    }
+}
