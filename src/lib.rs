@@ -82,8 +82,6 @@ mod msgpack;
 pub mod net;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod protocol;
-#[cfg(test)]
-mod sample;
 pub mod server;
 #[cfg(feature = "cli")]
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]

@@ -201,6 +201,7 @@ fn a_vector_merged_early_is_noticed() {
 
 /// The same hole, by its first consequence: what then comes is taken for known and passed over.
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn a_vector_merged_early_loses_what_comes_later() {
     let breach = Breach::of("bulk", merge_early).muting(&["vector"]);
     breach.is_noticed("shown", "has reached it");
@@ -223,6 +224,7 @@ fn a_superseded_cell_that_is_skipped_is_noticed() {
 
 /// And what comes of it: the node with the replacement dies, and the others differ for ever.
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn a_superseded_cell_that_is_skipped_makes_nodes_differ_for_ever() {
     let muted = &["vector", "shown", "batch", "conflict", "alarm", "acknowledged"];
     // Unless damage is repaired, which would hide it.
@@ -237,6 +239,7 @@ fn a_superseded_cell_that_is_skipped_makes_nodes_differ_for_ever() {
 }
 
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn a_value_that_nobody_wrote_is_noticed() {
     let forge = || change_writes(|_, write| write.cells[0].content = Content::from(&b"forged"[..]));
     Breach::of("calm", forge).is_noticed("invented", "forged");
@@ -244,6 +247,7 @@ fn a_value_that_nobody_wrote_is_noticed() {
 
 /// A node that takes every message for the word of the oracle shows the forged value itself.
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn a_value_that_shows_and_nobody_wrote_is_noticed() {
     let forge = || change_writes(|_, write| write.cells[0].content = Content::from(&b"forged"[..]));
     let breach = Breach::of("calm", forge).muting(&["invented in messages"]);
@@ -257,6 +261,7 @@ fn a_part_of_a_write_by_itself_is_noticed() {
 }
 
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn a_conflict_that_is_none_is_noticed() {
     let strip = || {
         change_writes(|_, write| {
@@ -314,6 +319,7 @@ fn an_answer_that_is_not_true_is_noticed() {
 }
 
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn chatter_without_an_end_is_noticed() {
     let chatter = || -> Tamper {
         Box::new(|_, _, envelope| {
@@ -328,6 +334,7 @@ fn chatter_without_an_end_is_noticed() {
 }
 
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn a_cluster_that_never_agrees_is_noticed() {
     let mute = || -> Tamper {
         Box::new(|_, _, envelope| {
@@ -338,12 +345,14 @@ fn a_cluster_that_never_agrees_is_noticed() {
 }
 
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn a_vector_that_shrinks_is_noticed() {
     let breach = Breach { fate: Fate::Forgets, ..Breach::of("calm", nothing) };
     breach.is_noticed("vector", "no longer claims");
 }
 
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn a_dot_that_is_used_twice_is_noticed() {
     let breach = Breach { fate: Fate::Forgets, ..Breach::of("calm", nothing) };
     breach
@@ -352,12 +361,14 @@ fn a_dot_that_is_used_twice_is_noticed() {
 }
 
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn a_stamp_that_goes_back_is_noticed() {
     let breach = Breach { fate: Fate::Dies, ..Breach::of("calm", nothing) };
     breach.muting(&["vector"]).is_noticed("order", "after");
 }
 
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn a_deletion_that_is_undone_is_noticed() {
     let breach = Breach::of("batches", nothing);
     let breach = Breach { fate: Fate::Dies, plan: spread_slowly, ..breach };
@@ -391,6 +402,7 @@ fn too_many_exchanges_are_noticed() {
 
 /// Where nodes are let in that lack what was collected, they bring back what was deleted.
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn an_open_gate_is_noticed() {
     let breach = Breach { careless: Careless::OpensTheGate, ..Breach::of("absence", nothing) };
     breach.muting(&["vector"]).is_noticed("order", "has come back after its deletion");
@@ -426,6 +438,7 @@ fn collecting(scenario: &'static str, careless: Careless) -> Breach {
 /// A tombstone that is collected before everybody has it: what it had beaten shows again, at nodes
 /// that claim to hold the deletion.
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn a_tombstone_that_goes_too_early_is_noticed() {
     for scenario in ["deletes", "returns"] {
         let breach = collecting(scenario, Careless::CollectsEarly).muting(BUT_RESURRECTION);
@@ -486,6 +499,7 @@ fn a_relay_of_losers_is_noticed() {
 /// What an earlier incarnation of a member had its present one may have lost: it comes to claim a deletion that
 /// it never got.
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn a_row_of_an_earlier_life_is_noticed() {
     let breach = collecting("retire-in-partition", Careless::KeepsOldRows);
     Breach { plan: keep_dying, ..breach }.is_noticed("vector", "claims");
@@ -493,6 +507,7 @@ fn a_row_of_an_earlier_life_is_noticed() {
 
 /// What a member had sent before it had the deletion is on its way while the others collect.
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn a_vector_that_does_not_cover_the_rows_is_noticed() {
     let breach = Breach { first_seed: 179, ..collecting("deletes", Careless::IgnoresRows) };
     // A version that the collected deletion had replaced shows again.
@@ -501,6 +516,7 @@ fn a_vector_that_does_not_cover_the_rows_is_noticed() {
 
 /// A key that has ended and is never taken out.
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn a_key_that_stays_after_its_end_is_noticed() {
     let breach = collecting("deadlines", Careless::KeepsExpired);
     breach.is_noticed("expired", "keys with deadlines that have passed are left");
@@ -509,6 +525,7 @@ fn a_key_that_stays_after_its_end_is_noticed() {
 /// A key that is taken out before the others have claimed anything: who still has it takes that for
 /// damage.
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn a_key_that_is_taken_out_too_early_is_noticed() {
     let breach = collecting("deadlines", Careless::ForgetsEarly);
     breach.is_noticed("alarm", "but other cells");

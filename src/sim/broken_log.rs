@@ -41,18 +41,21 @@ fn careless(careless: Careless) -> impl Fn(&mut Setup) {
 
 /// A read that asks nobody shows what has been replaced.
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn a_read_without_a_majority_is_caught() {
     is_caught("log", careless(Careless::ReadsAlone), Some(3), &["linearizable"]);
 }
 
 /// A write that is answered before it is decided may not come to pass.
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn an_answer_before_the_decision_is_caught() {
     is_caught("log", careless(Careless::AnswersEarly), Some(3), &["linearizable"]);
 }
 
 /// A voter that has not synced forgets what it has said.
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn an_answer_before_the_sync_is_caught() {
     is_caught(
         "log-flip-flop",
@@ -64,6 +67,7 @@ fn an_answer_before_the_sync_is_caught() {
 
 /// The flip-flop of the lecture: two nodes of which each goes on alone lose what the other one was told.
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn two_that_go_on_alone_are_caught() {
     is_caught(
         "log-flip-flop",
@@ -75,6 +79,7 @@ fn two_that_go_on_alone_are_caught() {
 
 /// Scripts, transactions and the stream are part of the load, and are judged.
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn defects_of_scripts_transactions_and_streams_are_caught() {
     for (defect, scenario, checker) in [
         (Defect::MisdirectsScripts, "log-brief", "linearizable"),
@@ -90,6 +95,7 @@ fn defects_of_scripts_transactions_and_streams_are_caught() {
 
 /// Nodes negotiate the level of this build, unless the seed holds them at an older one.
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn a_trial_reaches_its_wire_level() {
     for (scenario, seed, level) in [
         ("log", 1, LEVEL_MAX),

@@ -278,6 +278,7 @@ mod tests {
     /// Rounds alone reach everybody in every direction, and far more than the fan-out are reached by
     /// relays.
     #[test]
+    #[ignore = "needs the optimised build of tests/run"]
     fn every_strategy_reaches_everybody() {
         for strategy in [Strategy::Push, Strategy::Pull, Strategy::PushPull] {
             for eager in [false, true] {

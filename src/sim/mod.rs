@@ -57,6 +57,8 @@ mod records;
 mod requests;
 pub(crate) mod rig;
 pub mod scenario;
+#[cfg(test)]
+mod scenario_tests;
 mod schedule;
 mod setup;
 mod sparse;

@@ -531,6 +531,7 @@ mod tests {
 
     /// A run is repeated by naming the number of nodes that the seed had drawn.
     #[test]
+    #[ignore = "needs the optimised build of tests/run"]
     fn naming_the_number_of_nodes_changes_nothing_else() {
         for scenario in all() {
             for seed in 0..20 {

@@ -11,11 +11,13 @@
 
 #![allow(dead_code, reason = "each test binary uses a part of this")]
 
+#[cfg(unix)]
 pub(crate) mod fixtures;
 pub(crate) mod fleet;
 pub(crate) mod needs;
 pub(crate) mod random_commands;
 pub(crate) mod rerun;
+#[cfg(unix)]
 pub(crate) mod script;
 pub(crate) mod servers;
 
@@ -27,6 +29,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 use std::{fs, io, thread};
 
+#[cfg(unix)]
 use rustix::process::{Pid, Signal, kill_process};
 
 /// How long anything may take on a machine that is busy with other tests. A test that passes takes
@@ -88,7 +91,7 @@ fn without_settings(program: &Path) -> Command {
         }
     }
     // Nor is the data directory that they used last.
-    command.env("XDG_STATE_HOME", "/dev/null/none");
+    command.envs(["XDG_STATE_HOME", "LOCALAPPDATA"].map(|name| (name, program.join("none"))));
     command.stdin(Stdio::null());
     command
 }
@@ -285,20 +288,26 @@ impl NodeProcess {
         self.child.try_wait().expect("a child of ours")
     }
 
-    /// Ends it in order, and waits for that.
+    /// Ends it in order, and waits for that. Windows has no signal for one process, so there it is killed.
     pub(crate) fn end(&mut self) {
+        #[cfg(unix)]
         self.end_with(Signal::TERM);
+        #[cfg(windows)]
+        self.kill();
     }
 
     /// Ends it as Ctrl-C does, and waits for that.
+    #[cfg(unix)]
     pub(crate) fn interrupt(&mut self) {
         self.end_with(Signal::INT);
     }
 
+    #[cfg(unix)]
     pub(crate) fn signal(&self, signal: Signal) {
         kill_process(Pid::from_child(&self.child), signal).expect("a child of ours");
     }
 
+    #[cfg(unix)]
     fn end_with(&mut self, signal: Signal) {
         self.signal(signal);
         let status = eventually("a node to end in order", || {
@@ -354,6 +363,7 @@ impl NodeProcess {
     }
 
     /// Pauses it during `action`. A copy of its directory needs that: `cp` fails on a file that is renamed meanwhile.
+    #[cfg(unix)]
     pub(crate) fn while_paused<T>(&self, action: impl FnOnce() -> T) -> T {
         let id = self.id().to_string();
         self.signal(Signal::STOP);

@@ -1,5 +1,6 @@
 //! Lua scripts: a loaded script is known at every node, and every replica meters a script alike.
 
+#[cfg(unix)]
 use rustix::process::Signal;
 
 use crate::common::{Client, NodeProcess, Reply, eventually};
@@ -94,6 +95,7 @@ fn a_script_is_metered(setup: Setup) {
 }
 
 #[test]
+#[cfg(unix)]
 fn a_frozen_node_holds_up_no_client_and_brings_no_flushed_script_back() {
     let fleet = Setup { is_partitioned: false, is_strong: false }.start(3, &[]);
     let [first, _, frozen] = &fleet.nodes[..] else { unreachable!() };

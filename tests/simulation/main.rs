@@ -1,10 +1,6 @@
-//! The protocol in virtual time. These tests need only CPU time, and no result depends on how much they get.
+//! Damaged and hostile messages between shards, in virtual time.
 
-mod failover;
-mod laptops;
 mod messages;
-mod pictures;
+#[cfg(target_os = "linux")]
 #[path = "../common/rerun.rs"]
 mod rerun;
-mod scenarios;
-mod scripted;

@@ -23,8 +23,6 @@ use quorumor::protocol::stamp::{Dot, Epoch, Lamport, Stamp};
 use quorumor::protocol::time::{Time, WallTime};
 use twox_hash::XxHash3_64;
 
-use crate::rerun::alone;
-
 const ONE: NodeId = NodeId(1);
 const TWO: NodeId = NodeId(2);
 
@@ -171,7 +169,14 @@ fn frame(body: &[u8]) -> Vec<u8> {
     [&checksum[..4], body].concat()
 }
 
+/// Only Linux reports a process's peaks, so elsewhere the tests check only their results.
+#[cfg(not(target_os = "linux"))]
+fn takes_little_memory(work: impl FnOnce()) {
+    work();
+}
+
 /// The most memory that this process ever had mapped and in use, in bytes.
+#[cfg(target_os = "linux")]
 fn peaks() -> [u64; 2] {
     let status = std::fs::read_to_string("/proc/self/status").expect("Linux");
     ["VmPeak:", "VmHWM:"].map(|name| {
@@ -187,8 +192,9 @@ fn peaks() -> [u64; 2] {
 ///
 /// What is mapped includes what the allocator reserves, but no claim
 /// of four thousand million of anything. What is in use stays small.
+#[cfg(target_os = "linux")]
 fn takes_little_memory(work: impl FnOnce()) {
-    alone(|| {
+    crate::rerun::alone(|| {
         let before = peaks();
         work();
         let after = peaks();

@@ -1,6 +1,10 @@
 //! The protocol in virtual time, over many seeds. These tests need an optimised build, but no result depends on timing.
 
 mod detection;
+mod failover;
+mod laptops;
+mod pictures;
 mod replay;
 mod returns;
 mod scenarios;
+mod scripted;

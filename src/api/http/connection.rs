@@ -204,6 +204,7 @@ mod tests {
     /// is answered, and so is who had asked before.
     #[test]
     fn idle_connections_make_room() {
+        crate::system::raise_open_files_max();
         task::block_on(async {
             let config = NodeConfig::new("test", NodeIdentity::fresh().unwrap());
             let node = Node::start(config).await.unwrap();

@@ -378,6 +378,7 @@ mod tests {
     proptest! {
         /// Where it came from, a backup changes nothing, whatever was written and deleted since.
         #[test]
+        #[ignore = "needs the optimised build of tests/run"]
         fn nothing_comes_back_and_nothing_goes_back(
             before in steps(),
             after in steps(),
@@ -396,6 +397,7 @@ mod tests {
         /// Elsewhere it brings back exactly what showed; a second time it changes nothing, whatever
         /// was written and deleted since.
         #[test]
+        #[ignore = "needs the optimised build of tests/run"]
         fn what_showed_comes_back_elsewhere_once(
             before in steps(),
             after in steps(),
@@ -419,6 +421,7 @@ mod tests {
         /// Into a shard that knows a part and went its own way, only what is missing and not
         /// outranked comes back; nothing that has a greater stamp goes.
         #[test]
+        #[ignore = "needs the optimised build of tests/run"]
         fn what_is_newer_stays(
             shared in steps(),
             lost in steps(),

@@ -355,6 +355,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs the optimised build of tests/run"]
     fn a_damaged_record_is_refused_or_harmless() {
         let bytes = record(1, None);
         assert!((0..6_000).all(|length| Fold::decode(&bytes[..length].into()).is_none()));

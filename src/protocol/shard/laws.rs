@@ -340,11 +340,12 @@ fn run(mut world: World, steps: &[Step]) -> Result<World, TestCaseError> {
 }
 
 proptest! {
-    #![proptest_config(RunnerConfig { failure_persistence: None, ..crate::sample::cases(256) })]
+    #![proptest_config(RunnerConfig { failure_persistence: None, ..proptest::test_runner::Config::with_cases(256) })]
 
     /// Whatever is lost, doubled, late or restarted: nobody marks what it lacks, and all agree.
     #[test]
-    fn a_marked_dot_has_had_its_effect_sampled(
+    #[ignore = "needs the optimised build of tests/run"]
+    fn a_marked_dot_has_had_its_effect(
         steps in steps(),
         strategy in strategies(),
         eager in prop::bool::weighted(0.3),
@@ -394,6 +395,7 @@ fn mixing_two_sendings_marks_what_is_lacking() {
 }
 
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn without_a_fault_the_same_runs_keep_the_laws() {
     assert!(!bites(Fault::None));
 }

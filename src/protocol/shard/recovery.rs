@@ -469,6 +469,7 @@ mod tests {
         /// Every incarnation is another origin; after a crash it is above every counter that the last one
         /// could use, and after an orderly end it goes on counting.
         #[test]
+        #[ignore = "needs the optimised build of tests/run"]
         fn no_dot_or_stamp_is_used_twice(steps in steps(), kept in any::<prop::sample::Index>()) {
             let (mut shard, mut records) = written(Durability::Interval, &steps);
             // What an incarnation begins with is durable before it does anything.

@@ -254,6 +254,7 @@ mod tests {
 
         /// In any order the same cells stay, and the books agree with them.
         #[test]
+        #[ignore = "needs the optimised build of tests/run"]
         fn what_an_end_covers_does_not_depend_on_the_order(
             steps in proptest::collection::vec(
                 (0..3u8, 0..9u8, 0..2u8, any::<bool>(), 0..6u64, 0..4u64), 1..14),

@@ -91,6 +91,7 @@ fn a_member_that_several_origins_added_counts_once() {
 proptest! {
     /// A snapshot needs every cell that did not change while it was taken.
     #[test]
+    #[ignore = "needs the optimised build of tests/run"]
     fn a_walk_misses_no_cell_that_stays(
         size in 1..200u32,
         changes in proptest::collection::vec((any::<bool>(), 0..200u32, 0..200u32), 0..30),

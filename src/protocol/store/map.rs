@@ -320,6 +320,7 @@ mod tests {
     proptest! {
         /// Keys of one partition grow, shrink and go, in slabs of several chunks and unpacked.
         #[test]
+        #[ignore = "needs the optimised build of tests/run"]
         fn a_key_keeps_its_slot_and_value_wherever_it_moves(
             steps in proptest::collection::vec((0..60usize, prop_oneof![Just(0), 1..30usize, 440..445usize, 470..520usize]), 0..300),
         ) {

@@ -117,6 +117,7 @@ mod tests {
 
     proptest! {
         #[test]
+        #[ignore = "needs the optimised build of tests/run"]
         fn next_values_merge_as_in_general(
             is_large: bool,
             writes in proptest::collection::vec((0..24usize, 0..8u64, 0..6u64, 0..12u8), 1..60),

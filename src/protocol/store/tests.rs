@@ -118,6 +118,7 @@ fn live(cells: &Cells) -> BTreeSet<Key> {
 proptest! {
     /// In any order and with any repetition: the same cells, and the books agree with them.
     #[test]
+    #[ignore = "needs the optimised build of tests/run"]
     fn merging_depends_on_neither_order_nor_repetition(
         history in histories(),
         again in proptest::collection::vec(any::<prop::sample::Index>(), 0..20),
@@ -172,6 +173,7 @@ proptest! {
 
     /// What is displaced is what was kept before and is not any more.
     #[test]
+    #[ignore = "needs the optimised build of tests/run"]
     fn what_is_displaced_is_told(history in histories(), order in any::<u64>()) {
         let mut history = history;
         fastrand::Rng::with_seed(order).shuffle(&mut history);
@@ -190,6 +192,7 @@ proptest! {
 
     /// A key that lives through a scan is handed out once, whatever is added meanwhile.
     #[test]
+    #[ignore = "needs the optimised build of tests/run"]
     fn a_scan_finds_each_key_once(
         before in histories(),
         during in histories(),
@@ -222,6 +225,7 @@ proptest! {
     /// Tombstones are taken out one by one, in between merges: what is left is what the model has,
     /// the books agree, and slots are given out again.
     #[test]
+    #[ignore = "needs the optimised build of tests/run"]
     fn collecting_keeps_the_books(
         history in histories(),
         choices in proptest::collection::vec((any::<bool>(), any::<prop::sample::Index>()), 40),
@@ -279,6 +283,7 @@ proptest! {
     ///
     /// Three nodes write and hear of each other's writes in any order, or never.
     #[test]
+    #[ignore = "needs the optimised build of tests/run"]
     fn concurrency_is_told_exactly(
         steps in proptest::collection::vec((0..3usize, any::<prop::sample::Index>()), 1..80),
         with_fields in any::<bool>(),

@@ -5,9 +5,10 @@
 use super::{Coverage, run};
 
 #[test]
-fn random_histories_match_the_model_sampled() {
+#[ignore = "needs the optimised build of tests/run"]
+fn random_histories_match_the_model() {
     let (mut failed, mut total) = (Vec::new(), Coverage::default());
-    for seed in crate::sample::seeds(1..41) {
+    for seed in 1..41 {
         let (verdict, coverage) = run(seed, None, None);
         total += coverage;
         if let Some(fault) = &verdict.fault {

@@ -102,6 +102,7 @@ impl Lan {
 }
 
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn an_interrupted_return_leaves_the_store_whole() {
     for conditions in unpartitioned() {
         let mut lan = Lan::new(conditions);
@@ -122,6 +123,7 @@ fn an_interrupted_return_leaves_the_store_whole() {
 }
 
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn a_second_laptop_brings_back_nothing_that_the_first_one_brought() {
     for conditions in all_conditions() {
         let mut lan = Lan::new(conditions);
@@ -139,6 +141,7 @@ fn a_second_laptop_brings_back_nothing_that_the_first_one_brought() {
 }
 
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn an_offline_write_keeps_its_stamp() {
     for conditions in all_conditions() {
         let mut lan = Lan::new(conditions);
@@ -159,6 +162,7 @@ fn an_offline_write_keeps_its_stamp() {
 }
 
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn offline_writes_to_counters_and_ttls_keep_their_meaning() {
     for conditions in all_conditions() {
         let mut lan = Lan::new(conditions);
@@ -179,6 +183,7 @@ fn offline_writes_to_counters_and_ttls_keep_their_meaning() {
 }
 
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn an_increment_never_brings_back_a_deleted_count() {
     for (conditions, restarts) in all_conditions().flat_map(|it| [(it, false), (it, true)]) {
         let mut lan = Lan::new(conditions);
@@ -200,6 +205,7 @@ fn an_increment_never_brings_back_a_deleted_count() {
 }
 
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn strong_mode_removes_a_member_that_a_laptop_added() {
     for conditions in all_conditions() {
         let mut lan = Lan::new(conditions);
@@ -216,6 +222,7 @@ fn strong_mode_removes_a_member_that_a_laptop_added() {
 }
 
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn twelve_laptops_count_at_home() {
     let mut lan = Lan::new(Conditions { laptops: 12, ..hurried() });
     (0..15).for_each(|node| lan.all(node, &["INCRBY n 1"]));
@@ -232,6 +239,7 @@ fn twelve_laptops_count_at_home() {
 }
 
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn deletes_last_when_both_sides_retire_each_other() {
     for (conditions, deleter) in unpartitioned().flat_map(|it| [(it, 0), (it, LAPTOP)]) {
         let mut lan = Lan::new(conditions);
@@ -251,6 +259,7 @@ fn deletes_last_when_both_sides_retire_each_other() {
 }
 
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn writes_that_missed_a_switch_return_by_themselves() {
     for (conditions, stays_strong) in all_conditions().flat_map(|it| [(it, false), (it, true)]) {
         let mut lan = Lan::new(conditions);
@@ -303,6 +312,7 @@ fn writes_that_missed_a_switch_return_by_themselves() {
 }
 
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn deletes_that_missed_a_switch_remove_keys_of_every_type() {
     let keys = ["hash", "set", "list", "sorted", "count"];
     for conditions in all_conditions() {
@@ -349,6 +359,7 @@ fn a_fold_does_not_uncover_a_hidden_counter() {
 }
 
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn a_member_that_returns_often_does_not_wait() {
     let mut lan = Lan::new(Conditions { backlog: Some(0), ..hurried() });
     for day in 0..12 {

@@ -15,11 +15,13 @@ macro_rules! in_both_layouts {
     ($($story:ident),* $(,)?) => {$(
         mod $story {
             #[test]
+            #[ignore = "needs the optimised build of tests/run"]
             fn unpartitioned() {
                 super::$story(&|| super::cluster(None));
             }
 
             #[test]
+            #[ignore = "needs the optimised build of tests/run"]
             fn partitioned() {
                 super::$story(&|| super::cluster(super::Layout::new(2, 5).ok()));
             }

@@ -196,6 +196,7 @@ proptest! {
 
     /// Long histories of a single copy are accepted by each way alone, within the search's budget.
     #[test]
+    #[ignore = "needs the optimised build of tests/run"]
     fn long_histories(seed: u64, is_plain: bool) {
         let random = &mut fastrand::Rng::with_seed(seed);
         let draw = Draw {

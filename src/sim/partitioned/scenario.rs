@@ -357,6 +357,7 @@ mod tests {
 
     /// In these runs it returns while its seat in the control shard changes hands.
     #[test]
+    #[ignore = "needs the optimised build of tests/run"]
     fn a_replaced_voter_becomes_ready() {
         let scenario = Scenario::named("shards-orphans").unwrap();
         for seed in [84, 224] {
@@ -365,6 +366,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs the optimised build of tests/run"]
     fn a_fold_that_a_restart_undoes_is_noticed() {
         let scenario = Scenario::named("shards-fold").unwrap();
         let fault = (1..=40).find_map(|seed| {

@@ -68,6 +68,7 @@ proptest! {
     }
 
     #[test]
+    #[ignore = "needs the optimised build of tests/run"]
     fn visitors_get_no_majority_until_they_have_stayed(shards in 1..40usize, replicas in 3..6usize, spare in 0..4usize) {
         let (layout, nodes) = (Layout::new(shards, replicas).unwrap(), replicas + spare);
         let mut table = formed(layout, nodes);

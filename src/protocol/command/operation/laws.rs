@@ -352,6 +352,7 @@ proptest! {
     /// Whatever was asked where, and whatever was lost or came in another order: in the end all peers
     /// answer every question alike, and their cells have the same fingerprint.
     #[test]
+    #[ignore = "needs the optimised build of tests/run"]
     fn all_answer_alike_in_the_end(steps in steps(ALL)) {
         let mut cluster = Cluster::new();
         for step in steps {
@@ -383,6 +384,7 @@ proptest! {
     /// Of a number that nobody sets or deletes no increment is lost; in a set from which nobody removes
     /// no member is; in a list no push.
     #[test]
+    #[ignore = "needs the optimised build of tests/run"]
     fn nothing_is_lost_that_nobody_replaced(steps in steps(SIMPLE)) {
         let mut cluster = Cluster::new();
         let (mut sum, mut members, mut pushed) = (0, BTreeSet::new(), 0);
@@ -421,6 +423,7 @@ proptest! {
     /// A number is what the last that set or deleted it has left, and every increment that began to count above that:
     /// the model knows which of these had come to a node when it began.
     #[test]
+    #[ignore = "needs the optimised build of tests/run"]
     fn a_number_has_every_increment_that_nothing_covers(steps in steps(5)) {
         let mut cluster = Cluster::new();
         // Each that set or deleted it, with what it left; from where each node counts now; and each increment.
@@ -467,6 +470,7 @@ proptest! {
     /// An add that no removal had seen stands, unless the whole key was deleted with a greater stamp: the model knows
     /// of each node which adds have come to it.
     #[test]
+    #[ignore = "needs the optimised build of tests/run"]
     fn an_add_wins_over_a_removal_that_had_not_seen_it(steps in steps(SIMPLE)) {
         let mut cluster = Cluster::new();
         // The adds of each member: who added, with which number, and those a removal had seen.

@@ -276,6 +276,7 @@ fn a_batch_sees_all_its_keys() {
 
 /// Each key is as likely as any other, however many are gone.
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn a_random_key_may_be_any() {
     let mut one = One::new(Mode::Eventual);
     let names: Vec<String> = (0..1_000).map(|at| at.to_string()).collect();
@@ -299,6 +300,7 @@ fn a_random_key_may_be_any() {
 
 /// What would be answered with more than an answer may have is not done: neither by itself nor with others.
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn what_is_too_long_to_be_answered_is_not_done() {
     let mut one = One::new(Mode::Strong);
     let value = vec![b'v'; 8 << 20];
@@ -320,6 +322,7 @@ fn what_is_too_long_to_be_answered_is_not_done() {
 /// What a scan comes across differs from replica to replica, so however much that is, it decides nothing: the rest of the
 /// batch is done, and scans go on where they were.
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn a_scan_does_not_decide_about_a_batch() {
     let mut one = One::new(Mode::Strong);
     let names: Vec<String> = (0..1_000).map(|at| format!("{at:060000}")).collect();
@@ -367,6 +370,7 @@ fn a_plain_set_has_a_short_form() {
 }
 
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn a_scan_that_alternates_between_stores_returns_each_lasting_key_once() {
     let mut rng = fastrand::Rng::with_seed(7);
     for (lasting, deleted) in [(0, 3_000), (5, 3_000), (700, 0), (20_000, 500)] {

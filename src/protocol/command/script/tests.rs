@@ -79,6 +79,7 @@ impl Replica {
 }
 
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn a_runaway_script_is_aborted_and_writes_nothing() {
     let mut replica = Replica::new(Mode::Strong);
     for (script, limit) in [
@@ -161,6 +162,7 @@ fn a_run_that_outgrows_the_reused_interpreter_takes_effect_once() {
 }
 
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn many_small_replies_reach_the_memory_limit() {
     let mut replica = Replica::new(Mode::Strong);
     let script = "local tables = cmsgpack.pack(cjson.decode('[' .. string.rep('[],', 2000) .. '[]]')) \
@@ -212,6 +214,7 @@ proptest! {
 
     /// In tests a key with three cells is large, so these scripts change keys in place.
     #[test]
+    #[ignore = "needs the optimised build of tests/run"]
     fn a_script_does_what_its_commands_do_one_by_one(
         before in prop::collection::vec(command(), 0..40),
         inside in prop::collection::vec(command(), 1..30),

@@ -30,6 +30,7 @@ fn run_ahead(cluster: &mut Cluster, seconds: u32) {
 /// Whatever the length of the jump, with or without a restart: TTLs run, absolute times hold again,
 /// replicas agree and expired keys are purged.
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn ttls_keep_running_after_clocks_return() {
     for seed in 0..12 {
         let mut random = fastrand::Rng::with_seed(seed);

@@ -166,12 +166,13 @@ fn size(cluster: &mut Cluster, at: usize, kind: u8) -> Answer {
 }
 
 proptest! {
-    #![proptest_config(crate::sample::cases(400))]
+    #![proptest_config(proptest::test_runner::Config::with_cases(400))]
 
     /// A key ends again and again, and whoever writes it then does not know yet that others do so as well:
     /// what each of them adds is there in the end, whether some have forgotten the key by then or not.
     #[test]
-    fn what_several_add_after_a_deadline_is_all_there_sampled(
+    #[ignore = "needs the optimised build of tests/run"]
+    fn what_several_add_after_a_deadline_is_all_there(
         kind in 0..4u8,
         periods in proptest::collection::vec(
             (proptest::collection::vec((0..3usize, 0..12usize), 1..8), 1..120u32), 1..5),
@@ -199,13 +200,14 @@ proptest! {
 }
 
 proptest! {
-    #![proptest_config(crate::sample::cases(200))]
+    #![proptest_config(proptest::test_runner::Config::with_cases(200))]
 
     /// Of two runs that are alike but that in one nothing is ever forgotten, all answers are alike; and
     /// in the other nothing is left in the end of what has ended. Nodes that write a key that is over at
     /// the same time do not know of each other here: each may begin it again.
     #[test]
-    fn no_answer_tells_whether_anything_was_forgotten_sampled(
+    #[ignore = "needs the optimised build of tests/run"]
+    fn no_answer_tells_whether_anything_was_forgotten(
         steps in steps(2, false),
         ahead in 0..30_000u64,
     ) {
@@ -227,7 +229,8 @@ proptest! {
     /// Whatever is lost, whoever crashes, resyncs again or is retired: all answer alike in the end,
     /// nobody takes another for damaged, and nothing is left of what has ended.
     #[test]
-    fn all_end_with_the_same_sampled(
+    #[ignore = "needs the optimised build of tests/run"]
+    fn all_end_with_the_same(
         steps in steps(3, true),
         ahead in 0..30_000u64,
         random in proptest::option::of(any::<u64>()),

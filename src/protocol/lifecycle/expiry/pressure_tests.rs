@@ -32,6 +32,7 @@ fn fill(cluster: &mut Cluster, deletes: bool) {
 }
 
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn a_majority_frees_memory_and_the_absent_member_resyncs() {
     for mode in [Mode::Eventual, Mode::Strong] {
         for deletes in [true, false] {

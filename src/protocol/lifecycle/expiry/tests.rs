@@ -22,6 +22,7 @@ fn names(names: &[&str]) -> Answer {
 /// Clients that always set deadlines leave nothing behind, and what is said and written about that does
 /// not depend on how many keys there were.
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn what_has_ended_is_forgotten_without_a_word() {
     let written: Vec<u64> = [10, 1_000]
         .into_iter()
@@ -62,6 +63,7 @@ fn what_has_ended_is_forgotten_without_a_word() {
 
 /// A node that is alone forgets as well, and what it wrote down before does not bring anything back.
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn a_single_node_forgets_for_good() {
     let mut cluster = Cluster::new(1);
     for key in 0..5_000 {
@@ -455,6 +457,7 @@ fn listeners_are_told_when_a_deadline_passes() {
 
 /// Very many keys may have the same deadline, and others one right after it: listeners are told of each once.
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn listeners_are_told_of_all_keys_with_the_same_deadline() {
     let mut cluster = Cluster::new(1);
     cluster.shards[0].as_mut().unwrap().tell_changes(true);
@@ -503,6 +506,7 @@ fn a_deadline_beside_a_new_value_holds_if_its_stamp_is_greater() {
 /// Where memory is full of keys that have ended, clients are refused until they are forgotten, and then
 /// not any more: in strong mode as well, where the log's time goes on although nobody asks it anything.
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn memory_comes_back() {
     for mode in [Mode::Eventual, Mode::Strong] {
         let mut cluster = Cluster::with(3, Careless::No, |config| {

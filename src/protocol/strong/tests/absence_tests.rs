@@ -40,6 +40,7 @@ fn has_strangers(fleet: &Fleet) -> bool {
 }
 
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn a_majority_with_a_changed_flag_leaves_out_who_is_away() {
     for (size, away, was_strong) in [(3, 1, false), (3, 1, true), (6, 2, false), (6, 2, true)] {
         let mut fleet = eventual(size, was_strong);
@@ -80,6 +81,7 @@ fn a_member_that_restarts_promptly_is_not_left_out() {
 }
 
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn a_minority_switches_by_naming_the_others_whether_or_not_it_was_strong_once() {
     for (was_strong, retires) in [(false, false), (true, false), (true, true)] {
         let mut fleet = eventual(5, was_strong);
@@ -123,6 +125,7 @@ fn retired_voters_are_replaced_in_eventual_mode_and_return_with_their_writes() {
 
 /// Several members replace the lost voters at once. One log results.
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn concurrent_replacements_of_the_voters_agree() {
     let mut fleet = eventual(7, true);
     let lost: Vec<_> = (0..7).filter(|it| fleet.shard(*it).has_vote()).take(4).collect();
@@ -142,6 +145,7 @@ fn concurrent_replacements_of_the_voters_agree() {
 
 /// If the old voters began strong mode meanwhile, their log stands, unless the new voters began one too.
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn two_logs_that_were_both_used_stay_apart() {
     for both in [false, true] {
         let mut fleet = eventual(5, true);
@@ -163,6 +167,7 @@ fn two_logs_that_were_both_used_stay_apart() {
 }
 
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn voters_shrink_to_three_when_visitors_leave() {
     for is_orderly in [true, false] {
         let mut fleet = Fleet::new(5, Some(Strong), false);
@@ -253,6 +258,7 @@ fn those_who_stay_toggle_the_mode_by_flag() {
 
 /// Visitors that meet again elsewhere are the larger side, but the servers may be retiring them.
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn returned_visitors_neither_retire_the_servers_nor_switch_without_them() {
     let mut fleet = eventual(7, false);
     (3..7).for_each(|it| fleet.interrupt(it));
@@ -268,6 +274,7 @@ fn returned_visitors_neither_retire_the_servers_nor_switch_without_them() {
 
 /// After a shutdown and a start in any order, everyone counts again.
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn a_cluster_that_was_shut_down_starts_in_any_order() {
     for seed in 0..8 {
         let mut rng = fastrand::Rng::with_seed(seed);
@@ -297,14 +304,15 @@ fn a_cluster_that_was_shut_down_starts_in_any_order() {
 /// Members stop and start at any point of switches that leave them out, asked for at several members at once.
 /// The first member always runs, so the cluster has one history, and that must come to an end without an operator.
 #[test]
-fn switches_among_changing_members_lose_no_strong_write_sampled() {
-    crate::sample::seeds(0..12).for_each(churn);
+#[ignore = "needs the optimised build of tests/run"]
+fn switches_among_changing_members_lose_no_strong_write() {
+    (0..12).for_each(churn);
 }
 
 /// The same on more seeds.
 #[test]
 #[ignore = "takes minutes"]
-fn switches_among_changing_members_on_many_seeds() {
+fn switches_among_changing_members_on_many_seeds_for_minutes() {
     (12..150).for_each(churn);
 }
 

@@ -38,6 +38,7 @@ fn delete(fleet: &mut Fleet, prefix: &str, bytes: usize) {
 }
 
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn the_longest_absent_member_loses_its_backlog_first() {
     for mode in [Mode::Eventual, Mode::Strong] {
         let mut fleet = two_retired(mode, |fleet| delete(fleet, "early", SIZE * 3 / 4));
@@ -57,6 +58,7 @@ fn the_longest_absent_member_loses_its_backlog_first() {
 }
 
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn memory_stays_bounded_with_members_gone_for_good() {
     let loads: [fn(&mut Fleet, usize); 3] = [
         |fleet, step| delete(fleet, &format!("{step}:"), SIZE / 50),

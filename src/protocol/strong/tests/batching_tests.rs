@@ -138,6 +138,7 @@ fn a_question_about_writes_lets_decisions_go() {
 
 /// What was acknowledged outlives a primary that had told nobody of its last decisions, whether or not anybody asks.
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn a_primary_dies_with_decisions_held_back() {
     for (more, waits) in (0..8).flat_map(|more| [(more, false), (more, true)]) {
         let mut busy = Busy::new(3);
@@ -155,6 +156,7 @@ fn a_primary_dies_with_decisions_held_back() {
 
 /// Either backup takes over from a dead primary without having to ask twice, however far behind the spared one is.
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn a_backup_that_was_spared_does_not_hold_up_a_takeover() {
     for (more, at_spared) in (0..24).flat_map(|more| [(more, false), (more, true)]) {
         let mut busy = Busy::new(3);

@@ -59,6 +59,7 @@ fn calls_that_share_an_entry_share_their_script() {
 
 /// The second call is left out of its slot, and is proposed again without the call that carried its code.
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn a_call_that_waits_for_another_slot_keeps_its_script() {
     let mut cluster = Cluster::new(1, |config| (config.starts_strong, config.voters) = (true, 1));
     cluster.write(0, "a", "1");

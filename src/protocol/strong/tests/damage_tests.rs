@@ -17,6 +17,7 @@ fn shows(cluster: &Cluster, at: usize) -> Option<String> {
 /// One voter of three is damaged, while another one has to go on from somebody's state, and a member that does not vote
 /// compares itself with all of them.
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn one_damaged_voter_is_outvoted() {
     for damaged in 0..3 {
         let mut cluster = Cluster::new(4, strong);

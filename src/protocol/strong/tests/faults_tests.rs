@@ -105,6 +105,7 @@ enum Dies {
 /// The primary dies at each step of the switch, be it the one that drives or not. The others, or it itself
 /// once it is back, go on with it, or give it up where they cannot, and lose nothing.
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn a_new_primary_at_every_step_of_the_switch() {
     type Step = fn(&StrongMessage) -> bool;
     let steps: [(&str, usize, Step); 6] = [
@@ -264,6 +265,7 @@ fn a_majority_that_fails_in_the_drain() {
 /// The log is cut beyond the entry that has opened the epoch. A voter that has not seen it, and those that
 /// start again with what they have kept, are in that epoch all the same.
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn the_log_is_cut_over_the_switch() {
     let mut cluster = three();
     cluster.write(2, "k", "old");
@@ -454,6 +456,7 @@ fn tombstones_are_collected_across_the_fence() {
 /// which another one becomes then; so its own clients are served again as well. With two of three stuck nothing is
 /// acknowledged, and restarts find what was.
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn a_stuck_sync_with_heartbeats_going_on() {
     for stuck in 0..3 {
         let mut cluster = Cluster::new(3, strong);

@@ -54,8 +54,9 @@ fn command(random: &mut fastrand::Rng) -> String {
 }
 
 #[test]
-fn clients_cannot_tell_it_from_a_synchronous_flush_sampled() {
-    for seed in crate::sample::seeds(0..12) {
+#[ignore = "needs the optimised build of tests/run"]
+fn clients_cannot_tell_it_from_a_synchronous_flush() {
+    for seed in 0..12 {
         let (mut random, mut during) = (fastrand::Rng::with_seed(seed), 0);
         let mut pair = [(filled(), "sync"), (filled(), "async")];
         for step in 0..80 {
@@ -96,6 +97,7 @@ fn it_writes_one_cell_and_hides_its_keys_from_backups() {
 }
 
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn no_key_comes_back_whatever_interrupts_the_sweep() {
     let interruptions: [fn(&mut Cluster); 7] = [
         |cluster| {

@@ -106,6 +106,7 @@ impl Fleet {
 }
 
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn restarts_leave_no_trace_in_either_mode() {
     for mode in [Mode::Eventual, Mode::Strong] {
         let mut fleet = Fleet::new(3, Some(mode), false);
@@ -144,6 +145,7 @@ fn nothing_is_folded_while_a_member_is_down() {
 }
 
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn a_member_that_restarts_all_the_time_does_not_prevent_folds() {
     let (mut fleet, mut random) = (Fleet::new(3, None, false), fastrand::Rng::with_seed(1));
     for _ in 0..200 {
@@ -190,6 +192,7 @@ fn after_the_past_returns(careless: Careless) -> (i64, bool, Fleet) {
 }
 
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn the_past_neither_doubles_a_count_nor_revives_a_delete() {
     let (count, is_revived, mut fleet) = after_the_past_returns(Careless::No);
     assert_eq!((count, is_revived), (17, false));
@@ -216,6 +219,7 @@ fn a_recently_retired_member_keeps_what_it_wrote_offline() {
 
 /// Two sides retire each other, write, restart and wait for a fold. Any of their writes may be collected or merged.
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn what_both_sides_of_a_split_wrote_counts_exactly() {
     let splits = [(2, 0), (2, 1), (3, 0), (3, 2)].into_iter();
     for ((size, apart), strong) in
@@ -453,8 +457,9 @@ fn churn(seed: u64) {
 }
 
 #[test]
-fn faults_during_folds_change_no_count_and_no_member_sampled() {
-    for seed in crate::sample::seeds(1..41) {
+#[ignore = "needs the optimised build of tests/run"]
+fn faults_during_folds_change_no_count_and_no_member() {
+    for seed in 1..41 {
         println!("seed {seed}");
         churn(seed);
     }
@@ -479,7 +484,7 @@ const COUNTERS: usize = 500;
 
 #[test]
 #[ignore = "takes minutes: the figures of docs/design.md"]
-fn a_year_of_churn() {
+fn a_year_of_churn_for_minutes() {
     let (mut random, mut totals) = (fastrand::Rng::with_seed(1), [0; COUNTERS]);
     let [mut fresh, mut aged] = [(); 2].map(|()| Fleet::forgetful(30));
     for start in 0..15_000 {

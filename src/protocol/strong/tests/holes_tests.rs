@@ -6,6 +6,7 @@ use crate::protocol::wire::record::Append;
 
 /// What is lost here was not deleted: it is there again, here and at the others, and what was deleted stays so.
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn a_hole_deletes_nothing() {
     let made = || {
         let mut cluster = Cluster::new(3, plain);

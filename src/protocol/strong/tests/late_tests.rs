@@ -46,6 +46,7 @@ fn only_the_returning_members_clients_wait_and_for_five_seconds_at_most() {
 }
 
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn a_large_return_merges_in_order_and_survives_an_interruption() {
     let mut cluster = cluster();
     set_away(&mut cluster, true);

@@ -201,6 +201,7 @@ impl Fleet {
 
 /// Replacing the third node again and again leaves three voters and nothing that blocks collection.
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn replaced_nodes_do_not_count() {
     for mode in [Mode::Eventual, Mode::Strong] {
         let mut fleet = Fleet::new(3, None, false);
@@ -262,14 +263,15 @@ fn a_node_that_lost_its_donor_is_not_ready() {
 
 /// Random operator actions lose no write and never leave the cluster stuck.
 #[test]
-fn random_operator_actions_lose_nothing_sampled() {
-    crate::sample::seeds(0..16).for_each(operate);
+#[ignore = "needs the optimised build of tests/run"]
+fn random_operator_actions_lose_nothing() {
+    (0..16).for_each(operate);
 }
 
 /// The same on more seeds.
 #[test]
 #[ignore = "takes minutes"]
-fn random_operator_actions_on_many_seeds() {
+fn random_operator_actions_on_many_seeds_for_minutes() {
     (16..300).for_each(operate);
 }
 

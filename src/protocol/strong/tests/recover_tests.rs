@@ -26,6 +26,7 @@ impl Cluster {
 }
 
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn old_members_neither_overwrite_nor_wipe_and_rejoin_empty() {
     for (mode, retires) in MODES.into_iter().flat_map(|mode| [(mode, false), (mode, true)]) {
         let mut cluster = Cluster::new(3, strong);
@@ -78,6 +79,7 @@ fn two_of_five() -> Cluster {
 }
 
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn survivors_merge_their_data_whichever_restarts_when() {
     for mode in MODES {
         for (millis, restarts) in
@@ -115,6 +117,7 @@ fn a_recovery_outlives_the_loss_of_either_survivor() {
 }
 
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn a_survivor_recovers_from_every_step_of_a_switch() {
     let mut fenced = 0;
     for (millis, is_first) in (0..30).flat_map(|it| [(it, true), (it, false)]) {
@@ -166,6 +169,7 @@ fn a_running_majority_stops_and_a_new_node_is_no_bridge() {
 }
 
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn voters_without_their_records_are_no_quorum() {
     for (wipes, asked) in [(false, 0), (false, 1), (true, 0), (true, 1)] {
         let mut cluster = Cluster::new(3, strong);
@@ -194,8 +198,9 @@ fn a_salvaged_survivor_keeps_what_it_could_read() {
 
 /// Repeated recoveries with random survivors, while messages are lost, duplicated and replayed late.
 #[test]
-fn repeated_recoveries_keep_what_any_survivor_held_sampled() {
-    for seed in crate::sample::seeds(0..8) {
+#[ignore = "needs the optimised build of tests/run"]
+fn repeated_recoveries_keep_what_any_survivor_held() {
+    for seed in 0..8 {
         let mut rng = fastrand::Rng::with_seed(seed);
         let mut cluster = Cluster::new(5, strong_with::<5>);
         let mut kept = Vec::new();

@@ -13,6 +13,7 @@ use crate::protocol::strong::requests::{Asker, WAITING_MAX};
 /// What one slot writes may be more than the journal takes in one piece: a voter comes back with all of
 /// it. What is more than that waits for another slot.
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn a_slot_may_write_much() {
     let mut cluster = Cluster::new(1, strong_with::<1>);
     cluster.write(0, "a", "1");
@@ -299,6 +300,7 @@ fn pushed(cluster: &mut Cluster, at: usize) -> Vec<usize> {
 /// A clock that is years ahead, or behind, at one of three voters ends no key early and keeps none for
 /// longer, whoever is asked.
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn a_wrong_clock_ends_nobodys_keys() {
     let year = 365 * 86_400_000;
     for ahead in [[3 * year, year / 100, year / 100], [0, year, year]] {
@@ -332,6 +334,7 @@ fn a_wrong_clock_ends_nobodys_keys() {
 /// While as many requests are held as may be, those that are refused cost next to nothing: what waits is
 /// counted again now and then, not for each. All that were held go on when the switch is over.
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn refusing_very_many_requests_is_cheap() {
     let mut cluster = Cluster::new(3, plain);
     cluster.on_drained(Passing::Waits);

@@ -32,6 +32,7 @@ fn primary(cluster: &Cluster) -> usize {
 }
 
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn requests_take_a_few_round_trips_after_the_links_slow_down() {
     for nodes in [3, 5] {
         let mut cluster = Cluster::new(nodes, strong);
@@ -51,6 +52,7 @@ fn requests_take_a_few_round_trips_after_the_links_slow_down() {
 }
 
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn the_mode_switches_both_ways_on_slow_links() {
     for nodes in [3, 5] {
         let mut cluster = Cluster::new(nodes, |config| config.voters = 3);
@@ -114,6 +116,7 @@ fn failover_is_quick_again_for_a_log_that_began_on_slow_links() {
 
 /// The links to a killed process stay up for seconds.
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn a_silent_primary_is_replaced_after_one_slow_write() {
     for (nodes, latency) in [(3, LAN), (3, 100 * LAN), (5, 100 * LAN)] {
         for writer in 1..nodes {
@@ -135,6 +138,7 @@ fn a_silent_primary_is_replaced_after_one_slow_write() {
 }
 
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn a_voter_that_catches_up_fetches_the_data_once() {
     const BYTES: usize = 2_000_000;
     for (latency, nanos_per_byte) in [(LAN, 0), (LAN, 160), (20 * LAN, 40), (100 * LAN, 0)] {

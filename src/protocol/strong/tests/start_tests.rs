@@ -8,6 +8,7 @@ const ORDERS: [[usize; 3]; 6] = [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2,
 /// Whoever was started for strong mode gets it for all, whatever its id and whenever it comes; and what the others
 /// have answered by themselves meanwhile is kept.
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn one_that_is_started_strong_suffices() {
     let flagged: [&[usize]; 6] = [&[0], &[1], &[2], &[1, 2], &[0, 2], &[0, 1]];
     for (which, order) in flagged.into_iter().flat_map(|it| ORDERS.map(|order| (it, order))) {

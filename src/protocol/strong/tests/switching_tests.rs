@@ -93,6 +93,7 @@ fn wishes_at_the_same_time_are_one_switch() {
 /// A majority of the voters that fails in the midst of a switch loses nothing: it is given up or ends well
 /// once they are back.
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn a_majority_that_fails_in_a_switch_loses_nothing() {
     for pause in [2, 5, 8, 12, 20, 40] {
         let mut cluster = Cluster::new(3, plain);
@@ -349,6 +350,7 @@ const MOMENTS: [u64; 9] = [0, 1, 2, 4, 6, 8, 12, 20, 40];
 /// Whoever leaves while a switch is under way, voter or not, goes as soon as the others need it no more. The
 /// switch ends, one way or the other, and what the one that left had acknowledged counts.
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn a_member_leaves_during_a_switch() {
     for (pause, leaver) in MOMENTS.into_iter().flat_map(|pause| (0..4).map(move |at| (pause, at))) {
         let mut cluster = Cluster::new(4, |config| config.voters = 3);
@@ -370,6 +372,7 @@ fn a_member_leaves_during_a_switch() {
 /// A member that dies while a switch is under way, and is retired, does not hold it up, nor the next one. When
 /// it comes back it is a member in a new incarnation.
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn a_member_is_retired_during_a_switch() {
     for (pause, dead) in MOMENTS.into_iter().flat_map(|pause| (0..4).map(move |at| (pause, at))) {
         let mut cluster = Cluster::new(4, |config| config.voters = 3);
@@ -422,6 +425,7 @@ fn a_switch_is_given_up_early_for_the_dead() {
 /// A running cluster is told how many shall vote, by a member that does not, and in either mode: members take
 /// seats and leave them, down to the last one, and writes go on.
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn how_many_vote_is_changed_while_the_cluster_runs() {
     let mut cluster = Cluster::new(5, |config| config.voters = 1);
     assert_eq!(cluster.switch(0, Mode::Strong, &[]), Switched::Done { epoch: Epoch(1) });

@@ -126,6 +126,7 @@ fn the_only_voter_begins_anew() {
 
 /// It dies at any moment on the way, and comes back.
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn the_founder_dies_on_the_way() {
     for mode in [Mode::Strong, Mode::Eventual] {
         for moment in 0..40 {

@@ -123,6 +123,7 @@ fn who_votes_no_longer_is_needed_until_the_others_have_come_past_its_slots() {
 /// A machine that has lost its directory comes back as somebody else. It gets the seat of whom it was, so that the
 /// next one may be lost as well.
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn the_seat_of_who_stays_away_goes_to_another() {
     let mut cluster = Cluster::of(5, 3, strong);
     cluster.write(0, "k", "0");
@@ -142,6 +143,7 @@ fn the_seat_of_who_stays_away_goes_to_another() {
 /// While too few voters are up none of them is replaced: that would be done as soon as one more is back, which could
 /// then be the one that loses its seat, and the log would wait for those that stay away.
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn nobody_is_replaced_while_nothing_can_be_decided() {
     for back in [1, 2] {
         let mut cluster = Cluster::of(4, 3, strong);
@@ -162,6 +164,7 @@ fn nobody_is_replaced_while_nothing_can_be_decided() {
 
 /// Two links are missing for good: each of two voters takes another one for lost. The seats come to rest.
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn seats_do_not_go_to_and_fro_where_links_are_missing() {
     for (one, [other, third]) in [(0, [1, 2]), (1, [0, 2]), (2, [0, 1])] {
         let mut cluster = Cluster::of(4, 3, strong);
@@ -181,6 +184,7 @@ fn seats_do_not_go_to_and_fro_where_links_are_missing() {
 
 /// Clients of all members go on writing and reading while the number of voters changes, and each of them is answered.
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn clients_do_not_notice_that_voters_change() {
     let mut cluster = Cluster::new(5, strong);
     cluster.write(0, "k", "0");
@@ -268,6 +272,7 @@ fn seats_stay_as_they_are_during_a_switch() {
 /// A voter that does not follow cannot cut its log. It takes no part once its records are many, until it
 /// follows again.
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn the_records_of_a_voter_that_does_not_follow_are_bounded() {
     let mut cluster = Cluster::new(3, strong);
     cluster.write(0, "k", "1");
@@ -322,6 +327,7 @@ fn the_records_of_the_log_are_exported_in_pieces() {
 /// What slots under way hold may be very much when the log is cut: it is recorded in several pieces, and a voter
 /// comes back with what was before, or with all of it.
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn a_checkpoint_of_very_many_bytes_replaces_what_was_before_as_a_whole_or_not_at_all() {
     let mut cluster = Cluster::new(3, strong);
     cluster.write(0, "k", "1");

@@ -20,6 +20,7 @@ fn with_jobs(mut replica: Replica, jobs: &[String]) -> Replica {
 }
 
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn colliding_jobs_can_be_read_one_by_one_but_not_kept() {
     let mut replica = with_jobs(Replica::new(Mode::Strong), &jobs(30_000));
     let read = "local sum, jobs = 0, redis.call('lrange', 'jobs', 0, -1) ";
@@ -29,6 +30,7 @@ fn colliding_jobs_can_be_read_one_by_one_but_not_kept() {
 }
 
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn work_inside_one_instruction_is_charged() {
     let mut replica = Replica::new(Mode::Strong);
     let keep = |value: &str| {
@@ -92,6 +94,7 @@ fn guards_change_no_result() {
 }
 
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn a_lazy_list_behaves_like_a_table() {
     let jobs = jobs(400);
     let mut plain = with_jobs(Replica::at_level(LEVEL_FIRST), &jobs);
@@ -157,6 +160,7 @@ proptest! {
 }
 
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn an_intersection_is_charged_by_its_smallest_set() {
     let mut replica = Replica::new(Mode::Strong);
     replica.eval(
@@ -170,6 +174,7 @@ fn an_intersection_is_charged_by_its_smallest_set() {
 }
 
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn rebuilding_a_table_is_charged() {
     let churn = |size: usize, body: &str| {
         format!(
@@ -189,6 +194,7 @@ fn rebuilding_a_table_is_charged() {
 }
 
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn a_chain_of_metatables_is_charged() {
     let lookups = |depth: usize, link: &str| {
         format!(
@@ -209,6 +215,7 @@ fn a_chain_of_metatables_is_charged() {
 }
 
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn sampling_tables_changes_no_result() {
     for script in [
         "redis.call('setrange', 'big', 7e5, 'x') for i = 1, 100 do setmetatable({redis.call('get', 'big') .. i}, {}) end",

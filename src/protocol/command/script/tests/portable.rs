@@ -101,6 +101,7 @@ mod beside_c {
         #![proptest_config(ProptestConfig { rng_seed: prop::test_runner::RngSeed::Fixed(1), ..ProptestConfig::with_cases(120) })]
 
         #[test]
+        #[ignore = "needs the optimised build of tests/run"]
         fn numbers_are_formatted_alike(
             shape in r"[-+ #0]{0,3}([1-9][0-9]?)?(\.[0-9]{0,2})?[cdiouxXeEfgGsq]",
             number in number(),
@@ -109,6 +110,7 @@ mod beside_c {
         }
 
         #[test]
+        #[ignore = "needs the optimised build of tests/run"]
         fn texts_are_treated_alike(
             text in r"([ a-cZ%09.+xs-]|\\0|\\n|0x|ffffffff){0,6}",
             one in number(),
@@ -133,6 +135,7 @@ mod beside_c {
         }
 
         #[test]
+        #[ignore = "needs the optimised build of tests/run"]
         fn operators_keep_their_precedence(
             expression in r"((- |- - |not )?(a|b|2|3|'5'|#t|t|t\[1\]|\.\.\.|\(a % 4\)) (\+|-|\*|/|%|%|\^|\.\.|and|<) ){1,5}[a2]",
         ) {

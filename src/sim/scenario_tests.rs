@@ -1,8 +1,8 @@
 //! Every scenario once at each wire level, under all checkers. `tests/sweeps` runs more seeds.
 
-use quorumor::sim::story::Story;
-use quorumor::sim::trial::{self, Verdict};
-use quorumor::sim::{load, partitioned, scenario};
+use crate::sim::story::Story;
+use crate::sim::trial::{self, Verdict};
+use crate::sim::{load, partitioned, scenario};
 
 /// Seeds for the wire level of the first release, of this build, and of the previous release.
 const OLDEST: u64 = 0;
@@ -19,6 +19,7 @@ fn assert_sound(verdicts: impl Iterator<Item = Verdict>) {
 }
 
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn every_scenario_holds() {
     for seed in [CURRENT, PREVIOUS, OLDEST] {
         assert_sound(scenario::all().map(|it| trial::run(it.plan(seed, None), None)));
@@ -26,6 +27,7 @@ fn every_scenario_holds() {
 }
 
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn every_partitioned_scenario_holds() {
     for seed in [CURRENT, PREVIOUS] {
         assert_sound(partitioned::SCENARIOS.iter().map(|it| it.run(seed, None, None)));
@@ -33,12 +35,14 @@ fn every_partitioned_scenario_holds() {
 }
 
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn every_scenario_with_pictures_holds() {
     let run = |seed| load::SCENARIOS.iter().map(move |it| it.run(seed, None, None));
     assert_sound([PREVIOUS, CURRENT].into_iter().flat_map(run));
 }
 
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
 fn the_seed_chooses_the_wire_level() {
     for (seed, flag) in [(CURRENT, "--wire-level 25"), (PREVIOUS, "--wire-level 24")] {
         let mut stories: [Story; 3] = Default::default();
