@@ -6,7 +6,7 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 
-use crate::common::{Client, NodeProcess, eventually, finish, free_port, quorumor, succeed};
+use crate::common::{NodeProcess, eventually, finish, free_port, quorumor, succeed};
 use tempfile::{NamedTempFile, TempDir};
 
 /// An account's home directory.
@@ -286,7 +286,7 @@ fn facetwit_creates_a_group_and_resumes_it() {
 fn a_renamed_working_folder_is_not_a_deleted_directory() {
     let home = Home::new();
     let node = home.node("old", "--durability always");
-    let mut client = Client::connect(node.address("  redis  ").parse().unwrap());
+    let mut client = crate::common::Client::connect(node.address("  redis  ").parse().unwrap());
     fs::rename(home.folder("old"), home.folder("new")).unwrap();
     assert_eq!(client.ask(&["SET", "k", "v"]).text(), "OK");
     fs::rename(home.folder("new/quorumor-data"), home.folder("moved")).unwrap();
