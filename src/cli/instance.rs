@@ -21,7 +21,7 @@ pub(super) struct Instance(u8);
 /// The flag of the commands that talk to a node.
 #[derive(Debug, Clone, Copy, Default, Args)]
 pub(super) struct InstanceFlag {
-    /// Which node of the machine to ask: the one that was started with this --instance.
+    /// Asks the node with this --instance.
     #[arg(long, value_name = "N", env = "QUORUMOR_INSTANCE")]
     instance: Option<Instance>,
 }

@@ -355,7 +355,8 @@ pub(crate) mod tests {
             ..small_config()
         };
         let command = config.command_line();
-        assert!(command.contains("--profiles 'my links.toml'"), "{command}");
+        let quote = if cfg!(windows) { '"' } else { '\'' };
+        assert!(command.contains(&format!("--profiles {quote}my links.toml{quote}")), "{command}");
         assert!(command.contains("--interval 1s500ms"), "{command}");
         assert!(command.ends_with("--fanout 4 --even --simulate"), "{command}");
     }

@@ -228,7 +228,7 @@ fn a_pending_switch_is_reported() {
             assert!(said.contains(text), "{said}");
         }
     };
-    says("1 more member to restart with a changed `--consistency strong`");
+    says("1 of 3 members restarted with `--consistency strong`, and a switch takes 2");
     assert_eq!(node.status()["consistency"], "eventual");
     run(node, &["mode", "eventual"]);
     says("runs with `--consistency strong`, but the cluster is in eventual mode");

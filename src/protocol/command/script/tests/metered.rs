@@ -134,8 +134,10 @@ fn the_error_texts_that_scripts_see_are_fixed() {
         .split("\n\n")
         .map(|case| case.lines().collect::<Vec<_>>());
     for case in cases {
+        // Level 21 prints addresses, on Windows as 16 digits.
         let script = format!(
-            "return (select(2, pcall(function() local _ = {} end)):gsub('\\n.*', '...'):gsub('0x%x+', '0x'))",
+            "return (select(2, pcall(function() local _ = {} end)):gsub('\\n.*', '...'):gsub('0x%x+', '0x')\
+             :gsub(('%x'):rep(16), '0x'))",
             case[0]
         );
         for (level, text) in [(LEVEL_FIRST, case[1]), (LEVEL_MAX, case[2])] {
