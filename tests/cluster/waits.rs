@@ -1,6 +1,6 @@
 //! A node says the same true sentence in `status`, its log, errors, `/ready` and `doctor`.
 
-use crate::common::fleet::{Fleet, await_voters, command, run};
+use crate::common::fleet::{Fleet, await_highest_level, await_voters, command, run};
 use crate::common::{Finished, NodeProcess, cluster, eventually, finish, free_port, quorumor};
 
 fn doctor(node: &NodeProcess) -> Finished {
@@ -96,6 +96,24 @@ fn a_voter_that_loses_its_quorum_refuses_with_the_verdict() {
     assert_refuses(
         &fleet.nodes[0],
         "NOQUORUM",
+        "Not serving: 1 of 3 voters is up.",
+        "Start n1 or n2.",
+    );
+}
+
+#[test]
+fn the_first_replica_of_a_shard_to_restart_names_the_others() {
+    let mut fleet = Fleet::start(3, &["--shards=1", "--replicas=3", "--consistency=strong"]);
+    await_highest_level(&fleet.nodes[0]);
+    fleet.nodes.iter_mut().for_each(NodeProcess::kill);
+    fleet.nodes[0].start_again(&[]);
+    let node = &fleet.nodes[0];
+    eventually("the reason", || {
+        (node.status()["holding"][0]["reason"] == "own-vote").then_some(())
+    });
+    assert_refuses(
+        node,
+        "CLUSTERDOWN NOQUORUM",
         "Not serving: 1 of 3 voters is up.",
         "Start n1 or n2.",
     );
