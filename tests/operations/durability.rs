@@ -147,24 +147,6 @@ fn interval_waits_for_a_disk_that_hangs() {
     assert_eq!(writer.ask(&["SET", "after", "yes"]), Reply::Simple("OK".into()));
 }
 
-#[test]
-fn a_sparse_strong_write_takes_one_sync() {
-    let node = NodeProcess::start_with("alone", &[], &["--consistency=strong", "--voters=1"]);
-    let write = || node.ask(&["SET", "key", "value"]) == Reply::Simple("OK".into());
-    let syncs = || -> u32 {
-        let metrics = node.get("/metrics");
-        metrics.rsplit_once("_syncs_total ").unwrap().1.lines().next().unwrap().parse().unwrap()
-    };
-    eventually("a write", || write().then_some(()));
-    let before = syncs();
-    for _ in 0..20 {
-        assert!(write());
-        std::thread::sleep(std::time::Duration::from_millis(100));
-    }
-    let count = syncs() - before;
-    assert!((20..30).contains(&count), "{count} syncs");
-}
-
 /// A node that always syncs, under strace.
 struct Traced {
     node: NodeProcess,

@@ -40,8 +40,6 @@ pub(super) struct Syncs {
     pub(super) persisting: VecDeque<(u64, u64)>,
     /// Whether the latest records still need a sync to be requested.
     pub(super) unhurried: bool,
-    /// Whether a voter has asked something since the last requested sync. The reply may wait for those records.
-    pub(super) is_asked: bool,
     /// Messages to send after the sync with their token.
     pub(super) gated: VecDeque<(u64, NodeId, StrongMessage)>,
 }
@@ -81,15 +79,15 @@ impl Log {
         is_pipelined.then(|| Self::link_timing(peers, standing).entries_in_flight() as usize)
     }
 
-    /// Whether a reply may wait for records that were appended without a sync.
-    pub(crate) fn owes_sync(&self) -> bool {
-        self.syncs.unhurried && self.syncs.is_asked
+    /// Has the next poll sync the log's writes that came by gossip, as it does a voter's decisions.
+    pub(crate) fn note_gossiped(&mut self, standing: &Standing, output: &Output) {
+        let is_unsynced = !output.append.records.is_empty() && !output.append.urgent;
+        self.syncs.unhurried |= is_unsynced && standing.has_log() && !standing.following;
     }
 
     /// Requests a sync for records that were appended without one.
     pub(crate) fn hurry(&mut self, state: &mut Replicated, output: &mut Output) {
         if std::mem::take(&mut self.syncs.unhurried) {
-            self.syncs.is_asked = false;
             output.append.urgent = true;
             // The caller skips an output without records unless it asks for a durability notification.
             state.be_told(output);
@@ -164,10 +162,9 @@ impl Log {
         if state.is_careless(Careless::SyncsLate) {
             return self.persisted(now, number);
         }
-        // A majority has recorded what was decided, so decisions share the next sync unless somebody asks for them.
+        // A decision shares the next sync, which the next poll requests at the latest: `recover` keeps only synced ones.
         output.append.urgent |= awaited;
         self.syncs.unhurried = !output.append.urgent;
-        self.syncs.is_asked &= self.syncs.unhurried;
         let token = state.be_told(output);
         self.syncs.persisting.push_back((token, number));
         Vec::new()

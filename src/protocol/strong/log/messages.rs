@@ -91,7 +91,6 @@ impl Log {
     ) {
         let purpose = Purpose::of(&bytes);
         self.batching.hear(now, peer, purpose);
-        self.syncs.is_asked |= !matches!(purpose, Purpose::Reply(_) | Purpose::Decision(_));
         if matches!(purpose, Purpose::SlowRequest(_))
             && standing.ledger.voter_of(peer).is_some_and(|it| it < to)
         {

@@ -325,7 +325,7 @@ impl Log {
             || standing.ledger.voter_of(state.config().node) != standing.voter
             || self.is_behind(standing)
             || self.log_time.is_ahead()
-            || self.owes_sync()
+            || self.syncs.unhurried
             || self.group().is_some() && self.progress.told.0 != standing.ledger.slot
     }
 

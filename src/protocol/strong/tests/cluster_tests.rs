@@ -49,6 +49,8 @@ pub(super) struct Cluster {
     pub(super) now: Time,
     pub(super) shards: Vec<Option<Shard>>,
     pub(super) disks: Vec<Vec<Vec<u8>>>,
+    /// How many pieces of each disk a requested sync has covered.
+    synced: BTreeMap<usize, usize>,
     pub(super) under_way: VecDeque<(Time, NodeId, NodeId, Vec<u8>)>,
     pub(super) replies: BTreeMap<Token, Reply>,
     pub(super) events: Vec<(NodeId, StrongEvent)>,
@@ -88,6 +90,7 @@ impl Cluster {
             now: Time::START,
             shards: (0..nodes).map(|_| None).collect(),
             disks: vec![Vec::new(); nodes],
+            synced: BTreeMap::new(),
             under_way: VecDeque::new(),
             replies: BTreeMap::new(),
             events: Vec::new(),
@@ -184,6 +187,15 @@ impl Cluster {
         }
     }
 
+    /// Stops all nodes at once. Their disks keep only what they have asked to sync.
+    pub(super) fn cut_power(&mut self) {
+        self.shards.fill_with(|| None);
+        self.under_way.clear();
+        for (at, disk) in self.disks.iter_mut().enumerate() {
+            disk.truncate(self.synced[&at]);
+        }
+    }
+
     pub(super) fn restart(&mut self, at: usize) {
         self.stop(at);
         self.start(at);
@@ -255,6 +267,7 @@ impl Cluster {
         let is_slow = self.slow.contains(&at);
         if !is_slow {
             self.disks[at].extend(pieces);
+            self.synced.extend(output.append.urgent.then(|| (at, self.disks[at].len())));
         }
         let from = Self::id(at);
         for mut send in output.send {

@@ -65,6 +65,21 @@ fn old_members_neither_overwrite_nor_wipe_and_rejoin_empty() {
     }
 }
 
+#[test]
+fn any_one_member_keeps_a_write_from_just_before_a_power_cut() {
+    for survivor in 0..4 {
+        let mut cluster = Cluster::new(4, strong);
+        cluster.converge();
+        cluster.write(0, "last", "v");
+        cluster.pass(Duration::from_millis(100));
+        cluster.cut_power();
+        cluster.start(survivor);
+        cluster.pass(Duration::from_secs(1));
+        cluster.recover_to(survivor, Mode::Strong);
+        assert_eq!(cluster.value(survivor, "last").as_deref(), Some("v"), "at {survivor}");
+    }
+}
+
 /// Five voters, of which 0 and 1 survive and only 1 has the key `late`.
 fn two_of_five() -> Cluster {
     let mut cluster = Cluster::new(5, strong_with::<5>);

@@ -36,6 +36,7 @@ impl Turn<'_> {
             self.dispatch(Asker::Client(Token::default(), Shape::Late), batch);
         }
         self.release_held();
+        self.log.note_gossiped(self.standing, self.output);
         self.schedule_poll();
     }
 
@@ -60,9 +61,7 @@ impl Turn<'_> {
             self.log.go_on_alone(self.state, self.gossip.peers(), self.standing, self.now);
         }
         self.log.retime(self.state, self.gossip.peers(), self.standing, self.now);
-        if self.log.owes_sync() || self.requests.waits() {
-            self.log.hurry(self.state, self.output);
-        }
+        self.log.hurry(self.state, self.output);
         self.give_up_requests();
         if self.step(|it, cx| it.switch.update_request(cx)) {
             self.effects.push(Effect::DeclareFlag);
