@@ -155,6 +155,11 @@ impl Store {
         self.books.marks.all.is_some()
     }
 
+    /// Whether a database has a mark.
+    pub(in crate::protocol) fn is_flushing_database(&self, database: Database) -> bool {
+        self.books.marks.of(database).is_some()
+    }
+
     /// Whether a flush hides a key.
     pub(in crate::protocol) fn is_flushed(&self, key: &[u8]) -> bool {
         self.is_flushing() && self.map.get(key).is_some_and(|entry| self.books.marks.hide(&entry))

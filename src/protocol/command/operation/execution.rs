@@ -13,7 +13,7 @@ use crate::protocol::command::context::{Context, Effects};
 use crate::protocol::model::cell::{CellWrite, Cells, Content, Field, Key, RESERVED_PREFIX, Seen};
 use crate::protocol::model::database::Database;
 use crate::protocol::model::id::Origin;
-use crate::protocol::model::level::LEVEL_0_5;
+use crate::protocol::model::level::{LEVEL_0_5, LEVEL_0_6};
 use crate::protocol::model::role;
 use crate::protocol::model::role::NAME_BYTES_MAX;
 use crate::protocol::model::stamp::Dot;
@@ -449,8 +449,12 @@ impl<'a> Execution<'a> {
     /// Voters purge expired keys at different times, but must use up the same dots. So one that needs no end writes a
     /// filler in its place.
     pub(in crate::protocol::command) fn begin(&mut self, key: &[u8]) {
-        // A flush hides a key until all of it is replaced.
-        if !self.merges() || self.store.is_some_and(Store::is_flushing) {
+        // A flush hides a key until all of it is replaced. Voters below level 25 do so in every database.
+        let is_flushing = |store: &Store| match self.context.level >= Some(LEVEL_0_6) {
+            true => store.is_flushing_database(self.context.database),
+            false => store.is_flushing(),
+        };
+        if !self.merges() || self.store.is_some_and(is_flushing) {
             return self.begin_exclusive(key);
         }
         let left = |shown: Shown<'_>| shown.left_deadline().map(|at| (at, shown.end()));

@@ -147,3 +147,19 @@ fn writes_that_missed_an_epoch_of_level_23_are_set_aside_after_the_upgrade() {
         assert_eq!(cluster.run(LAPTOP, 0, "scard|s"), Answer::Integer(1));
     }
 }
+
+#[test]
+fn a_key_that_is_created_while_another_database_is_flushed_merges_with_late_writes() {
+    let mut cluster = cluster();
+    let fill = "for i = 1, 2000 do redis.call('set', 'k' .. i, 1) end";
+    cluster.run(0, 1, &format!("eval|{fill}|0"));
+    cluster.converge();
+    set_away(&mut cluster, true);
+    cluster.run(LAPTOP, 0, "rpush|jobs|offline");
+    switch(&mut cluster, Mode::Strong, &[LAPTOP]);
+    cluster.run(0, 1, "flushdb|async");
+    cluster.run(0, 0, "rpush|jobs|strong");
+    assert!(cluster.shard(0).store().is_flushing());
+    come_back(&mut cluster);
+    assert_eq!(cluster.run(0, 0, "llen|jobs"), Answer::Integer(2));
+}
