@@ -446,7 +446,7 @@ mod tests {
             }
         }
 
-        /// Bytes that are no backup are an error and nothing worse.
+        /// An unknown kind of record is refused. A changed byte is refused too, or every cell is accounted for.
         #[test]
         fn rubbish_is_refused(
             before in steps(),
@@ -456,14 +456,17 @@ mod tests {
             let mut old = shard(1);
             before.into_iter().for_each(|one| step(&mut old, one));
             let mut pieces = backup(&old).concat();
+            prop_assert!(cells(&[&pieces[..], &[0, 0, 0, 0, byte | 0xf0]].concat()).is_err());
             let at = at.index(pieces.len());
             pieces[at] = byte;
             for bytes in [&pieces[..], &pieces[at..], &pieces[..at]] {
-                let mut cells: VecDeque<_> = cells(bytes).unwrap_or_default().into();
+                let Ok(mut cells) = cells(bytes).map(VecDeque::from) else { continue };
                 let (mut counts, mut output) = (Restored::default(), Output::default());
-                let now = Time::START;
-                // A cell with a damaged number may be refused; it must not be worse.
-                let _ = shard(2).restore(now, &mut cells, usize::MAX, &mut counts, &mut output);
+                let (mut new, all) = (shard(2), cells.len() as u64);
+                match new.restore(Time::START, &mut cells, usize::MAX, &mut counts, &mut output) {
+                    Ok(_) => prop_assert_eq!((counts.cells(), cells.len()), (all, 0)),
+                    Err(_) => prop_assert!(counts.cells() < all),
+                }
             }
         }
     }

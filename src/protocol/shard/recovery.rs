@@ -489,20 +489,35 @@ mod tests {
             shard.handle(Time::START, Input::Wake(WallTime(0)), &mut output);
         }
 
-        /// Bytes that are no records are an error and nothing worse.
+        /// A piece with an unknown kind of record, or one that ends within a record, is refused whole.
         #[test]
-        fn rubbish_is_refused(
+        fn rubbish_is_refused(steps in steps(), at in any::<prop::sample::Index>(), kind in 200..=u8::MAX) {
+            let (_, records) = written(Durability::Interval, &steps);
+            let (starts, end) = (Vec::from_iter(starts(&records)), at.index(records.len()));
+            let mut unknown = records.clone();
+            unknown[at.get(&starts[..starts.len() - 1]) + 4] = kind;
+            let cut = Some(&records[..end]).filter(|_| end > 0 && !starts.contains(&end));
+            for bytes in cut.into_iter().chain([&unknown[..]]) {
+                let mut recovery = Recovery::new(7);
+                prop_assert!(recovery.apply(bytes).is_err());
+                prop_assert_eq!(recovery.cells(), 0);
+            }
+        }
+
+        /// Damage that still decodes, which only the journal's checksum can find, causes no panic.
+        #[test]
+        fn a_changed_byte_gives_an_error_or_a_shard(
             steps in steps(),
             at in any::<prop::sample::Index>(),
             byte in any::<u8>(),
         ) {
             let (_, mut records) = written(Durability::Interval, &steps);
-            let at = at.index(records.len());
-            records[at] = byte;
+            *at.get_mut(&mut records) = byte;
             let mut recovery = Recovery::new(7);
-            let _ = recovery.apply(&records);
-            let _ = Recovery::new(7).apply(&records[at..]);
-            let _ = recovery.into_shard(config(Durability::Interval), 3);
+            let is_refused = recovery.apply(&records).is_err();
+            let cells = recovery.into_shard(config(Durability::Interval), 3).0.store().cells();
+            let most = if is_refused { 0 } else { steps.len() + 1 };
+            prop_assert!(cells <= most);
         }
     }
 
