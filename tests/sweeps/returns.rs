@@ -28,6 +28,7 @@ fn rare_histories_match_the_model() {
         ("501825", "a key is recreated while the tombstone of an earlier expiry remains"),
         ("502766", "a node increments a counter while it fetches a copy"),
         ("504402", "a joining voter meets the one that it replaces before it has caught up"),
+        ("601058", "a laptop retires all servers, and folds with the other laptop"),
         ("604141", "a replica that already votes restarts before its move has ended"),
         ("604328", "a left-out member has recreated an expired key, and forgotten the old one"),
     ] {
@@ -42,10 +43,4 @@ fn replay(seed: &str, history: &str) {
         .output()
         .expect("a start");
     assert!(done.status.success(), "{history}: {}", String::from_utf8_lossy(&done.stdout));
-}
-
-#[test]
-#[ignore = "an open fault past the backlog: the counter is right, but its sum is also shown as an orphan"]
-fn a_sum_that_two_laptops_have_folded_is_no_orphan() {
-    replay("601058", "a laptop retires all servers, and folds with the other laptop");
 }

@@ -12,6 +12,7 @@ mod verdict;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::backdate::backdate;
 use super::roster::declared_level;
 use crate::protocol::command::operation::Mode;
 use crate::protocol::model::cell::{CellWrite, Content, Key, Stamped, Write};
@@ -19,7 +20,7 @@ use crate::protocol::model::fold::{Context, FOLD_KEY, Fold};
 use crate::protocol::model::id::{NodeId, Origin};
 use crate::protocol::model::level::LEVEL_0_4;
 use crate::protocol::model::role;
-use crate::protocol::model::stamp::{Dot, Lamport, Stamp};
+use crate::protocol::model::stamp::{Dot, Lamport};
 use crate::protocol::model::version::VersionVector;
 use crate::protocol::state::Replicated;
 use crate::protocol::store::claim::{CLAIMS_KEY, Claim, Purgeable};
@@ -99,6 +100,14 @@ struct Join<'a> {
     has_forgotten: bool,
     /// The expired keys that the peer drops as soon as they are written.
     purgeable: Purgeable,
+}
+
+impl Peer<'_> {
+    /// The record of the peer's fold, if it has folded.
+    pub(crate) fn fold(&self, state: &Replicated) -> Result<Option<Fold>, Obstacle> {
+        let record = |marker| self.copy.fold(state, marker).ok_or(Obstacle::Incomplete);
+        self.vector.marker().map(record).transpose()
+    }
 }
 
 impl Plan {
@@ -198,16 +207,14 @@ pub(crate) fn plan(
     peer: Option<Peer<'_>>,
 ) -> Result<Plan, Obstacle> {
     let (nothing, is_blind) = (VersionVector::default(), peer.is_none());
-    let Peer { node, mut copy, vector, horizon } = peer.unwrap_or(Peer {
+    let peer = peer.unwrap_or(Peer {
         node: NodeId(0),
         copy: FullCopy::default(),
         vector: &nothing,
         horizon: &nothing,
     });
-    let fold = vector
-        .marker()
-        .map(|marker| copy.fold(state, marker).ok_or(Obstacle::Incomplete))
-        .transpose()?;
+    let fold = peer.fold(state)?;
+    let Peer { node, mut copy, vector, horizon } = peer;
     let theirs = Context { vector, fold: fold.as_ref() };
     let foreign = state.fold().filter(|own| !theirs.has_applied(own.terms.marker));
     let purgeable = copy.claim(state, node).unwrap_or_default().purgeable;
@@ -237,24 +244,15 @@ impl Join<'_> {
         !self.trust.is_damaged && self.trust.left_out.is_none()
     }
 
-    /// Makes a tombstone for each cell, under an unused origin. Its stamp is just above the cell's, so it deletes nothing else.
+    /// Makes a tombstone for each cell, which deletes nothing else.
     fn tombstones(&self, mut deleted: Vec<Stamped>) -> Vec<Stamped> {
-        let (config, ours) = (self.state.config(), self.state.context());
-        let origins = (0..).map(|turn| Origin::of(config.node, !config.incarnation ^ turn));
-        let mut unused = origins.filter(|origin| ours.last(*origin, u64::MAX) == 0);
-        let mut last: Option<Dot> = None;
-        deleted.sort_unstable_by_key(|(stamp, dot, _)| (*stamp, *dot));
+        deleted.sort_unstable_by_key(|(_, dot, _)| *dot);
         let tombstone = |(stamp, victim, mut cell): Stamped| {
-            let lamport = stamp.lamport.after(1)?;
-            // No dot has a number above its counter.
-            let next =
-                last.map(|it| Dot { seq: it.seq + 1, ..it }).filter(|it| it.seq <= lamport.0);
-            let dot = *last.insert(next.or_else(|| Some(Dot { origin: unused.next()?, seq: 1 }))?);
             cell.content = Content::Tombstone;
             cell.seen.insert(victim);
-            Some((Stamp { lamport, origin: dot.origin, ..stamp }, dot, cell))
+            (stamp, cell)
         };
-        deleted.into_iter().filter_map(tombstone).collect()
+        backdate(self.state, deleted.into_iter().map(tombstone).collect())
     }
 
     /// Adds one key to the plan. Returns the peer's cells that need a new tombstone.

@@ -1,5 +1,6 @@
 //! The lifecycle of members and of data: roster, tombstone collection, expiry, folding, returning members and start-up.
 
+pub(crate) mod backdate;
 pub(crate) mod backlog;
 pub(crate) mod budget;
 pub(crate) mod eviction;

@@ -20,13 +20,15 @@ use crate::protocol::lifecycle::join::{Peer, Plan};
 use crate::protocol::lifecycle::roster::INCARNATION_MAX;
 use crate::protocol::model::cell::Write;
 use crate::protocol::model::digest::Digest;
+use crate::protocol::model::fold::{Context, Fold};
 use crate::protocol::model::id::{NodeId, Origin};
 use crate::protocol::model::integrity::Integrity;
 use crate::protocol::model::replica_state::ServiceState;
 use crate::protocol::model::stamp::Epoch;
 use crate::protocol::model::time::Time;
+use crate::protocol::model::version::VersionVector;
 use crate::protocol::strong::event::{Remote, StrongInput};
-use crate::protocol::strong::voters;
+use crate::protocol::strong::{late, voters};
 use crate::protocol::wire::boundary::{Lane, Output};
 use crate::protocol::wire::event::{Distrust, Event, ProtocolViolation};
 use crate::protocol::wire::member::{Clearance, Handshake, Rank};
@@ -157,11 +159,23 @@ impl Shard {
         self.gossip.note_target(&self.state, peer, &handshake, clearance);
         if let Some(enrolled) = self.hear_own_clearance(now, peer, epoch, &handshake, output) {
             handshake.asks |= enrolled;
+            let vector = &handshake.digest.0;
+            let is_comparable =
+                epoch == self.state.epoch() && vector.marker() == self.state.vector().marker();
+            if self.standing().has_late_writes && handshake.gives() && is_comparable {
+                self.end_late_keys(vector, self.state.fold().cloned(), output);
+            }
             self.open_link(now, from, &handshake, clearance, is_new_incarnation, output);
             if epoch == self.state.epoch() {
                 self.feed(now, StrongInput::PeerData(from, &handshake), output);
             }
         }
+    }
+
+    /// Deletes the keys that have expired offline, before the data of a peer with this context is merged.
+    fn end_late_keys(&mut self, vector: &VersionVector, fold: Option<Fold>, output: &mut Output) {
+        let (ledger, seen) = (self.ledger().clone(), Context { vector, fold: fold.as_ref() });
+        late::end_expired(&mut self.writer(), &ledger, seen, output);
     }
 
     /// The part of a handshake that concerns folds. Returns whether the handshake goes on.
@@ -364,6 +378,11 @@ impl Shard {
 
     /// Joins the source's copy with this replica's data. Without one, a resync goes on with what is here.
     pub(crate) fn join(&mut self, now: Time, peer: Option<Peer<'_>>, output: &mut Output) {
+        if let Some(peer) = peer.as_ref().filter(|_| self.standing().has_late_writes)
+            && let Ok(fold) = peer.fold(&self.state)
+        {
+            self.end_late_keys(peer.vector, fold, output);
+        }
         let (need, source) = (self.resync.need(), self.gossip.source());
         let left_out = self.strong.standing().left_out.then_some(&self.strong.standing().ledger);
         let Some(plan) = self.resync.plan(&mut self.state, &mut self.gossip, left_out, peer) else {

@@ -4,7 +4,7 @@
 //!
 //! 1. The member finds its late writes as it enters the epoch ([`find`]). It then holds client requests, sends no data
 //!    to its peers and does not follow the log.
-//! 2. It catches up by gossip. Conflicting late writes lose here, by their stamps.
+//! 2. It deletes the keys that have `expired` offline, and catches up by gossip. Conflicting late writes lose here, by their stamps.
 //! 3. In strong mode it sends the rest through the log, one [`LateBatch`] at a time.
 //! 4. It gossips and serves again. In eventual mode, gossip now spreads the late writes.
 //!
@@ -12,6 +12,7 @@
 //! Data that cannot merge is first set aside by a resync (`lifecycle::join::verdict`).
 
 mod batch;
+mod expired;
 
 use std::time::Duration;
 
@@ -31,6 +32,7 @@ use crate::protocol::wire::notice::Notice;
 use crate::protocol::wire::standing::Standing;
 pub(crate) use batch::LateBatch;
 use batch::{BATCH_BYTES, TEARS_STREAM, is_late, tears_stream};
+pub(crate) use expired::end_expired;
 
 /// The pause after a batch has failed.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);

@@ -36,6 +36,8 @@ pub(super) enum Action {
     Pop(Side),
     Expire(WallTime),
     Persist,
+    /// No client's command: a returning member deletes a key that has expired with only late writes.
+    End,
     /// Reads the whole value.
     Read(Type),
     ReadType,

@@ -108,6 +108,22 @@ impl History {
         }
     }
 
+    /// Adds the end of a key that has expired offline. The stamp must be just above the
+    /// key's writes, so that it deletes nothing that others have written since.
+    pub(super) fn add_end(
+        &mut self,
+        view: View,
+        wall: WallTime,
+        stamp: Stamp,
+        dots: Vec<Dot>,
+    ) -> Result<(), String> {
+        let last = view.seen.iter().map(|at| self.writes[*at].stamp).max();
+        if last.is_none_or(|it| (stamp.epoch, stamp.lamport.0) != (it.epoch, it.lamport.0 + 1)) {
+            return Err(format!("the end has the stamp {stamp}, after writes up to {last:?}"));
+        }
+        self.add(Call { client: view.node, actions: vec![Action::End], wall }, view, stamp, dots)
+    }
+
     /// Checks the replies to the latest write. `is_in_every_base`: whether no switch leaves its writer out.
     pub(super) fn acknowledge(
         &mut self,

@@ -12,6 +12,8 @@
 
 mod bounds;
 mod command;
+#[cfg(test)]
+mod expiry_tests;
 mod history;
 #[cfg(test)]
 mod history_tests;

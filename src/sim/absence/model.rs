@@ -86,7 +86,9 @@ impl Request<'_> {
                         .map(|it| WallTime(it.expired_at.0 + 1))
                         .fold(at, WallTime::max);
                     (value, expired_at) = (Value::default(), self.wall.max(at));
-                    changes.extend(creates.then_some(Change::Recreate(at)));
+                    changes.extend(
+                        (creates || *action == Action::End).then_some(Change::Recreate(at)),
+                    );
                 }
                 // A new key does not inherit the TTL of one that concurrent removals have drained.
                 Some(_) if value.visible_type().is_none() => {
@@ -131,6 +133,7 @@ impl Request<'_> {
                 assign_if(visible.is_some(), Part::Expiry, Some(at.0.to_string()))
             }
             Action::Persist => assign_if(value.expiry().is_some(), Part::Expiry, None),
+            Action::End => String::new(),
             Action::Increment(by) => {
                 let Ok(before) = value.string().map_or(Ok(0), |it| it.parse::<i64>()) else {
                     return NOT_INTEGER.to_owned();

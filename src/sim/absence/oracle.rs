@@ -73,11 +73,15 @@ struct Journaled {
     dots: Vec<Dot>,
     /// What the same step merged after it.
     later: VersionVector,
+    /// The part of that which came as cells.
+    later_cells: VersionVector,
     has_value: bool,
     /// Whether it has a cell that replaces the whole key.
     replaces: bool,
     /// Whether it left nothing of the key, or found nothing.
     starts: bool,
+    /// Whether it marks an expiry.
+    ends: bool,
 }
 
 impl Oracle {
@@ -199,6 +203,7 @@ impl Oracle {
                     (records::text(&it.cell.key), Dot { origin: it.stamp.origin, seq: it.seq });
                 let Some(history) = self.keys.get_mut(&key) else { continue };
                 if history.writes.iter().any(|write| write.dots.contains(&dot)) {
+                    new.values_mut().for_each(|it| _ = it.later_cells.insert(dot));
                     if earlier.insert(dot) {
                         new.values_mut().for_each(|it| _ = it.later.insert(dot));
                     }
@@ -213,6 +218,7 @@ impl Oracle {
                 write.dots.push(dot);
                 write.replaces |= role::begins(&it.cell.field);
                 write.starts |= role::empties(&it.cell.field) || role::is_filler(&it.cell);
+                write.ends |= Role::of(&it.cell.field) == Role::End;
                 write.has_value |= it.cell.content.value().is_some();
             }
         }
@@ -229,7 +235,7 @@ impl Oracle {
         node: usize,
         key: &str,
         stamp: Stamp,
-        Journaled { dots, later, has_value, replaces, starts }: Journaled,
+        Journaled { dots, later, later_cells, has_value, replaces, starts, ends }: Journaled,
     ) -> Result<(), String> {
         self.observe_key(world, key);
         let (Some(history), Some(shard)) = (self.keys.get_mut(key), replica(world, node, key))
@@ -246,6 +252,16 @@ impl Oracle {
         };
         let is_by_join =
             !has_value && ![Some(shard.config().origin), log].contains(&Some(stamp.origin));
+        if is_by_join && ends {
+            // A join in the same step records its whole vector, and brings the writes of later epochs.
+            let mut seen = history.seen(|dot| holds(shard, dot) && !later_cells.contains(dot));
+            seen.retain(|at| history.writes[*at].stamp < stamp);
+            let line = format!("  write {} at node {node} ends {seen:?}", history.writes.len());
+            let (view, wall) = (View { node, is_strong: false, seen }, wall_at(world.now()));
+            let added = history.add_end(view, wall, stamp, dots);
+            self.note(world, Some(key), line);
+            return added;
+        }
         let is_known = dots.iter().all(|dot| self.remade.contains(dot));
         if is_by_join && (is_known || self.may_forget && history.writes.iter().any(is_forgotten)) {
             self.remade.extend(dots);

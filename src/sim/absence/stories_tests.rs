@@ -25,7 +25,7 @@ fn unpartitioned() -> impl Iterator<Item = Conditions> {
 }
 
 /// The same in both layouts. Every node holds every shard at first, so that a laptop can write any key.
-fn all_conditions() -> impl Iterator<Item = Conditions> {
+pub(super) fn all_conditions() -> impl Iterator<Item = Conditions> {
     let layout = Some(Layout::new(2, 5).unwrap());
     unpartitioned().flat_map(move |it| [it, Conditions { layout, ..it }])
 }
@@ -79,7 +79,7 @@ impl Lan {
     }
 
     /// Lets days pass in which a server restarts, so that there is something to fold.
-    fn work(&mut self) {
+    pub(super) fn work(&mut self) {
         self.pass(DAYS);
         self.restart(1);
         self.pass(DAYS);

@@ -55,7 +55,7 @@ fn cluster(layout: Option<Layout>) -> Lan {
 
 impl Lan {
     /// Runs commands at a laptop before and after both leave, and then at a server in strong mode.
-    fn diverge(&mut self, shared: &[&str], offline: &[&str], strong: &[&str]) {
+    pub(super) fn diverge(&mut self, shared: &[&str], offline: &[&str], strong: &[&str]) {
         self.all(LAPTOP, shared);
         self.leave(&[LAPTOP, OTHER]);
         self.all(LAPTOP, offline);

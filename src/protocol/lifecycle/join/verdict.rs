@@ -151,6 +151,9 @@ impl<'a> Sides<'a> {
 
     fn verdict(&self, version: &Stamped) -> Verdict {
         let (Join { theirs, foreign, trust, .. }, (stamp, dot, cell)) = (self.join, version);
+        if foreign.is_some() && role::is_merged(cell) && self.has_parts_of(cell) {
+            return Verdict::Void;
+        }
         if let Some(fold) =
             foreign.filter(|it| role::is_merged(cell) && it.is_known_to(theirs.vector, theirs.fold))
         {
@@ -181,7 +184,25 @@ impl<'a> Sides<'a> {
         let refuses = |ledger: &Ledger| {
             self.join.has_missed(ledger, version) && !ledger.can_merge(*stamp, cell)
         };
+        let is_bare_end = Role::of(&cell.field) == Role::End
+            && !self.only_ours.iter().any(|(.., it)| is_live(it));
+        if tears && is_bare_end {
+            // It only removes what has expired here, so there is nothing to set aside.
+            return Verdict::Void;
+        }
         if tears || trust.left_out.is_some_and(refuses) { Verdict::Aside } else { Verdict::Stays }
+    }
+
+    /// Whether the peer's counts add up to a sum of this replica, which has seen them all. The sum then adds nothing.
+    fn has_parts_of(&self, sum: &CellWrite) -> bool {
+        let amount = |cell: &CellWrite| cell.content.value().map_or(0, role::count_sum);
+        let others = || self.only_ours.iter().map(|(.., it)| it).filter(|it| it.field != sum.field);
+        let is_part =
+            |cell: &&CellWrite| role::is_count(cell) && others().all(|it| it.field != cell.field);
+        let parts = self.only_theirs.iter().map(|(.., it)| it).filter(is_part).map(amount);
+        !self.has_news
+            && !others().any(|it| role::begins(&it.field))
+            && parts.reduce(i64::wrapping_add) == Some(amount(sum))
     }
 
     /// Whether the peer may have merged an earlier version of a count into a sum, or deleted it and forgotten that.

@@ -1,0 +1,58 @@
+//! A key that holds only late writes, and has expired when its member returns, counts as deleted right after its last
+//! write. Otherwise its content and its TTL would merge with a key that others have created under the same name.
+
+use crate::protocol::lifecycle::backdate::backdate;
+use crate::protocol::lifecycle::write_path::WritePath;
+use crate::protocol::model::cell::{CellWrite, Content, Key, Write};
+use crate::protocol::model::fold::Context;
+use crate::protocol::model::id::Origin;
+use crate::protocol::model::role;
+use crate::protocol::model::stamp::Stamp;
+use crate::protocol::model::version::VersionVector;
+use crate::protocol::state::Replicated;
+use crate::protocol::store::index::Slot;
+use crate::protocol::wire::boundary::Output;
+use crate::protocol::wire::ledger::Ledger;
+
+/// Writes an end for each such key, as one more late write. It must run before any cell of a peer is merged.
+///
+/// What that peer has `seen` is not late: another member may have brought the key, and the cluster may have extended it.
+pub(crate) fn end_expired(
+    writer: &mut WritePath<'_>,
+    ledger: &Ledger,
+    seen: Context<'_>,
+    output: &mut Output,
+) {
+    let (state, store) = (&*writer.state, writer.state.store());
+    let Some(mut late) = store.late().cloned() else { return };
+    let expired = store.ended_from((0, Slot(0)), state.wall());
+    let mut keys: Vec<_> = expired.filter_map(|(_, slot)| store.key_at(slot)).collect();
+    keys.sort_unstable();
+    let ends = keys.into_iter().filter_map(|key| end_of(state, ledger, &late, seen, key)).collect();
+    for (stamp, dot, cell) in backdate(state, ends) {
+        writer.state.reach(stamp.lamport);
+        writer.merge(Write::new(stamp, dot.seq, [cell]), output);
+        late.insert(dot);
+    }
+    writer.state.store_mut().set_late(Some(late));
+}
+
+/// The end of an expired key and the stamp of its last write, if all that it holds is late.
+fn end_of(
+    state: &Replicated,
+    ledger: &Ledger,
+    late: &VersionVector,
+    seen: Context<'_>,
+    key: Key,
+) -> Option<(Stamp, CellWrite)> {
+    let (store, now) = (state.store(), state.wall());
+    if !store.live_dots(&key).into_iter().all(|dot| late.contains(dot) && !seen.contains(dot)) {
+        return None;
+    }
+    let last = store.dots_at(&key).into_iter().filter_map(|dot| store.stamp(dot)).max()?;
+    let field = role::end_field(store.reader().look(&key, now, |shown| shown.end()));
+    let content = Content::Tombstone;
+    let (key, seen) = store.reader().prepare_for(&key, &field, &content, Origin(0), now);
+    let end = CellWrite { key, field, content, seen };
+    (super::is_late(ledger, last, &end) && ledger.can_merge(last, &end)).then_some((last, end))
+}
