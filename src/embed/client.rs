@@ -238,7 +238,9 @@ impl Client {
         Scan::new(self.clone(), prefix.as_ref())
     }
 
-    /// Executes a command that has no typed method, such as one on a sorted set, or a batch.
+    /// Executes an operation on keys, strings, hashes, sets, lists or sorted sets, or a batch of them.
+    ///
+    /// Other commands, such as scripts and those on streams, need a Redis client.
     pub async fn execute(&self, operation: &Operation<'_>) -> Result<Answer, Error> {
         Ok(self.0.execute(operation).await?.0)
     }

@@ -1,4 +1,4 @@
-//! Applies orphans as new writes: those that a returning member applies by itself, and `quorumor orphans --apply`.
+//! Applies orphans as new writes, for `quorumor orphans --apply`.
 //!
 //! The step writes a key's orphans as gossip would have merged them, but under a new stamp. It skips what the key
 //! already shows, so a second run changes nothing. It reads only visible cells, because the replicas of a log collect

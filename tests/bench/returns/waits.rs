@@ -36,9 +36,9 @@ struct Case {
 const CASES: [Case; 4] = [
     Case { name: "No writes", has_writes: false, link: None, vanishes: false },
     Case { name: "Writes", has_writes: true, link: None, vanishes: false },
-    // Without a limit, the transfer would end before the kill.
+    // The default number of writes fits into one log entry, so they have merged before the kill.
     Case {
-        name: "Writes, killed halfway at 20 Mbit/s",
+        name: "Writes at 20 Mbit/s, then killed",
         has_writes: true,
         link: Some("bandwidth = '20 Mbit/s'"),
         vanishes: true,
