@@ -20,7 +20,7 @@
 //! # What must stay true
 //! - A replica is deleted only after every serving replica has confirmed a durable copy of its writes.
 //! - A replica serves only after it has caught up, or if its shard never had data.
-//! - A request is sent again only if it was declined, or if it cannot change anything.
+//! - A request is sent again only if it was declined, cannot change anything, or has a ticket.
 
 pub(crate) mod agent;
 mod confirm;
