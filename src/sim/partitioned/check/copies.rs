@@ -7,6 +7,7 @@ use crate::protocol::id::ShardId;
 use crate::protocol::shard::Shard;
 use crate::protocol::stamp::Dot;
 use crate::protocol::version::VersionVector;
+use crate::sim::partitioned::clients::COUNTER;
 use crate::sim::partitioned::operator::Operator;
 use crate::sim::records::Record;
 use crate::sim::world::{World, number_of};
@@ -41,7 +42,7 @@ pub(in crate::sim::partitioned) fn deleted(
         }
         let is_missing = |write: &&Record| {
             held(layout, id, replica.vector(), write).is_some_and(|dot| owed.contains(dot))
-                && !copy.as_ref().is_some_and(|copy| has_or_overwrites(copy, write))
+                && !copy.as_ref().is_some_and(|copy| has_or_overwrites(copy, write, records))
         };
         if let Some(write) = records.iter().find(is_missing) {
             return fail(format!("while n{} has no durable copy of {write}", at + 1));
@@ -91,15 +92,20 @@ pub(in crate::sim::partitioned) fn dropped(
     }
 }
 
-/// A journal need not name the dot of a write that a later one has replaced.
-fn has_or_overwrites(copy: &Shard, write: &Record) -> bool {
-    let shown = copy.store().reader().stamp(write.operation.key.as_bytes());
-    write.written.is_some_and(|(stamp, dot)| {
-        let is_register = write.stores().is_some();
-        copy.vector().contains(dot)
-            || copy.state().fold_holds(dot)
-            || is_register && shown.is_some_and(|(later, _)| later > stamp)
-    })
+/// A journal need not name the dot of a write that a later one has replaced. An origin's count includes all its earlier
+/// increments of that key.
+fn has_or_overwrites(copy: &Shard, write: &Record, records: &[Record]) -> bool {
+    let Some((stamp, dot)) = write.written else { return false };
+    let holds = |dot| copy.vector().contains(dot) || copy.state().fold_holds(dot);
+    if write.stores().is_some() {
+        let shown = copy.store().reader().stamp(write.key().as_bytes());
+        return holds(dot) || shown.is_some_and(|(later, _)| later > stamp);
+    }
+    let includes = |other: &Record| {
+        let is_later = |it: Dot| it.origin == dot.origin && it.seq > dot.seq;
+        other.key() == write.key() && other.written.is_some_and(|(_, it)| is_later(it) && holds(it))
+    };
+    holds(dot) || write.key().starts_with(COUNTER) && records.iter().any(includes)
 }
 
 /// The dot of a write, if a replica of `shard` with this vector holds it.
