@@ -15,14 +15,16 @@ use super::client::{FetchError, HttpAddress, HttpArgs, begin};
 use super::exit::{json_text, print};
 use super::key_count::KeyCount;
 use super::settings::parse;
+use crate::server::admin::backup;
 use crate::storage::{BackupError, BackupPart, BackupReader, BackupSummary};
 use crate::system;
-use crate::text::counted;
+use crate::text::{counted, printable};
 
 /// Writes a backup of a running node to a file.
 ///
 /// The node keeps serving. The file is verified, created atomically and readable only by its owner.
-/// In a partitioned cluster it has all shards, whichever node is asked.
+/// In a partitioned cluster it has all shards, whichever node is asked. A node that knows that its
+/// copy is partial refuses, and one that may be stale warns.
 #[derive(Debug, Args)]
 pub struct BackupArgs {
     #[command(flatten)]
@@ -37,7 +39,7 @@ pub struct BackupArgs {
     #[arg(long)]
     overwrite: bool,
 
-    /// In a partitioned cluster: copies only the replicas that this node holds, even if they are out of date.
+    /// Copies only what this node holds, even if that is out of date or incomplete.
     #[arg(long)]
     local: bool,
 
@@ -92,6 +94,11 @@ pub(super) fn bytes_bar(total: Option<u64>) -> ProgressBar {
     bar.with_style(ProgressStyle::with_template(template).expect("a template of ours"))
 }
 
+/// Prints the warning that a backup carries.
+pub(super) fn warn(warning: Option<String>) {
+    warning.iter().for_each(|warning| eprintln!("warning: {}", printable(warning)));
+}
+
 /// Fetches the backup.
 pub async fn run(mut args: BackupArgs) -> Exit {
     if args.address.is_none() && args.file.to_string_lossy().parse::<std::net::SocketAddr>().is_ok()
@@ -134,14 +141,14 @@ async fn fetch(args: &BackupArgs) -> Result<(BackupSummary, Option<KeyCount>), F
     let mut target = Target::open(&args.file)?;
     let bar = bytes_bar(None);
     let mut reader = BackupReader::new();
-    let (mut summary, mut count) = (None, Some(KeyCount::default()));
+    let (mut summary, mut warning, mut count) = (None, None, Some(KeyCount::default()));
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|_| Failed::BrokenOff(reader.bytes()))?;
         let Some(bytes) = frame.data_ref() else { continue };
         reader.push(bytes);
         while let Some(part) = reader.next_part()? {
             match part {
-                BackupPart::About(_) => {}
+                BackupPart::About(about) => warning = backup::warning(&about),
                 BackupPart::Records(records) => count = count.and_then(|it| it.with(&records)),
                 BackupPart::End(end) => summary = Some(end),
             }
@@ -152,6 +159,7 @@ async fn fetch(args: &BackupArgs) -> Result<(BackupSummary, Option<KeyCount>), F
     reader.finish()?;
     target.finish()?;
     bar.finish_and_clear();
+    warn(warning);
     Ok((summary.ok_or(BackupError::Truncated { bytes: reader.bytes() })?, count))
 }
 

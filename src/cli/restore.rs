@@ -3,8 +3,9 @@
 //! A file is read through once before anything of it is sent: a damaged or cut one changes nothing.
 //! What comes from a pipe cannot be read twice; what was restored before an error is said then.
 
+use std::ffi::OsString;
 use std::fs::File;
-use std::io::{self, Read};
+use std::io::{self, Read, Seek};
 use std::path::{Path, PathBuf};
 
 use async_std::channel::{self, Receiver, Sender};
@@ -18,9 +19,11 @@ use serde::{Deserialize, Serialize};
 
 use super::Exit;
 use super::backup::bytes_bar;
-use super::client::{Body, Connection, FetchError, HttpAddress, HttpArgs, whole};
+use super::client::{Body, Connection, FetchError, HttpAddress, whole};
 use super::exit::{json_text, print};
+use super::import::{self, Existing};
 use super::key_count::{Counting, KeyCount};
+use super::keys::Target;
 use super::node::occupied;
 use super::settings::parse;
 use crate::server::{self, MakeError, Restored};
@@ -38,13 +41,34 @@ const PORTIONS_MAX: usize = 4;
 /// A running node applies only writes that it has not seen. Newer values and deletions stay, and
 /// the backup's deletions are not applied. The original cluster regains what it lost; an empty
 /// cluster gets everything. Restoring into that new cluster again also brings back keys deleted in
-/// between.
+/// between. To undo deletes, pass --as-new.
 ///
 /// In a partitioned cluster each key goes to its shard, whatever the shard count of the backup.
 #[derive(Debug, Args)]
+#[command(mut_args = for_redis_listener)]
 pub struct RestoreArgs {
     #[command(flatten)]
-    peer: HttpArgs,
+    peer: Target,
+
+    /// Writes the backup's keys as new writes, which undoes deletes and flushes.
+    ///
+    /// Keys keep their types, databases and expiry times. It is safe to repeat. It connects to the
+    /// node's Redis listener, as `quorumor set` does.
+    #[arg(long, conflicts_with = "data")]
+    as_new: bool,
+
+    /// With --as-new: only the keys that begin with this text.
+    #[arg(long, value_name = "TEXT", requires = "as_new", conflicts_with = "data")]
+    prefix: Option<OsString>,
+
+    /// With --as-new: what to do with a key that the cluster has.
+    #[arg(long, value_enum, default_value_t = Existing::Skip, value_name = "HOW")]
+    #[arg(requires = "as_new", conflicts_with = "data")]
+    existing: Existing,
+
+    /// With --as-new: counts what would be restored, and writes nothing.
+    #[arg(long, requires = "as_new", conflicts_with = "data")]
+    dry_run: bool,
 
     /// Creates this data directory for the first node of a new cluster, instead of contacting a
     /// node. Not for backups of partitioned clusters.
@@ -66,6 +90,16 @@ pub struct RestoreArgs {
     address: Option<HttpAddress>,
 }
 
+/// Only `--as-new` uses the flags for the Redis listener, and seldom.
+fn for_redis_listener(flag: clap::Arg) -> clap::Arg {
+    match flag.get_id().as_str() {
+        "redis" | "cert_file" | "key_file" => flag.hide_short_help(true).requires("as_new"),
+        // Its environment variable may be set for other commands.
+        "ca_file" => flag.hide_short_help(true),
+        _ => flag,
+    }
+}
+
 /// What a peer says of a restore.
 #[derive(Debug, Serialize, Deserialize)]
 struct Answer {
@@ -77,11 +111,37 @@ struct Answer {
 
 /// Restores.
 pub async fn run(mut args: RestoreArgs) -> Exit {
-    args.peer.select(args.address.take());
+    if let Some(address) = args.address.take() {
+        args.peer.endpoint.address = address;
+    }
     match args.data.clone() {
         Some(data) => task::spawn_blocking(move || make(&args, &data)).await,
+        None if args.as_new => task::spawn_blocking(move || write_as_new(&args)).await,
         None => send(args).await,
     }
+}
+
+fn write_as_new(args: &RestoreArgs) -> Exit {
+    let plan = import::backup::Plan {
+        path: &args.file,
+        prefix: args.prefix.as_deref().unwrap_or_default().as_encoded_bytes(),
+        existing: args.existing,
+        is_dry_run: args.dry_run,
+        json: args.json,
+    };
+    match seekable(&args.file) {
+        Ok(file) => import::backup::run(file, &args.peer, &plan),
+        Err(error) => unreadable(&args.file, &error),
+    }
+}
+
+/// Opens a backup so that it can be read twice. A pipe is copied to an unnamed temporary file.
+fn seekable(path: &Path) -> io::Result<File> {
+    let (mut pipe, None) = source(path)? else { return File::open(path) };
+    let mut file = tempfile::tempfile()?;
+    io::copy(&mut pipe, &mut file)?;
+    file.rewind()?;
+    Ok(file)
 }
 
 fn source(path: &Path) -> io::Result<(Box<dyn Read + Send>, Option<u64>)> {
@@ -161,7 +221,7 @@ async fn send(args: RestoreArgs) -> Exit {
     let (from, count) = Counting::new(from);
     let answer = match post(&args, Box::new(from), length).await {
         Ok(answer) => answer,
-        Err(error) => return error.report(&args.peer.http),
+        Err(error) => return error.report(&args.peer.endpoint),
     };
     let counts = describe(answer.counts, *count.lock());
     let printed = match args.json {
@@ -177,8 +237,8 @@ async fn send(args: RestoreArgs) -> Exit {
         None => {
             if answer.counts.known + answer.counts.older > 0 {
                 eprintln!(
-                    "Keys that were deleted or overwritten since the backup stay so. To go back to the backup, start \
-                     a new cluster from it with `quorumor restore FILE --data NEW_DIRECTORY`."
+                    "Keys that were deleted or overwritten since the backup stay so. To bring deleted keys back, \
+                     run this again with --as-new; add `--existing replace` for overwritten ones."
                 );
             }
             printed
@@ -208,7 +268,7 @@ async fn post(
     from: Box<dyn Read + Send>,
     length: Option<u64>,
 ) -> Result<Answer, FetchError> {
-    let mut connection = Connection::open(&args.peer.http).await?;
+    let mut connection = Connection::open(&args.peer.endpoint).await?;
     let bar = bytes_bar(length);
     let (sender, portions) = channel::bounded(PORTIONS_MAX);
     let reading = task::spawn_blocking(move || read(from, &sender));

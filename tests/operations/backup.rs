@@ -12,9 +12,11 @@ use std::thread;
 
 use serde_json::Value;
 
+use crate::common::fleet::{Fleet, command, load};
 use crate::common::{
     Finished, NodeProcess, PATIENCE, Reply, cluster, eventually, finish, quorumor, succeed,
 };
+use crate::harness::Setup;
 
 fn set(node: &NodeProcess, key: &str, value: &str) {
     assert_eq!(node.ask(&["SET", key, value]), Reply::Simple("OK".into()));
@@ -121,6 +123,53 @@ fn backup_and_restore_count_keys_of_every_type() {
         "{}",
         again.stderr
     );
+}
+
+everywhere!(a_node_that_may_be_stale_warns);
+
+fn a_node_that_may_be_stale_warns(setup: Setup) {
+    let mut fleet = setup.start(3, &[]);
+    let back_up = |node: &NodeProcess| {
+        let file = node.folder().join("backup").display().to_string();
+        let finished = command(node, &["backup", &file, "--overwrite"]);
+        assert!(finished.status.success(), "{}", finished.stderr);
+        finished.stderr
+    };
+    eventually("no warning", || back_up(&fleet.nodes[0]).is_empty().then_some(()));
+    fleet.nodes[1..].iter_mut().for_each(NodeProcess::kill);
+    eventually("a warning that names the member", || {
+        let warning = back_up(&fleet.nodes[0]);
+        (warning.contains("may lack recent writes") && warning.contains("n1")).then_some(())
+    });
+}
+
+#[test]
+fn a_salvaged_node_refuses_a_backup_until_it_is_repaired() {
+    let mut fleet = Fleet::start(2, &[]);
+    load(&fleet.nodes[0], 0..200);
+    let has_all = |node: &NodeProcess| node.ask(&["DBSIZE"]) == Reply::Integer(200);
+    eventually("all keys", || has_all(&fleet.nodes[1]).then_some(()));
+    let [sound, damaged] = &mut fleet.nodes[..] else { unreachable!() };
+    damaged.end();
+    sound.end();
+    for entry in fs::read_dir(damaged.folder().join("quorumor-data")).expect("a directory") {
+        let path = entry.expect("a file").path();
+        let mut bytes = fs::read(&path).unwrap_or_default();
+        if let Some(at) = bytes.windows(7).take(1 << 20).position(|it| it == b"key:100") {
+            bytes[at] ^= 1;
+            fs::write(path, bytes).expect("a writable file");
+        }
+    }
+    damaged.start_again(&["--salvage"]);
+    let file = damaged.folder().join("backup").display().to_string();
+    let refused = command(damaged, &["backup", &file]);
+    assert_eq!(refused.status.code(), Some(7), "{}", refused.stdout);
+    assert!(refused.stderr.contains("was damaged"), "{}", refused.stderr);
+    sound.start_again(&[]);
+    let saved = eventually("the repair", || {
+        Some(command(damaged, &["backup", &file])).filter(|it| it.status.success())
+    });
+    assert!(saved.stdout.starts_with("backed up 200 keys"), "{}", saved.stdout);
 }
 
 #[test]

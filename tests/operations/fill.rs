@@ -6,6 +6,7 @@
 use std::fmt::Write as _;
 use std::fs;
 
+use crate::common::fleet::{command, run};
 use crate::common::{self, NodeProcess, Reply, eventually, succeed};
 
 /// How many keys the loaded node holds, of a hundred bytes each: enough for many parts.
@@ -188,6 +189,39 @@ fn a_node_is_loading_only_while_its_peer_is_reachable() {
     eventually("loading:0", || (!is_loading(&behind)).then_some(()));
     assert!(is_error(&client.ask(&["EXEC"]), "EXECABORT "));
     assert_eq!(client.ask(&["INCR", "count"]), Reply::Integer(1));
+}
+
+/// A node on a new disk keeps a good backup: before it meets its peer, during the sync, and after it lost the peer.
+#[test]
+fn a_partial_copy_replaces_no_backup() {
+    let folder = tempfile::tempdir().unwrap();
+    let slow = folder.path().join("slow.toml");
+    fs::write(&slow, "description = \"slow\"\n[default]\nbandwidth = \"200 kbit/s\"\n").unwrap();
+    let mut full = loaded(&["--profile", &slow.display().to_string()]);
+    let file = folder.path().join("backup").display().to_string();
+    assert_eq!(command(&full, &["backup", &file]).stderr, "");
+    let good = fs::read(&file).unwrap();
+    let assert_refused = |node: &NodeProcess| {
+        let refused = command(node, &["backup", &file, "--overwrite"]);
+        assert_eq!(refused.status.code(), Some(7), "{}", refused.stdout);
+        assert!(refused.stderr.contains("only part of the data"), "{}", refused.stderr);
+        assert!(fs::read(&file).unwrap() == good);
+    };
+    assert_refused(&NodeProcess::start("unmet", &[([127, 0, 0, 1], common::free_port()).into()]));
+
+    let behind = NodeProcess::start("behind", &[full.listen]);
+    eventually("some keys", || (behind.status()["keys"].as_u64()? > 0).then_some(()));
+    assert_refused(&behind);
+    assert_eq!(command(&full, &["backup", &format!("{file}.2")]).status.code(), Some(0));
+    full.kill();
+    eventually("the sync to end", || {
+        matches!(behind.ask(&["DBSIZE"]), Reply::Integer(_)).then_some(())
+    });
+    assert_refused(&behind);
+
+    run(&behind, &["backup", &file, "--overwrite", "--local"]);
+    let restored = command(&behind, &["restore", &file, "--as-new", "--dry-run"]);
+    assert!(restored.stderr.starts_with("warning: the node had only part"), "{}", restored.stderr);
 }
 
 fn is_error(reply: &Reply, code: &str) -> bool {

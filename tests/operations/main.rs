@@ -2,6 +2,10 @@
 //!
 //! Most of these tests wait for timers. Those in [`shards`] keep the CPU busy, so `tests/run` runs them apart.
 
+#[macro_use]
+#[path = "../common/harness.rs"]
+mod harness;
+
 mod backup;
 mod class;
 mod cli;
@@ -23,6 +27,7 @@ mod operator;
 mod recover;
 mod shards;
 mod toggle;
+mod undo;
 mod upgrade;
 #[path = "../common/web.rs"]
 mod web;

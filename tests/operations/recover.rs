@@ -197,6 +197,11 @@ fn released_backups_restore_into_a_directory_and_a_cluster_in_either_mode() {
             run(&nodes[1], &["restore", &file]);
             assert_replies(&nodes[1], &[("GET counter", "43"), ("LLEN list", "4")]);
             wait_for(&nodes[0], "HGETALL hash", "b 2");
+            // Eventual mode takes no streams.
+            if mode == "strong" || !name.contains("strong") {
+                run(&nodes[1], &["restore", &file, "--as-new", "--existing=replace"]);
+                assert_whole(&nodes[1], name);
+            }
         }
     }
 }

@@ -21,8 +21,9 @@ use serde::Serialize;
 
 use super::response::{Body, json, text, with_kind};
 use super::shared::{Caller, Lease, Place};
+use crate::server::admin::backup::NotBegun;
 use crate::server::admin::orphans::apply::Apply;
-use crate::server::{BackupRefused, Node, RestoreError, Restored};
+use crate::server::{Node, RestoreError, Restored};
 
 /// How long the rest of a request is read that will not be used, so that its sender gets the answer.
 const REST_TIME_MAX: Duration = Duration::from_secs(10);
@@ -71,7 +72,7 @@ impl HttpBody for Pieces {
 pub(super) fn backup(node: &Node, caller: &Caller, query: Option<&str>) -> Response<Body> {
     let is_local = query.is_some_and(|query| query.split('&').any(|part| part == "local"));
     let Some(place) = caller.shared.transfer() else { return too_many() };
-    match if is_local { node.local_backup() } else { node.backup() } {
+    match node.begin_backup(is_local) {
         Ok(backup) => {
             if let Err(error) = backup.check_shards() {
                 return text(StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n"));
@@ -84,8 +85,8 @@ pub(super) fn backup(node: &Node, caller: &Caller, query: Option<&str>) -> Respo
         }
         Err(error) => {
             let status = match error {
-                BackupRefused::Filling => StatusCode::SERVICE_UNAVAILABLE,
-                BackupRefused::Random(_) => StatusCode::INTERNAL_SERVER_ERROR,
+                NotBegun::Partial(_) => StatusCode::SERVICE_UNAVAILABLE,
+                NotBegun::Random(_) => StatusCode::INTERNAL_SERVER_ERROR,
             };
             text(status, format!("{error}\n"))
         }

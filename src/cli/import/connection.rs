@@ -54,6 +54,9 @@ pub(super) enum Error {
         "cannot keep the list of keys in a temporary file ({0}): set TMPDIR to another directory"
     )]
     Ledger(String),
+    /// The backup cannot be read.
+    #[error("{0}")]
+    Backup(String),
     /// The key is one that the cluster cannot hold.
     #[error("{0}")]
     Unsupported(String),
@@ -74,6 +77,15 @@ impl Error {
             Self::Denied { .. } | Self::Refused { .. } => Exit::Refused,
             Self::Usage(_) => Exit::Usage,
             _ => Exit::Failed,
+        }
+    }
+
+    /// Whether the server cannot serve now, whatever the key.
+    pub(super) fn is_outage(&self) -> bool {
+        let codes = ["NOQUORUM", "CLUSTERDOWN", "SWITCHING", "LOADING", "TRYAGAIN", "UNKNOWN"];
+        match self {
+            Self::Refused { reply, .. } => reply.split(' ').take(2).any(|it| codes.contains(&it)),
+            _ => matches!(self, Self::Unreachable { .. }),
         }
     }
 
@@ -166,7 +178,7 @@ impl Endpoint {
         let transport =
             Transport::open(&self.host, self.port, self.tls.clone(), ca_flag(self.side))
                 .map_err(|cause| self.unreachable(cause))?;
-        let mut connection = Connection { endpoint: self.clone(), transport };
+        let mut connection = Connection::new(self.side, self.address(), transport);
         let handshake_for = match &self.password {
             Some(password) => command("AUTH", (&self.user, password)),
             None => cmd("PING"),
@@ -194,22 +206,13 @@ impl Endpoint {
     }
 }
 
-/// An authenticated connection.
-pub(super) struct Connection {
-    endpoint: Endpoint,
-    transport: Transport,
+/// Answers Redis commands: a server, or a piece of a backup.
+pub(super) trait Ask {
+    /// Sends all commands, then reads their replies. Fails only if the connection does.
+    fn pipeline(&mut self, commands: &[Cmd]) -> Result<Replies, Error>;
 }
 
-impl Connection {
-    /// Sends all commands, then reads their replies. Fails only if the connection does.
-    pub(super) fn pipeline(&mut self, commands: &[Cmd]) -> Result<Replies, Error> {
-        self.transport.send(commands).map_err(|cause| self.endpoint.unreachable(cause))?;
-        let replies: Result<Vec<Value>, _> =
-            commands.iter().map(|_| self.transport.receive()).collect();
-        let replies = replies.map_err(|cause| self.endpoint.unreachable(cause))?;
-        Ok(Replies { side: self.endpoint.side, values: replies.into_iter() })
-    }
-
+impl dyn Ask + '_ {
     /// Runs commands that must all succeed.
     pub(super) fn execute(&mut self, commands: &[Cmd]) -> Result<(), Error> {
         self.pipeline(commands)?.check(commands.len())
@@ -217,6 +220,41 @@ impl Connection {
 
     pub(super) fn query<T: FromRedisValue>(&mut self, command: &Cmd) -> Result<T, Error> {
         self.pipeline(std::slice::from_ref(command))?.take()
+    }
+}
+
+/// An authenticated connection.
+pub(super) struct Connection {
+    side: Side,
+    address: String,
+    transport: Transport,
+}
+
+impl Ask for Connection {
+    fn pipeline(&mut self, commands: &[Cmd]) -> Result<Replies, Error> {
+        self.transport.send(commands).map_err(|cause| self.unreachable(cause))?;
+        let replies: Result<Vec<Value>, _> =
+            commands.iter().map(|_| self.transport.receive()).collect();
+        Ok(Replies::new(self.side, replies.map_err(|cause| self.unreachable(cause))?))
+    }
+}
+
+impl Connection {
+    pub(super) fn new(side: Side, address: String, transport: Transport) -> Self {
+        Self { side, address, transport }
+    }
+
+    fn unreachable(&self, cause: impl fmt::Display) -> Error {
+        let (side, address) = (self.side, self.address.clone());
+        Error::Unreachable { side, address, cause: cause.to_string() }
+    }
+
+    pub(super) fn query<T: FromRedisValue>(&mut self, command: &Cmd) -> Result<T, Error> {
+        <dyn Ask>::query(self, command)
+    }
+
+    pub(super) fn is_strong(&mut self) -> Result<bool, Error> {
+        Ok(self.query::<String>(&cmd("QUORUMOR.MODE"))? == "strong")
     }
 
     pub(super) fn info(&mut self) -> Result<Info, Error> {
@@ -228,6 +266,11 @@ impl Connection {
         let ask = |database| [command("SELECT", database), cmd("DBSIZE")];
         let mut replies = self.pipeline(&(0..=DATABASE_MAX).flat_map(ask).collect::<Vec<_>>())?;
         (0..=DATABASE_MAX).map(|_| replies.check(1).and_then(|()| replies.take())).collect()
+    }
+
+    /// For each shard of a partitioned cluster: its first and last slot, and then its replicas.
+    pub(super) fn slot_ranges(&mut self) -> Vec<Vec<Value>> {
+        self.query(&command("CLUSTER", "SLOTS")).unwrap_or_default()
     }
 
     /// The node ids of a Quorumor cluster.
@@ -257,6 +300,10 @@ pub(super) struct Replies {
 }
 
 impl Replies {
+    pub(super) fn new(side: Side, values: Vec<Value>) -> Self {
+        Self { side, values: values.into_iter() }
+    }
+
     /// Consumes the next reply. An error inside an `EXEC` reply counts as the reply's.
     pub(super) fn take<T: FromRedisValue>(&mut self) -> Result<T, Error> {
         let side = self.side;

@@ -2,18 +2,21 @@
 //!
 //! Strings and small collections are pipelined, and each is written atomically with its TTL. Streams and
 //! large collections are written in pages. Meanwhile [`UNFINISHED`] holds the key's name, so that the run
-//! after an interruption deletes the partial key instead of skipping it.
+//! after an interruption deletes the partial key instead of skipping it. A source that cannot change
+//! needs pages only for a key that exceeds one [`Transaction`].
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use redis::{Cmd, cmd};
 
 use super::Existing;
-use super::connection::{Connection, Error, Replies, command};
+use super::connection::{Ask, Error, Replies, command};
 use super::key::{Key, Kind, PAGE_ELEMENTS_MAX, check_size};
 use super::ledger::Ledger;
 use super::stream;
 use super::summary::{Outcome, Summary};
+use super::transaction::{Transaction, Write, combine, joined};
+use super::ttl::{Expiry, Frozen, NO_SUCH_KEY, Ttl};
 
 /// The target key that names the partly written key of its database.
 const UNFINISHED: &str = "quorumor:import:unfinished";
@@ -23,9 +26,6 @@ const SCAN_KEYS: usize = 1000;
 
 /// A pipeline of whole values ends once it holds this much.
 const BATCH_BYTES: usize = 4 << 20;
-
-/// The reply of `PTTL` for a missing key, and of `HPTTL` for a missing field.
-const NO_SUCH_KEY: i64 = -2;
 
 /// The longest key that a cluster holds.
 const KEY_BYTES_MAX: usize = 64 << 10;
@@ -41,14 +41,18 @@ pub(super) enum FieldTtls {
     Drop,
 }
 
-/// Copies one database between two open connections.
+/// Copies keys of one database.
 pub(super) struct Copier<'a> {
-    pub(super) source: &'a mut Connection,
-    pub(super) target: &'a mut Connection,
+    pub(super) source: &'a mut dyn Ask,
+    pub(super) target: &'a mut dyn Ask,
     pub(super) database: u32,
     pub(super) existing: Existing,
     pub(super) field_ttls: FieldTtls,
     pub(super) is_strong: bool,
+    /// Set for a backup.
+    pub(super) frozen: Option<Frozen>,
+    /// The first slot of each of the target's shards. Only a backup needs them.
+    pub(super) shards: &'a [u16],
     pub(super) ledger: &'a mut Ledger,
     pub(super) summary: &'a mut Summary,
 }
@@ -67,22 +71,49 @@ impl Copier<'_> {
         self.summary.begin_database(self.database);
         self.source.execute(&[command("SELECT", self.database)])?;
         self.target.execute(&[command("SELECT", self.database)])?;
-        if let Some(name) = self.target.query::<Option<Vec<u8>>>(&command("GET", UNFINISHED))? {
-            self.discard(&name)?;
-        }
+        self.discard_unfinished()?;
         let (mut cursor, mut scanned) = (0_u64, 0);
         loop {
             let scan = command("SCAN", (cursor, "COUNT", SCAN_KEYS));
             let (next, names): (u64, Vec<Vec<u8>>) = self.source.query(&scan)?;
             scanned += names.len() as u64;
-            let names = self.select(names)?;
-            let keys = self.inspect(names)?;
-            self.copy_keys(&keys)?;
+            self.copy_named(names)?;
             cursor = next;
             if cursor == 0 {
                 return Ok(scanned);
             }
         }
+    }
+
+    /// Deletes the key that an interrupted run has written in part.
+    pub(super) fn discard_unfinished(&mut self) -> Result<(), Error> {
+        let name = self.target.query::<Option<Vec<u8>>>(&command("GET", UNFINISHED))?;
+        name.map_or(Ok(()), |name| self.discard(&name))
+    }
+
+    /// Copies keys of the database that both sides have selected.
+    pub(super) fn copy_named(&mut self, names: Vec<Vec<u8>>) -> Result<(), Error> {
+        let names = self.select(names)?;
+        let keys = self.inspect(names)?;
+        self.copy_keys(&keys)
+    }
+
+    /// Records what [`Self::copy_named`] would do, and writes nothing.
+    pub(super) fn rehearse(&mut self, names: Vec<Vec<u8>>) -> Result<(), Error> {
+        let names = self.select(names)?;
+        let keys = self.inspect(names)?;
+        let checks: Vec<_> = keys.iter().map(|key| command("EXISTS", &key.name)).collect();
+        let mut replies = self.target.pipeline(&checks)?;
+        for key in keys {
+            let exists = replies.take().map(|exists| self.summary.record_replacement(exists));
+            self.summary.record(&key.name, exists.map(|()| Outcome::Copied));
+        }
+        Ok(())
+    }
+
+    /// The time from which the source counts the TTLs that it reports now.
+    fn source_time(&self) -> Instant {
+        self.frozen.map_or_else(Instant::now, |frozen| frozen.instant)
     }
 
     /// Drops the names that the target cannot hold or, by the policy, keeps.
@@ -162,26 +193,71 @@ impl Copier<'_> {
     }
 
     fn copy_keys(&mut self, keys: &[Key]) -> Result<(), Error> {
-        let (mut batch, mut reads, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let (mut batch, mut reads, mut writes, mut bytes) = (Vec::new(), Vec::new(), Vec::new(), 0);
         for key in keys {
-            let Some(read) = key.read_whole() else {
+            if self.frozen.is_some() && key.kind != Kind::String {
+                bytes += self.add_transaction(key, &mut writes)?;
+            } else if let Some(read) = key.read_whole() {
+                batch.push(key);
+                reads.extend([read, command("PTTL", &key.name)]);
+                bytes += key.bytes;
+            } else {
                 self.copy_paged(key)?;
-                continue;
-            };
-            batch.push(key);
-            reads.extend([read, command("PTTL", &key.name)]);
-            bytes += key.bytes;
+            }
             if bytes >= BATCH_BYTES {
                 self.copy_batch(&std::mem::take(&mut batch), &std::mem::take(&mut reads))?;
+                self.write_combined(std::mem::take(&mut writes))?;
                 bytes = 0;
             }
         }
-        self.copy_batch(&batch, &reads)
+        self.copy_batch(&batch, &reads)?;
+        self.write_combined(writes)
+    }
+
+    /// If the target refuses a transaction of several keys, each is tried alone. An outage ends the copy.
+    fn write_combined(&mut self, writes: Vec<(Write<'_>, usize)>) -> Result<(), Error> {
+        for group in combine(writes, self.shards) {
+            match self.target.execute(&joined(&group)) {
+                Ok(()) => group
+                    .iter()
+                    .try_for_each(|it| self.record_held(it.name, Outcome::Copied, it.ttl))?,
+                Err(error) if error.is_outage() => return Err(error),
+                Err(_) => self.write_batch(group)?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds the transaction that writes a key to `writes`, and returns its size. Copies a larger key in pages.
+    fn add_transaction<'k>(
+        &mut self,
+        key: &'k Key,
+        writes: &mut Vec<(Write<'k>, usize)>,
+    ) -> Result<usize, Error> {
+        let mut transaction = Transaction::new(&key.name);
+        let mut copier = Copier {
+            source: &mut *self.source,
+            target: &mut transaction,
+            ledger: &mut *self.ledger,
+            summary: &mut *self.summary,
+            ..*self
+        };
+        let written = copier.write_elements(key).and_then(|_| copier.write_ttl(key));
+        let bytes = transaction.bytes();
+        match written {
+            Ok(Some(_)) if transaction.is_too_large() => self.copy_paged(key)?,
+            Ok(Some(ttl)) => {
+                let commands = transaction.finish();
+                writes.push((Write { name: &key.name, commands, ttl, expiring: 0 }, bytes));
+            }
+            other => self.summary.record(&key.name, other.map(|_| Outcome::Vanished)),
+        }
+        Ok(bytes)
     }
 
     /// `reads` has two commands for each key: its value and its TTL.
     fn copy_batch(&mut self, keys: &[&Key], reads: &[Cmd]) -> Result<(), Error> {
-        let asked = Instant::now();
+        let asked = self.source_time();
         let mut replies = self.source.pipeline(reads)?;
         let (mut values, mut questions) = (Vec::new(), Vec::new());
         for key in keys {
@@ -194,29 +270,36 @@ impl Copier<'_> {
             }
         }
         let mut replies = self.source.pipeline(&questions)?;
-        let (mut writes, mut written) = (Vec::new(), Vec::new());
+        let mut writes = Vec::new();
         for (key, items, ttl) in values {
             let page = self.take_field_ttls(key, items, &mut replies);
-            match page.and_then(|page| Ok((write_whole(key, &page.items, ttl)?, page.expiring))) {
+            let expiry = ttl.expiry(self.frozen);
+            match page.and_then(|it| Ok((write_whole(key, &it.items, expiry)?, it.expiring))) {
                 Ok((Some(commands), expiring)) => {
-                    written.push((key, commands.len(), ttl, expiring));
-                    writes.extend(commands);
+                    writes.push(Write { name: &key.name, commands, ttl, expiring });
                 }
                 other => self.summary.record(&key.name, other.map(|_| Outcome::Vanished)),
             }
         }
-        let mut replies = self.target.pipeline(&writes)?;
-        for (key, count, ttl, expiring) in written {
+        self.write_batch(writes)
+    }
+
+    fn write_batch(&mut self, mut writes: Vec<Write<'_>>) -> Result<(), Error> {
+        let counts: Vec<_> = writes.iter().map(|write| write.commands.len()).collect();
+        let commands: Vec<_> =
+            writes.iter_mut().flat_map(|write| std::mem::take(&mut write.commands)).collect();
+        let mut replies = self.target.pipeline(&commands)?;
+        for (Write { name, ttl, expiring, .. }, count) in writes.into_iter().zip(counts) {
             let has_executed = replies.has_executed(count);
             if let Err(error) = replies.check(count) {
-                self.summary.record(&key.name, Err(error));
+                self.summary.record(name, Err(error));
                 // A transaction goes on after an error, and the next run would skip what it wrote.
                 if has_executed {
-                    self.target.execute(&[command("DEL", &key.name)])?;
+                    self.target.execute(&[command("DEL", name)])?;
                 }
             } else {
                 self.summary.drop_field_ttls(expiring);
-                self.record_held(&key.name, Outcome::Copied, ttl)?;
+                self.record_held(name, Outcome::Copied, ttl)?;
             }
         }
         Ok(())
@@ -277,25 +360,35 @@ impl Copier<'_> {
 
     /// Returns the key's TTL and the number of its fields that had one; `None` if the key is gone.
     fn write_pages(&mut self, key: &Key) -> Result<Option<(Ttl, u64)>, Error> {
-        self.target.execute(&[command("DEL", &key.name)])?;
-        let expiring = match key.kind {
-            Kind::Stream => stream::copy(key, self.source, self.target, self.summary).map(|()| 0),
-            Kind::List => self.copy_list(key).map(|()| 0),
-            Kind::Hash => self.copy_scanned(key, "HSCAN"),
-            Kind::Set => self.copy_scanned(key, "SSCAN"),
-            _ => self.copy_scanned(key, "ZSCAN"),
-        }?;
+        let expiring = self.write_elements(key)?;
         // After an eviction between two pages, the later ones have created the key again.
         let count = key.kind.length(&key.name);
         let (length, held) = (self.source.query(&count)?, self.target.query(&count)?);
         if held < length {
             return Err(Error::Incomplete { held, length });
         }
-        let asked = Instant::now();
+        Ok(self.write_ttl(key)?.map(|ttl| (ttl, expiring)))
+    }
+
+    /// Replaces the target's key by the source's elements. Returns the number of fields that had a TTL.
+    fn write_elements(&mut self, key: &Key) -> Result<u64, Error> {
+        self.target.execute(&[command("DEL", &key.name)])?;
+        match key.kind {
+            Kind::Stream => stream::copy(key, self.source, self.target, self.summary).map(|()| 0),
+            Kind::List => self.copy_list(key).map(|()| 0),
+            Kind::Hash => self.copy_scanned(key, "HSCAN"),
+            Kind::Set => self.copy_scanned(key, "SSCAN"),
+            _ => self.copy_scanned(key, "ZSCAN"),
+        }
+    }
+
+    /// Returns `None` if the key is gone.
+    fn write_ttl(&mut self, key: &Key) -> Result<Option<Ttl>, Error> {
+        let asked = self.source_time();
         let ttl = Ttl::new(self.source.query(&command("PTTL", &key.name))?, asked);
-        let Some(millis) = ttl.remaining_millis() else { return Ok(None) };
-        self.target.execute(millis.map(|ms| command("PEXPIRE", (&key.name, ms))).as_slice())?;
-        Ok(Some((ttl, expiring)))
+        let Some(expiry) = ttl.expiry(self.frozen) else { return Ok(None) };
+        self.target.execute(expiry.map(|it| it.command(&key.name)).as_slice())?;
+        Ok(Some(ttl))
     }
 
     /// Returns the number of fields that had a TTL.
@@ -351,45 +444,18 @@ fn read_whole(
 }
 
 /// The commands that write a value and its TTL; `None` if the key is gone.
-fn write_whole(key: &Key, items: &[Vec<u8>], ttl: Ttl) -> Result<Option<Vec<Cmd>>, Error> {
-    let Some(ttl) = ttl.remaining_millis().filter(|_| !items.is_empty()) else { return Ok(None) };
+fn write_whole(
+    key: &Key,
+    items: &[Vec<u8>],
+    expiry: Option<Option<Expiry>>,
+) -> Result<Option<Vec<Cmd>>, Error> {
+    let Some(expiry) = expiry.filter(|_| !items.is_empty()) else { return Ok(None) };
     if key.kind == Kind::String {
-        return Ok(Some(vec![command("SET", (&key.name, items, ttl.map(|ms| ("PX", ms))))]));
+        return Ok(Some(vec![command("SET", (&key.name, items, expiry.map(Expiry::option)))]));
     }
     let mut commands = vec![cmd("MULTI"), command("DEL", &key.name)];
     commands.extend(key.add(items)?);
-    commands.extend(ttl.map(|ms| command("PEXPIRE", (&key.name, ms))));
+    commands.extend(expiry.map(|it| it.command(&key.name)));
     commands.push(cmd("EXEC"));
     Ok(Some(commands))
-}
-
-/// A key's time to live. It is copied as a duration, so the servers' clocks need not agree.
-#[derive(Clone, Copy)]
-enum Ttl {
-    None,
-    Until(Instant),
-    Gone,
-}
-
-impl Ttl {
-    /// Reads a `PTTL` reply that was requested at `asked`.
-    fn new(reply: i64, asked: Instant) -> Self {
-        match u64::try_from(reply) {
-            Ok(ms) => asked.checked_add(Duration::from_millis(ms)).map_or(Self::None, Self::Until),
-            Err(_) if reply == NO_SUCH_KEY => Self::Gone,
-            Err(_) => Self::None,
-        }
-    }
-
-    /// The TTL to write now, if any. The outer `None` means that the key is gone.
-    fn remaining_millis(self) -> Option<Option<u128>> {
-        match self {
-            Self::None => Some(None),
-            Self::Until(at) => {
-                let ms = at.saturating_duration_since(Instant::now()).as_millis();
-                (ms > 0).then_some(Some(ms))
-            }
-            Self::Gone => None,
-        }
-    }
 }

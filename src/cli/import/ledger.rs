@@ -7,11 +7,10 @@ use std::io::{self, BufReader, BufWriter, Seek, Write};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use redis::Value;
 use serde::{Deserialize, Serialize};
 use tempfile::SpooledTempFile;
 
-use super::connection::{Connection, Error, command};
+use super::connection::{Ask, Connection, Error, command};
 use super::summary::{Outcome, Summary};
 
 /// Beyond this size, the ledger moves to an unnamed temporary file.
@@ -83,7 +82,7 @@ impl Ledger {
                 (first..self.length).take(BATCH_KEYS).map(|_| rmp_serde::from_read(&mut file));
             let batch: Vec<Entry> = batch.collect::<Result<_, _>>().map_err(unusable)?;
             for entries in batch.chunk_by(|one, other| one.database == other.database) {
-                target.execute(&[command("SELECT", entries[0].database)])?;
+                target.query::<()>(&command("SELECT", entries[0].database))?;
                 let checks: Vec<_> = entries.iter().map(|it| command("EXISTS", &it.name)).collect();
                 let mut replies = target.pipeline(&checks)?;
                 let now = self.started.elapsed() + EXPIRY_TOLERANCE;
@@ -104,8 +103,7 @@ impl Ledger {
 fn await_eviction(target: &mut Connection) -> Result<(), Error> {
     let info = target.info()?;
     let peers = info.field("connected_slaves").and_then(|count| count.parse().ok()).unwrap_or(0);
-    // A range of slots lists its first and last slot, and then its shard's replicas.
-    let ranges = target.query::<Vec<Vec<Value>>>(&command("CLUSTER", "SLOTS")).unwrap_or_default();
+    let ranges = target.slot_ranges();
     let copies = ranges.iter().map(|range| range.len().saturating_sub(3)).fold(peers, usize::min);
     target.pipeline(&[command("WAIT", (copies, REPLICATION_MILLIS_MAX))])?;
 

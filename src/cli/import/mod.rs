@@ -4,8 +4,10 @@
 //! shards. Values are read with the commands of their type, because `DUMP` payloads are RDB.
 //!
 //! `source` finds the servers, `copy` copies their databases, and `ledger` checks that the target kept the keys.
-//! Whatever is left out goes to the `summary`, which decides the exit code.
+//! Whatever is left out goes to the `summary`, which decides the exit code. `quorumor restore --as-new` is the same
+//! copy with a `backup` as its source.
 
+pub(super) mod backup;
 mod connection;
 mod copy;
 mod key;
@@ -13,17 +15,18 @@ mod ledger;
 mod source;
 mod stream;
 mod summary;
+mod transaction;
+mod ttl;
 
 use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueEnum};
-use redis::cmd;
 
 use self::connection::{Endpoint, Error, Side};
 use self::copy::{Copier, FieldTtls};
 use self::ledger::Ledger;
 use self::source::{SentinelOptions, Source};
-use self::summary::Summary;
+use self::summary::{Job, Summary};
 use super::Exit;
 use super::client::read_password;
 use super::defaults::RESP_PORT;
@@ -101,7 +104,7 @@ impl std::fmt::Debug for ImportArgs {
 
 /// The policy for keys that the target has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum Existing {
+pub(super) enum Existing {
     /// Keeps the cluster's key.
     Skip,
     /// Replaces it with the source's.
@@ -127,7 +130,7 @@ pub(super) fn run(args: &ImportArgs) -> Exit {
         Ok(prepared) => prepared,
         Err(exit) => return exit,
     };
-    let mut summary = Summary::new();
+    let mut summary = Summary::new(Job::Import);
     let outcome = Source::find(&source, &sentinel)
         .and_then(|source| import(source, &target, args, &mut summary));
     summary.finish(outcome.err(), args.json)
@@ -176,13 +179,13 @@ fn import(
     summary: &mut Summary,
 ) -> Result<(), Error> {
     let mut target = target.open()?;
-    let is_strong = match target.query::<String>(&cmd("QUORUMOR.MODE")) {
+    let is_strong = match target.is_strong() {
         Err(error) if error.is_unknown_command() => {
             let why =
                 "the target is not a Quorumor node: give the address of a node's --resp listener";
             return Err(Error::Usage(why.to_owned()));
         }
-        mode => mode? == "strong",
+        is_strong => is_strong?,
     };
     // Replacing a large key with itself would delete it.
     let members = target.members()?;
@@ -222,6 +225,8 @@ fn import(
                 existing: args.existing,
                 field_ttls,
                 is_strong,
+                frozen: None,
+                shards: &[],
                 ledger: &mut ledger,
                 summary,
             };

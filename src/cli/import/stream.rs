@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, HashMap};
 
 use redis::{FromRedisValue, Value};
 
-use super::connection::{Connection, Error, Side, command, parse};
+use super::connection::{Ask, Error, Side, command, parse};
 use super::key::{Key, PAGE_ELEMENTS_MAX, check_size};
 use super::summary::Summary;
 
@@ -23,8 +23,8 @@ type Pending = (String, Vec<u8>, u64, u64);
 /// Copies a stream to a key that the target does not have.
 pub(super) fn copy(
     key: &Key,
-    source: &mut Connection,
-    target: &mut Connection,
+    source: &mut dyn Ask,
+    target: &mut dyn Ask,
     summary: &mut Summary,
 ) -> Result<(), Error> {
     let name = &key.name;
@@ -99,8 +99,8 @@ pub(super) fn copy(
 fn copy_group(
     stream: &[u8],
     info: &Info,
-    source: &mut Connection,
-    target: &mut Connection,
+    source: &mut dyn Ask,
+    target: &mut dyn Ask,
 ) -> Result<u64, Error> {
     let group: Vec<u8> = field(info, "name")?;
     let delivered: String = field(info, "last-delivered-id")?;
@@ -126,7 +126,7 @@ fn copy_group(
         let claims: Vec<_> = pending.into_iter().map(claim).collect();
         let mut replies = target.pipeline(&claims)?;
         for _ in &claims {
-            dropped += u64::from(replies.take::<Vec<String>>()?.is_empty());
+            dropped += u64::from(replies.take::<Value>()? == Value::Array(Vec::new()));
         }
         Ok(())
     })?;
@@ -139,7 +139,7 @@ fn each_pending(
     group: &Info,
     start: &str,
     end: &str,
-    source: &mut Connection,
+    source: &mut dyn Ask,
     mut visit: impl FnMut(Vec<Pending>) -> Result<(), Error>,
 ) -> Result<(), Error> {
     let name: Vec<u8> = field(group, "name")?;

@@ -27,6 +27,15 @@ pub(super) enum Outcome {
     Vanished,
 }
 
+/// What is summarised.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Job {
+    Import,
+    Restore,
+    /// A restore that writes nothing.
+    DryRun,
+}
+
 /// The state of an import, and its JSON form.
 #[derive(Serialize)]
 pub(super) struct Summary {
@@ -39,6 +48,9 @@ pub(super) struct Summary {
     failed: u64,
     /// The failed keys that the target had and lost.
     evicted: u64,
+    /// In a dry run, the copied keys that the target has now.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    would_replace: Option<u64>,
     pending_dropped: u64,
     field_ttls_dropped: u64,
     seconds: f64,
@@ -47,6 +59,11 @@ pub(super) struct Summary {
     gaps: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<String>,
+    #[serde(skip)]
+    job: Job,
+    /// Whether a key that the target has lost counts as deleted by a client, and not as a failure.
+    #[serde(skip)]
+    allows_deletes: bool,
     #[serde(skip)]
     database: u32,
     #[serde(skip)]
@@ -64,7 +81,7 @@ struct Failure {
 }
 
 impl Summary {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(job: Job) -> Self {
         Self {
             complete: false,
             sources: Vec::new(),
@@ -73,12 +90,15 @@ impl Summary {
             vanished: 0,
             failed: 0,
             evicted: 0,
+            would_replace: (job == Job::DryRun).then_some(0),
             pending_dropped: 0,
             field_ttls_dropped: 0,
             seconds: 0.0,
             failures: Vec::new(),
             gaps: Vec::new(),
             error: None,
+            job,
+            allows_deletes: false,
             database: 0,
             started: Instant::now(),
             bar: ProgressBar::hidden(),
@@ -117,6 +137,15 @@ impl Summary {
         }
     }
 
+    pub(super) fn record_replacement(&mut self, exists: bool) {
+        self.would_replace = self.would_replace.map(|count| count + u64::from(exists));
+    }
+
+    /// Declares that clients are at work on a target that does not evict.
+    pub(super) fn allow_deletes(&mut self) {
+        self.allows_deletes = true;
+    }
+
     /// Records the second look at a key. If that failed, the key no longer counts as copied or skipped.
     pub(super) fn record_verified(
         &mut self,
@@ -128,8 +157,13 @@ impl Summary {
         self.bar.inc(1);
         if let Err(error) = found {
             *self.count_of(earlier) -= 1;
-            self.evicted += u64::from(matches!(error, Error::Evicted));
-            self.fail_key(database, name, &error);
+            let is_missing = matches!(error, Error::Evicted);
+            if is_missing && self.allows_deletes {
+                self.vanished += 1;
+            } else {
+                self.evicted += u64::from(is_missing);
+                self.fail_key(database, name, &error);
+            }
         }
     }
 
@@ -167,7 +201,8 @@ impl Summary {
         };
         match error {
             Some(error) if has_begun => {
-                error.exit().because(format!("{error}; run the import again to continue"))
+                let job = if self.job == Job::Import { "import" } else { "restore" };
+                error.exit().because(format!("{error}; run the {job} again to continue"))
             }
             Some(error) => error.exit().because(error),
             None if self.failed > 0 => {
@@ -206,13 +241,23 @@ impl Summary {
     }
 
     fn text(&self) -> String {
-        let mut text = format!("copied {} in {:.1} s\n", counted(self.copied, "key"), self.seconds);
+        let (keys, seconds) = (counted(self.copied, "key"), self.seconds);
+        let mut text = match self.job {
+            Job::Import => format!("copied {keys} in {seconds:.1} s\n"),
+            Job::Restore => format!("restored {keys} in {seconds:.1} s\n"),
+            Job::DryRun => format!("would restore {keys}; nothing was changed\n"),
+        };
+        let vanished = match self.job {
+            Job::Import => "expired or deleted during the import",
+            _ => "expired, or deleted by clients during the restore",
+        };
         if self.sources.len() > 1 {
             text += &format!("from the masters {}\n", printable(&self.sources.join(", ")));
         }
         for (count, label) in [
+            (self.would_replace.unwrap_or(0), "of those, replacing a key of the cluster"),
             (self.skipped, "skipped, already in the cluster (see --existing)"),
-            (self.vanished, "expired or deleted during the import"),
+            (self.vanished, vanished),
             (self.failed, "failed"),
             (self.evicted, "of those, evicted by the cluster"),
             (self.field_ttls_dropped, "hash fields copied without their TTL"),

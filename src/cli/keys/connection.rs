@@ -22,9 +22,9 @@ use crate::cli::settings::parse;
 use crate::text;
 
 #[derive(Debug, Args)]
-pub(super) struct Target {
+pub(in crate::cli) struct Target {
     #[command(flatten)]
-    endpoint: Endpoint,
+    pub(in crate::cli) endpoint: Endpoint,
 
     /// The node's Redis address, instead of --http.
     #[arg(id = "redis", long = "resp", value_name = "ADDR")]
@@ -54,9 +54,9 @@ struct Listener {
 }
 
 /// An authenticated connection.
-pub(super) struct Connection {
-    transport: Transport,
-    address: String,
+pub(in crate::cli) struct Connection {
+    pub(in crate::cli) transport: Transport,
+    pub(in crate::cli) address: String,
     /// What to tell the user if the connection fails now.
     pub(super) advice: &'static str,
 }
@@ -72,7 +72,7 @@ impl Member {
 }
 
 impl Target {
-    pub(super) fn connect(&self) -> Result<Connection, Exit> {
+    pub(in crate::cli) fn connect(&self) -> Result<Connection, Exit> {
         let password = self.endpoint.credentials.password().map_err(|it| it.exit().because(it))?;
         let Listener { host, port, has_tls, node } = match self.resp.clone() {
             Some((host, port)) => Listener { host, port, has_tls: false, node: None },

@@ -17,7 +17,7 @@ use clap::{Args, Subcommand};
 use redis::{Cmd, Value};
 use serde_json::json;
 
-use self::connection::Target;
+pub(super) use self::connection::Target;
 use super::Exit;
 use super::resp::command;
 use super::settings::parse;

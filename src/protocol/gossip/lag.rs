@@ -18,6 +18,9 @@ use crate::protocol::state::Replicated;
 /// How many missing dots are far behind. Fewer arrive within a round trip, unless they are large.
 const FAR_DOTS: u64 = 1_000;
 
+/// A small copy is incomplete if it lacks more than one dot for every so many that it holds.
+const HELD_PER_MISSING: u64 = 10;
+
 /// How long after its first link a node counts as returning: long enough to meet the other members.
 const RETURN_WINDOW: Duration = Duration::from_secs(5);
 
@@ -32,6 +35,8 @@ pub(crate) struct Lag {
     returning_until: Option<Time>,
     /// The peers that were ahead when this node returned.
     catch_ups: BTreeMap<NodeId, CatchUp>,
+    /// The targets of catch-ups that are not reached yet. They outlast a stall and a lost link.
+    unreached: BTreeMap<NodeId, VersionVector>,
 }
 
 #[derive(Debug)]
@@ -46,7 +51,9 @@ impl Lag {
     pub(crate) fn observe(&mut self, peer: NodeId, theirs: &VersionVector, ours: &VersionVector) {
         self.targets.entry(peer).or_insert_with(|| {
             let target = theirs.without(ours);
+            self.unreached.remove(&peer);
             if self.returning_until.is_some() && target.dots() > ours.without(theirs).dots() {
+                self.unreached.insert(peer, target.clone());
                 let is_far = target.dots() >= FAR_DOTS;
                 self.catch_ups.insert(peer, CatchUp { is_far, active_at: None });
             }
@@ -68,6 +75,7 @@ impl Lag {
         is_receiving: impl Fn() -> bool,
     ) {
         self.returning_until.take_if(|until| *until <= now);
+        self.unreached.retain(|_, target| !ours.covers(target));
         self.catch_ups.retain(|peer, catch_up| {
             if is_receiving() {
                 *catch_up = CatchUp { is_far: true, active_at: Some(now) };
@@ -82,6 +90,13 @@ impl Lag {
         self.catch_ups.values().any(|catch_up| catch_up.is_far)
     }
 
+    /// The peers, linked or not, that had much at this node's return that it still lacks.
+    fn far_ahead(&self, ours: &VersionVector) -> impl Iterator<Item = NodeId> {
+        let much = FAR_DOTS.min(ours.dots() / HELD_PER_MISSING + 1);
+        let ahead = self.unreached.iter().filter(move |(_, it)| it.without(ours).dots() >= much);
+        ahead.map(|(peer, _)| *peer)
+    }
+
     /// Drops the target of a peer that can no longer supply it.
     pub(crate) fn forget(&mut self, peer: NodeId) {
         self.targets.remove(&peer);
@@ -90,6 +105,11 @@ impl Lag {
 }
 
 impl Gossip {
+    /// The peers with which this node began to catch up, and is not nearly done.
+    pub(crate) fn far_ahead(&self, state: &Replicated) -> impl Iterator<Item = NodeId> {
+        self.lag.far_ahead(state.vector())
+    }
+
     /// Counts the dots still missing from the peer that was furthest ahead.
     pub(crate) fn missing_dots(&self, state: &Replicated) -> u64 {
         let missing = self.lag.targets.values().map(|target| target.without(state.vector()).dots());
@@ -137,6 +157,10 @@ mod tests {
         lost.forget(PEER);
         silent.advance(Time::START + STALL_MAX, &dots(1, 1), || false);
         assert!(!lost.is_far_behind() && !silent.is_far_behind());
+        for lag in [lost, silent] {
+            let ahead = [1, 4_000, 4_990].map(|held| lag.far_ahead(&dots(1, held)).count());
+            assert_eq!(ahead, [1, 1, 0], "the copy is incomplete until nearly all has come");
+        }
     }
 
     #[test]

@@ -62,6 +62,19 @@ pub(crate) enum Freshness {
     Stranded,
 }
 
+/// Why a replica knows that its copy lacks much of the data. Each text follows "because".
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub(crate) enum Gap {
+    #[error("it is still syncing from its peers")]
+    Syncing,
+    #[error("it has not finished syncing from a peer")]
+    Unsynced,
+    #[error("its data directory was damaged, and no member has repaired it yet")]
+    Damaged,
+    #[error("it is empty, and has not synced with any of its peers")]
+    Unmet,
+}
+
 /// What a request needs of the data.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Need {

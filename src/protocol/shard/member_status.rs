@@ -5,6 +5,7 @@ use crate::protocol::lifecycle::startup::{Launch, Startup, StartupView, Unready}
 use crate::protocol::model::id::{NodeId, Origin, ShardId};
 use crate::protocol::model::integrity::Duty;
 use crate::protocol::model::level::LEVEL_0_3;
+use crate::protocol::model::replica_state::Gap;
 use crate::protocol::model::time::Time;
 use crate::protocol::state::why::Writer;
 use crate::protocol::strong::{mode, voters};
@@ -113,6 +114,19 @@ impl Shard {
     pub(crate) fn unready(&self, now: Time) -> Option<Unready> {
         let startup = self.startup.as_ref().filter(|startup| !startup.is_ready())?;
         startup.unready(now, &self.startup_view())
+    }
+
+    /// Why this copy is known to be partial. What only a retired member had is not missing.
+    pub(crate) fn gap(&self) -> Option<Gap> {
+        let is_awaited =
+            |peer| !self.view().has_joined() || self.roster.actives().any(|(node, _)| node == peer);
+        if self.replica_state().is_behind() || !self.state.may(Duty::Export) {
+            Some(Gap::Syncing)
+        } else if self.state.integrity().is_damaged() && self.roster.actives().count() > 1 {
+            Some(Gap::Damaged)
+        } else {
+            self.gossip.far_ahead(&self.state).any(is_awaited).then_some(Gap::Unsynced)
+        }
     }
 
     /// Whether start-up has work to do.

@@ -9,6 +9,7 @@
 
 mod collect;
 pub(super) mod distribute;
+mod fitness;
 pub(crate) mod transfer;
 pub(super) mod write;
 
@@ -26,7 +27,6 @@ use super::Admin;
 use crate::net::{IdentityError, NodeIdentity};
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::id::{NodeId, ShardId};
-use crate::protocol::model::integrity::Duty;
 use crate::protocol::record::{Append, RECORD_VERSION, RecordError};
 use crate::protocol::restore::{BackedUp, Extent, RestoreRefused, Restored, cells};
 use crate::protocol::store::Cursor;
@@ -76,6 +76,9 @@ struct Description<'a> {
     /// The shards that are included, if the cluster is partitioned.
     #[serde(skip_serializing_if = "Option::is_none")]
     shards: Option<Vec<ShardId>>,
+    /// Why the backup may lack data.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    warning: Option<String>,
 }
 
 /// The part of a [`Description`] that version 0.1.0 did not write.
@@ -85,6 +88,15 @@ struct Provenance {
     source: BackupSource,
     #[serde(default)]
     layout: Option<Layout>,
+    #[cfg(feature = "cli")]
+    #[serde(default)]
+    warning: Option<String>,
+}
+
+/// The warning in a backup's description, if the node that made it may have lacked data.
+#[cfg(feature = "cli")]
+pub(crate) fn warning(description: &[u8]) -> Option<String> {
+    serde_json::from_slice::<Provenance>(description).ok()?.warning
 }
 
 /// A backup that is being taken, piece by piece; see the module's documentation.
@@ -236,12 +248,30 @@ impl Checked {
 /// Why a backup cannot be taken now.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupRefused {
-    /// The node is resyncing.
-    #[error("this node is resyncing from its peers: back up another node, or try again later")]
+    /// The node knows that its copy is partial, for example during a sync.
+    #[error("this node has only part of the data: back up another node, or try again later")]
     Filling,
     /// The system gives no random numbers.
     #[error(transparent)]
     Random(#[from] IdentityError),
+}
+
+/// A [`BackupRefused`] with its details.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum NotBegun {
+    #[error(transparent)]
+    Partial(#[from] fitness::Partial),
+    #[error(transparent)]
+    Random(IdentityError),
+}
+
+impl From<NotBegun> for BackupRefused {
+    fn from(error: NotBegun) -> Self {
+        match error {
+            NotBegun::Partial(_) => Self::Filling,
+            NotBegun::Random(error) => Self::Random(error),
+        }
+    }
 }
 
 /// The serving replicas of a shard that can be reached, the local one first.
@@ -261,19 +291,11 @@ fn reachable(admin: &Admin, nodes: impl Iterator<Item = NodeId>) -> Vec<NodeId> 
 
 impl Backup {
     /// Begins a backup of all shards; with `is_local`, of this node's replicas only.
-    pub(crate) fn begin(
-        admin: &Arc<Admin>,
-        is_local: bool,
-        node: Owner,
-    ) -> Result<Self, BackupRefused> {
+    pub(crate) fn begin(admin: &Arc<Admin>, is_local: bool, node: Owner) -> Result<Self, NotBegun> {
         let (layout, config) = (admin.host.layout, &admin.host.config);
         let collector = layout.map(|_| Collector::new(Arc::clone(admin), is_local));
-        let is_own = is_local || collector.is_none();
-        if is_own
-            && admin.replicas.data().iter().any(|it| !it.enter().shard().state().may(Duty::Export))
-        {
-            return Err(BackupRefused::Filling);
-        }
+        let warning = fitness::judge(admin, collector.is_none(), is_local)?;
+        warning.iter().for_each(|warning| log::warn!("{warning}"));
         let source = match collector {
             Some(_) => BackupSource::default(),
             None => admin.replicas.home.enter().shard().backup_source(),
@@ -287,10 +309,10 @@ impl Backup {
             taken_unix: SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |it| it.as_secs()),
         };
         let shards = collector.as_ref().map(Collector::shards);
-        let about = Description { about: &about, source, layout, shards };
+        let about = Description { about: &about, source, layout, shards, warning };
         let about = serde_json::to_vec(&about).expect("strings and numbers have a JSON");
         let mut id = [0; 16];
-        getrandom::fill(&mut id).map_err(|error| BackupRefused::Random(error.into()))?;
+        getrandom::fill(&mut id).map_err(|error| NotBegun::Random(error.into()))?;
         let (writer, beginning) = BackupWriter::begin(id, &about);
         let next = Next::Beginning(beginning);
         Ok(Self {
@@ -455,6 +477,16 @@ pub fn check(source: impl Read, progress: impl FnMut(u64)) -> Result<Made, MakeE
     read(source, progress, |_, _, _| Ok(())).map(|(made, _)| made)
 }
 
+/// Passes the cells of each piece of a backup to `take`; no key spans two pieces. Returns the backup's [`warning`].
+#[cfg(feature = "cli")]
+pub(crate) fn each_piece<E: From<MakeError>>(
+    source: impl Read,
+    progress: impl FnMut(u64),
+    mut take: impl FnMut(&[BackedUp]) -> Result<(), E>,
+) -> Result<Option<String>, E> {
+    read(source, progress, |_, _, cells| take(cells)).map(|(_, provenance)| provenance.warning)
+}
+
 /// Makes a new data directory of a backup, with an identity of its own. Blocks.
 ///
 /// It is made under a temporary name beside it, and is there as a whole or not at all.
@@ -516,7 +548,7 @@ fn fill_directory(
     let (made, provenance) = read(source, progress, |provenance, records, cells| {
         provenance.check_unpartitioned()?;
         extent.add(records, cells);
-        Ok(writer.write(records)?)
+        writer.write(records).map_err(MakeError::from)
     })?;
     provenance.check_unpartitioned()?;
     let mut append = Append::default();
@@ -528,11 +560,11 @@ fn fill_directory(
     Ok(made)
 }
 
-fn read(
+fn read<E: From<MakeError>>(
     mut source: impl Read,
     mut progress: impl FnMut(u64),
-    mut take: impl FnMut(&Provenance, &[u8], &[BackedUp]) -> Result<(), MakeError>,
-) -> Result<(Made, Provenance), MakeError> {
+    mut take: impl FnMut(&Provenance, &[u8], &[BackedUp]) -> Result<(), E>,
+) -> Result<(Made, Provenance), E> {
     let mut reader = Checked::default();
     let mut portion = vec![0; PORTION_BYTES];
     let (mut live, mut deleted, mut bytes) = (0, 0, 0);
@@ -541,11 +573,11 @@ fn read(
             Ok(0) => break,
             Ok(count) => count,
             Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-            Err(error) => return Err(MakeError::Read(error)),
+            Err(error) => return Err(MakeError::Read(error).into()),
         };
         bytes += count as u64;
         reader.push(portion.get(..count).unwrap_or_default());
-        while let Some((records, cells)) = reader.next_part()? {
+        while let Some((records, cells)) = reader.next_part().map_err(MakeError::from)? {
             for cell in cells.iter().filter(|it| !it.0.cell.key.is_reserved()) {
                 *(if cell.is_deletion() { &mut deleted } else { &mut live }) += 1;
             }
@@ -554,6 +586,6 @@ fn read(
         progress(bytes);
     }
     let provenance = std::mem::take(&mut reader.provenance);
-    let about = reader.finish()?;
+    let about = reader.finish().map_err(MakeError::from)?;
     Ok((Made { about, live, deleted, bytes }, provenance))
 }

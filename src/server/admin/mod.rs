@@ -4,7 +4,7 @@
 //! names them, and `unpartitioned` and `partitioned` implement them.
 
 pub(crate) mod absence;
-pub(super) mod backup;
+pub(crate) mod backup;
 pub(crate) mod cluster_file;
 pub(super) mod drain;
 pub(crate) mod holding;

@@ -11,7 +11,7 @@ use crate::protocol::id::NodeId;
 use crate::protocol::message::Published;
 use crate::protocol::operation::Mode;
 use crate::protocol::time::Time;
-use crate::server::admin::backup::{Backup, BackupRefused, Restore};
+use crate::server::admin::backup::{Backup, BackupRefused, NotBegun, Restore};
 use crate::server::admin::levels::WireStatus;
 use crate::server::admin::members::{LeaveError, MemberError, MemberStatus};
 use crate::server::admin::mode::{self, AbsentMember, SwitchOptions, SwitchReport};
@@ -268,14 +268,14 @@ impl Node {
     /// Begins a backup of all that this node holds; in a partitioned cluster, of all shards.
     ///
     /// # Errors
-    /// When this node is resyncing, or the system gives no random numbers.
+    /// When this node knows that its copy is partial, or the system gives no random numbers.
     pub fn backup(&self) -> Result<Backup, BackupRefused> {
-        Backup::begin(self.admin(), false, Arc::clone(&self.0) as _)
+        Ok(self.begin_backup(false)?)
     }
 
-    /// Like [`Node::backup`], but in a partitioned cluster only of this node's replicas.
-    pub(crate) fn local_backup(&self) -> Result<Backup, BackupRefused> {
-        Backup::begin(self.admin(), true, Arc::clone(&self.0) as _)
+    /// Like [`Node::backup`]; with `is_local`, of this node's replicas, even if they are damaged or stale.
+    pub(crate) fn begin_backup(&self, is_local: bool) -> Result<Backup, NotBegun> {
+        Backup::begin(self.admin(), is_local, Arc::clone(&self.0) as _)
     }
 
     /// Begins to restore a backup into this node, by the rules of [`crate::protocol::restore`].

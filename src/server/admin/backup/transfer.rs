@@ -85,7 +85,8 @@ async fn describe(replica: &Replica, reads_first: bool) -> Described {
     }
     let entered = replica.enter();
     let (store, held) = (StoreId::of(entered.shard()), entered.shard().vector().to_send());
-    Described { store, is_serving: entered.is_serving(), held }
+    let is_serving = entered.is_serving() && entered.shard().gap().is_none();
+    Described { store, is_serving, held }
 }
 
 async fn restore(replica: &Replica, records: &[u8]) -> Progress {

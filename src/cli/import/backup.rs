@@ -1,0 +1,214 @@
+//! `quorumor restore --as-new`: an import whose source is a backup.
+//!
+//! Each piece of the file is merged into a store of its own, which answers the copier's read commands as a node
+//! would. So memory holds one piece, and only the store knows how cells make up a value.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::io::Seek;
+use std::path::Path;
+use std::time::Instant;
+
+use redis::{Arg, Cmd, Value, cmd};
+
+use super::Existing;
+use super::connection::{Ask, Connection, Error, Replies, Side, command, parse};
+use super::copy::{Copier, FieldTtls};
+use super::ledger::Ledger;
+use super::summary::{Job, Summary};
+use super::ttl::Frozen;
+use crate::cli::Exit;
+use crate::cli::backup::{bytes_bar, warn};
+use crate::cli::keys::Target;
+use crate::protocol::command::context::Context;
+use crate::protocol::command::parse::{Call, Kept};
+use crate::protocol::command::task::Task;
+use crate::protocol::model::database::Database;
+use crate::protocol::model::role::Role;
+use crate::protocol::model::time::WallTime;
+use crate::protocol::operation::{Answer, Moment};
+use crate::protocol::restore::BackedUp;
+use crate::protocol::store::Store;
+use crate::server::MakeError;
+use crate::server::admin::backup::each_piece;
+
+/// The most keys in one pipeline. A client's write between the check for a key and its restore is overwritten, and
+/// this keeps that time short.
+const BATCH_KEYS: usize = 250;
+
+/// What to restore, and how.
+pub(in crate::cli) struct Plan<'a> {
+    pub(in crate::cli) path: &'a Path,
+    pub(in crate::cli) prefix: &'a [u8],
+    pub(in crate::cli) existing: Existing,
+    pub(in crate::cli) is_dry_run: bool,
+    pub(in crate::cli) json: bool,
+}
+
+/// Verifies the whole file, and then writes its keys. Blocks.
+pub(in crate::cli) fn run(mut file: File, target: &Target, plan: &Plan<'_>) -> Exit {
+    let shown = plan.path.display();
+    let keys = match count(&mut file, plan.prefix) {
+        Ok(0) if !plan.prefix.is_empty() => {
+            let prefix = plan.prefix.escape_ascii();
+            return Exit::NotFound.because(format!(
+                "no key in {shown} begins with \"{prefix}\"; --prefix takes no pattern"
+            ));
+        }
+        Ok(keys) => keys,
+        Err(error) => {
+            return Exit::Failed.because(format!("{shown}: {error}; nothing was restored"));
+        }
+    };
+    let target = match target.connect() {
+        Ok(open) => Connection::new(Side::Target, open.address, open.transport),
+        Err(exit) => return exit,
+    };
+    let mut summary = Summary::new(if plan.is_dry_run { Job::DryRun } else { Job::Restore });
+    summary.begin(vec![shown.to_string()], keys);
+    let outcome = restore(file, target, plan, &mut summary);
+    summary.finish(outcome.err(), plan.json)
+}
+
+/// Counts the keys to restore, and rewinds the file.
+fn count(file: &mut File, prefix: &[u8]) -> Result<u64, MakeError> {
+    let (bar, mut keys) = (bytes_bar(file.metadata().ok().map(|it| it.len())), 0);
+    bar.set_prefix("checking ");
+    let count = |cells: &[BackedUp]| {
+        keys += names(cells, prefix).values().map(|names| names.len() as u64).sum::<u64>();
+        Ok::<_, MakeError>(())
+    };
+    let warning = each_piece(&mut *file, |bytes| bar.set_position(bytes), count);
+    bar.finish_and_clear();
+    warn(warning?);
+    file.rewind().map_err(MakeError::Read)?;
+    Ok(keys)
+}
+
+fn restore(
+    file: File,
+    mut target: Connection,
+    plan: &Plan<'_>,
+    summary: &mut Summary,
+) -> Result<(), Error> {
+    let is_strong = target.is_strong()?;
+    if target.info()?.field("maxmemory_policy") == Some("noeviction") {
+        summary.allow_deletes();
+    }
+    let first_slot = |range: Vec<Value>| parse(range.into_iter().next()?).ok();
+    let shards: Vec<u16> = target.slot_ranges().into_iter().filter_map(first_slot).collect();
+    let (seconds, micros): (u64, u64) = target.query(&cmd("TIME"))?;
+    let wall = WallTime(seconds.saturating_mul(1000).saturating_add(micros / 1000));
+    let frozen = Frozen { instant: Instant::now(), wall };
+    let (mut ledger, mut visited) = (Ledger::new(), BTreeSet::new());
+    let copy = |cells: &[BackedUp]| {
+        let names = names(cells, plan.prefix);
+        if names.is_empty() {
+            return Ok(());
+        }
+        let mut piece = Piece::new(cells, wall);
+        for (database, names) in names {
+            let number = database.index() as u32;
+            piece.database = database;
+            target.query::<()>(&command("SELECT", number))?;
+            summary.begin_database(number);
+            let mut copier = Copier {
+                source: &mut piece,
+                target: &mut target,
+                database: number,
+                existing: plan.existing,
+                field_ttls: FieldTtls::Absent,
+                is_strong,
+                frozen: Some(frozen),
+                shards: &shards,
+                ledger: &mut ledger,
+                summary,
+            };
+            if !plan.is_dry_run && visited.insert(database) {
+                copier.discard_unfinished()?;
+            }
+            for names in names.chunks(BATCH_KEYS).map(<[_]>::to_vec) {
+                if plan.is_dry_run { copier.rehearse(names) } else { copier.copy_named(names) }?;
+            }
+        }
+        Ok::<_, Error>(())
+    };
+    each_piece(file, |_| {}, copy)?;
+    if plan.is_dry_run { Ok(()) } else { ledger.verify(&mut target, summary) }
+}
+
+/// The clients' keys that have a value and begin with `prefix`. The input is sorted by key.
+fn names(cells: &[BackedUp], prefix: &[u8]) -> BTreeMap<Database, Vec<Vec<u8>>> {
+    let mut names = BTreeMap::<_, Vec<Vec<u8>>>::new();
+    for cell in cells.iter().filter(|it| !it.is_deletion()).map(|it| &it.0.cell) {
+        let (database, name) = Database::split(&cell.key);
+        let is_value = !cell.key.is_reserved() && Role::of(&cell.field) != Role::Deadline;
+        if is_value && name.starts_with(prefix) {
+            let names = names.entry(database).or_default();
+            if names.last().is_none_or(|last| last != name) {
+                names.push(name.to_vec());
+            }
+        }
+    }
+    names
+}
+
+impl From<MakeError> for Error {
+    fn from(error: MakeError) -> Self {
+        Self::Backup(error.to_string())
+    }
+}
+
+/// The keys of one piece of a backup, as they show at `now`.
+struct Piece {
+    store: Store,
+    database: Database,
+    now: WallTime,
+}
+
+impl Piece {
+    fn new(cells: &[BackedUp], now: WallTime) -> Self {
+        let mut store = Store::new(fastrand::u64(..));
+        for BackedUp(kept) in cells.iter().filter(|it| !it.0.cell.key.is_reserved()) {
+            store.merge(kept.stamp, kept.seq, kept.cell.clone());
+        }
+        Self { store, database: Database::DEFAULT, now }
+    }
+
+    /// `None` for a command that is not about keys.
+    fn answer(&self, command: &Cmd) -> Option<Answer> {
+        let arguments = command.args_iter().filter_map(|argument| match argument {
+            Arg::Simple(bytes) => Some(bytes),
+            _ => None,
+        });
+        let kept: Kept = arguments.collect();
+        let step = Call::new(kept.arguments()).ok()?.step(self.now, None)?.ok()?;
+        let task = Task::new(Context { database: self.database, ..Context::default() }, step);
+        Some(task.look(&self.store, Moment { wall: self.now, dice: 0 }).answer)
+    }
+}
+
+impl Ask for Piece {
+    fn pipeline(&mut self, commands: &[Cmd]) -> Result<Replies, Error> {
+        let reply = |command| self.answer(command).map_or(Ok(Value::Nil), resp2);
+        Ok(Replies::new(Side::Source, commands.iter().map(reply).collect::<Result<_, _>>()?))
+    }
+}
+
+/// An answer as a RESP2 client gets it.
+fn resp2(answer: Answer) -> Result<Value, Error> {
+    Ok(match answer {
+        Answer::Ok => Value::Okay,
+        Answer::Nil | Answer::NilArray => Value::Nil,
+        Answer::Integer(number) => Value::Int(number),
+        // This form parses back to the same number.
+        Answer::Double(number) => Value::BulkString(format!("{number:?}").into_bytes()),
+        Answer::Status(text) => Value::SimpleString(text),
+        Answer::Bulk(bytes) => Value::BulkString(bytes),
+        Answer::Array(all) | Answer::Map(all) | Answer::Pairs(all) | Answer::Set(all) => {
+            Value::Array(all.into_iter().map(resp2).collect::<Result<_, _>>()?)
+        }
+        Answer::Refused(why) => return Err(Error::Backup(why.to_string())),
+        Answer::Misread(why) => return Err(Error::Backup(why.escape_ascii().to_string())),
+    })
+}

@@ -1,0 +1,97 @@
+//! Transactions that write whole keys.
+//!
+//! A [`Transaction`] collects the commands for one key. In strong mode each `EXEC` waits for the log, so [`combine`]
+//! lets small keys share one.
+
+use std::collections::BTreeMap;
+
+use redis::{Cmd, Value, cmd};
+
+use super::connection::{Ask, Error, Replies, Side};
+use super::ttl::Ttl;
+use crate::protocol::model::slot::slot_of;
+use crate::protocol::operation::BATCH_MAX;
+
+/// Strong mode takes transactions of up to 16 MiB.
+const BYTES_MAX: usize = 15 << 20;
+
+/// An upper bound of what an argument takes at the target beyond its own bytes and its key's name.
+const ARGUMENT_BYTES_EXTRA: usize = 32;
+
+/// The size of a transaction of several keys. It has under 1,000 values, which eventual mode replicates atomically.
+const COMBINED_BYTES_MAX: usize = 32 << 10;
+
+/// The commands that write one key atomically: one command, or those from `MULTI` to `EXEC`.
+pub(super) struct Write<'a> {
+    pub(super) name: &'a [u8],
+    pub(super) commands: Vec<Cmd>,
+    pub(super) ttl: Ttl,
+    /// How many of its hash fields lose a TTL.
+    pub(super) expiring: u64,
+}
+
+/// Groups transactions and their sizes so that each group fits into one. `shards` has the first slot of each shard.
+pub(super) fn combine<'a>(writes: Vec<(Write<'a>, usize)>, shards: &[u16]) -> Vec<Vec<Write<'a>>> {
+    let (mut groups, mut open) = (Vec::new(), BTreeMap::<_, (Vec<_>, usize)>::new());
+    for (write, bytes) in writes {
+        let slot = slot_of(write.name);
+        let shard = shards.iter().filter(|first| **first <= slot).max();
+        let (group, size) = open.entry(shard).or_default();
+        if *size + bytes > COMBINED_BYTES_MAX && !group.is_empty() {
+            groups.push(std::mem::take(group));
+            *size = 0;
+        }
+        group.push(write);
+        *size += bytes;
+    }
+    groups.extend(open.into_values().map(|(group, _)| group));
+    groups
+}
+
+/// One transaction with the commands of several.
+pub(super) fn joined(group: &[Write<'_>]) -> Vec<Cmd> {
+    let queued = group.iter().flat_map(|it| it.commands.get(1..it.commands.len() - 1)).flatten();
+    [cmd("MULTI")].into_iter().chain(queued.cloned()).chain([cmd("EXEC")]).collect()
+}
+
+/// Stands in for the target, and queues commands as a server does after `MULTI`.
+pub(super) struct Transaction {
+    commands: Vec<Cmd>,
+    name_bytes: usize,
+    bytes: usize,
+}
+
+impl Transaction {
+    /// For the key with this name.
+    pub(super) fn new(name: &[u8]) -> Self {
+        Self { commands: vec![cmd("MULTI")], name_bytes: name.len(), bytes: 0 }
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Whether the target would refuse it. It then keeps no further commands.
+    pub(super) fn is_too_large(&self) -> bool {
+        self.bytes > BYTES_MAX || self.commands.len() >= BATCH_MAX
+    }
+
+    /// The commands from `MULTI` to `EXEC`.
+    pub(super) fn finish(mut self) -> Vec<Cmd> {
+        self.commands.push(cmd("EXEC"));
+        self.commands
+    }
+}
+
+impl Ask for Transaction {
+    fn pipeline(&mut self, commands: &[Cmd]) -> Result<Replies, Error> {
+        for command in commands {
+            let extra = command.args_iter().len() * (self.name_bytes + ARGUMENT_BYTES_EXTRA);
+            self.bytes += command.get_packed_command().len() + extra;
+            if !self.is_too_large() {
+                self.commands.push(command.clone());
+            }
+        }
+        Ok(Replies::new(Side::Target, vec![Value::Okay; commands.len()]))
+    }
+}

@@ -1,0 +1,77 @@
+//! Reads a key's TTL at the source and writes it at the target.
+//!
+//! A server's TTL is copied as a duration, so the servers' clocks need not agree. A backup's keeps its exact time.
+
+use std::time::{Duration, Instant};
+
+use redis::Cmd;
+
+use super::connection::command;
+use crate::protocol::model::time::WallTime;
+
+/// The reply of `PTTL` for a missing key, and of `HPTTL` for a missing field.
+pub(super) const NO_SUCH_KEY: i64 = -2;
+
+/// The moment at which a backup is read, by our clock and by the target's.
+#[derive(Clone, Copy)]
+pub(super) struct Frozen {
+    pub(super) instant: Instant,
+    pub(super) wall: WallTime,
+}
+
+/// A key's time to live.
+#[derive(Clone, Copy)]
+pub(super) enum Ttl {
+    None,
+    Until(Instant),
+    Gone,
+}
+
+/// A TTL to write, in milliseconds.
+#[derive(Clone, Copy)]
+pub(super) enum Expiry {
+    After(u128),
+    At(u128),
+}
+
+impl Ttl {
+    /// Reads a `PTTL` reply that was requested at `asked`.
+    pub(super) fn new(reply: i64, asked: Instant) -> Self {
+        match u64::try_from(reply) {
+            Ok(ms) => asked.checked_add(Duration::from_millis(ms)).map_or(Self::None, Self::Until),
+            Err(_) if reply == NO_SUCH_KEY => Self::Gone,
+            Err(_) => Self::None,
+        }
+    }
+
+    /// The TTL to write now, if any. The outer `None` means that the key is gone.
+    pub(super) fn expiry(self, frozen: Option<Frozen>) -> Option<Option<Expiry>> {
+        match self {
+            Self::None => Some(None),
+            Self::Until(at) => {
+                let since = |instant| at.saturating_duration_since(instant).as_millis();
+                let left = since(Instant::now());
+                let exact = |it: Frozen| Expiry::At(u128::from(it.wall.0) + since(it.instant));
+                (left > 0).then(|| Some(frozen.map_or(Expiry::After(left), exact)))
+            }
+            Self::Gone => None,
+        }
+    }
+}
+
+impl Expiry {
+    /// As an option of `SET`.
+    pub(super) fn option(self) -> (&'static str, u128) {
+        match self {
+            Self::After(ms) => ("PX", ms),
+            Self::At(ms) => ("PXAT", ms),
+        }
+    }
+
+    pub(super) fn command(self, key: &[u8]) -> Cmd {
+        match self {
+            Self::After(ms) => command("PEXPIRE", (key, ms)),
+            Self::At(ms) => command("PEXPIREAT", (key, ms)),
+        }
+    }
+}

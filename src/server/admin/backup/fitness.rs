@@ -1,0 +1,70 @@
+//! Whether a node's data is fit for a backup.
+//!
+//! A node that knows that its copy is partial refuses, so that a good backup is not replaced by a bad one. A node
+//! that may only be stale warns, because operators rescue data from broken clusters. The remote replicas of a
+//! partitioned cluster apply the same rule in `transfer`.
+
+use crate::protocol::model::replica_state::Gap;
+use crate::protocol::verdict::Service;
+use crate::server::admin::{Admin, verdict};
+
+/// A refusal to back up a partial copy.
+#[derive(Debug, thiserror::Error)]
+#[error("this node has only part of the data, because {0}: back up another node, or {cure}", cure = cure(*.0))]
+pub(crate) struct Partial(Gap);
+
+fn cure(gap: Gap) -> &'static str {
+    match gap {
+        Gap::Syncing => "try again later",
+        _ => "try again after it has synced; `quorumor backup --local` saves what it has",
+    }
+}
+
+/// Returns the warning that a backup needs, if any. With `is_local`, only a sync in progress is refused.
+/// `is_whole` says that the home replica should have all keys.
+pub(super) fn judge(
+    admin: &Admin,
+    is_whole: bool,
+    is_local: bool,
+) -> Result<Option<String>, Partial> {
+    let replicas = admin.replicas.data();
+    let is_unmet = is_whole && is_unmet(admin);
+    let is_damaged = replicas.iter().any(|it| it.enter().shard().state().integrity().is_damaged());
+    let mut gaps = Vec::new();
+    if is_whole || is_local {
+        gaps.extend(replicas.iter().filter_map(|replica| replica.enter().shard().gap()));
+    }
+    // Such a node may have lost its list of members too.
+    if is_unmet && is_damaged {
+        gaps.push(Gap::Damaged);
+    } else if is_unmet && admin.replicas.home.enter().shard().store().keys_live() == 0 {
+        gaps.push(Gap::Unmet);
+    }
+    if let Some(gap) = gaps.iter().find(|gap| !is_local || **gap == Gap::Syncing) {
+        return Err(Partial(*gap));
+    }
+    let verdict = verdict::of(admin);
+    // In strong mode, a member that is away has no writes of its own.
+    let may_be_stale = !verdict.is_serving()
+        || verdict.service == Service::Degraded && replicas.iter().any(|it| it.is_direct());
+    Ok(match gaps.first() {
+        Some(gap) => Some(format!("the node had only part of the data, because {gap}")),
+        None if is_damaged => {
+            Some("the backup may lack what the node's damaged data directory has lost".to_owned())
+        }
+        None if may_be_stale => {
+            Some(format!("the backup may lack recent writes. The node reported: {verdict}"))
+        }
+        None => is_unmet.then(|| {
+            "the backup may lack recent writes: the node had not synced with a peer".to_owned()
+        }),
+    })
+}
+
+/// Whether the node was told of peers, and has completed no round with one since its start.
+fn is_unmet(admin: &Admin) -> bool {
+    let (config, entered) = (&admin.host.config, admin.replicas.home.enter());
+    let counters = entered.shard().counters();
+    (config.expects_peers || !config.peers.is_empty())
+        && counters.rounds_equal + counters.deltas_filled == 0
+}
