@@ -18,7 +18,7 @@ use super::Shard;
 use crate::protocol::lifecycle::folding::can_apply;
 use crate::protocol::lifecycle::join::{Peer, Plan};
 use crate::protocol::lifecycle::roster::INCARNATION_MAX;
-use crate::protocol::model::cell::Write;
+use crate::protocol::model::cell::{Key, Write};
 use crate::protocol::model::digest::Digest;
 use crate::protocol::model::fold::{Context, Fold};
 use crate::protocol::model::id::{NodeId, Origin};
@@ -397,11 +397,18 @@ impl Shard {
         self.gossip.give_up_repair();
         output.append.hold();
         let several = self.state.store().reader().several();
+        let highest = |(key, dots): &(Key, VersionVector)| {
+            let store = self.state.store();
+            let live = store.live_dots(key).into_iter().filter(|dot| dots.contains(*dot));
+            Some((key.clone(), live.filter_map(|dot| store.stamp(dot)).max()?))
+        };
+        let gone: Vec<_> = removed.iter().filter_map(highest).collect();
         removed.iter().for_each(|(key, dots)| self.state.remove_cells(key, dots, output));
         for (stamp, dot, cell) in taken {
             self.state.reach(stamp.lamport);
             self.writer().merge_cells(Write::new(stamp, dot.seq, [cell]), true, output);
         }
+        self.state.count_survivors(gone, &kept, output);
         self.state.end_join(
             vector,
             horizon,

@@ -22,7 +22,7 @@ use bytes::Bytes;
 
 use super::Shard;
 use crate::protocol::lifecycle::rebuild::Need;
-use crate::protocol::lifecycle::roster::INCARNATION_MAX;
+use crate::protocol::lifecycle::roster::{INCARNATION_MAX, Roster};
 use crate::protocol::model::cell::{CellWrite, KeptCell};
 use crate::protocol::model::config::Config;
 use crate::protocol::model::fold::Context;
@@ -52,6 +52,8 @@ pub struct Recovery {
     epoch: Epoch,
     ceiling: Lamport,
     instance: Option<Begin>,
+    /// All that the records name, oldest first.
+    incarnations: Vec<u64>,
     ended: bool,
     horizon: VersionVector,
     /// The greatest stamp of a tombstone.
@@ -111,6 +113,7 @@ impl Recovery {
             epoch: Epoch(0),
             ceiling: Lamport(0),
             instance: None,
+            incarnations: Vec::new(),
             ended: false,
             horizon: VersionVector::default(),
             last_delete: None,
@@ -189,6 +192,7 @@ impl Recovery {
         match record {
             Record::UnitBegins | Record::UnitGoesOn | Record::UnitEnds => {}
             Record::Begin(instance) => {
+                self.incarnations.push(instance.incarnation);
                 // A snapshot names the incarnation in which it was made.
                 if self.instance.is_none_or(|before| before.incarnation <= instance.incarnation) {
                     self.instance = Some(instance);
@@ -319,6 +323,21 @@ impl Recovery {
         self.epoch = self.epoch.max(stamp.epoch);
     }
 
+    /// Tells the store which of its cells this node wrote. The roster names origins from before the last snapshot.
+    fn note_own_writes(&mut self, config: &Config) {
+        let roster = Roster::of(config, &self.store);
+        let enrolled = roster
+            .member(config.node)
+            .into_iter()
+            .flat_map(|member| member.former.iter().map(|it| it.origin).chain([member.origin]));
+        let recorded = self.incarnations.iter().map(|it| Origin::of(config.node, *it));
+        for origin in enrolled.chain(recorded).filter(|_| !self.doubted) {
+            if let Some(held) = self.vector.origin(origin) {
+                self.store.note_own(Dot { origin, seq: held.dense() });
+            }
+        }
+    }
+
     /// The shard, and what has to be durable before it does anything.
     ///
     /// `config` may name any origin and incarnation: they follow from the records.
@@ -356,6 +375,7 @@ impl Recovery {
             append.held(&beaten);
         }
         self.store.forget_displaced();
+        self.note_own_writes(&config);
         let Self { store, vector, lamport, horizon, doubted, mut standing, .. } = self;
         if self.has_holes && standing.votes() {
             // What it has said it does not know, so it could contradict itself.

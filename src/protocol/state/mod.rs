@@ -101,7 +101,8 @@ pub(crate) struct Recovered {
 
 impl Replicated {
     /// The state that a journal replay has found. It goes on after the last dot of its origin.
-    pub(crate) fn recovered(config: Config, store: Store, recovered: Recovered) -> Self {
+    pub(crate) fn recovered(config: Config, mut store: Store, recovered: Recovered) -> Self {
+        store.note_writer(config.origin);
         let Recovered { vector, horizon, lamport, doubted, recording } = recovered;
         let mut state = Self {
             fold: None,

@@ -17,6 +17,7 @@ use crate::protocol::model::role;
 use crate::protocol::model::role::Role;
 use crate::protocol::model::stamp::{Dot, Stamp};
 use crate::protocol::model::time::{Time, WallTime};
+use crate::protocol::model::version::VersionVector;
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::event::{Conflict, Event};
 
@@ -131,6 +132,24 @@ impl Replicated {
         self.counters.conflicts += 1;
         self.conflicts.remember(self.now, field, conflict.clone());
         output.events.push(Event::Conflict(conflict));
+    }
+
+    /// Counts the keys of which a join has left only `kept` cells, which the peer had not seen. They have met a delete or
+    /// an expiry that the peer has forgotten. `gone` has the highest stamp that each key lost.
+    pub(crate) fn count_survivors(
+        &mut self,
+        gone: Vec<(Key, Stamp)>,
+        kept: &VersionVector,
+        output: &mut Output,
+    ) {
+        for (key, loser) in gone {
+            let live = self.store.live_dots(&key);
+            if live.iter().all(|dot| kept.contains(*dot))
+                && let Some(winner) = live.iter().filter_map(|dot| self.store.stamp(*dot)).max()
+            {
+                self.conflict(key, Field::whole_key(), winner, loser, output);
+            }
+        }
     }
 
     /// The latest conflicts, oldest first.

@@ -45,7 +45,7 @@ pub(super) fn stays_as_deletion(of_role: Role) -> bool {
 
 impl Fields {
     /// The cells that say that the key has ended, and at which deadline.
-    fn ends(&self) -> impl Iterator<Item = (WallTime, &[u8], &Cell)> {
+    pub(super) fn ends(&self) -> impl Iterator<Item = (WallTime, &[u8], &Cell)> {
         let (from, to) = Role::End.range();
         let range = || self.cells.range(Bound::Included(&from), Bound::Excluded(&to));
         let cells = (self.live(Role::End) > 0).then(range).unwrap_or_default();

@@ -44,6 +44,7 @@ pub(crate) mod prefetch;
 mod reader;
 mod record;
 mod removal;
+mod rivals;
 pub(in crate::protocol) mod scan;
 mod shown;
 mod slab;
@@ -75,6 +76,7 @@ use index::{Home, Index, Slot};
 use map::{Guard, Map, Slots};
 use partition::Stored;
 use record::Plain;
+use rivals::{Search, Witness};
 use version::{Cell, Provenances};
 
 pub(super) use entry::Entry;
@@ -112,7 +114,7 @@ pub struct Cursor {
 #[derive(Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Fingerprint(u128);
 
-/// A version that was replaced by one whose writer does not say that it had seen it.
+/// A version that conflicts with a new one, whose writer does not say that it had seen it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Loser {
     /// Its place in the order.
@@ -128,7 +130,7 @@ pub struct Loser {
 pub enum Merged {
     /// It is now what the cell holds.
     Won {
-        /// Versions that it replaced although its writer had not seen them.
+        /// Versions that it replaced although its writer had not seen them, or else one that stays and conflicts with it.
         lost: Vec<Loser>,
     },
     /// It is what the cell holds, but as a deletion: an end of the key covers it.
@@ -176,6 +178,7 @@ struct Books {
     newest: Option<Stamp>,
     /// The dots that missed a switch and that the cluster still lacks. No write of a later epoch has seen them.
     late: Option<VersionVector>,
+    witness: Witness,
     /// By database.
     keys_live: [usize; DATABASES],
     tombstone_bytes: usize,
@@ -358,7 +361,13 @@ impl Store {
         reader.usage.advance(|| guard.last_use());
         let entry = &mut *guard;
         let before = Before::of(entry, books);
-        let merged = entry.merge(key, field, provenances.cell(stamp, seq, content, seen), books);
+        let mut merged =
+            entry.merge(key, field, provenances.cell(stamp, seq, content, seen), books);
+        let is_quiet = matches!(&merged, Merged::Won { lost } if lost.is_empty());
+        let search = match is_quiet && books.may_have_rival(stamp) && !key.is_reserved() {
+            true => entry.rival(field, books),
+            false => Search::Done(None),
+        };
         books.settle(entry, before);
         if !key.is_reserved() {
             books.newest = books.newest.max(Some(stamp));
@@ -369,6 +378,13 @@ impl Store {
         drop(guard);
         if flushed::is_mark(key) {
             self.read_marks();
+        }
+        let rival = match search {
+            Search::Done(rival) => rival,
+            Search::AmongOwn => self.own_rival(key, field, stamp),
+        };
+        if let Some(rival) = rival {
+            merged = Merged::Won { lost: vec![rival] };
         }
         merged
     }

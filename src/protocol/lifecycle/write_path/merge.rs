@@ -120,13 +120,8 @@ impl WritePath<'_> {
                         let forgotten = loser.is_deletion && saw_nothing;
                         if !forgotten || !self.collection.had_collected(self.state, dot, loser.dot)
                         {
-                            self.state.conflict(
-                                key.clone(),
-                                field.clone(),
-                                stamp,
-                                loser.stamp,
-                                output,
-                            );
+                            let (high, low) = (stamp.max(loser.stamp), stamp.min(loser.stamp));
+                            self.state.conflict(key.clone(), field.clone(), high, low, output);
                         }
                     }
                     if let Some((change, was_there)) = change {

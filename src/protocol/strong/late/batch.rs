@@ -131,11 +131,13 @@ impl LateBatch {
     /// Merges the writes as gossip would.
     pub(crate) fn merge(self, writer: &mut WritePath<'_>, output: &mut Output) {
         writer.state.forget_deletes(&self.writes, &self.seen, output);
+        writer.state.store_mut().set_merging_late(true);
         for write in self.writes {
             count_conflicts(writer.state, &write, output);
             writer.state.reach(write.stamp.lamport);
             writer.merge(write, output);
         }
+        writer.state.store_mut().set_merging_late(false);
         if let Some(Captured { vector, lamport, .. }) = self.superseded {
             writer.state.reach(lamport);
             writer.state.hold(&vector, output);

@@ -1,0 +1,171 @@
+//! Conflicts between cells that both stay.
+//!
+//! A merge reports the cells that it drops. But a write that acts on a whole key (`SET`, `DEL`, a TTL, the first write
+//! after an expiry, a value of another type) also changes what a concurrent write to another cell means, and drops
+//! nothing. Such a pair is a conflict too.
+//!
+//! A cell does not say which other cells of its key its writer had seen, and cells arrive in any order. So a replica
+//! reports a pair only where it knows that the writers had not seen each other:
+//! - It wrote one cell itself before the other arrived, and the other has the lower stamp. Of two concurrent writes, the
+//!   writer of the higher stamp finds that.
+//! - One is late, and the other is of a later epoch.
+//!
+//! Left out: a pair whose higher stamp was written by a node that no longer holds the shard.
+
+use super::entry::Entry;
+use super::version::Cell;
+use super::{Books, Loser, Store};
+use crate::protocol::model::cell::Key;
+use crate::protocol::model::id::Origin;
+use crate::protocol::model::role::{self, Role};
+use crate::protocol::model::stamp::{Dot, Stamp};
+
+/// How many of its origins a replica remembers. It gets one with each start.
+const OWN_ORIGINS_MAX: usize = 16;
+
+/// The roles of which each is a type of value.
+const TYPES: [Role; 6] =
+    [Role::Count, Role::Hash, Role::Set, Role::List, Role::Sorted, Role::Other];
+
+/// What a replica knows about who had seen what, beyond what the cells say.
+#[derive(Default)]
+pub(super) struct Witness {
+    /// For each origin of this replica, the last dot that it wrote and has held ever since. The present origin is last.
+    own: Vec<Dot>,
+    /// Whether the cells that arrive are late.
+    is_merging_late: bool,
+}
+
+/// The result of a search for a cell that conflicts with a new one.
+pub(super) enum Search {
+    Done(Option<Loser>),
+    /// The key is large, and only this replica's own writes could conflict.
+    AmongOwn,
+}
+
+impl Witness {
+    fn wrote(&self, dot: Dot) -> bool {
+        self.own.iter().any(|last| last.origin == dot.origin && last.seq >= dot.seq)
+    }
+}
+
+impl Books {
+    /// Whether a cell with this stamp can be known as concurrent with a kept one. A replica's own write never is.
+    #[inline]
+    pub(super) fn may_have_rival(&self, stamp: Stamp) -> bool {
+        Some(stamp) < self.newest || self.late.is_some()
+    }
+
+    fn are_concurrent(&self, kept: &Cell, new: &Cell) -> bool {
+        let (of_kept, of_new) = (kept.stamp(), new.stamp());
+        let is_known = match of_kept > of_new {
+            true => {
+                self.witness.wrote(kept.dot())
+                    || self.witness.is_merging_late && of_kept.epoch > of_new.epoch
+            }
+            false => {
+                of_kept.epoch < of_new.epoch
+                    && self.late.as_ref().is_some_and(|late| late.contains(kept.dot()))
+            }
+        };
+        is_known
+            && of_kept.origin != of_new.origin
+            && !kept.seen().contains(new.dot())
+            && !new.seen().contains(kept.dot())
+    }
+}
+
+/// Whether the first cell acts on the second, although their names differ.
+fn acts_on((field, cell): (&[u8], &Cell), (other_field, other): (&[u8], &Cell)) -> bool {
+    let (of_role, other_role) = (Role::of(field), Role::of(other_field));
+    match of_role {
+        _ if field.is_empty() => true,
+        Role::Deadline => true,
+        // Writers that recreate a key at the same time lose nothing.
+        Role::End => other_role != Role::End && other.seen().ends() < role::end(field),
+        _ => of_role != other_role && cell.shows() && other.shows(),
+    }
+}
+
+impl Entry {
+    /// Searches for a cell that conflicts with the one that has just been merged at `field`.
+    pub(super) fn rival(&self, field: &[u8], books: &Books) -> Search {
+        let (Some(fields), Some(new)) = (&self.fields, self.cell(field)) else {
+            return Search::Done(None);
+        };
+        let of_role = Role::of(field);
+        let is_new_type = || {
+            fields.live(of_role) == 1
+                && TYPES.iter().any(|it| *it != of_role && fields.live(*it) > 0)
+        };
+        let acts_on_all =
+            field.is_empty() || matches!(of_role, Role::Deadline | Role::End) || is_new_type();
+        if !acts_on_all {
+            let named = [&[][..], &role::DEADLINE_NAME].into_iter();
+            let named = named.filter_map(|name| Some((name, self.cell(name)?)));
+            let ends = fields.ends().map(|(_, name, cell)| (name, cell));
+            return Search::Done(first_rival(named.chain(ends), (field, new), books));
+        }
+        match fields.cells.are_many() && books.late.is_none() && !books.witness.is_merging_late {
+            true => Search::AmongOwn,
+            false => Search::Done(first_rival(self.cells(), (field, new), books)),
+        }
+    }
+}
+
+/// The lowest stamp decides, as the order of cells differs between replicas.
+fn first_rival<'a>(
+    cells: impl Iterator<Item = (&'a [u8], &'a Cell)>,
+    new: (&[u8], &Cell),
+    books: &Books,
+) -> Option<Loser> {
+    let rivals = cells
+        .filter(|kept| books.are_concurrent(kept.1, new.1))
+        .filter(|kept| acts_on(*kept, new) || acts_on(new, *kept));
+    let (stamp, dot) = rivals.map(|(_, cell)| (cell.stamp(), cell.dot())).min()?;
+    Some(Loser { stamp, dot, is_deletion: false })
+}
+
+impl Store {
+    /// Notes that this replica has written an origin's dots up to this one, and holds all that it had seen then.
+    pub(in crate::protocol) fn note_own(&mut self, last: Dot) {
+        let own = &mut self.books.witness.own;
+        own.retain(|it| it.origin != last.origin);
+        own.push(last);
+        own.drain(..own.len().saturating_sub(OWN_ORIGINS_MAX));
+    }
+
+    /// Notes the origin under which this replica writes from now on.
+    pub(in crate::protocol) fn note_writer(&mut self, origin: Origin) {
+        self.note_own(Dot { origin, seq: u64::MAX });
+    }
+
+    /// Says whether the cells that are merged from now on are late, so that no write of a later epoch has seen them.
+    pub(in crate::protocol) fn set_merging_late(&mut self, is_merging_late: bool) {
+        self.books.witness.is_merging_late = is_merging_late;
+    }
+
+    /// Finishes [`Search::AmongOwn`]. It reads this replica's cells above `stamp` or those of the key, whichever are
+    /// fewer, so that an `EXPIRE` of a large key stays cheap.
+    pub(super) fn own_rival(&self, key: &Key, field: &[u8], stamp: Stamp) -> Option<Loser> {
+        let size = self.map.get(key)?.fields.as_ref()?.cells.len();
+        let above = |last: &Dot| {
+            let (origin, index) = (last.origin, &self.books.index);
+            let before = move |seq: &u64| index.previous(origin, *seq);
+            std::iter::successors(before(&last.seq.saturating_add(1)), before)
+                .map(move |seq| Dot { origin, seq })
+                .take_while(|dot| self.stamp(*dot) > Some(stamp))
+        };
+        let own: Vec<_> = self.books.witness.own.iter().flat_map(above).take(size).collect();
+        let entry = self.map.get(key)?;
+        let new = (field, entry.cell(field)?);
+        if own.len() == size {
+            return first_rival(entry.cells(), new, &self.books);
+        }
+        let in_key = |dot| {
+            let home = self.books.index.home(dot).filter(|home| home.slot == entry.slot)?;
+            entry.find(dot, home.place)
+        };
+        first_rival(own.into_iter().filter_map(in_key), new, &self.books)
+    }
+}
