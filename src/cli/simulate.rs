@@ -59,7 +59,7 @@ pub struct SimulateArgs {
 enum Chosen {
     Replicated(Scenario),
     Partitioned(partitioned::Scenario),
-    Absence,
+    Absence(absence::Scenario),
     Load(load::Scenario),
 }
 
@@ -92,7 +92,7 @@ fn print(args: &SimulateArgs, out: &mut impl Write) -> io::Result<Exit> {
     let more = partitioned::SCENARIOS
         .iter()
         .map(|it| (it.name, it.about))
-        .chain([(absence::NAME, absence::ABOUT)])
+        .chain(absence::SCENARIOS.map(|it| (it.name(), it.about())))
         .chain(load::SCENARIOS.iter().map(|it| (it.name, it.about)));
     if args.list {
         for (name, about) in scenario::all().map(|it| (it.name, it.about)).chain(more) {
@@ -103,8 +103,9 @@ fn print(args: &SimulateArgs, out: &mut impl Write) -> io::Result<Exit> {
     let name = args.scenario.trim().to_ascii_lowercase();
     let other = partitioned::Scenario::named(&name).map(Chosen::Partitioned);
     let other = other.or_else(|| load::Scenario::named(&name).map(Chosen::Load));
+    let other =
+        other.or(absence::SCENARIOS.into_iter().find(|it| it.name() == name).map(Chosen::Absence));
     let scenario = match (other, Scenario::named(&name)) {
-        _ if name == absence::NAME => Chosen::Absence,
         (Some(chosen), _) => chosen,
         (None, Ok(scenario)) => Chosen::Replicated(scenario),
         (None, Err(error)) => {
@@ -120,8 +121,8 @@ fn print(args: &SimulateArgs, out: &mut impl Write) -> io::Result<Exit> {
             Chosen::Replicated(scenario) => (trial::run(scenario.plan(seed, nodes), trace), None),
             Chosen::Partitioned(scenario) => (scenario.run(seed, nodes, trace), None),
             Chosen::Load(scenario) => (scenario.run(seed, nodes, trace), None),
-            Chosen::Absence => {
-                let (verdict, coverage) = absence::run(seed, nodes, trace);
+            Chosen::Absence(scenario) => {
+                let (verdict, coverage) = absence::run(scenario, seed, nodes, trace);
                 (verdict, Some(coverage))
             }
         };

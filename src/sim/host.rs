@@ -27,7 +27,7 @@ use crate::protocol::cluster::template::empty_shard;
 use crate::protocol::config::{Config, Durability, HESITATION, VOTERS_DEFAULT};
 use crate::protocol::id::{NodeId, Origin, ShardId};
 use crate::protocol::lifecycle::startup::Launch;
-use crate::protocol::operation::Moment;
+use crate::protocol::operation::{Mode, Moment};
 use crate::protocol::recovery::Recovery;
 use crate::protocol::roster::Site;
 use crate::protocol::shard::Shard;
@@ -339,7 +339,8 @@ impl Running<'_> {
             retire_after: settings.retire_after,
             incarnation: *incarnation,
             durability: settings.durability,
-            starts_strong: settings.strong.is_some_and(|strong| strong.starts),
+            starts_strong: settings.strong.is_some_and(|strong| strong.starts)
+                || self.flag() == Some(Mode::Strong),
             voters: settings.strong.map_or(VOTERS_DEFAULT, |strong| strong.voters),
             hesitates: settings.strong.filter(|_| self.plan.nodes > 1).map(|_| HESITATION),
             trace: self.setup.layout.is_none() || self.setup.overlay.is_some(),
@@ -359,6 +360,11 @@ impl Running<'_> {
         config
     }
 
+    /// The home replica's `--consistency`. In a partitioned cluster the node's agent has the flag.
+    fn flag(&self) -> Option<Mode> {
+        self.setup.flag.filter(|_| self.setup.layout.is_none())
+    }
+
     /// How the home replica is started.
     fn launch(&mut self) -> Launch {
         let number = self.host.number;
@@ -366,7 +372,7 @@ impl Running<'_> {
         Launch {
             site: Site { address, directory: self.plan.has_disks().then_some(number as u64) },
             started: None,
-            flag: None,
+            flag: self.flag(),
             initial_voters: self.setup.layout.map(|layout| layout.replicas()),
             is_placed: false,
             folds: self.setup.folds,

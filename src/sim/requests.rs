@@ -14,6 +14,7 @@ use crate::protocol::command::context::Context;
 use crate::protocol::command::parse::{Call, Kept};
 use crate::protocol::command::script::Script;
 use crate::protocol::command::task::{Step, Task};
+use crate::protocol::model::database::Database;
 use crate::protocol::operation::{Answer, Refused};
 use crate::protocol::stamp::{Dot, Stamp};
 use crate::protocol::strong::Refusal;
@@ -45,6 +46,7 @@ pub(super) struct Command {
     words: Vec<Vec<u8>>,
     /// The commands that follow it in a transaction.
     rest: Vec<Self>,
+    database: Database,
 }
 
 /// A command in the form in which it is sent.
@@ -81,7 +83,13 @@ impl Command {
         Self {
             words: words.into_iter().map(|word| word.as_ref().to_vec()).collect(),
             rest: Vec::new(),
+            database: Database::DEFAULT,
         }
+    }
+
+    /// Sends it on a connection that has selected this database.
+    pub(super) fn within(self, database: Database) -> Self {
+        Self { database, ..self }
     }
 
     /// Makes a transaction, whose reply lists those of its commands.
@@ -122,14 +130,15 @@ impl Command {
             .into_iter()
             .chain(&self.rest)
             .map(|it| it.words.iter().map(Vec::as_slice).collect());
-        Prepared { shape, calls: calls.collect(), script: None, context: Context::default() }
+        let context = Context { database: self.database, ..Context::default() };
+        Prepared { shape, calls: calls.collect(), script: None, context }
     }
 
     /// Draws the command's form. `None` if it lacks arguments.
     pub(super) fn prepare(&self, setup: &Setup, rng: &mut fastrand::Rng) -> Option<Prepared> {
         let mut plain = self.plain();
         plain.context.decides_locally = setup.decides_locally;
-        if self.name() == b"FLUSHALL" || !self.rest.is_empty() {
+        if self.name().starts_with(b"FLUSH") || !self.rest.is_empty() {
             return Some(plain);
         }
         let keys: Vec<_> = Call::new(plain.calls[0].arguments()).ok()?.keys()?.collect();

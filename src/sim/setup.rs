@@ -35,7 +35,7 @@ pub(super) struct Setup {
     pub(super) linked: Option<Duration>,
     /// How many nodes all others are given with `--peer`.
     pub(super) seeds: usize,
-    /// `--consistency` of a partitioned cluster.
+    /// The `--consistency` with which nodes start.
     pub(super) flag: Option<Mode>,
     /// The highest wire level that nodes speak.
     pub(super) level: u8,

@@ -3,10 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::command::Action;
+use super::losses::Losses;
 use super::oracle::{Coverage, Oracle};
 use super::progress::{self, Progress, Unserved};
-use super::random::NAME;
+use super::random::Scenario;
+use super::redis::Line;
 use crate::protocol::clock::Clock;
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::config::{
@@ -16,6 +17,7 @@ use crate::protocol::event::Event;
 use crate::protocol::id::ShardId;
 use crate::protocol::lifecycle::folding::FOLD_INTERVAL;
 use crate::protocol::lifecycle::restore;
+use crate::protocol::model::database::Database;
 use crate::protocol::model::level::LEVEL_MAX;
 use crate::protocol::operation::Mode;
 use crate::protocol::profile::Link;
@@ -23,11 +25,12 @@ use crate::protocol::record::Append;
 use crate::protocol::shard::Shard;
 use crate::protocol::stamp::Epoch;
 use crate::protocol::store::Cursor;
-use crate::protocol::strong::SwitchOrder;
+use crate::protocol::strong::{Posture, SwitchOrder};
 use crate::protocol::time::{Time, WallTime};
 use crate::protocol::wire::outcome::Token;
 use crate::sim::happening::{Happening, Incident};
 use crate::sim::plan::{Act, Plan, Settings, StrongSettings, Wires, id_of, wall_at};
+use crate::sim::records;
 use crate::sim::requests::{Command, Told};
 use crate::sim::setup::Setup;
 use crate::sim::trial::Verdict;
@@ -64,6 +67,10 @@ pub(super) struct Conditions {
     pub(super) is_hurried: bool,
     /// `--wire-level`.
     pub(super) level: u8,
+    pub(super) scenario: Scenario,
+    pub(super) durability: Durability,
+    /// Whether the mode is switched by restarts with another `--consistency`.
+    pub(super) switches_by_flag: bool,
 }
 
 impl Default for Conditions {
@@ -79,6 +86,9 @@ impl Default for Conditions {
             decides_locally: false,
             is_hurried: false,
             level: LEVEL_MAX,
+            scenario: Scenario::Merges,
+            durability: Durability::Always,
+            switches_by_flag: false,
         }
     }
 }
@@ -89,8 +99,11 @@ pub(super) struct Lan {
     conditions: Conditions,
     pub(super) places: Vec<u8>,
     pub(super) oracle: Oracle,
+    pub(super) losses: Losses,
     progress: Progress,
     pub(super) mode: Mode,
+    /// The `--consistency` with which each node runs.
+    flags: Vec<Option<Mode>>,
     /// The reply to each request, by its token.
     replies: Vec<Option<String>>,
     verdict: Verdict,
@@ -110,6 +123,9 @@ impl Lan {
             decides_locally,
             is_hurried,
             level,
+            scenario,
+            durability,
+            ..
         } = conditions;
         let (retire_after, folds, voters) = match is_hurried {
             true => (8 * SECOND, 2 * SECOND, 3),
@@ -118,7 +134,7 @@ impl Lan {
         let settings = Settings {
             roster: true,
             retire_after,
-            durability: Durability::Always,
+            durability,
             delta_bytes_max: chunk_bytes,
             strong: Some(StrongSettings { starts: false, voters, is_judged: false }),
             ..Settings::default()
@@ -126,7 +142,13 @@ impl Lan {
         let link = Link { latency: Duration::from_millis(2), ..Link::default() };
         let founders = SERVERS + laptops;
         // The last machine is a spare, which a backup may seed.
-        let plan = Plan::idle(NAME, seed, founders + 1, settings, Wires::Uniform(Arc::new(link)));
+        let plan = Plan::idle(
+            scenario.name(),
+            seed,
+            founders + 1,
+            settings,
+            Wires::Uniform(Arc::new(link)),
+        );
         let plan = Plan { detection: SECOND, ..plan };
         let setup = Setup {
             layout,
@@ -146,8 +168,10 @@ impl Lan {
             world,
             conditions,
             oracle: Oracle::default(),
+            losses: Losses::default(),
             progress: Progress::default(),
             mode: Mode::Eventual,
+            flags: vec![None; founders + 1],
             replies: Vec::new(),
             whole: 0,
         };
@@ -171,7 +195,7 @@ impl Lan {
     }
 
     pub(super) fn coverage(&self) -> Coverage {
-        self.oracle.coverage(self.progress.answered)
+        self.oracle.coverage(self.progress.answered, self.losses.keys_held)
     }
 
     fn fail(&mut self, what: &str) {
@@ -201,7 +225,7 @@ impl Lan {
 
     /// Performs a step at a node, and shows it to the oracle.
     fn step(&mut self, node: usize, perform: impl FnOnce(&mut World)) {
-        let Self { world, oracle, progress, places, verdict, .. } = self;
+        let Self { world, oracle, losses, progress, places, verdict, .. } = self;
         let position = world.frames(node);
         world.begin_step();
         perform(world);
@@ -212,13 +236,17 @@ impl Lan {
         oracle.observe_views(world, node, |client| places[client] == places[node]);
         for event in &world.output().events {
             match event {
-                Event::Conflict(_) => verdict.conflicts += 1,
+                Event::Conflict(conflict) => {
+                    verdict.conflicts += 1;
+                    losses.conflicts.insert(records::text(&conflict.key));
+                }
                 Event::Rebuilding { why } => {
                     oracle.note(world, None, format!("node {node} begins a join: {why:?}"));
                     oracle.observe_keys(world);
                 }
                 Event::Rebuilt { .. } => oracle.observe_keys(world),
                 Event::Collected { .. } | Event::Expired { .. } if oracle.may_forget => {
+                    losses.has_forgotten = true;
                     oracle.observe_keys(world)
                 }
                 _ => {}
@@ -228,6 +256,10 @@ impl Lan {
         for (token, told) in &world.effects.told {
             verdict.writes += usize::from(matches!(told, Told::Answer(_, Some(_))));
             self.replies[token.0 as usize] = Some(oracle.answer(world, *token, told));
+            losses.answer(*token, told, wall_at(world.now()));
+            if self.conditions.scenario == Scenario::Losses {
+                losses.keys(*token).for_each(|key| oracle.note(world, key, format!("  -> {told}")));
+            }
             unserved = unserved.or(progress.answer(world.now(), *token, told));
         }
         if let Some(Unserved { key, what }) = unserved {
@@ -255,6 +287,12 @@ impl Lan {
         if let Act::Crash(node) | Act::End(node) = act {
             self.progress.lose(&self.world, &self.places, node);
         }
+        if let (Act::Crash(node), Durability::Interval) = (&act, self.conditions.durability) {
+            self.losses.crash(&self.world, *node);
+        }
+        if let Act::Restart(node) = act {
+            self.flags[node] = self.world.setup.flag;
+        }
         match act {
             Act::Restart(node) | Act::End(node) | Act::Retire { node, .. } => {
                 self.step(node, |world| world.perform(Happening::Act(act)))
@@ -278,6 +316,14 @@ impl Lan {
             }
         }
         self.world.set_places(&self.places);
+        // A node that still asks for strong mode holds its clients until the operator corrects its flag.
+        for node in nodes.iter().filter(|_| place == OFFICE) {
+            if self.flags[*node] == Some(Mode::Strong)
+                && self.world.setup.flag != Some(Mode::Strong)
+            {
+                self.restart(*node);
+            }
+        }
     }
 
     /// Has a node retire all that are elsewhere.
@@ -297,15 +343,38 @@ impl Lan {
         let (order, layout) =
             (SwitchOrder { without, ..SwitchOrder::to(to) }, self.conditions.layout);
         let must_finish = progress::can_switch(&self.world, &self.places);
+        // A flag switches only a majority of all members.
+        let office = Vec::from_iter(
+            self.world.hosts().map(|it| it.0).filter(|it| self.places[*it] == OFFICE),
+        );
+        let by_flag = self.conditions.switches_by_flag
+            && self.world.setup.flag.unwrap_or_default() != to
+            && 2 * office.len() > self.world.hosts().count();
+        if by_flag {
+            self.note(&format!("restarts with --consistency {to}"));
+            self.world.setup.flag = Some(to);
+            office
+                .into_iter()
+                .flat_map(|it| [Act::End(it), Act::Restart(it)])
+                .for_each(|it| self.act(it));
+        }
         for _ in 0..10 {
-            self.step(0, |world| world.order_switch(0, &order));
+            if !by_flag {
+                self.step(0, |world| world.order_switch(0, &order));
+            }
             self.pass(2 * SECOND);
             let Some(host) = self.world.host(0) else { break };
             self.mode = match layout {
                 None => host.home().map_or(self.mode, Shard::mode),
                 Some(_) => host.stored().table.mode,
             };
-            if self.world.settled_mode(0) == Some(to) {
+            // A node with a changed flag reports strong mode while it still waits for it.
+            let is_held = by_flag
+                && self
+                    .world
+                    .shards()
+                    .any(|(node, it)| self.places[node] == OFFICE && it.posture() == Posture::Held);
+            if self.world.settled_mode(0) == Some(to) && !is_held {
                 self.verdict.switches += 1;
                 return true;
             }
@@ -340,20 +409,45 @@ impl Lan {
     }
 
     /// Sends a command, or a transaction of commands separated by `; `. Returns the reply if it comes in time.
+    #[cfg(test)]
     pub(super) fn request(
         &mut self,
         node: usize,
         line: &str,
         patience: Duration,
     ) -> Option<String> {
+        self.request_within(Database::DEFAULT, node, line, patience)
+    }
+
+    /// The same in any database. The model of the merge rules knows only the first.
+    pub(super) fn request_within(
+        &mut self,
+        database: Database,
+        node: usize,
+        line: &str,
+        patience: Duration,
+    ) -> Option<String> {
         let lines: Vec<_> = line.split("; ").collect();
         let token = Token(self.replies.len() as u64);
-        self.oracle.ask(&self.world, token, node, &lines);
-        self.progress.ask(&self.world, &self.places, token, node, Action::parse(lines[0]).0);
+        let parsed = Vec::from_iter(lines.iter().map(|it| Line::new(database, it, self.wall())));
+        match parsed[0].keys.first() {
+            Some(key) => self.progress.ask(&self.world, &self.places, token, node, key),
+            None => self.whole = 0,
+        }
+        self.losses.ask(token, parsed);
+        match self.conditions.scenario {
+            Scenario::Merges => self.oracle.ask(&self.world, token, node, &lines),
+            Scenario::Losses => {
+                let what = format!("node {node}, database {}: {line}", database.index());
+                self.losses
+                    .keys(token)
+                    .for_each(|key| self.oracle.note(&self.world, key, what.clone()));
+            }
+        }
         for (other, place) in self.places.iter().enumerate() {
             self.oracle.observe_views(&self.world, other, |client| self.places[client] == *place);
         }
-        let commands = lines.iter().map(|it| Command::new(it.split(' ')));
+        let commands = lines.iter().map(|it| Command::new(it.split(' ')).within(database));
         self.submit(node, Vec::from_iter(commands.reduce(Command::followed_by)), patience)
     }
 
@@ -397,6 +491,9 @@ impl Lan {
 
     fn compare(&mut self) {
         self.oracle.compare(&self.world);
+        if let Err((key, what)) = self.losses.check(&self.world) {
+            self.oracle.lose(&self.world, &key, &what);
+        }
         let suspicious = self.world.replicas().find(|(.., it)| it.counters().quarantined > 0);
         if let Some((node, ..)) = suspicious {
             self.fail(&format!("node {node} has quarantined a peer"));

@@ -8,6 +8,9 @@
 //! past the backlog is held to the weaker `bounds`. `random` draws the histories of `quorumor simulate`.
 //! `progress` says which requests must be answered, and which switches must finish.
 //!
+//! `losses` knows no merge rule. It compares the cluster with one `redis`, and demands a conflict or an orphan for what
+//! is lost. Histories with commands that the `model` lacks have only this check and `progress`.
+//!
 //! Left out: streams, scripts, two open requests on one key, and commands within seconds of their key's expiry.
 
 mod bounds;
@@ -18,16 +21,20 @@ mod history;
 #[cfg(test)]
 mod history_tests;
 mod lan;
+mod losses;
+#[cfg(test)]
+mod losses_tests;
 mod model;
 mod oracle;
 mod progress;
 mod random;
 #[cfg(test)]
 mod random_tests;
+mod redis;
 #[cfg(test)]
 mod stories_tests;
 #[cfg(test)]
 mod switch_tests;
 
 pub(crate) use oracle::Coverage;
-pub(crate) use random::{ABOUT, NAME, run};
+pub(crate) use random::{SCENARIOS, Scenario, run};

@@ -12,6 +12,7 @@ use serde::Serialize;
 use super::command::{Action, Contents, text};
 use super::history::{Call, History, View, Write};
 use super::lan::SERVERS;
+use crate::protocol::model::database::Database;
 use crate::protocol::model::role::{self, Role};
 use crate::protocol::operation::{Answer, Moment};
 use crate::protocol::record::{self, Record};
@@ -29,7 +30,7 @@ use crate::sim::world::World;
 
 /// How long before and after an expiry it is open on which side a request runs: it may be held for 5 s, and the
 /// log's clock may lag.
-const EXPIRY_MARGINS_MS: (u64, u64) = (7_000, 1_000);
+pub(super) const EXPIRY_MARGINS_MS: (u64, u64) = (7_000, 1_000);
 
 /// How much of a run was compared with the model.
 #[derive(Clone, Copy, Default, Debug, Serialize)]
@@ -40,6 +41,8 @@ pub(crate) struct Coverage {
     pub(crate) replies_exact: usize,
     /// The requests that had to be answered, and were.
     pub(crate) answers_owed: usize,
+    /// The keys without a conflict or an orphan, which had to lose nothing that one Redis keeps.
+    pub(crate) keys_lossless: usize,
 }
 
 #[derive(Default)]
@@ -120,6 +123,14 @@ impl Oracle {
         }
         let what = format!("{}: {what}{lines}", key.unwrap_or("the cluster"));
         self.fault.get_or_insert(Fault { at: world.now(), node: None, checker: "model", what });
+    }
+
+    /// The same for a silent loss.
+    pub(super) fn lose(&mut self, world: &World, key: &str, what: &str) {
+        if self.fault.is_none() {
+            self.fail(world, Some(key), what);
+            self.fault.iter_mut().for_each(|fault| fault.checker = "losses");
+        }
     }
 
     /// The same for a lack of progress, with the state of each replica.
@@ -405,7 +416,7 @@ impl Oracle {
         }
     }
 
-    pub(super) fn coverage(&self, answers_owed: usize) -> Coverage {
+    pub(super) fn coverage(&self, answers_owed: usize, keys_lossless: usize) -> Coverage {
         let written = || self.keys.values().filter(|it| !it.writes.is_empty());
         let keys_exact = written().filter(|it| it.is_exact()).count();
         Coverage {
@@ -413,6 +424,7 @@ impl Oracle {
             keys_exact,
             replies_exact: self.replies_exact,
             answers_owed,
+            keys_lossless,
         }
     }
 }
@@ -423,17 +435,23 @@ impl AddAssign for Coverage {
         self.keys_exact += other.keys_exact;
         self.replies_exact += other.replies_exact;
         self.answers_owed += other.answers_owed;
+        self.keys_lossless += other.keys_lossless;
     }
 }
 
 impl fmt::Display for Coverage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { keys, keys_exact, replies_exact, answers_owed } = *self;
+        let Self { keys, keys_exact, replies_exact, answers_owed, keys_lossless } = *self;
         let percent = (1_000 * keys_exact / keys.max(1)) as f64 / 10.0;
+        if keys > 0 {
+            write!(
+                f,
+                "compared exactly: {keys_exact} of {keys} keys ({percent}%), and {replies_exact} replies; "
+            )?;
+        }
         write!(
             f,
-            "compared exactly: {keys_exact} of {keys} keys ({percent}%), and {replies_exact} replies; \
-             {answers_owed} requests had to be answered"
+            "{keys_lossless} keys had to lose nothing; {answers_owed} requests had to be answered"
         )
     }
 }
@@ -449,8 +467,9 @@ pub(super) fn serving<'a>(
 
 /// Reads a key as a `READONLY` client does.
 pub(super) fn contents(shard: &Shard, key: &str, wall: WallTime) -> Contents {
-    Contents::read(key, |line| {
-        let prepared = Command::new(line.split(' ')).plain();
+    let (database, name) = Database::split(key.as_bytes());
+    Contents::read(&records::text(name), |line| {
+        let prepared = Command::new(line.split(' ')).within(database).plain();
         let task = prepared.task(wall).expect("the reads are valid");
         text(&task.look(shard.store(), Moment { wall, dice: 0 }).answer)
     })

@@ -1,16 +1,22 @@
-//! Random histories: the scenario `laptops` of `quorumor simulate`.
+//! Random histories: the scenarios `laptops` and `laptops-losses` of `quorumor simulate`.
 //!
 //! Odd seeds have default settings and switch the mode while laptops are away. Even seeds vary the clock, the backlog
 //! and the size of deltas, retire absent members within seconds, and bring back old directories. One seed in 16
 //! runs at the previous release's wire level.
+//!
+//! Tests keep rare seeds of `laptops`, so it must go on drawing the same numbers.
 
 use std::time::Duration;
 
 use super::command::{Action, Type};
 use super::lan::{Conditions, DAYS, HOME, Lan, OFFICE, SECOND, SERVERS, WEEKS};
 use super::oracle::Coverage;
+use super::redis::Line;
 use crate::protocol::clock::Clock;
 use crate::protocol::cluster::layout::Layout;
+use crate::protocol::command::flush::AT_ONCE_MAX;
+use crate::protocol::config::Durability;
+use crate::protocol::model::database::Database;
 use crate::protocol::operation::Mode;
 use crate::protocol::record::Append;
 use crate::sim::plan::Act;
@@ -18,13 +24,44 @@ use crate::sim::setup::LEVEL_PREVIOUS;
 use crate::sim::story::Story;
 use crate::sim::trial::Verdict;
 
-pub(crate) const NAME: &str = "laptops";
-pub(crate) const ABOUT: &str = "laptops write offline and return across mode switches; a model checks replies, data and progress";
+pub(crate) const SCENARIOS: [Scenario; 2] = [Scenario::Merges, Scenario::Losses];
 
 const STEPS: usize = 50;
 
+/// Keys get new names after so many steps, because one conflict excuses a key for good.
+const GENERATION_STEPS: usize = 8;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Scenario {
+    /// The commands that the model of the merge rules knows.
+    Merges,
+    /// Also `SET NX` and `EX`, `RENAME`, flushes, a second database, the default durability and switches by flag.
+    Losses,
+}
+
+impl Scenario {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Merges => "laptops",
+            Self::Losses => "laptops-losses",
+        }
+    }
+
+    pub(crate) fn about(self) -> &'static str {
+        match self {
+            Self::Merges => {
+                "laptops write offline and return across mode switches; a model checks replies, data and progress"
+            }
+            Self::Losses => {
+                "the same with more commands and settings; what one Redis would keep is kept, or is a conflict"
+            }
+        }
+    }
+}
+
 /// Runs one history. `nodes` includes the 3 servers, and is raised to 4.
 pub(crate) fn run(
+    scenario: Scenario,
     seed: u64,
     nodes: Option<usize>,
     story: Option<&mut Story>,
@@ -33,7 +70,7 @@ pub(crate) fn run(
     let laptops = nodes.map_or(2, |it| it.saturating_sub(SERVERS).max(1));
     let replicas = if rng.bool() && laptops > 1 { 5 } else { 3 };
     let layout = Layout::new(2, replicas).ok().filter(|_| rng.u8(..4) == 0);
-    let mut conditions = Conditions { seed, laptops, layout, ..Conditions::default() };
+    let mut conditions = Conditions { seed, laptops, layout, scenario, ..Conditions::default() };
     if seed % 16 == 9 {
         conditions.level = LEVEL_PREVIOUS;
     }
@@ -49,7 +86,14 @@ pub(crate) fn run(
         };
     }
     let switches = is_default || rng.u8(..3) == 0;
+    if scenario == Scenario::Losses {
+        conditions.durability =
+            if rng.u8(..4) == 0 { Durability::Always } else { Durability::default() };
+        conditions.switches_by_flag = rng.bool();
+    }
     let mut driver = Driver {
+        scenario,
+        generation: 0,
         lan: Lan::new(conditions),
         nodes: SERVERS + laptops,
         switches,
@@ -68,6 +112,9 @@ pub(crate) fn run(
 }
 
 struct Driver {
+    scenario: Scenario,
+    /// The number in the names of new keys.
+    generation: usize,
     lan: Lan,
     rng: fastrand::Rng,
     nodes: usize,
@@ -91,6 +138,7 @@ impl Driver {
                 self.leave_together();
                 self.toggle();
             }
+            self.generation = step / GENERATION_STEPS;
             self.step();
         }
         self.come_back(&Vec::from_iter(SERVERS..self.nodes));
@@ -192,10 +240,18 @@ impl Driver {
 
     /// Sends a command or a transaction, and waits up to `patience` for the reply.
     fn send(&mut self, node: usize, patience: Duration) {
+        match self.scenario {
+            Scenario::Merges => self.send_modelled(node, patience),
+            Scenario::Losses => self.send_any(node, patience),
+        }
+    }
+
+    fn send_modelled(&mut self, node: usize, patience: Duration) {
         let (tag, count) = (self.rng.u8(..2), [1, 1, 1, 1, 2, 3][self.rng.usize(..6)]);
         let (mut lines, mut family) = (Vec::<String>::new(), self.rng.usize(..FAMILIES.len()));
         for _ in 0..count {
-            let line = self.command(&FAMILIES[family], tag, count == 1);
+            let key = format!("{}{{{tag}}}", FAMILIES[family].name);
+            let line = self.command(&FAMILIES[family], &key, count == 1);
             // An element that its own transaction removes has no rank.
             let has_pushed = lines.iter().any(|it| matches!(Action::parse(it).1, Action::Push(..)));
             let (key, action) = Action::parse(&line);
@@ -208,18 +264,59 @@ impl Driver {
             }
         }
         if !lines.is_empty() {
-            self.lan.request(node, &lines.join("; "), patience);
+            self.lan.request_within(Database::DEFAULT, node, &lines.join("; "), patience);
         }
     }
 
-    fn command(&mut self, family: &Family, tag: u8, may_pop: bool) -> String {
+    fn send_any(&mut self, node: usize, patience: Duration) {
+        let database = Database::try_from(i64::from(self.rng.u8(..4) == 0)).unwrap_or_default();
+        if self.rng.u8(..100) == 0 {
+            return self.flush(node, database);
+        }
+        let generation = self.generation.saturating_sub(usize::from(self.rng.u8(..4) == 0));
+        let name = |family: &Family| format!("{}{{{generation}}}", family.name);
+        let (mut lines, family) = (Vec::new(), &FAMILIES[self.rng.usize(..FAMILIES.len())]);
+        let (key, other) = (name(family), name(&FAMILIES[self.rng.usize(..FAMILIES.len())]));
+        for _ in 0..[1, 1, 1, 1, 2, 3][self.rng.usize(..6)] {
+            let usual = self.command(family, &key, true);
+            let set = format!("SET {key} {}000", self.values);
+            lines.push(match self.rng.u8(..16) {
+                0 if family.is_replaced => format!("{set} NX"),
+                1 if family.expires => format!("{set} EX {}", self.rng.u8(8..40)),
+                2 if family.expires => format!("{set} NX EX {}", self.rng.u8(8..40)),
+                3 if family.is_replaced && key != other => format!("RENAME {key} {other}"),
+                _ => usual,
+            });
+        }
+        let wall = self.lan.wall();
+        let mut keys = lines.iter().flat_map(|it| Line::new(database, it, wall).keys);
+        if keys.all(|key| self.lan.losses.can_predict(&key, wall)) {
+            self.lan.request_within(database, node, &lines.join("; "), patience);
+        }
+    }
+
+    /// Waits for the reply, as the flush must not overlap later commands.
+    fn flush(&mut self, node: usize, database: Database) {
+        let (name, how) = (
+            ["FLUSHDB", "FLUSHDB", "FLUSHALL"][self.rng.usize(..3)],
+            ["SYNC", "ASYNC"][self.rng.usize(..2)],
+        );
+        // Only many keys are deleted in the background, while clients go on.
+        if how == "ASYNC" && self.lan.mode == Mode::Strong && database == Database::DEFAULT {
+            let pairs = (0..=AT_ONCE_MAX).map(|it| format!(" many{it}{{0}} 1"));
+            self.lan.unmodelled(0, &[&format!("MSET{}", String::from_iter(pairs))]);
+        }
+        self.lan.request_within(database, node, &format!("{name} {how}"), DAYS);
+    }
+
+    fn command(&mut self, family: &Family, key: &str, may_pop: bool) -> String {
         self.values += 1;
         let Self { rng, values: value, lan, .. } = self;
-        let (key, name) = (format!("{}{{{tag}}}", family.name), rng.u8(..3));
+        let name = rng.u8(..3);
         let (of, side) =
             (family.types[rng.usize(..family.types.len())], ["L", "R"][rng.usize(..2)]);
         match (rng.u8(..20), of) {
-            (0..3, _) => of.read(&key),
+            (0..3, _) => of.read(key),
             (3, _) if family.expires => format!("PEXPIRETIME {key}"),
             (4..8, _) if family.expires => {
                 format!("PEXPIREAT {key} {}", lan.wall().0 + rng.u64(8_000..40_000))

@@ -2,14 +2,14 @@
 
 #![allow(clippy::disallowed_macros, reason = "reports seeds")]
 
-use super::{Coverage, run};
+use super::{Coverage, Scenario, run};
 
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn random_histories_match_the_model() {
     let (mut failed, mut total) = (Vec::new(), Coverage::default());
     for seed in 1..41 {
-        let (verdict, coverage) = run(seed, None, None);
+        let (verdict, coverage) = run(Scenario::Merges, seed, None, None);
         total += coverage;
         if let Some(fault) = &verdict.fault {
             eprintln!(
@@ -29,4 +29,14 @@ fn random_histories_match_the_model() {
     }
     eprintln!("{total}");
     assert!(failed.is_empty(), "the seeds {failed:?} fail");
+}
+
+#[test]
+#[ignore = "needs the optimised build of tests/run"]
+fn random_histories_lose_nothing_quietly() {
+    for seed in 1..13 {
+        let (verdict, coverage) = run(Scenario::Losses, seed, None, None);
+        assert_eq!(verdict.fault.as_ref().map(|it| &it.what), None, "{}", verdict.replay());
+        assert!(coverage.keys_lossless > 0, "seed {seed}: {coverage}");
+    }
 }

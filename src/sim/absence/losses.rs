@@ -1,0 +1,179 @@
+//! The check that nothing is lost quietly.
+//!
+//! A cluster at rest may lack content that one [`Redis`] would have, or show content that would have expired there,
+//! only if a node has counted a conflict on that key or shows an orphan of it. The check also reads each key as of
+//! its future deadlines.
+//!
+//! Left out: keys with a request whose outcome is unknown, and expired content once a replica has forgotten something
+//! past the backlog. By rule 2 a write then survives an expiry that it had not seen, and of which no trace may be left.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
+
+use super::oracle::{EXPIRY_MARGINS_MS, contents, serving};
+use super::redis::{Line, Redis, Value};
+use crate::protocol::operation::Answer;
+use crate::protocol::stamp::Stamp;
+use crate::protocol::time::WallTime;
+use crate::protocol::wire::outcome::Token;
+use crate::sim::disk::SYNC_INTERVAL;
+use crate::sim::plan::wall_at;
+use crate::sim::records;
+use crate::sim::requests::Told;
+use crate::sim::world::World;
+
+#[derive(Default)]
+pub(super) struct Losses {
+    /// In the order in which they were sent. Requests on one key do not overlap.
+    requests: BTreeMap<Token, Request>,
+    /// The keys on which a node has counted a conflict.
+    pub(super) conflicts: BTreeSet<String>,
+    /// Whether a replica has forgotten a delete or an expiry that an absent member may lack.
+    pub(super) has_forgotten: bool,
+    /// Each key's deadlines. One that counts from the command is known only as a range.
+    expiries: BTreeMap<String, Vec<RangeInclusive<u64>>>,
+    /// How many keys had no conflict and no orphan at the last check, and so had to match.
+    pub(super) keys_held: usize,
+}
+
+struct Request {
+    /// Several are a transaction.
+    lines: Vec<Line>,
+    /// `None` while the outcome is unknown.
+    reply: Option<Reply>,
+}
+
+struct Reply {
+    answers: Vec<Answer>,
+    stamp: Option<Stamp>,
+    wall: WallTime,
+    /// Whether its writer crashed before it had to sync.
+    may_be_lost: bool,
+}
+
+impl Losses {
+    /// Whether a command on this key would run after all earlier ones, and clearly before or after each deadline.
+    pub(super) fn can_predict(&self, key: &str, WallTime(now): WallTime) -> bool {
+        let (before, after) = EXPIRY_MARGINS_MS;
+        !self.is_open(key) && !self.expires_within(key, now - after..=now + before)
+    }
+
+    pub(super) fn ask(&mut self, token: Token, lines: Vec<Line>) {
+        self.requests.insert(token, Request { lines, reply: None });
+    }
+
+    /// The keys of a request, each once. `None` stands for those of a flush.
+    pub(super) fn keys(&self, token: Token) -> impl Iterator<Item = Option<&str>> {
+        let lines = self.requests.get(&token).into_iter().flat_map(|it| &it.lines);
+        let keys = lines.flat_map(|it| [it.keys.first(), it.keys.last()]);
+        BTreeSet::from_iter(keys.map(|it| it.map(String::as_str))).into_iter()
+    }
+
+    pub(super) fn answer(&mut self, token: Token, told: &Told, wall: WallTime) {
+        let Some(Request { lines, reply }) = self.requests.get_mut(&token) else { return };
+        let (answers, stamp) = match told {
+            Told::Answer(Answer::Array(all), written) if lines.len() > 1 => (all.clone(), *written),
+            Told::Answer(answer, written) => (vec![answer.clone()], *written),
+            // A flush that one shard refuses may have run in another.
+            Told::Refused(_) if lines[0].keys.is_empty() => (vec![Answer::Ok], None),
+            Told::Refused(_) | Told::NeedsStrong => (Vec::new(), None),
+            Told::Unknown | Told::Nonsense(_) => return,
+        };
+        for line in lines.iter().take(answers.len()) {
+            let (Some(first), Some(last)) = (line.keys.first(), line.keys.last()) else { continue };
+            let mut expiries = self.expiries.get(first).cloned().unwrap_or_default();
+            expiries.retain(|_| first != last);
+            expiries.extend(line.expiries(wall));
+            self.expiries.entry(last.clone()).or_default().extend(expiries);
+        }
+        *reply = Some(Reply { answers, stamp: stamp.map(|it| it.0), wall, may_be_lost: false });
+    }
+
+    /// Notes that a node is about to crash with the default durability, which may take its last eventual writes.
+    pub(super) fn crash(&mut self, world: &World, node: usize) {
+        let replicas = world.replicas().filter(|(of, ..)| *of == node);
+        let origins: Vec<_> = replicas.map(|(.., shard)| shard.config().origin).collect();
+        let unsynced = SYNC_INTERVAL + 2 * world.setup.sync_time_max;
+        for reply in self.requests.values_mut().filter_map(|it| it.reply.as_mut()) {
+            reply.may_be_lost |= u128::from(wall_at(world.now()).0 - reply.wall.0)
+                <= unsynced.as_millis()
+                && reply
+                    .stamp
+                    .is_some_and(|it| !it.epoch.is_strong() && origins.contains(&it.origin));
+        }
+    }
+
+    /// Checks a cluster at rest. Returns the first key with a fault.
+    pub(super) fn check(&mut self, world: &World) -> Result<(), (String, String)> {
+        let orphans = world.replicas().flat_map(|(.., shard)| shard.orphans());
+        let mut excused: BTreeSet<_> = orphans.map(|it| records::text(&it.cell.key)).collect();
+        excused.extend(self.conflicts.iter().cloned());
+        let mut redis = Redis::default();
+        for Request { lines, reply } in self.requests.values() {
+            let Some(reply) = reply else { continue };
+            for (line, answer) in lines.iter().zip(&reply.answers) {
+                redis.run(line, answer, !reply.may_be_lost);
+                // A conflict on a key explains what is missing under its new name.
+                if let ([from, to], Answer::Ok) = (&line.keys[..], answer)
+                    && excused.contains(from)
+                {
+                    excused.insert(to.clone());
+                }
+            }
+        }
+        self.keys_held = 0;
+        for (key, values) in &redis.0 {
+            let is_held = !excused.contains(key) && !self.is_open(key);
+            self.keys_held += usize::from(is_held);
+            self.check_key(world, key, is_held.then_some(values))
+                .map_err(|it| (key.clone(), it))?;
+        }
+        Ok(())
+    }
+
+    /// The replicas must agree, and match one of `values` if there are any.
+    fn check_key(
+        &self,
+        world: &World,
+        key: &str,
+        values: Option<&BTreeSet<Value>>,
+    ) -> Result<(), String> {
+        let (now, margin) = (wall_at(world.now()).0, EXPIRY_MARGINS_MS.1);
+        let later = self.expiries.get(key).into_iter().flatten().map(|it| it.end() + margin + 1);
+        let times = [now].into_iter().chain(later.filter(|at| *at > now));
+        let mut readings = Vec::new();
+        for at in times.filter(|at| !self.expires_within(key, at - margin..=at + margin)) {
+            let mut all = serving(world, key).map(|(_, shard)| contents(shard, key, WallTime(at)));
+            let shown = all.next().ok_or("no node has a replica")?;
+            if let Some(other) = all.find(|it| *it != shown) {
+                return Err(format!("one node shows {shown:?}, and another {other:?}"));
+            }
+            readings.push((WallTime(at), shown));
+        }
+        let difference = |value: &Value| {
+            readings.iter().find_map(|(wall, shown)| {
+                let what = match (value.lacking(shown, *wall), value.outliving(shown, *wall)) {
+                    (Some(item), _) => format!("lacks {item}"),
+                    (_, Some(item)) if !self.has_forgotten => format!("has the expired {item}"),
+                    _ => return None,
+                };
+                Some(format!("at {} the cluster {what}: it shows {shown:?}", wall.0))
+            })
+        };
+        let differences: Option<Vec<_>> = values.into_iter().flatten().map(difference).collect();
+        match differences.and_then(|all| all.into_iter().next()) {
+            Some(what) => Err(format!("no conflict and no orphan, but {what}")),
+            None => Ok(()),
+        }
+    }
+
+    fn is_open(&self, key: &str) -> bool {
+        let open = self.requests.values().filter(|it| it.reply.is_none());
+        open.flat_map(|it| &it.lines).any(|line| line.touches(key))
+    }
+
+    fn expires_within(&self, key: &str, times: RangeInclusive<u64>) -> bool {
+        let mut expiries = self.expiries.get(key).into_iter().flatten();
+        expiries.any(|it| it.start() <= times.end() && times.start() <= it.end())
+    }
+}

@@ -1,0 +1,139 @@
+//! Which histories count a conflict, and that the check for silent losses can fail.
+
+use super::lan::{Conditions, DAYS, HOME, Lan, SECOND, WEEKS};
+use super::stories_tests::LAPTOP;
+use crate::protocol::cluster::layout::Layout;
+use crate::protocol::operation::Mode;
+
+/// A key, and what the laptop and the office send while they are apart. `EXPIRE` stands for a TTL of 10 s.
+type Row = (&'static str, &'static [&'static str], &'static [&'static str]);
+
+fn lan(layout: Option<Layout>) -> Lan {
+    Lan::new(Conditions { layout, ..Conditions::default() })
+}
+
+impl Lan {
+    fn send_each(&mut self, node: usize, key: &str, commands: &[&str]) {
+        for command in commands {
+            let (name, rest) = command.split_once(' ').unwrap_or((command, ""));
+            match name {
+                "EXPIRE" => self.run(node, &format!("PEXPIREAT {key} {}", self.wall().0 + 10_000)),
+                _ => self.run(node, format!("{name} {key} {rest}").trim_end()),
+            };
+        }
+    }
+
+    /// Gives a node's next writes higher stamps than the other side's.
+    fn get_ahead(&mut self, node: usize) {
+        let lines = Vec::from_iter((0..200).map(|it| format!("SET busy{it} 1")));
+        self.unmodelled(node, &Vec::from_iter(lines.iter().map(String::as_str)));
+    }
+}
+
+/// The laptop writes, and the office writes once those TTLs have run out.
+fn apart(mut lan: Lan, rows: &[Row], mode: Mode, ahead: usize) -> Lan {
+    lan.send_each(LAPTOP, "reset", &["INCRBY 1"]);
+    lan.leave(&[LAPTOP]);
+    if mode == Mode::Strong {
+        assert!(lan.switch(mode));
+    }
+    lan.get_ahead(ahead);
+    rows.iter().for_each(|(key, offline, _)| lan.send_each(LAPTOP, key, offline));
+    lan.pass(12 * SECOND);
+    rows.iter().for_each(|(key, _, office)| lan.send_each(0, key, office));
+    [0, LAPTOP].into_iter().for_each(|node| lan.restart(node));
+    lan.meet();
+    lan
+}
+
+const CONFLICTS: [Row; 8] = [
+    ("queue", &["RPUSH l", "EXPIRE"], &["RPUSH o", "RPUSH p"]),
+    ("session", &["HSET admin 1", "EXPIRE"], &["HSET user two", "EXPIRE"]),
+    ("limit", &["INCRBY 50", "EXPIRE"], &["INCRBY 1"]),
+    ("kept", &["SADD l"], &["SADD o", "EXPIRE"]),
+    ("reset", &["INCRBY 5"], &["SET 0"]),
+    ("types", &["HSET f v"], &["RPUSH o"]),
+    ("text", &["INCRBY 1"], &["SET word"]),
+    ("word", &["SET word"], &["INCRBY 1"]),
+];
+
+const MERGES: [Row; 4] = [
+    ("count", &["INCRBY 5"], &["INCRBY 1"]),
+    ("list", &["RPUSH l"], &["RPUSH o"]),
+    ("hash", &["HSET l 1"], &["HSET o 1"]),
+    ("alone", &["RPUSH l", "EXPIRE"], &[]),
+];
+
+fn assert_counts_conflicts(layout: Option<Layout>) {
+    for (mode, ahead) in [(Mode::Eventual, 0), (Mode::Eventual, LAPTOP), (Mode::Strong, 0)] {
+        let lan = apart(lan(layout), &[&CONFLICTS[..], &MERGES].concat(), mode, ahead);
+        assert_eq!(lan.oracle.fault.map(|it| it.what), None);
+        let expected = CONFLICTS.iter().map(|(key, ..)| key.to_string()).collect();
+        assert_eq!(lan.losses.conflicts, expected, "{mode}, node {ahead} is ahead");
+    }
+}
+
+#[test]
+fn a_write_to_a_whole_key_conflicts_with_any_concurrent_write() {
+    assert_counts_conflicts(None);
+}
+
+#[test]
+#[ignore = "needs the optimised build of tests/run"]
+fn the_same_conflicts_count_in_a_partitioned_cluster() {
+    assert_counts_conflicts(Layout::new(2, 5).ok());
+}
+
+#[test]
+fn the_check_rejects_lost_and_expired_content_without_a_conflict() {
+    let mut lan = apart(lan(None), &CONFLICTS, Mode::Eventual, 0);
+    let counted = lan.losses.conflicts.clone();
+    for (key, what) in
+        [("queue", "lacks o"), ("session", "has the expired admin=1"), ("types", "lacks f=v")]
+    {
+        lan.losses.conflicts = counted.iter().filter(|it| *it != key).cloned().collect();
+        let (found, fault) = lan.losses.check(&lan.world).unwrap_err();
+        assert!(found == key && fault.contains(what), "{found}: {fault}");
+    }
+}
+
+/// The office forgets the key, so the join removes the content whose TTL the laptop has ended.
+#[test]
+#[ignore = "needs the optimised build of tests/run"]
+fn a_write_that_meets_a_forgotten_expiry_is_a_conflict() {
+    let mut lan =
+        Lan::new(Conditions { backlog: Some(0), is_hurried: true, ..Conditions::default() });
+    lan.all(0, &["HSET s user one", &format!("PEXPIREAT s {}", lan.wall().0 + 20_000)]);
+    lan.leave(&[LAPTOP]);
+    lan.all(LAPTOP, &["PEXPIREAT s 900000"]);
+    lan.pass(WEEKS + DAYS);
+    lan.meet();
+    lan.expect(&[("s", "nil")]);
+    assert!(lan.losses.conflicts.contains("s"));
+}
+
+/// The laptop gets the cells by origin, and so not in the order in which they were written.
+#[test]
+fn writes_that_follow_each_other_count_no_conflict() {
+    let mut lan = lan(None);
+    let commands = [
+        "SET 1", "INCRBY 1", "EXPIRE", "INCRBY 1", "DEL", "HSET a 1", "HDEL a", "RPUSH a", "EXPIRE",
+    ];
+    for (round, mode) in [Mode::Eventual, Mode::Strong, Mode::Eventual].into_iter().enumerate() {
+        assert!(round == 0 || lan.switch(mode));
+        lan.send_each(LAPTOP, "key8", &["SET 0"]);
+        lan.meet();
+        lan.carry(&[LAPTOP], HOME);
+        lan.pass(2 * SECOND);
+        for (step, command) in commands.into_iter().enumerate() {
+            for key in step..commands.len() {
+                lan.send_each((step + key) % 3, &format!("key{key}"), &[command]);
+            }
+            lan.pass(SECOND / 10);
+        }
+        lan.restart(1);
+        lan.meet();
+        lan.pass(DAYS / 2);
+    }
+    assert_eq!((lan.verdict().conflicts, lan.verdict().fault.map(|it| it.what)), (0, None));
+}

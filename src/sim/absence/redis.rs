@@ -1,0 +1,221 @@
+//! One Redis that runs the acknowledged commands in real-time order. It knows no merge rule, stamp or replica.
+//!
+//! A command does what its reply said: a pop removes the element that it returned, and a `DEL` that found nothing removes
+//! nothing. Where no reply tells what happened, a key has several possible [`Value`]s:
+//! - A flush does not say which keys it found.
+//! - A removal does not say whether it emptied its key, which ends the TTL.
+//! - A crash may have taken a write that was not synced.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
+
+use super::command::{Contents, Type, pair, text};
+use crate::protocol::model::database::Database;
+use crate::protocol::operation::Answer;
+use crate::protocol::time::WallTime;
+
+/// What a key holds, and what it has lost to a TTL.
+#[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) struct Value {
+    of: Option<Type>,
+    /// Fields, members and elements with their values or scores. A string has the empty name.
+    items: BTreeMap<String, String>,
+    expiry: Option<u64>,
+    expired: BTreeSet<(Type, String)>,
+}
+
+/// A command with the stored names of its keys.
+#[derive(Clone, Debug)]
+pub(super) struct Line {
+    pub(super) keys: Vec<String>,
+    database: Database,
+    words: Vec<String>,
+    wall: WallTime,
+}
+
+/// The possible values of each key.
+#[derive(Default)]
+pub(super) struct Redis(pub(super) BTreeMap<String, BTreeSet<Value>>);
+
+impl Line {
+    /// `wall` is when it was sent.
+    pub(super) fn new(database: Database, line: &str, wall: WallTime) -> Self {
+        let words: Vec<_> = line.split(' ').map(str::to_owned).collect();
+        let count = match &*words[0] {
+            "FLUSHALL" | "FLUSHDB" => 0,
+            "RENAME" => 2,
+            _ => 1,
+        };
+        let keys = words[1..=count].iter().map(|name| stored(database, name)).collect();
+        Self { keys, database, words, wall }
+    }
+
+    /// Whether it names a key, or flushes its database.
+    pub(super) fn touches(&self, key: &str) -> bool {
+        match &*self.words[0] {
+            "FLUSHALL" => true,
+            "FLUSHDB" => Database::of(key.as_bytes()) == self.database,
+            _ => self.keys.iter().any(|it| it == key),
+        }
+    }
+
+    /// The deadlines that it may have set, if its reply came at `wall`.
+    pub(super) fn expiries(&self, wall: WallTime) -> Option<RangeInclusive<u64>> {
+        Some(self.expiry(self.wall)?..=self.expiry(wall)?)
+    }
+
+    /// The deadline that it sets if it runs at `wall`.
+    fn expiry(&self, wall: WallTime) -> Option<u64> {
+        match self.words()[..] {
+            ["PEXPIREAT", _, at] => at.parse().ok(),
+            ["SET", .., "EX", seconds] => Some(wall.0 + 1_000 * seconds.parse::<u64>().ok()?),
+            _ => None,
+        }
+    }
+
+    fn words(&self) -> Vec<&str> {
+        self.words.iter().map(String::as_str).collect()
+    }
+}
+
+/// The name under which replicas keep a key.
+pub(super) fn stored(database: Database, name: &str) -> String {
+    String::from_utf8_lossy(&database.stored(name.as_bytes())).into_owned()
+}
+
+impl Redis {
+    /// Runs a command that got this reply. Unless it `is_certain`, it may also have had no effect.
+    pub(super) fn run(&mut self, line: &Line, reply: &Answer, is_certain: bool) {
+        if matches!(reply, Answer::Refused(_) | Answer::Nil) {
+            return;
+        }
+        let mut update = |key: &str, change: &dyn Fn(Value) -> Vec<Value>, is_certain: bool| {
+            let values = self.0.entry(key.to_owned()).or_insert_with(|| [Value::default()].into());
+            let before: Vec<_> = values.iter().map(|it| it.at(line.wall)).collect();
+            *values = before.iter().cloned().flat_map(change).collect();
+            values.extend(before.iter().filter(|_| !is_certain).cloned());
+            before
+        };
+        let delete = |value: Value| vec![value.deleted()];
+        match &line.keys[..] {
+            [key] => _ = update(key, &|value| value.run(line, &text(reply)), is_certain),
+            [from, to] => {
+                let moved = update(from, &delete, is_certain);
+                update(to, &|_| moved.clone(), is_certain);
+            }
+            _ => {
+                for (_, values) in self.0.iter_mut().filter(|(key, _)| line.touches(key)) {
+                    values
+                        .extend(Vec::from_iter(values.iter().map(|it| it.at(line.wall).deleted())));
+                }
+            }
+        }
+    }
+}
+
+impl Value {
+    /// Says what `shown` lacks at `wall`.
+    pub(super) fn lacking(&self, shown: &Contents, wall: WallTime) -> Option<String> {
+        let value = self.at(wall);
+        let is_shown = |item: &String| match value.of {
+            _ if shown.of != value.of => false,
+            Some(Type::String) => shown.value == *item || is_above(&shown.value, item),
+            _ => shown.value.split(' ').any(|it| it == item),
+        };
+        value.texts().find(|item| !is_shown(item))
+    }
+
+    /// Says what is `shown` at `wall` although it has expired.
+    pub(super) fn outliving(&self, shown: &Contents, wall: WallTime) -> Option<String> {
+        let (value, of) = (self.at(wall), shown.of?);
+        // Increments have no names, so any surplus of a string may be what has expired.
+        let name = |item: &str| if of == Type::String { String::new() } else { item.to_owned() };
+        let has_expired = |item: &&str| {
+            value.expired.contains(&(of, name(item))) && value.texts().all(|it| it != *item)
+        };
+        shown.value.split(' ').find(has_expired).map(str::to_owned)
+    }
+
+    /// The items as a read shows them.
+    fn texts(&self) -> impl Iterator<Item = String> {
+        let text = |(name, value): (&String, &String)| match self.of {
+            Some(Type::String) => value.clone(),
+            _ => pair(name, value),
+        };
+        self.items.iter().map(text)
+    }
+
+    fn at(&self, wall: WallTime) -> Self {
+        if self.expiry.is_none_or(|at| at > wall.0) {
+            return self.clone();
+        }
+        let mut value = self.clone().deleted();
+        match self.of {
+            Some(Type::String) => _ = value.expired.insert((Type::String, String::new())),
+            Some(of) => value.expired.extend(self.texts().map(|item| (of, item))),
+            None => {}
+        }
+        value
+    }
+
+    fn deleted(self) -> Self {
+        Self { expired: self.expired, ..Self::default() }
+    }
+
+    fn run(self, line: &Line, reply: &str) -> Vec<Self> {
+        let expiry = line.expiry(line.wall);
+        let value = match line.words()[..] {
+            ["DEL" | "HDEL" | "SREM" | "ZREM" | "PEXPIREAT" | "PERSIST", ..] if reply == "0" => {
+                self
+            }
+            ["SET", _, new, ..] => Self { expiry, ..self.deleted().put(Type::String, "", new) },
+            ["DEL", _] => self.deleted(),
+            ["PEXPIREAT" | "PERSIST", ..] => Self { expiry, ..self },
+            ["INCRBY", _, by] => {
+                match (self.items.get("").map_or(Ok(0), |it| it.parse::<i64>()), by.parse::<i64>())
+                {
+                    (Ok(number), Ok(by)) => self.put(Type::String, "", &(number + by).to_string()),
+                    _ => self,
+                }
+            }
+            ["HSET", _, name, new] => self.put(Type::Hash, name, new),
+            ["ZADD", _, score, name] => self.put(Type::Sorted, name, score),
+            ["SADD", _, name] => self.put(Type::Set, name, ""),
+            ["LPUSH" | "RPUSH", _, element] => self.put(Type::List, element, ""),
+            ["HDEL", _, name] => return self.remove(Type::Hash, name),
+            ["ZREM", _, name] => return self.remove(Type::Sorted, name),
+            ["SREM", _, name] => return self.remove(Type::Set, name),
+            ["LPOP" | "RPOP", _] => return self.remove(Type::List, reply),
+            ["GET" | "HGETALL" | "SMEMBERS" | "LRANGE" | "ZRANGE" | "TYPE" | "PEXPIRETIME", ..] => {
+                self
+            }
+            _ => unreachable!("histories use only commands of the model"),
+        };
+        vec![value]
+    }
+
+    fn put(mut self, of: Type, name: &str, value: &str) -> Self {
+        if *self.of.get_or_insert(of) == of {
+            self.items.insert(name.to_owned(), value.to_owned());
+            if of != Type::String {
+                self.expired.remove(&(of, pair(name, value)));
+            }
+        }
+        self
+    }
+
+    fn remove(mut self, of: Type, name: &str) -> Vec<Self> {
+        if self.of == Some(of) {
+            self.items.remove(name);
+        }
+        match self.items.is_empty() {
+            true => vec![Self { of: None, ..self.clone() }, self.deleted()],
+            false => vec![self],
+        }
+    }
+}
+
+/// Whether a count includes another. Histories only add to counts.
+fn is_above(count: &str, other: &str) -> bool {
+    matches!((count.parse::<i64>(), other.parse::<i64>()), (Ok(count), Ok(other)) if count > other)
+}
