@@ -143,9 +143,9 @@ impl Replicated {
         output: &mut Output,
     ) {
         for (key, loser) in gone {
-            let live = self.store.live_dots(&key);
-            if live.iter().all(|dot| kept.contains(*dot))
-                && let Some(winner) = live.iter().filter_map(|dot| self.store.stamp(*dot)).max()
+            let unseen = self.store.dots_at(&key).into_iter().filter(|dot| kept.contains(*dot));
+            if self.store.live_dots(&key).into_iter().all(|dot| kept.contains(dot))
+                && let Some(winner) = unseen.filter_map(|dot| self.store.stamp(dot)).max()
             {
                 self.conflict(key, Field::whole_key(), winner, loser, output);
             }
