@@ -248,8 +248,22 @@ impl InFlight {
         self.requests.remove(&number).map(|it| it.asker)
     }
 
+    /// Ends the attempts at a voter. A small request that this leaves in doubt may go again to the voters that have
+    /// refused it, as they may have a quorum by now. It gets a new number, because a voter takes each number once.
     pub(super) fn lose(&mut self, voter: NodeId) {
-        self.requests.values_mut().for_each(|it| _ = it.end_attempt(voter, Attempt::Lost));
+        let is_in_doubt = |_: &u64, it: &mut Forwarded| {
+            it.end_attempt(voter, Attempt::Lost)
+                && !it.is_large
+                && !it.has(Attempt::Open)
+                && it.has(Attempt::Refused)
+        };
+        let mut messages = BTreeMap::new();
+        for (_, mut request) in Vec::from_iter(self.requests.extract_if(.., is_in_doubt)) {
+            self.last_number += 1;
+            request.message = *messages.entry(request.message).or_insert(self.last_number);
+            request.attempts.retain(|(_, it)| *it == Attempt::Lost);
+            self.requests.insert(self.last_number, request);
+        }
     }
 
     /// Whether the oldest request has waited [`SILENCE_MIN`] at an earlier voter. `silent_at` watches only the target.
