@@ -31,15 +31,28 @@ fn rare_histories_match_the_model() {
         ("601058", "a laptop retires all servers, and folds with the other laptop"),
         ("604141", "a replica that already votes restarts before its move has ended"),
         ("604328", "a left-out member has recreated an expired key, and forgotten the old one"),
+        ("1000293", "a key ends offline while a request on its name is under way"),
+        ("1000427", "a laptop leaves while it is being removed from the voters"),
     ] {
-        replay(seed, history);
+        replay("laptops", seed, history);
     }
 }
 
-fn replay(seed: &str, history: &str) {
+#[test]
+fn rare_histories_lose_nothing_quietly() {
+    for (seed, history) in [
+        ("1000451", "one voter refuses a forwarded write, and the link to the other ends"),
+        ("1000576", "a crash takes an unsynced write of a node's previous origin"),
+        ("1000631", "both laptops leave while one is being removed from the voters"),
+    ] {
+        replay("laptops-losses", seed, history);
+    }
+}
+
+fn replay(scenario: &str, seed: &str, history: &str) {
     let mut simulate = Command::new(env!("CARGO_BIN_EXE_quorumor"));
     let done = simulate
-        .args(["simulate", "--scenario", "laptops", "--seed", seed])
+        .args(["simulate", "--scenario", scenario, "--seed", seed])
         .output()
         .expect("a start");
     assert!(done.status.success(), "{history}: {}", String::from_utf8_lossy(&done.stdout));

@@ -90,6 +90,11 @@ impl Shard {
         self.view().votes(node)
     }
 
+    #[cfg(feature = "cli")]
+    pub(crate) fn deciding_voters(&self) -> Vec<Vec<NodeId>> {
+        self.view().deciding_voters()
+    }
+
     /// Whether a majority of the voters is linked.
     pub(crate) fn has_quorum(&self) -> bool {
         self.view().has_quorum()

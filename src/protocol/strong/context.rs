@@ -137,6 +137,14 @@ impl<'a> View<'a> {
         self.log.has_quorum(self.state, self.gossip.peers(), self.standing)
     }
 
+    /// The voters of the next slot, and each later set that this voter knows of.
+    #[cfg(feature = "cli")]
+    pub(crate) fn deciding_voters(self) -> Vec<Vec<NodeId>> {
+        let Self { log, standing, .. } = self;
+        let orders = log.group().into_iter().flat_map(|it| it.orders(standing.ledger.slot));
+        orders.map(|all| all.iter().filter_map(|it| standing.node_of(*it)).collect()).collect()
+    }
+
     /// Whether this member was the only voter, as far as it knows, and can no longer vote.
     pub(crate) fn has_lost_only_vote(self) -> bool {
         self.standing.has_lost_only_vote(self.state.config().node)

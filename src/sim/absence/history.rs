@@ -124,13 +124,18 @@ impl History {
         self.add(Call { client: view.node, actions: vec![Action::End], wall }, view, stamp, dots)
     }
 
+    /// The position of the latest write that a client made.
+    pub(super) fn latest(&self) -> Option<usize> {
+        self.writes.iter().rposition(|it| it.call.actions != [Action::End])
+    }
+
     /// Checks the replies to the latest write. `is_in_every_base`: whether no switch leaves its writer out.
     pub(super) fn acknowledge(
         &mut self,
         replies: Vec<String>,
         is_in_every_base: bool,
     ) -> Result<(), String> {
-        let at = self.writes.len() - 1;
+        let at = self.latest().ok_or("no write is known")?;
         let Write { view, predicted, .. } = &self.writes[at];
         if self.is_exact() && replies != *predicted {
             return Err(format!(

@@ -232,6 +232,7 @@ impl Lan {
         verdict.steps += 1;
         if world.frames(node) > position {
             oracle.observe_writes(world, node, position);
+            losses.observe_origins(world, node);
         }
         oracle.observe_views(world, node, |client| places[client] == places[node]);
         for event in &world.output().events {
@@ -256,7 +257,7 @@ impl Lan {
         for (token, told) in &world.effects.told {
             verdict.writes += usize::from(matches!(told, Told::Answer(_, Some(_))));
             self.replies[token.0 as usize] = Some(oracle.answer(world, *token, told));
-            losses.answer(*token, told, wall_at(world.now()));
+            losses.answer(world, *token, told);
             if self.conditions.scenario == Scenario::Losses {
                 losses.keys(*token).for_each(|key| oracle.note(world, key, format!("  -> {told}")));
             }

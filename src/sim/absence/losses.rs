@@ -12,8 +12,8 @@ use std::ops::RangeInclusive;
 
 use super::oracle::{EXPIRY_MARGINS_MS, contents, serving};
 use super::redis::{Line, Redis, Value};
+use crate::protocol::id::Origin;
 use crate::protocol::operation::Answer;
-use crate::protocol::stamp::Stamp;
 use crate::protocol::time::WallTime;
 use crate::protocol::wire::outcome::Token;
 use crate::sim::disk::SYNC_INTERVAL;
@@ -26,6 +26,8 @@ use crate::sim::world::World;
 pub(super) struct Losses {
     /// In the order in which they were sent. Requests on one key do not overlap.
     requests: BTreeMap<Token, Request>,
+    /// The node of each origin.
+    writers: BTreeMap<Origin, usize>,
     /// The keys on which a node has counted a conflict.
     pub(super) conflicts: BTreeSet<String>,
     /// Whether a replica has forgotten a delete or an expiry that an absent member may lack.
@@ -45,7 +47,8 @@ struct Request {
 
 struct Reply {
     answers: Vec<Answer>,
-    stamp: Option<Stamp>,
+    /// The node that wrote, in eventual mode.
+    writer: Option<usize>,
     wall: WallTime,
     /// Whether its writer crashed before it had to sync.
     may_be_lost: bool,
@@ -69,7 +72,8 @@ impl Losses {
         BTreeSet::from_iter(keys.map(|it| it.map(String::as_str))).into_iter()
     }
 
-    pub(super) fn answer(&mut self, token: Token, told: &Told, wall: WallTime) {
+    pub(super) fn answer(&mut self, world: &World, token: Token, told: &Told) {
+        let wall = wall_at(world.now());
         let Some(Request { lines, reply }) = self.requests.get_mut(&token) else { return };
         let (answers, stamp) = match told {
             Told::Answer(Answer::Array(all), written) if lines.len() > 1 => (all.clone(), *written),
@@ -86,20 +90,24 @@ impl Losses {
             expiries.extend(line.expiries(wall));
             self.expiries.entry(last.clone()).or_default().extend(expiries);
         }
-        *reply = Some(Reply { answers, stamp: stamp.map(|it| it.0), wall, may_be_lost: false });
+        let origin = stamp.filter(|(it, _)| !it.epoch.is_strong()).map(|(it, _)| it.origin);
+        let writer = origin.and_then(|it| self.writers.get(&it).copied());
+        *reply = Some(Reply { answers, writer, wall, may_be_lost: false });
+    }
+
+    /// Notes the origins under which a node writes now. It takes new ones while it runs.
+    pub(super) fn observe_origins(&mut self, world: &World, node: usize) {
+        let replicas = world.replicas().filter(|(of, ..)| *of == node);
+        self.writers.extend(replicas.map(|(.., shard)| (shard.config().origin, node)));
     }
 
     /// Notes that a node is about to crash with the default durability, which may take its last eventual writes.
     pub(super) fn crash(&mut self, world: &World, node: usize) {
-        let replicas = world.replicas().filter(|(of, ..)| *of == node);
-        let origins: Vec<_> = replicas.map(|(.., shard)| shard.config().origin).collect();
         let unsynced = SYNC_INTERVAL + 2 * world.setup.sync_time_max;
         for reply in self.requests.values_mut().filter_map(|it| it.reply.as_mut()) {
             reply.may_be_lost |= u128::from(wall_at(world.now()).0 - reply.wall.0)
                 <= unsynced.as_millis()
-                && reply
-                    .stamp
-                    .is_some_and(|it| !it.epoch.is_strong() && origins.contains(&it.origin));
+                && reply.writer == Some(node);
         }
     }
 

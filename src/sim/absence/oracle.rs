@@ -352,7 +352,7 @@ impl Oracle {
         };
         let history = self.keys.get_mut(key).expect("a key with an open call has a history");
         self.replies_exact += usize::from(history.is_exact());
-        match history.writes.last().filter(|_| open.has_written).map(|it| it.view.node) {
+        match history.latest().filter(|_| open.has_written).map(|at| history.writes[at].view.node) {
             Some(writer) => history.acknowledge(replies, writer < SERVERS),
             None => history.check_read(&open.call, &open.views, &replies),
         }

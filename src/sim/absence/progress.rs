@@ -116,7 +116,8 @@ pub(super) fn can_switch(world: &World, places: &[u8]) -> bool {
     shards.all(|id| has_majority(world, id, |node| places[node] == OFFICE))
 }
 
-/// Whether the nodes that are present are a majority of a shard's holders, and in strong mode of its voters.
+/// Whether the nodes that are present are a majority of a shard's holders, and in strong mode of its voters. While those
+/// change, the former voters still decide the slots up to the change.
 fn has_majority(world: &World, shard: ShardId, is_present: impl Fn(usize) -> bool) -> bool {
     let suffice = |all: Vec<NodeId>| {
         all.is_empty()
@@ -129,6 +130,10 @@ fn has_majority(world: &World, shard: ShardId, is_present: impl Fn(usize) -> boo
             Some(placement) => placement.serving().collect(),
             None => (0..world.setup.founders).map(|node| world.id(node)).collect(),
         };
-        suffice(holders) && suffice(voters.map(|it| it.node).collect())
+        let is_strong = status.as_ref().is_some_and(|it| it.mode == Mode::Strong);
+        let deciding = host.shard(shard).filter(|_| is_strong).map(|it| it.deciding_voters());
+        suffice(holders)
+            && suffice(voters.map(|it| it.node).collect())
+            && deciding.into_iter().flatten().all(suffice)
     })
 }
