@@ -191,7 +191,8 @@ fn a_node_is_loading_only_while_its_peer_is_reachable() {
     assert_eq!(client.ask(&["INCR", "count"]), Reply::Integer(1));
 }
 
-/// A node on a new disk keeps a good backup: before it meets its peer, during the sync, and after it lost the peer.
+/// A node on a new disk keeps a good backup: before it meets its peer, during the sync, after it lost the peer, and after
+/// a restart.
 #[test]
 fn a_partial_copy_replaces_no_backup() {
     let folder = tempfile::tempdir().unwrap();
@@ -209,7 +210,7 @@ fn a_partial_copy_replaces_no_backup() {
     };
     assert_refused(&NodeProcess::start("unmet", &[([127, 0, 0, 1], common::free_port()).into()]));
 
-    let behind = NodeProcess::start("behind", &[full.listen]);
+    let mut behind = NodeProcess::start("behind", &[full.listen]);
     eventually("some keys", || (behind.status()["keys"].as_u64()? > 0).then_some(()));
     assert_refused(&behind);
     assert_eq!(command(&full, &["backup", &format!("{file}.2")]).status.code(), Some(0));
@@ -218,10 +219,25 @@ fn a_partial_copy_replaces_no_backup() {
         matches!(behind.ask(&["DBSIZE"]), Reply::Integer(_)).then_some(())
     });
     assert_refused(&behind);
+    behind.end();
+    behind.start_again(&[]);
+    assert_refused(&behind);
 
     run(&behind, &["backup", &file, "--overwrite", "--local"]);
     let restored = command(&behind, &["restore", &file, "--as-new", "--dry-run"]);
     assert!(restored.stderr.starts_with("warning: the node had only part"), "{}", restored.stderr);
+
+    fs::write(&slow, "description = \"fast\"\n[default]\nbandwidth = \"1000 Mbit/s\"\n").unwrap();
+    full.start_again(&["--peer", &behind.listen.to_string()]);
+    let saves_all = |node: &NodeProcess| {
+        let saved = command(node, &["backup", &file, "--overwrite"]);
+        saved.stdout.starts_with("backed up 20000 keys").then_some(())
+    };
+    eventually("a whole backup", || saves_all(&behind));
+    full.kill();
+    behind.end();
+    behind.start_again(&[]);
+    assert!(saves_all(&behind).is_some());
 }
 
 fn is_error(reply: &Reply, code: &str) -> bool {

@@ -110,6 +110,11 @@ impl Gossip {
         self.lag.far_ahead(state.vector())
     }
 
+    /// Whether a linked peer has said what it holds.
+    pub(crate) fn has_target(&self) -> bool {
+        !self.lag.targets.is_empty()
+    }
+
     /// Counts the dots still missing from the peer that was furthest ahead.
     pub(crate) fn missing_dots(&self, state: &Replicated) -> u64 {
         let missing = self.lag.targets.values().map(|target| target.without(state.vector()).dots());

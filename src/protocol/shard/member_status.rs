@@ -9,6 +9,7 @@ use crate::protocol::model::replica_state::Gap;
 use crate::protocol::model::time::Time;
 use crate::protocol::state::why::Writer;
 use crate::protocol::strong::{mode, voters};
+use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::declaration::Declaration;
 use crate::protocol::wire::member::{Handshake, State};
 
@@ -118,14 +119,30 @@ impl Shard {
 
     /// Why this copy is known to be partial. What only a retired member had is not missing.
     pub(crate) fn gap(&self) -> Option<Gap> {
-        let is_awaited =
-            |peer| !self.view().has_joined() || self.roster.actives().any(|(node, _)| node == peer);
+        let has_members = self.roster.actives().count() > 1;
         if self.replica_state().is_behind() || !self.state.may(Duty::Export) {
             Some(Gap::Syncing)
-        } else if self.state.integrity().is_damaged() && self.roster.actives().count() > 1 {
+        } else if self.state.integrity().is_damaged() && has_members {
             Some(Gap::Damaged)
         } else {
-            self.gossip.far_ahead(&self.state).any(is_awaited).then_some(Gap::Unsynced)
+            (self.lacks_much() || self.standing().is_unsynced && has_members)
+                .then_some(Gap::Unsynced)
+        }
+    }
+
+    /// Whether a member that this node has met since its start is still far ahead.
+    fn lacks_much(&self) -> bool {
+        let is_awaited =
+            |peer| !self.view().has_joined() || self.roster.actives().any(|(node, _)| node == peer);
+        self.gossip.far_ahead(&self.state).any(is_awaited)
+    }
+
+    /// Records when a long catch-up begins and ends. After a restart, only a peer can show that it has ended.
+    pub(super) fn record_catch_up(&mut self, output: &mut Output) {
+        if (self.gossip.is_far_behind() || self.standing().is_unsynced) && self.gossip.has_target()
+        {
+            let is_unsynced = self.lacks_much();
+            self.strong.set_unsynced(&self.state, is_unsynced, output);
         }
     }
 

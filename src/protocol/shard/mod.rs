@@ -278,6 +278,7 @@ impl Shard {
         self.state.store_mut().free_garbage();
         self.settle_waiters(now);
         self.gossip.advance_lag(&self.state, now);
+        self.record_catch_up(output);
         self.publish_state();
         output.wake = self.next_wake();
     }

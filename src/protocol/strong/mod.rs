@@ -61,6 +61,7 @@ use crate::protocol::model::stamp::Dot;
 use crate::protocol::state::Replicated;
 use crate::protocol::strong::control::Control;
 use crate::protocol::strong::orphans::Orphans;
+use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::outcome::Answered;
 use crate::protocol::wire::standing::Standing;
 use requests::Requests;
@@ -122,6 +123,18 @@ impl Strong {
     /// The outcomes that the shard's caller has yet to take.
     pub(crate) fn answered(&mut self) -> &mut Answered {
         self.requests.answered()
+    }
+
+    /// Records whether a long catch-up is unfinished.
+    pub(crate) fn set_unsynced(
+        &mut self,
+        state: &Replicated,
+        is_unsynced: bool,
+        output: &mut Output,
+    ) {
+        if self.standing.set_unsynced(is_unsynced) {
+            state.record_standing(&self.standing, output);
+        }
     }
 
     /// Ends one client's run of requests.

@@ -228,6 +228,11 @@ impl Append {
         let head = self.records.len();
         self.records.extend(head_of(kind));
         msgpack::append(&mut self.records, body);
+        self.set_length(head);
+    }
+
+    /// Makes the record that begins at `head` reach to the end.
+    fn set_length(&mut self, head: usize) {
         let body = self.records.len() - head - HEAD_BYTES;
         let length = u32::try_from(body).expect("a record has less than 4 GiB");
         self.records[head..head + 4].copy_from_slice(&length.to_le_bytes());
@@ -357,7 +362,12 @@ impl Append {
 
     /// What a node knows of the log and the mode.
     pub(crate) fn standing(&mut self, standing: &Standing) {
+        let head = self.records.len();
         self.add(16, standing);
+        if standing.is_unsynced {
+            msgpack::append(&mut self.records, &true);
+            self.set_length(head);
+        }
     }
 
     /// How far the log has been applied.
@@ -590,7 +600,12 @@ fn decode(kind: u8, body: &[u8], last: Option<(Stamp, u64)>) -> Result<Record, R
             let (number, replace, records) = of(body)?;
             Record::Group(number, replace, records)
         }
-        16 => Record::Standing(Box::new(of(body)?)),
+        16 => {
+            let mut rest = body;
+            let mut standing: Standing = msgpack::take(&mut rest)?;
+            standing.set_unsynced(!rest.is_empty() && of(rest)?);
+            Record::Standing(Box::new(standing))
+        }
         17 => Record::Applied(of(body)?),
         18 => Record::Orphan(Box::new(of(body)?)),
         19 => Record::Forgotten(of(body)?),

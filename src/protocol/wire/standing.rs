@@ -47,6 +47,10 @@ pub(crate) struct Standing {
     /// Whether it withholds writes that missed a switch (`strong::late`). Level 24.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_late_writes: bool,
+    /// Whether it has begun a long catch-up and still lacks much. It follows the other fields as a second value,
+    /// which earlier releases ignore.
+    #[serde(skip)]
+    pub(crate) is_unsynced: bool,
 }
 
 impl Standing {
@@ -147,6 +151,11 @@ impl Standing {
     /// Begins or ends withholding late writes.
     pub(crate) fn withhold(&mut self, has_late_writes: bool) {
         self.has_late_writes = has_late_writes && self.ledger.merges_late_writes();
+    }
+
+    /// Returns whether that is news.
+    pub(crate) fn set_unsynced(&mut self, is_unsynced: bool) -> bool {
+        std::mem::replace(&mut self.is_unsynced, is_unsynced) != is_unsynced
     }
 
     /// Returns whether it was left out until this join.
