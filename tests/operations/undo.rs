@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use crate::common::fleet::{command, pipeline, run};
 use crate::common::servers::Process;
-use crate::common::{NodeProcess, Reply, eventually, quorumor, succeed};
+use crate::common::{NodeProcess, Reply, eventually, quorumor};
 use crate::harness::Setup;
 
 const KEYS: usize = 100_000;
@@ -197,16 +197,27 @@ fn a_key_that_is_refused_stays_untouched_and_fails_the_restore() {
     assert_eq!(reads.map(|read| ask(&new, read)), ["v", "v", "0", "own"]);
 }
 
-#[test]
-fn a_key_that_exceeds_a_transaction_is_restored_in_pages() {
-    let flags = ["--consistency=strong", "--voters=1", "--durability=none"];
-    let node = NodeProcess::start_with("node", &[], &flags);
-    eventually("strong mode", || (ask(&node, "RPUSH list first") == "1").then_some(()));
-    let element = "x".repeat(1 << 20);
-    (0..17).for_each(|_| _ = node.ask(&["RPUSH", "list", &element]));
-    let file = back_up(&node);
-    ask(&node, "FLUSHALL");
-    succeed(quorumor().args(["restore", &file, "--as-new", &node.http.to_string()]));
-    let found = ["KEYS *", "LLEN list", "LINDEX list 0"].map(|read| ask(&node, read));
-    assert_eq!(found, ["list", "18", "first"]);
+everywhere!(a_large_key_is_whole_or_untouched);
+
+/// The key exceeds a transaction of strong mode. Each mode refuses the last element of the second backup.
+fn a_large_key_is_whole_or_untouched(setup: Setup) {
+    let fleet = setup.start(1, &["--durability=none", "--max-value=2MiB"]);
+    let (node, old) =
+        (&fleet.nodes[0], NodeProcess::start_with("old", &[], &["--durability=none"]));
+    let push = |mebibytes: usize| old.ask(&["RPUSH", "large", &"x".repeat(mebibytes << 20)]);
+    (0..16).for_each(|_| _ = push(1));
+    ask(&old, &format!("PEXPIREAT large {LATER}"));
+    let file = back_up(&old);
+    for existing in ["--existing=skip", "--existing=replace"] {
+        assert_eq!(restore(node, &file, &[existing])["copied"], 1);
+        let found = ["KEYS *", "LLEN large", "PEXPIRETIME large"].map(|read| ask(node, read));
+        assert_eq!(found, ["large", "16", &LATER.to_string()]);
+        ask(node, "SET large own");
+    }
+
+    push(17);
+    run(&old, &["backup", &file, "--overwrite"]);
+    let refused = command(node, &["restore", &file, "--as-new", "--existing=replace"]);
+    assert_eq!(refused.status.code(), Some(1), "{}", refused.stderr);
+    assert_eq!([ask(node, "KEYS *"), ask(node, "GET large")], ["large", "own"]);
 }

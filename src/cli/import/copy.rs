@@ -3,7 +3,8 @@
 //! Strings and small collections are pipelined, and each is written atomically with its TTL. Streams and
 //! large collections are written in pages. Meanwhile [`UNFINISHED`] holds the key's name, so that the run
 //! after an interruption deletes the partial key instead of skipping it. A source that cannot change
-//! needs pages only for a key that exceeds one [`Transaction`].
+//! needs pages only for a key that exceeds one [`Transaction`]. Strong mode can then build it under another name and
+//! rename it, if it fits into one write.
 
 use std::time::Instant;
 
@@ -15,7 +16,7 @@ use super::key::{Key, Kind, PAGE_ELEMENTS_MAX, check_size};
 use super::ledger::Ledger;
 use super::stream;
 use super::summary::{Outcome, Summary};
-use super::transaction::{Transaction, Write, combine, joined};
+use super::transaction::{Transaction, WRITE_BYTES_MAX, Write, combine, joined};
 use super::ttl::{Expiry, Frozen, NO_SUCH_KEY, Ttl};
 
 /// The target key that names the partly written key of its database.
@@ -234,7 +235,7 @@ impl Copier<'_> {
         key: &'k Key,
         writes: &mut Vec<(Write<'k>, usize)>,
     ) -> Result<usize, Error> {
-        let mut transaction = Transaction::new(&key.name);
+        let mut transaction = Transaction::new(&key.name, self.is_strong);
         let mut copier = Copier {
             source: &mut *self.source,
             target: &mut transaction,
@@ -245,7 +246,11 @@ impl Copier<'_> {
         let written = copier.write_elements(key).and_then(|_| copier.write_ttl(key));
         let bytes = transaction.bytes();
         match written {
-            Ok(Some(_)) if transaction.is_too_large() => self.copy_paged(key)?,
+            Ok(Some(_)) if transaction.is_too_large() => {
+                let is_renamed = self.is_strong && bytes <= WRITE_BYTES_MAX;
+                let drafted = is_renamed.then(|| key.drafted(UNFINISHED));
+                self.copy_paged(drafted.as_ref().unwrap_or(key))?;
+            }
             Ok(Some(ttl)) => {
                 let commands = transaction.finish();
                 writes.push((Write { name: &key.name, commands, ttl, expiring: 0 }, bytes));
@@ -341,11 +346,16 @@ impl Copier<'_> {
     }
 
     fn copy_paged(&mut self, key: &Key) -> Result<(), Error> {
-        let marked = self.target.execute(&[command("SET", (UNFINISHED, &key.name))]);
+        let marked = self.target.execute(&[command("SET", (UNFINISHED, key.target()))]);
         let is_marked = marked.is_ok();
-        match marked.and_then(|()| self.write_pages(key)) {
+        let written = marked.and_then(|()| self.write_pages(key));
+        match written.and_then(|it| it.map(|it| Ok((self.publish(key)?, it))).transpose()) {
             Err(error @ Error::Unreachable { .. }) => Err(error),
-            Ok(Some((ttl, expiring))) => {
+            Ok(Some((false, _))) => {
+                self.summary.record(&key.name, Ok(Outcome::Skipped));
+                self.discard(key.target())
+            }
+            Ok(Some((true, (ttl, expiring)))) => {
                 // A key counts as copied only once the next run would no longer delete it.
                 self.target.execute(&[command("DEL", UNFINISHED)])?;
                 self.summary.drop_field_ttls(expiring);
@@ -353,8 +363,18 @@ impl Copier<'_> {
             }
             other => {
                 self.summary.record(&key.name, other.map(|_| Outcome::Vanished));
-                if is_marked { self.discard(&key.name) } else { Ok(()) }
+                if is_marked { self.discard(key.target()) } else { Ok(()) }
             }
+        }
+    }
+
+    /// Gives a draft its name. Returns false if a client has created the key meanwhile, and that one stays.
+    fn publish(&mut self, key: &Key) -> Result<bool, Error> {
+        let names = (key.target(), &key.name);
+        match self.existing {
+            _ if key.target() == key.name => Ok(true),
+            Existing::Replace => self.target.execute(&[command("RENAME", names)]).map(|()| true),
+            Existing::Skip => self.target.query(&command("RENAMENX", names)),
         }
     }
 
@@ -362,8 +382,8 @@ impl Copier<'_> {
     fn write_pages(&mut self, key: &Key) -> Result<Option<(Ttl, u64)>, Error> {
         let expiring = self.write_elements(key)?;
         // After an eviction between two pages, the later ones have created the key again.
-        let count = key.kind.length(&key.name);
-        let (length, held) = (self.source.query(&count)?, self.target.query(&count)?);
+        let length = self.source.query(&key.kind.length(&key.name))?;
+        let held = self.target.query(&key.kind.length(key.target()))?;
         if held < length {
             return Err(Error::Incomplete { held, length });
         }
@@ -372,7 +392,7 @@ impl Copier<'_> {
 
     /// Replaces the target's key by the source's elements. Returns the number of fields that had a TTL.
     fn write_elements(&mut self, key: &Key) -> Result<u64, Error> {
-        self.target.execute(&[command("DEL", &key.name)])?;
+        self.target.execute(&[command("DEL", key.target())])?;
         match key.kind {
             Kind::Stream => stream::copy(key, self.source, self.target, self.summary).map(|()| 0),
             Kind::List => self.copy_list(key).map(|()| 0),
@@ -387,7 +407,7 @@ impl Copier<'_> {
         let asked = self.source_time();
         let ttl = Ttl::new(self.source.query(&command("PTTL", &key.name))?, asked);
         let Some(expiry) = ttl.expiry(self.frozen) else { return Ok(None) };
-        self.target.execute(expiry.map(|it| it.command(&key.name)).as_slice())?;
+        self.target.execute(expiry.map(|it| it.command(key.target())).as_slice())?;
         Ok(Some(ttl))
     }
 

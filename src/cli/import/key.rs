@@ -3,6 +3,7 @@
 use redis::Cmd;
 
 use super::connection::{Error, command};
+use crate::protocol::model::slot::slot_of;
 
 /// The most elements in one read or write. Eventual mode replicates up to 1,000 atomically.
 pub(super) const PAGE_ELEMENTS_MAX: usize = 500;
@@ -67,6 +68,8 @@ impl Kind {
 /// A key of the source.
 pub(super) struct Key {
     pub(super) name: Vec<u8>,
+    /// The name under which it is built at the target, if not its own.
+    draft: Option<Vec<u8>>,
     pub(super) kind: Kind,
     /// Bytes of a string, elements of a collection.
     pub(super) length: usize,
@@ -80,7 +83,19 @@ impl Key {
             Kind::String => length,
             _ => memory.unwrap_or(length.saturating_mul(ELEMENT_BYTES_ASSUMED)),
         };
-        Self { name, kind, length, bytes }
+        Self { name, draft: None, kind, length, bytes }
+    }
+
+    /// The same key, to be built under a name that begins with `prefix` and has the same slot.
+    pub(super) fn drafted(&self, prefix: &str) -> Self {
+        let slot = slot_of(&self.name);
+        let mut names = (0_u32..).map(|number| format!("{prefix}:{number}").into_bytes());
+        Self { name: self.name.clone(), draft: names.find(|it| slot_of(it) == slot), ..*self }
+    }
+
+    /// The name that its elements are written to.
+    pub(super) fn target(&self) -> &[u8] {
+        self.draft.as_ref().unwrap_or(&self.name)
     }
 
     /// How many elements to read at a time.
@@ -114,7 +129,7 @@ impl Key {
         let mut commands = Vec::new();
         let mut elements = items.chunks_exact(width).peekable();
         while elements.peek().is_some() {
-            let mut write = command(name, &self.name);
+            let mut write = command(name, self.target());
             let mut bytes = 0;
             for element in elements.by_ref().take(PAGE_ELEMENTS_MAX) {
                 match (self.kind, element) {

@@ -27,7 +27,7 @@ pub(super) fn copy(
     target: &mut dyn Ask,
     summary: &mut Summary,
 ) -> Result<(), Error> {
-    let name = &key.name;
+    let (name, to) = (&key.name, key.target());
     // Groups are read first, so none is ahead of the entries that are copied.
     let groups: Vec<Info> = source.query(&command("XINFO", ("GROUPS", name)))?;
     let info: Info = source.query(&command("XINFO", ("STREAM", name)))?;
@@ -35,8 +35,8 @@ pub(super) fn copy(
 
     // No other command creates a stream without using up an id.
     target.execute(&[
-        command("XGROUP", ("CREATE", name, "import", 0, "MKSTREAM")),
-        command("XGROUP", ("DESTROY", name, "import")),
+        command("XGROUP", ("CREATE", to, "import", 0, "MKSTREAM")),
+        command("XGROUP", ("DESTROY", to, "import")),
     ])?;
     let (mut start, mut length) = ("-".to_owned(), 0);
     // Placeholders before the first message stand for trimmed ones, the others for deleted ones.
@@ -47,7 +47,7 @@ pub(super) fn copy(
         for entry in source.query::<Vec<Value>>(&read)? {
             let (id, fields): (String, Vec<Vec<u8>>) = parse(entry)?;
             check_size(fields.iter().map(Vec::len).sum())?;
-            page.insert(order(&id)?, command("XADD", (name, &id, fields)));
+            page.insert(order(&id)?, command("XADD", (to, &id, fields)));
             end = id;
         }
         length += page.len();
@@ -57,7 +57,7 @@ pub(super) fn copy(
                 for (id, ..) in pending {
                     let at = order(&id)?;
                     if !page.contains_key(&at) && placeholders.len() < PLACEHOLDERS_MAX {
-                        page.insert(at, command("XADD", (name, &id, "deleted", "")));
+                        page.insert(at, command("XADD", (to, &id, "deleted", "")));
                         placeholders.push(at);
                     }
                 }
@@ -76,11 +76,11 @@ pub(super) fn copy(
     let added = field::<Option<u64>>(&info, "entries-added")?.map(|it| ("ENTRIESADDED", it));
     let deleted =
         field::<Option<String>>(&info, "max-deleted-entry-id")?.map(|it| ("MAXDELETEDID", it));
-    let set_counters = command("XSETID", (name, &last, added, deleted));
+    let set_counters = command("XSETID", (to, &last, added, deleted));
     target.execute(std::slice::from_ref(&set_counters))?;
 
     for group in &groups {
-        summary.drop_pending(copy_group(name, group, source, target)?);
+        summary.drop_pending(copy_group(key, group, source, target)?);
     }
     if placeholders.is_empty() {
         return Ok(());
@@ -90,29 +90,30 @@ pub(super) fn copy(
     for page in placeholders.chunks(PAGE_ELEMENTS_MAX) {
         let ids: Vec<_> =
             page.iter().map(|(time, sequence)| format!("{time}-{sequence}")).collect();
-        target.execute(&[command("XDEL", (name, ids))])?;
+        target.execute(&[command("XDEL", (to, ids))])?;
     }
-    target.execute(&[command("XTRIM", (name, "MAXLEN", length)), set_counters])
+    target.execute(&[command("XTRIM", (to, "MAXLEN", length)), set_counters])
 }
 
 /// Returns the number of pending entries for which the target has neither a message nor a placeholder.
 fn copy_group(
-    stream: &[u8],
+    key: &Key,
     info: &Info,
     source: &mut dyn Ask,
     target: &mut dyn Ask,
 ) -> Result<u64, Error> {
+    let (stream, to) = (&key.name, key.target());
     let group: Vec<u8> = field(info, "name")?;
     let delivered: String = field(info, "last-delivered-id")?;
     let read = field::<Option<u64>>(info, "entries-read")?.map(|it| ("ENTRIESREAD", it));
-    target.execute(&[command("XGROUP", ("CREATE", stream, &group, delivered, read))])?;
+    target.execute(&[command("XGROUP", ("CREATE", to, &group, delivered, read))])?;
 
     let consumers: Vec<Info> = source.query(&command("XINFO", ("CONSUMERS", stream, &group)))?;
     for page in consumers.chunks(PAGE_ELEMENTS_MAX) {
         let mut writes = Vec::new();
         for consumer in page {
             let consumer: Vec<u8> = field(consumer, "name")?;
-            writes.push(command("XGROUP", ("CREATECONSUMER", stream, &group, consumer)));
+            writes.push(command("XGROUP", ("CREATECONSUMER", to, &group, consumer)));
         }
         target.execute(&writes)?;
     }
@@ -121,7 +122,7 @@ fn copy_group(
     each_pending(stream, info, "-", "+", source, |pending| {
         let claim = |(id, consumer, idle, deliveries): Pending| {
             let options = ("IDLE", idle, "RETRYCOUNT", deliveries, "FORCE", "JUSTID");
-            command("XCLAIM", (stream, &group, consumer, 0, id, options))
+            command("XCLAIM", (to, &group, consumer, 0, id, options))
         };
         let claims: Vec<_> = pending.into_iter().map(claim).collect();
         let mut replies = target.pipeline(&claims)?;

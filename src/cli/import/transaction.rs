@@ -13,9 +13,12 @@ use crate::protocol::model::slot::slot_of;
 use crate::protocol::operation::BATCH_MAX;
 
 /// Strong mode takes transactions of up to 16 MiB.
-const BYTES_MAX: usize = 15 << 20;
+const STRONG_BYTES_MAX: usize = 15 << 20;
 
-/// An upper bound of what an argument takes at the target beyond its own bytes and its key's name.
+/// One write holds 65 MiB. The margin covers the error of [`ARGUMENT_BYTES_EXTRA`].
+pub(super) const WRITE_BYTES_MAX: usize = 48 << 20;
+
+/// About what an argument takes at the target beyond its own bytes and its key's name.
 const ARGUMENT_BYTES_EXTRA: usize = 32;
 
 /// The size of a transaction of several keys. It has under 1,000 values, which eventual mode replicates atomically.
@@ -59,12 +62,14 @@ pub(super) struct Transaction {
     commands: Vec<Cmd>,
     name_bytes: usize,
     bytes: usize,
+    bytes_max: usize,
 }
 
 impl Transaction {
     /// For the key with this name.
-    pub(super) fn new(name: &[u8]) -> Self {
-        Self { commands: vec![cmd("MULTI")], name_bytes: name.len(), bytes: 0 }
+    pub(super) fn new(name: &[u8], is_strong: bool) -> Self {
+        let bytes_max = if is_strong { STRONG_BYTES_MAX } else { WRITE_BYTES_MAX };
+        Self { commands: vec![cmd("MULTI")], name_bytes: name.len(), bytes: 0, bytes_max }
     }
 
     pub(super) fn bytes(&self) -> usize {
@@ -73,7 +78,7 @@ impl Transaction {
 
     /// Whether the target would refuse it. It then keeps no further commands.
     pub(super) fn is_too_large(&self) -> bool {
-        self.bytes > BYTES_MAX || self.commands.len() >= BATCH_MAX
+        self.bytes > self.bytes_max || self.commands.len() >= BATCH_MAX
     }
 
     /// The commands from `MULTI` to `EXEC`.
