@@ -197,7 +197,7 @@ fn a_node_is_loading_only_while_its_peer_is_reachable() {
 fn a_partial_copy_replaces_no_backup() {
     let folder = tempfile::tempdir().unwrap();
     let slow = folder.path().join("slow.toml");
-    fs::write(&slow, "description = \"slow\"\n[default]\nbandwidth = \"200 kbit/s\"\n").unwrap();
+    fs::write(&slow, "description = \"slow\"\n[default]\nbandwidth = \"700 kbit/s\"\n").unwrap();
     let mut full = loaded(&["--profile", &slow.display().to_string()]);
     let file = folder.path().join("backup").display().to_string();
     assert_eq!(command(&full, &["backup", &file]).stderr, "");
