@@ -24,17 +24,17 @@ use humantime::format_duration;
 use super::Exit;
 use super::exit::{print, with_sources};
 use super::settings::parse;
-use crate::lab::baseline::Baseline;
-use crate::lab::config::{
+use crate::lab::output::export::Export;
+use crate::lab::output::html;
+use crate::lab::output::report::{Outcome, Report};
+use crate::lab::plan::config::{
     CompareConfig, Consistency, Links, NODES_ASSUMED, NODES_QUICK, Spreading,
 };
-use crate::lab::export::Export;
-use crate::lab::html;
-use crate::lab::report::{Outcome, Report};
-use crate::lab::run::Measurements;
-use crate::lab::saved::Comparison;
-use crate::lab::threshold::Threshold;
-use crate::lab::workload::Arrivals;
+use crate::lab::plan::workload::Arrivals;
+use crate::lab::summary::baseline::Baseline;
+use crate::lab::summary::finished::Measurements;
+use crate::lab::summary::saved::Comparison;
+use crate::lab::summary::threshold::Threshold;
 use crate::net::{NetError, load_profile};
 use crate::sim::experiment;
 

@@ -8,9 +8,10 @@ use super::Exit;
 use super::compare::{is_dash, same_file};
 use super::exit::print;
 use super::settings::parse;
-use crate::lab::ratios::Ratios;
-use crate::lab::saved::Comparison;
-use crate::lab::{brief, html};
+use crate::lab::output::brief;
+use crate::lab::output::html;
+use crate::lab::summary::ratios::Ratios;
+use crate::lab::summary::saved::Comparison;
 use crate::text::printable;
 
 #[derive(Debug, Args)]

@@ -12,7 +12,7 @@ use serde::Serialize;
 
 use super::Exit;
 use super::compare::runs_bar;
-use crate::lab::parallel;
+use crate::lab::run::parallel;
 use crate::sim::absence::{self, Coverage};
 use crate::sim::scenario::{self, NODES_MAX, Scenario};
 use crate::sim::story::Story;

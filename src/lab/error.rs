@@ -28,4 +28,4 @@ pub enum MeasureError {
 }
 
 /// How long linking may go without progress.
-pub(super) const LINKING_TIME_MAX: Duration = Duration::from_secs(60);
+pub(in crate::lab) const LINKING_TIME_MAX: Duration = Duration::from_secs(60);

@@ -5,12 +5,12 @@ use futures_lite::future::{self, Boxed};
 
 use super::CompareArgs;
 use crate::api::http::Progress;
-use crate::lab::attached::{AttachError, Attached, Relay, Update};
-use crate::lab::axes::Axes;
-use crate::lab::html;
-use crate::lab::report::Report;
-use crate::lab::run::Measurements;
-use crate::lab::saved::Comparison;
+use crate::lab::output::html;
+use crate::lab::output::report::Report;
+use crate::lab::plan::axes::Axes;
+use crate::lab::run::attached::{AttachError, Attached, Relay, Update};
+use crate::lab::summary::finished::Measurements;
+use crate::lab::summary::saved::Comparison;
 use crate::protocol::id::NodeId;
 use crate::server::Node;
 use crate::server::rpc::{Request, Responses};

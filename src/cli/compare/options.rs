@@ -9,7 +9,7 @@ use super::CompareArgs;
 use crate::cli::client::{Credentials, Endpoint, HttpAddress};
 use crate::cli::instance::InstanceFlag;
 use crate::cli::settings::parse;
-use crate::lab::axes::{Axes, Down, Level, Method};
+use crate::lab::plan::axes::{Axes, Down, Level, Method};
 use crate::protocol::clock::Clock;
 use crate::protocol::profile::topology::Topology;
 use crate::protocol::strong::VOTERS_MAX;

@@ -11,12 +11,12 @@ use super::{
     distinct, out_of_bounds,
 };
 use crate::cli::settings::parse;
-use crate::lab::axes::Axes;
-use crate::lab::axes::Down;
-use crate::lab::config::{CompareConfig, Consistency};
-use crate::lab::outages::victims;
-use crate::lab::outside::Store;
-use crate::lab::point::{Guarantee, Point};
+use crate::lab::plan::axes::Axes;
+use crate::lab::plan::axes::Down;
+use crate::lab::plan::config::{CompareConfig, Consistency};
+use crate::lab::plan::point::{Guarantee, Point};
+use crate::lab::run::outages::victims;
+use crate::lab::run::outside::Store;
 use crate::protocol::profile::topology::Topology;
 use crate::server::Layout;
 use crate::system;

@@ -1,0 +1,111 @@
+//! The short report for a terminal: the writer's wait, the time from issue to all, and the trade-off.
+
+use std::fmt::Write as _;
+
+use crate::lab::output::method;
+use crate::lab::output::report::{median, write_wrapped};
+use crate::lab::output::table;
+use crate::lab::summary::layouts::panel;
+use crate::lab::summary::question::{Question, Topic};
+use crate::lab::summary::row::{Row, all_caveats, split_by};
+use crate::lab::summary::sentence;
+use crate::text::printable;
+
+const LEGEND: &str = "Times in ms. Writer waits: from issue to acknowledgement. Issue to all: until \
+    the last node has the write. Stale: reads at another peer that miss a write just acknowledged. \
+    A dash: not reached, or not measured.";
+
+/// The table and its legend. It takes 80 columns, and under 100 when clocks are compared.
+pub(crate) fn table(rows: &[Row]) -> String {
+    if let Some(tables) = panel::tables(rows) {
+        return tables;
+    } else if Question::all(rows).first().is_some_and(Question::is_specific) {
+        return by_question(rows);
+    }
+    let name = |row: &Row| row.variant() + &row.voters_suffix();
+    let width = rows.iter().map(|row| name(row).len()).max().unwrap_or(0);
+    let has_clocks = rows.iter().any(|row| row.names_clock);
+    let line = |name: &str, cells: [&str; 7], older: &str| {
+        let cells = cells.map(|cell| format!(" {cell:>6}")).concat();
+        let older = if has_clocks { format!(" {older:>11}") } else { String::new() };
+        format!("  {name:width$}{cells}{older}")
+    };
+    let mut text = format!(
+        "  {:width$}  writer waits  issue to all  stale  acked  msgs/{}\n{}\n",
+        "",
+        if has_clocks { "  older won/" } else { "" },
+        line("", ["p50", "p99", "p50", "p99", "reads", "in 1s", "write"], "overwrites")
+    );
+    let percent = |cell: String| if cell == "-" { cell } else { cell + "%" };
+    for (setting, rows) in split_by(rows, |row| row.setting()) {
+        write_wrapped(&mut text, "", &setting, "");
+        for row in rows {
+            let summary = &row.summary;
+            let cells = [
+                median(summary.ack_ms.p50),
+                median(summary.ack_ms.p99),
+                median(summary.converge_from_issue_ms.p50),
+                median(summary.converge_from_issue_ms.p99),
+                percent(row.stale()),
+                percent(row.available()),
+                median(row.costs()[0]),
+            ];
+            text += &line(&name(row), cells.each_ref().map(String::as_str), &row.older_won());
+            let _ = match row.totals.complete {
+                true => writeln!(text, "  ok"),
+                false => writeln!(text, "\n    ^ {}", row.outcome()),
+            };
+        }
+    }
+    text.push('\n');
+    write_wrapped(
+        &mut text,
+        "",
+        &format!("{LEGEND} {}", method::method(rows).unwrap_or_default()),
+        "",
+    );
+    text
+}
+
+/// A table for each question.
+fn by_question(rows: &[Row]) -> String {
+    let mut text = answers(rows, None);
+    write_wrapped(&mut text, "", &method::method(rows).unwrap_or_default(), "");
+    text
+}
+
+/// The tables of the questions that go beyond modes and strategies.
+pub(in crate::lab) fn answers(rows: &[Row], columns: Option<usize>) -> String {
+    let mut text = String::new();
+    let all = Question::all(rows);
+    for question in all
+        .iter()
+        .filter(|it| it.is_specific() && (it.topic != Topic::Modes || it.topic == all[0].topic))
+    {
+        let metrics = question.metrics();
+        let names: Vec<_> = [""].into_iter().chain(metrics.iter().map(|it| it.title)).collect();
+        let line = |row: &&Row| {
+            [question.name(row)].into_iter().chain(metrics.iter().map(|it| it.text(row))).collect()
+        };
+        let lines: Vec<_> = question.rows.iter().map(line).collect();
+        let _ =
+            writeln!(text, "{}\n{}", question.title(), table::fitted(&names, &lines, 1, columns));
+        write_wrapped(&mut text, "", question.note(), "");
+        text.push('\n');
+    }
+    text
+}
+
+/// The notes, then the answer to the first question.
+pub(crate) fn conclusion(rows: &[Row], notes: &[String]) -> String {
+    let mut text = String::new();
+    for note in notes.iter().chain(&all_caveats(rows)).chain(&method::clock_error(rows)) {
+        write_wrapped(&mut text, "", &printable(note), "  ");
+    }
+    if let Some(question) = Question::all(rows).first() {
+        let result = format!("Result ({}): {}", question.setting(), sentence::answer(question));
+        write_wrapped(&mut text, "\n", &result, "");
+        text.extend(panel::conclusion(rows).filter(|_| !question.is_specific()));
+    }
+    text
+}

@@ -1,0 +1,131 @@
+//! The CSV report: one line per run. New columns go last, because scripts count the earlier ones.
+
+use std::io;
+
+use serde_json::Value;
+
+use crate::lab::summary::finished::Detail;
+use crate::lab::summary::result::RunResult;
+use crate::lab::summary::statistics::Summary;
+use crate::text::spreadsheet_cell;
+
+/// `details` is parallel to `runs`.
+pub(in crate::lab) fn write(
+    runs: &[RunResult],
+    details: &[Detail],
+    version: u32,
+    to: impl io::Write,
+) -> io::Result<()> {
+    let mut csv = csv::Writer::from_writer(to);
+    let (nodes_max, none) =
+        (runs.iter().map(|run| run.nodes).max().unwrap_or(0), Detail::default());
+    let later = |detail: &Detail| {
+        let mut cells = vec![("format_version".to_owned(), version.to_string())];
+        cells.extend(detail.layout.iter().flat_map(|layout| layout.csv(nodes_max)));
+        let objects = [serde_json::json!(detail.conditions), serde_json::json!(detail.measures)];
+        let fields = objects.iter().filter_map(Value::as_object).flatten();
+        cells.extend(fields.map(|(name, value)| (name.clone(), cell(value))));
+        cells.sort_by_key(|(name, _)| {
+            LATER_COLUMNS.iter().position(|it| it.contains(&name.as_str()))
+        });
+        cells.into_iter()
+    };
+    csv.write_record(names().chain(later(details.first().unwrap_or(&none)).map(|(name, _)| name)))?;
+    for (at, run) in runs.iter().enumerate() {
+        let detail = details.get(at).unwrap_or(&none);
+        csv.write_record(
+            values(run, detail).into_iter().chain(later(detail).map(|(_, value)| value)),
+        )?;
+    }
+    csv.flush()
+}
+
+fn cell(value: &Value) -> String {
+    match value {
+        Value::Null => String::new(),
+        Value::String(text) => spreadsheet_cell(text),
+        other => other.to_string(),
+    }
+}
+
+fn count(number: f64) -> String {
+    if number.is_nan() { String::new() } else { number.to_string() }
+}
+
+/// The columns that formats 4 and 5 add.
+const LATER_COLUMNS: [&[&str]; 2] = [
+    &["classic", "faults", "latency_ms", "medium_percent", "queued_percent"],
+    &["program", "voters_wanted", "voters", "voters_down"],
+];
+
+const PERCENTILE_NAMES: [&str; 6] = ["p50", "p90", "p99", "max", "n", "censored"];
+
+/// Where the value of a CSV column comes from.
+enum Column {
+    Plain(fn(&RunResult) -> String),
+    /// Stands for one column per name in [`PERCENTILE_NAMES`].
+    Times(fn(&RunResult) -> Summary),
+    Detail(fn(&Detail) -> Option<String>),
+}
+
+const CSV_COLUMNS: &[(&str, Column)] = &[
+    ("consistency", Column::Plain(|run| run.consistency.to_string())),
+    ("strategy", Column::Plain(|run| run.strategy.to_string())),
+    ("eager", Column::Plain(|run| run.eager.to_string())),
+    ("profile", Column::Plain(|run| spreadsheet_cell(&run.profile))),
+    ("nodes", Column::Plain(|run| run.nodes.to_string())),
+    ("interval_ms", Column::Plain(|run| run.interval_ms.to_string())),
+    ("fanout", Column::Plain(|run| run.fanout.to_string())),
+    ("writes", Column::Plain(|run| run.writes.to_string())),
+    ("acked", Column::Plain(|run| run.acked.to_string())),
+    ("converged", Column::Plain(|run| run.converged.to_string())),
+    ("lost", Column::Plain(|run| run.lost.to_string())),
+    ("diverged", Column::Plain(|run| run.diverged.to_string())),
+    ("unfinished", Column::Plain(|run| run.unfinished.to_string())),
+    ("conflicts", Column::Plain(|run| run.conflicts.to_string())),
+    ("ack_ms", Column::Times(|run| run.ack_ms)),
+    ("converge_ms", Column::Times(|run| run.converge_ms)),
+    ("messages_per_write", Column::Plain(|run| count(run.messages_per_write))),
+    ("bytes_per_write", Column::Plain(|run| count(run.bytes_per_write))),
+    ("seconds", Column::Plain(|run| run.seconds.to_string())),
+    ("verdict", Column::Plain(|run| run.verdict.word().to_owned())),
+    ("run", Column::Plain(|run| run.run.to_string())),
+    ("seed", Column::Plain(|run| run.seed.to_string())),
+    ("simulated", Column::Plain(|run| run.simulated.to_string())),
+    ("rate", Column::Plain(|run| run.rate.to_string())),
+    ("keys", Column::Plain(|run| run.keys.to_string())),
+    ("value_bytes", Column::Plain(|run| run.value_bytes.to_string())),
+    ("converge_from_issue_ms", Column::Times(|run| run.converge_from_issue_ms)),
+    ("issue_lag_ms", Column::Times(|run| run.issue_lag_ms)),
+    ("available_percent", Column::Plain(|run| run.available_percent.to_string())),
+    ("gap_ms", Column::Plain(|run| run.gap_ms.to_string())),
+    ("acked_per_second", Column::Plain(|run| run.acked_per_second.to_string())),
+    ("clock", Column::Detail(|it| Some(it.clock.to_string()))),
+    ("clock_error_ms", Column::Detail(|it| Some(it.clock_error_ms?.to_string()))),
+    ("busy_percent", Column::Detail(|it| Some(it.busy_percent?.to_string()))),
+    ("stale_reads.reads", Column::Detail(|it| Some(it.stale_reads?.reads.to_string()))),
+    ("stale_reads.stale", Column::Detail(|it| Some(it.stale_reads?.stale.to_string()))),
+    ("inversions.overwrites", Column::Detail(|it| Some(it.inversions?.overwrites.to_string()))),
+    ("inversions.older_won", Column::Detail(|it| Some(it.inversions?.older_won.to_string()))),
+];
+
+/// The names of the columns: those of the JSON, nested ones joined by a dot.
+fn names() -> impl Iterator<Item = String> {
+    CSV_COLUMNS.iter().flat_map(|(name, column)| match column {
+        Column::Times(_) => PERCENTILE_NAMES.map(|inner| format!("{name}.{inner}")).into(),
+        _ => vec![(*name).to_owned()],
+    })
+}
+
+fn values(run: &RunResult, detail: &Detail) -> Vec<String> {
+    let time = |time: Option<f64>| time.map_or(String::new(), |ms| ms.to_string());
+    let values = CSV_COLUMNS.iter().flat_map(|(_, column)| match column {
+        Column::Plain(value) => vec![value(run)],
+        Column::Times(summary) => {
+            let Summary { p50, p90, p99, max, n, censored } = summary(run);
+            vec![time(p50), time(p90), time(p99), time(max), n.to_string(), censored.to_string()]
+        }
+        Column::Detail(value) => vec![value(detail).unwrap_or_default()],
+    });
+    values.collect()
+}

@@ -1,0 +1,80 @@
+//! Results for other tools: a line for each write, the names of the rows, and each chart as SVG.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use crate::lab::output::html;
+use crate::lab::summary::finished::Run;
+use crate::lab::summary::saved::Comparison;
+use crate::lab::summary::statistics::milliseconds;
+use crate::text::spreadsheet_cell;
+
+const WRITES: &str = "writes.csv";
+const ROWS: &str = "rows.csv";
+const COLUMNS: [&str; 9] =
+    ["row", "run", "write", "node", "key", "issued_ms", "ack_ms", "to_all_ms", "read_ms"];
+
+/// A directory that is filled run by run, so that memory does not grow with the writes of all runs.
+pub(crate) struct Export {
+    directory: PathBuf,
+    writes: csv::Writer<File>,
+    /// The first run of each row.
+    rows: Vec<Run>,
+}
+
+impl Export {
+    pub(crate) const TABLES: [&str; 2] = [WRITES, ROWS];
+
+    /// Refuses a directory with files, which could be overwritten or taken for results.
+    pub(crate) fn create(directory: &Path) -> io::Result<Self> {
+        fs::create_dir_all(directory)?;
+        if fs::read_dir(directory)?.next().is_some() {
+            return Err(io::Error::other("it is not empty; name a new directory"));
+        }
+        let mut writes = csv::Writer::from_path(directory.join(WRITES))?;
+        writes.write_record(COLUMNS)?;
+        Ok(Self { directory: directory.to_owned(), writes, rows: Vec::new() })
+    }
+
+    /// Takes the records of single writes out of a run, and writes them if there is an export.
+    pub(crate) fn take(export: Option<&mut Self>, run: &mut Run) -> io::Result<()> {
+        let traces = std::mem::take(&mut run.traces);
+        let Some(Self { writes, rows, .. }) = export else { return Ok(()) };
+        let row = rows.iter().position(|first| first.repeats(run)).unwrap_or(rows.len());
+        rows.extend((row == rows.len()).then(|| run.clone()));
+        for trace in traces {
+            let Some(issued) = trace.issued else { continue };
+            let since = |at: Option<Duration>| Some(at?.saturating_sub(issued));
+            let numbers =
+                [row, run.result.run, trace.planned.index, trace.planned.node, trace.planned.key];
+            let times = [
+                Some(issued),
+                since(trace.acked.map(|it| it.0)),
+                since(trace.everywhere),
+                trace.read,
+            ];
+            let times =
+                times.map(|time| time.map_or(String::new(), |it| milliseconds(it).to_string()));
+            writes.write_record(numbers.map(|it| it.to_string()).iter().chain(&times))?;
+        }
+        writes.flush()
+    }
+
+    pub(crate) fn finish(self, comparison: &Comparison) -> io::Result<()> {
+        let mut rows = csv::Writer::from_path(self.directory.join(ROWS))?;
+        rows.write_record(["row", "setting", "name"])?;
+        for (at, row) in comparison.rows.iter().enumerate() {
+            rows.write_record([
+                at.to_string(),
+                spreadsheet_cell(&row.setting()),
+                spreadsheet_cell(&row.variant()),
+            ])?;
+        }
+        rows.flush()?;
+        html::charts(comparison)
+            .iter()
+            .try_for_each(|(name, svg)| fs::write(self.directory.join(name), svg))
+    }
+}

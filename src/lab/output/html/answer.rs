@@ -1,0 +1,217 @@
+//! The chart that answers a question: bars for each row, or curves against a swept value.
+
+use super::Figure;
+use super::axis::Axis;
+use super::chart::{Chart, HALF, Mark, Pen, THIRD, WIDE};
+use super::graph::Drawing;
+use crate::lab::plan::sweep::Swept;
+use crate::lab::summary::criteria::{self, Metric};
+use crate::lab::summary::plots::outages;
+use crate::lab::summary::question::{Curve, Question, Topic};
+use crate::lab::summary::row::Row;
+use crate::lab::summary::sentence;
+
+pub(super) struct Answer {
+    pub(super) title: String,
+    pub(super) sentence: String,
+    pub(super) note: &'static str,
+    /// The columns and rows of a bar chart, and curves with their key.
+    pub(super) columns: Vec<Column>,
+    pub(super) bars: Vec<BarRow>,
+    pub(super) keys: Vec<(String, Pen)>,
+    pub(super) figures: Vec<Figure>,
+}
+
+pub(super) struct BarRow {
+    pub(super) label: String,
+    pub(super) pen: Pen,
+    pub(super) graph: Option<Drawing>,
+    pub(super) bars: Vec<Bar>,
+}
+
+/// Lengths are in per cent of the column.
+pub(super) struct Bar {
+    pub(super) text: String,
+    pub(super) median: f64,
+    /// The range over runs.
+    pub(super) low: f64,
+    pub(super) high: f64,
+}
+
+/// Beyond this ratio of its values a column has a log scale, or else the shortest bar would be a sliver.
+const LINEAR_RATIO_MAX: f64 = 20.0;
+
+/// A metric with the scale of its bars.
+pub(super) struct Column {
+    pub(super) metric: Metric,
+    /// Where a log scale begins.
+    start: Option<f64>,
+    end: f64,
+}
+
+impl Answer {
+    pub(super) fn new(tag: &str, question: &Question<'_>, pen: impl Fn(&Row) -> Pen) -> Self {
+        let (mut bars, mut keys, mut figures) = (Vec::new(), Vec::new(), Vec::new());
+        let columns: Vec<_> =
+            question.metrics().into_iter().map(|it| Column::new(it, &question.rows)).collect();
+        if let Some(axis) = question.axis() {
+            let (labels, curves): (Vec<_>, Vec<_>) = question.curves(axis).into_iter().unzip();
+            keys = labels.into_iter().zip((0..).map(Pen)).collect();
+            figures = sweep(axis, &curves, question.counts_rounds());
+        } else {
+            let row = |row: &&Row| BarRow {
+                label: question.name(row),
+                pen: pen(row),
+                graph: Drawing::of(row).filter(|_| question.topic != Topic::Programs),
+                bars: columns.iter().map(|column| column.bar(row)).collect(),
+            };
+            bars = question.rows.iter().map(row).collect();
+        }
+        if question.topic == Topic::Fault {
+            let hit = question.rows.iter().filter(|row| row.totals.conditions.faults.is_some());
+            keys = hit.map(|row| (question.name(row), pen(row))).collect();
+            figures.push(waits(&question.rows, pen));
+        }
+        let (title, sentence) = (format!("{tag}{}", question.title()), sentence::answer(question));
+        Self { title, sentence, note: question.note(), columns, bars, keys, figures }
+    }
+}
+
+impl Column {
+    fn new(metric: Metric, rows: &[&Row]) -> Self {
+        let spreads = || rows.iter().map(|row| (metric.of)(row));
+        let end = spreads().filter_map(|it| it.max.or(it.median)).fold(f64::MIN_POSITIVE, f64::max);
+        let least = spreads().filter_map(|it| it.median).filter(|it| *it > 0.0).fold(end, f64::min);
+        let is_log = metric.unit != "%" && end / least > LINEAR_RATIO_MAX;
+        Self { metric, start: is_log.then(|| least / (end / least).powf(0.2)), end }
+    }
+
+    pub(super) fn scale(&self) -> &'static str {
+        if self.start.is_some() { " (log scale)" } else { "" }
+    }
+
+    fn bar(&self, row: &Row) -> Bar {
+        let length = |value: Option<f64>| {
+            let value = value.unwrap_or(0.0);
+            let share = self.start.map_or(value / self.end, |it| (value / it).log(self.end / it));
+            (1e3 * share).clamp(0.0, 1e3).round() / 10.0
+        };
+        let spread = (self.metric.of)(row);
+        Bar {
+            text: self.metric.text(row),
+            median: length(self.metric.value(row)),
+            low: length(spread.min),
+            high: length(spread.max.or(spread.min)),
+        }
+    }
+}
+
+/// Time and cost against a swept value.
+fn sweep(axis: Swept, curves: &[Curve<'_>], counts_rounds: bool) -> Vec<Figure> {
+    let values: Vec<_> = curves.iter().flatten().map(|(value, _)| *value).collect();
+    let highest = |values: &[f64]| values.iter().copied().fold(0.0, f64::max);
+    let x = match axis {
+        Swept::Loss | Swept::Down => Axis::linear(axis.titles().1, highest(&values)),
+        _ => Axis::log(axis.titles().1, &values),
+    };
+    let x = x.ticked_at(values);
+    let rows = || curves.iter().flatten().map(|(_, row)| *row);
+    // Two or four figures stand in pairs.
+    let size =
+        if matches!(axis, Swept::Missed | Swept::Down) || counts_rounds { HALF } else { THIRD };
+    let figure = |metric: Metric, y: &'static str, is_log: bool| {
+        let (mut chart, mut caption) =
+            (medians(curves, metric), "Vertical lines span the runs.".to_owned());
+        let has_theory = rows().any(|row| (metric.theory)(row).is_some());
+        let has_tail = metric.title == criteria::TO_ALL.title && !has_theory;
+        for (curve, pen) in curves.iter().zip((0..).map(Pen)) {
+            let dashed = |row: &Row| {
+                if has_tail { (criteria::TAIL.of)(row).median } else { (metric.theory)(row) }
+            };
+            chart.add(Mark::Dashed(if has_tail { pen } else { Pen::BLACK }), points(curve, dashed));
+            chart.add(
+                Mark::Crosses,
+                points(curve, |row| (metric.of)(row).median.filter(|_| !row.totals.complete)),
+            );
+        }
+        let parts = [
+            (has_theory, " Dashed: theory."),
+            (has_tail, " Dashed: p99."),
+            (rows().any(|row| !row.totals.complete), " × or no point: incomplete."),
+        ];
+        caption.extend(parts.iter().filter(|it| it.0).map(|it| it.1));
+        let values = chart.values().1;
+        let y = if is_log { Axis::log(y, &values) } else { Axis::linear(y, highest(&values)) };
+        Figure { title: metric.title, caption, svg: chart.svg(size, x.clone(), y) }
+    };
+    let (ms, bytes) = ("ms (log scale)", "Bytes (log scale)");
+    if axis == Swept::Missed {
+        return vec![
+            figure(criteria::CATCH_UP, ms, true),
+            figure(criteria::CATCH_UP_BYTES, bytes, true),
+        ];
+    }
+    let is_size = axis == Swept::Nodes;
+    let mut figures = Vec::new();
+    figures.extend((axis == Swept::Down).then(|| figure(criteria::AVAILABLE, "%", false)));
+    figures.extend(counts_rounds.then(|| figure(criteria::ROUNDS, "Rounds", false)));
+    figures.push(figure(criteria::TO_ALL, ms, true));
+    if rows().any(|row| criteria::MESSAGES.value(row).is_some()) {
+        figures.push(figure(
+            criteria::MESSAGES,
+            if is_size { "Messages (log scale)" } else { "Messages" },
+            is_size,
+        ));
+        figures.push(figure(criteria::BYTES, if is_size { bytes } else { "Bytes" }, is_size));
+    }
+    figures
+}
+
+/// The writers' waits during the first run, with the faults.
+fn waits(rows: &[&Row], pen: impl Fn(&Row) -> Pen) -> Figure {
+    let slots = |row: &&Row| {
+        row.runs[0].detail.plots.as_ref().map(|it| it.waits.clone()).unwrap_or_default()
+    };
+    let (times, waits): (Vec<_>, Vec<_>) = rows.iter().flat_map(slots).unzip();
+    let x = Axis::linear("Time of issue (s)", times.into_iter().fold(0.0, f64::max));
+    let y = Axis::log("ms (log scale)", &waits.into_iter().flatten().collect::<Vec<_>>());
+    let (mut chart, mut shaded) = (Chart::default(), Vec::new());
+    for period in rows.iter().flat_map(|row| outages(&row.totals.conditions, x.span.end)) {
+        if !shaded.contains(&period) {
+            shaded.push(period);
+            chart.shade(period, &y);
+        }
+    }
+    for row in rows {
+        let slots = slots(row);
+        chart.add(
+            Mark::Markers(pen(row)),
+            slots.iter().filter_map(|(at, wait)| Some((*at, (*wait)?))).collect(),
+        );
+        chart.add(
+            Mark::Crosses,
+            slots.iter().filter(|it| it.1.is_none()).map(|it| (it.0, y.span.end)).collect(),
+        );
+    }
+    let caption = "The longest in each time slot of the first run. Grey: a node is down. ×: not acknowledged.".to_owned();
+    Figure { title: "Writer's wait", caption, svg: chart.svg(WIDE, x, y) }
+}
+
+/// Each curve's medians of a metric, with its range over runs.
+fn medians(curves: &[Curve<'_>], metric: Metric) -> Chart {
+    let mut chart = Chart::default();
+    for (curve, pen) in curves.iter().zip((0..).map(Pen)) {
+        for (value, spread) in curve.iter().map(|(value, row)| (*value, (metric.of)(row))) {
+            let ends = [spread.min, spread.max].into_iter().flatten();
+            chart.add(Mark::Line(pen), ends.map(|end| (value, end)).collect());
+        }
+        let medians = points(curve, |row| (metric.of)(row).median);
+        chart.add(Mark::Line(pen), medians.clone());
+        chart.add(Mark::Markers(pen), medians);
+    }
+    chart
+}
+
+fn points(curve: &Curve<'_>, number: impl Fn(&Row) -> Option<f64>) -> Vec<(f64, f64)> {
+    curve.iter().filter_map(|(value, row)| Some((*value, number(row)?))).collect()
+}

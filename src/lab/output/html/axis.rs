@@ -1,0 +1,116 @@
+//! One axis type for linear, logarithmic and labelled scales, so that plotters is instantiated once.
+
+use std::ops::Range;
+
+use plotters::coord::ranged1d::{KeyPointHint, NoDefaultFormatting, Ranged, ValueFormatter};
+
+/// Bounds of any scale. Values from a file can be arbitrary.
+const SMALLEST: f64 = 1e-4;
+const LARGEST: f64 = 1e12;
+
+/// The longest lane label, in characters.
+const NAME_CHARS_MAX: usize = 11;
+
+/// A scale with its ticks. Values outside it are drawn on its edge.
+#[derive(Debug, Clone)]
+pub(super) struct Axis {
+    pub(super) title: &'static str,
+    pub(super) span: Range<f64>,
+    pub(super) ticks: Vec<(f64, String)>,
+    is_log: bool,
+}
+
+impl Axis {
+    /// From 0 to a little above `max`.
+    pub(super) fn linear(title: &'static str, max: f64) -> Self {
+        let max = max.clamp(10.0 * SMALLEST, LARGEST);
+        let decade = 10f64.powf((max / 5.0).log10().floor());
+        let step = [1.0, 2.0, 5.0].into_iter().find(|step| step * decade * 5.0 >= max);
+        let step = step.unwrap_or(10.0) * decade;
+        let span = -0.03 * max..1.04 * max;
+        let ticks = (0..=5).map(|at| f64::from(at) * step).filter(|at| span.contains(at));
+        Self { title, ticks: ticks.map(tick).collect(), span, is_log: false }
+    }
+
+    /// Covers `values`. If one is zero, the scale starts with an extra tick for it.
+    pub(super) fn log(title: &'static str, values: &[f64]) -> Self {
+        let positive =
+            || values.iter().filter(|it| **it > 0.0).map(|it| it.clamp(SMALLEST, LARGEST));
+        let low = positive().reduce(f64::min).unwrap_or(1.0) / 1.6;
+        let high = positive().reduce(f64::max).unwrap_or(1.0) * 1.6;
+        let steps: &[f64] = match high / low {
+            ..200.0 => &[1.0, 2.0, 5.0],
+            200.0..5_000.0 => &[1.0, 3.0],
+            _ => &[1.0],
+        };
+        let ticks = (-4..=12).flat_map(|power| steps.iter().map(move |it| it * 10f64.powi(power)));
+        let mut ticks: Vec<_> = ticks.filter(|at| (low..high).contains(at)).map(tick).collect();
+        let mut span = low..high;
+        if values.iter().any(|value| *value <= 0.0) {
+            span.start = low / (high / low).powf(0.1);
+            ticks.insert(0, (span.start, "0".to_owned()));
+        }
+        Self { title, span, ticks, is_log: true }
+    }
+
+    /// Puts the ticks at `values`, as far as their labels have room.
+    pub(super) fn ticked_at(mut self, mut values: Vec<f64>) -> Self {
+        values.sort_by(f64::total_cmp);
+        values.dedup_by(|next, kept| self.map(next, (0, 100)) < self.map(kept, (0, 100)) + 12);
+        self.ticks = values.into_iter().map(tick).collect();
+        self
+    }
+
+    /// One lane per name, from the top. Lane `n` lies at `-n`, with `headroom` above the first.
+    pub(super) fn lanes(names: &[&str], headroom: f64) -> Self {
+        let ticks = names.iter().zip(0..).map(|(name, at)| (f64::from(-at), shortened(name)));
+        let span = 0.6 - names.len().max(1) as f64..headroom;
+        Self { title: "Peer", span, ticks: ticks.collect(), is_log: false }
+    }
+}
+
+/// A tick labelled with its value.
+pub(super) fn tick(at: f64) -> (f64, String) {
+    (at, crate::lab::output::format::plain(at))
+}
+
+/// Keeps both ends of a long name, since host names often differ only at the end.
+fn shortened(name: &str) -> String {
+    let mut chars: Vec<char> = crate::text::printable(name).chars().collect();
+    if chars.len() > NAME_CHARS_MAX {
+        chars.splice(NAME_CHARS_MAX / 2..chars.len() - NAME_CHARS_MAX / 2, ['…']);
+    }
+    chars.into_iter().collect()
+}
+
+impl Ranged for Axis {
+    type FormatOption = NoDefaultFormatting;
+    type ValueType = f64;
+
+    fn map(&self, value: &f64, (from, to): (i32, i32)) -> i32 {
+        let Range { start, end } = self.span;
+        let scaled = |value: f64| if self.is_log { value.ln() } else { value };
+        let share =
+            (scaled(value.clamp(start, end)) - scaled(start)) / (scaled(end) - scaled(start));
+        from + (share * f64::from(to - from)).round() as i32
+    }
+
+    fn key_points<Hint: KeyPointHint>(&self, hint: Hint) -> Vec<f64> {
+        let is_major = !hint.weight().allow_light_points();
+        self.ticks.iter().filter(|_| is_major).map(|tick| tick.0).collect()
+    }
+
+    fn range(&self) -> Range<f64> {
+        self.span.clone()
+    }
+}
+
+impl ValueFormatter<f64> for Axis {
+    fn format_ext(&self, value: &f64) -> String {
+        self.ticks
+            .iter()
+            .find(|tick| tick.0 == *value)
+            .map(|tick| tick.1.clone())
+            .unwrap_or_default()
+    }
+}

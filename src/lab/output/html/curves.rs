@@ -1,0 +1,183 @@
+//! Figures that compare configurations: distributions, stale reads, cluster size and cost.
+
+use super::axis::Axis;
+use super::chart::{Chart, HALF, Mark, Pen};
+use super::{Figure, Series};
+use crate::lab::summary::plots::Plots;
+use crate::lab::summary::result::Percentiles;
+use crate::lab::summary::row::split_by;
+
+const SINCE_ISSUE: &str = "Time since issue (ms, log scale)";
+pub(super) const TO_ALL: &str = "Issue to all (ms, log scale)";
+
+/// The distribution of the time to acknowledgement.
+pub(super) fn acknowledged(series: &[&Series<'_>]) -> Option<Figure> {
+    let mut chart = Chart::default();
+    for one in series {
+        add_distribution(&mut chart, one, |plots| &plots.ack_ms, one.row.summary.ack_ms);
+    }
+    Some(Figure {
+        title: "How long the writer waits",
+        caption: "Further left is faster. A curve that ends below 100 % has writes that were never acknowledged.".into(),
+        svg: share_over_time(&chart, SINCE_ISSUE, "Writes acknowledged (%)")?,
+    })
+}
+
+/// The distribution of the time from issue to all.
+pub(super) fn converged(series: &[&Series<'_>]) -> Option<Figure> {
+    let mut chart = Chart::default();
+    for one in series {
+        let summary = one.row.summary.converge_from_issue_ms;
+        add_distribution(&mut chart, one, |plots| &plots.issue_to_all_ms, summary);
+    }
+    Some(Figure {
+        title: "How long until every node has the write",
+        caption: "Acknowledged writes only. Unfinished writes are censored: they keep a curve below 100 %.".into(),
+        svg: share_over_time(&chart, SINCE_ISSUE, "Writes on every node (%)")?,
+    })
+}
+
+/// The share of peers reached over time, beside the epidemic model.
+pub(super) fn reached(series: &[&Series<'_>]) -> Option<Figure> {
+    let (mut chart, mut models) = (Chart::default(), Vec::new());
+    for one in series {
+        let curve = pooled(one, |plots| &plots.issue_to_peer_ms);
+        let run = &one.row.runs[0].result;
+        let model = one.row.runs[0].model().filter(|it| {
+            it.nodes > 1 && !curve.is_empty() && !models.contains(&(*it, run.interval_ms))
+        });
+        add_curve(&mut chart, one.pen, curve);
+        if let Some(model) = model {
+            models.push((model, run.interval_ms));
+            let rounds = model.to_peer(run.seed);
+            let points =
+                rounds.iter().zip(1..).map(|(it, at)| (it * run.interval_ms, f64::from(at)));
+            chart.add(Mark::Dashed(Pen::BLACK), points.collect());
+        }
+    }
+    let theory = match models.is_empty() {
+        true => "The epidemic model applies only to rounds alone, in an undisturbed mesh.",
+        false => "Dashed: the epidemic model of rounds alone.",
+    };
+    Some(Figure {
+        title: "How a write spreads",
+        caption: format!("Mean over all writes. {theory}"),
+        svg: share_over_time(&chart, SINCE_ISSUE, "Other peers reached (%)")?,
+    })
+}
+
+/// The probability of a stale read, averaged over runs.
+pub(super) fn stale(series: &[&Series<'_>]) -> Option<Figure> {
+    let mut chart = Chart::default();
+    for one in series {
+        let curves: Vec<_> = one.plots().map(|it| &it.stale).filter(|it| !it.is_empty()).collect();
+        let mut times: Vec<f64> =
+            curves.iter().flat_map(|it| it.iter().map(|point| point.0)).collect();
+        times.sort_by(f64::total_cmp);
+        times.dedup();
+        let mean = |t: f64| {
+            let shares = curves
+                .iter()
+                .map(|it| it[it.partition_point(|point| point.0 <= t).saturating_sub(1)].1);
+            (t, shares.sum::<f64>() / curves.len() as f64)
+        };
+        add_curve(&mut chart, one.pen, times.into_iter().map(mean).collect());
+    }
+    Some(Figure {
+        title: "How likely a read is stale",
+        caption: "The share of reads at another peer that miss the write, by when the read starts."
+            .into(),
+        svg: share_over_time(
+            &chart,
+            "Time since acknowledgement (ms, log scale)",
+            "Stale reads (%)",
+        )?,
+    })
+}
+
+/// Convergence against cluster size, if there are several sizes.
+pub(super) fn by_size(series: &[&Series<'_>]) -> Option<Figure> {
+    let mut chart = Chart::default();
+    for (_, mut sizes) in split_by(series, |one| one.label.clone()) {
+        sizes.sort_by_key(|one| one.row.summary.nodes);
+        let points = |pick: fn(Percentiles) -> Option<f64>| -> Vec<_> {
+            let summaries = sizes.iter().map(|one| &one.row.summary);
+            summaries
+                .filter_map(|it| Some((it.nodes as f64, pick(it.converge_from_issue_ms)?)))
+                .collect()
+        };
+        chart.add(Mark::Dashed(sizes[0].pen), points(|it| it.p99.median));
+        chart.add(Mark::Line(sizes[0].pen), points(|it| it.p50.median));
+        chart.add(Mark::Markers(sizes[0].pen), points(|it| it.p50.median));
+    }
+    let (sizes, times) = chart.values();
+    let has_sizes = sizes.iter().any(|size| *size != sizes[0]);
+    let x = Axis::log("Cluster size (nodes, log scale)", &sizes).ticked_at(sizes);
+    has_sizes.then(|| Figure {
+        title: "Convergence against cluster size",
+        caption: "Solid: median. Dashed: 99th percentile.".into(),
+        svg: chart.svg(HALF, x, Axis::log(TO_ALL, &times)),
+    })
+}
+
+/// Convergence against traffic, if there is something to compare.
+pub(super) fn by_cost(series: &[&Series<'_>]) -> Option<Figure> {
+    let mut chart = Chart::default();
+    for one in series.iter().filter(|one| one.row.totals.complete) {
+        let (bytes, time) = (one.row.costs()[1].median, one.row.summary.converge_from_issue_ms);
+        let (median, tail) = (bytes.zip(time.p50.median), bytes.zip(time.p99.median));
+        chart.add(Mark::Line(one.pen), median.into_iter().chain(tail).collect());
+        chart.add(Mark::Markers(one.pen), median.into_iter().collect());
+    }
+    let (bytes, times) = chart.values();
+    let x = Axis::linear(
+        "Traffic of all nodes (bytes per write)",
+        1.1 * bytes.into_iter().reduce(f64::max)?,
+    );
+    (series.len() > 1).then(|| Figure {
+        title: "Convergence against traffic",
+        caption: "Complete rows; lower left is better. Each line runs from the median up to p99."
+            .into(),
+        svg: chart.svg(HALF, x, Axis::log(TO_ALL, &times)),
+    })
+}
+
+fn share_over_time(chart: &Chart, x: &'static str, y: &'static str) -> Option<String> {
+    (!chart.is_empty())
+        .then(|| chart.svg(HALF, Axis::log(x, &chart.values().0), Axis::linear(y, 100.0)))
+}
+
+/// Adds a cumulative distribution, or its four known percentiles if the runs have no plot data.
+fn add_distribution(
+    chart: &mut Chart,
+    series: &Series<'_>,
+    pick: fn(&Plots) -> &Vec<f64>,
+    summary: Percentiles,
+) {
+    let mut curve = pooled(series, pick);
+    if curve.is_empty() {
+        let known =
+            [(summary.p50, 50.0), (summary.p90, 90.0), (summary.p99, 99.0), (summary.max, 100.0)];
+        curve.extend(known.iter().filter_map(|(time, share)| Some((time.median?, *share))));
+    }
+    add_curve(chart, series.pen, curve);
+}
+
+/// Adds a line with a few markers, staggered so that equal curves both stay visible.
+fn add_curve(chart: &mut Chart, pen: Pen, points: Vec<(f64, f64)>) {
+    let step = (points.len() / 4).max(1);
+    let markers =
+        points.iter().copied().skip(step * (1 + pen.0 * 2 % 7) / 8).step_by(step).collect();
+    chart.add(Mark::Line(pen), points);
+    chart.add(Mark::Markers(pen), markers);
+}
+
+/// The cumulative distribution over all plotted runs, each with the same weight.
+fn pooled(series: &Series<'_>, pick: fn(&Plots) -> &Vec<f64>) -> Vec<(f64, f64)> {
+    let runs: Vec<_> = series.plots().map(pick).collect();
+    let mut times: Vec<f64> = runs.iter().flat_map(|run| run.iter().skip(1).copied()).collect();
+    times.sort_by(f64::total_cmp);
+    let start = times.first().copied();
+    let ranked = start.into_iter().chain(times).zip(0..);
+    ranked.map(|(time, rank)| (time, f64::from(rank) / runs.len() as f64)).collect()
+}

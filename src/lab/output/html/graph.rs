@@ -1,0 +1,65 @@
+//! A small picture of a topology.
+
+use std::f64::consts::TAU;
+
+use crate::lab::summary::plots::GRAPH_NODES_MAX;
+use crate::lab::summary::row::Row;
+use crate::protocol::profile::topology::{Topology, grid_width};
+
+/// Positions in a box of 100 by 60.
+pub(super) struct Drawing {
+    pub(super) nodes: Vec<(i32, i32)>,
+    pub(super) edges: Vec<[i32; 4]>,
+}
+
+impl Drawing {
+    /// `None` if the topology does not matter, or has too many nodes.
+    pub(super) fn of(row: &Row) -> Option<Self> {
+        let (count, topology) = (row.summary.nodes, row.totals.conditions.topology);
+        if !row.names_topology || count > GRAPH_NODES_MAX {
+            return None;
+        }
+        let edges: Vec<_> = match topology {
+            Topology::Mesh => {
+                (0..count).flat_map(|high| (0..high).map(move |low| (low, high))).collect()
+            }
+            _ => row.runs[0]
+                .detail
+                .plots
+                .as_ref()
+                .map(|it| it.edges.clone())
+                .filter(|it| !it.is_empty())?,
+        };
+        let nodes: Vec<_> = (0..count).map(|node| place(topology, node, count)).collect();
+        let nodes: Vec<_> =
+            nodes.iter().map(|(x, y)| ((x * 100.0) as i32, (y * 60.0) as i32)).collect();
+        let line = |(one, other): &(usize, usize)| {
+            let (one, other) = (nodes.get(*one)?, nodes.get(*other)?);
+            Some([one.0, one.1, other.0, other.1])
+        };
+        Some(Self { edges: edges.iter().filter_map(line).collect(), nodes })
+    }
+}
+
+/// A position in the unit square.
+fn place(topology: Topology, node: usize, count: usize) -> (f64, f64) {
+    let middle = |at: usize, of: usize| (at as f64 + 0.5) / of as f64;
+    let on_circle = |at: usize, of: usize| {
+        let (sin, cos) = (TAU * at as f64 / of as f64).sin_cos();
+        (0.5 + 0.27 * sin, 0.5 - 0.45 * cos)
+    };
+    let (width, depth) = (grid_width(count), (node + 1).ilog2());
+    match topology {
+        Topology::Line => (middle(node, count), 0.5),
+        Topology::Star if node == 0 => (0.5, 0.5),
+        Topology::Star => on_circle(node, count - 1),
+        Topology::Grid => {
+            (0.2 + 0.6 * middle(node % width, width), middle(node / width, count.div_ceil(width)))
+        }
+        Topology::Tree => (
+            middle(node + 1 - (1 << depth), 1 << depth),
+            middle(depth as usize, count.ilog2() as usize + 1),
+        ),
+        Topology::Mesh | Topology::Ring | Topology::Profile => on_circle(node, count),
+    }
+}

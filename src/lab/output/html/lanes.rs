@@ -1,0 +1,77 @@
+//! Figures with one lane per peer: the timeline of a run and space-time diagrams of single writes.
+
+use super::axis::Axis;
+use super::chart::{Chart, Mark, Pen, THIRD};
+use super::{Figure, Series};
+use crate::lab::output::format::short;
+use crate::lab::summary::plots::{Propagation, Timeline};
+use crate::protocol::overlay::Carrier;
+
+/// The timeline, median write and worst write of the first run.
+pub(super) fn figures(series: &Series<'_>) -> Vec<Figure> {
+    let Some(plots) = series.plots().next() else { return Vec::new() };
+    let figures = [
+        plots.timeline.as_ref().map(|it| timeline(it, series.pen)),
+        plots.median_write.as_ref().map(|it| space_time("Median write", it, series.pen)),
+        plots
+            .worst_write
+            .as_ref()
+            .map(|it| space_time("Slowest write of this run", it, series.pen)),
+    ];
+    figures.into_iter().flatten().collect()
+}
+
+fn timeline(timeline: &Timeline, pen: Pen) -> Figure {
+    let names: Vec<_> = timeline.peers.iter().map(|lane| lane.name.as_str()).collect();
+    let y = Axis::lanes(&names, 1.0);
+    let mut chart = Chart::default();
+    timeline.partitions.iter().for_each(|period| chart.shade(*period, &y));
+    let peak = timeline.peers.iter().flat_map(|lane| &lane.lag_ms).copied().fold(1e-9, f64::max);
+    for (lane, &(base, _)) in timeline.peers.iter().zip(&y.ticks) {
+        let time = |slot: usize| timeline.seconds * slot as f64 / lane.lag_ms.len() as f64;
+        let mut outline = vec![(timeline.seconds, base), (0.0, base)];
+        for (slot, lag) in lane.lag_ms.iter().enumerate() {
+            outline.extend([slot, slot + 1].map(|edge| (time(edge), base + 0.85 * lag / peak)));
+        }
+        chart.add(Mark::Area(pen), outline);
+        // Crosses in adjacent slots would merge into a bar.
+        let mut slots: Vec<_> = lane.unavailable.iter().copied().collect();
+        slots.dedup_by(|next, kept| *next - *kept < 3);
+        chart.add(Mark::Crosses, slots.into_iter().map(|slot| (time(slot), base)).collect());
+    }
+    Figure {
+        title: "Lag",
+        caption: format!("Peak: {} ms.", short(peak)),
+        svg: chart.svg(THIRD, Axis::linear("Time in the run (s)", timeline.seconds), y),
+    }
+}
+
+fn space_time(title: &'static str, write: &Propagation, pen: Pen) -> Figure {
+    let names: Vec<_> = write.arrivals.iter().map(|(name, _)| name.as_str()).collect();
+    let y = Axis::lanes(&names, 0.4);
+    let last = write.arrivals.iter().filter_map(|(_, at)| *at).fold(0.0, f64::max);
+    let x = Axis::linear("Time since issue (ms)", last.max(write.ack_ms));
+    let mut chart = Chart::default();
+    let mut caption = format!("{} ms to all.", short(last));
+    if write.routes.iter().all(Option::is_none) {
+        caption += " The route was not recorded.";
+    }
+    for (number, ((_, at), &(lane, _))) in write.arrivals.iter().zip(&y.ticks).enumerate() {
+        if let Some(at) = *at {
+            let (sender, carrier) =
+                write.routes.get(number).copied().flatten().unwrap_or((0, Carrier::Push));
+            let had_at = write.arrivals.get(sender).filter(|_| sender > 0).and_then(|it| it.1);
+            let mark = if carrier == Carrier::Round { Mark::Dashed(pen) } else { Mark::Line(pen) };
+            chart.add(mark, vec![(had_at.unwrap_or(0.0), -(sender as f64)), (at, lane)]);
+            chart.add(Mark::Markers(pen), vec![(at, lane)]);
+        } else {
+            chart.add(Mark::Crosses, vec![(x.span.end, lane)]);
+            caption = "Not seen at the peers marked ×.".to_owned();
+        }
+    }
+    chart.add(
+        Mark::Dashed(Pen::BLACK),
+        vec![(write.ack_ms, y.span.start), (write.ack_ms, y.span.end)],
+    );
+    Figure { title, caption, svg: chart.svg(THIRD, x, y) }
+}

@@ -1,0 +1,95 @@
+//! The part of the report that compares layouts: placement diagrams, tables and availability charts.
+
+use super::axis::{Axis, tick};
+use super::chart::{Chart, HALF, Mark, Pen};
+use super::{Figure, Series};
+use crate::lab::summary::availability::Availability;
+use crate::lab::summary::layouts::panel::Panel;
+use crate::lab::summary::row::{Row, split_by};
+
+/// The panels of one network and cluster size.
+pub(super) struct Setting<'a> {
+    pub(super) title: String,
+    pub(super) maps: Vec<Map>,
+    pub(super) modes: Vec<ModePanel<'a>>,
+}
+
+/// One mode's table and chart.
+pub(super) struct ModePanel<'a> {
+    pub(super) name: String,
+    pub(super) panel: Panel<'a>,
+    /// The name and pen of each column.
+    pub(super) keys: Vec<(String, Pen)>,
+    pub(super) figure: Option<Figure>,
+}
+
+/// A grid with a row per node and a column per shard.
+pub(super) struct Map {
+    pub(super) name: String,
+    pub(super) pen: Pen,
+    pub(super) shards: usize,
+    pub(super) nodes: usize,
+    /// The shard and node of each replica.
+    pub(super) replicas: Vec<(u16, usize)>,
+}
+
+/// The settings in which `rows` compare layouts. `series` has a pen for each row.
+pub(super) fn settings<'a>(tag: &str, rows: &'a [Row], series: &[Series<'_>]) -> Vec<Setting<'a>> {
+    let pen = |row: &Row| {
+        series.iter().find(|one| std::ptr::eq(one.row, row)).map_or(Pen::BLACK, |one| one.pen)
+    };
+    let mode = |panel: Panel<'a>| {
+        let keys: Vec<_> =
+            panel.columns.iter().map(|(row, it)| (it.shape.to_string(), pen(row))).collect();
+        let figure = availability(&panel, &keys);
+        ModePanel { name: panel.columns[0].0.label(None), panel, keys, figure }
+    };
+    let setting = |(name, panels): (String, Vec<Panel<'a>>)| Setting {
+        title: format!("{tag}{name}"),
+        maps: panels[0].columns.iter().filter_map(|(row, _)| map(row, pen(row))).collect(),
+        modes: panels.into_iter().map(&mode).collect(),
+    };
+    split_by(Panel::all(rows), Panel::setting).into_iter().map(setting).collect()
+}
+
+fn map(row: &Row, pen: Pen) -> Option<Map> {
+    let first = row.runs[0].detail.layout.as_ref()?;
+    let replicas = first.placement.iter();
+    let replicas = replicas.flat_map(|it| it.replicas.iter().map(|node| (it.shard, *node)));
+    Some(Map {
+        name: first.shape.to_string(),
+        pen,
+        shards: first.shape.shards,
+        nodes: row.summary.nodes,
+        replicas: replicas.collect(),
+    })
+}
+
+fn availability(panel: &Panel<'_>, keys: &[(String, Pen)]) -> Option<Figure> {
+    let mut chart = Chart::default();
+    for ((_, footprint), (_, pen)) in panel.columns.iter().zip(keys) {
+        let curve = |share: fn(&Availability) -> f64| {
+            let points = footprint.availability.iter().map(|it| (it.failures as f64, share(it)));
+            std::iter::once((0.0, 100.0)).chain(points).collect::<Vec<_>>()
+        };
+        chart.add(Mark::Dashed(*pen), curve(|it| it.worst_percent));
+        chart.add(Mark::Line(*pen), curve(|it| it.mean_percent));
+        chart.add(Mark::Markers(*pen), curve(|it| it.mean_percent));
+    }
+    let most = chart.values().0.into_iter().reduce(f64::max).filter(|most| *most > 0.0)?;
+    let mut x = Axis::linear("Nodes that fail at once", most);
+    if most <= 10.0 {
+        x.ticks = (0..=most as u32).map(f64::from).map(tick).collect();
+    }
+    let rule = match panel.columns[0].0.is_strong() {
+        true => "A shard needs a majority of its voters.",
+        false => "A shard needs one live replica.",
+    };
+    Some(Figure {
+        title: "Keys available after failures",
+        caption: format!(
+            "{rule} Solid: mean over all sets of failed nodes. Dashed: the worst set."
+        ),
+        svg: chart.svg(HALF, x, Axis::linear("Keys available (%)", 100.0)),
+    })
+}

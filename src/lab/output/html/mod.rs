@@ -1,0 +1,201 @@
+//! The HTML report: one file with inline SVG, no scripts and no external resources.
+//!
+//! It is built only from what the JSON report holds, so `compare --html` and `quorumor report` give the
+//! same page. The template escapes all text; only the SVG from [`chart`] is inserted as it is.
+
+mod answer;
+mod axis;
+mod chart;
+mod curves;
+mod graph;
+mod lanes;
+mod layouts;
+mod standalone;
+
+use askama::Template;
+
+use self::answer::Answer;
+use self::chart::Pen;
+use crate::lab::output::method;
+use crate::lab::output::report::{definitions, median, range};
+use crate::lab::summary::layouts::footprint::PLOTTED_RUNS_MAX;
+use crate::lab::summary::layouts::panel::Panel;
+use crate::lab::summary::plots::Plots;
+use crate::lab::summary::question::Question;
+use crate::lab::summary::ratios::Ratios;
+use crate::lab::summary::row::{Row, all_caveats, split_by};
+use crate::lab::summary::saved::Comparison;
+use crate::text::printable;
+
+/// The report of one comparison, or of two side by side.
+pub(crate) fn render(comparisons: &[Comparison]) -> String {
+    with_page(comparisons, |page| page.to_string())
+}
+
+/// Each chart of the report as an SVG file, with its name.
+pub(crate) fn charts(comparison: &Comparison) -> Vec<(String, String)> {
+    with_page(std::slice::from_ref(comparison), |page| standalone::files(page, &comparison.command))
+}
+
+fn with_page<T>(comparisons: &[Comparison], use_page: impl FnOnce(&Page<'_>) -> T) -> T {
+    let tags = if comparisons.len() > 1 { ["A: ", "B: "] } else { ["", ""] };
+    let sources: Vec<_> =
+        comparisons.iter().zip(tags).map(|(it, tag)| Source::new(it, tag)).collect();
+    let (mut series, mut labels) = (Vec::new(), Vec::new());
+    for source in &sources {
+        for row in &source.comparison.rows {
+            let label = format!("{}{}", source.tag, row.variant());
+            let known = labels.iter().position(|known| *known == label);
+            let pen = Pen(known.unwrap_or(labels.len()));
+            labels.extend(known.is_none().then(|| label.clone()));
+            series.push(Series { row, label, pen });
+        }
+    }
+    let profiles = split_by(&series, |one| printable(&one.row.summary.profile));
+    let layouts =
+        sources.iter().flat_map(|it| layouts::settings(it.tag, &it.comparison.rows, &series));
+    let mut definitions = definitions(comparisons.iter().flat_map(|it| &it.rows));
+    definitions.retain(|(term, _)| !NOT_SHOWN.contains(term));
+    let pen = |row: &Row| {
+        series.iter().find(|one| std::ptr::eq(one.row, row)).map_or(Pen::BLACK, |one| one.pen)
+    };
+    let answers = sources.iter().flat_map(|source| {
+        let questions = Question::all(&source.comparison.rows).into_iter();
+        questions.map(|question| Answer::new(source.tag, &question, pen))
+    });
+    let page = Page {
+        answers: answers.collect(),
+        layouts: layouts.collect(),
+        sources,
+        settings: split_by(&series, |one| one.row.setting()),
+        ratios: match comparisons {
+            [before, now] => Some(Ratios::new(&before.rows, &now.rows)),
+            _ => None,
+        },
+        sections: profiles.iter().map(|(name, series)| Section::new(name, series)).collect(),
+        definitions,
+        plotted_runs: PLOTTED_RUNS_MAX,
+    };
+    use_page(&page)
+}
+
+const NO_PLOTS: &str = "This file has no plot data, so its distributions show only p50, p90, p99 and \
+    the maximum. Repeat the command for all charts.";
+
+const LOSERS_ARRIVE_EARLY: &str = "A write that loses counts as present wherever the winner is. A clock \
+    that lets older writes win can therefore look faster and less stale.";
+
+/// Terms that only the wide table uses.
+const NOT_SHOWN: [&str; 4] = ["to all", "acked/s", "available, gap", "conflicts"];
+
+#[derive(Template)]
+#[template(path = "report.html", config = "src/lab/output/html/askama.toml")]
+struct Page<'a> {
+    sources: Vec<Source<'a>>,
+    /// The first is shown, and the others are folded.
+    answers: Vec<Answer>,
+    layouts: Vec<layouts::Setting<'a>>,
+    settings: Vec<(String, Vec<&'a Series<'a>>)>,
+    ratios: Option<Ratios>,
+    sections: Vec<Section<'a>>,
+    definitions: Vec<(&'static str, &'static str)>,
+    plotted_runs: usize,
+}
+
+/// The text about one comparison.
+struct Source<'a> {
+    comparison: &'a Comparison,
+    tag: &'static str,
+    method: String,
+    /// A heading and its sentences for each comparison of layouts.
+    findings: Vec<(String, Vec<String>)>,
+    notes: Vec<String>,
+}
+
+/// A row with the label and pen that it has throughout the page.
+struct Series<'a> {
+    row: &'a Row,
+    label: String,
+    pen: Pen,
+}
+
+/// The figures of one network profile. All but the size chart show its largest cluster.
+struct Section<'a> {
+    title: String,
+    legend: Vec<&'a Series<'a>>,
+    figures: Vec<Figure>,
+    per_peer: Vec<(&'a Series<'a>, Vec<Figure>)>,
+}
+
+struct Figure {
+    title: &'static str,
+    caption: String,
+    svg: String,
+}
+
+impl<'a> Source<'a> {
+    fn new(comparison: &'a Comparison, tag: &'static str) -> Self {
+        let rows = &comparison.rows;
+        let of_layouts = |it: &Panel<'_>| (format!("Result ({}):", it.title), it.sentences());
+        let findings = Panel::all(rows).iter().map(of_layouts).collect();
+        let mut notes = [comparison.notes.clone(), all_caveats(rows)].concat();
+        notes.extend(method::clock_error(rows));
+        if rows.iter().all(|row| row.runs[0].detail.plots.is_none()) {
+            notes.push(NO_PLOTS.to_owned());
+        }
+        if rows.iter().any(|row| row.names_clock) {
+            notes.push(LOSERS_ARRIVE_EARLY.to_owned());
+        }
+        Self { comparison, tag, method: method::method(rows).unwrap_or_default(), findings, notes }
+    }
+}
+
+impl Series<'_> {
+    fn plots(&self) -> impl Iterator<Item = &Plots> {
+        self.row.runs.iter().filter_map(|run| run.detail.plots.as_ref())
+    }
+
+    /// Each with the title that it has on a narrow screen.
+    fn cells(&self) -> [(&'static str, String); 11] {
+        let (row, summary) = (self.row, &self.row.summary);
+        let to_all = summary.converge_from_issue_ms;
+        let spread =
+            if summary.runs == 1 { "-".to_owned() } else { range(to_all.p50).replace("..", "–") };
+        [
+            ("Ack p50, ms", median(summary.ack_ms.p50)),
+            ("Ack p99, ms", median(summary.ack_ms.p99)),
+            ("To all p50, ms", median(to_all.p50)),
+            ("p50 range", spread),
+            ("To all p99, ms", median(to_all.p99)),
+            ("Stale reads, %", row.stale()),
+            ("Acked in 1 s, %", row.available()),
+            ("Older won", row.older_won()),
+            ("Messages", median(row.costs()[0])),
+            ("Bytes", median(row.costs()[1])),
+            ("Verdict", row.outcome().to_owned()),
+        ]
+    }
+}
+
+impl<'a> Section<'a> {
+    fn new(profile: &str, all: &[&'a Series<'a>]) -> Self {
+        let nodes = all.iter().map(|one| one.row.summary.nodes).max().unwrap_or(0);
+        let largest: Vec<_> =
+            all.iter().copied().filter(|one| one.row.summary.nodes == nodes).collect();
+        let figures = [
+            curves::acknowledged(&largest),
+            curves::converged(&largest),
+            curves::reached(&largest),
+            curves::stale(&largest),
+            curves::by_cost(&largest),
+            curves::by_size(all),
+        ];
+        let per_peer = largest.iter().map(|one| (*one, lanes::figures(one)));
+        Self {
+            title: largest.first().map_or(profile.to_owned(), |one| one.row.setting()),
+            legend: split_by(all, |one| one.label.clone()).iter().map(|(_, it)| *it[0]).collect(),
+            figures: figures.into_iter().flatten().collect(),
+            per_peer: per_peer.filter(|(_, figures)| nodes > 1 && !figures.is_empty()).collect(),
+        }
+    }
+}

@@ -1,0 +1,87 @@
+//! The charts of a page as SVG files, each with its heading, key and caption.
+
+use askama::Template;
+
+use super::answer::Answer;
+use super::chart::Pen;
+use super::{Figure, Page};
+use crate::lab::output::report::write_wrapped;
+use crate::text::printable;
+
+#[derive(Template)]
+#[template(path = "standalone.svg", config = "src/lab/output/html/askama.toml", escape = "html")]
+struct Sheet<'a> {
+    command: String,
+    title: &'static str,
+    /// Wrapped text, and then the key.
+    lines: Vec<(String, Option<Pen>)>,
+    body: Body<'a>,
+}
+
+enum Body<'a> {
+    Figure(&'a Figure),
+    /// One column of an answer.
+    Bars(&'a Answer, usize),
+}
+
+/// The name and contents of each file.
+pub(super) fn files<'a>(page: &'a Page<'_>, command: &str) -> Vec<(String, String)> {
+    let mut files = Vec::new();
+    let mut add = |heading: &str, keys: &[(String, Pen)], body: Body<'a>| {
+        let (title, caption) = match body {
+            Body::Figure(figure) => (figure.title, figure.caption.as_str()),
+            Body::Bars(answer, column) => {
+                (answer.columns[column].metric.title, answer.columns[column].scale())
+            }
+        };
+        let mut text = String::new();
+        [heading, caption].iter().for_each(|it| write_wrapped(&mut text, "", it, ""));
+        let keys = keys.iter().map(|(label, pen)| (label.clone(), Some(*pen)));
+        let lines = text.trim_end().lines().map(|it| (it.to_owned(), None)).chain(keys).collect();
+        let name = format!(
+            "{:02}-{}.svg",
+            files.len() + 1,
+            title.to_lowercase().replace('\'', "").replace(' ', "-")
+        );
+        files.push((name, Sheet { command: printable(command), title, lines, body }.to_string()));
+    };
+    for answer in &page.answers {
+        answer.figures.iter().for_each(|it| add(&answer.title, &answer.keys, Body::Figure(it)));
+        let columns = answer.bars.first().map_or(0, |row| row.bars.len());
+        (0..columns).for_each(|column| add(&answer.title, &[], Body::Bars(answer, column)));
+    }
+    for mode in page.layouts.iter().flat_map(|setting| &setting.modes) {
+        mode.figure.iter().for_each(|it| add(&mode.panel.title, &mode.keys, Body::Figure(it)));
+    }
+    for section in &page.sections {
+        let keys: Vec<_> = section.legend.iter().map(|one| (one.label.clone(), one.pen)).collect();
+        section.figures.iter().for_each(|it| add(&section.title, &keys, Body::Figure(it)));
+        for (one, figures) in &section.per_peer {
+            figures.iter().for_each(|it| {
+                add(&section.title, &[(one.label.clone(), one.pen)], Body::Figure(it))
+            });
+        }
+    }
+    files
+}
+
+impl Sheet<'_> {
+    fn top(&self) -> usize {
+        40 + 18 * self.lines.len()
+    }
+
+    fn height(&self) -> usize {
+        self.top()
+            + match self.body {
+                Body::Figure(_) => 420,
+                Body::Bars(answer, _) => 40 * answer.bars.len() + 10,
+            }
+    }
+}
+
+impl Figure {
+    /// The chart without a size of its own, so that it fills the element around it.
+    fn scalable(&self) -> String {
+        self.svg.find("viewBox").map_or(self.svg.clone(), |at| format!("<svg {}", &self.svg[at..]))
+    }
+}

@@ -1,0 +1,90 @@
+//! Says how a comparison was measured, for the terminal and the HTML report.
+
+use crate::lab::output::format::number;
+use crate::lab::output::format::short;
+use crate::lab::plan::sweep::Swept;
+use crate::lab::summary::extras::Measures;
+use crate::lab::summary::row::Row;
+use crate::lab::summary::row::split_by;
+
+/// The error bound of an attached comparison.
+pub(in crate::lab) fn clock_error(rows: &[Row]) -> Option<String> {
+    let bound = rows.iter().filter_map(|row| row.totals.clock_error_ms).reduce(f64::max)?;
+    Some(format!(
+        "The peers share no clock: times between two peers have an error bound of {} ms.",
+        short(bound)
+    ))
+}
+
+/// The workload and the kind of cluster.
+pub(in crate::lab) fn method(rows: &[Row]) -> Option<String> {
+    let row = rows.first()?;
+    let run = &row.runs[0].result;
+    let cluster = match (run.simulated, row.totals.clock_error_ms) {
+        _ if row.totals.conditions.store.is_some() => "Measured from outside",
+        (true, _) => "Simulated in virtual time, where processing takes no time",
+        (false, Some(_)) => "Measured on a running cluster",
+        (false, None) => "Measured on real nodes in one process, over QUIC on emulated links",
+    };
+    let counts = || rows.iter().map(|row| row.runs.len());
+    let runs = match (counts().min()?, counts().max()?) {
+        (_, 1) => "One run".to_owned(),
+        (least, most) if least < most => {
+            format!("Median times and pooled shares of {least} to {most} runs")
+        }
+        (_, runs) => format!("Median times and pooled shares of {runs} runs"),
+    };
+    let (is_outside, is_fixed) =
+        (row.totals.conditions.store.is_some(), |axis| !row.swept.contains(&axis));
+    let part = |applies: bool, text: String| if applies { text } else { String::new() };
+    let writes = run.writes.to_string();
+    let keys = if is_fixed(Swept::Missed) && !is_outside {
+        run.keys.to_string()
+    } else {
+        "distinct".to_owned()
+    };
+    Some(format!(
+        "{cluster}. {runs} of {} writes{} to {keys} keys, with {}-byte values{} and seed {}.{}{}",
+        if is_fixed(Swept::Missed) { &writes } else { "the missed" },
+        part(is_fixed(Swept::Rate), format!(" at {}/s", run.rate)),
+        run.value_bytes,
+        part(
+            is_fixed(Swept::Interval) && !is_outside,
+            format!(", rounds every {} ms", run.interval_ms)
+        ),
+        run.seed,
+        batching(rows),
+        programs(rows).unwrap_or_default(),
+    ))
+}
+
+/// What decides the figures of rows that rely on rounds, if there are any.
+pub(in crate::lab) fn batching(rows: &[Row]) -> &'static str {
+    if !rows.iter().any(|it| it.runs[0].result.relies_on_rounds()) {
+        return "";
+    }
+    " Rounds batch writes, so their messages per write fall as --rate and --writes rise. Their times follow \
+     --interval, which is 1 s by default on a node."
+}
+
+fn programs(rows: &[Row]) -> Option<String> {
+    let programs =
+        split_by(rows.iter().filter(|it| it.totals.conditions.program.is_some()), |it| it.level());
+    let resolution = |(name, rows): &(String, Vec<&Row>)| {
+        let worst = |of: fn(&Measures) -> Option<f64>| {
+            number(rows.iter().filter_map(|it| of(&it.totals.measures)).reduce(f64::max))
+        };
+        format!(
+            "p50 {} ms and p99 {} ms for {name}",
+            worst(|it| it.resolution_p50_ms),
+            worst(|it| it.resolution_p99_ms)
+        )
+    };
+    let resolutions =
+        programs.iter().map(resolution).reduce(|all, next| format!("{all}; {next}"))?;
+    Some(format!(
+        " A program runs as one process per node, and gets each write as a number. It is polled with read, so an \
+         arrival is timed late by at most the resolution: {resolutions}. Client messages are not counted. QUIC \
+         resends Quorumor's lost packets, which a program must do itself, with messages that count."
+    ))
+}

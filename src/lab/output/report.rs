@@ -1,0 +1,813 @@
+//! What a comparison says at its end: a table for people, JSON and CSV for programs.
+//!
+//! A number without its definition, sample size, spread, seed and the command that repeats it is
+//! gossip of the wrong kind, so every table carries them underneath. The table shows medians over
+//! runs, and with several runs the range of p50 and p99 beside them; JSON has every run and the
+//! summaries; CSV has one line per run.
+//!
+//! Times are in milliseconds with three significant digits; a dash is a time that was not reached.
+
+use std::fmt::Write as _;
+use std::io;
+
+use serde::ser::SerializeStruct;
+use serde::{Deserialize, Serialize};
+
+use crate::lab::output::brief;
+use crate::lab::output::format::{number, plain, short};
+use crate::lab::output::method;
+use crate::lab::output::table;
+use crate::lab::plan::config::CompareConfig;
+use crate::lab::plan::point::Conditions;
+use crate::lab::plan::sweep::Swept;
+use crate::lab::summary::baseline::{Baseline, Match, RUNS_CLEAR, SAMPLES_MIN};
+use crate::lab::summary::criteria::{CATCH_UP, CATCH_UP_BYTES, TO_ALL};
+use crate::lab::summary::finished::{Detail, Measurements, Run};
+use crate::lab::summary::layouts::{self, panel};
+use crate::lab::summary::ratios::{self, change};
+use crate::lab::summary::result::{RunResult, Summarised, Verdict};
+use crate::lab::summary::row::pooled;
+use crate::lab::summary::row::{Row, Totals};
+use crate::lab::summary::statistics::Spread;
+use crate::lab::summary::threshold::{Finding, Threshold};
+use crate::text::printable;
+
+/// The latest version of the JSON and CSV formats. Reports without one have version 1.
+pub(in crate::lab) const FORMAT_VERSION: u32 = 5;
+
+/// The definitions that stand under every table and in every JSON.
+pub const DEFINITIONS: &[(&str, &str)] = &[
+    (
+        "to all",
+        "ack to all is from the acknowledgement of a write until the last live node holds its stamp or a \
+         greater one for its key (0 if all did before the writer heard of the acknowledgement). It leaves \
+         out the writer's wait, so compare modes by issue to all",
+    ),
+    ("ack", "from the issue of a write to its acknowledgement"),
+    (
+        "acked/s",
+        "writes acknowledged per second over all nodes, from the first issue to the last \
+         acknowledgement: as many as are issued, unless the cluster cannot keep up",
+    ),
+    (
+        "available, gap",
+        "the share of the writes that were acknowledged within a second of their issue, in per \
+         cent, and the longest time, from the first issue on, in which none was acknowledged; \
+         both over all runs",
+    ),
+    (
+        "percentiles",
+        "by nearest rank over all writes of a run; an unfinished write counts as slower than \
+         every finished one, and - means that the rank falls on one: not reached. max is the \
+         slowest write of all runs",
+    ),
+    (
+        "messages, bytes",
+        "what all nodes together hand to their links from the first issue until the run is over, \
+         idle rounds included, divided by writes; a message is one protocol message of any size \
+         (push, open, digest, delta, credit, ask or answer), bytes are those of its encoding, \
+         without what QUIC, TLS and UDP add",
+    ),
+    (
+        "conflicts",
+        "writes dropped for a concurrent write to the same key, whose writer had not seen them",
+    ),
+    (
+        "verdict",
+        "lost: an acknowledged write is nowhere; diverged: nodes with the same writes differ; \
+         unfinished: an acknowledged write is not everywhere at the deadline; unacknowledged: a \
+         write was never acknowledged, though no node had been cut off in strong mode, where it \
+         takes none; else ok",
+    ),
+    (
+        "issue to all",
+        "from the issue of a write until the last live node holds it, or a write to its key \
+         with a higher stamp",
+    ),
+    (
+        "stale reads",
+        "the share of reads at another peer that miss an acknowledged write (t-visibility). \
+         Eventual mode: at the acknowledgement, computed from when each peer applied each write. \
+         Strong mode: linearizable reads of extra writes, outside the workload and its costs",
+    ),
+    (
+        "older won",
+        "of the overwrites (writes issued after another write to their key was acknowledged), \
+         those that lost because the earlier write has the higher stamp; summed over runs",
+    ),
+    (
+        "saturated",
+        "in some run, writes were issued over 10 ms late (p99), or a thread ran or waited for a \
+         core over 80 % of the time; or in most runs it waited half as long as it ran. The \
+         times then reflect the measuring machine",
+    ),
+];
+
+/// What the theory columns are; printed where there are any.
+const DEFINITION_THEORY: &str = "theory: p50 and p99 of the rounds that this schedule needs (own \
+     timer phases, partners in random permutations, from a seeded reference), times the interval, \
+     with the latency of the links; in brackets where the p50 of nine in ten single runs lies, as \
+     the phases of a run are fixed";
+
+/// A comparison, done.
+#[derive(Debug, Clone)]
+pub struct Report {
+    /// The worst that happened.
+    pub verdict: Verdict,
+    /// Every run.
+    pub runs: Vec<RunResult>,
+    /// Every configuration.
+    pub configurations: Vec<Summarised>,
+    /// Each condition of `--fail-if` that was crossed, and by which configuration.
+    pub crossed: Vec<Crossed>,
+    /// The seed of the first run; the others follow from it.
+    pub seed: u64,
+    /// The command that repeats the comparison.
+    pub command: String,
+    /// The program's version.
+    pub version: &'static str,
+    /// What the words mean.
+    pub definitions: Vec<(&'static str, &'static str)>,
+    config: CompareConfig,
+    baseline: Option<Vec<Option<Match>>>,
+    /// The baseline's row for each of `rows`.
+    earlier: Vec<Option<Row>>,
+    unknown: Vec<String>,
+    /// Parallel to `runs`.
+    details: Vec<Detail>,
+    /// Parallel to `configurations`.
+    pub(in crate::lab) rows: Vec<Row>,
+    pub(in crate::lab) notes: Vec<String>,
+}
+
+/// An object of format 1, followed by the fields that format 2 adds.
+#[derive(Serialize)]
+struct Extended<'a, Base, More> {
+    #[serde(flatten)]
+    base: &'a Base,
+    #[serde(flatten)]
+    more: Option<&'a More>,
+}
+
+impl Serialize for Report {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let runs = self.runs.iter().enumerate();
+        let runs: Vec<_> =
+            runs.map(|(at, base)| Extended { base, more: self.details.get(at) }).collect();
+        let totals = |at: usize| self.rows.get(at).map(|row| &row.totals);
+        let rows = self.configurations.iter().enumerate();
+        let rows: Vec<Extended<'_, _, Totals>> =
+            rows.map(|(at, base)| Extended { base, more: totals(at) }).collect();
+        let mut report = serializer.serialize_struct("Report", 10)?;
+        report.serialize_field("verdict", &self.verdict)?;
+        report.serialize_field("runs", &runs)?;
+        report.serialize_field("configurations", &rows)?;
+        report.serialize_field("crossed", &self.crossed)?;
+        report.serialize_field("seed", &self.seed)?;
+        report.serialize_field("command", &self.command)?;
+        report.serialize_field("version", self.version)?;
+        report.serialize_field("definitions", &self.definitions)?;
+        report.serialize_field("notes", &self.notes)?;
+        report.serialize_field("format_version", &self.format_version())?;
+        report.end()
+    }
+}
+
+/// A condition that made a comparison fail.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Crossed {
+    /// The condition, as it was written.
+    pub condition: String,
+    /// The configuration, in words.
+    pub configuration: String,
+}
+
+/// What the exit code is about.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Outcome {
+    /// Converged, and no condition was crossed.
+    Ok,
+    /// Not converged, or a condition was crossed.
+    Failed,
+    /// Nothing is wrong, but what was asked cannot be answered from so few samples.
+    TooFewSamples,
+}
+
+impl Report {
+    /// Draws the conclusions from the runs of a comparison.
+    pub fn new(
+        config: &CompareConfig,
+        runs: Vec<RunResult>,
+        thresholds: &[Threshold],
+        baseline: Option<&Baseline>,
+    ) -> Self {
+        let runs = runs.into_iter().map(Run::from).collect();
+        Self::of(config, Measurements { runs, ..Measurements::default() }, thresholds, baseline)
+    }
+
+    /// Like [`Report::new`], with the details of each run.
+    pub(crate) fn of(
+        config: &CompareConfig,
+        measurements: Measurements,
+        thresholds: &[Threshold],
+        baseline: Option<&Baseline>,
+    ) -> Self {
+        let Measurements { runs, mut notes, command } = measurements;
+        notes.extend(missed_partitions(config, &runs).chain(absent_nodes(config)));
+        let rows = Row::group(&runs);
+        let (runs, details): (Vec<_>, _) =
+            runs.into_iter().map(|run| (run.result, run.detail)).unzip();
+        let configurations = rows.iter().map(|row| row.summary.clone()).collect();
+        let matches: Option<Vec<_>> = baseline.map(|baseline| {
+            rows.iter()
+                .flat_map(|row| baseline.matches_with(&row.results(), &row.runs[0].detail))
+                .collect()
+        });
+        let earlier = |row: &Row| {
+            Row::group(&baseline?.like(&row.runs[0].result, &row.runs[0].detail)).into_iter().next()
+        };
+        let (crossed, unknown) = check_all(thresholds, &rows, matches.as_deref());
+        let worst = runs.iter().map(|run| run.verdict).max().unwrap_or_default();
+        let crossing = if crossed.is_empty() { Verdict::Ok } else { Verdict::Threshold };
+        Self {
+            verdict: worst.max(crossing),
+            runs,
+            configurations,
+            crossed,
+            seed: config.seed,
+            command: command.unwrap_or_else(|| config.command_line()),
+            version: env!("CARGO_PKG_VERSION"),
+            definitions: definitions(&rows),
+            config: config.clone(),
+            baseline: matches,
+            earlier: rows.iter().map(earlier).collect(),
+            unknown,
+            details,
+            rows,
+            notes,
+        }
+    }
+
+    /// What the exit code is about. A failure outweighs a lack of samples.
+    pub fn outcome(&self) -> Outcome {
+        let enough = |found: &Option<Match>| found.as_ref().is_some_and(Match::enough);
+        let comparable = self.baseline.as_ref().is_none_or(|found| found.iter().all(enough));
+        match self.verdict {
+            Verdict::Ok if comparable && self.unknown.is_empty() => Outcome::Ok,
+            Verdict::Ok => Outcome::TooFewSamples,
+            _ => Outcome::Failed,
+        }
+    }
+
+    /// The report for people, ending with a line break; for a terminal with so many `columns`, or for a file.
+    pub fn text(&self, columns: Option<usize>) -> String {
+        let mut text = format!("{}\n\n", self.measured(columns));
+        text.extend(panel::tables(&self.rows).map(|tables| tables + "\n"));
+        text += &brief::answers(&self.rows, columns);
+        self.write_baseline(&mut text, columns);
+        self.write_findings(&mut text);
+        self.write_notes(&mut text);
+        text
+    }
+
+    /// The short form of [`Report::text`], for a terminal with so many `columns`.
+    pub(crate) fn brief(&self, columns: usize) -> String {
+        let mut text = brief::table(&self.rows);
+        text.push_str("--wide shows every column and definition; --html FILE draws charts.\n");
+        self.write_baseline(&mut text, Some(columns.min(TEXT_COLUMNS)));
+        let mut findings = String::new();
+        self.write_findings(&mut findings);
+        findings.lines().for_each(|line| write_wrapped(&mut text, "", line, "  "));
+        text + &brief::conclusion(&self.rows, &self.notes)
+    }
+
+    /// The report for programs, ending with a line break.
+    pub fn json(&self) -> String {
+        let json = serde_json::to_string_pretty(self).expect("numbers and strings only");
+        json + "\n"
+    }
+
+    /// The runs within what [`Report::json`] gave, of this or another version.
+    ///
+    /// # Errors
+    /// When it is not JSON or has no runs with the stable fields.
+    pub fn runs_from_json(text: &str) -> Result<Vec<RunResult>, serde_json::Error> {
+        #[derive(Deserialize)]
+        struct Runs {
+            runs: Vec<RunResult>,
+        }
+        serde_json::from_str(text).map(|Runs { runs }| runs)
+    }
+
+    /// One line per run, under a line of names; a time not reached is empty.
+    ///
+    /// # Errors
+    /// When `to` cannot be written.
+    pub fn write_csv(&self, to: impl io::Write) -> io::Result<()> {
+        crate::lab::output::csv::write(&self.runs, &self.details, self.format_version(), to)
+    }
+
+    /// An earlier reader would take runs that differ only in their conditions for repetitions.
+    fn format_version(&self) -> u32 {
+        let needs = |detail: &Detail| match &detail.conditions {
+            it if it.program.is_some() || it.voters_wanted.is_some() => FORMAT_VERSION,
+            it if it.classic || it.faults.is_some() || it.store.is_some() => 4,
+            it if *it != Conditions::default() => 3,
+            _ => 2,
+        };
+        self.details.iter().map(needs).max().unwrap_or(2)
+    }
+
+    fn measured(&self, columns: Option<usize>) -> String {
+        let several = self.config.runs > 1;
+        let theory = self.configurations.iter().any(|found| found.theory_ms.is_some());
+        let modes = self.rows.iter().any(|row| row.level() != "eventual");
+        let mut names = vec!["profile", "nodes", "strategy"];
+        names.extend(modes.then_some("mode"));
+        names.extend(["verdict", "issue to all p50", "p90", "p99", "max", "ack p50", "ack p99"]);
+        names.push("acked/s");
+        names.extend(["available", "gap", "msgs/write", "bytes/write", "conflicts"]);
+        names.extend(if several { &["p50 of runs", "p99 of runs"][..] } else { &[] });
+        names.extend(if theory { &["theory p50", "p99"][..] } else { &[] });
+        // Later columns go last, because scripts count the earlier ones.
+        let (earlier, has_details) =
+            (names.len(), self.rows.iter().any(|row| row.totals.inversions.is_some()));
+        if has_details {
+            names.extend(["ack to all p50", "p99", "stale %", "clock", "older won", "saturated"]);
+        }
+        names.extend(self.rows.iter().find_map(Row::shape).map(|_| "layout"));
+        let swept = self.rows.first().map_or(&[][..], |row| &row.swept);
+        let has_topologies = self.rows.iter().any(|row| row.names_topology);
+        names.extend(has_topologies.then_some("topology"));
+        names.extend(swept.iter().map(|axis| axis.titles().0));
+        names.extend(swept.contains(&Swept::Missed).then_some("joiner"));
+        let has_faults = self.rows.iter().any(|row| row.totals.conditions.faults.is_some());
+        names.extend(has_faults.then_some("faults"));
+        let has_voters = self.rows.iter().any(|row| row.totals.measures.voters.is_some());
+        names.extend(has_voters.then_some("voters down"));
+        let mut rows = Vec::new();
+        for more in &self.rows {
+            let (found, conditions) = (&more.summary, &more.totals.conditions);
+            let to_all = &found.converge_from_issue_ms;
+            let mut row = vec![
+                printable(&found.profile),
+                found.nodes.to_string(),
+                conditions.outsider().map_or(more.method().to_string(), |_| "-".to_owned()),
+            ];
+            row.extend(modes.then(|| more.level()));
+            row.push(found.verdict.word().to_owned());
+            row.extend([to_all.p50, to_all.p90, to_all.p99, to_all.max.worst()].map(median));
+            row.extend([found.ack_ms.p50, found.ack_ms.p99].map(median));
+            row.extend([
+                median(pooled(&more.runs, |it| Some(it.result.acked_per_second))),
+                more.available(),
+                median(found.gap_ms.worst()),
+            ]);
+            row.extend(more.costs().map(median));
+            row.push(found.conflicts.to_string());
+            if several {
+                row.extend([to_all.p50, to_all.p99].map(range));
+            }
+            if let Some(expected) = found.theory_ms {
+                let (low, high) = (short(expected.run_p50_low), short(expected.run_p50_high));
+                row.push(format!("{} [{low}..{high}]", short(expected.p50)));
+                row.push(short(expected.p99));
+            }
+            if has_details {
+                row.resize(earlier, "-".to_owned());
+                let clock =
+                    conditions.outsider().map_or(more.totals.clock.to_string(), |_| "-".to_owned());
+                row.extend([found.converge_ms.p50, found.converge_ms.p99].map(median));
+                row.extend([more.stale(), clock, more.older_won()]);
+                row.push(if more.totals.saturated { "yes" } else { "no" }.to_owned());
+                row.extend(more.shape().map(|shape| shape.to_string()));
+                row.extend(has_topologies.then(|| conditions.topology.to_string()));
+                row.extend(
+                    swept.iter().map(|axis| more.value(*axis).map_or("-".to_owned(), plain)),
+                );
+                row.extend(conditions.joiner.map(|it| it.to_string().replace(" node", "")));
+                row.extend(
+                    has_faults
+                        .then(|| conditions.faults.as_deref().unwrap_or("-").replace(' ', ",")),
+                );
+                let voters = more.totals.measures.voters_down.zip(more.totals.measures.voters);
+                row.extend(
+                    has_voters.then(|| {
+                        voters.map_or("-".to_owned(), |(down, all)| format!("{down}/{all}"))
+                    }),
+                );
+            }
+            rows.push(row);
+        }
+        table::fitted(&names, &rows, if modes { 5 } else { 4 }, columns)
+    }
+
+    fn write_baseline(&self, text: &mut String, columns: Option<usize>) {
+        let Some(matches) = &self.baseline else { return };
+        let mut names = vec![
+            "profile",
+            "nodes",
+            "strategy",
+            "mode",
+            "ack to all p50",
+            "p99",
+            "ack p50",
+            "msgs",
+            "bytes",
+        ];
+        let mut rows = Vec::new();
+        let has_joiners = self.rows.iter().any(|row| row.totals.conditions.joiner.is_some());
+        let later = [
+            ("issue to all p50", TO_ALL),
+            ("catch-up time", CATCH_UP),
+            ("catch-up bytes", CATCH_UP_BYTES),
+        ];
+        let later = &later[..if has_joiners { 3 } else { 1 }];
+        names.extend(later.iter().map(|it| it.0));
+        for ((found, now), before) in matches.iter().zip(&self.rows).zip(&self.earlier) {
+            let summary = &now.summary;
+            let mut row = vec![
+                printable(&summary.profile),
+                summary.nodes.to_string(),
+                now.totals
+                    .conditions
+                    .outsider()
+                    .map_or(now.method().to_string(), |_| "-".to_owned()),
+                match now.is_plain() {
+                    true => now.level() + &now.clock_suffix() + &now.layout_suffix(),
+                    false => now.variant(),
+                },
+            ];
+            match found {
+                Some(_) if before.iter().chain([now]).any(|it| !it.totals.complete) => {
+                    row.push("incomplete".to_owned())
+                }
+                Some(found) => row.extend([
+                    change(found.change(|summary| summary.converge_ms.p50)),
+                    change(found.change(|summary| summary.converge_ms.p99)),
+                    change(found.change(|summary| summary.ack_ms.p50)),
+                    change(found.change(|summary| summary.messages_per_write)),
+                    change(found.change(|summary| summary.bytes_per_write)),
+                ]),
+                None => row.push("not in the baseline".to_owned()),
+            }
+            row.extend(
+                later
+                    .iter()
+                    .filter_map(|(_, metric)| Some(ratios::cell(metric, now, before.as_ref()?))),
+            );
+            rows.push(row);
+        }
+        let _ = writeln!(
+            text,
+            "Against the baseline, ratios of medians now to then (! where at least {RUNS_CLEAR} \
+             runs on both sides do not touch):\n{}\n",
+            table::fitted(&names, &rows, 4, columns)
+        );
+        for found in matches.iter().flatten().filter(|found| !found.enough()) {
+            let _ = writeln!(
+                text,
+                "too few samples for a verdict: {}: {} writes now and {} then, of {SAMPLES_MIN} \
+                 that p99 takes",
+                found.now.name(),
+                found.now.samples,
+                found.before.samples
+            );
+        }
+    }
+
+    fn write_findings(&self, text: &mut String) {
+        for row in self.rows.iter().filter(|row| row.summary.verdict != Verdict::Ok) {
+            let _ = writeln!(
+                text,
+                "{}: {}: {} lost, {} diverged, {} unfinished of {} writes",
+                row.summary.verdict.word(),
+                row.name(),
+                row.total(|it| it.lost),
+                row.total(|it| it.diverged),
+                row.total(|it| it.unfinished),
+                row.total(|it| it.writes)
+            );
+        }
+        for Crossed { condition, configuration } in &self.crossed {
+            let _ = writeln!(text, "failed: {condition}: {configuration}");
+        }
+        for unknown in &self.unknown {
+            let _ = writeln!(text, "too few samples for a verdict: {unknown}");
+        }
+    }
+
+    fn write_notes(&self, text: &mut String) {
+        let config = &self.config;
+        let shared = format!(
+            "Times in ms{}. n = {} writes in each run, {} per second over all nodes, open-loop, \
+             to {} keys, values of {} bytes; rounds every {} ms{}; unfinished after {} s.{}",
+            if config.runs > 1 {
+                format!(", medians over {} runs (their range beside them)", config.runs)
+            } else {
+                " of a single run (--runs shows the spread)".to_owned()
+            },
+            config.writes,
+            config.rate,
+            config.keys,
+            config.value_bytes,
+            short(crate::lab::summary::statistics::milliseconds(config.interval)),
+            if config.simulate { ", in virtual time" } else { ", real QUIC links" },
+            config.deadline.as_secs_f64(),
+            method::batching(&self.rows),
+        );
+        let method = method::method(&self.rows).filter(|_| {
+            !self.rows.iter().all(|row| row.is_plain() && row.runs.len() == config.runs)
+        });
+        write_wrapped(
+            text,
+            "",
+            &method.map_or(shared, |method| format!("Times in ms. {method}")),
+            "",
+        );
+        for (word, meaning) in definitions(&self.rows) {
+            write_wrapped(text, "  ", &format!("{word}: {meaning}."), "    ");
+        }
+        if self.configurations.iter().any(|found| found.theory_ms.is_some()) {
+            write_wrapped(text, "  ", &format!("{DEFINITION_THEORY}."), "    ");
+        }
+        let _ = writeln!(text, "{}", brief::conclusion(&self.rows, &self.notes));
+        let _ = writeln!(text, "Seed {}, version {}. Repeat with:", self.seed, self.version);
+        let _ = writeln!(text, "  {}", self.command);
+    }
+}
+
+/// The definitions that apply to `rows`.
+pub(in crate::lab) fn definitions<'a>(
+    rows: impl IntoIterator<Item = &'a Row>,
+) -> Vec<(&'static str, &'static str)> {
+    let has_layouts = rows.into_iter().any(|row| row.shape().is_some());
+    [DEFINITIONS, if has_layouts { layouts::DEFINITIONS } else { &[] }].concat()
+}
+
+/// A note for each profile whose first partition comes after the last write.
+fn missed_partitions(config: &CompareConfig, runs: &[Run]) -> impl Iterator<Item = String> {
+    config.links.iter().filter_map(|links| {
+        let cut = links.profile.first_cut()?.as_secs_f64();
+        let own =
+            || runs.iter().map(|it| &it.result).filter(|it| it.profile == links.profile.name());
+        if own().any(|it| it.writes as f64 / it.rate > cut) {
+            return None;
+        }
+        let effect = match own().any(|it| it.seconds > cut) {
+            true => "The partition met only the writes that were still spreading",
+            false => "No partition was met",
+        };
+        Some(format!(
+            "{effect}: {} cuts its links after {cut} s, when all writes had been \
+             issued; more --writes show it.",
+            printable(links.profile.name())
+        ))
+    })
+}
+
+/// A note for each profile that names a node beyond a cluster's size.
+fn absent_nodes(config: &CompareConfig) -> impl Iterator<Item = String> {
+    config.links.iter().filter_map(|links| {
+        let (node, size) = (links.profile.last_named()?, *links.nodes.iter().min()?);
+        let name = printable(links.profile.name());
+        (node >= size).then(|| {
+            format!("{name} names node {node}, which has no effect in a cluster of {size}.")
+        })
+    })
+}
+
+/// Holds every condition against every configuration: what was crossed, and what is unknown.
+fn check_all(
+    thresholds: &[Threshold],
+    configurations: &[Row],
+    matches: Option<&[Option<Match>]>,
+) -> (Vec<Crossed>, Vec<String>) {
+    let (mut crossed, mut unknown) = (Vec::new(), Vec::new());
+    for threshold in thresholds {
+        for (index, found) in configurations.iter().enumerate() {
+            let matched = matches.and_then(|matches| matches[index].as_ref());
+            let enough = !threshold.needs_baseline() || matched.is_some_and(Match::enough);
+            match threshold.check(&found.summary, matched.map(|matched| &matched.before)) {
+                Finding::Crossed if enough => crossed.push(Crossed {
+                    condition: threshold.to_string(),
+                    configuration: found.name(),
+                }),
+                Finding::Kept if enough => {}
+                _ => unknown.push(format!("{threshold}: {}", found.name())),
+            }
+        }
+    }
+    (crossed, unknown)
+}
+
+/// The width of running text: that of the table, about.
+const TEXT_COLUMNS: usize = 100;
+
+/// Adds a paragraph, broken between words. Its first line begins with `head`, the others with
+/// `indent`.
+pub(in crate::lab) fn write_wrapped(text: &mut String, head: &str, paragraph: &str, indent: &str) {
+    text.push_str(head);
+    let mut column = head.len();
+    let mut at_start = true;
+    for word in paragraph.split_whitespace() {
+        let length = word.chars().count();
+        if !at_start && column + 1 + length > TEXT_COLUMNS {
+            text.push('\n');
+            text.push_str(indent);
+            column = indent.len();
+        } else if !at_start {
+            text.push(' ');
+            column += 1;
+        }
+        text.push_str(word);
+        column += length;
+        at_start = false;
+    }
+    text.push('\n');
+}
+
+pub(in crate::lab) fn median(spread: Spread) -> String {
+    number(spread.median)
+}
+
+pub(in crate::lab) fn range(spread: Spread) -> String {
+    format!("{}..{}", number(spread.min), number(spread.max))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::lab::plan::config::tests::small_config;
+    use crate::lab::summary::result::tests::sample_run;
+
+    fn report(runs: Vec<RunResult>, fail_if: &str, baseline: Option<Baseline>) -> Report {
+        let thresholds = match fail_if {
+            "" => Vec::new(),
+            conditions => Threshold::parse_all(conditions).unwrap(),
+        };
+        Report::new(&small_config(), runs, &thresholds, baseline.as_ref())
+    }
+
+    /// On a terminal no table is wider than it is, however many configurations there are.
+    #[test]
+    fn a_table_fits_the_terminal() {
+        let runs = (2..9).map(|nodes| RunResult { nodes, ..sample_run(0, 1) }).collect();
+        let report = report(runs, "", None);
+        for columns in [80, 120, 300] {
+            let text = report.text(Some(columns));
+            let table = text.lines().take_while(|line| !line.starts_with("Times"));
+            let table = table.filter(|line| line.contains("  "));
+            assert!(table.clone().all(|line| line.chars().count() <= columns), "{text}");
+            assert!(table.clone().count() > 7, "{text}");
+        }
+    }
+
+    /// The short report fits 100 columns, keeps clocks apart, marks the saturated row and ends with
+    /// the result.
+    #[test]
+    fn the_brief_report_fits_and_marks_saturation() {
+        let mut runs = vec![Run::from(sample_run(0, 1)), Run::from(sample_run(0, 1_000))];
+        runs[1].detail.clock = "hybrid".parse().unwrap();
+        runs[1].detail.busy_percent = Some(97.0);
+        let measurements = Measurements { runs, ..Measurements::default() };
+        let text = Report::of(&small_config(), measurements, &[], None).brief(200);
+        let lines: Vec<_> = text.lines().collect();
+        assert!(lines.iter().all(|line| line.len() <= 100), "{text}");
+        assert!(lines[3].contains("lamport") && lines[4].contains("hybrid"), "{text}");
+        assert!(text.contains("hybrid: machine saturated: busiest thread at 97 %"), "{text}");
+        assert!(text.rsplit("\n\n").next().unwrap().starts_with("Result (lan, 3 nodes)"), "{text}");
+    }
+
+    /// Numbers keep three significant digits at every size.
+    #[test]
+    fn numbers_are_short() {
+        let found = [0.0, 0.0204, 0.9996, 9.994, 9.996, 99.94, 99.96, 1234.5].map(short);
+        assert_eq!(found, ["0.000", "0.020", "1.00", "9.99", "10.0", "99.9", "100", "1234"]);
+    }
+
+    /// The table off a terminal is plain columns, and definitions, n, spread, seed and the command
+    /// stand below it.
+    #[test]
+    fn the_text_says_everything_and_is_plain() {
+        let text = report(vec![sample_run(0, 1), sample_run(1, 3)], "", None).text(None);
+        let rows: Vec<Vec<&str>> =
+            text.lines().take(2).map(|line| line.split_whitespace().collect()).collect();
+        assert_eq!(&rows[0][..4], ["profile", "nodes", "strategy", "verdict"]);
+        let wanted = "lan 3 eager+push-pull ok 200 360 396 600 0.020 0.020 100 75.0 7.00 4.00 300 3 \
+                      100..300 198..594";
+        assert_eq!(rows[1].join(" "), wanted);
+        let unbroken = text.replace("\n    ", " ").replace('\n', " ");
+        for part in ["to all: ", "n = 200 writes", "medians over 2 runs", "Seed 42", "--seed 42"] {
+            assert!(unbroken.contains(part), "{part:?} is missing in:\n{text}");
+        }
+        assert!(!text.contains("note:"), "{text}");
+        let plain = |c: char| c.is_ascii_graphic() || c == ' ' || c == '\n';
+        assert!(text.chars().all(plain), "{text}");
+    }
+
+    /// Paragraphs break between words, at 100 columns, and go on under the indent.
+    #[test]
+    fn paragraphs_are_wrapped() {
+        let mut text = String::new();
+        write_wrapped(&mut text, "  ", &format!("head {}", "word ".repeat(40)), "    ");
+        let lines: Vec<&str> = text.lines().collect();
+        assert_eq!(lines.len(), 3);
+        assert!(lines[0].starts_with("  head word") && lines[1].starts_with("    word"));
+        assert!(lines.iter().all(|line| line.len() <= TEXT_COLUMNS && !line.ends_with(' ')));
+        assert_eq!(text.split_whitespace().count(), 41);
+    }
+
+    /// Without eager push the theory stands beside what was measured, in milliseconds: with two
+    /// nodes and push a median of half an interval.
+    #[test]
+    fn theory_stands_beside_rounds_alone() {
+        let config = small_config();
+        let mut configuration = config.configurations()[0].clone();
+        configuration.nodes = 2;
+        configuration.spreading = "push".parse().unwrap();
+        let run =
+            RunResult::new(&config, &configuration, 0, 1, &Default::default(), Default::default());
+        let report = report(vec![run], "", None);
+        let expected = report.configurations[0].theory_ms.unwrap();
+        assert!((expected.p50 - 50.0).abs() < 1.0, "{expected:?}");
+        let text = report.text(None);
+        assert!(text.contains("theory p50") && text.contains("own timer phases"), "{text}");
+    }
+
+    /// A crossed condition fails the comparison and names the configuration; in JSON, too.
+    #[test]
+    fn crossed_conditions_fail() {
+        let report = report(vec![sample_run(0, 1)], "p50>99ms,lost>0", None);
+        assert_eq!((report.outcome(), report.verdict), (Outcome::Failed, Verdict::Threshold));
+        let line = "failed: p50>99ms: eventual eager+push-pull, lan, 3 nodes";
+        assert!(report.text(None).contains(line), "{}", report.text(None));
+        let json: serde_json::Value = serde_json::from_str(&report.json()).unwrap();
+        assert_eq!(json["verdict"], "threshold");
+        assert_eq!(json["crossed"][0]["condition"], "p50>99ms");
+        assert_eq!(json["crossed"].as_array().unwrap().len(), 1);
+    }
+
+    /// Unfinished writes fail the comparison without any condition, and show as a dash.
+    #[test]
+    fn what_did_not_converge_fails() {
+        let mut run = RunResult { verdict: Verdict::Unfinished, unfinished: 3, ..sample_run(0, 1) };
+        run.converge_from_issue_ms.max = None;
+        let report = report(vec![run], "", None);
+        assert_eq!((report.outcome(), report.verdict), (Outcome::Failed, Verdict::Unfinished));
+        let text = report.text(None);
+        assert!(text.contains("unfinished: eventual eager+push-pull, lan, 3 nodes"), "{text}");
+        assert!(text.lines().nth(1).unwrap().contains(" - "), "{text}");
+    }
+
+    /// A baseline gives ratios; too few samples, or a configuration it does not have, no verdict.
+    #[test]
+    fn a_baseline_needs_samples() {
+        let fine =
+            report(vec![sample_run(0, 2)], "p50>3x", Some(Baseline::of(vec![sample_run(0, 1)])));
+        assert_eq!(fine.outcome(), Outcome::Ok);
+        assert!(fine.text(None).contains("2.00"), "{}", fine.text(None));
+
+        let few = Baseline::of(vec![RunResult { acked: 50, ..sample_run(0, 1) }]);
+        let few = report(vec![sample_run(0, 2)], "p50>1x", Some(few));
+        assert_eq!(few.outcome(), Outcome::TooFewSamples);
+        assert!(few.text(None).contains("too few samples for a verdict"), "{}", few.text(None));
+
+        let other = Baseline::of(vec![RunResult { nodes: 9, ..sample_run(0, 1) }]);
+        let other = report(vec![sample_run(0, 2)], "", Some(other));
+        assert_eq!(other.outcome(), Outcome::TooFewSamples);
+        assert!(other.text(None).contains("not in the baseline"), "{}", other.text(None));
+    }
+
+    /// What is written as JSON is a baseline afterwards.
+    #[test]
+    fn a_report_becomes_a_baseline() {
+        let runs = vec![sample_run(0, 1), sample_run(1, 2)];
+        let json = report(runs.clone(), "", None).json();
+        assert_eq!(Report::runs_from_json(&json).unwrap(), runs);
+        assert!(
+            json.trim_start().starts_with("{\n  \"verdict\": \"ok\",\n  \"runs\": ["),
+            "{json}"
+        );
+    }
+
+    /// CSV has a name for every value, and is empty where a time was not reached.
+    #[test]
+    fn csv_has_a_line_per_run() {
+        let mut run = sample_run(0, 1);
+        run.converge_ms.max = None;
+        let mut written = Vec::new();
+        report(vec![run, sample_run(1, 2)], "", None).write_csv(&mut written).unwrap();
+        let mut csv = csv::Reader::from_reader(written.as_slice());
+        let names = csv.headers().unwrap().clone();
+        let rows: Vec<csv::StringRecord> = csv.records().map(Result::unwrap).collect();
+        let value = |row: usize, name: &str| {
+            rows[row].get(names.iter().position(|found| found == name).unwrap()).unwrap().to_owned()
+        };
+        assert_eq!(rows.len(), 2);
+        assert_eq!(value(0, "converge_ms.max"), "");
+        assert_eq!(value(1, "converge_ms.max"), "400");
+        assert_eq!((value(1, "run"), value(1, "verdict")), ("1".to_owned(), "ok".to_owned()));
+        assert_eq!(value(0, "ack_ms.p50"), "0.02");
+    }
+}

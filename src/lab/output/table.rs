@@ -1,0 +1,82 @@
+//! Tables for people: of rows with many columns.
+//!
+//! On a terminal a table has lines, and where it is too wide the rows stand side by side, as many as there is
+//! room for; anywhere else it is plain columns without colours, so that `grep` and `awk` work on it.
+
+use comfy_table::{Cell, CellAlignment, ContentArrangement, Table, TableComponent, presets};
+
+/// A table for a terminal with so many `columns`, or for a file. The first `words` of `names` stand above words,
+/// the others above numbers; a row may be shorter.
+pub(in crate::lab) fn fitted(
+    names: &[&str],
+    rows: &[Vec<String>],
+    words: usize,
+    columns: Option<usize>,
+) -> String {
+    let mut table = plain_table(columns.is_some(), names, words);
+    rows.iter().for_each(|row| add_row(&mut table, row.clone(), names.len()));
+    let fits = |table: &Table| columns.is_none_or(|columns| width(table) <= columns);
+    if fits(&table) {
+        return table.trim_fmt();
+    }
+    let fit = |count: &usize| rows.chunks(*count).all(|part| fits(&side_by_side(names, part)));
+    let together = (1..=rows.len()).rev().find(fit).unwrap_or(1);
+    let parts = rows.chunks(together).map(|part| side_by_side(names, part).trim_fmt());
+    parts.collect::<Vec<_>>().join("\n\n")
+}
+
+/// How many characters the lines of a table have.
+fn width(table: &Table) -> usize {
+    table.to_string().lines().map(|line| line.chars().count()).max().unwrap_or(0)
+}
+
+/// A table with a column for each of `rows`, for a terminal that has no room for as many columns as there are
+/// `names`.
+fn side_by_side(names: &[&str], rows: &[Vec<String>]) -> Table {
+    let mut table = Table::new();
+    table.load_preset(presets::UTF8_HORIZONTAL_ONLY);
+    // One below the names is enough.
+    for line in [
+        TableComponent::HorizontalLines,
+        TableComponent::LeftBorderIntersections,
+        TableComponent::MiddleIntersections,
+        TableComponent::RightBorderIntersections,
+    ] {
+        table.remove_style(line);
+    }
+    table.set_content_arrangement(ContentArrangement::Disabled);
+    let mut group = "";
+    for (at, name) in names.iter().enumerate() {
+        // Percentiles are named after the first of them.
+        group = name.strip_suffix(" p50").unwrap_or(group);
+        let is_bare = matches!(*name, "p90" | "p99" | "max");
+        let name = if is_bare { format!("{group} {name}") } else { (*name).to_owned() };
+        let values = rows.iter().map(|row| row.get(at).map_or("", String::as_str));
+        let values = values.map(|value| Cell::new(value).set_alignment(CellAlignment::Right));
+        let cells = std::iter::once(Cell::new(name)).chain(values);
+        match at {
+            0 => table.set_header(cells),
+            _ => table.add_row(cells),
+        };
+    }
+    table
+}
+
+/// A table without lines off a terminal; the columns after `words` are numbers, to the right.
+fn plain_table(terminal: bool, names: &[&str], words: usize) -> Table {
+    let mut table = Table::new();
+    table.load_preset(if terminal { presets::UTF8_HORIZONTAL_ONLY } else { presets::NOTHING });
+    table.set_content_arrangement(ContentArrangement::Disabled);
+    table.set_header(names);
+    for (column, index) in table.column_iter_mut().zip(0..) {
+        let right = index == 1 || index >= words;
+        column.set_cell_alignment(if right { CellAlignment::Right } else { CellAlignment::Left });
+    }
+    table
+}
+
+/// Adds a row, filled up with empty cells.
+fn add_row(table: &mut Table, mut row: Vec<String>, columns: usize) {
+    row.resize(columns, String::new());
+    table.add_row(row);
+}

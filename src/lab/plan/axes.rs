@@ -1,0 +1,349 @@
+//! The lists that a comparison runs through, and their product.
+
+use std::fmt;
+use std::str::FromStr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::lab::plan::config::{
+    CompareConfig, Configuration, Consistency, Spreading, joined, spaceless,
+};
+use crate::lab::plan::point::{Guarantee, Joiner, Point};
+use crate::lab::plan::workload::VALUE_BYTES_DISTINCT;
+use crate::lab::run::program;
+use crate::lab::summary::layouts::Shape;
+use crate::protocol::clock::Clock;
+use crate::protocol::cluster::layout::Layout;
+use crate::protocol::config::Strategy;
+use crate::protocol::profile::Fault;
+use crate::protocol::profile::topology::Topology;
+use crate::system::advice::quoted;
+use crate::text::printable;
+
+/// The greatest K of a rumor. It then misses about one node in 60,000.
+const RUMOR_MAX: u8 = 10;
+
+/// An empty list stands for the value in the [`CompareConfig`].
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Axes {
+    pub(crate) levels: Vec<Level>,
+    pub(crate) methods: Vec<Method>,
+    pub(crate) intervals: Vec<Duration>,
+    pub(crate) fanouts: Vec<usize>,
+    pub(crate) rates: Vec<f64>,
+    /// In per cent.
+    pub(crate) losses: Vec<f64>,
+    pub(crate) downs: Vec<Down>,
+    pub(crate) topologies: Vec<Topology>,
+    pub(crate) missed: Vec<usize>,
+    pub(crate) clocks: Vec<Clock>,
+    pub(crate) voters: Vec<usize>,
+    /// Whether each cluster has as many nodes as voters.
+    pub(crate) do_all_vote: bool,
+    pub(crate) programs: Vec<String>,
+    /// The layout to compare with the others.
+    pub(crate) layout: Option<Layout>,
+}
+
+/// A value of `--consistency`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Level {
+    pub(crate) mode: Consistency,
+    pub(crate) guarantee: Option<Guarantee>,
+}
+
+/// A value of `--strategies`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Method {
+    pub(crate) spreading: Spreading,
+    pub(crate) rumor: Option<u8>,
+    pub(crate) is_classic: bool,
+}
+
+/// A value of `--down`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Down {
+    /// So many random nodes, from the start of the load.
+    Random(usize),
+    Chosen(Fault),
+}
+
+impl Axes {
+    /// Whether something is varied that only eventual mode depends on.
+    pub(crate) fn varies_gossip(&self) -> bool {
+        self.intervals.len().max(self.fanouts.len()) > 1
+            || !self.topologies.is_empty()
+            || self.methods.iter().any(|it| it.rumor.is_some() || it.is_classic)
+    }
+
+    /// Whether it asks for more than modes and strategies, and so for fewer defaults of those.
+    pub(crate) fn is_focused(&self) -> bool {
+        self.varies_gossip()
+            || self.rates.len() > 1
+            || self.losses.len()
+                + self.downs.len()
+                + self.missed.len()
+                + self.voters.len()
+                + self.programs.len()
+                > 0
+            || self.reads_back()
+            || self.layout.is_some()
+    }
+
+    /// An upper bound of the number of points.
+    pub(crate) fn product(&self, config: &CompareConfig) -> usize {
+        let lengths = [
+            config.links.iter().map(|links| links.nodes.len()).sum(),
+            self.levels.len().max(config.consistency.len()),
+            self.methods.len().max(config.strategies.len()) + self.programs.len(),
+            self.voters.len(),
+            self.intervals.len(),
+            self.fanouts.len(),
+            self.rates.len(),
+            self.losses.len(),
+            self.downs.len(),
+            self.topologies.len(),
+            2 * self.missed.len(),
+            self.clocks.len(),
+        ];
+        lengths.into_iter().fold(1, |product: usize, length| product.saturating_mul(length.max(1)))
+    }
+
+    /// All points. A point that does not depend on an axis takes only its first value.
+    pub(crate) fn points(&self, config: &CompareConfig) -> Vec<Point> {
+        let levels = or_else(&self.levels, &config.consistency);
+        let methods = or_else(&self.methods, &config.strategies);
+        let mut points = Vec::new();
+        for (links, nodes) in
+            config.links.iter().flat_map(|it| it.nodes.iter().map(move |nodes| (it, *nodes)))
+        {
+            points.extend(
+                self.programs.iter().map(|it| program::point(it, config, &links.profile, nodes)),
+            );
+            for (at, method) in methods.iter().enumerate() {
+                for level in
+                    levels.iter().filter(|level| at == 0 || level.mode == Consistency::Eventual)
+                {
+                    let (profile, spreading) = (Arc::clone(&links.profile), method.spreading);
+                    let configuration =
+                        Configuration { consistency: level.mode, spreading, profile, nodes };
+                    let mut point = Point::new(config, &configuration);
+                    point.conditions.guarantee = level.guarantee;
+                    point.conditions.rumor = method.rumor.filter(|_| !point.is_strong());
+                    if method.is_classic && !point.is_strong() {
+                        point.conditions.classic = true;
+                        point.config.fanout.get_or_insert(1);
+                    }
+                    if self.reads_back() {
+                        point.conditions.reads_back = true;
+                        point.config.value_bytes = config.value_bytes.max(VALUE_BYTES_DISTINCT);
+                    }
+                    points.push(point);
+                }
+            }
+        }
+        self.vary_all(points)
+    }
+
+    fn vary_all(&self, mut points: Vec<Point>) -> Vec<Point> {
+        let (all, gossips) = (|_: &Point| true, |point: &Point| !point.is_strong());
+        let is_tunable = |it: &Point| gossips(it) && it.conditions.program.is_none();
+        let fans_out = |it: &Point| {
+            is_tunable(it) && it.conditions.has_fanout(it.configuration.spreading.eager)
+        };
+        vary(
+            &mut points,
+            &self.voters,
+            |it| it.is_strong() || self.do_all_vote,
+            |it, voters| {
+                it.conditions.voters_wanted = it.is_strong().then_some(voters);
+                if self.do_all_vote {
+                    it.configuration.nodes = voters;
+                }
+            },
+        );
+        vary(&mut points, &self.topologies, gossips, |it, topology| {
+            it.conditions.topology = if it.is_strong() { Topology::Mesh } else { topology };
+        });
+        let joiners = [Joiner::Returning, Joiner::New];
+        let absences: Vec<_> = joiners
+            .iter()
+            .flat_map(|joiner| self.missed.iter().map(|missed| (*joiner, *missed)))
+            .collect();
+        vary(&mut points, &absences, all, |it, (joiner, missed)| {
+            (it.conditions.joiner, it.config.writes) = (Some(joiner), missed);
+        });
+        vary(&mut points, &self.intervals, is_tunable, |it, interval| {
+            it.config.interval = interval
+        });
+        vary(&mut points, &self.fanouts, fans_out, |it, fanout| it.config.fanout = Some(fanout));
+        vary(&mut points, &self.rates, all, |it, rate| it.config.rate = rate);
+        vary(&mut points, &self.losses, all, |it, loss| {
+            it.conditions.loss_percent = Some(loss);
+            it.configuration.profile = Arc::new(it.configuration.profile.with_loss(loss / 100.0));
+        });
+        vary(&mut points, &self.downs, all, |it, down| match down {
+            Down::Random(count) => it.conditions.down = count,
+            Down::Chosen(fault) => it.add_fault(fault),
+        });
+        vary(&mut points, &self.clocks, is_tunable, |it, clock| it.clock = clock);
+        for point in &mut points {
+            point.has_distinct_keys = self.missed.len() + self.programs.len() > 0;
+            if !self.programs.is_empty() {
+                point.config.keys = point.config.writes;
+            }
+        }
+        let Some(layout) = self.layout else { return points };
+        let shaped = |point: Point| {
+            let shapes = Shape::compared(layout, point.configuration.nodes).into_iter();
+            shapes.map(move |shape| Point { shape: Some(shape), ..point.clone() })
+        };
+        points.into_iter().flat_map(shaped).collect()
+    }
+
+    /// The command that repeats the comparison, without the flags that `keeps` rejects by name.
+    pub(crate) fn command_line(
+        &self,
+        config: &CompareConfig,
+        keeps: impl Fn(&str) -> bool,
+    ) -> String {
+        let clocks = if self.clocks == [Clock::default()] { &[][..] } else { &self.clocks };
+        let mut lists = [
+            ("consistency", joined(&self.levels)),
+            ("strategies", joined(&self.methods)),
+            (
+                "interval",
+                joined(&self.intervals.iter().copied().map(spaceless).collect::<Vec<_>>()),
+            ),
+            ("fanout", joined(&self.fanouts)),
+            ("rate", joined(&self.rates)),
+            ("loss", joined(&self.losses.iter().map(|it| format!("{it}%")).collect::<Vec<_>>())),
+            ("voters", joined(&self.voters)),
+            ("down", joined(&self.downs)),
+            ("topology", joined(&self.topologies)),
+            ("missed", joined(&self.missed)),
+            ("clock", joined(clocks)),
+        ];
+        let usual = config.command_line();
+        let mut command = "quorumor compare".to_owned();
+        for (name, value) in
+            usual.split(" --").skip(1).map(|it| it.split_once(' ').unwrap_or((it, "")))
+        {
+            let list = lists.iter_mut().find(|(flag, list)| *flag == name && !list.is_empty());
+            let value = list.map_or(value.to_owned(), |(_, list)| std::mem::take(list));
+            if keeps(name) && !(name == "nodes" && self.do_all_vote) {
+                command += format!(" --{name} {value}").trim_end();
+            }
+        }
+        let rest = lists.iter().filter(|(name, list)| !list.is_empty() && keeps(name));
+        command.extend(rest.map(|(name, list)| format!(" --{name} {list}")));
+        command.extend(
+            self.programs.iter().map(|it| format!(" --program {}", quoted(&printable(it)))),
+        );
+        command.extend(self.layout.map(|layout| format!(" {layout}")));
+        command
+    }
+
+    fn reads_back(&self) -> bool {
+        self.levels.iter().any(|level| level.guarantee.is_some())
+    }
+}
+
+fn or_else<T: Copy, U: Copy + Into<T>>(list: &[T], otherwise: &[U]) -> Vec<T> {
+    if list.is_empty() { otherwise.iter().map(|it| (*it).into()).collect() } else { list.to_vec() }
+}
+
+/// Replaces each point by one for each of `values` if it `depends` on them, and else by one for the first.
+fn vary<T: Copy>(
+    points: &mut Vec<Point>,
+    values: &[T],
+    depends: impl Fn(&Point) -> bool,
+    set: impl Fn(&mut Point, T),
+) {
+    if values.is_empty() {
+        return;
+    }
+    for point in std::mem::take(points) {
+        for value in &values[..if depends(&point) { values.len() } else { 1 }] {
+            let mut point = point.clone();
+            set(&mut point, *value);
+            points.push(point);
+        }
+    }
+}
+
+impl From<Consistency> for Level {
+    fn from(mode: Consistency) -> Self {
+        Self { mode, guarantee: None }
+    }
+}
+
+impl From<Spreading> for Method {
+    fn from(spreading: Spreading) -> Self {
+        Self { spreading, rumor: None, is_classic: false }
+    }
+}
+
+impl FromStr for Level {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let mut guarantees = [Guarantee::Session, Guarantee::Majority].into_iter();
+        match guarantees.find(|it| it.to_string().eq_ignore_ascii_case(text.trim())) {
+            None => text.parse::<Consistency>().map(Self::from).map_err(|error| {
+                format!("{error}, or a way to use eventual mode: session or majority")
+            }),
+            guarantee => Ok(Self { mode: Consistency::Eventual, guarantee }),
+        }
+    }
+}
+
+impl FromStr for Method {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let name = text.trim().to_ascii_lowercase();
+        if let Some(strategy) = name.strip_prefix("classic-").and_then(|it| it.parse().ok()) {
+            return Ok(Self { is_classic: true, ..Spreading { eager: false, strategy }.into() });
+        }
+        let Some(k) = name.strip_prefix("rumor:").or(name.strip_prefix("rumour:")) else {
+            return text
+                .parse::<Spreading>()
+                .map(Self::from)
+                .map_err(|error| format!("{error}, or with classic- in front, or rumor:K"));
+        };
+        let rumor = k.parse().ok().filter(|k| (1..=RUMOR_MAX).contains(k));
+        let spreading = Spreading { eager: true, strategy: Strategy::PushPull };
+        rumor
+            .map(|_| Self { rumor, ..spreading.into() })
+            .ok_or(format!("the K of rumor:K is from 1 to {RUMOR_MAX}"))
+    }
+}
+
+impl fmt::Display for Level {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.guarantee {
+            Some(guarantee) => guarantee.fmt(f),
+            None => self.mode.fmt(f),
+        }
+    }
+}
+
+impl fmt::Display for Method {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.rumor {
+            Some(k) => write!(f, "rumor:{k}"),
+            None if self.is_classic => write!(f, "classic-{}", self.spreading),
+            None => self.spreading.fmt(f),
+        }
+    }
+}
+
+impl fmt::Display for Down {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Random(count) => count.fmt(f),
+            Self::Chosen(fault) => write!(f, "{fault:#}"),
+        }
+    }
+}

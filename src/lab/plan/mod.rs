@@ -1,0 +1,8 @@
+//! What a comparison will run: its lists, each point of their product, and the writes of a run, drawn from a seed.
+
+pub(crate) mod axes;
+pub mod config;
+pub mod placement;
+pub(crate) mod point;
+pub(super) mod sweep;
+pub mod workload;

@@ -1,0 +1,185 @@
+//! Which nodes hold and vote for each shard of a cluster in this process.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use crate::lab::run::testbed::Hosts;
+use crate::lab::summary::availability::{Availability, Quorum, after_failures};
+use crate::protocol::cluster::layout::CONTROL;
+use crate::protocol::cluster::table::{Stored, Table};
+use crate::protocol::id::{NodeId, ShardId};
+use crate::protocol::lifecycle::startup::Unready;
+use crate::protocol::operation::Mode;
+use crate::protocol::shard::Shard;
+use crate::protocol::strong::Posture;
+use crate::protocol::time::Time;
+use crate::server::Node;
+
+/// The replicas, voters and key count of every shard. A node's number is its index in the slice that was read.
+#[derive(Debug, Clone)]
+pub struct Placement {
+    nodes: usize,
+    /// By shard id.
+    pub(in crate::lab) shards: Vec<Holders>,
+}
+
+/// The nodes of one shard.
+#[derive(Debug, Clone)]
+pub(in crate::lab) struct Holders {
+    pub(in crate::lab) id: ShardId,
+    /// The preferred primary first.
+    pub(in crate::lab) replicas: Vec<usize>,
+    /// Empty in eventual mode.
+    pub(in crate::lab) voters: Vec<usize>,
+    pub(in crate::lab) keys: usize,
+}
+
+impl Placement {
+    /// Reads the placement from all nodes of a cluster, partitioned or not.
+    ///
+    /// Returns `None` while the cluster forms, rebalances, changes its voters or switches modes.
+    pub fn of(nodes: &[Node]) -> Option<Self> {
+        Self::read(nodes)
+    }
+
+    /// [`Self::of`] for the running nodes of any testbed.
+    pub(in crate::lab) fn read(hosts: &(impl Hosts + ?Sized)) -> Option<Self> {
+        let mut placement = match hosts.table(*hosts.running().first()?) {
+            Some(stored) => Self::with(hosts, settled_replicas(hosts, &stored.table)?),
+            None => Self::whole(hosts),
+        };
+        for shard in &mut placement.shards {
+            shard.voters = shard.settled_voters(hosts)?;
+        }
+        placement.count_keys(hosts);
+        Some(placement)
+    }
+
+    /// One shard on every running node, without voters.
+    pub(in crate::lab) fn whole(hosts: &(impl Hosts + ?Sized)) -> Self {
+        Self::with(hosts, vec![hosts.running()])
+    }
+
+    fn with(hosts: &(impl Hosts + ?Sized), replicas: Vec<Vec<usize>>) -> Self {
+        let shards = (0..).map(ShardId).zip(replicas);
+        let shards =
+            shards.map(|(id, replicas)| Holders { id, replicas, voters: Vec::new(), keys: 0 });
+        Self { nodes: hosts.size(), shards: shards.collect() }
+    }
+
+    /// The share of keys that is still served when `failures` nodes fail at once.
+    ///
+    /// Returns `None` if the cluster has no keys, or fewer nodes than that.
+    pub fn after_failures(&self, failures: usize) -> Option<Availability> {
+        let quorums: Vec<_> = self.shards.iter().map(Holders::quorum).collect();
+        after_failures(&quorums, self.nodes, failures)
+    }
+
+    /// The most voters of one shard that do not run.
+    pub(in crate::lab) fn voters_down(&self, hosts: &impl Hosts) -> usize {
+        let down =
+            |shard: &Holders| shard.voters.iter().filter(|it| hosts.id(**it).is_none()).count();
+        self.shards.iter().map(down).max().unwrap_or(0)
+    }
+
+    /// Updates the key counts.
+    pub(in crate::lab) fn count_keys(&mut self, hosts: &(impl Hosts + ?Sized)) {
+        for shard in &mut self.shards {
+            let keys = |node: &usize| hosts.look(*node, shard.id, |it, _| it.store().keys_live());
+            shard.keys = shard.replicas.iter().filter_map(keys).max().unwrap_or(0);
+        }
+    }
+
+    /// What the stores of each node count.
+    pub(in crate::lab) fn memory_bytes(&self, hosts: &impl Hosts) -> Vec<usize> {
+        let bytes = |node, shard: &Holders| hosts.look(node, shard.id, |it, _| it.memory_bytes());
+        (0..self.nodes)
+            .map(|node| self.shards.iter().filter_map(|it| bytes(node, it)).sum())
+            .collect()
+    }
+}
+
+impl Holders {
+    /// The node that is primary by its own account.
+    pub(in crate::lab) fn primary(&self, hosts: &impl Hosts) -> Option<usize> {
+        let is_primary = |it: &Shard, _| it.strong_status().primary == Some(it.config().node);
+        self.replicas
+            .iter()
+            .filter(|_| !self.voters.is_empty())
+            .copied()
+            .find(|node| hosts.look(*node, self.id, is_primary) == Some(true))
+    }
+
+    fn quorum(&self) -> Quorum<'_> {
+        match self.voters.len() {
+            0 => Quorum { members: &self.replicas, needed: 1, keys: self.keys },
+            voters => Quorum { members: &self.voters, needed: voters / 2 + 1, keys: self.keys },
+        }
+    }
+
+    /// The voters, once every replica takes requests and all voters agree on who they are.
+    fn settled_voters(&self, hosts: &(impl Hosts + ?Sized)) -> Option<Vec<usize>> {
+        let (mut voters, mut views, mut is_strong) = (Vec::new(), Vec::new(), false);
+        for node in &self.replicas {
+            let (status, unready) =
+                hosts.look(*node, self.id, |it, now| (it.strong_status(), it.unready(now)))?;
+            let owes_vote = unready == Some(Unready::NotVoting);
+            if owes_vote || status.switching || status.posture == Posture::Held {
+                return None;
+            }
+            is_strong |= status.mode == Mode::Strong;
+            if status.mode == Mode::Strong && status.voter.is_some() {
+                status.primary.filter(|_| status.voters.iter().all(|voter| !voter.joins))?;
+                voters.push(*node);
+                views.push(status.voters.iter().map(|voter| voter.node).collect::<BTreeSet<_>>());
+            }
+        }
+        let ids: BTreeSet<_> = voters.iter().filter_map(|node| hosts.id(*node)).collect();
+        (is_strong != voters.is_empty() && views.iter().all(|view| *view == ids)).then_some(voters)
+    }
+}
+
+/// The replicas of each shard, once all nodes follow the same balanced table and the control shard has
+/// all its voters.
+fn settled_replicas(hosts: &(impl Hosts + ?Sized), table: &Table) -> Option<Vec<Vec<usize>>> {
+    let nodes = hosts.running();
+    let follows = |node: &usize| {
+        hosts.table(*node).is_some_and(|it| it.table.version == table.version)
+            && hosts.look(*node, CONTROL, |it, now| it.unready(now)) == Some(None)
+    };
+    let loads = || {
+        let holds = |id| table.shards.iter().filter(|it| it.role(id).is_some()).count();
+        nodes.iter().filter_map(|node| hosts.id(*node)).map(holds)
+    };
+    let is_settled = table.is_at_rest()
+        && table.nodes.len() == nodes.len()
+        && nodes.iter().all(follows)
+        && loads().max()? < loads().min()? + 2;
+    let numbers = |ids: &mut dyn Iterator<Item = NodeId>| ids.map(|id| hosts.number(id)).collect();
+    is_settled.then(|| table.shards.iter().map(|it| numbers(&mut it.serving())).collect())?
+}
+
+impl Hosts for [Node] {
+    fn size(&self) -> usize {
+        self.len()
+    }
+
+    fn id(&self, node: usize) -> Option<NodeId> {
+        Some(self.get(node)?.id())
+    }
+
+    fn table(&self, node: usize) -> Option<Arc<Stored>> {
+        self.get(node).filter(|node| node.layout().is_some()).map(|node| node.router().table())
+    }
+
+    fn look<T>(
+        &self,
+        node: usize,
+        shard: ShardId,
+        look: impl FnOnce(&Shard, Time) -> T,
+    ) -> Option<T> {
+        let replica = self.get(node)?.replicas().get(shard)?;
+        let entered = replica.enter();
+        Some(look(entered.shard(), replica.host.now()))
+    }
+}

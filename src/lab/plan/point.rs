@@ -1,0 +1,243 @@
+//! One experiment, as the real, simulated and attached drivers all take it.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::lab::output::format::plain;
+use crate::lab::plan::config::{CompareConfig, Configuration, Consistency};
+use crate::lab::summary::layouts::Shape;
+use crate::protocol::clock::Clock;
+use crate::protocol::cluster::layout::Layout;
+use crate::protocol::config::VOTERS_DEFAULT;
+use crate::protocol::id::NodeId;
+use crate::protocol::overlay::Overlay;
+use crate::protocol::profile::Fault;
+use crate::protocol::profile::topology::{Graph, Topology};
+use crate::text::printable;
+
+/// One value of every axis.
+#[derive(Debug, Clone)]
+pub(crate) struct Point {
+    /// The workload, interval and fan-out. Its lists are not used.
+    pub(crate) config: CompareConfig,
+    pub(crate) configuration: Configuration,
+    pub(crate) clock: Clock,
+    /// Present only if layouts are compared.
+    pub(crate) shape: Option<Shape>,
+    pub(crate) conditions: Conditions,
+    /// Whether each write has its own key. An overwritten write need not spread, nor be fetched by a joiner.
+    pub(in crate::lab) has_distinct_keys: bool,
+}
+
+/// The axes that [`Configuration`] lacks, as JSON holds them.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Conditions {
+    pub(crate) topology: Topology,
+    /// Replaces the loss of the profile's links.
+    pub(crate) loss_percent: Option<f64>,
+    /// How many nodes crash as the load begins.
+    pub(crate) down: usize,
+    /// K, if writes spread as rumors.
+    pub(crate) rumor: Option<u8>,
+    pub(crate) guarantee: Option<Guarantee>,
+    /// Whether each client reads its write at another peer.
+    pub(crate) reads_back: bool,
+    /// The node that is absent during the load, and then catches up.
+    pub(crate) joiner: Option<Joiner>,
+    /// The name of a store that is measured from outside.
+    pub(crate) store: Option<String>,
+    /// Whether all nodes open their rounds together, each with fan-out random partners.
+    pub(crate) classic: bool,
+    /// The chosen faults, as `--down` takes them, with spaces between.
+    pub(crate) faults: Option<String>,
+    /// The value of `--voters`, in strong mode.
+    pub(crate) voters_wanted: Option<usize>,
+    /// The shell command that runs in place of each node.
+    pub(crate) program: Option<String>,
+}
+
+impl Conditions {
+    /// The store or program that is measured in place of Quorumor's nodes.
+    pub(in crate::lab) fn outsider(&self) -> Option<&str> {
+        self.store.as_deref().or(self.program.as_deref())
+    }
+
+    /// Whether gossip depends on the fan-out.
+    pub(in crate::lab) fn has_fanout(&self, is_eager: bool) -> bool {
+        self.classic || is_eager && self.rumor.is_none() && self.topology == Topology::Mesh
+    }
+
+    pub(crate) fn chosen_faults(&self) -> Vec<Fault> {
+        self.faults.iter().flat_map(|all| all.split(' ')).filter_map(|it| it.parse().ok()).collect()
+    }
+}
+
+/// What a client of eventual mode waits for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Guarantee {
+    /// The reader waits for its own write, as with `QUORUMOR.WAITFOR`.
+    Session,
+    /// The writer waits for a majority of the replicas, as with `WAIT`.
+    Majority,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Joiner {
+    /// It restarts with its data directory.
+    Returning,
+    New,
+}
+
+impl Point {
+    pub(crate) fn new(config: &CompareConfig, configuration: &Configuration) -> Self {
+        let topology = match configuration.consistency {
+            Consistency::Eventual => Topology::of(&configuration.profile),
+            Consistency::Strong => Topology::Mesh,
+        };
+        let mut point = Self {
+            config: config.clone(),
+            configuration: configuration.clone(),
+            clock: Clock::default(),
+            shape: None,
+            has_distinct_keys: false,
+            conditions: Conditions { topology, ..Conditions::default() },
+        };
+        configuration.profile.faults.iter().for_each(|fault| point.add_fault(*fault));
+        point
+    }
+
+    pub(in crate::lab) fn add_fault(&mut self, fault: Fault) {
+        let earlier = self.conditions.faults.take();
+        self.conditions.faults =
+            Some(earlier.map_or(fault.to_string(), |it| format!("{it} {fault}")));
+    }
+
+    /// Whether any node fails or any link is cut during the load.
+    pub(in crate::lab) fn is_disturbed(&self) -> bool {
+        self.configuration.profile.first_cut().is_some_and(|at| at < self.config.issuing())
+            || self.conditions.down > 0
+            || self.conditions.faults.is_some()
+            || self.conditions.joiner.is_some()
+    }
+
+    pub(crate) fn is_strong(&self) -> bool {
+        self.configuration.consistency == Consistency::Strong
+    }
+
+    pub(in crate::lab) fn layout(&self) -> Option<Layout> {
+        self.shape.and_then(Shape::layout)
+    }
+
+    /// The nodes that form the cluster. A new one comes on top.
+    pub(in crate::lab) fn founders(&self) -> usize {
+        self.configuration.nodes - usize::from(self.conditions.joiner == Some(Joiner::New))
+    }
+
+    pub(in crate::lab) fn voters(&self) -> usize {
+        self.founders().min(self.conditions.voters_wanted.unwrap_or(VOTERS_DEFAULT))
+    }
+
+    pub(in crate::lab) fn graph(&self) -> Option<Graph> {
+        self.conditions.topology.graph(self.configuration.nodes, &self.configuration.profile)
+    }
+
+    /// The overlay for the nodes with these `ids`, by number.
+    pub(in crate::lab) fn overlay(&self, ids: Arc<[NodeId]>) -> Overlay {
+        let (graph, rumor) = (self.graph().map(Arc::new), self.conditions.rumor);
+        Overlay {
+            graph,
+            ids,
+            rumor,
+            keeps_arrivals: !self.is_strong(),
+            is_classic: self.conditions.classic,
+        }
+    }
+
+    /// Whether it is correct to leave writes unacknowledged: they need other nodes, and some are out of reach.
+    pub(in crate::lab) fn may_refuse(&self) -> bool {
+        (self.is_strong()
+            || self.layout().is_some()
+            || self.conditions.guarantee == Some(Guarantee::Majority))
+            && self.is_disturbed()
+    }
+
+    /// What a simulation has to keep besides the writes: pairs of nodes, and entries in their handshakes.
+    fn meetings(&self) -> (f64, f64) {
+        let (nodes, profile) = (self.configuration.nodes as f64, &self.configuration.profile);
+        let has_roster =
+            self.is_strong() || self.shape.is_some() || self.conditions.joiner.is_some();
+        let has_pairs =
+            has_roster || profile.common_latency().is_none() || profile.first_cut().is_some();
+        (
+            nodes * if has_pairs { nodes } else { self.conditions.down as f64 },
+            if has_roster { nodes.powi(3) } else { 0.0 },
+        )
+    }
+
+    /// A rough estimate of one run on two cores.
+    pub(crate) fn expected_duration(&self) -> Duration {
+        let (nodes, writes) = (self.configuration.nodes as f64, self.config.writes as f64);
+        let (pairs, entries) = self.meetings();
+        let seconds = match self.config.simulate {
+            true => nodes * writes * 1e-5 + pairs * 1e-5 + entries * 1.3e-6,
+            false => self.config.issuing().as_secs_f64() + 0.6 + nodes * (0.04 + nodes * 0.005),
+        };
+        Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX)
+    }
+
+    /// A rough estimate of the memory that one run takes.
+    pub(crate) fn expected_bytes(&self) -> u64 {
+        let (CompareConfig { writes, keys, value_bytes, .. }, (pairs, entries)) =
+            (&self.config, self.meetings());
+        let stored =
+            if self.conditions.joiner.is_some() { writes + keys } else { *writes.min(keys) };
+        let origins = self.configuration.nodes.min(*writes);
+        let per_node = 30e3
+            + 32.0 * *keys as f64
+            + 100.0 * *writes as f64
+            + 600.0 * origins as f64
+            + stored as f64 * (300 + value_bytes) as f64;
+        (self.configuration.nodes as f64 * per_node + pairs * 1e3 + entries * 140.0) as u64
+    }
+}
+
+impl fmt::Display for Point {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Conditions { topology, loss_percent, down, rumor, guarantee, joiner, .. } =
+            &self.conditions;
+        if let Some(name) = self.conditions.outsider() {
+            return f.write_str(&printable(name));
+        }
+        let more = [
+            guarantee.map(|it| it.to_string()),
+            rumor.map(|k| format!("rumor:{k}")),
+            (*topology != Topology::Mesh).then(|| topology.to_string()),
+            loss_percent.map(|loss| format!("{} % loss", plain(loss))),
+            (*down > 0).then(|| format!("{down} down")),
+            self.conditions.classic.then(|| "classic".to_owned()),
+            self.conditions.faults.clone(),
+            joiner.map(|it| it.to_string()),
+            self.shape.map(|shape| shape.to_string()),
+        ];
+        write!(f, "{}", self.configuration)?;
+        more.iter().flatten().try_for_each(|part| write!(f, ", {part}"))
+    }
+}
+
+impl fmt::Display for Guarantee {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(if *self == Self::Session { "session" } else { "majority" })
+    }
+}
+
+impl fmt::Display for Joiner {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(if *self == Self::New { "new node" } else { "returning node" })
+    }
+}

@@ -1,0 +1,94 @@
+//! The numeric axes of a comparison, as reports name them.
+
+use crate::lab::output::format::plain;
+use crate::lab::plan::config::Consistency;
+use crate::lab::summary::finished::Run;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::lab) enum Swept {
+    Missed,
+    Fanout,
+    Interval,
+    Loss,
+    Down,
+    Rate,
+    /// Part of the setting, and so never among the axes of a row.
+    Nodes,
+}
+
+impl Swept {
+    /// The axes that tell some of `runs` apart, or that are not at their default.
+    pub(in crate::lab) fn among(runs: &[Run]) -> Vec<Self> {
+        let is_named = |axis: &Self| {
+            let first = runs.iter().find_map(|run| axis.value(run));
+            // Classic rounds have a default fan-out of their own.
+            let varies = |is_classic| {
+                let alike = runs.iter().filter(|run| run.detail.conditions.classic == is_classic);
+                let mut values = alike.filter_map(|run| axis.value(run));
+                values.next().is_some_and(|first| values.any(|it| it != first))
+            };
+            varies(true)
+                || varies(false)
+                || match axis {
+                    Self::Missed | Self::Loss => first.is_some(),
+                    Self::Down => first > Some(0.0),
+                    _ => false,
+                }
+        };
+        let all = [Self::Missed, Self::Fanout, Self::Interval, Self::Loss, Self::Down, Self::Rate];
+        all.into_iter().filter(is_named).collect()
+    }
+
+    /// `None` if the run does not depend on this axis.
+    pub(in crate::lab) fn value(self, run: &Run) -> Option<f64> {
+        let (result, conditions) = (&run.result, &run.detail.conditions);
+        let gossips = result.consistency == Consistency::Eventual && conditions.program.is_none();
+        let fans_out = gossips && conditions.has_fanout(result.eager);
+        match self {
+            Self::Missed => conditions.joiner.map(|_| result.writes as f64),
+            Self::Fanout => fans_out.then_some(result.fanout as f64),
+            Self::Interval => gossips.then_some(result.interval_ms),
+            Self::Loss => conditions.loss_percent,
+            Self::Down => Some(conditions.down as f64),
+            Self::Rate => Some(result.rate),
+            Self::Nodes => Some(result.nodes as f64),
+        }
+    }
+
+    /// A value within a row's name.
+    pub(in crate::lab) fn label(self, value: f64) -> String {
+        let value = plain(value);
+        match self {
+            Self::Missed => format!("{value} missed"),
+            Self::Fanout => format!("fan-out {value}"),
+            Self::Interval => format!("rounds every {value} ms"),
+            Self::Loss => format!("{value} % loss"),
+            Self::Down => format!("{value} down"),
+            Self::Rate => format!("{value} writes/s"),
+            Self::Nodes => format!("{value} node{}", if value == "1" { "" } else { "s" }),
+        }
+    }
+
+    /// The column of the wide table, the title of a chart's axis, and the question that the chart answers.
+    pub(in crate::lab) fn titles(self) -> (&'static str, &'static str, &'static str) {
+        match self {
+            Self::Missed => {
+                ("missed", "Writes missed (log scale)", "How long does a node take to catch up?")
+            }
+            Self::Fanout => ("fanout", "Fan-out (log scale)", "Which fan-out is best?"),
+            Self::Interval => (
+                "interval",
+                "Time between rounds (ms, log scale)",
+                "How often should nodes gossip?",
+            ),
+            Self::Loss => ("loss %", "Packet loss (%)", "What does packet loss cost?"),
+            Self::Down => {
+                ("down", "Nodes that crash as the load begins", "What do crashed nodes cost?")
+            }
+            Self::Rate => ("rate", "Writes per second (log scale)", "What does more load cost?"),
+            Self::Nodes => {
+                ("nodes", "Nodes (log scale)", "How does convergence grow with the cluster?")
+            }
+        }
+    }
+}

@@ -1,0 +1,352 @@
+//! Measures a running cluster through one of its members, the coordinator.
+//!
+//! The coordinator only relays commands and provides the reference clock; `server::measure` is the nodes'
+//! side. All runs in the cluster's current mode come first, so the mode changes at most once and back.
+
+mod clock;
+mod run;
+mod session;
+mod slowest;
+
+use std::sync::Arc;
+
+use futures_lite::future;
+
+use crate::lab::plan::axes::{Axes, Method};
+use crate::lab::plan::config::{CompareConfig, Consistency, Links, Spreading};
+use crate::lab::plan::point::Point;
+use crate::lab::summary::finished::{Measurements, Run};
+use crate::lab::summary::staleness::Read;
+use crate::protocol::cluster::layout::Layout;
+use crate::protocol::id::NodeId;
+use crate::protocol::operation::Mode;
+use crate::protocol::profile::Profile;
+use crate::server::rpc::probe::{
+    Command, Description, LEASE, OPERATIONS_MAX, Structure, Terms, VALUES_BYTES_MAX, Variation,
+};
+use crate::server::rpc::{Request, Responses};
+use run::{READ_KEYS, Runner};
+use session::Session;
+use slowest::Delays;
+
+/// The most writes and keys of a run. A node's limit leaves room for late writes of the previous run.
+const WRITES_MAX: usize = OPERATIONS_MAX / 2;
+
+/// Reaches `Node::call_all` of the coordinator.
+pub(crate) trait Relay {
+    async fn call_all(&self, requests: Vec<(NodeId, Request)>) -> Result<Responses, AttachError>;
+}
+
+/// Why an attached comparison is incomplete.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum AttachError {
+    #[error(
+        "--attach takes at most {WRITES_MAX} --writes and --keys, and {} MiB of values in either: \
+         lower --writes, --keys or --values",
+        VALUES_BYTES_MAX >> 20
+    )]
+    TooLarge,
+    #[error("{0}")]
+    Unreachable(String),
+    #[error("{0}")]
+    Refused(String),
+    #[error("the mode was switched during a run, so that run was discarded")]
+    ModeChanged,
+    #[error("interrupted")]
+    Interrupted,
+    #[error(
+        "the cluster is not restored yet, and its nodes keep trying: start the members that \
+         `quorumor members` shows as down, then check `quorumor mode`"
+    )]
+    NotRestored,
+}
+
+/// What a comparison reports while it runs.
+pub(crate) enum Update<'a> {
+    /// Something that the operator should know now.
+    Notice(&'a str),
+    /// A run begins.
+    Run { point: &'a Point, total: usize },
+}
+
+/// A comparison on a running cluster.
+pub(crate) struct Attached<'a> {
+    pub(crate) coordinator: NodeId,
+    /// The workload; its links, interval and fanout are replaced with the cluster's.
+    pub(crate) config: &'a CompareConfig,
+    /// An empty list measures the cluster as it is.
+    pub(crate) axes: &'a Axes,
+    pub(crate) report: &'a (dyn Fn(Update<'_>) + Sync),
+}
+
+impl Attached<'_> {
+    /// Measures until done or `stop` completes, then restores the cluster. Finished runs stay in `into`
+    /// after an error.
+    pub(crate) async fn measure(
+        &self,
+        relay: &impl Relay,
+        stop: impl Future<Output = ()>,
+        into: &mut Measurements,
+    ) -> Result<(), AttachError> {
+        let count = self.config.writes.max(self.config.keys);
+        if count > WRITES_MAX || count.saturating_mul(self.config.value_bytes) > VALUES_BYTES_MAX {
+            return Err(AttachError::TooLarge);
+        }
+        let mut stop = std::pin::pin!(stop);
+        let survey = Box::pin(self.survey(relay, into));
+        let (session, cluster) = future::or(interrupt(&mut stop), survey).await?;
+        let runs = Box::pin(self.run_all(&session, &cluster, into));
+        let result = future::or(interrupt(stop), future::or(runs, session.keep_alive())).await;
+        into.notes.extend(session.losses());
+        let closed = session.close().await;
+        match &closed {
+            Ok(())
+                if self.switches(&cluster)
+                    || !self.axes.methods.is_empty()
+                    || self.axes.varies_gossip() =>
+            {
+                if matches!(result, Ok(()) | Err(AttachError::Interrupted)) {
+                    let mode = cluster.mode;
+                    self.notify(&format!("Restored {mode} mode and each node's strategy."));
+                }
+            }
+            Ok(()) | Err(AttachError::NotRestored) => {}
+            Err(_) => self.announce(
+                format!("The nodes undo the comparison when their lease ends, in {LEASE:?}."),
+                into,
+            ),
+        }
+        if let (Err(error), Err(AttachError::NotRestored)) = (&result, &closed) {
+            self.announce(format!("Stopped early: {error}."), into);
+            return closed;
+        }
+        result.and(closed)
+    }
+
+    /// Finds the peers and the coordinator's settings, without changing anything.
+    async fn survey<'r, R: Relay>(
+        &self,
+        relay: &'r R,
+        into: &mut Measurements,
+    ) -> Result<(Session<'r, R>, Description), AttachError> {
+        let session = Session::discover(relay, self.coordinator).await?;
+        let mut others = session.ready().await?;
+        let Some(cluster) = others.remove(&0).filter(|_| !others.is_empty()) else {
+            let why = "the node reaches no peer: start another and check `quorumor members`";
+            return Err(AttachError::Refused(why.to_owned()));
+        };
+        let Structure { layout, fewest_replicas, .. } = cluster.structure.unwrap_or_default();
+        if let Some(((shards, replicas), live)) = layout.zip(fewest_replicas) {
+            let needs_majority = cluster.mode == Mode::Strong || self.switches(&cluster);
+            if live == 0 || needs_majority && 2 * live <= replicas {
+                return Err(AttachError::Refused(format!(
+                    "a shard has only {live} of {replicas} replicas up: start the nodes that `quorumor shards` \
+                     shows as down. Nothing was changed"
+                )));
+            }
+            into.notes.push(format!(
+                "The cluster is partitioned with --shards {shards} --replicas {replicas}. A write has reached \
+                 all when every live replica of its shard holds it."
+            ));
+        }
+        self.announce_absent(&session, &cluster, into)?;
+        let (names, gossip) =
+            (session.names(), |it: &Description| (it.spreading, it.interval, it.fanout));
+        others.retain(|_, other| gossip(other) != gossip(&cluster));
+        if !others.is_empty() {
+            let others: Vec<_> = others.keys().map(|peer| names[*peer].as_str()).collect();
+            let (own, others) = (&names[0], others.join(", "));
+            into.notes.push(format!("Gossip settings are shown for {own} and differ at {others}."));
+        }
+        Ok((session, cluster))
+    }
+
+    /// Names the members that are left out. Refuses to switch modes unless they are a minority.
+    fn announce_absent<R: Relay>(
+        &self,
+        session: &Session<'_, R>,
+        cluster: &Description,
+        into: &mut Measurements,
+    ) -> Result<(), AttachError> {
+        let absent: Vec<_> = session.absent().iter().map(|(_, name)| name.as_str()).collect();
+        let (names, count) = (absent.join(", "), absent.len());
+        let members = count + session.names().len();
+        if count == 0 {
+            return Ok(());
+        } else if self.switches(cluster) && 2 * count >= members {
+            return Err(AttachError::Refused(format!(
+                "cannot reach {names} ({count} of {members} members), and switching modes needs a \
+                 majority: start or retire them, or leave out --consistency. Nothing was changed"
+            )));
+        }
+        self.announce(format!("Unreachable and not measured: {names}."), into);
+        if self.switches(cluster) {
+            let sentence = format!(
+                "The switch to strong mode leaves out {names} ({count} of {members} members). \
+                 Writes that only they hold merge when they return, and lose any conflict with a \
+                 strong write."
+            );
+            self.announce(sentence, into);
+        }
+        Ok(())
+    }
+
+    async fn run_all<R: Relay>(
+        &self,
+        session: &Session<'_, R>,
+        cluster: &Description,
+        into: &mut Measurements,
+    ) -> Result<(), AttachError> {
+        let restore = self.switches(cluster).then_some((cluster.mode, cluster.epoch));
+        let keys = self.config.keys + READ_KEYS;
+        let absent = session.absent().iter().filter(|_| restore.is_some()).map(|it| it.0).collect();
+        let terms = Terms { coordinator: self.coordinator, keys, restore, absent };
+        // The coordinator goes first: it refuses terms that a peer of an older release cannot decode.
+        for peers in [&[0], &session.live()[1..]] {
+            session.ask(peers, |_| Command::Open(terms.clone())).await?;
+        }
+
+        let (mut mode, mut epoch) = (cluster.mode, cluster.epoch);
+        let mut points = self.points(cluster, session.names().len());
+        points.sort_by_key(|it| it.configuration.consistency != consistency(mode));
+        let (total, mut spreading) = (points.len() * self.config.runs, None);
+        for point in &points {
+            if point.configuration.consistency != consistency(mode) {
+                mode = if point.is_strong() { Mode::Strong } else { Mode::Eventual };
+                self.notify(&format!("Switching the cluster to {mode} mode."));
+                session.ask(&[0], |_| Command::Switch).await?;
+                epoch = session.ready().await?.values().map(|it| it.epoch).max().unwrap_or(epoch);
+            }
+            let wanted =
+                Method { rumor: point.conditions.rumor, ..point.configuration.spreading.into() };
+            if !self.axes.methods.is_empty() && spreading.replace(wanted) != Some(wanted) {
+                self.notify(&format!("Switching the cluster to strategy {wanted}."));
+            }
+            let layout = cluster.structure.and_then(|it| it.layout);
+            let layout = layout.and_then(|(shards, replicas)| Layout::new(shards, replicas).ok());
+            let variation = self.variation(point, session, layout);
+            let runner = Runner {
+                session,
+                config: &point.config,
+                spreading: spreading.map(|it| it.spreading),
+                variation,
+                layout,
+            };
+            let (mut delays, mut reads) = (Delays::default(), Vec::new());
+            for run in 0..self.config.runs {
+                (self.report)(Update::Run { point, total });
+                let (recorder, mut observed) = runner.run(run, &mut delays).await?;
+                if session.ready().await?.values().any(|it| (it.mode, it.epoch) != (mode, epoch)) {
+                    session.ask_all(|_| Command::KeepMode).await?;
+                    return Err(AttachError::ModeChanged);
+                }
+                if point.is_strong() {
+                    // Within the clock error, a read that missed the write may have overlapped it.
+                    let margin = observed.clock_error.unwrap_or_default();
+                    observed.reads.retain(|read| !read.stale || read.after > margin);
+                }
+                let mut point = point.clone();
+                point.configuration.nodes = session.live().len();
+                reads.extend(&observed.reads);
+                into.runs.push(Run::new(&point, run, &recorder, observed));
+            }
+            let slowest = delays.describe(&session.names());
+            let (slowest, reads) =
+                (slowest.as_deref().unwrap_or("no write spread"), summarize(&reads));
+            if !self.axes.is_focused() {
+                into.notes.push(format!("In {mode} mode with {wanted}: {slowest}. {reads}."));
+            }
+        }
+        Ok(())
+    }
+
+    fn points(&self, cluster: &Description, nodes: usize) -> Vec<Point> {
+        let mut points = self.axes.points(&self.config_for(cluster, nodes));
+        for point in &mut points {
+            // A message from the writer to a reader is no faster than the write itself.
+            (point.clock, point.conditions.reads_back) = (cluster.clock, false);
+            if self.axes.topologies.is_empty() && !point.is_strong() {
+                point.conditions.topology = cluster.structure.unwrap_or_default().topology;
+            }
+        }
+        points
+    }
+
+    /// What the nodes must change for `point`, beyond the strategy.
+    fn variation<R: Relay>(
+        &self,
+        point: &Point,
+        session: &Session<'_, R>,
+        layout: Option<Layout>,
+    ) -> Option<Variation> {
+        let members = session.ids().len() + session.absent().len();
+        let has_overlay = !self.axes.topologies.is_empty() || point.conditions.rumor.is_some();
+        let variation = Variation {
+            interval: self.axes.intervals.first().map(|_| point.config.interval),
+            fanout: self.axes.fanouts.first().and(point.config.fanout),
+            overlay: has_overlay.then(|| point.overlay(session.ids().into())),
+            copies: point
+                .conditions
+                .guarantee
+                .map_or(0, |_| layout.map_or(members, Layout::replicas) / 2),
+        };
+        let is_needed = has_overlay || variation.interval.is_some() || variation.fanout.is_some();
+        (is_needed || variation.copies > 0).then_some(variation)
+    }
+
+    fn config_for(&self, cluster: &Description, nodes: usize) -> CompareConfig {
+        let (strategy, eager) = cluster.spreading;
+        let profile = Profile::parse("attached", "description = 'The links of a running cluster'");
+        let profile = Arc::new(profile.expect("a well-formed profile"));
+        CompareConfig {
+            consistency: vec![consistency(cluster.mode)],
+            strategies: vec![Spreading { eager, strategy }],
+            links: vec![Links { profile, nodes: vec![nodes] }],
+            interval: cluster.interval,
+            fanout: Some(cluster.fanout),
+            ..self.config.clone()
+        }
+    }
+
+    fn switches(&self, cluster: &Description) -> bool {
+        self.axes.levels.iter().any(|it| it.mode != consistency(cluster.mode))
+    }
+
+    fn announce(&self, sentence: String, into: &mut Measurements) {
+        self.notify(&sentence);
+        into.notes.push(sentence);
+    }
+
+    /// Tells of a step that does not belong in the report.
+    fn notify(&self, sentence: &str) {
+        (self.report)(Update::Notice(sentence));
+    }
+}
+
+fn summarize(reads: &[Read]) -> String {
+    let stale = reads.iter().filter(|read| read.stale).map(|read| read.after);
+    let latest = reads.iter().map(|read| read.after).max().unwrap_or_default().as_secs_f64() * 1e3;
+    let count = format!(
+        "Of the GETs that were delayed by up to {latest:.1} ms, unlike reads right at the acknowledgement, {} of {} were stale",
+        stale.clone().count(),
+        reads.len()
+    );
+    match stale.max().map(|last| last.as_secs_f64() * 1e3) {
+        Some(ms) => {
+            format!("{count}; the last stale one began {ms:.2} ms after the acknowledgement")
+        }
+        None => format!("None of {} GETs delayed by up to {latest:.1} ms was stale", reads.len()),
+    }
+}
+
+async fn interrupt<T>(stop: impl Future<Output = ()>) -> Result<T, AttachError> {
+    stop.await;
+    Err(AttachError::Interrupted)
+}
+
+fn consistency(mode: Mode) -> Consistency {
+    match mode {
+        Mode::Eventual => Consistency::Eventual,
+        Mode::Strong => Consistency::Strong,
+    }
+}

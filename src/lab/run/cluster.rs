@@ -1,0 +1,381 @@
+//! Real nodes for a run: a whole cluster in this process, over real QUIC links on the loopback
+//! interface, shaped by a profile.
+//!
+//! All nodes share one clock, so instants at different nodes can be compared. They also share the
+//! machine's cores and one executor thread: what is measured at small scale is the protocol and the
+//! stack under it, and at large scale also the wait for a turn. The report shows how late the writes
+//! were issued, which tells when the machine was the limit.
+
+use std::collections::BTreeMap;
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::{Duration, Instant};
+
+use async_io::Timer;
+use futures_lite::future;
+use tempfile::TempDir;
+
+use crate::lab::error::LINKING_TIME_MAX;
+use crate::lab::plan::config::{CompareConfig, Configuration};
+use crate::lab::plan::point::Point;
+use crate::lab::run::driver::{self, until};
+use crate::lab::run::observations::Notes;
+use crate::lab::run::testbed::{Hosts, RunError, Testbed};
+use crate::lab::summary::finished::Run;
+use crate::lab::summary::result::RunResult;
+use crate::lock::Mutex;
+use crate::net::{Emulation, NodeIdentity, Secret};
+use crate::protocol::cluster::table::Stored;
+use crate::protocol::config::FANOUT_DEFAULT;
+use crate::protocol::id::{NodeId, ShardId};
+use crate::protocol::operation::{Answer, Argument, Mode, Operation, Text};
+use crate::protocol::overlay::Overlay;
+use crate::protocol::shard::Shard;
+use crate::protocol::time::Time;
+use crate::protocol::wire::outcome::Written;
+use crate::server::{Node, NodeConfig, StartOptions, StorageConfig};
+
+pub use crate::lab::error::MeasureError;
+
+/// Handshakes started at once, times the number of links: 2 at 100 nodes, 33 at 25. All nodes share one
+/// network thread, and a burst that delays it makes them suspect each other.
+const HANDSHAKE_BUDGET: usize = 20_000;
+
+/// How long the failure detector gossips after linking, per member.
+const SETTLING_TIME_PER_NODE: Duration = Duration::from_millis(40);
+
+/// How long linked nodes may take to agree on the roster before the load begins anyway.
+const SETTLING_TIME_MAX: Duration = Duration::from_secs(3);
+
+/// How often the cluster is looked at while something is awaited.
+const LOOK_INTERVAL: Duration = Duration::from_millis(2);
+
+/// Makes run number `run` of one configuration.
+///
+/// # Errors
+/// When the cluster cannot be set up; nothing was measured then.
+pub async fn measure(
+    config: &CompareConfig,
+    configuration: &Configuration,
+    run: usize,
+) -> Result<RunResult, MeasureError> {
+    match measure_point(&Point::new(config, configuration), run, future::pending()).await {
+        Ok(run) => Ok(run.result),
+        Err(RunError::Cluster(error)) => Err(error),
+        // None arises without shards, data directories and a way to stop.
+        Err(RunError::Interrupted | RunError::NotFormed | RunError::Directory(_)) => {
+            Err(MeasureError::NotOpened)
+        }
+    }
+}
+
+/// If `stop` comes first, it still closes the nodes and removes their files.
+pub(crate) async fn measure_point(
+    point: &Point,
+    run: usize,
+    stop: impl Future<Output = ()>,
+) -> Result<Run, RunError> {
+    let bed = Real::new(point, Arc::new(Notes::new(point, run)))?;
+    let measured = Box::pin(async {
+        for node in 0..point.founders() {
+            bed.launch(node).await?;
+        }
+        driver::measure(&bed, point, &bed.notes).await
+    });
+    let stopped = async {
+        stop.await;
+        drop(bed.changing.lock().await);
+        Err(RunError::Interrupted)
+    };
+    let measured = future::or(stopped, measured).await;
+    bed.close().await;
+    measured
+}
+
+struct Real<'a> {
+    point: &'a Point,
+    notes: Arc<Notes>,
+    epoch: Instant,
+    secret: Secret,
+    identities: Vec<NodeIdentity>,
+    overlay: Overlay,
+    nodes: Vec<Mutex<Option<Node>>>,
+    /// Each with what it had sent when it fell silent.
+    silent: Mutex<BTreeMap<usize, (Node, Sent)>>,
+    /// The node that is number 0 in the profile.
+    first: Mutex<usize>,
+    /// Holds the data directories, if a node will be started later.
+    folder: Option<TempDir>,
+    /// Held while a node starts or stops: it may write files, and is not in `nodes`.
+    changing: async_lock::Mutex<()>,
+}
+
+impl<'a> Real<'a> {
+    fn new(point: &'a Point, notes: Arc<Notes>) -> Result<Self, RunError> {
+        let identities = (0..point.configuration.nodes).map(|_| NodeIdentity::fresh());
+        let identities: Vec<_> =
+            identities.collect::<Result<_, _>>().map_err(MeasureError::from)?;
+        Ok(Self {
+            point,
+            notes,
+            epoch: Instant::now(),
+            secret: Secret::ephemeral().map_err(MeasureError::from)?,
+            overlay: point.overlay(identities.iter().map(NodeIdentity::node_id).collect()),
+            nodes: identities.iter().map(|_| Mutex::default()).collect(),
+            identities,
+            silent: Mutex::default(),
+            first: Mutex::default(),
+            changing: async_lock::Mutex::default(),
+            folder: point.conditions.joiner.map(|_| tempfile::tempdir()).transpose()?,
+        })
+    }
+
+    fn node(&self, node: usize) -> Option<Node> {
+        self.nodes.get(node)?.lock().clone()
+    }
+
+    fn all(&self) -> Vec<Node> {
+        (0..self.size()).filter_map(|node| self.node(node)).collect()
+    }
+
+    /// Starts a node, without links.
+    async fn launch(&self, number: usize) -> Result<Node, MeasureError> {
+        let Point { config, configuration, clock, conditions, .. } = self.point;
+        let (seed, layout) = (self.notes.workload.seed, self.point.layout());
+        let mut node = NodeConfig::new(format!("n{}", number + 1), self.identities[number].clone());
+        node.secret = Some(self.secret.clone());
+        if self.point.is_strong() {
+            (node.consistency, node.voters) = (Mode::Strong, self.point.voters());
+        }
+        // Only the first node of a partitioned cluster may bootstrap it alone.
+        node.expects_peers = layout.is_some() && number > 0 || number >= self.point.founders();
+        node.strategy = configuration.spreading.strategy;
+        node.eager = configuration.spreading.eager;
+        node.interval = config.interval;
+        node.fanout = config.fanout.unwrap_or(FANOUT_DEFAULT);
+        node.seed = Some(seed);
+        node.trace = true;
+        let first = self.node(0).and_then(|it| it.config().emulation.clone());
+        node.emulation = Some(
+            Emulation::new((*configuration.profile).clone(), number, seed).beside(first.as_ref()),
+        );
+        node.storage =
+            self.folder.as_ref().map(|it| StorageConfig::new(it.path().join(&node.name)));
+        let notes = Arc::clone(&self.notes);
+        node.observer = Some(Arc::new(move |now, event| notes.observe(number, now, event)));
+        let options = StartOptions {
+            epoch: Some(self.epoch),
+            clock: *clock,
+            layout,
+            skips_sampling: true,
+            overlay: self.overlay.clone(),
+            allow_faults: conditions.down > 0 || conditions.faults.is_some(),
+            ..StartOptions::default()
+        };
+        let _changing = self.changing.lock().await;
+        let node = Node::start_with(node, options).await?;
+        *self.nodes[number].lock() = Some(node.clone());
+        Ok(node)
+    }
+
+    /// Tells every node's emulation which number of the profile is where.
+    fn place(&self) {
+        let mut parts: Vec<usize> = (0..self.size()).collect();
+        parts.swap(0, *self.first.lock());
+        let nodes: Vec<_> =
+            (0..self.size()).filter_map(|it| Some((parts[it], self.node(it)?))).collect();
+        for (own, emulation) in
+            nodes.iter().filter_map(|(part, it)| Some((part, it.config().emulation.as_ref()?)))
+        {
+            for (part, peer) in nodes.iter().filter(|(part, _)| part != own) {
+                emulation.place(peer.address(), *part);
+            }
+            emulation.renumber(*own);
+        }
+    }
+
+    /// Stops all nodes side by side: each gives its peers a moment to hear of it.
+    async fn close(&self) {
+        let mut nodes = self.all();
+        nodes.extend(self.silent.lock().values().map(|(node, _)| node.clone()));
+        let mut closing: Vec<_> = nodes.iter().map(|node| Box::pin(node.close())).collect();
+        poll_fn(|context| {
+            closing.retain_mut(|close| close.as_mut().poll(context).is_pending());
+            if closing.is_empty() { Poll::Ready(()) } else { Poll::Pending }
+        })
+        .await;
+    }
+}
+
+impl Hosts for Real<'_> {
+    fn size(&self) -> usize {
+        self.nodes.len()
+    }
+
+    fn id(&self, node: usize) -> Option<NodeId> {
+        self.node(node).as_slice().id(0)
+    }
+
+    fn table(&self, node: usize) -> Option<Arc<Stored>> {
+        self.node(node).as_slice().table(0)
+    }
+
+    fn look<T>(
+        &self,
+        node: usize,
+        shard: ShardId,
+        look: impl FnOnce(&Shard, Time) -> T,
+    ) -> Option<T> {
+        self.node(node).as_slice().look(0, shard, look)
+    }
+}
+
+impl Testbed for Real<'_> {
+    fn now(&self) -> Time {
+        Time::START + self.epoch.elapsed()
+    }
+
+    async fn sleep_until(&self, at: Time) {
+        if at > self.now() {
+            Timer::at(self.epoch + at.since(Time::START)).await;
+        } else {
+            // Others take their turn even when the load is late.
+            future::yield_now().await;
+        }
+    }
+
+    async fn link(&self) -> Result<(), RunError> {
+        let nodes = self.all();
+        self.place();
+        // Two nodes that met before they met the first could bootstrap a second control shard.
+        for node in nodes.iter().skip(1).filter(|node| node.layout().is_some()) {
+            node.dial(nodes[0].address());
+            let peer = until(self, LINKING_TIME_MAX, || node.enter().shard().peers().next()).await;
+            peer.ok_or(RunError::NotFormed)?;
+        }
+        link_all(&nodes).await?;
+        // The roster and the failure detector's news of each member must not be measured with the load.
+        Timer::after(SETTLING_TIME_PER_NODE * nodes.len() as u32).await;
+        let summary = |node: &Node| node.enter().shard().summary();
+        let agree = || nodes.iter().all(|node| summary(node) == summary(&nodes[0])).then_some(());
+        until(self, SETTLING_TIME_MAX, agree).await;
+        Ok(())
+    }
+
+    fn begin(&self, first: usize) {
+        *self.first.lock() = first;
+        self.place();
+        let now = Instant::now();
+        self.all().iter().flat_map(|node| &node.config().emulation).for_each(|it| it.begin(now));
+    }
+
+    async fn set(&self, node: usize, key: &[u8], value: &[u8]) -> Option<Written> {
+        self.node(node)?.requests().set(key, value).await.written.last().copied()
+    }
+
+    async fn get(&self, node: usize, key: &[u8]) -> Option<Option<Vec<u8>>> {
+        match self
+            .node(node)?
+            .requests()
+            .execute(Operation::Text(Text::Get(Argument(key))))
+            .await
+            .answer
+        {
+            Ok(Answer::Bulk(value)) => Some(Some(value)),
+            Ok(Answer::Nil) => Some(None),
+            _ => None,
+        }
+    }
+
+    async fn wait_copies(&self, node: usize, written: Written, count: usize, _: &[usize]) {
+        if let Some(node) = self.node(node) {
+            node.requests().wait_copies(&[written], count, None).await;
+        }
+    }
+
+    async fn wait_visible(&self, node: usize, written: Written) {
+        if let Some(node) = self.node(node) {
+            node.requests().wait_visible(written.shard, written.dot, None).await;
+        }
+    }
+
+    fn silence(&self, number: usize, is_silent: bool) {
+        let (mut running, mut silent) = (self.nodes[number].lock(), self.silent.lock());
+        let Some(node) = running.take().or_else(|| Some(silent.remove(&number)?.0)) else { return };
+        node.net().set_offline(is_silent);
+        match is_silent {
+            true => drop(silent.insert(number, (node.clone(), sent_by(&node)))),
+            false => *running = Some(node),
+        }
+    }
+
+    async fn stop(&self, node: usize) {
+        let _changing = self.changing.lock().await;
+        let node = self.nodes[node].lock().take();
+        if let Some(node) = node {
+            node.close().await;
+        }
+    }
+
+    async fn start(&self, node: usize) -> Result<(), RunError> {
+        let (others, node) = (self.all(), self.launch(node).await?);
+        self.place();
+        others.iter().for_each(|other| node.dial(other.address()));
+        Ok(())
+    }
+
+    fn sent(&self) -> Sent {
+        let mut sent: Sent = self.all().iter().flat_map(sent_by).collect();
+        sent.extend(self.silent.lock().values().flat_map(|(_, sent)| sent));
+        sent
+    }
+}
+
+type Sent = Vec<(&'static str, u64, u64)>;
+
+fn sent_by(node: &Node) -> Sent {
+    node.sent().into_iter().map(|it| (it.kind, it.messages, it.bytes)).collect()
+}
+
+/// Waits until each node is linked with all others.
+async fn link_all(nodes: &[Node]) -> Result<(), MeasureError> {
+    let wanted = nodes.len() * nodes.len().saturating_sub(1);
+    let mut dials = (0..nodes.len()).flat_map(|at| (0..at).map(move |peer| (at, peer)));
+    let (mut dialled, mut most, mut progressed) = (0, 0, Instant::now());
+    loop {
+        let linked: usize = nodes.iter().map(|node| node.enter().shard().peers().count()).sum();
+        if linked == wanted {
+            return Ok(());
+        }
+        if linked > most {
+            (most, progressed) = (linked, Instant::now());
+        } else if progressed.elapsed() > LINKING_TIME_MAX {
+            return Err(MeasureError::NotLinked { linked, wanted });
+        }
+        for (at, peer) in dials
+            .by_ref()
+            .take((linked / 2 + (HANDSHAKE_BUDGET / wanted).max(2)).saturating_sub(dialled))
+        {
+            nodes[at].dial(nodes[peer].address());
+            dialled += 1;
+        }
+        // Counting the links takes time too.
+        Timer::after(LOOK_INTERVAL * (1 + nodes.len() as u32 / 8)).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::lab::plan::config::tests::small_config;
+
+    /// Programs spawn it on a multi-threaded executor.
+    #[test]
+    fn a_measurement_can_run_on_another_thread() {
+        let config = CompareConfig { writes: 5, ..small_config() };
+        let measured = async move { measure(&config, &config.configurations()[0], 0).await };
+        let run = futures_lite::future::block_on(async_global_executor::spawn(measured)).unwrap();
+        assert_eq!((run.acked, run.converged), (5, 5));
+    }
+}

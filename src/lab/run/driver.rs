@@ -1,0 +1,256 @@
+//! One run of one point on a [`Testbed`]: form the cluster, apply the load, wait for agreement, judge.
+//!
+//! Stamps and version vectors mean something only within a shard, so each shard is judged against its own
+//! replicas. A cluster without a layout has one shard.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures_lite::future;
+
+use crate::lab::error::MeasureError;
+use crate::lab::plan::placement::{Holders, Placement};
+use crate::lab::plan::point::{Joiner, Point};
+use crate::lab::plan::workload::key_name;
+use crate::lab::run::clients::{Clients, ReadBack};
+use crate::lab::run::observations::Notes;
+use crate::lab::run::outages::Outages;
+use crate::lab::run::record::{Measured, NodeEnd, Observed, Route};
+use crate::lab::run::testbed::{FORMING_TIME_MAX, Hosts, RunError, Testbed};
+use crate::lab::summary::finished::Run;
+use crate::lab::summary::layouts::{Footprint, Traffic};
+use crate::lab::summary::result::{Costs, Verdict, rounded};
+use crate::lab::summary::saturation::LoadMeter;
+use crate::lab::summary::staleness::Read;
+use crate::lab::summary::statistics::{Samples, milliseconds};
+use crate::protocol::cluster::layout::Layout;
+use crate::protocol::shard::Shard;
+
+/// How long the preferred primaries may take to take over before the load begins anyway.
+const HANDOVER_TIME_MAX: Duration = Duration::from_secs(2);
+
+/// The pause between two looks at the cluster is this share of the time waited so far, within these bounds.
+const LOOK_SHARE: u32 = 50;
+const LOOK_PAUSE_MIN: Duration = Duration::from_micros(250);
+const LOOK_PAUSE_MAX: Duration = Duration::from_millis(20);
+
+pub(in crate::lab) async fn measure(
+    bed: &impl Testbed,
+    point: &Point,
+    notes: &Notes,
+) -> Result<Run, RunError> {
+    let (deadline, last) = (point.config.deadline, bed.size() - 1);
+    let placement = form(bed, point).await?;
+    let clients = Clients { bed, point, notes, placement: &placement };
+    if let Some(joiner) = point.conditions.joiner {
+        clients.preload().await;
+        until(bed, deadline, || agree(bed, &placement).then_some(())).await;
+        if joiner == Joiner::Returning {
+            bed.stop(last).await;
+        }
+    }
+
+    let first = placement.shards[0].primary(bed).unwrap_or(placement.shards[0].replicas[0]);
+    // Profiles and charts count from the first primary.
+    let mut numbers: Vec<_> = (0..bed.size()).collect();
+    numbers.swap(0, first);
+    let mut down = notes.failure_order.clone();
+    if point.conditions.voters_wanted.is_some() {
+        down.sort_by_key(|node| !placement.shards[0].voters.contains(node));
+    }
+    down.truncate(point.conditions.down);
+    let outages = Outages::new(point, &numbers, &placement, &down);
+    bed.begin(first);
+    down.iter().for_each(|node| bed.silence(*node, true));
+    let traffic = || Traffic::of(bed.sent(), point.is_strong());
+    let (meter, before) = ((!point.config.simulate).then(LoadMeter::start), traffic());
+    notes.begin(bed.now());
+    let (reads_back, voters_down) =
+        future::zip(clients.load(&outages), outages.apply(bed, &placement)).await;
+    until(bed, deadline, || agree(bed, &placement).then_some(())).await;
+    let (seconds, sent) = (notes.elapsed(bed.now()).as_secs_f64(), traffic().since(before));
+    let load = meter.and_then(|meter| meter.read());
+
+    let costs = Costs {
+        messages: sent.messages(),
+        bytes: sent.bytes,
+        conflicts: notes.conflicts(),
+        seconds,
+    };
+    let live =
+        placement.shards.iter().flat_map(|it| &it.replicas).filter(|node| bed.id(**node).is_some());
+    let copies = live.count() as f64 / placement.shards.len() as f64;
+    let peers = numbers.iter().map(|it| format!("n{}", it + 1)).collect();
+    let mut observed =
+        Observed { costs, peers, copies, routes: routes(bed, &placement), ..Observed::default() };
+    let by_shard = judge(bed, point, notes, &placement, &mut observed);
+    let memory = placement.memory_bytes(bed);
+    let mut counted = placement.clone();
+    counted.count_keys(bed);
+    if point.conditions.reads_back {
+        observed.reads = reads_back.iter().map(|read| staleness(read, notes)).collect();
+    } else if point.conditions.joiner.is_none() && (point.is_strong() || point.layout().is_some()) {
+        // Linearizable and forwarded reads cost messages, so they come after the load.
+        observed.reads = clients.probe().await;
+    }
+
+    let mut run = Run::new(point, notes.run, &notes.recorder, observed);
+    (run.detail.busy_percent, run.detail.measures.queued_percent) =
+        load.map(|it| (it.busy_percent, it.queued_percent)).unzip();
+    let voters = Some(placement.shards[0].voters.len()).filter(|it| *it > 0);
+    (run.detail.measures.voters, run.detail.measures.voters_down) =
+        (voters, voters.and(Some(voters_down)));
+    run.detail.layout = point.shape.map(|shape| {
+        Footprint::of_run(
+            shape,
+            &counted,
+            &memory,
+            sent,
+            &by_shard,
+            point.may_refuse(),
+            &run.result,
+        )
+    });
+    if point.conditions.reads_back {
+        note_reads(&reads_back, &mut run);
+    }
+    if point.conditions.joiner.is_some() {
+        catch_up(bed, point, &mut run).await?;
+    }
+    Ok(run)
+}
+
+/// Links the nodes and waits until every shard is placed and takes requests.
+async fn form(bed: &impl Testbed, point: &Point) -> Result<Placement, RunError> {
+    bed.link().await?;
+    let is_in_mode = |shard: &Holders| {
+        shard.voters.is_empty() != point.is_strong()
+            && shard.voters.len() >= point.conditions.voters_wanted.unwrap_or(0)
+    };
+    let settled = || Placement::read(bed).filter(|it| it.shards.iter().all(is_in_mode));
+    let placement = match until(bed, FORMING_TIME_MAX, settled).await {
+        Some(placement) => placement,
+        None if point.layout().is_some() => return Err(RunError::NotFormed),
+        // The verdict will say that nothing was acknowledged.
+        None if point.config.simulate => Placement::whole(bed),
+        None => return Err(MeasureError::NotOpened.into()),
+    };
+    let is_led = |shard: &Holders| {
+        !shard.voters.contains(&shard.replicas[0]) || shard.primary(bed) == Some(shard.replicas[0])
+    };
+    if point.layout().is_some() {
+        until(bed, HANDOVER_TIME_MAX, || placement.shards.iter().all(is_led).then_some(())).await;
+    }
+    Ok(placement)
+}
+
+pub(in crate::lab) async fn until<T>(
+    bed: &impl Testbed,
+    within: Duration,
+    look: impl Fn() -> Option<T>,
+) -> Option<T> {
+    let began = bed.now();
+    loop {
+        let waited = bed.now().since(began);
+        match look() {
+            None if waited < within => {}
+            found => return found,
+        }
+        bed.sleep((waited / LOOK_SHARE).clamp(LOOK_PAUSE_MIN, LOOK_PAUSE_MAX)).await;
+    }
+}
+
+/// Whether the running replicas of each shard hold the same.
+fn agree(hosts: &impl Hosts, placement: &Placement) -> bool {
+    placement.shards.iter().all(|shard| {
+        let summary = |it: &Shard, _| (!it.is_filling()).then(|| it.summary());
+        let mut all = shard.replicas.iter().filter_map(|node| hosts.look(*node, shard.id, summary));
+        all.next().is_none_or(|first| first.is_some() && all.all(|other| other == first))
+    })
+}
+
+/// Judges each shard if layouts are compared. Without shards, leaves the nodes' final states in `observed`.
+fn judge(
+    hosts: &impl Hosts,
+    point: &Point,
+    notes: &Notes,
+    placement: &Placement,
+    observed: &mut Observed,
+) -> Vec<Measured> {
+    let layout = point.layout().unwrap_or(Layout::ONE);
+    let owners: Vec<_> =
+        (0..notes.workload.keys).map(|key| layout.shard_of(&key_name(key))).collect();
+    let written: BTreeMap<_, _> = notes.plan.iter().map(|it| (it.key, key_name(it.key))).collect();
+    let ends = |holders: &Holders| -> Vec<_> {
+        let end = |shard: &Shard, _| {
+            let (reader, (digest_hash, fingerprint)) = (shard.reader(), shard.summary());
+            let mut stamps = vec![None; owners.len()];
+            for (key, name) in written.iter().filter(|(key, _)| owners[**key] == holders.id) {
+                stamps[*key] = reader.stamp(name).map(|it| it.0);
+            }
+            NodeEnd { stamps, digest_hash, fingerprint }
+        };
+        (0..hosts.size()).map(|node| hosts.look(node, holders.id, end)).collect()
+    };
+    if point.layout().is_none() {
+        observed.ends = ends(&placement.shards[0]);
+        return point.shape.iter().map(|_| notes.recorder.finish(&observed.ends)).collect();
+    }
+    let judged =
+        |shard: &Holders| notes.recorder.finish_keys(&ends(shard), |key| owners[key] == shard.id);
+    let by_shard: Vec<_> = placement.shards.iter().map(judged).collect();
+    observed.by_shard = Some(notes.recorder.combine(&by_shard));
+    by_shard
+}
+
+fn routes(hosts: &impl Hosts, placement: &Placement) -> Vec<Route> {
+    let numbers: BTreeMap<_, _> =
+        (0..hosts.size()).filter_map(|it| Some((hosts.id(it)?, it))).collect();
+    let mut routes = Vec::new();
+    for (shard, node) in
+        placement.shards.iter().flat_map(|it| it.replicas.iter().map(|node| (it.id, *node)))
+    {
+        hosts.look(node, shard, |shard, _| {
+            routes.extend(Route::all(node, shard.gossip().arrivals(), |id| {
+                numbers.get(&id).copied()
+            }));
+        });
+    }
+    routes
+}
+
+/// A read is stale if it found nothing, or a write that lost to the client's own.
+fn staleness(read: &ReadBack, notes: &Notes) -> Read {
+    let is_older = |found| {
+        notes.recorder.stamp(found).is_some_and(|it| Some(it) < notes.recorder.stamp(read.write))
+    };
+    Read { after: Duration::ZERO, stale: read.found.is_none_or(is_older) }
+}
+
+fn note_reads(reads: &[ReadBack], run: &mut Run) {
+    let (result, measures) = (&run.result, &mut run.detail.measures);
+    let took = reads.iter().map(|read| read.took).collect();
+    let summary = Samples::new(took, result.acked.saturating_sub(reads.len())).summary();
+    let in_time = reads.iter().filter(|read| read.is_in_time).count();
+    (measures.read_p50_ms, measures.read_p99_ms) = (summary.p50, summary.p99);
+    measures.pairs_available_percent =
+        Some(rounded(100.0 * in_time as f64 / result.writes.max(1) as f64));
+}
+
+/// Starts the last node, and measures until it is a full member that holds what the others do.
+async fn catch_up(bed: &impl Testbed, point: &Point, run: &mut Run) -> Result<(), RunError> {
+    let bytes = || Traffic::of(bed.sent(), point.is_strong()).bytes;
+    let before = bytes();
+    bed.start(bed.size() - 1).await?;
+    let began = bed.now();
+    let agreed =
+        || Placement::read(bed).filter(|it| agree(bed, it)).map(|_| bed.now().since(began));
+    let (took, measures) =
+        (until(bed, point.config.deadline, agreed).await, &mut run.detail.measures);
+    measures.catch_up_ms = took.map(milliseconds);
+    measures.catch_up_bytes = took.map(|_| bytes().saturating_sub(before) as f64);
+    if took.is_none() {
+        run.result.verdict = run.result.verdict.max(Verdict::Unfinished);
+    }
+    Ok(())
+}

@@ -1,0 +1,17 @@
+//! Carries out one point, and records what happens to each write.
+//!
+//! `driver` and `clients` use a `testbed` of real or simulated nodes. `attached` measures peers that already run, `outside`
+//! other stores, and `program` nodes that the user wrote.
+
+pub(crate) mod attached;
+pub(super) mod clients;
+pub mod cluster;
+pub(super) mod driver;
+pub(super) mod observations;
+pub(crate) mod outages;
+pub(crate) mod outside;
+pub mod parallel;
+pub(crate) mod program;
+pub mod record;
+pub mod simulated;
+pub(super) mod testbed;

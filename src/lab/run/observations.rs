@@ -1,0 +1,81 @@
+//! The plan of a run in this process, and what its nodes report during it.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use crate::lab::plan::point::Point;
+use crate::lab::plan::workload::{PlannedWrite, Workload, key_number};
+use crate::lab::run::record::Recorder;
+use crate::lock::Mutex;
+use crate::protocol::event::Event;
+use crate::protocol::stamp::Stamp;
+use crate::protocol::time::Time;
+
+pub(in crate::lab) struct Notes {
+    pub(in crate::lab) run: usize,
+    pub(in crate::lab) workload: Workload,
+    /// Spares the first nodes of `failure_order`.
+    pub(in crate::lab) plan: Vec<PlannedWrite>,
+    /// The nodes in the order in which `--down` takes them.
+    pub(in crate::lab) failure_order: Vec<usize>,
+    pub(in crate::lab) recorder: Recorder,
+    /// The writes that lost to a concurrent one, by key number and stamp: stamps repeat across shards.
+    losers: Mutex<BTreeSet<(Option<usize>, Stamp)>>,
+    /// When the load began.
+    start: Mutex<Time>,
+}
+
+impl Notes {
+    pub(in crate::lab) fn new(point: &Point, run: usize) -> Self {
+        let (nodes, has_joiner) = (point.configuration.nodes, point.conditions.joiner.is_some());
+        let mut writers: Vec<_> = (0..nodes - usize::from(has_joiner)).collect();
+        fastrand::Rng::with_seed(!point.config.run_seed(run)).shuffle(&mut writers);
+        let failure_order = writers.clone();
+        writers.drain(..point.conditions.down);
+        writers.sort_unstable();
+        let mut workload = point.config.workload(writers.len(), run);
+        let mut plan = workload.plan();
+        for write in &mut plan {
+            write.node = writers[write.node];
+            if point.has_distinct_keys {
+                (write.key, workload.keys) = (write.index, workload.writes);
+            }
+        }
+        let recorder = Recorder::new(nodes, &plan);
+        Self {
+            run,
+            workload,
+            plan,
+            failure_order,
+            recorder,
+            losers: Mutex::default(),
+            start: Mutex::default(),
+        }
+    }
+
+    pub(in crate::lab) fn begin(&self, now: Time) {
+        *self.start.lock() = now;
+    }
+
+    pub(in crate::lab) fn conflicts(&self) -> u64 {
+        self.losers.lock().len() as u64
+    }
+
+    pub(in crate::lab) fn elapsed(&self, now: Time) -> Duration {
+        now.since(*self.start.lock())
+    }
+
+    pub(in crate::lab) fn observe(&self, node: usize, now: Time, event: &Event) {
+        match event {
+            Event::Visible { key, stamp, .. } => {
+                if let Some(key) = key_number(key) {
+                    self.recorder.seen(node, key, *stamp, self.elapsed(now));
+                }
+            }
+            Event::Conflict(conflict) => {
+                self.losers.lock().insert((key_number(&conflict.key), conflict.loser));
+            }
+            _ => {}
+        }
+    }
+}

@@ -1,0 +1,74 @@
+//! Carries out the chosen faults of a run.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use crate::lab::plan::placement::Placement;
+use crate::lab::plan::point::Point;
+use crate::lab::run::testbed::Testbed;
+use crate::lock::Mutex;
+use crate::protocol::profile::Fault;
+
+/// Each fault with the node that it hits, by the testbed's numbers.
+pub(in crate::lab) struct Outages(Mutex<Vec<(usize, Fault)>>);
+
+/// The node of each fault, if the primary is always the first of `replicas` that is up.
+pub(crate) fn victims(mut faults: Vec<Fault>, replicas: &[usize]) -> Vec<(usize, Fault)> {
+    faults.sort_by_key(|it| (it.start, it.node.is_none()));
+    let mut hit = Vec::new();
+    for fault in faults {
+        let first_up = || replicas.iter().copied().find(|it| !is_down(&hit, *it, fault.start));
+        let node = fault.node.or_else(first_up);
+        hit.extend(node.map(|node| (node, fault)));
+    }
+    hit
+}
+
+fn is_down(faults: &[(usize, Fault)], node: usize, at: Duration) -> bool {
+    faults.iter().any(|(victim, fault)| *victim == node && fault.covers(at))
+}
+
+impl Outages {
+    /// `nodes` has the node for each number of the profile. Those that are `down` throughout stay so.
+    pub(in crate::lab) fn new(
+        point: &Point,
+        nodes: &[usize],
+        placement: &Placement,
+        down: &[usize],
+    ) -> Self {
+        let mut faults = point.conditions.chosen_faults();
+        faults.retain(|it| {
+            it.node.is_none_or(|at| nodes.get(at).is_some_and(|it| !down.contains(it)))
+        });
+        faults.iter_mut().for_each(|it| it.node = it.node.map(|at| nodes[at]));
+        let mut replicas = [&nodes[..1], &placement.shards[0].replicas].concat();
+        replicas.retain(|it| !down.contains(it));
+        Self(Mutex::new(victims(faults, &replicas)))
+    }
+
+    /// Whether a node has not failed, and is not expected to.
+    pub(in crate::lab) fn spares(&self, node: usize) -> bool {
+        self.0.lock().iter().all(|(victim, _)| *victim != node)
+    }
+
+    /// Ends after the last failure or return. Returns the most voters of one shard that were down at once.
+    pub(in crate::lab) async fn apply(&self, bed: &impl Testbed, placement: &Placement) -> usize {
+        let changes = |(_, it): &(usize, Fault)| [it.start, it.end().unwrap_or(it.start)];
+        let times: BTreeSet<_> = self.0.lock().iter().flat_map(changes).collect();
+        let (began, mut voters_down) = (bed.now(), placement.voters_down(bed));
+        for at in times {
+            bed.sleep_until(began + at).await;
+            let (mut faults, mut primary) = (self.0.lock(), placement.shards[0].primary(bed));
+            for (victim, _) in
+                faults.iter_mut().filter(|(_, it)| it.start == at && it.node.is_none())
+            {
+                *victim = primary.take().unwrap_or(*victim);
+            }
+            for (victim, _) in faults.iter().filter(|it| changes(it).contains(&at)) {
+                bed.silence(*victim, is_down(&faults, *victim, at));
+            }
+            voters_down = voters_down.max(placement.voters_down(bed));
+        }
+        voters_down
+    }
+}

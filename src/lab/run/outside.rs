@@ -1,0 +1,343 @@
+//! Measures any set of Redis-protocol servers from outside: SET at the first, poll with GET at the others.
+//!
+//! Polling needs no change to a server's configuration. Each write has a key of its own under a random prefix. The
+//! keys are deleted after the run, and have a TTL in case it is interrupted.
+
+use std::collections::VecDeque;
+use std::str::FromStr;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::mpsc::{self, Receiver, Sender};
+use std::sync::{Arc, OnceLock};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use redis::{Client, Connection, RedisError, cmd};
+
+use crate::lab::plan::config::{CompareConfig, Configuration, Consistency, Spreading};
+use crate::lab::plan::point::Point;
+use crate::lab::plan::workload::{PlannedWrite, Workload};
+use crate::lab::run::record::{NodeEnd, Observed, Recorder};
+use crate::lab::summary::finished::Run;
+use crate::lab::summary::result::Costs;
+use crate::protocol::config::Strategy;
+use crate::protocol::id::Origin;
+use crate::protocol::profile::Profile;
+use crate::protocol::stamp::{Epoch, Lamport, Stamp};
+use crate::server::rpc::probe::{key_name, key_prefix};
+use crate::text::printable;
+
+/// Connections to the first server: more for a distant one. With more writes in flight, the report shows issue lag.
+pub(in crate::lab) const WRITERS_MIN: usize = 16;
+const WRITERS_MAX: usize = 512;
+
+/// The most keys of one poll, and the pause between two polls.
+const POLLED_MAX: usize = 256;
+const POLL_PAUSE: Duration = Duration::from_micros(100);
+
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long the keys outlive the planned end of a run.
+const TTL_MARGIN: Duration = Duration::from_secs(600);
+
+/// Each key is written once, so one stamp serves all.
+pub(in crate::lab) const STAMP: Stamp =
+    Stamp { epoch: Epoch(0), lamport: Lamport(1), origin: Origin(1) };
+
+/// A named set of servers, of which the first takes the writes.
+#[derive(Debug, Clone)]
+pub(crate) struct Store {
+    pub(crate) name: String,
+    servers: Vec<Client>,
+    /// The URLs without their passwords.
+    pub(crate) shown: Vec<String>,
+}
+
+/// Errors never quote a URL, which may hold a password.
+impl FromStr for Store {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let expected = || {
+            "--against takes NAME=redis://WRITER,redis://OTHER,… with at least two URLs; percent-encode any \
+             , / ? # in a password"
+                .to_owned()
+        };
+        let is_name = |name: &str| !name.is_empty() && !name.contains("://");
+        let (name, urls) = text.split_once('=').filter(|it| is_name(it.0)).ok_or_else(expected)?;
+        let (mut servers, mut shown) = (Vec::new(), Vec::new());
+        let mut addresses = Vec::new();
+        for url in urls.split(',').map(str::trim) {
+            let url =
+                redis::parse_redis_url(url).filter(|it| it.query().or(it.fragment()).is_none());
+            let mut url =
+                url.filter(|it| matches!(it.scheme(), "redis" | "rediss")).ok_or_else(expected)?;
+            servers.push(Client::open(url.clone()).map_err(|_| expected())?);
+            // Connecting reports a name that does not resolve.
+            let own = url.socket_addrs(|| Some(6379)).unwrap_or_default();
+            if let Some(twice) = own.iter().find(|it| addresses.contains(*it)) {
+                return Err(format!(
+                    "--against names the server {twice} twice, which measures no replication: list each server of a store once"
+                ));
+            }
+            addresses.extend(own);
+            // `redis-cli` takes a user name without a password for the password.
+            let hidden = match url.password() {
+                Some(_) => url.set_password(Some("PASSWORD")),
+                None => url.set_username(""),
+            };
+            hidden.map_err(|()| expected())?;
+            shown.push(url.to_string());
+        }
+        (servers.len() > 1)
+            .then(|| Self { name: name.to_owned(), servers, shown })
+            .ok_or_else(expected)
+    }
+}
+
+impl Store {
+    /// The experiment with the workload of `config`.
+    pub(crate) fn point(&self, config: &CompareConfig) -> Point {
+        let profile = Profile::parse("outside", "description = 'The links of other servers'");
+        let configuration = Configuration {
+            consistency: Consistency::Eventual,
+            spreading: Spreading { eager: true, strategy: Strategy::PushPull },
+            profile: Arc::new(profile.expect("a well-formed profile")),
+            nodes: self.servers.len(),
+        };
+        let mut point =
+            Point::new(&CompareConfig { keys: config.writes, ..config.clone() }, &configuration);
+        point.conditions.store = Some(self.name.clone());
+        point
+    }
+
+    /// Makes run number `run`. Blocks.
+    pub(crate) fn measure(&self, point: &Point, run: usize) -> Result<Run, String> {
+        let workload = point.config.workload(1, run);
+        let plan: Vec<_> =
+            workload.plan().into_iter().map(|it| PlannedWrite { key: it.index, ..it }).collect();
+        let writers = self.connect_writers(point.config.rate)?;
+        let readers =
+            (1..self.servers.len()).map(|it| self.connect(it)).collect::<Result<Vec<_>, _>>()?;
+        let trial = Trial {
+            store: self,
+            point,
+            recorder: Recorder::new(self.servers.len(), &plan),
+            acks: plan.iter().map(|_| OnceLock::new()).collect(),
+            workload,
+            plan,
+            prefix: key_prefix(fastrand::u64(..)),
+            next: AtomicUsize::new(0),
+            start: Instant::now(),
+            end: OnceLock::new(),
+        };
+        let sightings = trial.run(writers, readers);
+        let seconds = trial.start.elapsed().as_secs_f64();
+        let cleaned = trial.clean_up();
+        let run = trial.evaluate(run, &sightings?, seconds);
+        cleaned.map(|()| run)
+    }
+
+    /// Opens enough connections for bursts of twice the `rate`.
+    fn connect_writers(&self, rate: f64) -> Result<Vec<Connection>, String> {
+        let (mut first, began) = (self.connect(0)?, Instant::now());
+        // A refusal takes a round trip too, and the first write reports it.
+        let _ = cmd("PING").exec(&mut first);
+        let in_flight = (2.0 * rate * began.elapsed().as_secs_f64()) as usize;
+        let each = (WRITERS_MIN + in_flight).min(WRITERS_MAX) / WRITERS_MIN;
+        thread::scope(|scope| {
+            let connect = || (0..each).map(|_| self.connect(0)).collect::<Vec<_>>();
+            let threads: Vec<_> = (0..WRITERS_MIN).map(|_| scope.spawn(connect)).collect();
+            threads.into_iter().flat_map(|it| it.join().expect("no panic")).collect()
+        })
+    }
+
+    fn connect(&self, server: usize) -> Result<Connection, String> {
+        let connection = self.servers[server].get_connection_with_timeout(TIMEOUT).and_then(|it| {
+            it.set_read_timeout(Some(TIMEOUT)).and(it.set_write_timeout(Some(TIMEOUT))).map(|()| it)
+        });
+        connection.map_err(|error| self.failed(server, &error))
+    }
+
+    fn failed(&self, server: usize, error: &RedisError) -> String {
+        let advice = match error.code() {
+            Some("READONLY") => "name the server that takes writes first",
+            Some("MOVED" | "ASK") => {
+                "each server must answer for every key, which Redis Cluster does not"
+            }
+            Some("NOAUTH") => "give the password as in redis://:PASSWORD@HOST",
+            _ => "check that it runs, and its URL",
+        };
+        printable(&format!("{}: {error}; {advice}", self.shown[server]))
+    }
+}
+
+/// What one server showed of one write.
+#[derive(Clone, Copy, Default)]
+struct Sighting {
+    /// When the last poll began that missed it.
+    missed: Option<Duration>,
+    /// When a poll returned it, and how much earlier it may have arrived.
+    seen: Option<(Duration, Duration)>,
+}
+
+struct Trial<'a> {
+    store: &'a Store,
+    point: &'a Point,
+    workload: Workload,
+    plan: Vec<PlannedWrite>,
+    prefix: String,
+    recorder: Recorder,
+    acks: Vec<OnceLock<Duration>>,
+    /// The next write to issue.
+    next: AtomicUsize,
+    start: Instant,
+    /// When polling ends, once all writes have been made.
+    end: OnceLock<Instant>,
+}
+
+impl Trial<'_> {
+    /// Returns what each server but the first showed of each write.
+    fn run(
+        &self,
+        writers: Vec<Connection>,
+        readers: Vec<Connection>,
+    ) -> Result<Vec<Vec<Sighting>>, String> {
+        thread::scope(|scope| {
+            let (mut senders, mut polling) = (Vec::new(), Vec::new());
+            for (server, connection) in (1..).zip(readers) {
+                let (sender, issued) = mpsc::channel();
+                senders.push(sender);
+                polling.push(scope.spawn(move || self.poll(server, connection, &issued)));
+            }
+            let start = |connection| {
+                let senders = senders.clone();
+                scope.spawn(move || self.write(connection, &senders))
+            };
+            let writing: Vec<_> = writers.into_iter().map(start).collect();
+            drop(senders);
+            let written: Vec<_> =
+                writing.into_iter().map(|it| it.join().expect("no panic")).collect();
+            let written: Result<(), _> = written.into_iter().collect();
+            let patience =
+                if written.is_ok() { self.point.config.deadline } else { Duration::ZERO };
+            self.end.get_or_init(|| Instant::now() + patience);
+            written.and(polling.into_iter().map(|it| it.join().expect("no panic")).collect())
+        })
+    }
+
+    fn write(
+        &self,
+        mut connection: Connection,
+        readers: &[Sender<(usize, Duration)>],
+    ) -> Result<(), String> {
+        let ttl = self.point.config.issuing() + self.point.config.deadline + TTL_MARGIN;
+        while let Some(write) = self.plan.get(self.next.fetch_add(1, Ordering::Relaxed)) {
+            let mut set = cmd("SET");
+            set.arg(self.key(write.index))
+                .arg(self.workload.value(write.index))
+                .arg("EX")
+                .arg(ttl.as_secs());
+            thread::sleep(write.at.saturating_sub(self.start.elapsed()));
+            let issued = self.start.elapsed();
+            self.recorder.issued(write.index, issued);
+            // A reader that has failed says so itself.
+            readers
+                .iter()
+                .for_each(|reader| reader.send((write.index, issued)).unwrap_or_default());
+            set.exec(&mut connection).map_err(|error| self.store.failed(0, &error))?;
+            self.acks[write.index].get_or_init(|| self.start.elapsed());
+        }
+        Ok(())
+    }
+
+    fn poll(
+        &self,
+        server: usize,
+        mut connection: Connection,
+        issued: &Receiver<(usize, Duration)>,
+    ) -> Result<Vec<Sighting>, String> {
+        let (mut sightings, mut open) =
+            (vec![Sighting::default(); self.plan.len()], VecDeque::new());
+        while self.end.get().is_none_or(|end| Instant::now() < *end) {
+            if open.is_empty() {
+                let Ok(first) = issued.recv() else { break };
+                open.push_back(first);
+            } else {
+                thread::sleep(POLL_PAUSE);
+            }
+            open.extend(issued.try_iter());
+            let (polled, mut gets) =
+                (open.drain(..open.len().min(POLLED_MAX)).collect::<Vec<_>>(), redis::pipe());
+            for (write, _) in &polled {
+                gets.get(self.key(*write));
+            }
+            let began = self.start.elapsed();
+            let values: Vec<Option<Vec<u8>>> =
+                gets.query(&mut connection).map_err(|error| self.store.failed(server, &error))?;
+            let now = self.start.elapsed();
+            for ((write, issued), value) in polled.into_iter().zip(values) {
+                let sighting = &mut sightings[write];
+                if value.is_some() {
+                    sighting.seen =
+                        Some((now, now.saturating_sub(sighting.missed.unwrap_or(issued))));
+                } else {
+                    sighting.missed = Some(began);
+                    open.push_back((write, issued));
+                }
+            }
+        }
+        Ok(sightings)
+    }
+
+    fn clean_up(&self) -> Result<(), String> {
+        let mut connection = self.store.connect(0)?;
+        self.plan.chunks(POLLED_MAX).try_for_each(|writes| {
+            let mut deletions = redis::pipe();
+            for write in writes {
+                deletions.del(self.key(write.index));
+            }
+            deletions.exec(&mut connection).map_err(|error| self.store.failed(0, &error))
+        })
+    }
+
+    fn key(&self, write: usize) -> Vec<u8> {
+        key_name(&self.prefix, write)
+    }
+
+    fn evaluate(&self, run: usize, sightings: &[Vec<Sighting>], seconds: f64) -> Run {
+        let end = NodeEnd {
+            stamps: vec![None; self.plan.len()],
+            digest_hash: <_>::default(),
+            fingerprint: <_>::default(),
+        };
+        let (mut ends, mut gaps) = (vec![end; 1 + sightings.len()], Vec::new());
+        for (write, acked) in
+            self.acks.iter().enumerate().filter_map(|(write, at)| Some((write, *at.get()?)))
+        {
+            self.recorder.acked(write, STAMP, acked);
+            self.recorder.seen(0, write, STAMP, acked);
+            ends[0].stamps[write] = Some(STAMP);
+            for (server, sighting) in (1..).zip(sightings).map(|(server, all)| (server, all[write]))
+            {
+                if let Some((at, gap)) = sighting.seen {
+                    self.recorder.seen(server, write, STAMP, at);
+                    ends[server].stamps[write] = Some(STAMP);
+                    gaps.push(gap);
+                }
+            }
+        }
+        let peers = self
+            .store
+            .servers
+            .iter()
+            .map(|it| it.get_connection_info().addr().to_string())
+            .collect();
+        let (ends, costs) =
+            (ends.into_iter().map(Some).collect(), Costs { seconds, ..Costs::default() });
+        let observed = Observed { ends, costs, peers, ..Observed::default() };
+        let mut run = Run::new(self.point, run, &self.recorder, observed);
+        run.detail.measures.note_resolution(gaps);
+        (run.result.messages_per_write, run.result.bytes_per_write) = (f64::NAN, f64::NAN);
+        run
+    }
+}

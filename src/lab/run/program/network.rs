@@ -1,0 +1,197 @@
+//! Carries the messages between a program's nodes over a profile's links, and between them and their clients at once.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::time::{Duration, Instant};
+
+use async_io::Timer;
+use futures_lite::future;
+use serde::Deserialize;
+use serde_json::Value;
+use serde_json::value::RawValue;
+
+use super::processes::{Failure, Processes, excerpt};
+use crate::lab::summary::result::Costs;
+use crate::protocol::profile::{Fate, LinkState, Profile};
+
+/// The most bytes of messages on links and in front of nodes.
+const HELD_BYTES_MAX: usize = 32 << 20;
+
+/// How many more replies than requests make a flood.
+const STRAY_REPLIES_MAX: u64 = 200_000;
+
+/// After so many lines, other tasks and Ctrl-C get a turn.
+const LINES_PER_TURN: u64 = 64;
+
+#[derive(Deserialize)]
+#[serde(expecting = "an object with src, dest and body")]
+struct Envelope<'a> {
+    #[serde(borrow)]
+    src: Option<&'a RawValue>,
+    #[serde(borrow)]
+    dest: Cow<'a, str>,
+    #[serde(borrow)]
+    body: &'a RawValue,
+}
+
+pub(super) struct Network<'a> {
+    processes: &'a mut Processes,
+    nodes: usize,
+    start: Instant,
+    /// By sender and receiver. Empty until the load begins.
+    links: Vec<LinkState>,
+    medium: Option<LinkState>,
+    random: fastrand::Rng,
+    /// Receivers and lines, by their time of arrival and their id.
+    held: BTreeMap<(Duration, u64), (usize, String)>,
+    held_bytes: usize,
+    last_id: u64,
+    lines: u64,
+    replies_left: u64,
+    /// The messages between nodes, with the bytes of their bodies.
+    pub(super) costs: Costs,
+}
+
+impl<'a> Network<'a> {
+    pub(super) fn new(processes: &'a mut Processes, nodes: usize, seed: u64) -> Self {
+        Self {
+            processes,
+            nodes,
+            start: Instant::now(),
+            links: Vec::new(),
+            medium: None,
+            random: fastrand::Rng::with_seed(seed),
+            held: BTreeMap::new(),
+            held_bytes: 0,
+            last_id: 0,
+            lines: 0,
+            replies_left: STRAY_REPLIES_MAX,
+            costs: Costs::default(),
+        }
+    }
+
+    /// Starts the profile's timetable, the clock and the counts. Until then, messages arrive at once.
+    pub(super) fn begin(&mut self, profile: &Profile) {
+        self.deliver();
+        let link = |at: usize| LinkState::new(profile.link(at / self.nodes, at % self.nodes));
+        self.links = (0..self.nodes * self.nodes).map(link).collect();
+        (self.medium, self.start, self.costs) =
+            (profile.medium(), Instant::now(), Costs::default());
+    }
+
+    pub(super) fn now(&self) -> Duration {
+        self.start.elapsed()
+    }
+
+    /// Sends a node a request of its client, and returns the `msg_id`.
+    pub(super) fn request(&mut self, node: usize, mut body: Value) -> u64 {
+        body["msg_id"] = (self.last_id + 1).into();
+        let line = self.line(format_args!("\"c{}\"", node + 1), node, body);
+        self.processes.send(node, &line);
+        self.replies_left += 1;
+        self.last_id
+    }
+
+    /// Carries messages until one is for a client, and returns its body. `None` once it is `until`.
+    pub(super) async fn next_reply(&mut self, until: Duration) -> Result<Option<Value>, Failure> {
+        loop {
+            self.deliver();
+            let wake = self.held.keys().next().map_or(until, |(due, _)| until.min(*due));
+            let timer = async {
+                Timer::at(self.start + wake).await;
+                None
+            };
+            let line = future::or(async { Some(self.processes.next_line().await) }, timer).await;
+            if let Some((node, line)) = line.transpose()? {
+                self.lines += 1;
+                if self.lines.is_multiple_of(LINES_PER_TURN) {
+                    future::yield_now().await;
+                }
+                let reply = self.route(node, &line).map_err(|what| Failure { node, what })?;
+                self.check_flood()?;
+                if reply.is_some() {
+                    return Ok(reply);
+                }
+            }
+            if self.now() >= until {
+                return Ok(None);
+            }
+        }
+    }
+
+    fn check_flood(&self) -> Result<(), Failure> {
+        let what = if self.held_bytes + self.processes.queued_bytes() > HELD_BYTES_MAX {
+            format!(
+                "floods the network: over {} MiB of messages are waiting. Pass on only what is new, or lower --rate",
+                HELD_BYTES_MAX >> 20
+            )
+        } else if self.replies_left == 0 {
+            "floods its clients. Reply once to each request".to_owned()
+        } else {
+            return Ok(());
+        };
+        Err(Failure { node: self.processes.loudest(), what })
+    }
+
+    /// Puts a message for a node on its link. Returns the body of one for a client.
+    fn route(&mut self, from: usize, line: &[u8]) -> Result<Option<Value>, String> {
+        let line = line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(line).trim_ascii();
+        if line.is_empty() {
+            return Ok(None);
+        }
+        let malformed = |error: serde_json::Error| {
+            let why = excerpt(error.to_string().replace("line 1 ", "").as_bytes());
+            format!(
+                "printed a line that is no message ({why}). Print one JSON object per line, and log to standard error"
+            )
+        };
+        let Envelope { src, dest, body } = serde_json::from_slice(line).map_err(malformed)?;
+        let number = |prefix: char| dest.strip_prefix(prefix)?.parse::<usize>().ok();
+        if number('c').is_some() {
+            self.replies_left -= 1;
+            return serde_json::from_str(body.get()).map(Some).map_err(malformed);
+        }
+        let Some(to) = number('n').filter(|it| *it < self.nodes) else {
+            return Err(format!(
+                "sent a message to \"{}\". The nodes are n0 to n{}, and there are no services",
+                excerpt(dest.as_bytes()),
+                self.nodes - 1
+            ));
+        };
+        let src = src.ok_or("sent a message without src. Use the node_id of init")?;
+        let (now, bytes) = (self.now(), body.get().len());
+        self.costs.messages += 1;
+        self.costs.bytes += bytes as u64;
+        let fate = match self.links.get_mut(from * self.nodes + to).filter(|_| from != to) {
+            Some(link) => {
+                let turn = self.medium.as_mut().map(|it| it.fate(now, bytes, &mut self.random));
+                link.fate_behind(turn, now, bytes, &mut self.random)
+            }
+            None => Fate::Deliver { after: Duration::ZERO, again: None },
+        };
+        if let Fate::Deliver { after, again } = fate {
+            for delay in [after].into_iter().chain(again) {
+                let line = self.line(src, to, body);
+                self.held_bytes += line.len();
+                self.held.insert((now + delay, self.last_id), (to, line));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Maelstrom numbers its envelopes, and some programs require that.
+    fn line(&mut self, src: impl Display, to: usize, body: impl Display) -> String {
+        self.last_id += 1;
+        format!("{{\"id\":{},\"src\":{src},\"dest\":\"n{to}\",\"body\":{body}}}\n", self.last_id)
+    }
+
+    fn deliver(&mut self) {
+        let now = self.now();
+        while let Some(first) = self.held.first_entry().filter(|it| it.key().0 <= now) {
+            let (to, line) = first.remove();
+            self.held_bytes -= line.len();
+            self.processes.send(to, &line);
+        }
+    }
+}

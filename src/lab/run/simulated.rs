@@ -1,0 +1,315 @@
+//! Simulated nodes for a run: the same clients, protocol and judgement as on real nodes, in virtual time.
+//! Time advances only while every client waits.
+//!
+//! Handling takes no time here, so in eventual mode an acknowledgement is immediate, and what is
+//! measured is the protocol over the links. The same seed gives the same numbers on every machine.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll, Wake, Waker};
+use std::time::Duration;
+
+use futures_lite::future;
+
+use crate::lab::plan::config::{CompareConfig, Configuration};
+use crate::lab::plan::point::Point;
+use crate::lab::run::driver;
+use crate::lab::run::observations::Notes;
+use crate::lab::run::testbed::{Hosts, RunError, Testbed};
+use crate::lab::summary::finished::Run;
+use crate::lab::summary::result::RunResult;
+use crate::protocol::cluster::layout::Layout;
+use crate::protocol::cluster::table::Stored;
+use crate::protocol::config::FANOUT_DEFAULT;
+use crate::protocol::id::{NodeId, ShardId};
+use crate::protocol::operation::Answer;
+use crate::protocol::shard::Shard;
+use crate::protocol::shard::copies::{Copies, PATIENCE_FIRST};
+use crate::protocol::stamp::{Dot, Stamp};
+use crate::protocol::time::Time;
+use crate::protocol::wire::outcome::{Token, Written};
+use crate::sim::experiment::Experiment;
+use crate::sim::plan::{Settings, StrongSettings};
+use crate::sim::rig::{Extras, Heard, Rig};
+
+/// Makes run number `run` of one configuration.
+pub fn measure(config: &CompareConfig, configuration: &Configuration, run: usize) -> RunResult {
+    measure_point(&Point::new(config, configuration), run)
+        .expect("only shards can fail to form")
+        .result
+}
+
+pub(crate) fn measure_point(point: &Point, run: usize) -> Result<Run, RunError> {
+    let notes = Notes::new(point, run);
+    let state = State {
+        rig: rig(point, notes.workload.seed),
+        numbers: 0,
+        waiting: BTreeMap::new(),
+        replies: BTreeMap::new(),
+        copies: BTreeMap::new(),
+    };
+    let bed = Simulated { point, notes: &notes, state: RefCell::new(state) };
+    let woken = Arc::new(Woken::default());
+    let (waker, mut measured) =
+        (Waker::from(Arc::clone(&woken)), Box::pin(driver::measure(&bed, point, &notes)));
+    loop {
+        if let Poll::Ready(run) = measured.as_mut().poll(&mut Context::from_waker(&waker)) {
+            return run;
+        }
+        while !woken.0.swap(false, Ordering::Relaxed) {
+            bed.state.borrow_mut().advance(&notes);
+        }
+    }
+}
+
+fn rig(point: &Point, seed: u64) -> Rig {
+    let Point { config, configuration, .. } = point;
+    let strong = StrongSettings { starts: true, voters: point.voters(), is_judged: true };
+    let experiment = Experiment {
+        nodes: configuration.nodes,
+        profile: (*configuration.profile).clone(),
+        settings: Settings {
+            strategy: configuration.spreading.strategy,
+            eager: configuration.spreading.eager,
+            interval: config.interval,
+            fanout: config.fanout.unwrap_or(FANOUT_DEFAULT),
+            strong: point.is_strong().then_some(strong),
+            roster: point.is_strong() || point.shape.is_some(),
+            ..Settings::default()
+        },
+        writes: Vec::new(),
+        deadline: config.deadline,
+        seed,
+    };
+    let extras = Extras {
+        clock: point.clock,
+        layout: point.layout(),
+        overlay: point.overlay((0..configuration.nodes).map(Rig::id).collect()),
+        founders: point.founders(),
+        restarts: point.conditions.joiner.is_some(),
+    };
+    Rig::new(&experiment, extras)
+}
+
+#[derive(Default)]
+struct Woken(AtomicBool);
+
+impl Wake for Woken {
+    fn wake(self: Arc<Self>) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
+/// What a client waits for. Times sort first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Awaited {
+    Time(Time),
+    Reply(Token),
+    /// Any step at this node.
+    Node(usize),
+}
+
+/// The answer to a command, with its write; `None` if it was refused.
+type Reply = Option<(Answer, Option<(Stamp, Dot)>)>;
+
+struct State {
+    rig: Rig,
+    /// The last number given to a request or a wait.
+    numbers: u64,
+    waiting: BTreeMap<(Awaited, u64), Waker>,
+    replies: BTreeMap<Token, Reply>,
+    /// Each open `WAIT`.
+    copies: BTreeMap<Token, Copies>,
+}
+
+impl State {
+    /// Makes one step, or advances to the first timer.
+    fn advance(&mut self, notes: &Notes) {
+        let Some(&(Awaited::Time(end), _)) = self.waiting.keys().next() else {
+            unreachable!("every wait of the driver has a deadline");
+        };
+        match self.rig.step(end) {
+            Some(node) => self.hear(notes, node),
+            None => wake(&mut self.waiting, Awaited::Time(end)),
+        }
+    }
+
+    /// Takes in what has just happened at a node.
+    fn hear(&mut self, notes: &Notes, node: usize) {
+        let now = self.rig.now();
+        self.rig.hear(|heard| match heard {
+            Heard::Event(node, event) => notes.observe(node, now, event),
+            Heard::Reply(token, reply) => {
+                self.replies.insert(token, reply);
+                wake(&mut self.waiting, Awaited::Reply(token));
+            }
+            Heard::Answer(token, answer) => {
+                self.copies.entry(token).and_modify(|it| it.hear(answer));
+                wake(&mut self.waiting, Awaited::Reply(token));
+            }
+        });
+        wake(&mut self.waiting, Awaited::Node(node));
+    }
+}
+
+fn wake(waiting: &mut BTreeMap<(Awaited, u64), Waker>, awaited: Awaited) {
+    waiting
+        .extract_if((awaited, 0)..=(awaited, u64::MAX), |_, _| true)
+        .for_each(|(_, it)| it.wake());
+}
+
+struct Simulated<'a> {
+    point: &'a Point,
+    notes: &'a Notes,
+    state: RefCell<State>,
+}
+
+impl Simulated<'_> {
+    fn next_number(&self) -> u64 {
+        let mut state = self.state.borrow_mut();
+        state.numbers += 1;
+        state.numbers
+    }
+
+    async fn wait<T>(&self, awaited: Awaited, look: impl Fn(&mut State) -> Option<T>) -> T {
+        let number = self.next_number();
+        let poll = |context: &mut Context<'_>| {
+            let mut state = self.state.borrow_mut();
+            let Some(found) = look(&mut state) else {
+                state.waiting.insert((awaited, number), context.waker().clone());
+                return Poll::Pending;
+            };
+            Poll::Ready(found)
+        };
+        poll_fn(poll).await
+    }
+
+    /// Does something at a node.
+    fn act(&self, node: usize, act: impl FnOnce(&mut Rig)) {
+        let mut state = self.state.borrow_mut();
+        act(&mut state.rig);
+        state.hear(self.notes, node);
+    }
+
+    async fn request(&self, node: usize, words: &[&[u8]]) -> Reply {
+        let token = Token(self.next_number());
+        self.act(node, |rig| rig.submit(node, token, words));
+        self.wait(Awaited::Reply(token), |state| state.replies.remove(&token)).await
+    }
+}
+
+impl Hosts for Simulated<'_> {
+    fn size(&self) -> usize {
+        self.point.configuration.nodes
+    }
+
+    fn id(&self, node: usize) -> Option<NodeId> {
+        self.state.borrow().rig.is_up(node).then(|| Rig::id(node))
+    }
+
+    fn table(&self, node: usize) -> Option<Arc<Stored>> {
+        self.point.layout().and_then(|_| self.state.borrow().rig.table(node))
+    }
+
+    fn look<T>(
+        &self,
+        node: usize,
+        shard: ShardId,
+        look: impl FnOnce(&Shard, Time) -> T,
+    ) -> Option<T> {
+        let state = self.state.borrow();
+        Some(look(state.rig.shard(node, shard)?, state.rig.now()))
+    }
+}
+
+impl Testbed for Simulated<'_> {
+    fn now(&self) -> Time {
+        self.state.borrow().rig.now()
+    }
+
+    async fn sleep_until(&self, at: Time) {
+        self.wait(Awaited::Time(at), |state| (state.rig.now() >= at).then_some(())).await;
+    }
+
+    async fn link(&self) -> Result<(), RunError> {
+        let warm_up = self.state.borrow().rig.warm_up;
+        self.sleep(warm_up).await;
+        Ok(())
+    }
+
+    fn begin(&self, first: usize) {
+        self.act(first, |rig| rig.begin(first));
+    }
+
+    async fn set(&self, node: usize, key: &[u8], value: &[u8]) -> Option<Written> {
+        let (stamp, dot) = self.request(node, &[b"SET", key, value]).await?.1?;
+        Some(Written {
+            shard: self.point.layout().unwrap_or(Layout::ONE).shard_of(key),
+            stamp,
+            dot,
+        })
+    }
+
+    async fn get(&self, node: usize, key: &[u8]) -> Option<Option<Vec<u8>>> {
+        match self.request(node, &[b"GET", key]).await?.0 {
+            Answer::Bulk(value) => Some(Some(value)),
+            Answer::Nil => Some(None),
+            _ => None,
+        }
+    }
+
+    /// Asks the peers as a server does. A node that lacks the shard pays a round trip to a replica.
+    async fn wait_copies(&self, node: usize, written: Written, count: usize, replicas: &[usize]) {
+        let is_holder = |it: &&usize| {
+            self.look(**it, written.shard, |shard, _| shard.holds(written.dot)) == Some(true)
+        };
+        let asker = *[node].iter().chain(replicas).find(is_holder).unwrap_or(&replicas[0]);
+        let (token, mut is_enough) = (Token(self.next_number()), false);
+        while !is_enough {
+            {
+                let state = &mut *self.state.borrow_mut();
+                let copies =
+                    state.copies.entry(token).or_insert_with(|| Copies::new(token, written.dot));
+                state.rig.ask(asker, written.shard, copies);
+                state.hear(self.notes, asker);
+            }
+            let enough =
+                |state: &mut State| (state.copies[&token].confirmed() >= count).then_some(true);
+            let late = async {
+                self.sleep(PATIENCE_FIRST).await;
+                false
+            };
+            is_enough = future::or(self.wait(Awaited::Reply(token), enough), late).await;
+        }
+        self.state.borrow_mut().copies.remove(&token);
+        let trip = (asker != node).then(|| self.state.borrow_mut().rig.round_trip(node, asker));
+        self.sleep(trip.unwrap_or(Duration::ZERO)).await;
+    }
+
+    async fn wait_visible(&self, node: usize, Written { shard, dot, .. }: Written) {
+        let holds = |state: &mut State| {
+            state.rig.shard(node, shard).is_none_or(|it| it.holds(dot)).then_some(())
+        };
+        self.wait(Awaited::Node(node), holds).await;
+    }
+
+    fn silence(&self, node: usize, is_silent: bool) {
+        self.act(node, |rig| rig.silence(node, is_silent));
+    }
+
+    async fn stop(&self, node: usize) {
+        self.act(node, |rig| rig.stop(node));
+    }
+
+    async fn start(&self, node: usize) -> Result<(), RunError> {
+        self.act(node, |rig| rig.start(node));
+        Ok(())
+    }
+
+    fn sent(&self) -> Vec<(&'static str, u64, u64)> {
+        self.state.borrow().rig.sent().map(|(kind, it)| (kind, it.messages, it.bytes)).collect()
+    }
+}

@@ -1,0 +1,95 @@
+//! What an experiment needs of a cluster in this process, whether its nodes are real or simulated.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::lab::error::MeasureError;
+use crate::protocol::cluster::table::Stored;
+use crate::protocol::id::{NodeId, ShardId};
+use crate::protocol::shard::Shard;
+use crate::protocol::time::Time;
+use crate::protocol::wire::outcome::Written;
+
+/// How long a cluster may take to form.
+pub(in crate::lab) const FORMING_TIME_MAX: Duration = Duration::from_secs(60);
+
+/// Why a run could not be made.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum RunError {
+    #[error(transparent)]
+    Cluster(#[from] MeasureError),
+    #[error("cannot make a temporary data directory: {0}")]
+    Directory(#[from] std::io::Error),
+    #[error(
+        "after {FORMING_TIME_MAX:?} the shards were not all placed and open: use fewer --shards or \
+         --nodes, or a faster profile"
+    )]
+    NotFormed,
+    #[error("interrupted")]
+    Interrupted,
+}
+
+/// Nodes to look into, by number. Each method gives `None` for a node that does not run.
+pub(in crate::lab) trait Hosts {
+    /// How many nodes there are, running or not.
+    fn size(&self) -> usize;
+
+    fn id(&self, node: usize) -> Option<NodeId>;
+
+    /// The placement that a node of a partitioned cluster follows.
+    fn table(&self, node: usize) -> Option<Arc<Stored>>;
+
+    fn look<T>(
+        &self,
+        node: usize,
+        shard: ShardId,
+        look: impl FnOnce(&Shard, Time) -> T,
+    ) -> Option<T>;
+
+    fn running(&self) -> Vec<usize> {
+        (0..self.size()).filter(|node| self.id(*node).is_some()).collect()
+    }
+
+    fn number(&self, id: NodeId) -> Option<usize> {
+        (0..self.size()).find(|node| self.id(*node) == Some(id))
+    }
+}
+
+/// A cluster to run an experiment on. Requests give `None` if they are refused, and have no time limit.
+pub(in crate::lab) trait Testbed: Hosts {
+    fn now(&self) -> Time;
+
+    async fn sleep_until(&self, at: Time);
+
+    /// Waits until the initiators are linked with each other.
+    async fn link(&self) -> Result<(), RunError>;
+
+    /// Starts the profile's timetable. In its numbers, `first` is node 0.
+    fn begin(&self, first: usize);
+
+    async fn set(&self, node: usize, key: &[u8], value: &[u8]) -> Option<Written>;
+
+    async fn get(&self, node: usize, key: &[u8]) -> Option<Option<Vec<u8>>>;
+
+    /// `WAIT` at `node` for `count` further copies among these `replicas`.
+    async fn wait_copies(&self, node: usize, written: Written, count: usize, replicas: &[usize]);
+
+    /// `QUORUMOR.WAITFOR` at a replica.
+    async fn wait_visible(&self, node: usize, written: Written);
+
+    /// Silences a node without notice, or lets it go on. A silent node does not count as running.
+    fn silence(&self, node: usize, is_silent: bool);
+
+    /// Ends a node in order. It keeps its data.
+    async fn stop(&self, node: usize);
+
+    /// Starts a node, and returns as it dials the others.
+    async fn start(&self, node: usize) -> Result<(), RunError>;
+
+    /// The kinds of messages that the nodes have sent, with their number and bytes.
+    fn sent(&self) -> Vec<(&'static str, u64, u64)>;
+
+    async fn sleep(&self, time: Duration) {
+        self.sleep_until(self.now() + time).await;
+    }
+}

@@ -1,0 +1,181 @@
+//! The share of keys that a cluster still serves after f nodes fail at once.
+//!
+//! The mean over all sets of f nodes is exact: the number of a shard's members in a random set is
+//! hypergeometric. The worst set is found by trying all sets, or greedily if there are too many.
+
+use std::cmp::Reverse;
+
+use serde::{Deserialize, Serialize};
+
+/// The most sets of failed nodes that are tried for one f. It covers every f in a cluster of 16 nodes.
+const SETS_MAX: f64 = 20_000.0;
+
+/// What remains available after a number of failures.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Availability {
+    /// How many nodes fail.
+    pub failures: usize,
+    /// The percentage of keys that is served, averaged over all sets of failed nodes.
+    pub mean_percent: f64,
+    /// The percentage that is served when `worst_nodes` fail.
+    pub worst_percent: f64,
+    /// The worst set that was found, as node numbers from 0.
+    pub worst_nodes: Vec<usize>,
+    /// Whether it is certain that no set is worse.
+    pub worst_is_exact: bool,
+}
+
+/// A shard serves its `keys` while `needed` of its `members` are up.
+pub(in crate::lab) struct Quorum<'a> {
+    pub(in crate::lab) members: &'a [usize],
+    pub(in crate::lab) needed: usize,
+    pub(in crate::lab) keys: usize,
+}
+
+/// `None` if there are no keys, or fewer `nodes` than `failures`.
+pub(in crate::lab) fn after_failures(
+    shards: &[Quorum<'_>],
+    nodes: usize,
+    failures: usize,
+) -> Option<Availability> {
+    let total = served(shards, &vec![false; nodes]);
+    if total == 0 || failures > nodes {
+        return None;
+    }
+    let tries_all = choose(nodes, failures) <= SETS_MAX;
+    let failed = match tries_all {
+        true => worst_of_all(shards, &mut vec![false; nodes], 0, failures).1,
+        false => worst_by_greed(shards, nodes, failures),
+    };
+    let worst = served(shards, &failed);
+    let is_greed_exact = worst == 0
+        || shards.iter().all(|shard| shard.members.len() - shard.needed >= failures)
+        || shards.iter().all(|shard| shard.members.len() == 1);
+    let mean: f64 = shards.iter().map(|it| it.keys as f64 * it.survival(nodes, failures)).sum();
+    let percent = |keys: f64| (1e8 * keys / total as f64).round() / 1e6;
+    Some(Availability {
+        failures,
+        mean_percent: percent(mean),
+        worst_percent: percent(worst as f64),
+        worst_nodes: (0..nodes).filter(|node| failed[*node]).collect(),
+        worst_is_exact: tries_all || is_greed_exact,
+    })
+}
+
+impl Quorum<'_> {
+    /// How many more members must fail to stop the shard; 0 if it has stopped.
+    fn margin(&self, failed: &[bool]) -> usize {
+        let up = self.members.iter().filter(|node| !failed[**node]).count();
+        (up + 1).saturating_sub(self.needed)
+    }
+
+    /// The probability that the shard survives when `failures` random nodes fail.
+    fn survival(&self, nodes: usize, failures: usize) -> f64 {
+        let size = self.members.len();
+        let sets = |hit| choose(size, hit) * choose(nodes - size, failures - hit);
+        (0..=failures.min(size - self.needed)).map(sets).sum::<f64>() / choose(nodes, failures)
+    }
+}
+
+fn served(shards: &[Quorum<'_>], failed: &[bool]) -> usize {
+    shards.iter().filter(|shard| shard.margin(failed) > 0).map(|shard| shard.keys).sum()
+}
+
+/// The fewest keys served, and by which set, when `more` nodes numbered `from` or higher also fail.
+fn worst_of_all(
+    shards: &[Quorum<'_>],
+    failed: &mut [bool],
+    from: usize,
+    more: usize,
+) -> (usize, Vec<bool>) {
+    if more == 0 {
+        return (served(shards, failed), failed.to_vec());
+    }
+    let candidates = (from..=failed.len() - more).map(|node| {
+        failed[node] = true;
+        let worst = worst_of_all(shards, failed, node + 1, more - 1);
+        failed[node] = false;
+        worst
+    });
+    candidates.min().expect("at least `more` nodes are left")
+}
+
+/// Fails one node at a time, always of the shard that loses the most keys per failure still needed.
+fn worst_by_greed(shards: &[Quorum<'_>], nodes: usize, failures: usize) -> Vec<bool> {
+    let mut failed = vec![false; nodes];
+    for left in (1..=failures).rev() {
+        let mut stakes = vec![0; nodes];
+        for shard in shards.iter().filter(|shard| (1..=left).contains(&shard.margin(&failed))) {
+            shard.members.iter().for_each(|node| stakes[*node] += shard.keys);
+        }
+        // The stakes sum all shards of a node, which makes the choice exact with one copy of each.
+        let gain = |shard: &Quorum<'_>| {
+            let margin = Some(shard.margin(&failed)).filter(|it| (1..=left).contains(it))?;
+            let up = shard.members.iter().filter(|node| !failed[**node]);
+            let node = *up.max_by_key(|node| stakes[**node])?;
+            let keys = if shard.members.len() == 1 { stakes[node] } else { shard.keys };
+            Some((keys.div_ceil(margin), Reverse(margin), node))
+        };
+        let best = shards.iter().filter_map(gain).max().map(|(.., node)| node);
+        let node = best.or_else(|| failed.iter().position(|has_failed| !has_failed));
+        failed[node.expect("no more failures than nodes")] = true;
+    }
+    failed
+}
+
+/// The binomial coefficient.
+fn choose(from: usize, count: usize) -> f64 {
+    match count <= from {
+        true => (0..count).fold(1.0, |ways, at| ways * (from - at) as f64 / (at + 1) as f64),
+        false => 0.0,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn percents(shards: &[Quorum<'_>], nodes: usize, failures: usize) -> (f64, f64, bool) {
+        let found = after_failures(shards, nodes, failures).unwrap();
+        assert_eq!(found.worst_nodes.len(), failures);
+        (found.mean_percent, found.worst_percent, found.worst_is_exact)
+    }
+
+    /// Of the 6 pairs of 4 nodes, 3 stop each majority of three, and the pair 1, 2 stops both.
+    #[test]
+    fn majorities_match_a_count_by_hand() {
+        let shards = [
+            Quorum { members: &[0, 1, 2], needed: 2, keys: 30 },
+            Quorum { members: &[1, 2, 3], needed: 2, keys: 10 },
+        ];
+        assert_eq!(percents(&shards, 4, 1), (100.0, 100.0, true));
+        assert_eq!(percents(&shards, 4, 2), (50.0, 0.0, true));
+        assert_eq!(after_failures(&shards, 4, 2).unwrap().worst_nodes, [1, 2]);
+        assert_eq!(after_failures(&shards, 4, 5), None);
+        assert_eq!(after_failures(&[], 4, 1), None);
+    }
+
+    /// Node 0 has two shards of 30 keys, and so more than node 1 with its 40.
+    #[test]
+    fn greed_is_exact_for_single_copies() {
+        let shards = [(&[0], 30), (&[0], 30), (&[1], 40)].map(|(members, keys)| Quorum {
+            members,
+            needed: 1,
+            keys,
+        });
+        assert_eq!(served(&shards, &worst_by_greed(&shards, 100, 1)), 40);
+        assert_eq!(percents(&shards, 100, 50), (50.0, 0.0, true));
+    }
+
+    #[test]
+    fn a_greedy_worst_case_is_marked() {
+        let shards = [(&[0, 1, 2], 25), (&[3, 4, 5], 75)].map(|(members, keys)| Quorum {
+            members,
+            needed: 1,
+            keys,
+        });
+        let (_, worst, is_exact) = percents(&shards, 100, 4);
+        assert_eq!((worst, is_exact), (25.0, false));
+    }
+}

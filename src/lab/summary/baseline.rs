@@ -1,0 +1,261 @@
+//! Holding a comparison against an earlier one.
+//!
+//! Configurations are matched when they were asked to do the same thing (see
+//! [`RunResult::same_configuration`]); seeds and numbers of writes may differ. What is shown is the
+//! ratio of medians over runs, now to then: 2.00 is twice as much. Timings from two invocations on a
+//! busy machine differ by 15 to 25 % without any cause, so a ratio is called *clear* only if both
+//! sides have at least [`RUNS_CLEAR`] runs whose ranges do not touch.
+//!
+//! Too few samples give no verdict: a p99 of fewer than [`SAMPLES_MIN`] writes is only their
+//! maximum. Then, or if nothing matches, the comparison says so (exit code 8) and shows what it
+//! has.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use crate::lab::plan::point::Point;
+use crate::lab::summary::finished::{Detail, Measurements, Run};
+use crate::lab::summary::result::{RunResult, Summarised, grouped, summarised};
+use crate::lab::summary::statistics::{Spread, ratio};
+use crate::text;
+
+/// Fewer writes than this, over all runs of a configuration, are too few: below it nearest rank
+/// makes p99 the maximum.
+pub const SAMPLES_MIN: usize = 100;
+
+/// With fewer runs than this on either side no difference is clear: two ranges of two runs each
+/// fail to touch by chance once in three times, of three each once in ten.
+pub const RUNS_CLEAR: usize = 3;
+
+/// The largest baseline file that is read: a run takes about 2 kB, or up to 40 kB with plot data.
+pub(in crate::lab) const FILE_BYTES_MAX: u64 = 64 << 20;
+
+/// An earlier comparison.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Baseline {
+    runs: Vec<Run>,
+}
+
+/// One configuration, now and then.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Match {
+    /// Now.
+    pub now: Summarised,
+    /// Then.
+    pub before: Summarised,
+}
+
+/// A number now and then.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub struct Change {
+    /// How many times greater it is; `None` where one of the two was not reached or was zero.
+    pub ratio: Option<f64>,
+    /// Whether the runs of the two do not overlap at all.
+    pub clear: bool,
+}
+
+/// Says why a baseline cannot be read.
+#[derive(Debug, thiserror::Error)]
+pub enum BaselineError {
+    /// The file cannot be read.
+    #[error("cannot read the baseline {}", path.display())]
+    Read {
+        /// The file.
+        path: PathBuf,
+        /// What the system said.
+        #[source]
+        source: std::io::Error,
+    },
+    /// The file is too large to be a comparison.
+    #[error("the baseline {} is too large ({bytes} bytes): the limit is 64 MiB", path.display())]
+    TooLarge {
+        /// The file.
+        path: PathBuf,
+        /// Its length.
+        bytes: u64,
+    },
+    /// The file is not the JSON of a comparison.
+    #[error("the baseline {} is not the JSON of an earlier comparison (--json)", path.display())]
+    Format {
+        /// The file.
+        path: PathBuf,
+        /// What is wrong with it.
+        #[source]
+        source: serde_json::Error,
+    },
+}
+
+impl Baseline {
+    /// Reads what `--json` wrote.
+    ///
+    /// # Errors
+    /// When the file cannot be read, is too large, or is not a comparison.
+    pub fn read(path: &Path) -> Result<Self, BaselineError> {
+        let read_error = |source| BaselineError::Read { path: path.to_owned(), source };
+        let bytes = std::fs::metadata(path).map_err(read_error)?.len();
+        if bytes > FILE_BYTES_MAX {
+            return Err(BaselineError::TooLarge { path: path.to_owned(), bytes });
+        }
+        let text = text::read(path, FILE_BYTES_MAX).map_err(read_error)?;
+        let Measurements { runs, .. } = serde_json::from_str(&text)
+            .map_err(|source| BaselineError::Format { path: path.to_owned(), source })?;
+        Ok(Self { runs })
+    }
+
+    /// A baseline of runs that are at hand.
+    pub fn of(runs: Vec<RunResult>) -> Self {
+        Self { runs: runs.into_iter().map(Run::from).collect() }
+    }
+
+    /// What the baseline measured for each configuration of `runs`, in their order; `None` where
+    /// it has none.
+    pub fn matches(&self, runs: &[RunResult]) -> Vec<Option<Match>> {
+        self.matches_with(runs, &Detail::default())
+    }
+
+    /// Like [`Baseline::matches`], for runs whose clock, layout and conditions are those of `detail`.
+    pub(in crate::lab) fn matches_with(
+        &self,
+        runs: &[RunResult],
+        detail: &Detail,
+    ) -> Vec<Option<Match>> {
+        let pair = |(group, now): (Vec<&RunResult>, _)| {
+            let same: Vec<_> =
+                self.like(group[0], detail).into_iter().map(|old| old.result).collect();
+            Some(Match { now, before: summarised(&same).into_iter().next()? })
+        };
+        grouped(runs).into_iter().zip(summarised(runs)).map(pair).collect()
+    }
+
+    /// Makes run number `run` of `point` the experiment that the baseline measured, where the same flags once meant
+    /// another. Returns a note for each change.
+    pub(crate) fn align(&self, point: &mut Point, run: usize) -> Vec<&'static str> {
+        let (config, profile, mut notes) =
+            (&mut point.config, &mut point.configuration.profile, Vec::new());
+        let seed = |run| self.runs.iter().find(|it| it.result.run == run).map(|it| it.result.seed);
+        if seed(0) == Some(config.seed)
+            && let Some(earlier) = seed(run).filter(|it| *it != config.run_seed(run))
+        {
+            config.seed = config.seed.wrapping_add(earlier.wrapping_sub(config.run_seed(run)));
+            notes.push(
+                "The runs use the baseline's seeds. Pass the same --baseline to repeat them.",
+            );
+        }
+        let lacks_medium = |old: &Run| {
+            old.result.profile == profile.name() && old.detail.measures.medium_percent.is_none()
+        };
+        if profile.name() == "wifi" && self.runs.iter().any(lacks_medium) {
+            Arc::make_mut(profile).medium = None;
+            notes.push("As in the baseline, each wifi link has its own 50 Mbit/s. Without --baseline, all links share them.");
+        }
+        notes
+    }
+
+    /// The earlier runs that were asked to do the same.
+    pub(in crate::lab) fn like(&self, run: &RunResult, detail: &Detail) -> Vec<Run> {
+        let missed = |run: &RunResult| detail.conditions.joiner.map(|_| run.writes);
+        let earlier = || {
+            self.runs
+                .iter()
+                .filter(|old| old.detail.is_like(detail) && missed(run) == missed(&old.result))
+        };
+        // An exact name wins: a baseline can hold one file under two spellings.
+        let is_exact = earlier().any(|old| old.result.profile == run.profile);
+        let is_named =
+            |name: &str| name == run.profile || (!is_exact && same_file(name, &run.profile));
+        let mut same: Vec<_> =
+            earlier().filter(|old| is_named(&old.result.profile)).cloned().collect();
+        same.iter_mut().for_each(|old| old.result.profile.clone_from(&run.profile));
+        same.retain(|old| old.result.same_configuration(run));
+        same
+    }
+}
+
+/// Whether two profile names are paths to the same file.
+fn same_file(one: &str, other: &str) -> bool {
+    let resolve = |name: &str| text::expand_home(name.into()).canonicalize().ok();
+    resolve(one).is_some_and(|one| Some(one) == resolve(other))
+}
+
+impl Match {
+    /// Whether there are enough samples on both sides to say anything about p99.
+    pub fn enough(&self) -> bool {
+        self.now.samples >= SAMPLES_MIN && self.before.samples >= SAMPLES_MIN
+    }
+
+    /// How one number changed.
+    pub fn change(&self, number: fn(&Summarised) -> Spread) -> Change {
+        Change::between(number(&self.now), number(&self.before))
+    }
+}
+
+impl Change {
+    pub(in crate::lab) fn between(now: Spread, before: Spread) -> Self {
+        let apart = |low: Spread, high: Spread| match (low.max, high.min) {
+            (Some(low), Some(high)) => low < high,
+            (Some(_), None) => true,
+            (None, _) => false,
+        };
+        let runs = now.n.min(before.n);
+        Change {
+            ratio: ratio(now.median, before.median),
+            clear: runs >= RUNS_CLEAR && (apart(now, before) || apart(before, now)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::lab::summary::result::tests::sample_run;
+
+    fn p50(summary: &Summarised) -> Spread {
+        summary.converge_ms.p50
+    }
+
+    /// Three runs at 100, 200 and 300 ms against three at 400, 500 and 600: the ratio of medians is
+    /// 2.5 and clear. Against 300, 500 and 600 it is as large but not clear, since both have a run
+    /// at 300.
+    #[test]
+    fn a_difference_is_clear_if_the_runs_do_not_touch() {
+        let runs = |factors: [u64; 3]| -> Vec<RunResult> {
+            factors.iter().enumerate().map(|(run, factor)| sample_run(run, *factor)).collect()
+        };
+        let baseline = Baseline::of(runs([1, 2, 3]));
+        let change = |now: Vec<RunResult>| baseline.matches(&now)[0].as_ref().unwrap().change(p50);
+        assert_eq!(change(runs([6, 4, 5])), Change { ratio: Some(2.5), clear: true });
+        assert_eq!(change(runs([3, 5, 6])), Change { ratio: Some(2.5), clear: false });
+    }
+
+    /// One run against one run has a ratio but nothing is clear.
+    #[test]
+    fn single_runs_are_never_clearly_different() {
+        let found = Baseline::of(vec![sample_run(0, 1)]).matches(&[sample_run(0, 3)]);
+        let found = found[0].as_ref().unwrap();
+        assert_eq!(found.change(p50), Change { ratio: Some(3.0), clear: false });
+        assert!(found.enough());
+    }
+
+    /// A configuration that the baseline does not have has no match; ninety-nine samples are too
+    /// few, one hundred enough.
+    #[test]
+    fn what_cannot_be_compared_is_said() {
+        let baseline = Baseline::of(vec![sample_run(0, 1)]);
+        let larger = RunResult { nodes: 5, ..sample_run(0, 1) };
+        assert_eq!(baseline.matches(&[larger]), [None]);
+        for (acked, enough) in [(99, false), (100, true)] {
+            let now = RunResult { acked, ..sample_run(0, 1) };
+            assert_eq!(baseline.matches(&[now])[0].as_ref().unwrap().enough(), enough);
+        }
+    }
+
+    /// A missing file, and one that is something else, are told apart.
+    #[test]
+    fn unreadable_baselines_are_named() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("baseline.json");
+        assert!(matches!(Baseline::read(&path), Err(BaselineError::Read { .. })));
+        std::fs::write(&path, "{\"runs\": 3}").unwrap();
+        assert!(matches!(Baseline::read(&path), Err(BaselineError::Format { .. })));
+    }
+}

@@ -1,0 +1,133 @@
+//! The numbers by which rows are compared.
+
+use crate::lab::output::format::share;
+use crate::lab::summary::finished::Run;
+use crate::lab::summary::row::pooled;
+use bytesize::ByteSize;
+
+use crate::lab::output::format::short;
+use crate::lab::summary::row::Row;
+use crate::lab::summary::statistics::Spread;
+
+/// A p99 is a finding if it is this many times the median, and long enough for a person to notice.
+const TAIL_FACTOR: f64 = 5.0;
+const TAIL_MS_MIN: f64 = 100.0;
+
+#[derive(Clone, Copy)]
+pub(in crate::lab) struct Metric {
+    pub(in crate::lab) title: &'static str,
+    pub(in crate::lab) unit: &'static str,
+    pub(in crate::lab) of: fn(&Row) -> Spread,
+    pub(in crate::lab) theory: fn(&Row) -> Option<f64>,
+    /// The p99 of a median.
+    tail: Option<&'static Metric>,
+}
+
+const fn metric(title: &'static str, unit: &'static str, of: fn(&Row) -> Spread) -> Metric {
+    Metric { title, unit, of, theory: |_| None, tail: None }
+}
+
+pub(in crate::lab) const WRITER: Metric = Metric {
+    tail: Some(&metric("Writer's p99", "ms", |row| row.summary.ack_ms.p99)),
+    ..metric("Writer's wait", "ms", |row| row.summary.ack_ms.p50)
+};
+pub(in crate::lab) const LONGEST_WAIT: Metric =
+    metric("Longest wait", "ms", |row| row.summary.ack_ms.max.worst());
+pub(in crate::lab) const READER: Metric = Metric {
+    tail: Some(&metric("Reader's p99", "ms", |row| row.spread(|it| it.read_p99_ms))),
+    ..metric("Reader's wait", "ms", |row| row.spread(|it| it.read_p50_ms))
+};
+/// A write waits less than one interval for its first round, so this counts the rounds that it takes part in.
+pub(in crate::lab) const ROUNDS: Metric = Metric {
+    theory: |row| {
+        // The formulas assume that an exchange, of up to four messages, ends within its round.
+        let model = row.runs[0].model().filter(|it| it.classic.is_some() && 4.0 * it.hop < 1.0);
+        model.and(row.runs[0].result.rounds_expected).map(|it| it.closed_form)
+    },
+    ..metric("Rounds", "", |row| {
+        let runs = row.runs.iter().map(|run| &run.result).filter(|it| it.relies_on_rounds());
+        Spread::of(
+            &runs
+                .map(|it| Some((it.converge_from_issue_ms.p50? / it.interval_ms).ceil()))
+                .collect::<Vec<_>>(),
+        )
+    })
+};
+pub(in crate::lab) const TO_ALL: Metric = Metric {
+    tail: Some(&TAIL),
+    theory: |row| row.summary.theory_ms.map(|it| it.p50).or(row.totals.measures.hops_p50_ms),
+    ..metric("Time from issue to all", "ms", |row| row.summary.converge_from_issue_ms.p50)
+};
+pub(in crate::lab) const TAIL: Metric =
+    metric("p99 from issue to all", "ms", |row| row.summary.converge_from_issue_ms.p99);
+pub(in crate::lab) const WORST: Metric = Metric {
+    theory: |row| row.totals.measures.hops_max_ms,
+    ..metric("Worst write", "ms", |row| row.summary.converge_from_issue_ms.max.worst())
+};
+pub(in crate::lab) const STALE: Metric = metric("Stale reads", "%", |row| {
+    let runs: Vec<_> = row.runs.iter().map(|run| Some(run.detail.stale_reads?.percent())).collect();
+    Spread { median: row.totals.stale_reads.map(|it| it.percent()), ..Spread::of(&runs) }
+});
+pub(in crate::lab) const AVAILABLE: Metric =
+    metric("Served in 1 s", "%", |row| pooled(&row.runs, Run::served_percent));
+pub(in crate::lab) const EVERYWHERE: Metric = metric("On every node", "%", |row| {
+    pooled(&row.runs, |it| {
+        Some(100.0 * it.result.converged as f64 / it.result.writes.max(1) as f64)
+    })
+});
+pub(in crate::lab) const MESSAGES: Metric = metric("Messages per write", "", |row| row.costs()[0]);
+pub(in crate::lab) const BYTES: Metric = metric("Bytes per write", "B", |row| row.costs()[1]);
+pub(in crate::lab) const MISSED: Metric = Metric {
+    theory: |row| row.totals.measures.rumor_theory_percent,
+    ..metric("Nodes missed", "%", |row| {
+        pooled(&row.runs, |it| it.detail.measures.rumor_missed_percent)
+    })
+};
+pub(in crate::lab) const REPAIRED: Metric =
+    metric("Time until repaired", "ms", |row| row.spread(|it| it.repair_p50_ms));
+pub(in crate::lab) const RESOLUTION: Metric =
+    metric("Resolution", "ms", |row| row.spread(|it| it.resolution_p50_ms));
+pub(in crate::lab) const CATCH_UP: Metric =
+    metric("Time to agree", "ms", |row| row.spread(|it| it.catch_up_ms));
+pub(in crate::lab) const CATCH_UP_BYTES: Metric =
+    metric("Traffic", "B", |row| row.spread(|it| it.catch_up_bytes));
+
+impl Metric {
+    pub(in crate::lab) fn without_theory(self) -> Self {
+        Self { theory: |_| None, ..self }
+    }
+
+    /// Infinite if it was not reached; `None` if it was not measured.
+    pub(in crate::lab) fn value(&self, row: &Row) -> Option<f64> {
+        let has_unserved = !row.totals.complete
+            || row.totals.measures.pairs_available_percent.is_some_and(|it| it < 100.0);
+        (self.of)(row).median.or((self.unit == "ms" && has_unserved).then_some(f64::INFINITY))
+    }
+
+    /// The p99, if the median would hide it in any of `rows`.
+    pub(in crate::lab) fn notable_tail(&self, rows: &[&Row]) -> Option<Self> {
+        let tail = *self.tail?;
+        let is_notable = |row: &&Row| {
+            self.value(row)
+                .zip(tail.value(row))
+                .is_some_and(|(p50, p99)| p99 > (p50 * TAIL_FACTOR).max(TAIL_MS_MIN))
+        };
+        rows.iter().any(is_notable).then_some(tail)
+    }
+
+    /// The row's median with its unit, and what theory expects.
+    pub(in crate::lab) fn text(&self, row: &Row) -> String {
+        let theory = (self.theory)(row).filter(|it| *it > 0.0);
+        let theory = theory.map_or(String::new(), |it| format!(" (theory {})", short(it)));
+        match self.value(row) {
+            Some(f64::INFINITY) => format!("not reached{theory}"),
+            None => format!("-{theory}"),
+            Some(bytes) if self.unit == "B" => ByteSize(bytes as u64).display().si().to_string(),
+            Some(percent) if self.unit == "%" => format!("{} %{theory}", share(percent)),
+            Some(0.0) => format!("0 {}", self.unit).trim_end().to_owned() + &theory,
+            Some(value) => {
+                format!("{} {}", short(value), self.unit).trim_end().to_owned() + &theory
+            }
+        }
+    }
+}

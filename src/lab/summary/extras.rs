@@ -1,0 +1,154 @@
+//! The numbers that only some experiments have.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::lab::plan::point::Point;
+use crate::lab::run::record::{History, Observed};
+use crate::lab::summary::result::rounded;
+use crate::lab::summary::statistics::Samples;
+use crate::lab::summary::statistics::{Spread, milliseconds};
+use crate::lab::summary::theory;
+use crate::protocol::overlay::Carrier;
+
+/// How many writes of a run count: replicas keep a limited number of arrivals.
+const RUMORS_MAX: usize = 5_000;
+
+/// `None` means not measured, or not reached.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(in crate::lab) struct Measures {
+    /// From the acknowledgement until the client has read its key at another peer.
+    pub(in crate::lab) read_p50_ms: Option<f64>,
+    pub(in crate::lab) read_p99_ms: Option<f64>,
+    /// The clients whose write and read each took at most a second.
+    pub(in crate::lab) pairs_available_percent: Option<f64>,
+    /// The share of nodes to which no rumor brought a write.
+    pub(in crate::lab) rumor_missed_percent: Option<f64>,
+    pub(in crate::lab) rumor_theory_percent: Option<f64>,
+    /// From issue to all, for the writes whose rumor missed a node.
+    pub(in crate::lab) repair_p50_ms: Option<f64>,
+    /// The latency of the hops to the farthest node, for the median write and for the worst.
+    pub(in crate::lab) hops_p50_ms: Option<f64>,
+    pub(in crate::lab) hops_max_ms: Option<f64>,
+    /// From the joiner's first dial until it agrees, and what all nodes sent meanwhile.
+    pub(in crate::lab) catch_up_ms: Option<f64>,
+    pub(in crate::lab) catch_up_bytes: Option<f64>,
+    /// Seen from outside, by how much an arrival may be timed late: at the median and at p99.
+    pub(in crate::lab) resolution_p50_ms: Option<f64>,
+    pub(in crate::lab) resolution_p99_ms: Option<f64>,
+    /// See [`crate::lab::summary::saturation::Load`].
+    pub(in crate::lab) queued_percent: Option<f64>,
+    /// The latency of every link, as theory assumes it.
+    pub(in crate::lab) latency_ms: Option<f64>,
+    /// The bytes of all messages, as a share of what a shared medium carries during the load, or in a second.
+    pub(in crate::lab) medium_percent: Option<f64>,
+    /// The voters of a shard as the load begins, and the most of them that were down at once.
+    pub(in crate::lab) voters: Option<usize>,
+    pub(in crate::lab) voters_down: Option<usize>,
+}
+
+impl Measures {
+    /// What follows from the topology and from the routes of a rumor.
+    pub(in crate::lab) fn of_spreading(
+        point: &Point,
+        history: &History,
+        observed: &Observed,
+        is_partitioned: bool,
+    ) -> Self {
+        let (mut measures, graph) = (Self::default(), point.graph());
+        let is_ideal = !is_partitioned && !point.is_disturbed();
+        let latency = point.configuration.profile.common_latency();
+        measures.latency_ms =
+            latency.filter(|_| is_ideal && point.conditions.store.is_none()).map(milliseconds);
+        let budget = point
+            .configuration
+            .profile
+            .medium
+            .map(|it| it.get() as f64 * point.config.issuing().as_secs_f64().max(1.0));
+        measures.medium_percent =
+            budget.map(|it| (100.0 * observed.costs.bytes as f64 / it).round());
+        if let Some(k) = point.conditions.rumor {
+            measures.note_rumors(history, observed);
+            let theory = rounded(100.0 * theory::rumor_residue(k));
+            measures.rumor_theory_percent = (is_ideal && graph.is_none()).then_some(theory);
+        } else if let Some((graph, latency)) = graph.zip(latency)
+            && is_ideal
+            && point.configuration.spreading.eager
+            && observed.clock_error.is_none()
+        {
+            let mut farthest = BTreeMap::new();
+            let hops =
+                |from: &usize| graph.hops(*from).into_iter().flatten().max().unwrap_or(0) as u32;
+            let times = history
+                .writes
+                .iter()
+                .map(|it| latency * *farthest.entry(it.planned.node).or_insert_with_key(hops));
+            let times = Samples::new(times.collect(), 0).summary();
+            (measures.hops_p50_ms, measures.hops_max_ms) = (times.p50, times.max);
+        }
+        measures
+    }
+
+    /// Takes, for each polled arrival, by how much it may be timed late.
+    pub(in crate::lab) fn note_resolution(&mut self, gaps: Vec<Duration>) {
+        let gaps = Samples::new(gaps, 0).summary();
+        (self.resolution_p50_ms, self.resolution_p99_ms) = (gaps.p50, gaps.p99);
+    }
+
+    fn note_rumors(&mut self, history: &History, observed: &Observed) {
+        let acked = history
+            .writes
+            .iter()
+            .enumerate()
+            .filter_map(|(at, it)| Some((at, it.issued?, it.acked?.1)));
+        let writes: Vec<_> = acked.take(RUMORS_MAX).collect();
+        let mut told: BTreeMap<_, usize> = writes.iter().map(|(.., stamp)| (*stamp, 0)).collect();
+        for route in observed.routes.iter().filter(|route| route.carrier == Carrier::Push) {
+            told.entry(route.stamp).and_modify(|count| *count += 1);
+        }
+        // The writer knows its own write.
+        let (reached, all) =
+            (writes.len() + told.values().sum::<usize>(), writes.len() as f64 * observed.copies);
+        self.rumor_missed_percent =
+            (all > 0.0).then(|| rounded(100.0 * (1.0 - reached as f64 / all).max(0.0)));
+        let missed = writes.iter().filter(|(.., stamp)| told[stamp] + 1 < history.visible.len());
+        let repair = |(write, issued, _): &(usize, Duration, _)| {
+            let last = history
+                .visible
+                .iter()
+                .try_fold(Duration::ZERO, |last, (_, at)| Some(last.max(at[*write]?)));
+            Some(milliseconds(last?.saturating_sub(*issued)))
+        };
+        self.repair_p50_ms = Spread::of(&missed.map(repair).collect::<Vec<_>>()).median;
+    }
+
+    /// Over runs of equal size: pooled shares, the most hops and voters down, and the median of the rest.
+    pub(in crate::lab) fn over(runs: &[Self]) -> Self {
+        let pooled = |share: fn(&Self) -> Option<f64>| {
+            Spread::pooled(runs.iter().map(|it| (share(it), 1))).median
+        };
+        let median = |number: fn(&Self) -> Option<f64>| {
+            Spread::of(&runs.iter().map(number).collect::<Vec<_>>()).median
+        };
+        Self {
+            read_p50_ms: median(|it| it.read_p50_ms),
+            read_p99_ms: median(|it| it.read_p99_ms),
+            voters_down: runs.iter().filter_map(|it| it.voters_down).max(),
+            pairs_available_percent: pooled(|it| it.pairs_available_percent),
+            rumor_missed_percent: pooled(|it| it.rumor_missed_percent),
+            hops_p50_ms: median(|it| it.hops_p50_ms),
+            hops_max_ms: runs.iter().filter_map(|it| it.hops_max_ms).reduce(f64::max),
+            repair_p50_ms: median(|it| it.repair_p50_ms),
+            catch_up_ms: median(|it| it.catch_up_ms),
+            catch_up_bytes: median(|it| it.catch_up_bytes),
+            resolution_p50_ms: median(|it| it.resolution_p50_ms),
+            resolution_p99_ms: median(|it| it.resolution_p99_ms),
+            queued_percent: median(|it| it.queued_percent),
+            medium_percent: median(|it| it.medium_percent),
+            ..runs.first().copied().unwrap_or_default()
+        }
+    }
+}

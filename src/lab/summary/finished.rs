@@ -1,0 +1,176 @@
+//! A finished run: its [`RunResult`], whose fields are fixed, and everything measured beyond it.
+//!
+//! Runs of every kind end in [`Run::new`], so they share every definition.
+
+use serde::{Deserialize, Serialize};
+
+use crate::lab::plan::point::{Conditions, Point};
+use crate::lab::run::record::{Observed, Recorder, Trace};
+use crate::lab::summary::extras::Measures;
+use crate::lab::summary::inversions::Inversions;
+use crate::lab::summary::layouts::footprint::PLOTTED_RUNS_MAX;
+use crate::lab::summary::layouts::{Footprint, Shape};
+use crate::lab::summary::plots::Plots;
+use crate::lab::summary::result::{RunResult, Verdict};
+use crate::lab::summary::staleness::{StaleReads, Staleness};
+use crate::lab::summary::statistics::milliseconds;
+use crate::lab::summary::theory::Model;
+use crate::protocol::clock::Clock;
+use crate::protocol::config::FANOUT_DEFAULT;
+use crate::protocol::profile::topology::Topology;
+use crate::sim::experiment::NODES_MAX;
+
+/// The runs of a comparison. Deserializes from the JSON report of any version.
+#[derive(Debug, Clone, Default, Deserialize)]
+pub(crate) struct Measurements {
+    pub(crate) runs: Vec<Run>,
+    /// Sentences to show with the results.
+    #[serde(default)]
+    pub(crate) notes: Vec<String>,
+    /// The command that repeats the comparison; `None`: that of the `CompareConfig`.
+    pub(crate) command: Option<String>,
+}
+
+/// One run of one configuration.
+#[derive(Debug, Clone, PartialEq, Deserialize)]
+pub(crate) struct Run {
+    #[serde(flatten)]
+    pub(crate) result: RunResult,
+    #[serde(flatten)]
+    pub(crate) detail: Detail,
+    /// What became of each write, until that is exported or dropped.
+    #[serde(skip)]
+    pub(in crate::lab) traces: Vec<Trace>,
+}
+
+/// The fields that later formats add to a run. `None` means not measured.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Detail {
+    pub(crate) clock: Clock,
+    /// Error bound of times between two machines; present only in attached runs.
+    pub(crate) clock_error_ms: Option<f64>,
+    /// Load of the measuring machine; see [`crate::lab::summary::saturation`].
+    pub(in crate::lab) busy_percent: Option<f64>,
+    pub(in crate::lab) stale_reads: Option<StaleReads>,
+    pub(in crate::lab) inversions: Option<Inversions>,
+    pub(in crate::lab) plots: Option<Plots>,
+    /// Present only if layouts are compared.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(in crate::lab) layout: Option<Footprint>,
+    /// What a program got wrong, with examples.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(in crate::lab) findings: Vec<String>,
+    #[serde(flatten)]
+    pub(in crate::lab) conditions: Conditions,
+    #[serde(flatten)]
+    pub(in crate::lab) measures: Measures,
+}
+
+impl Detail {
+    /// The layout, if layouts are compared.
+    pub(in crate::lab) fn shape(&self) -> Option<Shape> {
+        self.layout.as_ref().map(|layout| layout.shape)
+    }
+
+    /// Whether both were asked to do the same, beyond what their results say.
+    pub(in crate::lab) fn is_like(&self, other: &Self) -> bool {
+        (self.clock, self.shape(), &self.conditions)
+            == (other.clock, other.shape(), &other.conditions)
+    }
+}
+
+impl Run {
+    /// Evaluates run number `run` of `point`.
+    pub(crate) fn new(
+        point: &Point,
+        run: usize,
+        recorder: &Recorder,
+        mut observed: Observed,
+    ) -> Self {
+        let Point { config, configuration, conditions, .. } = point;
+        let fanout = config.fanout.unwrap_or(FANOUT_DEFAULT);
+        let is_whole = observed.by_shard.is_none();
+        let measured = observed.by_shard.take().unwrap_or_else(|| recorder.finish(&observed.ends));
+        let mut result = RunResult::without_theory(
+            config,
+            configuration,
+            run,
+            fanout,
+            &measured,
+            observed.costs,
+        );
+        result.verdict = Verdict::of(&measured, point.may_refuse());
+        let history = recorder.history(&observed.ends);
+        let has_reads =
+            point.is_strong() || conditions.reads_back || conditions.outsider().is_some();
+        let staleness = match is_whole && !has_reads {
+            true => Staleness::of_replicas(&history),
+            false if point.shape.is_some() && !has_reads => {
+                Staleness::of_reads_at_once(&observed.reads)
+            }
+            false => Staleness::of_reads(&observed.reads),
+        };
+        let margin = observed.clock_error.unwrap_or_default();
+        let detail = Detail {
+            clock: point.clock,
+            clock_error_ms: observed.clock_error.map(milliseconds),
+            busy_percent: None,
+            stale_reads: Some(staleness.total).filter(|total| total.reads > 0),
+            inversions: Some(Inversions::count(&history.writes, margin)),
+            plots: (run < PLOTTED_RUNS_MAX).then(|| {
+                let plots =
+                    Plots::new(&measured, &history, staleness.curve).with_waits(&history, point);
+                match run {
+                    0 if is_whole => plots.with_peers(&history, point, &observed),
+                    _ => plots,
+                }
+            }),
+            layout: None,
+            findings: Vec::new(),
+            conditions: conditions.clone(),
+            measures: Measures::of_spreading(point, &history, &observed, !is_whole),
+        };
+        let mut run = Self { result, detail, traces: history.writes };
+        run.result.rounds_expected = run.model().map(|model| model.expected(config.seed));
+        run
+    }
+
+    /// The epidemic model, if rounds alone carry the writes and every node meets every other over like links.
+    pub(in crate::lab) fn model(&self) -> Option<Model> {
+        let Self { result, detail, .. } = self;
+        // Reports of earlier formats have a model without latency.
+        let latency = detail.measures.latency_ms.or(result.rounds_expected.map(|_| 0.0))?;
+        let (hop, classic) =
+            (latency / result.interval_ms, detail.conditions.classic.then_some(result.fanout));
+        let applies = result.relies_on_rounds() && detail.conditions.topology == Topology::Mesh;
+        // Playing it takes time for each round that a message is under way, and for each partner.
+        let is_cheap =
+            (0.0..=10.0).contains(&hop) && classic < Some(100) && result.nodes <= NODES_MAX;
+        (applies && is_cheap).then_some(Model {
+            strategy: result.strategy,
+            nodes: result.nodes,
+            hop,
+            classic,
+        })
+    }
+
+    /// The percentage of clients that were served within a second: their write, and their read if they make one.
+    pub(in crate::lab) fn served_percent(&self) -> Option<f64> {
+        self.detail.measures.pairs_available_percent.or(Some(self.result.available_percent))
+    }
+
+    /// Whether both are runs of one row.
+    pub(in crate::lab) fn repeats(&self, other: &Self) -> bool {
+        self.detail.is_like(&other.detail)
+            && self.result.same_configuration(&other.result)
+            && (self.detail.conditions.joiner.is_none()
+                || self.result.writes == other.result.writes)
+    }
+}
+
+impl From<RunResult> for Run {
+    fn from(result: RunResult) -> Self {
+        Self { result, detail: Detail::default(), traces: Vec::new() }
+    }
+}

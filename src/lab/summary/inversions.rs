@@ -1,0 +1,66 @@
+//! Counts how often the stamp order contradicts real time, so that the older write wins.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::lab::run::record::Trace;
+
+/// How many overwrites lost to a write that they should have replaced.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::lab) struct Inversions {
+    /// Acknowledged writes issued after another write to their key had been acknowledged.
+    pub(in crate::lab) overwrites: u64,
+    /// Those for which such an earlier write has the higher stamp.
+    pub(in crate::lab) older_won: u64,
+}
+
+impl Inversions {
+    /// Writes that overlap, or are at most `margin` apart, have no known order and do not count.
+    pub(in crate::lab) fn count(writes: &[Trace], margin: Duration) -> Self {
+        let mut events = Vec::new();
+        for write in writes {
+            if let (Some(issued), Some((acked, stamp))) = (write.issued, write.acked) {
+                events.push((write.planned.key, issued, false, stamp));
+                events.push((write.planned.key, acked.max(issued) + margin, true, stamp));
+            }
+        }
+        events.sort_unstable();
+        let mut count = Self::default();
+        for of_key in events.chunk_by(|one, other| one.0 == other.0) {
+            let mut highest = None;
+            for &(_, _, is_ack, stamp) in of_key {
+                if is_ack {
+                    highest = highest.max(Some(stamp));
+                } else if let Some(highest) = highest {
+                    count.overwrites += 1;
+                    count.older_won += u64::from(highest > stamp);
+                }
+            }
+        }
+        count
+    }
+
+    pub(in crate::lab) fn plus(self, other: Self) -> Self {
+        Self {
+            overwrites: self.overwrites.saturating_add(other.overwrites),
+            older_won: self.older_won.saturating_add(other.older_won),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::lab::run::record::tests::{ms, trace};
+
+    /// The second write overlaps the first, the third loses to it, the fourth wins, and the fifth
+    /// has another key.
+    #[test]
+    fn only_writes_with_a_known_order_count() {
+        let writes = [(0, 0, 5, 9), (0, 4, 6, 1), (0, 8, 9, 2), (0, 20, 21, 10), (1, 30, 31, 1)];
+        let writes = writes.map(|(key, issued, acked, stamp)| trace(key, issued, acked, stamp));
+        assert_eq!(Inversions::count(&writes, ms(0)), Inversions { overwrites: 2, older_won: 1 });
+        assert_eq!(Inversions::count(&writes, ms(3)), Inversions { overwrites: 1, older_won: 0 });
+    }
+}

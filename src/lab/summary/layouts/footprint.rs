@@ -1,0 +1,139 @@
+//! What a layout costs and what it survives, as the JSON and CSV reports hold it.
+
+use serde::{Deserialize, Serialize};
+
+use super::{Shape, Traffic};
+use crate::lab::plan::placement::{Holders, Placement};
+use crate::lab::run::record::Measured;
+use crate::lab::summary::availability::Availability;
+use crate::lab::summary::result::{RunResult, Verdict, rounded};
+use crate::lab::summary::statistics::Spread;
+
+/// The `layout` object of a run, or of all runs of a configuration.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(in crate::lab) struct Footprint {
+    #[serde(flatten)]
+    pub(in crate::lab) shape: Shape,
+    pub(super) memory_bytes_max: f64,
+    pub(super) memory_bytes_mean: f64,
+    /// The largest share of all keys that one node holds.
+    pub(super) keys_percent_max: f64,
+    pub(super) replication_per_write: f64,
+    pub(super) forwarding_per_write: f64,
+    pub(super) rounds_per_write: f64,
+    /// For 1, 2, … failures, up to all nodes. Empty if no key was written.
+    pub(in crate::lab) availability: Vec<Availability>,
+    /// All shards in the runs that keep plot data; in later runs, those whose verdict is not ok.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(in crate::lab) placement: Vec<ShardResult>,
+}
+
+/// One shard at the end of a run. Nodes are numbered from 0.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(in crate::lab) struct ShardResult {
+    pub(in crate::lab) shard: u16,
+    pub(in crate::lab) replicas: Vec<usize>,
+    pub(super) voters: Vec<usize>,
+    pub(super) keys: usize,
+    pub(super) verdict: Verdict,
+}
+
+impl Footprint {
+    /// From the `memory` of each node, and what was `judged` in each shard.
+    pub(in crate::lab) fn of_run(
+        shape: Shape,
+        placement: &Placement,
+        memory: &[usize],
+        sent: Traffic,
+        judged: &[Measured],
+        may_refuse: bool,
+        run: &RunResult,
+    ) -> Self {
+        let keys_at = |node| {
+            let held = placement.shards.iter().filter(|shard| shard.replicas.contains(&node));
+            held.map(|shard| shard.keys).sum::<usize>()
+        };
+        let keys_max = (0..memory.len()).map(keys_at).max().unwrap_or(0);
+        let keys: usize = placement.shards.iter().map(|shard| shard.keys).sum();
+        let per_write = |messages: u64| rounded(messages as f64 / run.writes.max(1) as f64);
+        let result = |(shard, measured): (&Holders, &Measured)| ShardResult {
+            shard: shard.id.0,
+            replicas: shard.replicas.clone(),
+            voters: shard.voters.clone(),
+            keys: shard.keys,
+            verdict: Verdict::of(measured, may_refuse),
+        };
+        let shards = placement.shards.iter().zip(judged).map(result);
+        Self {
+            shape,
+            memory_bytes_max: memory.iter().copied().max().unwrap_or(0) as f64,
+            memory_bytes_mean: rounded(memory.iter().sum::<usize>() as f64 / memory.len() as f64),
+            keys_percent_max: rounded(100.0 * keys_max as f64 / keys.max(1) as f64),
+            replication_per_write: per_write(sent.replication),
+            forwarding_per_write: per_write(sent.forwarding),
+            rounds_per_write: per_write(sent.rounds),
+            availability: (1..).map_while(|failures| placement.after_failures(failures)).collect(),
+            placement: shards
+                .filter(|it| run.run < PLOTTED_RUNS_MAX || it.verdict != Verdict::Ok)
+                .collect(),
+        }
+    }
+
+    /// Combines the runs of one configuration: mean costs, mean and worst availability.
+    pub(in crate::lab) fn over(runs: &[&Self]) -> Option<Self> {
+        let mean = |number: fn(&Self) -> f64| {
+            Spread::pooled(runs.iter().map(|run| (Some(number(run)), 1))).median.map(rounded)
+        };
+        let availability = (0..).map_while(|at| {
+            let all: Vec<_> = runs.iter().filter_map(|run| run.availability.get(at)).collect();
+            let worst = all.iter().min_by(|a, b| a.worst_percent.total_cmp(&b.worst_percent))?;
+            Some(Availability {
+                mean_percent: all.iter().map(|it| it.mean_percent).sum::<f64>() / all.len() as f64,
+                worst_is_exact: all.iter().all(|it| it.worst_is_exact),
+                ..Availability::clone(worst)
+            })
+        });
+        Some(Self {
+            shape: runs.first()?.shape,
+            memory_bytes_max: mean(|it| it.memory_bytes_max)?,
+            memory_bytes_mean: mean(|it| it.memory_bytes_mean)?,
+            keys_percent_max: mean(|it| it.keys_percent_max)?,
+            replication_per_write: mean(|it| it.replication_per_write)?,
+            forwarding_per_write: mean(|it| it.forwarding_per_write)?,
+            rounds_per_write: mean(|it| it.rounds_per_write)?,
+            availability: availability.collect(),
+            placement: Vec::new(),
+        })
+    }
+
+    /// The CSV columns with their values, for up to `failures_max` failures.
+    pub(in crate::lab) fn csv(&self, failures_max: usize) -> Vec<(String, String)> {
+        let fixed = [
+            ("name", self.shape.to_string()),
+            ("shards", self.shape.shards.to_string()),
+            ("replicas", self.shape.replicas.to_string()),
+            ("memory_bytes_max", self.memory_bytes_max.to_string()),
+            ("memory_bytes_mean", self.memory_bytes_mean.to_string()),
+            ("keys_percent_max", self.keys_percent_max.to_string()),
+            ("replication_per_write", self.replication_per_write.to_string()),
+            ("forwarding_per_write", self.forwarding_per_write.to_string()),
+            ("rounds_per_write", self.rounds_per_write.to_string()),
+        ];
+        let mut cells = Vec::from(fixed.map(|(name, value)| (format!("layout.{name}"), value)));
+        for failures in 1..=failures_max {
+            let found = self.availability.get(failures - 1);
+            let values = [
+                ("mean_percent", found.map(|it| it.mean_percent.to_string())),
+                ("worst_percent", found.map(|it| it.worst_percent.to_string())),
+                ("worst_is_exact", found.map(|it| it.worst_is_exact.to_string())),
+            ];
+            cells.extend(values.map(|(name, value)| {
+                (format!("layout.availability.{failures}.{name}"), value.unwrap_or_default())
+            }));
+        }
+        cells
+    }
+}
+
+/// Only the first runs of a configuration keep plot data, which bounds the size of the JSON.
+pub(in crate::lab) const PLOTTED_RUNS_MAX: usize = 5;

@@ -1,0 +1,188 @@
+//! The layouts of one mode side by side, for the terminal and the HTML report.
+
+use std::collections::BTreeSet;
+use std::fmt::Write as _;
+
+use bytesize::ByteSize;
+
+use super::Footprint;
+use crate::lab::output::format::short;
+use crate::lab::output::method;
+use crate::lab::output::report::{median, write_wrapped};
+use crate::lab::summary::availability::Availability;
+use crate::lab::summary::result::{Percentiles, Verdict};
+use crate::lab::summary::row::{Row, split_by};
+use crate::text::counted;
+
+/// The table ends at this many failures. The chart, JSON and CSV have them all.
+const FAILURES_SHOWN_MAX: usize = 5;
+
+const LEGEND: &str = "Writes go to a random node, which forwards them if it lacks the shard. Keys \
+    available: computed from the real placement, over all sets of nodes that fail at once. A shard \
+    needs one live replica in eventual mode, and a majority of its voters in strong mode. A dash: not \
+    reached.";
+
+/// The rows that differ only in their layout.
+pub(in crate::lab) struct Panel<'a> {
+    pub(in crate::lab) title: String,
+    /// At least one.
+    pub(in crate::lab) columns: Vec<(&'a Row, &'a Footprint)>,
+}
+
+/// One measure, with a cell for each layout.
+pub(in crate::lab) struct Line {
+    pub(in crate::lab) label: String,
+    pub(in crate::lab) cells: Vec<String>,
+    /// Whether it belongs to the last line that is not a part.
+    pub(in crate::lab) is_part: bool,
+}
+
+/// The tables of all panels with their legend; `None` unless layouts were compared.
+pub(in crate::lab) fn tables(rows: &[Row]) -> Option<String> {
+    let mut text = String::new();
+    for panel in Panel::all(rows) {
+        write_wrapped(&mut text, "", &panel.title, "");
+        let names = panel.line("", |_, it| it.shape.to_string());
+        for line in std::iter::once(names).chain(panel.lines()) {
+            let label = format!("{}{}", if line.is_part { "  " } else { "" }, line.label);
+            let cells = line.cells.iter().fold(String::new(), |all, it| format!("{all} {it:>14}"));
+            let _ = writeln!(text, "  {}", format!("{label:33}{cells}").trim_end());
+        }
+        panel.warnings().iter().for_each(|it| write_wrapped(&mut text, "  ^ ", it, "    "));
+        text.push('\n');
+    }
+    (!text.is_empty()).then(|| {
+        let method = method::method(rows).unwrap_or_default();
+        write_wrapped(&mut text, "", &format!("{LEGEND} {method}"), "");
+        text
+    })
+}
+
+/// The trade-off in the last setting, in sentences; `None` unless layouts were compared.
+pub(in crate::lab) fn conclusion(rows: &[Row]) -> Option<String> {
+    let (panels, mut text) = (Panel::all(rows), String::new());
+    let last = panels.last()?.setting();
+    for panel in panels.iter().filter(|panel| panel.setting() == last) {
+        write_wrapped(&mut text, "\n", &format!("Result ({}):", panel.title), "");
+        panel.sentences().iter().for_each(|it| write_wrapped(&mut text, "  ", it, "    "));
+    }
+    Some(text)
+}
+
+impl<'a> Panel<'a> {
+    /// One panel for each setting, mode, strategy and clock in which layouts were compared.
+    pub(in crate::lab) fn all(rows: &'a [Row]) -> Vec<Self> {
+        let columns = rows.iter().filter_map(|row| Some((row, row.totals.layout.as_ref()?)));
+        let groups =
+            split_by(columns, |(row, _)| format!("{}: {}", row.setting(), row.label(None)));
+        groups.into_iter().map(|(title, columns)| Self { title, columns }).collect()
+    }
+
+    pub(in crate::lab) fn setting(&self) -> String {
+        self.columns[0].0.setting()
+    }
+
+    pub(in crate::lab) fn lines(&self) -> Vec<Line> {
+        let bytes = |bytes: f64| ByteSize(bytes as u64).display().si().to_string();
+        let times = |it: Percentiles| format!("{} / {}", median(it.p50), median(it.p99));
+        let part = |line| Line { is_part: true, ..line };
+        let mut lines = vec![
+            self.line("Shards × copies", |_, it| {
+                format!("{} × {}", it.shape.shards, it.shape.replicas)
+            }),
+            self.line("Keys on the fullest node (%)", |_, it| percent(it.keys_percent_max)),
+            self.line("Memory, fullest node", |_, it| bytes(it.memory_bytes_max)),
+            self.line("Memory, mean of nodes", |_, it| bytes(it.memory_bytes_mean)),
+            self.line("Messages per write", |row, _| median(row.costs()[0])),
+            part(self.line("replication", |_, it| format!("{:.2}", it.replication_per_write))),
+            part(self.line("forwarding", |_, it| format!("{:.2}", it.forwarding_per_write))),
+            part(self.line("rounds", |_, it| format!("{:.2}", it.rounds_per_write))),
+            self.line("Writer waits, p50 / p99 (ms)", |row, _| times(row.summary.ack_ms)),
+            self.line("On all copies, p50 / p99 (ms)", |row, _| {
+                times(row.summary.converge_from_issue_ms)
+            }),
+            self.line("Acknowledged within 1 s (%)", |row, _| row.available()),
+            self.line("Stale reads (%)", |row, _| row.stale()),
+            self.line("Verdict", |row, _| row.outcome().to_owned()),
+            self.line("Keys available, mean / worst (%)", |_, _| String::new()),
+        ];
+        for failures in (1..self.columns[0].0.summary.nodes).take(FAILURES_SHOWN_MAX) {
+            let cell = |it: &Availability| format!("{} / {}", percent(it.mean_percent), worst(it));
+            lines.push(part(self.line(&format!("{} down", nodes(failures)), |_, it| {
+                it.availability.get(failures - 1).map_or("-".to_owned(), cell)
+            })));
+        }
+        lines
+    }
+
+    /// What each layout costs and survives.
+    pub(in crate::lab) fn sentences(&self) -> Vec<String> {
+        let sentence = |(row, it): &(&Row, &Footprint)| {
+            format!(
+                "{}: the fullest node holds {} % of the keys, and a write takes {} messages \
+                 besides the rounds. {}",
+                it.shape,
+                percent(it.keys_percent_max),
+                short(it.replication_per_write + it.forwarding_per_write),
+                tolerance(&it.availability, row.summary.nodes),
+            )
+        };
+        self.columns.iter().map(sentence).collect()
+    }
+
+    /// The shards whose verdict is not ok.
+    pub(in crate::lab) fn warnings(&self) -> Vec<String> {
+        let mut warnings = Vec::new();
+        for (row, Footprint { shape, .. }) in &self.columns {
+            let runs = row.runs.iter().filter_map(|run| run.detail.layout.as_ref());
+            let shards = runs.flat_map(|run| &run.placement).filter(|it| it.verdict != Verdict::Ok);
+            let failed: BTreeSet<_> = shards.map(|it| (it.verdict, it.shard)).collect();
+            for (verdict, shards) in split_by(failed, |(verdict, _)| verdict.word().to_owned()) {
+                let ids: Vec<_> = shards.iter().map(|(_, shard)| shard.to_string()).collect();
+                warnings.push(format!("{shape}: {verdict} in shard {}", ids.join(", ")));
+            }
+        }
+        warnings
+    }
+
+    fn line(&self, label: &str, cell: impl Fn(&Row, &Footprint) -> String) -> Line {
+        let cells = self.columns.iter().map(|(row, it)| cell(row, it)).collect();
+        Line { label: label.to_owned(), cells, is_part: false }
+    }
+}
+
+/// How many failures cost no key, and what the next one can cost.
+fn tolerance(availability: &[Availability], size: usize) -> String {
+    let Some(first) = availability.iter().find(|it| it.worst_percent < 100.0) else {
+        return "No key was written.".to_owned();
+    };
+    let left = worst(first);
+    match first.failures.saturating_sub(1) {
+        0 => format!("One failure can leave {left} % of the keys available."),
+        safe if first.failures == size => {
+            format!("All keys stay available with any {} down.", nodes(safe))
+        }
+        safe => format!(
+            "All keys stay available with any {} down; one more can leave {left} %.",
+            nodes(safe)
+        ),
+    }
+}
+
+fn nodes(count: usize) -> String {
+    counted(count, "node")
+}
+
+fn worst(availability: &Availability) -> String {
+    let bound = if availability.worst_is_exact { "" } else { "≤" };
+    format!("{bound}{}", percent(availability.worst_percent))
+}
+
+/// One decimal place. Only all keys show as 100, and only none as 0.
+fn percent(share: f64) -> String {
+    match share {
+        ..=0.0 => "0".to_owned(),
+        100.0.. => "100".to_owned(),
+        _ => format!("{:.1}", share.clamp(0.1, 99.9)),
+    }
+}

@@ -1,0 +1,254 @@
+//! The data behind the charts, reduced to a size that depends on neither writes nor nodes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::lab::plan::point::{Conditions, Point};
+use crate::lab::run::record::{AVAILABLE_WITHIN, History, Measured, Observed, Route};
+use crate::lab::summary::result::rounded;
+use crate::lab::summary::statistics::{Samples, milliseconds};
+use crate::protocol::overlay::Carrier;
+use crate::protocol::profile::Profile;
+
+/// The most peers in a timeline or space-time diagram; more lanes are unreadable.
+const LANES_MAX: usize = 10;
+
+/// The most nodes of a graph that is drawn.
+pub(in crate::lab) const GRAPH_NODES_MAX: usize = 40;
+
+/// Time slots of a timeline.
+const SLOTS: usize = 80;
+
+/// Plot data of one run. Distributions hold percentiles 0 to 100 in ms and end early if censored.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(in crate::lab) struct Plots {
+    pub(in crate::lab) ack_ms: Vec<f64>,
+    pub(in crate::lab) issue_to_all_ms: Vec<f64>,
+    /// From issue to visibility, over all pairs of a write and another peer.
+    pub(in crate::lab) issue_to_peer_ms: Vec<f64>,
+    /// Pairs of ms since the acknowledgement and the percentage of stale reads.
+    pub(in crate::lab) stale: Vec<(f64, f64)>,
+    pub(in crate::lab) timeline: Option<Timeline>,
+    pub(in crate::lab) median_write: Option<Propagation>,
+    pub(in crate::lab) worst_write: Option<Propagation>,
+    /// With chosen faults: for each time slot, its second and the longest wait in ms of a writer who began then.
+    /// `None` if one got no acknowledgement.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(in crate::lab) waits: Vec<(f64, Option<f64>)>,
+    /// The edges of the topology, unless it is the mesh or too large to draw.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(in crate::lab) edges: Vec<(usize, usize)>,
+}
+
+/// How far each peer lagged during a run.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(in crate::lab) struct Timeline {
+    pub(in crate::lab) seconds: f64,
+    /// Start and end of each partition and chosen fault, in seconds.
+    pub(in crate::lab) partitions: Vec<(f64, f64)>,
+    pub(in crate::lab) peers: Vec<Lane>,
+}
+
+/// One peer of a [`Timeline`].
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(in crate::lab) struct Lane {
+    pub(in crate::lab) name: String,
+    /// Per slot, the greatest age of a write that the peer lacked.
+    pub(in crate::lab) lag_ms: Vec<f64>,
+    /// Slots in which a write issued here was not acknowledged within a second.
+    pub(in crate::lab) unavailable: BTreeSet<usize>,
+}
+
+/// How one write spread, in ms from its issue.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(in crate::lab) struct Propagation {
+    pub(in crate::lab) ack_ms: f64,
+    /// Peer names and arrival times: the writer, then the others in order of arrival.
+    pub(in crate::lab) arrivals: Vec<(String, Option<f64>)>,
+    /// For each of `arrivals`: the nearest listed peer on the write's route there, and what made the last hop.
+    #[serde(default)]
+    pub(in crate::lab) routes: Vec<Option<(usize, Carrier)>>,
+}
+
+impl Plots {
+    pub(in crate::lab) fn new(
+        measured: &Measured,
+        history: &History,
+        stale: Vec<(f64, f64)>,
+    ) -> Self {
+        let percentiles = |samples: &Samples| {
+            (0..=100).map_while(|percent| samples.percentile(percent)).map(milliseconds).collect()
+        };
+        Self {
+            ack_ms: percentiles(&measured.ack),
+            issue_to_all_ms: percentiles(&measured.converge_from_issue),
+            issue_to_peer_ms: percentiles(&history.delays(|write| write.acked.and(write.issued))),
+            stale,
+            ..Self::default()
+        }
+    }
+
+    pub(in crate::lab) fn with_waits(self, history: &History, point: &Point) -> Self {
+        let width = point.config.issuing().as_secs_f64() / SLOTS as f64;
+        let mut slots = BTreeMap::new();
+        for write in history.writes.iter().filter(|_| point.conditions.faults.is_some()) {
+            let wait = write
+                .acked
+                .zip(write.issued)
+                .map(|((acked, _), issued)| acked.saturating_sub(issued));
+            let longest =
+                slots.entry((write.planned.at.as_secs_f64() / width) as u32).or_insert(wait);
+            *longest = longest.zip(wait).map(|(one, other)| one.max(other));
+        }
+        let waits = slots
+            .into_iter()
+            .map(|(slot, wait)| (rounded((f64::from(slot) + 0.5) * width), wait.map(milliseconds)));
+        Self { waits: waits.collect(), ..self }
+    }
+
+    /// Adds the timeline and the median and worst writes.
+    pub(in crate::lab) fn with_peers(
+        self,
+        history: &History,
+        point: &Point,
+        run: &Observed,
+    ) -> Self {
+        let name =
+            |node: usize| run.peers.get(node).cloned().unwrap_or_else(|| format!("n{}", node + 1));
+        let mut ranked = Vec::new();
+        for (index, write) in history.writes.iter().enumerate() {
+            let Some(issued) = write.acked.and(write.issued) else { continue };
+            let arrivals = history.visible.iter().map(|(_, at)| at[index].unwrap_or(Duration::MAX));
+            ranked.extend(arrivals.max().map(|last| (last.saturating_sub(issued), index)));
+        }
+        ranked.sort_unstable();
+        let at_rank =
+            |rank: usize| Propagation::new(history, ranked.get(rank)?.1, &run.routes, &name);
+        let last = ranked.len().saturating_sub(1);
+
+        let last_issue = history.writes.iter().filter_map(|write| write.issued).max();
+        let seconds = run.costs.seconds.max(last_issue.unwrap_or_default().as_secs_f64()).max(1e-3);
+        let lanes = history
+            .visible
+            .iter()
+            .map(|(node, at)| Lane::new(name(*node), *node, history, at, seconds));
+        let mut peers: Vec<Lane> = lanes.collect();
+        if peers.len() > LANES_MAX {
+            peers.sort_by_cached_key(|lane| (lane.lag_ms.iter().sum::<f64>() * 1e3) as u64);
+        }
+        let graph = point.graph().filter(|_| point.configuration.nodes <= GRAPH_NODES_MAX);
+        let mut partitions = partitions(&point.configuration.profile, run.ends.len(), seconds);
+        partitions.extend(outages(&point.conditions, seconds));
+        Self {
+            timeline: Some(Timeline { seconds, partitions, peers: thinned(peers) }),
+            median_write: at_rank(last / 2),
+            worst_write: at_rank(last),
+            edges: graph.iter().flat_map(|graph| graph.edges()).collect(),
+            ..self
+        }
+    }
+}
+
+impl Lane {
+    fn new(
+        name: String,
+        node: usize,
+        history: &History,
+        visible: &[Option<Duration>],
+        seconds: f64,
+    ) -> Self {
+        let width = seconds / SLOTS as f64;
+        let slot = |at: f64| ((at / width) as usize).min(SLOTS - 1);
+        let mut lane = Self { name, lag_ms: vec![0.0; SLOTS], unavailable: BTreeSet::new() };
+        for (write, visible) in history.writes.iter().zip(visible) {
+            let Some(issued) = write.issued else { continue };
+            let is_late = write.acked.is_none_or(|(at, _)| at > issued + AVAILABLE_WITHIN);
+            let from = issued.as_secs_f64();
+            if is_late && write.planned.node == node {
+                lane.unavailable.insert(slot(from));
+            }
+            // A write that is still waiting for its quorum is not missing anywhere.
+            let Some((acked, _)) = write.acked else { continue };
+            let from = if is_late { acked.as_secs_f64() } else { from };
+            let until = visible.map_or(seconds, |at| at.as_secs_f64());
+            for at in slot(from)..=slot(until) {
+                let age = until.min((at + 1) as f64 * width) - from;
+                lane.lag_ms[at] = lane.lag_ms[at].max((age * 1e6).round() / 1e3);
+            }
+        }
+        lane
+    }
+}
+
+impl Propagation {
+    fn new(
+        history: &History,
+        index: usize,
+        routes: &[Route],
+        name: &dyn Fn(usize) -> String,
+    ) -> Option<Self> {
+        let write = &history.writes[index];
+        let (issued, writer) = (write.issued?, write.planned.node);
+        let since = |at: Duration| milliseconds(at.saturating_sub(issued));
+        let mut arrivals: Vec<_> =
+            history.visible.iter().map(|(node, at)| (*node, at[index])).collect();
+        if arrivals.iter().all(|(node, _)| *node != writer) {
+            arrivals.push((writer, None));
+        }
+        arrivals.sort_by_key(|(node, at)| (*node != writer, at.unwrap_or(Duration::MAX)));
+        let ((acked, stamp), shown) = (write.acked?, thinned(arrivals));
+        let hops: BTreeMap<_, _> =
+            routes.iter().filter(|it| it.stamp == stamp).map(|it| (it.to, it)).collect();
+        let route = |(node, _): &(usize, _)| {
+            let back =
+                std::iter::successors(hops.get(node), |hop| hops.get(&hop.from)).take(hops.len());
+            let mut lanes = back.filter_map(|hop| shown.iter().position(|it| it.0 == hop.from));
+            Some((lanes.next()?, hops.get(node)?.carrier))
+        };
+        let arrivals = shown.iter().map(|(node, at)| (name(*node), at.map(since))).collect();
+        Some(Self { ack_ms: since(acked), arrivals, routes: shown.iter().map(route).collect() })
+    }
+}
+
+/// At most [`LANES_MAX`] evenly spaced items, including the first and the last.
+fn thinned<T: Clone>(items: Vec<T>) -> Vec<T> {
+    if items.len() <= LANES_MAX {
+        return items;
+    }
+    (0..LANES_MAX).map(|at| items[at * (items.len() - 1) / (LANES_MAX - 1)].clone()).collect()
+}
+
+/// The periods in which any link was cut, at most [`SLOTS`] per partition of the profile.
+fn partitions(profile: &Profile, nodes: usize, seconds: f64) -> Vec<(f64, f64)> {
+    let mut cuts = BTreeSet::new();
+    if profile.first_cut().is_some() {
+        for from in 0..nodes {
+            for to in (0..nodes).filter(|to| *to != from) {
+                cuts.extend(
+                    profile.link(from, to).cuts.iter().map(|it| (it.start, it.length, it.every)),
+                );
+            }
+        }
+    }
+    let mut periods = Vec::new();
+    for (start, length, every) in cuts {
+        let starts = std::iter::successors(Some(start), |at| at.checked_add(every?));
+        let starts = starts.map(|at| at.as_secs_f64()).take_while(|at| *at < seconds).take(SLOTS);
+        periods.extend(starts.map(|at| (at, seconds.min(at + length.as_secs_f64()))));
+    }
+    periods
+}
+
+/// The periods of the chosen faults, in a run of so many seconds.
+pub(in crate::lab) fn outages(
+    conditions: &Conditions,
+    seconds: f64,
+) -> impl Iterator<Item = (f64, f64)> {
+    conditions
+        .chosen_faults()
+        .into_iter()
+        .map(move |it| (it.start.as_secs_f64(), it.end().map_or(seconds, |end| end.as_secs_f64())))
+}

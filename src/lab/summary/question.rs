@@ -1,0 +1,278 @@
+//! The questions that a comparison answers. Text and HTML reports lead with the first.
+
+use std::collections::BTreeSet;
+
+use crate::lab::plan::sweep::Swept;
+use crate::lab::summary::criteria::EVERYWHERE;
+use crate::lab::summary::criteria::{
+    AVAILABLE, BYTES, CATCH_UP, CATCH_UP_BYTES, LONGEST_WAIT, MESSAGES, MISSED, Metric, READER,
+    REPAIRED, RESOLUTION, ROUNDS, STALE, TAIL, TO_ALL, WORST, WRITER,
+};
+use crate::lab::summary::row::{Row, split_by};
+use crate::text::counted;
+use crate::text::printable;
+
+/// From this many sizes on, they are a sweep.
+const SIZES_MIN: usize = 3;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::lab) enum Topic {
+    Stores,
+    Programs,
+    Voters,
+    Fault,
+    TradeOff,
+    Rumor,
+    Topology,
+    Sweep(Swept),
+    Modes,
+}
+
+pub(in crate::lab) struct Question<'a> {
+    pub(in crate::lab) topic: Topic,
+    /// At least one.
+    pub(in crate::lab) rows: Vec<&'a Row>,
+}
+
+/// Rows that differ only in a swept value, each with that value, in ascending order.
+pub(in crate::lab) type Curve<'a> = Vec<(f64, &'a Row)>;
+
+impl<'a> Question<'a> {
+    /// All questions, the most specific first. Of those on one topic, the last setting comes first: by default it is
+    /// the largest and slowest.
+    pub(in crate::lab) fn all(rows: &'a [Row]) -> Vec<Self> {
+        let mut settings = split_by(rows, |row| match row.totals.conditions.store {
+            Some(_) => String::new(),
+            None => row.setting(),
+        });
+        settings.reverse();
+        let swept =
+            rows.first().into_iter().flat_map(|row| &row.swept).map(|axis| Topic::Sweep(*axis));
+        let mut topics: Vec<_> = swept.collect();
+        let at = usize::from(topics.first() == Some(&Topic::Sweep(Swept::Missed)));
+        topics.splice(
+            at..at,
+            [
+                Topic::Stores,
+                Topic::Programs,
+                Topic::Fault,
+                Topic::TradeOff,
+                Topic::Rumor,
+                Topic::Topology,
+            ],
+        );
+        let ask =
+            |topic: Topic| settings.iter().filter_map(move |(_, rows)| Self::new(topic, rows));
+        let specific: Vec<_> = topics.into_iter().flat_map(ask).collect();
+        let profiles = split_by(rows, |row| row.summary.profile.clone());
+        let across_sizes =
+            |topic| profiles.iter().rev().filter_map(move |(_, rows)| Self::new(topic, rows));
+        let voters: Vec<_> = across_sizes(Topic::Voters).collect();
+        if !voters.is_empty() {
+            let others = specific.into_iter().filter(|it| it.topic != Topic::Sweep(Swept::Down));
+            return voters.into_iter().chain(others).collect();
+        }
+        across_sizes(Topic::Sweep(Swept::Nodes))
+            .chain(if specific.is_empty() { ask(Topic::Modes).collect() } else { specific })
+            .collect()
+    }
+
+    fn new(topic: Topic, all: &[&'a Row]) -> Option<Self> {
+        let sizes: BTreeSet<_> = all.iter().map(|row| row.summary.nodes).collect();
+        let applies = |row: &&Row| match topic {
+            Topic::Stores => row.totals.conditions.store.is_some(),
+            Topic::Programs => all.iter().any(|it| it.totals.conditions.program.is_some()),
+            Topic::Voters => {
+                row.swept.contains(&Swept::Down)
+                    && all.iter().any(|it| it.totals.conditions.voters_wanted.is_some())
+            }
+            Topic::Fault => all.iter().any(|it| it.totals.conditions.faults.is_some()),
+            Topic::Sweep(Swept::Nodes) => {
+                sizes.len() >= SIZES_MIN
+                    && row.totals.conditions.store.is_none()
+                    && row.totals.conditions.joiner.is_none()
+            }
+            Topic::TradeOff => all.iter().any(|it| it.totals.conditions.guarantee.is_some()),
+            Topic::Rumor => row.totals.conditions.rumor.is_some(),
+            Topic::Topology => {
+                row.names_topology && all.iter().all(|it| it.totals.conditions.program.is_none())
+            }
+            Topic::Sweep(Swept::Missed) => row.value(Swept::Missed).is_some(),
+            Topic::Sweep(axis) => row
+                .value(axis)
+                .is_some_and(|own| all.iter().filter_map(|it| it.value(axis)).any(|it| it != own)),
+            Topic::Modes => true,
+        };
+        let rows: Vec<_> = all.iter().copied().filter(applies).collect();
+        (!rows.is_empty()).then_some(Self { topic, rows })
+    }
+
+    pub(in crate::lab) fn title(&self) -> String {
+        let question = match self.topic {
+            Topic::Stores => "How soon does each store have a write everywhere?",
+            Topic::Programs => "How does your protocol compare?",
+            Topic::Voters => "How many failures do 2f+1 voters survive?",
+            Topic::Fault => "What happens when a node fails?",
+            Topic::TradeOff => "What lies between eventual and strong?",
+            Topic::Rumor => "How many nodes does a rumor miss?",
+            Topic::Topology => "How does the topology affect convergence?",
+            Topic::Sweep(axis) => axis.titles().2,
+            Topic::Modes => "How long does a write take, and what does it cost?",
+        };
+        format!("{question} ({})", self.setting())
+    }
+
+    /// What all rows have in common.
+    pub(in crate::lab) fn setting(&self) -> String {
+        match self.topic {
+            Topic::Stores => "seen from outside".to_owned(),
+            Topic::Voters | Topic::Sweep(Swept::Nodes) => printable(&self.rows[0].summary.profile),
+            _ => match self.rows[0].totals.conditions.down {
+                down @ 1.. if self.rows.iter().all(|it| it.totals.conditions.down == down) => {
+                    format!("{}, {down} down", self.rows[0].setting())
+                }
+                _ => self.rows[0].setting(),
+            },
+        }
+    }
+
+    /// The axis of its curves.
+    pub(in crate::lab) fn axis(&self) -> Option<Swept> {
+        match self.topic {
+            Topic::Sweep(axis) => Some(axis),
+            Topic::Voters => Some(Swept::Down),
+            _ => None,
+        }
+    }
+
+    /// The curves along an axis, with their names.
+    pub(in crate::lab) fn curves(&self, axis: Swept) -> Vec<(String, Curve<'a>)> {
+        let points = self.rows.iter().filter_map(|row| Some((row.value(axis)?, *row)));
+        let size = |row| if axis == Swept::Nodes { String::new() } else { self.size_suffix(row) };
+        let mut all =
+            split_by(points, |(_, row)| row.label(Some(axis)) + &row.layout_suffix() + &size(row));
+        all.iter_mut().for_each(|(_, curve)| curve.sort_by(|one, other| one.0.total_cmp(&other.0)));
+        all
+    }
+
+    fn size_suffix(&self, row: &Row) -> String {
+        let nodes = row.summary.nodes;
+        let is_known = row.totals.conditions.voters_wanted == Some(nodes)
+            || self.rows.iter().all(|it| it.summary.nodes == nodes);
+        if is_known { String::new() } else { format!(", {}", counted(nodes, "node")) }
+    }
+
+    /// What tells a row from the others here.
+    pub(in crate::lab) fn name(&self, row: &Row) -> String {
+        self.subject(row) + &row.voters_suffix() + row.mark()
+    }
+
+    /// The name of a row within a sentence.
+    pub(in crate::lab) fn subject(&self, row: &Row) -> String {
+        row.variant() + &self.size_suffix(row)
+    }
+
+    /// Whether it needs a table of its own.
+    pub(in crate::lab) fn is_specific(&self) -> bool {
+        self.topic != Topic::Modes || self.counts_rounds()
+    }
+
+    pub(in crate::lab) fn counts_rounds(&self) -> bool {
+        self.rows.iter().any(|row| row.totals.conditions.classic)
+    }
+
+    /// The numbers that are shown for each row.
+    pub(in crate::lab) fn metrics(&self) -> Vec<Metric> {
+        let usual: &[Metric] = match self.topic {
+            Topic::Stores => &[WRITER, TO_ALL, TAIL, RESOLUTION],
+            Topic::Fault => &[WRITER, LONGEST_WAIT, AVAILABLE, WORST],
+            Topic::TradeOff => &[WRITER, READER, STALE, AVAILABLE],
+            Topic::Rumor => &[MISSED, REPAIRED, MESSAGES, BYTES],
+            Topic::Topology => &[TO_ALL, WORST, MESSAGES, BYTES],
+            Topic::Sweep(Swept::Missed) => &[CATCH_UP, CATCH_UP_BYTES],
+            Topic::Programs => &[WRITER, TO_ALL, EVERYWHERE, MESSAGES],
+            Topic::Voters | Topic::Sweep(Swept::Down) => &[TO_ALL, TAIL, AVAILABLE, MESSAGES],
+            _ if self.counts_rounds() => &[ROUNDS, TO_ALL, MESSAGES, BYTES],
+            Topic::Sweep(_) => &[TO_ALL, TAIL, MESSAGES, BYTES],
+            Topic::Modes => &[WRITER, TO_ALL, STALE, MESSAGES],
+        };
+        let mut all: Vec<_> = usual
+            .iter()
+            .flat_map(|it| [Some(*it), it.notable_tail(&self.rows)])
+            .flatten()
+            .collect();
+        all.dedup_by_key(|it| it.title);
+        all
+    }
+
+    /// How to read the answer.
+    pub(in crate::lab) fn note(&self) -> &'static str {
+        match self.topic {
+            Topic::Stores => {
+                "Each store is written at its first server and polled with GET at the others. An \
+                 arrival is timed late by at most the resolution: the time from the last poll that \
+                 missed it to the reply that had it."
+            }
+            Topic::Fault => {
+                "NODE@START+LENGTH falls silent at START, and clients use the other nodes. Eventual \
+                 mode has no primary, so there it is the first replica. The longest wait and the worst \
+                 write, from issue to all, are those of all runs; a run waits for a node that returns."
+            }
+            Topic::TradeOff if self.rows[0].totals.conditions.reads_back => {
+                "Each client writes, and then reads its key at another peer. With session the \
+                 reader first waits for the write, and with majority the writer waits for a \
+                 majority of the replicas; a read at one of the rest can still be stale. A client \
+                 is served if its write and its read each take at most 1 s."
+            }
+            Topic::TradeOff => {
+                "With majority the writer waits for a majority of the replicas. The reader's wait \
+                 cannot be measured on a running cluster."
+            }
+            Topic::Rumor => {
+                "A node is missed if the rumor did not bring it the write. Rounds repair that; the \
+                 time is from issue to all, for such writes. Theory (Demers et al. 1987) assumes \
+                 many nodes, and rounds that are rare beside the life of a rumor."
+            }
+            Topic::Topology => {
+                "Pushes and rounds follow the edges. Theory is the links' latency times the hops to \
+                 the farthest node."
+            }
+            Topic::Sweep(Swept::Missed) => {
+                "From the node's first dial until it is a full member and agrees with its peers. A \
+                 new node also fetches the keys from before the writes. Traffic is that of all \
+                 nodes meanwhile."
+            }
+            Topic::Sweep(Swept::Loss) => {
+                "Loss applies to packets. QUIC resends them, and a resent packet is no new message. \
+                 The simulator resends them too, after a timeout and without congestion control."
+            }
+            Topic::Voters | Topic::Sweep(Swept::Down) => {
+                "Random nodes crash as the load begins. Strong mode needs a majority of its voters: \
+                 at most 5 nodes unless --voters says more, or the replicas of a shard. Times \
+                 count the nodes that are up at the end."
+            }
+            Topic::Programs => {
+                "On every node: the writes that all nodes held at the end. Theory is flooding: the \
+                 links' latency times the hops to the farthest node."
+            }
+            _ if self.counts_rounds() => {
+                "In a classic round every node calls fan-out random peers at once. Rounds are those of \
+                 the median write. For a fan-out of 1 their theory is log2 n + ln n with push, \
+                 log2 n + log2 ln n with pull and log3 n + log2 ln n with push-pull, each without a \
+                 small constant. The theory of times is a Monte Carlo model."
+            }
+            Topic::Sweep(Swept::Fanout) => {
+                "A writer pushes to every peer if there are at most fan-out of them, and otherwise \
+                 through relays, which batch writes."
+            }
+            Topic::Sweep(_) => {
+                "Issue to all is the time until the last node has a write. Messages and bytes are \
+                 those of all nodes, with their idle rounds."
+            }
+            Topic::Modes => {
+                "Issue to all is the time until the last node has a write. A stale read is one at \
+                 another peer that misses a write just acknowledged."
+            }
+        }
+    }
+}

@@ -1,0 +1,88 @@
+//! How the rows of one comparison differ from those of another.
+
+use std::collections::BTreeSet;
+
+use crate::lab::output::table;
+use crate::lab::summary::baseline::Change;
+use crate::lab::summary::criteria::{
+    BYTES, CATCH_UP, CATCH_UP_BYTES, Metric, TAIL, TO_ALL, WRITER,
+};
+use crate::lab::summary::row::Row;
+
+/// The ratios of B to A, for rows with the same setting and variant.
+pub(crate) struct Ratios {
+    pub(in crate::lab) columns: &'static [Metric],
+    /// A row's name, and a cell for each column.
+    pub(in crate::lab) lines: Vec<Vec<String>>,
+}
+
+impl Ratios {
+    pub(crate) fn new(a: &[Row], b: &[Row]) -> Self {
+        let columns: &[Metric] = match b.iter().any(|row| row.totals.conditions.joiner.is_some()) {
+            true => &[CATCH_UP, CATCH_UP_BYTES],
+            false => &[WRITER, TO_ALL, TAIL, BYTES],
+        };
+        let axes: Vec<_> =
+            a.first().into_iter().chain(b.first()).flat_map(|row| &row.swept).collect();
+        // A file's only program is taken for a version of the other's, whatever its command.
+        let programs = |rows: &[Row]| {
+            BTreeSet::from_iter(rows.iter().flat_map(|it| &it.totals.conditions.program)).len()
+        };
+        let are_versions = (programs(a), programs(b)) == (1, 1);
+        let terms = |row: &Row| {
+            let mut conditions = row.totals.conditions.clone();
+            conditions.program.iter_mut().filter(|_| are_versions).for_each(String::clear);
+            (row.totals.clock, row.shape(), conditions)
+        };
+        let is_like = |one: &Row, other: &Row| {
+            one.summary.name() == other.summary.name()
+                && terms(one) == terms(other)
+                && axes.iter().all(|axis| one.value(**axis) == other.value(**axis))
+        };
+        let line = |row: &Row| {
+            let earlier = a.iter().find(|it| is_like(it, row))?;
+            let name =
+                format!("{}: {}{}", row.setting(), row.variant(), row.mark().max(earlier.mark()));
+            Some(
+                [name].into_iter().chain(columns.iter().map(|it| cell(it, row, earlier))).collect(),
+            )
+        };
+        Self { columns, lines: b.iter().filter_map(line).collect() }
+    }
+
+    pub(in crate::lab) fn note(&self) -> &'static str {
+        match self.lines.is_empty() {
+            true => "The two files have no configuration in common.",
+            false => {
+                "Below 1, B is faster or cheaper. A ! marks ranges of at least 3 runs that do not overlap."
+            }
+        }
+    }
+
+    pub(crate) fn text(&self) -> String {
+        let names: Vec<_> =
+            [""].into_iter().chain(self.columns.iter().map(|it| it.title)).collect();
+        format!(
+            "How does B differ from A?\n{}\n{}\n",
+            if self.lines.is_empty() {
+                String::new()
+            } else {
+                table::fitted(&names, &self.lines, 1, None)
+            },
+            self.note()
+        )
+    }
+}
+
+/// A row that left work undone would look faster and cheaper, so it has no ratio.
+pub(in crate::lab) fn cell(metric: &Metric, now: &Row, before: &Row) -> String {
+    match now.totals.complete && before.totals.complete {
+        true => change(Change::between((metric.of)(now), (metric.of)(before))),
+        false => "-".to_owned(),
+    }
+}
+
+pub(in crate::lab) fn change(change: Change) -> String {
+    let sign = if change.clear { "!" } else { "" };
+    change.ratio.map_or("-".to_owned(), |ratio| format!("{ratio:.2}{sign}"))
+}

@@ -1,0 +1,314 @@
+//! One row of a report: the runs of one configuration, clock and layout, and their totals.
+
+use serde::Serialize;
+
+use crate::lab::output::format::share;
+use crate::lab::plan::axes::{Level, Method};
+use crate::lab::plan::config::{Consistency, Spreading};
+use crate::lab::plan::point::Conditions;
+use crate::lab::plan::sweep::Swept;
+use crate::lab::run::record::groups_of;
+use crate::lab::summary::extras::Measures;
+use crate::lab::summary::finished::{Detail, Run};
+use crate::lab::summary::inversions::Inversions;
+use crate::lab::summary::layouts::{Footprint, Shape};
+use crate::lab::summary::result::{RunResult, Summarised, Verdict};
+use crate::lab::summary::staleness::StaleReads;
+use crate::lab::summary::statistics::Spread;
+use crate::lab::summary::warnings;
+use crate::protocol::clock::Clock;
+use crate::protocol::profile::topology::Topology;
+use crate::text::counted;
+use crate::text::printable;
+
+/// The repeated runs of one configuration.
+#[derive(Debug, Clone)]
+pub(crate) struct Row {
+    pub(in crate::lab) summary: Summarised,
+    pub(in crate::lab) totals: Totals,
+    /// At least one.
+    pub(in crate::lab) runs: Vec<Run>,
+    /// Whether the clock distinguishes this row from others, or from the default.
+    pub(in crate::lab) names_clock: bool,
+    /// The same for the topology, and for the numeric axes.
+    pub(in crate::lab) names_topology: bool,
+    pub(in crate::lab) swept: Vec<Swept>,
+}
+
+/// The fields that later formats add to a configuration: over runs, counts are summed and bounds maximised.
+#[derive(Debug, Clone, Serialize)]
+pub(in crate::lab) struct Totals {
+    pub(in crate::lab) clock: Clock,
+    pub(in crate::lab) clock_error_ms: Option<f64>,
+    pub(in crate::lab) busy_percent: Option<f64>,
+    pub(in crate::lab) saturated: bool,
+    /// Whether every write was acknowledged and reached all live replicas. Only such a row can be named best.
+    pub(in crate::lab) complete: bool,
+    /// The share of the writes of all runs that was acknowledged within a second.
+    pub(in crate::lab) served_percent: Option<f64>,
+    /// What a reader must know beside the numbers.
+    pub(in crate::lab) caveats: Vec<String>,
+    pub(in crate::lab) stale_reads: Option<StaleReads>,
+    pub(in crate::lab) inversions: Option<Inversions>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(in crate::lab) layout: Option<Footprint>,
+    pub(in crate::lab) interval_ms: f64,
+    pub(in crate::lab) fanout: usize,
+    pub(in crate::lab) rate: f64,
+    #[serde(flatten)]
+    pub(in crate::lab) conditions: Conditions,
+    #[serde(flatten)]
+    pub(in crate::lab) measures: Measures,
+}
+
+impl Row {
+    /// Groups runs, in the order in which each configuration first occurs.
+    pub(crate) fn group(runs: &[Run]) -> Vec<Self> {
+        let groups = groups_of(runs.iter().cloned(), Run::repeats);
+        let has_clocks = runs.iter().any(|run| run.detail.clock != Clock::default());
+        let has_topologies =
+            runs.iter().any(|run| run.detail.conditions.topology != Topology::Mesh);
+        let swept = Swept::among(runs);
+        groups.into_iter().map(|runs| Self::new(runs, has_clocks, has_topologies, &swept)).collect()
+    }
+
+    fn new(runs: Vec<Run>, has_clocks: bool, has_topologies: bool, swept: &[Swept]) -> Self {
+        let summary = Summarised::of(&runs.iter().map(|run| &run.result).collect::<Vec<_>>());
+        let details = || runs.iter().map(|run| &run.detail);
+        let busy_percent = details().filter_map(|it| it.busy_percent).reduce(f64::max);
+        let Run { result: first, detail: Detail { conditions, .. }, .. } = &runs[0];
+        let measures = Measures::over(&details().map(|it| it.measures).collect::<Vec<_>>());
+        let saturation = warnings::saturation(&runs[0], &summary, busy_percent, &measures);
+        let shortfall = warnings::shortfall(&runs);
+        let totals = Totals {
+            interval_ms: first.interval_ms,
+            fanout: first.fanout,
+            rate: first.rate,
+            conditions: conditions.clone(),
+            measures,
+            clock: runs[0].detail.clock,
+            clock_error_ms: details().filter_map(|it| it.clock_error_ms).reduce(f64::max),
+            busy_percent,
+            saturated: saturation.is_some(),
+            complete: shortfall.is_none(),
+            served_percent: pooled(&runs, |it| Some(it.result.available_percent)).median,
+            caveats: shortfall
+                .into_iter()
+                .chain(
+                    details()
+                        .map(|it| it.findings.clone())
+                        .find(|it| !it.is_empty())
+                        .unwrap_or_default(),
+                )
+                .chain(saturation)
+                .chain(warnings::of_method(&runs[0], &summary, swept))
+                .collect(),
+            stale_reads: details().filter_map(|it| it.stale_reads).reduce(StaleReads::plus),
+            inversions: details().filter_map(|it| it.inversions).reduce(Inversions::plus),
+            layout: Footprint::over(
+                &details().filter_map(|it| it.layout.as_ref()).collect::<Vec<_>>(),
+            ),
+        };
+        let gossips = summary.consistency == Consistency::Eventual;
+        let (names_clock, names_topology) = (
+            has_clocks && gossips && totals.conditions.program.is_none(),
+            has_topologies && gossips,
+        );
+        Self { summary, totals, runs, names_clock, names_topology, swept: swept.to_vec() }
+    }
+
+    pub(in crate::lab) fn results(&self) -> Vec<RunResult> {
+        self.runs.iter().map(|run| run.result.clone()).collect()
+    }
+
+    pub(in crate::lab) fn is_strong(&self) -> bool {
+        self.summary.consistency == Consistency::Strong
+    }
+
+    pub(in crate::lab) fn method(&self) -> Method {
+        let spreading = Spreading { eager: self.summary.eager, strategy: self.summary.strategy };
+        Method {
+            spreading,
+            rumor: self.totals.conditions.rumor,
+            is_classic: self.totals.conditions.classic,
+        }
+    }
+
+    /// The value of `--consistency`, or the name of a store or program.
+    pub(in crate::lab) fn level(&self) -> String {
+        let level =
+            Level { mode: self.summary.consistency, guarantee: self.totals.conditions.guarantee };
+        self.totals.conditions.outsider().map_or(level.to_string(), printable)
+    }
+
+    pub(in crate::lab) fn value(&self, axis: Swept) -> Option<f64> {
+        axis.value(&self.runs[0])
+    }
+
+    /// How one of the [`Measures`] differs over the runs.
+    pub(in crate::lab) fn spread(&self, number: fn(&Measures) -> Option<f64>) -> Spread {
+        Spread::of(&self.runs.iter().map(|run| number(&run.detail.measures)).collect::<Vec<_>>())
+    }
+
+    /// Messages and bytes per write, which cannot be counted from outside, and mean nothing if no write succeeded.
+    pub(in crate::lab) fn costs(&self) -> [Spread; 2] {
+        let costs = [
+            pooled(&self.runs, |it| Some(it.result.messages_per_write)),
+            pooled(&self.runs, |it| Some(it.result.bytes_per_write)),
+        ];
+        if self.totals.conditions.store.is_some() || self.summary.samples == 0 {
+            Default::default()
+        } else {
+            costs
+        }
+    }
+
+    /// Whether mode, strategy, clock and layout say all about it.
+    pub(in crate::lab) fn is_plain(&self) -> bool {
+        self.swept.is_empty()
+            && self.totals.conditions == Conditions::default()
+            && !self.names_topology
+    }
+
+    /// The network and cluster size: what rows that are compared have in common.
+    pub(in crate::lab) fn setting(&self) -> String {
+        let Summarised { profile, nodes, .. } = &self.summary;
+        format!("{}, {nodes} node{}", printable(profile), if *nodes == 1 { "" } else { "s" })
+    }
+
+    /// The layout, if layouts are compared.
+    pub(in crate::lab) fn shape(&self) -> Option<Shape> {
+        self.runs[0].detail.shape()
+    }
+
+    /// What differs within a setting.
+    pub(in crate::lab) fn variant(&self) -> String {
+        self.label(None) + &self.layout_suffix()
+    }
+
+    /// The variant without its layout, and `without` one of its axes.
+    pub(in crate::lab) fn label(&self, without: Option<Swept>) -> String {
+        let conditions @ Conditions { topology, joiner, .. } = &self.totals.conditions;
+        let mut parts = vec![match self.is_strong() || conditions.outsider().is_some() {
+            true => self.level(),
+            false => format!("{} {}{}", self.level(), self.method(), self.clock_suffix()),
+        }];
+        parts.extend(self.names_topology.then(|| topology.to_string()));
+        parts.extend(joiner.map(|it| it.to_string()));
+        parts.extend(conditions.voters_wanted.map(|it| counted(it, "voter")));
+        let faults: Vec<_> =
+            conditions.chosen_faults().iter().map(|it| format!("{it:#} ")).collect();
+        parts.extend((!faults.is_empty()).then(|| faults.concat() + "down"));
+        let is_implied =
+            |axis: Swept| axis == Swept::Down && conditions.down == 0 && !faults.is_empty();
+        let axes = self.swept.iter().filter(|axis| Some(**axis) != without && !is_implied(**axis));
+        parts.extend(axes.filter_map(|axis| Some(axis.label(self.value(*axis)?))));
+        parts.join(", ")
+    }
+
+    /// The whole configuration, for messages.
+    pub(in crate::lab) fn name(&self) -> String {
+        match self.is_plain() {
+            true => self.summary.name() + &self.clock_suffix() + &self.layout_suffix(),
+            false => format!("{}, {}", self.variant(), self.setting()),
+        }
+    }
+
+    pub(in crate::lab) fn layout_suffix(&self) -> String {
+        self.shape().map_or(String::new(), |shape| format!(", {shape}"))
+    }
+
+    pub(in crate::lab) fn clock_suffix(&self) -> String {
+        if self.names_clock { format!(", {}", self.totals.clock) } else { String::new() }
+    }
+
+    /// The percentage of stale reads, as a table cell.
+    pub(in crate::lab) fn stale(&self) -> String {
+        self.totals.stale_reads.map_or("-".to_owned(), |it| share(it.percent()))
+    }
+
+    /// The percentage of writes acknowledged within a second, as a table cell.
+    pub(in crate::lab) fn available(&self) -> String {
+        self.totals.served_percent.map_or("-".to_owned(), share)
+    }
+
+    /// A count over all runs.
+    pub(in crate::lab) fn total(&self, count: fn(&RunResult) -> usize) -> usize {
+        self.runs.iter().map(|it| count(&it.result)).fold(0, usize::saturating_add)
+    }
+
+    /// Follows the name of a strong row: its voters, and how many of them failed.
+    pub(in crate::lab) fn voters_suffix(&self) -> String {
+        let Some(voters) = self.totals.measures.voters.map(|it| counted(it, "voter")) else {
+            return String::new();
+        };
+        let down = || self.runs.iter().filter_map(|it| it.detail.measures.voters_down);
+        let conditions = &self.totals.conditions;
+        match (down().min().unwrap_or(0), down().max().unwrap_or(0)) {
+            (least, _)
+                if conditions.voters_wanted.is_some()
+                    && least == conditions.down
+                    && conditions.faults.is_none() =>
+            {
+                String::new()
+            }
+            _ if conditions.down == 0 && conditions.faults.is_none() => format!(": {voters}"),
+            (least, most) if least < most => format!(": {least} to {most} of {voters} down"),
+            (_, most) => format!(": {most} of {voters} down"),
+        }
+    }
+
+    /// How many of the overwrites lost, as a table cell.
+    pub(in crate::lab) fn older_won(&self) -> String {
+        let cell = |it: Inversions| format!("{}/{}", it.older_won, it.overwrites);
+        self.totals.inversions.map_or("-".to_owned(), cell)
+    }
+
+    /// The verdict, which is not "ok" for a reader if writes were refused by right.
+    pub(in crate::lab) fn outcome(&self) -> &'static str {
+        match self.summary.verdict {
+            Verdict::Ok if !self.totals.complete => "incomplete",
+            verdict => verdict.word(),
+        }
+    }
+
+    /// Follows the name of a row that did not do all the work.
+    pub(in crate::lab) fn mark(&self) -> &'static str {
+        if self.totals.complete { "" } else { " (incomplete)" }
+    }
+}
+
+/// A share or a cost per write, over the writes of all `runs`.
+pub(in crate::lab) fn pooled<'a>(
+    runs: impl IntoIterator<Item = &'a Run>,
+    value: fn(&Run) -> Option<f64>,
+) -> Spread {
+    Spread::pooled(runs.into_iter().map(|run| (value(run), run.result.writes)))
+}
+
+/// Splits items by a key, in the order in which each key first occurs.
+pub(in crate::lab) fn split_by<T>(
+    items: impl IntoIterator<Item = T>,
+    key: impl Fn(&T) -> String,
+) -> Vec<(String, Vec<T>)> {
+    let groups = groups_of(items, |first, item| key(first) == key(item));
+    groups.into_iter().map(|group| (key(&group[0]), group)).collect()
+}
+
+/// Each caveat once, with the rows that it applies to.
+pub(in crate::lab) fn all_caveats(rows: &[Row]) -> Vec<String> {
+    let has_settings = rows.iter().any(|row| row.setting() != rows[0].setting());
+    let name = |row: &Row| match has_settings {
+        true => format!("{}, {}", row.variant(), row.setting()),
+        false => row.variant(),
+    };
+    let all = rows.iter().flat_map(|row| row.totals.caveats.iter().map(move |it| (it, row)));
+    let sentence = |(caveat, those): (String, Vec<(&String, &Row)>)| {
+        let names: Vec<_> = those.iter().map(|(_, row)| name(row)).collect();
+        match names.len() == rows.len() {
+            true => format!("Note: {caveat}."),
+            false => format!("Note on {}: {caveat}.", names.join("; ")),
+        }
+    };
+    split_by(all, |(caveat, _)| (*caveat).clone()).into_iter().map(sentence).collect()
+}

@@ -1,0 +1,53 @@
+//! Detects when the measuring machine, not the protocol, limits a run.
+//!
+//! There are three signs: writes are issued late, a thread of this process is nearly always running or waiting for a
+//! core, or other processes keep its threads waiting. Only Linux reports the waits.
+
+use std::collections::BTreeMap;
+use std::time::Instant;
+
+use crate::system::runnable_nanos;
+
+/// Five times the timer overshoot of a machine that is merely busy, at p99.
+pub(in crate::lab) const ISSUE_LAG_MS_MAX: f64 = 10.0;
+
+/// Above this utilisation, queueing takes several times as long as the work.
+pub(in crate::lab) const BUSY_PERCENT_MAX: f64 = 80.0;
+
+/// Beyond this, waiting for a core adds over half to the time of the work. On an idle machine it adds almost nothing.
+pub(in crate::lab) const QUEUED_PERCENT_MAX: f64 = 33.0;
+
+pub(in crate::lab) struct Load {
+    /// The share of time in which the busiest thread ran or waited for a core.
+    pub(in crate::lab) busy_percent: f64,
+    /// The share of that time in which it waited.
+    pub(in crate::lab) queued_percent: f64,
+}
+
+/// Measures the load of this process from its creation on.
+pub(in crate::lab) struct LoadMeter {
+    start: Instant,
+    runnable: BTreeMap<u64, [u64; 2]>,
+}
+
+impl LoadMeter {
+    pub(in crate::lab) fn start() -> Self {
+        Self { start: Instant::now(), runnable: runnable_nanos() }
+    }
+
+    pub(in crate::lab) fn read(&self) -> Option<Load> {
+        let now = runnable_nanos();
+        let spent = |(thread, before): (_, &[u64; 2])| {
+            let [ran, waited] = now.get(thread)?;
+            let waited = waited.checked_sub(before[1])?;
+            Some((ran.checked_sub(before[0])? + waited, waited))
+        };
+        let (busy, waited) = self.runnable.iter().filter_map(spent).max()?;
+        let percent =
+            |part: u64, whole: u64| (100.0 * part as f64 / whole.max(1) as f64).round().min(100.0);
+        Some(Load {
+            busy_percent: percent(busy, self.start.elapsed().as_nanos() as u64),
+            queued_percent: percent(waited, busy),
+        })
+    }
+}

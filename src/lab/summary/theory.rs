@@ -1,0 +1,440 @@
+//! How many rounds a write should take to reach everybody, when rounds alone carry it.
+//!
+//! The report prints these numbers beside the measured ones whenever eager push is off, so that a
+//! reader sees whether the protocol does what epidemics are known to do.
+//!
+//! **Closed forms**, for n nodes that all act at the same instants and choose partners uniformly:
+//!
+//! - push: log₂ n + ln n + O(1) rounds until all know (Pittel 1987, "On spreading a rumor",
+//!   Theorem 1): doubling at first, then each straggler must be hit by chance;
+//! - pull: doubling at first as well, then the share q of those who do not know obeys q' = q², since
+//!   a node stays ignorant only by asking an ignorant one (Demers et al. 1987, "Epidemic algorithms
+//!   for replicated database maintenance", section 1.3): log₂ n + log₂ ln n + O(1);
+//! - push-pull: log₃ n + log₂ ln n + O(1), as everybody who knows both calls and is called, which
+//!   triples their number (Karp, Schindelhauer, Shenker, Vöcking 2000, "Randomized rumor
+//!   spreading", Theorem 2.1, log₃ n + O(log log n)).
+//!
+//! They are asymptotic, and Quorumor's nodes do not act in step. So what is compared with the
+//! measurement is the **reference**: this protocol's own schedule, played many times from a seed.
+//! Every node has a timer with the same period and a phase of its own; when it fires, the node turns
+//! to the next partner of a random permutation of all others (a fresh one when it is used up); the
+//! write is issued at a random instant at a random node. Time is counted in periods, so 2.3 rounds
+//! of 100 ms are 230 ms. For two nodes this is solved by hand: with push only the writer's timer
+//! matters, whose next firing is uniform over one period, hence a median of 0.5; with push-pull the
+//! earlier of two counts, P(T > t) = (1 − t)², hence a median of 1 − √½ ≈ 0.293.
+//!
+//! Phases stay as they are for a whole run, so one run of many writes at one small cluster is not a
+//! sample of all phases. The reference therefore also says between which bounds the median of a
+//! single run falls nine times out of ten; with three nodes that is a wide range.
+//!
+//! The same player, told to act in step and to choose uniformly ([`Schedule::InStep`]), is tested
+//! against the closed forms, and that is why its answers for our schedule can be believed.
+//!
+//! An exchange takes the two to four messages of `protocol::gossip::round`, each with the links' latency.
+//!
+//! Left out: lost messages, and the preference that rounds give to partners of unknown origin.
+
+use serde::{Deserialize, Serialize};
+
+use crate::protocol::config::Strategy;
+use crate::protocol::gossip::INLINE_RANGES_MAX;
+
+/// When nodes act and whom they choose.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Schedule {
+    /// Ours: own phases, partners from random permutations.
+    OwnPhases,
+    /// The literature's: all at once, partners chosen uniformly and independently.
+    InStep,
+}
+
+/// The rounds that a write takes until every node has it.
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+pub struct RoundsExpected {
+    /// The median over writes and phases.
+    pub p50: f64,
+    /// The 99th percentile over writes and phases.
+    pub p99: f64,
+    /// The median of a single run, whose phases are fixed, is below this once in twenty runs.
+    pub run_p50_low: f64,
+    /// ... and above this once in twenty.
+    pub run_p50_high: f64,
+    /// The asymptotic closed form, without its constant; see the top of this file.
+    pub closed_form: f64,
+}
+
+impl RoundsExpected {
+    /// All of it multiplied, to turn rounds into time.
+    pub fn times(self, factor: f64) -> Self {
+        Self {
+            p50: self.p50 * factor,
+            p99: self.p99 * factor,
+            run_p50_low: self.run_p50_low * factor,
+            run_p50_high: self.run_p50_high * factor,
+            closed_form: self.closed_form * factor,
+        }
+    }
+}
+
+/// How many clusters (sets of phases) are played; the fifth and ninety-fifth percentile of the
+/// runs' medians are then ranks 10 and 190.
+const CLUSTERS: usize = 200;
+/// How many writes are played in each cluster of up to [`NODES_SMALL`] nodes.
+const WRITES_SMALL: usize = 250;
+/// Above this, the work per write grows and its variation shrinks, so fewer writes do.
+const NODES_SMALL: usize = 32;
+/// How many writes are played in each larger cluster.
+const WRITES_LARGE: usize = 8;
+/// Large clusters vary little, so fewer are played: about this many nodes in all.
+const SAMPLES: usize = 20_000;
+
+/// The rounds expected of this protocol's schedule among `nodes` nodes, from `seed`.
+///
+/// One node needs no round at all.
+pub fn rounds_expected(strategy: Strategy, nodes: usize, seed: u64) -> RoundsExpected {
+    Model { strategy, nodes, hop: 0.0, classic: None }.expected(seed)
+}
+
+/// Rounds among so many nodes. Times are in periods.
+#[derive(Clone, Copy, PartialEq)]
+pub(in crate::lab) struct Model {
+    pub(in crate::lab) strategy: Strategy,
+    pub(in crate::lab) nodes: usize,
+    /// The latency of a link.
+    pub(in crate::lab) hop: f64,
+    /// The fan-out, if nodes act in step.
+    pub(in crate::lab) classic: Option<usize>,
+}
+
+impl Model {
+    pub(in crate::lab) fn expected(self, seed: u64) -> RoundsExpected {
+        let mut random = fastrand::Rng::with_seed(seed);
+        let writes = if self.nodes <= NODES_SMALL { WRITES_SMALL } else { WRITES_LARGE };
+        let (mut pooled, mut medians) = (Vec::new(), Vec::new());
+        for _ in 0..self.clusters() {
+            let phases = self.phases(&mut random);
+            let mut of_run: Vec<f64> =
+                (0..writes).map(|_| latest(&self.arrivals(&phases, &mut random))).collect();
+            medians.push(percentile(&mut of_run, 50));
+            pooled.append(&mut of_run);
+        }
+        RoundsExpected {
+            p50: percentile(&mut pooled, 50),
+            p99: percentile(&mut pooled, 99),
+            run_p50_low: percentile(&mut medians, 5),
+            run_p50_high: percentile(&mut medians, 95),
+            closed_form: self.closed_form(),
+        }
+    }
+
+    /// Percentiles 1 to 100 of the time until a given other peer has a write, among at least 2 nodes.
+    pub(in crate::lab) fn to_peer(self, seed: u64) -> Vec<f64> {
+        let (mut random, mut all) = (fastrand::Rng::with_seed(seed), Vec::new());
+        for _ in 0..(SAMPLES / self.nodes).max(self.clusters()) {
+            all.extend(
+                self.arrivals(&self.phases(&mut random), &mut random)
+                    .into_iter()
+                    .filter(|at| *at > 0.0),
+            );
+        }
+        (1..=100).map(|percent| percentile(&mut all, percent)).collect()
+    }
+
+    fn clusters(self) -> usize {
+        (SAMPLES / self.nodes.max(1)).clamp(CLUSTERS / 20, CLUSTERS)
+    }
+
+    fn phases(self, random: &mut fastrand::Rng) -> Vec<f64> {
+        (0..self.nodes).map(|_| random.f64()).collect()
+    }
+
+    fn closed_form(self) -> f64 {
+        if self.nodes < 2 {
+            return 0.0;
+        }
+        let (n, fanout) = (self.nodes as f64, self.classic.unwrap_or(1) as f64);
+        let squaring = n.ln().max(1.0).log(fanout + 1.0);
+        let leading = match self.strategy {
+            Strategy::Push => n.log(fanout + 1.0) + n.ln() / fanout,
+            Strategy::Pull => n.log(fanout + 1.0) + squaring,
+            Strategy::PushPull => n.log(2.0 * fanout + 1.0) + squaring,
+        };
+        leading.max(1.0)
+    }
+
+    /// How long after the opening of a round the opener sends its delta, and how long the partner.
+    fn sends(self) -> (f64, f64) {
+        (2.0 * self.hop, if self.nodes <= INLINE_RANGES_MAX { self.hop } else { 3.0 * self.hop })
+    }
+
+    /// When each node has a write that is issued at a random instant at a random node.
+    fn arrivals(self, phases: &[f64], random: &mut fastrand::Rng) -> Vec<f64> {
+        let (nodes, issued) = (self.nodes, random.f64());
+        if nodes < 2 {
+            return Vec::new();
+        }
+        let wait = |phase: f64| (self.classic.map_or(phase, |_| 0.0) - issued).rem_euclid(1.0);
+        let mut order: Vec<(f64, usize)> = phases.iter().map(|it| wait(*it)).zip(0..).collect();
+        order.sort_unstable_by(|left, right| left.0.total_cmp(&right.0));
+        let mut cycles: Vec<Cycle> = (0..nodes).map(|_| Cycle::midway(nodes, random)).collect();
+        let mut has_at = vec![f64::INFINITY; nodes];
+        has_at[random.usize(..nodes)] = 0.0;
+        let (push, pull) = self.sends();
+        // Rounds that are under way at the issue can carry the write too.
+        let mut round = -push.max(pull).ceil();
+        while round < latest(&has_at) {
+            for &(wait, node) in &order {
+                if self.classic.is_some() {
+                    cycles[node].left = 0;
+                }
+                for _ in 0..self.classic.unwrap_or(1).clamp(1, nodes - 1) {
+                    let partner = cycles[node].next(node, nodes, random);
+                    let ways = [
+                        (self.strategy.gives(), node, partner, push),
+                        (self.strategy.takes(), partner, node, pull),
+                    ];
+                    for (applies, from, to, delay) in ways {
+                        if applies && has_at[from] < round + wait + delay {
+                            has_at[to] = has_at[to].min(round + wait + (delay + self.hop));
+                        }
+                    }
+                }
+            }
+            round += 1.0;
+        }
+        has_at
+    }
+}
+
+fn latest(times: &[f64]) -> f64 {
+    times.iter().copied().fold(0.0, f64::max)
+}
+
+/// The rounds that one write takes under `schedule`, with fresh phases.
+pub fn play(
+    strategy: Strategy,
+    schedule: Schedule,
+    nodes: usize,
+    random: &mut fastrand::Rng,
+) -> f64 {
+    let model =
+        Model { strategy, nodes, hop: 0.0, classic: (schedule == Schedule::InStep).then_some(1) };
+    let time = latest(&model.arrivals(&model.phases(random), random));
+    model.classic.map_or(time, |_| time.ceil())
+}
+
+/// The leading terms of the closed form for `nodes` nodes (see the top of this file); 0 for one
+/// node, and 1 at least for more, as one round there must be.
+pub fn closed_form(strategy: Strategy, nodes: usize) -> f64 {
+    Model { strategy, nodes, hop: 0.0, classic: None }.closed_form()
+}
+
+/// The share of nodes that do not know yet, after one more round in which a share `ignorant` did
+/// not: the mean-field recursions of Demers et al. 1987, section 1.3, for nodes acting in step.
+///
+/// Push: stay ignorant if none of the knowing calls, e^−(1−q) of the ignorant do. Pull: if the one
+/// that is asked is ignorant, q. Push-pull: if both.
+pub fn ignorant_after_round(strategy: Strategy, ignorant: f64) -> f64 {
+    let not_called = (ignorant - 1.0).exp();
+    match strategy {
+        Strategy::Push => ignorant * not_called,
+        Strategy::Pull => ignorant * ignorant,
+        Strategy::PushPull => ignorant * ignorant * not_called,
+    }
+}
+
+/// The share s of nodes that a rumor never reaches in a large cluster: s = e^−(k+1)(1−s), from Demers et al.
+/// 1987, section 1.4.
+pub(in crate::lab) fn rumor_residue(k: u8) -> f64 {
+    (0..100).fold(0.0, |share: f64, _| (-(f64::from(k) + 1.0) * (1.0 - share)).exp())
+}
+
+/// A node's place in a random permutation of the others, drawn only as far as it is used.
+struct Cycle {
+    /// How many partners the permutation still holds.
+    left: usize,
+    /// Whom it named since the play began, as they may not come again before it is used up.
+    named: Vec<usize>,
+}
+
+impl Cycle {
+    /// A permutation of which a random part was used before. The rest is a uniformly random subset
+    /// in random order, so its draws need only differ from each other.
+    fn midway(nodes: usize, random: &mut fastrand::Rng) -> Self {
+        Self { left: random.usize(1..nodes), named: Vec::new() }
+    }
+
+    fn next(&mut self, node: usize, nodes: usize, random: &mut fastrand::Rng) -> usize {
+        if self.left == 0 {
+            self.left = nodes - 1;
+            self.named.clear();
+        }
+        self.left -= 1;
+        loop {
+            let partner = other_than(node, nodes, random);
+            if !self.named.contains(&partner) {
+                self.named.push(partner);
+                return partner;
+            }
+        }
+    }
+}
+
+/// Any node but `node`, each with equal chance.
+fn other_than(node: usize, nodes: usize, random: &mut fastrand::Rng) -> usize {
+    let partner = random.usize(..nodes - 1);
+    partner + usize::from(partner >= node)
+}
+
+/// The percentile by nearest rank (see [`crate::lab::summary::statistics`]) of numbers, of which there are some.
+fn percentile(numbers: &mut [f64], percent: usize) -> f64 {
+    numbers.sort_unstable_by(f64::total_cmp);
+    numbers[(numbers.len() * percent).div_ceil(100).max(1) - 1]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// With two nodes and push, the arrival is uniform over one period.
+    #[test]
+    fn the_arrival_curve_of_two_nodes_is_linear() {
+        for (rounds, percent) in
+            (Model { strategy: Strategy::Push, nodes: 2, hop: 0.0, classic: None })
+                .to_peer(1)
+                .into_iter()
+                .zip(1..)
+        {
+            assert!((rounds - f64::from(percent) / 100.0).abs() < 0.02, "{percent}: {rounds}");
+        }
+    }
+
+    fn mean(strategy: Strategy, schedule: Schedule, nodes: usize, plays: usize) -> f64 {
+        let mut random = fastrand::Rng::with_seed(1);
+        (0..plays).map(|_| play(strategy, schedule, nodes, &mut random)).sum::<f64>() / plays as f64
+    }
+
+    fn near(found: f64, wanted: f64, tolerance: f64) {
+        assert!((found - wanted).abs() <= tolerance, "{found} is not {wanted} ± {tolerance}");
+    }
+
+    /// Two nodes, push or pull: the one timer that matters fires uniformly within a period, so half
+    /// a period at the median and 0.99 at p99. A single run has the same distribution.
+    #[test]
+    fn two_nodes_with_one_way_rounds_wait_for_one_timer() {
+        for strategy in [Strategy::Push, Strategy::Pull] {
+            let expected = rounds_expected(strategy, 2, 1);
+            near(expected.p50, 0.5, 0.01);
+            near(expected.p99, 0.99, 0.005);
+            near(expected.run_p50_low, 0.5, 0.1);
+            near(expected.run_p50_high, 0.5, 0.1);
+        }
+    }
+
+    /// Two nodes, push-pull: the earlier of two timers, P(T > t) = (1 − t)², so 1 − √½ at the
+    /// median and 0.9 at p99. One run has a gap g between the timers; its median is min(g, 1 − g)
+    /// if that is above a quarter (half the writes fall into the gaps' first parts), else between
+    /// 0.25 and 0.5: nine runs in ten lie within [0.25, 0.48].
+    #[test]
+    fn two_nodes_with_push_pull_wait_for_the_earlier_timer() {
+        let expected = rounds_expected(Strategy::PushPull, 2, 1);
+        near(expected.p50, 1.0 - 0.5f64.sqrt(), 0.01);
+        near(expected.p99, 0.9, 0.02);
+        near(expected.run_p50_low, 0.25, 0.03);
+        near(expected.run_p50_high, 0.475, 0.05);
+    }
+
+    /// Three nodes, push: at worst the writer's old permutation ends with A in its first period, and
+    /// the fresh one names A again before B, so B has it before the third period ends.
+    #[test]
+    fn a_permutation_bounds_the_wait_among_three() {
+        let mut random = fastrand::Rng::with_seed(3);
+        let slowest = (0..20_000)
+            .map(|_| play(Strategy::Push, Schedule::OwnPhases, 3, &mut random))
+            .fold(0.0, f64::max);
+        assert!(slowest < 3.0, "{slowest}");
+        assert!(slowest > 1.5, "{slowest}");
+    }
+
+    /// One node has it at once.
+    #[test]
+    fn one_node_needs_no_round() {
+        let expected = rounds_expected(Strategy::PushPull, 1, 1);
+        assert_eq!((expected.p50, expected.p99, expected.closed_form), (0.0, 0.0, 0.0));
+    }
+
+    /// Pittel 1987: the mean number of rounds of push in step is log₂ n + ln n + O(1). From 64 to
+    /// 1,024 nodes the difference is log₂ 16 + ln 16 = 6.77.
+    #[test]
+    fn push_in_step_obeys_pittel() {
+        let small = mean(Strategy::Push, Schedule::InStep, 64, 300);
+        let large = mean(Strategy::Push, Schedule::InStep, 1_024, 100);
+        near(large - small, 4.0 + 16f64.ln(), 0.5);
+        near(large, closed_form(Strategy::Push, 1_024), 1.5);
+    }
+
+    /// Karp et al. 2000: from 64 to 4,096 nodes push-pull in step needs log₃ 64 = 3.79 rounds more,
+    /// and log₂ (ln 4096 / ln 64) = 1 for the squaring at the end.
+    #[test]
+    fn push_pull_in_step_triples() {
+        let small = mean(Strategy::PushPull, Schedule::InStep, 64, 300);
+        let large = mean(Strategy::PushPull, Schedule::InStep, 4_096, 30);
+        near(large - small, 64f64.ln() / 3f64.ln() + 1.0, 0.5);
+        near(large, closed_form(Strategy::PushPull, 4_096), 2.0);
+    }
+
+    /// Pull in step: from 64 to 1,024 nodes four doublings, and log₂ (ln 1024 / ln 64) = 0.74 for the
+    /// squaring at the end.
+    #[test]
+    fn pull_in_step_doubles_then_squares() {
+        let small = mean(Strategy::Pull, Schedule::InStep, 64, 300);
+        let large = mean(Strategy::Pull, Schedule::InStep, 1_024, 100);
+        near(large - small, 4.74, 0.5);
+        near(large, closed_form(Strategy::Pull, 1_024), 2.0);
+    }
+
+    /// The recursions at a half: push 0.5·e^−½ = 0.3033, pull 0.25, push-pull 0.25·e^−½ = 0.1516.
+    #[test]
+    fn the_mean_field_recursions_are_those_of_demers() {
+        near(ignorant_after_round(Strategy::Push, 0.5), 0.303_265, 1e-6);
+        near(ignorant_after_round(Strategy::Pull, 0.5), 0.25, 1e-12);
+        near(ignorant_after_round(Strategy::PushPull, 0.5), 0.151_633, 1e-6);
+    }
+
+    /// One played round in step moves the share of the ignorant as the recursion says, for 20,000
+    /// nodes within one in a hundred: the player and the mean field agree.
+    #[test]
+    fn one_round_of_exchanges_follows_the_recursion() {
+        let nodes = 20_000;
+        let mut random = fastrand::Rng::with_seed(5);
+        for strategy in [Strategy::Push, Strategy::Pull, Strategy::PushPull] {
+            let model = Model { strategy, nodes, hop: 0.0, classic: Some(1) };
+            let arrivals = model.arrivals(&model.phases(&mut random), &mut random);
+            let ignorant = |round: u8| {
+                arrivals.iter().filter(|at| **at > f64::from(round)).count() as f64 / nodes as f64
+            };
+            let round = (0..99).find(|round| ignorant(*round) < 0.7).unwrap();
+            near(ignorant(round + 1), ignorant_after_round(strategy, ignorant(round)), 0.01);
+        }
+    }
+
+    /// With phases of their own nodes act on what they learnt within the same period, so a write is
+    /// never slower than in step; push-pull is the fastest and push the slowest at many nodes.
+    #[test]
+    fn our_schedule_is_faster_than_acting_in_step() {
+        let own = |strategy| mean(strategy, Schedule::OwnPhases, 200, 60);
+        let in_step = |strategy| mean(strategy, Schedule::InStep, 200, 60);
+        for strategy in [Strategy::Push, Strategy::Pull, Strategy::PushPull] {
+            assert!(own(strategy) < in_step(strategy), "{strategy:?}");
+        }
+        assert!(own(Strategy::PushPull) < own(Strategy::Pull));
+        assert!(own(Strategy::Pull) < own(Strategy::Push));
+    }
+
+    /// The same seed gives the same expectation.
+    #[test]
+    fn the_expectation_is_a_function_of_its_seed() {
+        let once = rounds_expected(Strategy::PushPull, 5, 9);
+        assert_eq!(once, rounds_expected(Strategy::PushPull, 5, 9));
+    }
+}

@@ -1,0 +1,143 @@
+//! What a reader must know beside a row's numbers: work left undone, and results that the method has decided.
+//!
+//! The table, the page and the JSON all show these sentences.
+
+use crate::lab::output::format::short;
+use crate::lab::plan::sweep::Swept;
+use crate::lab::run::outside::WRITERS_MIN;
+use crate::lab::summary::baseline::SAMPLES_MIN;
+use crate::lab::summary::extras::Measures;
+use crate::lab::summary::finished::Run;
+use crate::lab::summary::result::{RunResult, Summarised, Verdict};
+use crate::lab::summary::saturation::{BUSY_PERCENT_MAX, ISSUE_LAG_MS_MAX, QUEUED_PERCENT_MAX};
+use crate::protocol::config::FANOUT_DEFAULT;
+use crate::protocol::gossip::Peers;
+
+/// With headers, acknowledgements and bursts, this load fills the queue of a shared medium.
+const MEDIUM_PERCENT_MAX: f64 = 60.0;
+
+/// A program that answers this late has a long queue of messages.
+const RESOLUTION_MS_MAX: f64 = 250.0;
+
+/// The work that the runs of a row left undone, if any.
+pub(in crate::lab) fn shortfall(runs: &[Run]) -> Option<String> {
+    let sum = |count: fn(&RunResult) -> usize| {
+        runs.iter().map(|it| count(&it.result)).fold(0, usize::saturating_add)
+    };
+    let counts = [
+        (
+            sum(|it| it.writes.saturating_sub(it.acked)),
+            "were not acknowledged, and the times to all leave them out",
+        ),
+        (sum(|it| it.unfinished), "had not reached every replica at the deadline"),
+        (sum(|it| it.lost), "are on no live replica"),
+    ];
+    let writes = sum(|it| it.writes);
+    let parts = counts
+        .iter()
+        .filter(|it| it.0 > 0)
+        .map(|(count, what)| format!("{count} of {writes} writes {what}"));
+    let verdict = runs.iter().map(|it| it.result.verdict).max().filter(|it| *it != Verdict::Ok);
+    parts
+        .chain(verdict.map(|it| format!("the verdict is \"{}\"", it.word())))
+        .reduce(|all, next| format!("{all}; {next}"))
+}
+
+/// The evidence that the measuring machine was the limit, if it was.
+pub(in crate::lab) fn saturation(
+    run: &Run,
+    summary: &Summarised,
+    busy_percent: Option<f64>,
+    measures: &Measures,
+) -> Option<String> {
+    let signs = [
+        busy_percent
+            .filter(|it| *it > BUSY_PERCENT_MAX)
+            .map(|it| format!("busiest thread at {it} %")),
+        measures
+            .queued_percent
+            .filter(|it| *it > QUEUED_PERCENT_MAX)
+            .map(|_| "other processes kept the nodes waiting for a core".to_owned()),
+        measures
+            .resolution_p99_ms
+            .filter(|it| run.detail.conditions.program.is_some() && *it > RESOLUTION_MS_MAX)
+            .map(|it| {
+                format!("the program's reads were {} ms apart (p99), unless it blocks", short(it))
+            }),
+        lag(summary).filter(|_| !lacks_connections(run, summary)),
+    ];
+    let signs = signs.into_iter().flatten().reduce(|all, next| format!("{all}, {next}"))?;
+    // A node catches up after the load.
+    run.detail
+        .conditions
+        .joiner
+        .is_none()
+        .then(|| format!("machine saturated: {signs}; the times are too high"))
+}
+
+pub(in crate::lab) fn of_method(
+    run: &Run,
+    summary: &Summarised,
+    swept: &[Swept],
+) -> impl Iterator<Item = String> {
+    let has_few = summary.writes < SAMPLES_MIN && run.detail.conditions.joiner.is_none();
+    let all = [
+        has_few.then(|| {
+            format!("with fewer than {SAMPLES_MIN} writes in a run, p99 is only its slowest write")
+        }),
+        lag(summary)
+            .filter(|_| lacks_connections(run, summary))
+            .map(|lag| format!("{lag}, because all connections waited for replies; lower --rate")),
+        capped_fanout(run, swept),
+        full_medium(run),
+        coarse_polling(run),
+    ];
+    all.into_iter().flatten()
+}
+
+fn lag(summary: &Summarised) -> Option<String> {
+    let lag = summary.issue_lag_p99_ms.filter(|it| *it > ISSUE_LAG_MS_MAX)?;
+    Some(format!("writes were issued {} ms late (p99)", short(lag)))
+}
+
+/// Whether a store replies so slowly that a burst of writes finds no free connection.
+fn lacks_connections(run: &Run, summary: &Summarised) -> bool {
+    let in_flight = summary.ack_ms.p99.max.map(|ms| run.result.rate * ms / 1e3);
+    run.detail.conditions.store.is_some() && in_flight > Some(WRITERS_MIN as f64 / 3.0)
+}
+
+fn coarse_polling(run: &Run) -> Option<String> {
+    let resolution =
+        run.detail.conditions.program.as_ref().and(run.detail.measures.resolution_p50_ms)?;
+    (4.0 * resolution > run.result.converge_from_issue_ms.p50?).then(|| {
+        "much of its time to all may be the wait for the next read; use slower links, as with --profiles glomers".to_owned()
+    })
+}
+
+fn full_medium(run: &Run) -> Option<String> {
+    let share = run.detail.measures.medium_percent.filter(|it| *it > MEDIUM_PERCENT_MAX)?;
+    let model =
+        if run.result.simulated { ", and the simulator has no congestion control" } else { "" };
+    Some(format!(
+        "the messages need {share} % of the shared medium{model}; lower --rate or --values"
+    ))
+}
+
+fn capped_fanout(run: &Run, swept: &[Swept]) -> Option<String> {
+    let fanout = run.result.fanout;
+    Swept::Fanout.value(run).filter(|_| {
+        fanout != FANOUT_DEFAULT || run.detail.conditions.classic || swept.contains(&Swept::Fanout)
+    })?;
+    let (peers, hubs) = (replicas(run).saturating_sub(1), Peers::hubs(replicas(run), fanout));
+    if fanout > peers {
+        return Some(format!("the fan-out acts as {peers}, the number of peers"));
+    }
+    (hubs < fanout && fanout < peers && !run.detail.conditions.classic).then(|| format!(
+        "the fan-out acts as {hubs}, because a writer that cannot push to all {peers} peers uses as many relays \
+         as the square root of the size at most"
+    ))
+}
+
+fn replicas(run: &Run) -> usize {
+    run.detail.shape().map_or(run.result.nodes, |shape| shape.replicas)
+}
