@@ -43,6 +43,8 @@ pub(super) struct Plan {
     /// Empty with `--attach`, where the cluster decides.
     pub(super) points: Vec<Point>,
     pub(super) stores: Vec<Store>,
+    /// What the defaults leave out.
+    pub(super) note: Option<String>,
 }
 
 impl Plan {
@@ -73,6 +75,19 @@ impl Plan {
         // Of several sizes, each takes the numbers of failures that leave it a node.
         let largest = points.iter().map(|it| it.configuration.nodes).max().unwrap_or(0);
         points.retain(|it| !(it.configuration.nodes..largest).contains(&it.conditions.down));
+        // `--fail-if` judges strong mode wherever it fits.
+        let is_large = has_large_defaults(&options.args, &axes)
+            && axes.voters.is_empty()
+            && !axes.varies_gossip();
+        let all = points.len();
+        points.retain(|it| !is_large || !it.is_strong() || check_memory(it).is_ok());
+        let note = (is_large && (points.len() < all || !points.iter().any(Point::is_strong))).then(|| {
+            format!(
+                "Strong mode is left out{}: above {SWEEP_NODES_MAX} nodes its cost grows too fast. To run it, pass \
+                 --consistency eventual,strong.",
+                if points.iter().any(Point::is_strong) { " of the largest sizes" } else { "" }
+            )
+        });
         for point in &points {
             check(point).map_err(|error| error.to_string())?;
             check_faults(point)?;
@@ -104,7 +119,7 @@ impl Plan {
                 .collect();
         }
         points.retain(|_| !is_attached);
-        Ok(Self { config, axes, points, stores })
+        Ok(Self { config, axes, points, stores, note })
     }
 
     pub(super) fn expected_duration(&self) -> Duration {
@@ -135,15 +150,19 @@ impl Plan {
     }
 }
 
+/// Whether a size is beyond [`SWEEP_NODES_MAX`], and no flag names the modes.
+fn has_large_defaults(args: &CompareArgs, axes: &Axes) -> bool {
+    args.nodes.iter().flatten().any(|nodes| *nodes > SWEEP_NODES_MAX) && axes.levels.is_empty()
+}
+
 /// Like [`CompareArgs::config`]. A comparison that asks a particular question has fewer defaults to multiply.
 fn config(args: &CompareArgs, axes: &Axes) -> Result<CompareConfig, CompareArgsError> {
     let mut args = CompareArgs {
         consistency: vec![Consistency::Eventual, Consistency::Strong],
         ..args.clone()
     };
-    let sizes = args.nodes.clone().unwrap_or_default();
-    if sizes.iter().any(|nodes| *nodes > SWEEP_NODES_MAX) && axes.levels.is_empty() {
-        args.consistency.truncate(1);
+    if has_large_defaults(&args, axes) {
+        args.consistency.truncate(if args.fail_if.is_empty() { 1 } else { 2 });
         args.profiles.get_or_insert_with(|| vec!["lan".to_owned()]);
         args.writes.get_or_insert(SWEEP_WRITES);
     }
@@ -340,4 +359,34 @@ fn check_memory(point: &Point) -> Result<(), String> {
         "{point} would take about {needed_text} of memory, and the limit is {limit_text}: lower --nodes, --writes or \
          --values. Thousands of nodes need --consistency eventual, no --shards, and a profile whose links are all alike"
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::{Args, Command, FromArgMatches};
+
+    use super::*;
+
+    #[test]
+    fn strong_mode_is_judged_above_256_nodes_or_a_note_says_that_it_is_not() {
+        for (flags, strong, has_note) in [
+            ("--nodes 8", &[8][..], false),
+            ("--nodes 257", &[], true),
+            ("--nodes 257 --fail-if lost>0", &[257], false),
+            ("--nodes 8,10000 --fail-if lost>0", &[8], true),
+            ("--nodes 257 --consistency eventual", &[], false),
+        ] {
+            let words = format!("compare --simulate --profiles lan {flags}");
+            let matches =
+                Options::augment_args(Command::new("compare")).get_matches_from(words.split(' '));
+            let plan = Plan::of(&Options::from_arg_matches(&matches).unwrap()).unwrap();
+            let sizes =
+                plan.points.iter().filter(|it| it.is_strong()).map(|it| it.configuration.nodes);
+            assert_eq!(
+                (&Vec::from_iter(sizes)[..], plan.note.is_some()),
+                (strong, has_note),
+                "{flags}"
+            );
+        }
+    }
 }

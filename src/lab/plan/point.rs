@@ -61,6 +61,13 @@ pub(crate) struct Conditions {
 }
 
 impl Conditions {
+    /// These conditions as 0.4.0 wrote them, which called node 0 `primary`.
+    pub(in crate::lab) fn as_of_0_4(&self) -> Self {
+        let named = |it: Fault| Fault { node: it.node.filter(|node| *node > 0), ..it }.to_string();
+        let faults: Vec<_> = self.chosen_faults().into_iter().map(named).collect();
+        Self { faults: self.faults.as_ref().map(|_| faults.join(" ")), ..self.clone() }
+    }
+
     /// The store or program that is measured in place of Quorumor's nodes.
     pub(in crate::lab) fn outsider(&self) -> Option<&str> {
         self.store.as_deref().or(self.program.as_deref())

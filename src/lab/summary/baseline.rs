@@ -48,7 +48,7 @@ pub struct Match {
 /// A number now and then.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Change {
-    /// How many times greater it is; `None` where one of the two was not reached or was zero.
+    /// How many times greater it is; `None` where one of the two was not reached, or only the earlier one is zero.
     pub ratio: Option<f64>,
     /// Whether the runs of the two do not overlap at all.
     pub clear: bool,
@@ -153,6 +153,14 @@ impl Baseline {
 
     /// The earlier runs that were asked to do the same.
     pub(in crate::lab) fn like(&self, run: &RunResult, detail: &Detail) -> Vec<Run> {
+        let same = self.with(run, detail);
+        if !same.is_empty() {
+            return same;
+        }
+        self.with(run, &Detail { conditions: detail.conditions.as_of_0_4(), ..detail.clone() })
+    }
+
+    fn with(&self, run: &RunResult, detail: &Detail) -> Vec<Run> {
         let missed = |run: &RunResult| detail.conditions.joiner.map(|_| run.writes);
         let earlier = || {
             self.runs

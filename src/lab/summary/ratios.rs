@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::lab::output::table;
+use crate::lab::plan::point::Conditions;
 use crate::lab::summary::baseline::Change;
 use crate::lab::summary::criteria::{
     BYTES, CATCH_UP, CATCH_UP_BYTES, Metric, TAIL, TO_ALL, WRITER,
@@ -29,18 +30,19 @@ impl Ratios {
             BTreeSet::from_iter(rows.iter().flat_map(|it| &it.totals.conditions.program)).len()
         };
         let are_versions = (programs(a), programs(b)) == (1, 1);
-        let terms = |row: &Row| {
-            let mut conditions = row.totals.conditions.clone();
+        let terms = |row: &Row, mut conditions: Conditions| {
             conditions.program.iter_mut().filter(|_| are_versions).for_each(String::clear);
             (row.totals.clock, row.shape(), conditions)
         };
-        let is_like = |one: &Row, other: &Row| {
+        let is_like = |one: &Row, other: &Row, spelled: fn(&Conditions) -> Conditions| {
             one.summary.name() == other.summary.name()
-                && terms(one) == terms(other)
+                && terms(one, spelled(&one.totals.conditions))
+                    == terms(other, spelled(&other.totals.conditions))
                 && axes.iter().all(|axis| one.value(**axis) == other.value(**axis))
         };
         let line = |row: &Row| {
-            let earlier = a.iter().find(|it| is_like(it, row))?;
+            let find = |spelled| a.iter().find(|it| is_like(it, row, spelled));
+            let earlier = find(Conditions::clone).or_else(|| find(Conditions::as_of_0_4))?;
             let name =
                 format!("{}: {}{}", row.setting(), row.variant(), row.mark().max(earlier.mark()));
             Some(

@@ -175,10 +175,11 @@ impl Spread {
 }
 
 /// How many times greater the median `now` is than the median `before`, or `None` if either was
-/// not reached or `before` is nothing (a ratio to zero says nothing).
+/// not reached, or only `before` is zero. Zero to zero is 1.
 pub fn ratio(now: Option<f64>, before: Option<f64>) -> Option<f64> {
     match (now, before) {
         (Some(now), Some(before)) if before > 0.0 => Some(now / before),
+        (Some(0.0), Some(0.0)) => Some(1.0),
         _ => None,
     }
 }

@@ -348,7 +348,7 @@ mod tests {
         assert_eq!(check("p50>1.9x", Some(before)), Finding::Crossed);
         assert_eq!(check("p50>2.1x", Some(before)), Finding::Kept);
         assert_eq!(check("p50>2.1x", None), Finding::Unknown);
-        assert_eq!(check("lost>1x", Some(before)), Finding::Unknown, "a multiple of nothing");
+        assert_eq!(check("lost>1x", Some(before)), Finding::Kept, "0 against 0");
     }
 
     /// Several conditions are separated by commas, spaces do not matter.

@@ -124,3 +124,40 @@ fn a_fault_takes_the_name_that_charts_show() {
         }
     }
 }
+
+#[test]
+fn a_report_passes_against_itself_and_against_the_spelling_of_0_4() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let flags = "--simulate --nodes 3 --writes 200 --rate 200 --down 0@100ms+1s";
+    let own = compare(flags).to_string();
+    assert!(own.contains("\"0@100ms+1s\""));
+    for json in [own.replace("\"0@100ms", "\"primary@100ms"), own] {
+        let baseline = file(&folder, "baseline.json", &json, 0o600);
+        let report = compare(&format!(
+            "{flags} --baseline {baseline} --fail-if p99>1.5x,ack.p50>1.5x,lost>1x"
+        ));
+        assert_eq!(report["crossed"], serde_json::json!([]));
+    }
+}
+
+#[test]
+fn the_layout_of_a_configuration_has_medians_and_names_its_means() {
+    let report = compare("--simulate --consistency eventual --shards 4 --writes 60 --runs 3");
+    let mut differs = false;
+    for (at, row) in report["configurations"].as_array().unwrap().iter().enumerate() {
+        for (key, mean) in row["layout"]["mean"].as_object().unwrap() {
+            let runs = report["runs"].as_array().unwrap().iter();
+            let runs = runs.filter(|it| it["layout"]["name"] == row["layout"]["name"]);
+            let mut all = Vec::from_iter(runs.map(|it| it["layout"][key].as_f64().unwrap()));
+            all.sort_by(f64::total_cmp);
+            assert_eq!(
+                (all.len(), row["layout"][key].as_f64()),
+                (3, Some(all[1])),
+                "{key} of row {at}"
+            );
+            assert!((mean.as_f64().unwrap() - all.iter().sum::<f64>() / 3.0).abs() < 0.01, "{key}");
+            differs |= *mean != row["layout"][key];
+        }
+    }
+    assert!(differs);
+}

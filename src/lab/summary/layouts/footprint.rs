@@ -14,18 +14,29 @@ use crate::lab::summary::statistics::Spread;
 pub(in crate::lab) struct Footprint {
     #[serde(flatten)]
     pub(in crate::lab) shape: Shape,
-    pub(super) memory_bytes_max: f64,
-    pub(super) memory_bytes_mean: f64,
-    /// The largest share of all keys that one node holds.
-    pub(super) keys_percent_max: f64,
-    pub(super) replication_per_write: f64,
-    pub(super) forwarding_per_write: f64,
-    pub(super) rounds_per_write: f64,
+    /// Of a configuration: the median of each number over its runs.
+    #[serde(flatten)]
+    costs: Costs,
+    /// Of a configuration: the means, whose messages add up to the total.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    mean: Option<Costs>,
     /// For 1, 2, … failures, up to all nodes. Empty if no key was written.
     pub(in crate::lab) availability: Vec<Availability>,
     /// All shards in the runs that keep plot data; in later runs, those whose verdict is not ok.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(in crate::lab) placement: Vec<ShardResult>,
+}
+
+/// Memory, and messages by purpose.
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+pub(in crate::lab) struct Costs {
+    pub(in crate::lab) memory_bytes_max: f64,
+    pub(in crate::lab) memory_bytes_mean: f64,
+    /// The largest share of all keys that one node holds.
+    pub(in crate::lab) keys_percent_max: f64,
+    pub(in crate::lab) replication_per_write: f64,
+    pub(in crate::lab) forwarding_per_write: f64,
+    pub(in crate::lab) rounds_per_write: f64,
 }
 
 /// One shard at the end of a run. Nodes are numbered from 0.
@@ -66,12 +77,17 @@ impl Footprint {
         let shards = placement.shards.iter().zip(judged).map(result);
         Self {
             shape,
-            memory_bytes_max: memory.iter().copied().max().unwrap_or(0) as f64,
-            memory_bytes_mean: rounded(memory.iter().sum::<usize>() as f64 / memory.len() as f64),
-            keys_percent_max: rounded(100.0 * keys_max as f64 / keys.max(1) as f64),
-            replication_per_write: per_write(sent.replication),
-            forwarding_per_write: per_write(sent.forwarding),
-            rounds_per_write: per_write(sent.rounds),
+            mean: None,
+            costs: Costs {
+                memory_bytes_max: memory.iter().copied().max().unwrap_or(0) as f64,
+                memory_bytes_mean: rounded(
+                    memory.iter().sum::<usize>() as f64 / memory.len() as f64,
+                ),
+                keys_percent_max: rounded(100.0 * keys_max as f64 / keys.max(1) as f64),
+                replication_per_write: per_write(sent.replication),
+                forwarding_per_write: per_write(sent.forwarding),
+                rounds_per_write: per_write(sent.rounds),
+            },
             availability: (1..).map_while(|failures| placement.after_failures(failures)).collect(),
             placement: shards
                 .filter(|it| run.run < PLOTTED_RUNS_MAX || it.verdict != Verdict::Ok)
@@ -79,10 +95,25 @@ impl Footprint {
         }
     }
 
-    /// Combines the runs of one configuration: mean costs, mean and worst availability.
+    /// The costs that reports show.
+    pub(in crate::lab) fn mean(&self) -> Costs {
+        self.mean.unwrap_or(self.costs)
+    }
+
+    /// Combines the runs of one configuration, with their mean and worst availability.
     pub(in crate::lab) fn over(runs: &[&Self]) -> Option<Self> {
-        let mean = |number: fn(&Self) -> f64| {
-            Spread::pooled(runs.iter().map(|run| (Some(number(run)), 1))).median.map(rounded)
+        let costs = |combine: fn(Vec<f64>) -> Option<f64>| {
+            let of = |number: fn(&Costs) -> f64| {
+                combine(runs.iter().map(|it| number(&it.costs)).collect())
+            };
+            Some(Costs {
+                memory_bytes_max: of(|it| it.memory_bytes_max)?,
+                memory_bytes_mean: of(|it| it.memory_bytes_mean)?,
+                keys_percent_max: of(|it| it.keys_percent_max)?,
+                replication_per_write: of(|it| it.replication_per_write)?,
+                forwarding_per_write: of(|it| it.forwarding_per_write)?,
+                rounds_per_write: of(|it| it.rounds_per_write)?,
+            })
         };
         let availability = (0..).map_while(|at| {
             let all: Vec<_> = runs.iter().filter_map(|run| run.availability.get(at)).collect();
@@ -95,12 +126,8 @@ impl Footprint {
         });
         Some(Self {
             shape: runs.first()?.shape,
-            memory_bytes_max: mean(|it| it.memory_bytes_max)?,
-            memory_bytes_mean: mean(|it| it.memory_bytes_mean)?,
-            keys_percent_max: mean(|it| it.keys_percent_max)?,
-            replication_per_write: mean(|it| it.replication_per_write)?,
-            forwarding_per_write: mean(|it| it.forwarding_per_write)?,
-            rounds_per_write: mean(|it| it.rounds_per_write)?,
+            costs: costs(|all| Spread::of_numbers(all).median)?,
+            mean: costs(|all| Some(rounded(all.iter().sum::<f64>() / all.len() as f64))),
             availability: availability.collect(),
             placement: Vec::new(),
         })
@@ -112,12 +139,12 @@ impl Footprint {
             ("name", self.shape.to_string()),
             ("shards", self.shape.shards.to_string()),
             ("replicas", self.shape.replicas.to_string()),
-            ("memory_bytes_max", self.memory_bytes_max.to_string()),
-            ("memory_bytes_mean", self.memory_bytes_mean.to_string()),
-            ("keys_percent_max", self.keys_percent_max.to_string()),
-            ("replication_per_write", self.replication_per_write.to_string()),
-            ("forwarding_per_write", self.forwarding_per_write.to_string()),
-            ("rounds_per_write", self.rounds_per_write.to_string()),
+            ("memory_bytes_max", self.costs.memory_bytes_max.to_string()),
+            ("memory_bytes_mean", self.costs.memory_bytes_mean.to_string()),
+            ("keys_percent_max", self.costs.keys_percent_max.to_string()),
+            ("replication_per_write", self.costs.replication_per_write.to_string()),
+            ("forwarding_per_write", self.costs.forwarding_per_write.to_string()),
+            ("rounds_per_write", self.costs.rounds_per_write.to_string()),
         ];
         let mut cells = Vec::from(fixed.map(|(name, value)| (format!("layout.{name}"), value)));
         for failures in 1..=failures_max {

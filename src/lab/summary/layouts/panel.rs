@@ -90,13 +90,15 @@ impl<'a> Panel<'a> {
             self.line("Shards × copies", |_, it| {
                 format!("{} × {}", it.shape.shards, it.shape.replicas)
             }),
-            self.line("Keys on the fullest node (%)", |_, it| percent(it.keys_percent_max)),
-            self.line("Memory, fullest node", |_, it| bytes(it.memory_bytes_max)),
-            self.line("Memory, mean of nodes", |_, it| bytes(it.memory_bytes_mean)),
+            self.line("Keys on the fullest node (%)", |_, it| percent(it.mean().keys_percent_max)),
+            self.line("Memory, fullest node", |_, it| bytes(it.mean().memory_bytes_max)),
+            self.line("Memory, mean of nodes", |_, it| bytes(it.mean().memory_bytes_mean)),
             self.line("Messages per write", |row, _| median(row.costs()[0])),
-            part(self.line("replication", |_, it| format!("{:.2}", it.replication_per_write))),
-            part(self.line("forwarding", |_, it| format!("{:.2}", it.forwarding_per_write))),
-            part(self.line("rounds", |_, it| format!("{:.2}", it.rounds_per_write))),
+            part(
+                self.line("replication", |_, it| format!("{:.2}", it.mean().replication_per_write)),
+            ),
+            part(self.line("forwarding", |_, it| format!("{:.2}", it.mean().forwarding_per_write))),
+            part(self.line("rounds", |_, it| format!("{:.2}", it.mean().rounds_per_write))),
             self.line("Writer waits, p50 / p99 (ms)", |row, _| times(row.summary.ack_ms)),
             self.line("On all copies, p50 / p99 (ms)", |row, _| {
                 times(row.summary.converge_from_issue_ms)
@@ -122,8 +124,8 @@ impl<'a> Panel<'a> {
                 "{}: the fullest node holds {} % of the keys, and a write takes {} messages \
                  besides the rounds. {}",
                 it.shape,
-                percent(it.keys_percent_max),
-                short(it.replication_per_write + it.forwarding_per_write),
+                percent(it.mean().keys_percent_max),
+                short(it.mean().replication_per_write + it.mean().forwarding_per_write),
                 tolerance(&it.availability, row.summary.nodes),
             )
         };
