@@ -78,6 +78,9 @@ fn in_eventual_mode(view: View<'_>, switch: &Switch) -> ServiceState {
     {
         // The lost part of the journal may have recorded a switch.
         ServiceState::Wait(Wait::Repair)
+    } else if log.is_in_past_epoch(view.gossip.peers(), standing) {
+        // The log leads through this epoch, but the cluster may be in strong mode again.
+        ServiceState::Wait(Wait::Switch)
     } else if switch.awaits_strong(view) {
         ServiceState::Wait(Wait::StrongStart)
     } else {

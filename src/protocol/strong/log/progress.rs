@@ -9,6 +9,8 @@ use std::time::Duration;
 
 use super::Log;
 use crate::protocol::gossip::Peers;
+use crate::protocol::model::id::NodeId;
+use crate::protocol::model::stamp::Epoch;
 use crate::protocol::model::time::Time;
 use crate::protocol::state::Replicated;
 use crate::protocol::strong::{StrongMessage, Voter};
@@ -27,6 +29,8 @@ pub(super) const HEARD_MAX: usize = 256;
 /// The voters' known progress.
 #[derive(Debug, Default)]
 pub(super) struct Progress {
+    /// The latest epoch that a peer is known to be in.
+    latest: Option<(Epoch, NodeId)>,
     /// Each voter's last record number and count of applied slots.
     pub(super) heard: BTreeMap<Voter, (u64, u64)>,
     /// The count of applied slots that this voter last reported, and when.
@@ -65,6 +69,18 @@ impl Log {
         if self.group().is_none() {
             self.progress.primary = primary.or(self.progress.primary);
         }
+    }
+
+    /// Notes the epoch in which a peer has sent a message.
+    pub(crate) fn hear_of_epoch(&mut self, peer: NodeId, epoch: Epoch) {
+        self.progress.latest.take_if(|(latest, _)| *latest <= epoch);
+        self.progress.latest.get_or_insert((epoch, peer));
+    }
+
+    /// Whether this voter is replaying an epoch that a linked peer has left.
+    pub(crate) fn is_in_past_epoch(&self, peers: &Peers, standing: &Standing) -> bool {
+        let is_later = |(epoch, peer)| epoch > standing.ledger.epoch && peers.live(peer).is_some();
+        standing.following && self.progress.latest.is_some_and(is_later)
     }
 
     /// Notes that another voter has reached `slots`.

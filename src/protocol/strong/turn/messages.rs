@@ -21,6 +21,7 @@ impl Turn<'_> {
         if !self.control.generations.shares_generation(self.view(), peer, epoch) {
             return;
         }
+        self.log.hear_of_epoch(peer, epoch);
         match message {
             StrongMessage::Core { to, from, applied, bytes } => {
                 if !self.log.hear_sender(self.state, self.standing, peer, from, applied, &bytes) {
