@@ -127,7 +127,7 @@ struct Pending<T> {
     /// How many calls have come back with their tickets unused.
     returned: usize,
     hedge: Hedge,
-    /// The replicas that have refused the whole batch for lack of a quorum.
+    /// The replicas that have refused the whole batch for lack of a quorum, or do not know its outcome.
     isolated: Vec<NodeId>,
 }
 
@@ -306,11 +306,14 @@ impl<T> Route<T> {
         out: &mut Routed<T>,
     ) {
         let Some(mut pending) = self.take(from, batch) else { return };
-        if !pending.hedge.is_spent
-            && replies.len() == pending.calls.len()
-            && replies.iter().all(|(_, it)| *it == Reply::Refused(Refusal::NoQuorum))
-        {
-            // Another replica may have one, as when this one has only begun to reconnect.
+        let all_are = |refusal| {
+            replies.len() == pending.calls.len()
+                && replies.iter().all(|(_, it)| *it == Reply::Refused(refusal))
+        };
+        let is_forgotten = all_are(Refusal::Unknown) && pending.calls.iter().all(is_repeatable);
+        if !pending.hedge.is_spent && (all_are(Refusal::NoQuorum) || is_forgotten) {
+            // Another replica may have a quorum, or the reply that this one has lost in a restart.
+            pending.is_in_doubt |= is_forgotten;
             pending.isolated.push(from);
             let has_untried = self.replicas.iter().any(|it| !pending.isolated.contains(it));
             if has_untried && self.hopeless(now, pending.began).is_none() {
