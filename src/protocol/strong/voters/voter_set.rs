@@ -144,21 +144,20 @@ impl Voters {
         self.asked_to_vote = Some(cx.now);
         self.manage_voters(cx);
         let yields_since = self.yields_since.take().unwrap_or(cx.now);
-        if cx.roster.is_leaving() || cx.roster.abstaining.contains(&cx.state.config().node) {
-            return;
-        }
+        let abstains =
+            cx.roster.is_leaving() || cx.roster.abstaining.contains(&cx.state.config().node);
         let ledger = &cx.standing.ledger;
         let own = ledger.voter_of(cx.state.config().node);
         let voter = cx.standing.voter;
-        if own.is_some() && own == voter {
+        if own.is_some() && (own == voter || abstains) {
             return;
         }
         let may_replace = || {
             voter_of_gone(cx.view()).or_else(|| self.voter_of_absent(cx.view(), cx.now)).is_some()
         };
-        let room = has_vacancy(cx.view()) || may_replace();
+        let room = !abstains && (has_vacancy(cx.view()) || may_replace());
         if own.is_none() && !room {
-            // Another member has filled the vacancy, and the log sends nothing to a non-voter.
+            // It has been removed or another member has filled the vacancy, and the log sends nothing to a non-voter.
             match cx.log.group().map(Group::is_needed) {
                 Some(false) => cx.forget_voter(StrongEvent::Unseated),
                 // A handshake says whether the others still need its records.
