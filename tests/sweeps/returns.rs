@@ -33,6 +33,11 @@ fn rare_histories_match_the_model() {
         ("604328", "a left-out member has recreated an expired key, and forgotten the old one"),
         ("1000293", "a key ends offline while a request on its name is under way"),
         ("1000427", "a laptop leaves while it is being removed from the voters"),
+        ("2000070", "a collection is drained that hides a concurrent one"),
+        ("2000349", "a replica restarts between applying a write and its reply"),
+        ("2000475", "a leaving replica has missed its removal from the voters"),
+        ("2000477", "a returning voter replays an eventual epoch while its clients wait"),
+        ("2000578", "an offline TTL survives a forgotten delete"),
     ] {
         replay("laptops", seed, history);
     }
@@ -44,6 +49,7 @@ fn rare_histories_lose_nothing_quietly() {
         ("1000451", "one voter refuses a forwarded write, and the link to the other ends"),
         ("1000576", "a crash takes an unsynced write of a node's previous origin"),
         ("1000631", "both laptops leave while one is being removed from the voters"),
+        ("2000268", "the writer of a second type crashes before its sync"),
     ] {
         replay("laptops-losses", seed, history);
     }

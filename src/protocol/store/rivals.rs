@@ -9,6 +9,7 @@
 //! - It wrote one cell itself before the other arrived, and the other has the lower stamp. Of two concurrent writes, the
 //!   writer of the higher stamp finds that.
 //! - One is late, and the other is of a later epoch.
+//! - They are values of different types, and the lower stamp arrives last. No writer that had seen it adds another type.
 //!
 //! Left out: a pair whose higher stamp was written by a node that no longer holds the shard.
 
@@ -119,8 +120,16 @@ fn first_rival<'a>(
     new: (&[u8], &Cell),
     books: &Books,
 ) -> Option<Loser> {
+    let type_of = |(field, cell): (&[u8], &Cell)| {
+        Some(Role::of(field)).filter(|it| cell.shows() && TYPES.contains(it) && !field.is_empty())
+    };
+    let hides_new = |kept: (&[u8], &Cell)| {
+        kept.1.stamp() > new.1.stamp()
+            && kept.1.stamp().origin != new.1.stamp().origin
+            && type_of(kept).zip(type_of(new)).is_some_and(|(one, other)| one != other)
+    };
     let rivals = cells
-        .filter(|kept| books.are_concurrent(kept.1, new.1))
+        .filter(|kept| books.are_concurrent(kept.1, new.1) || hides_new(*kept))
         .filter(|kept| acts_on(*kept, new) || acts_on(new, *kept));
     let (stamp, dot) = rivals.map(|(_, cell)| (cell.stamp(), cell.dot())).min()?;
     Some(Loser { stamp, dot, is_deletion: false })

@@ -6,6 +6,7 @@
 //!
 //! Left out: keys with a request whose outcome is unknown, and expired content once a replica has forgotten something
 //! past the backlog. By rule 2 a write then survives an expiry that it had not seen, and of which no trace may be left.
+//! So do a TTL or a value that a forgotten `DEL` or `RENAME` had not seen.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -120,7 +121,8 @@ impl Losses {
         for Request { lines, reply } in self.requests.values() {
             let Some(reply) = reply else { continue };
             for (line, answer) in lines.iter().zip(&reply.answers) {
-                redis.run(line, answer, !reply.may_be_lost);
+                let may_be_forgotten = self.has_forgotten && line.deletes();
+                redis.run(line, answer, !reply.may_be_lost && !may_be_forgotten);
                 // A conflict on a key explains what is missing under its new name.
                 if let ([from, to], Answer::Ok) = (&line.keys[..], answer)
                     && excused.contains(from)

@@ -59,6 +59,11 @@ impl Line {
         }
     }
 
+    /// Whether it leaves only a tombstone of its first key.
+    pub(super) fn deletes(&self) -> bool {
+        matches!(&*self.words[0], "DEL" | "RENAME")
+    }
+
     /// The deadlines that it may have set, if its reply came at `wall`.
     pub(super) fn expiries(&self, wall: WallTime) -> Option<RangeInclusive<u64>> {
         Some(self.expiry(self.wall)?..=self.expiry(wall)?)
