@@ -1,6 +1,6 @@
 """A broadcast node that floods. It sends each value once, so a partition loses values.
 
-quorumor compare --program "python3 examples/gossip_node.py" --profiles glomers
+quorumor compare --program examples/gossip_node.py
 """
 
 import json

@@ -7,6 +7,7 @@
 //! Progress is shown on standard error and only on a terminal.
 
 mod attach;
+mod challenge;
 pub(super) mod dashboard;
 mod options;
 mod plan;
@@ -358,6 +359,9 @@ pub async fn run(args: CompareArgs) -> Exit {
 
 /// Like [`run`], with all flags.
 pub(super) async fn run_with(options: Options) -> Exit {
+    if let Some(challenge) = options.more.challenge {
+        return challenge::run(&options, challenge).await;
+    }
     let args = &options.args;
     options.lists.ambiguous.iter().for_each(|line| eprintln!("{line}"));
     let mut plan = match Plan::of(&options) {
@@ -395,7 +399,7 @@ pub(super) async fn run_with(options: Options) -> Exit {
     if failed.is_some() {
         measurements
             .notes
-            .push("The comparison ended early; only completed runs are shown.".into());
+            .push("The comparison is incomplete; only completed runs are shown.".into());
     }
     let exported =
         measurements.runs.iter_mut().try_for_each(|run| Export::take(export.as_mut(), run));

@@ -10,6 +10,7 @@ use crate::cli::client::{Credentials, Endpoint, HttpAddress};
 use crate::cli::instance::InstanceFlag;
 use crate::cli::settings::parse;
 use crate::lab::plan::axes::{Axes, Down, Level, Method};
+use crate::lab::plan::challenge::Challenge;
 use crate::protocol::clock::Clock;
 use crate::protocol::profile::topology::Topology;
 use crate::protocol::strong::VOTERS_MAX;
@@ -140,12 +141,22 @@ pub(super) struct More {
     #[arg(conflicts_with_all = ["attach", "against", "missed"])]
     pub(super) voters: Vec<usize>,
 
-    /// Also measure your own node: a shell command that speaks Maelstrom's broadcast protocol. Repeat the flag to
-    /// compare programs. The defaults become --profiles glomers, --topology grid and --rate 100.
+    /// Also measure your own node: a file or shell command that speaks Maelstrom's broadcast protocol. Repeat the
+    /// flag to compare programs. The defaults become --profiles glomers, --topology grid and --rate 50.
     #[arg(long, value_name = "COMMAND", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub(super) program: Vec<String>,
 
-    /// Who gossips with whom: mesh, line, ring, star, grid, tree, or profile for the profile's edges.
+    /// Grade each --program on an exercise of Gossip Glomers, 3a to 3e, with its nodes, links, load and limits, and
+    /// by Maelstrom's definitions. It also takes --topology, --seed, --csv and --json.
+    #[arg(long, value_name = "NAME", requires = "program")]
+    #[arg(conflicts_with_all = [
+        "quick", "strategies", "profiles", "nodes", "consistency", "writes", "rate", "even", "keys", "values",
+        "interval", "fanout", "runs", "deadline", "simulate", "fail_if", "baseline", "html", "export", "clock", "loss",
+        "down", "voters", "missed", "shards", "replicas", "attach", "against",
+    ])]
+    pub(super) challenge: Option<Challenge>,
+
+    /// Who gossips with whom: mesh (or total), line, ring, star, grid, tree, tree3, tree4, or profile for the profile's edges.
     #[arg(long, value_name = "LIST", value_delimiter = ',')]
     pub(super) topology: Vec<Topology>,
 

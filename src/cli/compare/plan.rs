@@ -27,8 +27,8 @@ const POINTS_MAX: usize = 2_000;
 /// The default rate with `--missed`, where the load only prepares the measurement.
 const CATCH_UP_RATE: f64 = 5_000.0;
 
-/// The default rate with `--program`: that of the Gossip Glomers exercises.
-const PROGRAM_RATE: f64 = 100.0;
+/// The default rate with `--program`: that of Gossip Glomers 3d, where half of 100 operations are reads.
+const PROGRAM_RATE: f64 = 50.0;
 
 /// A cluster beyond this size has fewer defaults: the handshakes of strong mode grow with its cube.
 const SWEEP_NODES_MAX: usize = 256;
@@ -304,6 +304,9 @@ fn check_lists(axes: &Axes, stores: &[Store], is_attached: bool) -> Result<(), C
         }
         () if is_attached && axes.topologies.contains(&Topology::Profile) => {
             "a running cluster has no profile to take edges from: name another --topology"
+        }
+        () if is_attached && axes.topologies.iter().any(|it| it.branches() > Some(2)) => {
+            "running nodes may not know tree3 and tree4: name another --topology, or leave out --attach"
         }
         () if is_attached && axes.methods.iter().any(|it| it.is_classic) => {
             "classic rounds need one clock for all nodes: leave out classic- or --attach"

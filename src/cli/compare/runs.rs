@@ -1,5 +1,6 @@
 //! Makes the runs of a comparison in this process, until they are done or the user interrupts.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
@@ -21,6 +22,9 @@ use crate::text::counted;
 /// From this expected duration on, it is printed first.
 const LONG: Duration = Duration::from_secs(60);
 
+const PROGRAM_UNITS: &str = "Maelstrom divides messages by broadcasts plus reads, which halves them, and its latency \
+    ends at the last stale read, before the last arrival. --challenge gives its figures.";
+
 /// Shows how many of so many runs are done.
 pub(in crate::cli) fn runs_bar(total: u64) -> ProgressBar {
     // Draws nothing where standard error is not a terminal.
@@ -37,7 +41,7 @@ pub(super) fn export_failed(error: io::Error) -> String {
 }
 
 /// Makes the first run of each configuration before the second of any, so that a machine that gets slower does so for
-/// all of them. After an error, `results` has the finished runs.
+/// all of them. After an error, `results` has the finished runs. A program that fails loses only its own runs.
 pub(super) async fn measure(
     plan: &Plan,
     baseline: Option<&Baseline>,
@@ -54,10 +58,19 @@ pub(super) async fn measure(
     // Not SIGHUP, which `nohup` is to ignore.
     let mut signals = Signals::new([Signal::Int, Signal::Term]).map_err(|it| it.to_string())?;
 
+    let programs = plan.points.iter().filter(|it| it.conditions.program.is_some()).count();
+    results.notes.extend((programs > 0).then(|| PROGRAM_UNITS.to_owned()));
+    // By the number of the point.
+    let mut failures = BTreeMap::new();
+
     let progress = runs_bar(runs as u64);
     let all = async {
         for number in 0..plan.config.runs {
-            for point in &plan.points {
+            for (at, point) in plan.points.iter().enumerate() {
+                if failures.contains_key(&at) {
+                    progress.inc(1);
+                    continue;
+                }
                 progress.set_message(point.to_string());
                 let mut aligned = point.clone();
                 for note in baseline.map(|it| it.align(&mut aligned, number)).unwrap_or_default() {
@@ -65,12 +78,24 @@ pub(super) async fn measure(
                         results.notes.push(note.to_owned());
                     }
                 }
+                let mut is_stopped = false;
                 let stop = async {
                     signals.next().await;
+                    is_stopped = true;
                 };
-                let mut run = one(plan, aligned, number, stop)
-                    .await
-                    .map_err(|why| format!("{point}: {why}"))?;
+                let run = one(plan, aligned, number, stop).await;
+                let mut run = match run.map_err(|why| format!("{point}: {why}")) {
+                    Err(why) if point.conditions.program.is_some() && !is_stopped => {
+                        results.notes.extend(why.lines().next().map(|it| format!("Failed: {it}")));
+                        failures.insert(at, why);
+                        if failures.len() == programs {
+                            return Ok(());
+                        }
+                        progress.inc(1);
+                        continue;
+                    }
+                    run => run?,
+                };
                 let exported = Export::take(export.as_deref_mut(), &mut run);
                 results.runs.push(run);
                 exported.map_err(export_failed)?;
@@ -81,7 +106,8 @@ pub(super) async fn measure(
     };
     let result = Box::pin(all).await;
     progress.finish_and_clear();
-    result
+    let errors = failures.into_values().chain(result.err());
+    errors.reduce(|all, next| format!("{all}\n{next}")).map_or(Ok(()), Err)
 }
 
 async fn one(

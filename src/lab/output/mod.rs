@@ -1,6 +1,7 @@
 //! Prints a summary as a table, JSON, CSV, HTML or SVG.
 
 pub(crate) mod brief;
+pub(crate) mod challenge;
 pub(super) mod csv;
 pub(crate) mod export;
 pub(super) mod format;

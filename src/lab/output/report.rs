@@ -29,7 +29,7 @@ use crate::lab::summary::result::{RunResult, Summarised, Verdict};
 use crate::lab::summary::row::pooled;
 use crate::lab::summary::row::{Row, Totals};
 use crate::lab::summary::statistics::Spread;
-use crate::lab::summary::threshold::{Finding, Threshold};
+use crate::lab::summary::threshold::{self, Finding, Threshold};
 use crate::text::printable;
 
 /// The latest version of the JSON and CSV formats. Reports without one have version 1.
@@ -585,7 +585,7 @@ fn check_all(
 ) -> (Vec<Crossed>, Vec<String>) {
     let (mut crossed, mut unknown) = (Vec::new(), Vec::new());
     for threshold in thresholds {
-        for (index, found) in configurations.iter().enumerate() {
+        for (index, found) in threshold::judged(configurations) {
             let matched = matches.and_then(|matches| matches[index].as_ref());
             let enough = !threshold.needs_baseline() || matched.is_some_and(Match::enough);
             match threshold.check(&found.summary, matched.map(|matched| &matched.before)) {

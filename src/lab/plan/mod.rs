@@ -1,6 +1,7 @@
 //! What a comparison will run: its lists, each point of their product, and the writes of a run, drawn from a seed.
 
 pub(crate) mod axes;
+pub(crate) mod challenge;
 pub mod config;
 pub mod placement;
 pub(crate) mod point;

@@ -2,6 +2,7 @@
 
 pub mod availability;
 pub mod baseline;
+pub(crate) mod challenge;
 pub(super) mod criteria;
 pub(super) mod extras;
 pub(crate) mod finished;

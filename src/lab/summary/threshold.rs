@@ -22,6 +22,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use crate::lab::summary::result::Summarised;
+use crate::lab::summary::row::Row;
 use crate::lab::summary::statistics::{Spread, ratio};
 
 /// A condition under which a comparison fails.
@@ -165,6 +166,13 @@ impl Threshold {
         };
         if self.operator.applies(found, bound) { Finding::Crossed } else { Finding::Kept }
     }
+}
+
+/// The rows to which conditions apply, with their positions. Beside programs, Quorumor's rows are only a reference.
+pub(in crate::lab) fn judged(rows: &[Row]) -> impl Iterator<Item = (usize, &Row)> {
+    let is_program = |row: &Row| row.totals.conditions.program.is_some();
+    let has_programs = rows.iter().any(is_program);
+    rows.iter().enumerate().filter(move |(_, row)| is_program(row) == has_programs)
 }
 
 impl Metric {

@@ -24,15 +24,23 @@ pub(crate) enum Topology {
     Tree,
     /// The `edges` of the profile.
     Profile,
+    /// Trees with 3 and 4 children for each node. Release 0.5.0 cannot decode them, so `--attach` never sends them.
+    Tree3,
+    Tree4,
 }
 
-const NAMES: [(&str, Topology); 7] = [
+/// The first name of each is the one shown. `tree2` and `total` are Maelstrom's.
+const NAMES: [(&str, Topology); 11] = [
     ("mesh", Topology::Mesh),
     ("line", Topology::Line),
     ("ring", Topology::Ring),
     ("star", Topology::Star),
     ("grid", Topology::Grid),
     ("tree", Topology::Tree),
+    ("tree2", Topology::Tree),
+    ("tree3", Topology::Tree3),
+    ("tree4", Topology::Tree4),
+    ("total", Topology::Mesh),
     ("profile", Topology::Profile),
 ];
 
@@ -49,6 +57,16 @@ impl Topology {
         if profile.edges.is_empty() { Self::Mesh } else { Self::Profile }
     }
 
+    /// How many children a node has, if this is a tree.
+    pub(crate) fn branches(self) -> Option<usize> {
+        match self {
+            Self::Tree => Some(2),
+            Self::Tree3 => Some(3),
+            Self::Tree4 => Some(4),
+            _ => None,
+        }
+    }
+
     /// The graph of so many nodes; `None` for the mesh.
     pub(crate) fn graph(self, nodes: usize, profile: &Profile) -> Option<Graph> {
         let width = grid_width(nodes);
@@ -58,7 +76,9 @@ impl Topology {
             Self::Ring => low + 1 == high || high - low == nodes - 1,
             Self::Star => low == 0,
             Self::Grid => low + width == high || low + 1 == high && !high.is_multiple_of(width),
-            Self::Tree => low == (high - 1) / 2,
+            Self::Tree | Self::Tree3 | Self::Tree4 => {
+                self.branches().is_some_and(|it| low == (high - 1) / it)
+            }
             Self::Profile => profile.edges.iter().any(|ends| ends.include(low, high)),
         };
         let neighbours = |node: usize| {
@@ -153,6 +173,9 @@ mod tests {
             ("star", 8, 2),
             ("grid", 12, 4),
             ("tree", 8, 5),
+            ("tree2", 8, 5),
+            ("tree3", 8, 4),
+            ("tree4", 8, 3),
             ("profile", 8, 3),
         ] {
             let topology: Topology = name.parse().unwrap();

@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 use serde_json::Value;
 
 use super::questions::column;
-use super::{file, run};
+use super::{file, refuses, run};
 use crate::common::needs::require;
 use crate::common::{eventually, quorumor, succeed};
 
@@ -19,7 +19,7 @@ fn measure(source: &str, flags: &str) -> (Option<i32>, Value, String) {
     let folder = tempfile::tempdir().expect("a folder");
     file(&folder, "node.py", source, 0o600);
     let mut command = quorumor();
-    command.args(["compare", "--runs=1", "--json=-", "--program=python3 node.py"]);
+    command.args(["compare", "--runs=1", "--json=-", "--program=node.py"]);
     let done = command.args(flags.split(' ')).current_dir(&folder).output().expect("a start");
     eventually("the nodes to end", || (processes_in(folder.path()) == 0).then_some(()));
     let said =
@@ -61,7 +61,7 @@ fn flooding_takes_the_hops_and_the_messages_of_its_graph() {
     let page = run(&["report", &json, "--html=-"]).stdout;
     assert!(page.contains("<h1>How does your protocol") && !page.contains("<u>"), "{page}");
     let renamed = file(&folder, "b.json", &report.to_string(), 0o600);
-    assert!(run(&["report", &json, &renamed]).stdout.contains("6 nodes: python3 node.py, line"));
+    assert!(run(&["report", &json, &renamed]).stdout.contains("6 nodes: node.py, line"));
 }
 
 #[test]
@@ -121,6 +121,11 @@ fn a_broken_node_is_named_with_its_line_and_its_standard_error() {
             "reply['values'] = reply.pop('messages')",
             ["n1 answered read", "a list named messages"],
         ),
+        (
+            "read",
+            "while True: self.send('n0', {'type': 'tick'}); threading.Event().wait(0.02)",
+            ["n1 is overloaded", "lower --rate"],
+        ),
         ("init", "reply['type'] = 'ok'", ["n1 answered init", "init_ok"]),
         ("read", "self.send('seq-kv', {})", ["n1 sent a message", "no services"]),
         ("read", "while True: print('x' * 999, end='')", ["n1 printed a line of over", "xxx..."]),
@@ -134,6 +139,69 @@ fn a_broken_node_is_named_with_its_line_and_its_standard_error() {
         );
         assert!(code == Some(1) && words.iter().all(|it| said.contains(it)), "{statement}: {said}");
     }
+}
+
+#[test]
+fn programs_alone_are_judged_and_get_theory_only_for_a_graph_that_they_follow() {
+    let flags =
+        "--profiles wan --nodes 5 --writes 10 --topology tree4 --fail-if bytes_per_write>300";
+    let direct = EXAMPLE.replace("in self.topology.get(self.name, [])", "in self.topology");
+    for (source, follows) in
+        [(EXAMPLE, true), (&direct.replace("if new and", "if sender[0] == 'c' and"), false)]
+    {
+        let (code, report, said) = measure(source, &format!("{flags} --loss 0%"));
+        assert!(code == Some(0) && column(&report, "/bytes_per_write")[1] > 300.0, "{said}");
+        let has_theory = |run: usize| report["runs"][run]["hops_p50_ms"].is_number();
+        assert_eq!((has_theory(0), has_theory(1)), (follows, true), "{said}");
+        assert!(said.contains("broadcasts plus reads"), "{said}");
+    }
+    let (code, report, said) =
+        measure(EXAMPLE, "--profiles lan --nodes 2 --writes 5 --topology total --fail-if p50>0");
+    assert_eq!((code, report["crossed"].as_array().map(Vec::len)), (Some(5), Some(1)), "{said}");
+}
+
+#[test]
+fn a_failing_program_leaves_the_others_to_run_from_any_path() {
+    require("python3");
+    let folder = tempfile::tempdir().expect("a folder");
+    let programs = [
+        "exit 3".to_owned(),
+        file(&folder, "Ann's node.py", &format!("#!/no/python\n{EXAMPLE}"), 0o600),
+        file(&folder, "bo b", &format!("#!/usr/bin/env python3\r\n{EXAMPLE}"), 0o600),
+    ];
+    let mut arguments =
+        vec!["compare", "--json=-", "--runs=2", "--nodes=2", "--writes=5", "--profiles=lan"];
+    arguments.extend(programs.iter().flat_map(|it| ["--program", it]));
+    let done = quorumor().args(arguments).output().expect("a start");
+    let said = String::from_utf8_lossy(&done.stderr);
+    assert!(done.status.code() == Some(1) && said.matches("exit status: 3").count() <= 1, "{said}");
+    let report: Value = serde_json::from_slice(&done.stdout).expect("a report");
+    assert_eq!(column(&report, "/converged"), [5.0; 6], "{said}");
+    assert!(report["notes"].to_string().contains("Failed: exit 3: n"), "{report}");
+}
+
+#[test]
+fn a_challenge_gives_every_program_a_line_and_fixes_its_own_load() {
+    let arguments =
+        ["compare", "--challenge=3a", "--csv=-", "--program=exit 3", "--program=echo hi; cat"];
+    let done = quorumor().args(arguments).output().expect("a start");
+    let csv = String::from_utf8_lossy(&done.stdout);
+    let lines: Vec<_> = csv.lines().collect();
+    assert_eq!((done.status.code(), lines.len()), (Some(1), 3), "{csv}");
+    assert!(lines[1].starts_with("exit 3,error,") && lines[1].contains("ended early"), "{csv}");
+    assert!(
+        lines[2].starts_with("echo hi; cat,error,") && lines[2].contains("no message"),
+        "{csv}"
+    );
+
+    refuses(&["compare", "--challenge=3d"], 2, &["--program"]);
+    refuses(&["compare", "--challenge=4", "--program=x"], 2, &["3a, 3b"]);
+    refuses(&["compare", "--challenge=3d", "--program=x", "--rate=5"], 2, &["--rate"]);
+    refuses(
+        &["compare", "--challenge=3d", "--program=x", "--topology=line,grid"],
+        2,
+        &["one --topology"],
+    );
 }
 
 #[test]

@@ -48,7 +48,7 @@ fn place(topology: Topology, node: usize, count: usize) -> (f64, f64) {
         let (sin, cos) = (TAU * at as f64 / of as f64).sin_cos();
         (0.5 + 0.27 * sin, 0.5 - 0.45 * cos)
     };
-    let (width, depth) = (grid_width(count), (node + 1).ilog2());
+    let width = grid_width(count);
     match topology {
         Topology::Line => (middle(node, count), 0.5),
         Topology::Star if node == 0 => (0.5, 0.5),
@@ -56,10 +56,16 @@ fn place(topology: Topology, node: usize, count: usize) -> (f64, f64) {
         Topology::Grid => {
             (0.2 + 0.6 * middle(node % width, width), middle(node / width, count.div_ceil(width)))
         }
-        Topology::Tree => (
-            middle(node + 1 - (1 << depth), 1 << depth),
-            middle(depth as usize, count.ilog2() as usize + 1),
-        ),
+        Topology::Tree | Topology::Tree3 | Topology::Tree4 => {
+            let branches = topology.branches().unwrap_or(2);
+            let depth = |node: usize| (node * (branches - 1) + 1).ilog(branches);
+            let places = branches.pow(depth(node));
+            let first = (places - 1) / (branches - 1);
+            (
+                middle(node - first, places),
+                middle(depth(node) as usize, depth(count - 1) as usize + 1),
+            )
+        }
         Topology::Mesh | Topology::Ring | Topology::Profile => on_circle(node, count),
     }
 }

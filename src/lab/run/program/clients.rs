@@ -1,6 +1,8 @@
-//! The clients of Maelstrom's broadcast workload: they set the nodes up, broadcast the planned writes, and poll.
+//! The clients of a comparison: they broadcast the planned writes, and poll.
+//!
+//! The load pauses while a node is overloaded. Otherwise a program that resends after a timeout adds to its own
+//! backlog, and never recovers.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -8,6 +10,7 @@ use serde_json::{Value, json};
 use super::network::Network;
 use super::processes::{Failure, excerpt};
 use super::readings::Readings;
+use super::requests::{Request, Requests, is_error};
 use crate::lab::plan::point::Point;
 use crate::lab::plan::workload::PlannedWrite;
 use crate::lab::summary::finished::Run;
@@ -24,24 +27,17 @@ const PROBES: usize = 200;
 /// How long a node may take to answer if `--deadline` is shorter.
 const PATIENCE_MIN: Duration = Duration::from_secs(5);
 
+/// A node is overloaded if it keeps a read waiting this long while it prints other lines.
+const BACKLOG_MAX: Duration = Duration::from_millis(250);
+
+const REMEDY: &str = "lower --rate or --nodes, or raise --deadline";
+
 #[derive(Clone, Copy)]
-enum Request {
-    /// `init` or `topology`.
-    SetUp(&'static str),
+enum Purpose {
     Broadcast(usize),
     Poll,
     /// A read that is stale if it lacks this write.
     Probe(usize),
-}
-
-impl Request {
-    fn kind(self) -> &'static str {
-        match self {
-            Self::SetUp(kind) => kind,
-            Self::Broadcast(_) => "broadcast",
-            Self::Poll | Self::Probe(_) => "read",
-        }
-    }
 }
 
 #[derive(Clone, Copy, Default)]
@@ -56,12 +52,11 @@ struct Polling {
 
 pub(super) struct Clients<'a> {
     point: &'a Point,
-    network: Network<'a>,
+    requests: Requests<'a, Purpose>,
     readings: Readings,
-    /// By `msg_id`, and so the oldest first: each request with its node and its time.
-    open: BTreeMap<u64, (Request, usize, Duration)>,
     polling: Vec<Polling>,
-    patience: Duration,
+    /// For how long the load has waited for overloaded nodes.
+    paused: Duration,
 }
 
 impl<'a> Clients<'a> {
@@ -70,90 +65,76 @@ impl<'a> Clients<'a> {
         number: usize,
         network: Network<'a>,
     ) -> Result<Run, Failure> {
-        let nodes = point.configuration.nodes;
+        let (nodes, graph) = (point.configuration.nodes, point.graph());
         let mut plan = point.config.workload(nodes, number).plan();
         plan.iter_mut().for_each(|write| write.key = write.index);
+        let patience = point.config.deadline.max(PATIENCE_MIN);
         let mut clients = Self {
             point,
-            network,
+            requests: Requests::set_up(network, graph.as_ref(), patience, REMEDY).await?,
             readings: Readings::new(nodes, &plan),
-            open: BTreeMap::new(),
             polling: vec![Polling::default(); nodes],
-            patience: point.config.deadline.max(PATIENCE_MIN),
+            paused: Duration::ZERO,
         };
-        clients.set_up().await?;
         let meter = LoadMeter::start();
-        clients.network.begin(&point.configuration.profile);
+        clients.requests.network.begin(&point.configuration.profile);
         clients.load(&plan).await?;
-        let (end, load) = (clients.network.now(), meter.read());
-        let costs = Costs { seconds: end.as_secs_f64(), ..clients.network.costs };
+        let (end, load) = (clients.now(), meter.read());
+        let costs = Costs { seconds: end.as_secs_f64(), ..clients.requests.network.costs };
         // A node may have dropped a value since it was last polled.
         while clients.polling.iter().any(|it| it.succeeded < end) || clients.awaits_acks() {
             clients.step(Duration::MAX, |it, node| it.polling[node].succeeded < end).await?;
         }
         let mut run = clients.readings.into_run(point, number, costs);
         run.detail.busy_percent = load.map(|it| it.busy_percent);
+        if graph.is_some_and(|it| !clients.requests.network.has_followed(&it)) {
+            (run.detail.measures.hops_p50_ms, run.detail.measures.hops_max_ms) = (None, None);
+        }
+        if !clients.paused.is_zero() {
+            run.detail.findings.push(format!(
+                "in run {}, its nodes were overloaded, and the load waited {:.2} s for them; lower --rate or --nodes",
+                number + 1,
+                clients.paused.as_secs_f64()
+            ));
+        }
         Ok(run)
     }
 
-    async fn set_up(&mut self) -> Result<(), Failure> {
-        let (nodes, graph) = (0..self.polling.len(), self.point.graph());
-        let names: Vec<_> = nodes.clone().map(|it| format!("n{it}")).collect();
-        let neighbours = |node: usize| -> Vec<_> {
-            let is_edge = |other: &usize| {
-                graph.as_ref().map_or(*other != node, |it| it.neighbours(node).contains(other))
-            };
-            nodes.clone().filter(is_edge).map(|it| &names[it]).collect()
-        };
-        let topology: BTreeMap<_, _> =
-            nodes.clone().map(|it| (&names[it], neighbours(it))).collect();
-        self.ask_all("init", |node| json!({ "node_id": names[node], "node_ids": names })).await?;
-        self.ask_all("topology", |_| json!({ "topology": topology })).await
-    }
-
-    async fn ask_all(
-        &mut self,
-        kind: &'static str,
-        body: impl Fn(usize) -> Value,
-    ) -> Result<(), Failure> {
-        (0..self.polling.len()).for_each(|node| self.send(Request::SetUp(kind), node, body(node)));
-        while !self.open.is_empty() {
-            self.step(Duration::MAX, |_, _| false).await?;
-        }
-        Ok(())
+    fn now(&self) -> Duration {
+        self.requests.network.now()
     }
 
     /// Issues the writes, and waits until all nodes have them or the deadline has passed.
     async fn load(&mut self, plan: &[PlannedWrite]) -> Result<(), Failure> {
         let is_behind = |it: &Self, node| it.readings.is_behind(node);
         for write in plan {
-            while self.network.now() < write.at {
-                self.step(write.at, is_behind).await?;
+            while self.now() < write.at + self.paused {
+                self.step(write.at + self.paused, is_behind).await?;
             }
-            self.readings.issued(write, self.network.now());
-            self.send(
-                Request::Broadcast(write.index),
-                write.node,
-                json!({ "message": write.index }),
-            );
+            let (due, paused) = (self.now(), self.paused);
+            while self.is_overloaded_since(due) {
+                self.step(self.now() + BACKLOG_MAX, is_behind).await?;
+                self.paused = paused + (self.now() - due);
+            }
+            self.readings.issued(write, self.now());
+            let body = json!({ "message": write.index });
+            self.requests.send(Purpose::Broadcast(write.index), "broadcast", write.node, body);
         }
-        let end = self.network.now() + self.point.config.deadline;
-        while self.network.now() < end
-            && (self.awaits_acks() || self.readings.missing().next().is_some())
-        {
+        let end = self.now() + self.point.config.deadline;
+        while self.now() < end && (self.awaits_acks() || self.readings.missing().next().is_some()) {
             self.step(end, is_behind).await?;
         }
         Ok(())
     }
 
-    fn awaits_acks(&self) -> bool {
-        self.open.values().any(|it| matches!(it.0, Request::Broadcast(_)))
+    /// Later reads do not count, so every pause ends.
+    fn is_overloaded_since(&self, time: Duration) -> bool {
+        let mut old = self.requests.open().take_while(|it| it.sent + BACKLOG_MAX < time);
+        old.any(|it| it.kind == "read" && self.requests.network.silence(it.node) < BACKLOG_MAX)
     }
 
-    fn send(&mut self, request: Request, node: usize, mut body: Value) {
-        body["type"] = request.kind().into();
-        let id = self.network.request(node, body);
-        self.open.insert(id, (request, node, self.network.now()));
+    fn awaits_acks(&self) -> bool {
+        self.requests.open().any(|it| matches!(it.purpose, Purpose::Broadcast(_)))
     }
 
     /// Polls the nodes that are due, and takes the next reply if it comes by `until`.
@@ -162,111 +143,62 @@ impl<'a> Clients<'a> {
         until: Duration,
         needs_poll: impl Fn(&Self, usize) -> bool,
     ) -> Result<(), Failure> {
-        let now = self.network.now();
-        let mut wake = until.min(now + self.patience);
+        let (now, mut wake) = (self.now(), until);
         for node in 0..self.polling.len() {
             match self.polling[node] {
                 it if it.is_open || !needs_poll(self, node) => {}
                 it if it.next > now => wake = wake.min(it.next),
                 _ => {
                     self.polling[node].is_open = true;
-                    self.send(Request::Poll, node, json!({}));
+                    self.requests.send(Purpose::Poll, "read", node, json!({}));
                 }
             }
         }
-        if let Some(&(_, _, sent)) = self.open.values().next() {
-            if now >= sent + self.patience {
-                return self.give_up_oldest();
+        match self.requests.next(wake).await? {
+            Some((request, Some(reply))) => return self.take(&request, &reply),
+            // A node may hold a broadcast for ever, as in a partition, but no read.
+            Some((Request { purpose: Purpose::Broadcast(write), .. }, None)) => {
+                self.readings.failed(write, "no reply");
             }
-            wake = wake.min(sent + self.patience);
+            Some((request, None)) => return Err(self.requests.unanswered(&request)),
+            None => {}
         }
-        let Some(reply) = self.network.next_reply(wake).await? else { return Ok(()) };
-        // Like Maelstrom's clients, these ignore what answers no open request.
-        let id = reply["in_reply_to"].as_f64().map(|it| it as u64);
-        let Some((request, node, sent)) = id.and_then(|id| self.open.remove(&id)) else {
-            return Ok(());
-        };
-        self.take(request, node, sent, &reply).map_err(|expected| {
-            let what = format!(
-                "answered {} with {}. Expected {expected}",
-                request.kind(),
-                excerpt(reply.to_string().as_bytes())
-            );
-            Failure { node, what }
-        })
+        Ok(())
     }
 
-    /// A node may hold a broadcast for ever, as in a partition. One that answers nothing else hangs.
-    fn give_up_oldest(&mut self) -> Result<(), Failure> {
-        let Some((_, (request, node, _))) = self.open.pop_first() else { return Ok(()) };
-        if let Request::Broadcast(write) = request {
-            self.readings.failed(write, "no reply");
-            return Ok(());
-        }
-        let (messages, nodes) = (self.network.costs.messages, self.polling.len());
-        let advice = match messages > (4 * nodes * self.point.config.writes) as u64 {
-            true => format!(
-                "The nodes have sent each other {messages} messages: pass on only what is new, or lower --rate"
-            ),
-            false => "Reply with in_reply_to and flush the output, or raise --deadline".to_owned(),
-        };
-        Err(Failure {
-            node,
-            what: format!("did not answer {} within {:?}. {advice}", request.kind(), self.patience),
-        })
-    }
-
-    /// The error says what the reply should have been.
-    fn take(
-        &mut self,
-        request: Request,
-        node: usize,
-        sent: Duration,
-        reply: &Value,
-    ) -> Result<(), String> {
-        let (now, nodes) = (self.network.now(), self.polling.len());
-        let is_ok =
-            reply["type"].as_str().and_then(|it| it.strip_suffix("_ok")) == Some(request.kind());
-        let (is_error, polling) = (reply["type"] == "error", &mut self.polling[node]);
-        let values = || match reply.get("messages") {
-            Some(Value::Array(values)) => Ok(&values[..]),
-            // Go prints an empty slice as null, or leaves it out. A list under another name is a mistake.
-            Some(Value::Null) | None
-                if reply.as_object().is_some_and(|it| !it.values().any(Value::is_array)) =>
-            {
-                Ok(&[][..])
+    fn take(&mut self, request: &Request<Purpose>, reply: &Value) -> Result<(), Failure> {
+        let (now, nodes, is_error) = (self.now(), self.polling.len(), is_error(reply));
+        let &Request { purpose, node, sent, .. } = request;
+        let polling = &mut self.polling[node];
+        match purpose {
+            Purpose::Broadcast(write) if is_error => {
+                self.readings.failed(write, &excerpt(reply.to_string().as_bytes()));
             }
-            _ => Err("a list named messages"),
-        };
-        match request {
-            Request::SetUp(_) if is_ok => {}
-            Request::Broadcast(write) if is_ok => {
+            Purpose::Broadcast(write) => {
+                request.check(reply)?;
                 self.readings.acked(write, now);
                 if nodes > 1 && write.is_multiple_of(self.point.config.writes.div_ceil(PROBES)) {
                     let other = node + fastrand::Rng::with_seed(write as u64).usize(1..nodes);
-                    self.send(Request::Probe(write), other % nodes, json!({}));
+                    self.requests.send(Purpose::Probe(write), "read", other % nodes, json!({}));
                 }
             }
-            Request::Probe(write) if is_ok => self.readings.probed(write, values()?),
-            Request::Poll if is_ok => {
-                self.readings.polled(node, values()?, sent, now);
-                let pause = POLL_PAUSE + POLL_PAUSE_PER_VALUE * values()?.len() as u32;
-                *polling = Polling {
-                    next: now + pause * nodes as u32,
-                    succeeded: sent,
-                    ..Polling::default()
-                };
-            }
-            Request::Broadcast(write) if is_error => {
-                self.readings.failed(write, &excerpt(reply.to_string().as_bytes()))
-            }
-            Request::Probe(_) if is_error => {}
-            Request::Poll
-                if is_error && now < *polling.refused.get_or_insert(now) + self.patience =>
+            Purpose::Probe(_) if is_error => {}
+            Purpose::Probe(write) => self.readings.probed(write, request.values(reply)?),
+            Purpose::Poll
+                if is_error
+                    && now < *polling.refused.get_or_insert(now) + self.requests.patience =>
             {
                 (polling.is_open, polling.next) = (false, now + POLL_PAUSE * nodes as u32);
             }
-            _ => return Err(format!("the type {}_ok", request.kind())),
+            Purpose::Poll => {
+                let values = request.values(reply)?;
+                self.readings.polled(node, values, sent, now);
+                let pause =
+                    (POLL_PAUSE + POLL_PAUSE_PER_VALUE * values.len() as u32) * nodes as u32;
+                // Polls must not add to the work of a node that is slow already.
+                let next = now + pause.max(now - sent);
+                *polling = Polling { next, succeeded: sent, ..Polling::default() };
+            }
         }
         Ok(())
     }

@@ -1,20 +1,27 @@
 //! Measures a user's own node, which speaks the protocol and the broadcast workload of Maelstrom.
 //!
 //! `clients` makes the requests, `network` carries them and the nodes' messages to the `processes`, and `readings`
-//! turns the replies into the per-write records that every other run has.
+//! turns the replies into the per-write records that every other run has. `challenge` has the clients of `--challenge`.
+//! Both kinds of client keep their open `requests` alike.
 
+mod challenge;
 mod clients;
+mod command;
 mod network;
 mod processes;
 mod readings;
+mod requests;
 
 use std::sync::Arc;
 
+use crate::lab::plan::challenge::Challenge;
 use crate::lab::plan::config::{CompareConfig, Configuration, Consistency, Spreading};
 use crate::lab::plan::point::Point;
+use crate::lab::summary::challenge::History;
 use crate::lab::summary::finished::Run;
 use crate::protocol::config::Strategy;
 use crate::protocol::profile::Profile;
+use crate::protocol::profile::topology::Topology;
 use clients::Clients;
 use network::Network;
 use processes::Processes;
@@ -43,14 +50,64 @@ pub(in crate::lab) fn point(
 }
 
 /// Makes run number `run`. Dropping the future kills the processes.
-pub(crate) async fn measure(command: &str, point: &Point, run: usize) -> Result<Run, String> {
+pub(crate) async fn measure(program: &str, point: &Point, run: usize) -> Result<Run, String> {
     let (nodes, config) = (point.configuration.nodes, &point.config);
-    let mut processes =
-        Processes::start(command, nodes, LINE_BYTES + LINE_BYTES_PER_WRITE * config.writes)
-            .map_err(|error| format!("cannot start {nodes} processes: {error}"))?;
+    let mut processes = start(program, nodes, config.writes)?;
     match Clients::run(point, run, Network::new(&mut processes, nodes, config.run_seed(run))).await
     {
         Ok(run) => Ok(run),
         Err(failure) => Err(processes.explain(failure).await),
+    }
+}
+
+/// Runs a challenge. Dropping the future kills the processes.
+pub(crate) async fn attempt(
+    program: &str,
+    challenge: &Challenge,
+    topology: Topology,
+    seed: u64,
+) -> Result<History, String> {
+    let operations = challenge.rate as usize * challenge.load.as_secs() as usize;
+    let mut processes = start(program, challenge.nodes, operations)?;
+    let network = Network::new(&mut processes, challenge.nodes, seed);
+    match challenge::run(challenge, topology, seed, network).await {
+        Ok(history) => Ok(history),
+        Err(failure) => Err(processes.explain(failure).await),
+    }
+}
+
+fn start(program: &str, nodes: usize, writes: usize) -> Result<Processes, String> {
+    Processes::start(&command::of(program), nodes, LINE_BYTES + LINE_BYTES_PER_WRITE * writes)
+        .map_err(|error| format!("cannot start {nodes} processes: {error}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use futures_lite::future::block_on;
+
+    use super::*;
+    use crate::lab::summary::challenge::{Grade, Verdict};
+
+    #[test]
+    #[ignore = "needs the optimised build of tests/run"]
+    fn flooding_passes_a_short_challenge_unless_links_are_cut() {
+        let example = concat!(env!("CARGO_MANIFEST_DIR"), "/examples/gossip_node.py");
+        let grade = |name: &str, load| {
+            let (load, recovery) = (Duration::from_secs(load), Duration::from_secs(2));
+            let challenge = Challenge { load, recovery, rate: 40, ..name.parse().unwrap() };
+            Grade::of(&challenge, "", block_on(attempt(example, &challenge, Topology::Line, 1)))
+        };
+        let (whole, cut) = (grade("3b", 1), grade("3c", 4));
+        assert_eq!(
+            (whole.verdict, cut.verdict),
+            (Verdict::Pass, Verdict::Fail),
+            "{whole:?} {cut:?}"
+        );
+        let figures = whole.figures.unwrap();
+        // Each value crosses the 4 edges of the line once.
+        assert_eq!(figures.messages, 4 * figures.broadcasts as u64);
+        assert!(cut.figures.unwrap().lost > 0, "{cut:?}");
     }
 }

@@ -1,7 +1,7 @@
 //! Carries the messages between a program's nodes over a profile's links, and between them and their clients at once.
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::time::{Duration, Instant};
 
@@ -13,6 +13,7 @@ use serde_json::value::RawValue;
 
 use super::processes::{Failure, Processes, excerpt};
 use crate::lab::summary::result::Costs;
+use crate::protocol::profile::topology::Graph;
 use crate::protocol::profile::{Fate, LinkState, Profile};
 
 /// The most bytes of messages on links and in front of nodes.
@@ -51,6 +52,8 @@ pub(super) struct Network<'a> {
     replies_left: u64,
     /// The messages between nodes, with the bytes of their bodies.
     pub(super) costs: Costs,
+    /// The senders and receivers of those messages.
+    pairs: BTreeSet<(usize, usize)>,
 }
 
 impl<'a> Network<'a> {
@@ -68,6 +71,7 @@ impl<'a> Network<'a> {
             lines: 0,
             replies_left: STRAY_REPLIES_MAX,
             costs: Costs::default(),
+            pairs: BTreeSet::new(),
         }
     }
 
@@ -82,6 +86,19 @@ impl<'a> Network<'a> {
 
     pub(super) fn now(&self) -> Duration {
         self.start.elapsed()
+    }
+
+    pub(super) fn nodes(&self) -> usize {
+        self.nodes
+    }
+
+    pub(super) fn silence(&self, node: usize) -> Duration {
+        self.processes.silence(node)
+    }
+
+    /// Whether the nodes have sent messages to their neighbours only.
+    pub(super) fn has_followed(&self, graph: &Graph) -> bool {
+        self.pairs.iter().all(|(from, to)| from == to || graph.neighbours(*from).contains(to))
     }
 
     /// Sends a node a request of its client, and returns the `msg_id`.
@@ -123,7 +140,7 @@ impl<'a> Network<'a> {
     fn check_flood(&self) -> Result<(), Failure> {
         let what = if self.held_bytes + self.processes.queued_bytes() > HELD_BYTES_MAX {
             format!(
-                "floods the network: over {} MiB of messages are waiting. Pass on only what is new, or lower --rate",
+                "floods the network: over {} MiB of messages are waiting. Pass on only what is new",
                 HELD_BYTES_MAX >> 20
             )
         } else if self.replies_left == 0 {
@@ -161,6 +178,7 @@ impl<'a> Network<'a> {
         };
         let src = src.ok_or("sent a message without src. Use the node_id of init")?;
         let (now, bytes) = (self.now(), body.get().len());
+        self.pairs.insert((from, to));
         self.costs.messages += 1;
         self.costs.bytes += bytes as u64;
         let fate = match self.links.get_mut(from * self.nodes + to).filter(|_| from != to) {

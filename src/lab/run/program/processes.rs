@@ -6,7 +6,7 @@ use std::io;
 use std::pin::Pin;
 use std::process::Stdio;
 use std::task::{Context, Poll};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use async_io::Timer;
 use async_process::{Child, ChildStdin, Command};
@@ -53,6 +53,7 @@ struct Process {
     log: Vec<u8>,
     lines: u64,
     last_line: Vec<u8>,
+    printed: Instant,
 }
 
 impl Processes {
@@ -74,6 +75,7 @@ impl Processes {
                 log: Vec::new(),
                 lines: 0,
                 last_line: Vec::new(),
+                printed: Instant::now(),
             });
         }
         Ok(Self { _group: group, all, lines, logs, line_bytes_max })
@@ -86,6 +88,11 @@ impl Processes {
 
     pub(super) fn queued_bytes(&self) -> usize {
         self.all.iter().map(|it| it.unwritten.len()).sum()
+    }
+
+    /// For how long the node has printed no line.
+    pub(super) fn silence(&self, node: usize) -> Duration {
+        self.all[node].printed.elapsed()
     }
 
     /// The node that has printed the most lines.
@@ -108,6 +115,7 @@ impl Processes {
             });
         }
         self.all[node].lines += 1;
+        self.all[node].printed = Instant::now();
         line[..line.len().min(SHOWN_BYTES_MAX + 1)].clone_into(&mut self.all[node].last_line);
         if line.len() >= self.line_bytes_max {
             let what = format!(

@@ -5,6 +5,7 @@ use std::time::Duration;
 use serde_json::Value;
 
 use super::processes::excerpt;
+use super::requests::write_number;
 use crate::lab::plan::point::Point;
 use crate::lab::plan::workload::PlannedWrite;
 use crate::lab::run::outside::STAMP;
@@ -36,11 +37,6 @@ struct Node {
     holds: Vec<bool>,
     has_held: Vec<bool>,
     invented: Option<String>,
-}
-
-/// Some languages print every number with a fraction.
-fn write_number(value: &Value) -> Option<usize> {
-    value.as_f64().filter(|it| *it >= 0.0 && it.fract() == 0.0).map(|it| it as usize)
 }
 
 impl Readings {

@@ -1,0 +1,78 @@
+//! `compare --challenge`: grades each program in turn, whatever became of the others.
+
+use futures_lite::{StreamExt, future};
+
+use super::{Options, check_outputs, distinct, is_dash, runs_bar, write_to};
+use crate::cli::Exit;
+use crate::cli::exit::print;
+use crate::lab::output::challenge::Sheet;
+use crate::lab::plan::challenge::Challenge;
+use crate::lab::run::program;
+use crate::lab::summary::challenge::{Grade, Verdict};
+use crate::protocol::profile::topology::Topology;
+use crate::system::{Signal, Signals};
+use crate::text::printable;
+
+pub(super) async fn run(options: &Options, challenge: Challenge) -> Exit {
+    let topology = match check(options) {
+        Ok(topology) => topology,
+        Err(error) => return Exit::Usage.because(error),
+    };
+    let mut signals = match Signals::new([Signal::Int, Signal::Term]) {
+        Ok(signals) => signals,
+        Err(error) => return Exit::Failed.because(error),
+    };
+    let (programs, seed) = (&options.more.program, options.args.seed);
+    eprintln!("Each program runs for {:?}. Ctrl-C keeps the finished ones.", challenge.duration());
+    let (progress, mut grades) = (runs_bar(programs.len() as u64), Vec::new());
+    for name in programs {
+        progress.set_message(printable(name));
+        let stop = async {
+            signals.next().await;
+            None
+        };
+        let run = async { Some(program::attempt(name, &challenge, topology, seed).await) };
+        let Some(run) = Box::pin(future::or(stop, run)).await else { break };
+        grades.push(Grade::of(&challenge, name, run));
+        progress.inc(1);
+    }
+    progress.finish_and_clear();
+    let skipped = programs[grades.len()..].iter();
+    grades.extend(skipped.map(|name| Grade::of(&challenge, name, Err("interrupted".to_owned()))));
+    let sheet = Sheet { challenge, topology, seed, grades };
+    match (write(options, &sheet), Grade::worst(&sheet.grades)) {
+        (Err(error), _) => Exit::Failed.because(error),
+        (Ok(printed), Verdict::Pass) => printed,
+        (_, Verdict::Fail) => Exit::NotConverged,
+        (_, Verdict::Error) => Exit::Failed,
+    }
+}
+
+/// Checks the flags, and returns the topology to offer.
+fn check(options: &Options) -> Result<Topology, String> {
+    distinct("--program", &options.more.program).map_err(|it| it.to_string())?;
+    // It refuses two outputs on standard output.
+    options.args.config().map_err(|it| it.to_string())?;
+    check_outputs(options)?;
+    match options.more.topology[..] {
+        [] => Ok(Topology::Grid),
+        [one] if one != Topology::Profile => Ok(one),
+        _ => Err("--challenge takes one --topology, such as grid or tree4".to_owned()),
+    }
+}
+
+fn write(options: &Options, sheet: &Sheet) -> Result<Exit, String> {
+    let mut printed = Exit::Ok;
+    if options.outputs().any(|path| is_dash(path)) {
+        eprint!("{}", sheet.text());
+    } else {
+        printed = print(&sheet.text());
+    }
+    if let Some(path) = &options.args.json {
+        write_to(path, |to| to.write_all(sheet.json().as_bytes()))?;
+    }
+    if let Some(path) = &options.args.csv {
+        write_to(path, |to| sheet.write_csv(to))?;
+    }
+    Ok(printed)
+}

@@ -1,0 +1,167 @@
+//! Prints the grades of a challenge as a table, JSON or CSV, with one line for each program.
+
+use std::io;
+
+use serde_json::{Value, json};
+
+use crate::lab::output::report::write_wrapped;
+use crate::lab::output::table;
+use crate::lab::plan::challenge::Challenge;
+use crate::lab::summary::challenge::Grade;
+use crate::protocol::profile::topology::Topology;
+use crate::text::{counted, printable, spreadsheet_cell};
+
+/// The keys of a grade or of its sheet. New ones go last, because scripts count the earlier ones.
+const CSV_COLUMNS: [&str; 15] = [
+    "program",
+    "verdict",
+    "messages_per_operation",
+    "median_ms",
+    "max_ms",
+    "lost",
+    "broadcasts",
+    "acknowledged",
+    "reads",
+    "messages",
+    "overloaded",
+    "challenge",
+    "topology",
+    "seed",
+    "reasons",
+];
+
+const DEFINITIONS: &str = "As in Maelstrom, messages between nodes are divided by broadcasts plus reads, and a \
+    latency runs from a value's acknowledgement to the last read that lacks it.";
+
+const OVERLOAD: &str = "overloaded: its nodes were slow to answer reads, so the figures depend on this machine. \
+    Send fewer messages, log less, or use more cores";
+
+/// A challenge and its results.
+pub(crate) struct Sheet {
+    pub(crate) challenge: Challenge,
+    pub(crate) topology: Topology,
+    pub(crate) seed: u64,
+    pub(crate) grades: Vec<Grade>,
+}
+
+impl Sheet {
+    pub(crate) fn text(&self) -> String {
+        let mut text = String::new();
+        write_wrapped(&mut text, "", &self.setting(), "");
+        let names = ["program", "verdict", "msgs/op", "median ms", "max ms", "lost"];
+        let mut rows: Vec<_> = self.grades.iter().map(row).collect();
+        rows.extend(self.challenge.limits.map(|it| {
+            let limits = [it.messages_per_operation, it.median_ms, it.max_ms];
+            let names = ["(limits)".to_owned(), String::new()].into_iter();
+            names.chain(limits.map(|it| format!("< {it}"))).chain(["0".to_owned()]).collect()
+        }));
+        text += &format!("\n{}\n\n", table::fitted(&names, &rows, 1, None));
+        for grade in &self.grades {
+            let overload = grade.figures.filter(|it| it.overloaded).map(|_| OVERLOAD);
+            for remark in grade.reasons.iter().map(String::as_str).chain(overload) {
+                let lines: Vec<_> = remark.lines().map(printable).collect();
+                text += &format!("{}: {}\n", printable(&grade.program), lines.join("\n  "));
+            }
+        }
+        write_wrapped(&mut text, "", DEFINITIONS, "");
+        text
+    }
+
+    pub(crate) fn json(&self) -> String {
+        format!("{:#}\n", self.value())
+    }
+
+    pub(crate) fn write_csv(&self, to: impl io::Write) -> io::Result<()> {
+        let (mut csv, sheet) = (csv::Writer::from_writer(to), self.value());
+        csv.write_record(CSV_COLUMNS)?;
+        for grade in sheet["programs"].as_array().into_iter().flatten() {
+            csv.write_record(CSV_COLUMNS.map(|key| cell(grade.get(key).unwrap_or(&sheet[key]))))?;
+        }
+        csv.flush()
+    }
+
+    fn value(&self) -> Value {
+        json!({
+            "challenge": self.challenge.name,
+            "verdict": Grade::worst(&self.grades),
+            "limits": self.challenge.limits,
+            "topology": self.topology,
+            "seed": self.seed,
+            "version": env!("CARGO_PKG_VERSION"),
+            "programs": self.grades,
+        })
+    }
+
+    fn setting(&self) -> String {
+        let Challenge { name, nodes, rate, latency_ms, has_partitions, load, .. } = self.challenge;
+        format!(
+            "Challenge {name}: {}, topology {}, {latency_ms} ms links{}, {rate} operations/s for {load:?}, seed {}.",
+            counted(nodes, "node"),
+            self.topology,
+            if has_partitions { " with partitions" } else { "" },
+            self.seed
+        )
+    }
+}
+
+fn row(grade: &Grade) -> Vec<String> {
+    let time = |ms: Option<u64>| ms.map_or("-".to_owned(), |it| it.to_string());
+    let figures = grade.figures.map_or(["-"; 4].map(str::to_owned), |it| {
+        let cost = format!("{:.1}", it.messages_per_operation);
+        [cost, time(it.median_ms), time(it.max_ms), it.lost.to_string()]
+    });
+    [printable(&grade.program), cell(&json!(grade.verdict))].into_iter().chain(figures).collect()
+}
+
+/// Stays on one line: of an error it takes the first.
+fn cell(value: &Value) -> String {
+    match value {
+        Value::Null => String::new(),
+        Value::String(text) => spreadsheet_cell(&printable(text)),
+        Value::Array(texts) => {
+            let firsts = texts.iter().filter_map(|it| it.as_str()?.lines().next());
+            cell(&firsts.collect::<Vec<_>>().join("; ").into())
+        }
+        other => other.to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::lab::summary::challenge::History;
+
+    #[test]
+    fn each_program_has_one_line_with_its_own_figures() {
+        let (challenge, mut history) = ("3d".parse().unwrap(), History::default());
+        let value = history.broadcast();
+        history.acknowledged(value, Duration::ZERO);
+        history.read();
+        history.returned(
+            0,
+            (Duration::from_millis(450), Duration::from_millis(451)),
+            [].into_iter(),
+            false,
+        );
+        history.messages = 47;
+        let grades = vec![
+            Grade::of(&challenge, "=a\x1b", Err("n0 ended early.\nIts log".to_owned())),
+            Grade::of(&challenge, "b.py", Ok(history)),
+        ];
+        let (sheet, mut csv) =
+            (Sheet { challenge, topology: Topology::Grid, seed: 1, grades }, Vec::new());
+        sheet.write_csv(&mut csv).unwrap();
+        assert_eq!(
+            String::from_utf8(csv).unwrap().lines().skip(1).collect::<Vec<_>>(),
+            [
+                "'=a\\u{1b},error,,,,,,,,,,3d,grid,1,n0 ended early.",
+                "b.py,fail,23.5,450,450,0,1,1,1,47,false,3d,grid,1,the median latency of 450 ms is not below 400 ms"
+            ]
+        );
+        let text = sheet.text().split_whitespace().collect::<Vec<_>>().join(" ");
+        assert!(text.contains("b.py fail 23.5 450 450 0 (limits) < 30 < 400 < 600"), "{text}");
+        assert!(!text.contains('\x1b'), "{text}");
+    }
+}

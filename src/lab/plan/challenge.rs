@@ -1,0 +1,114 @@
+//! The broadcast exercises 3a to 3e of Gossip Glomers (<https://fly.io/dist-sys/>): their clusters, loads and limits.
+
+use std::fmt;
+use std::str::FromStr;
+use std::time::Duration;
+
+use crate::protocol::profile::Profile;
+
+/// Maelstrom cuts at random, and sometimes hardly at all. With one timetable, all programs face the same.
+const PARTITIONS: &str = r#"
+[[partition]]
+groups = ["even", "odd"]
+start = "2s"
+end = "8s"
+
+[[partition]]
+groups = ["0", "1-"]
+start = "12s"
+end = "20s"
+"#;
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Challenge {
+    pub(in crate::lab) name: &'static str,
+    pub(in crate::lab) nodes: usize,
+    /// Operations per second. Each is a broadcast or a read, with equal chance.
+    pub(in crate::lab) rate: u32,
+    pub(in crate::lab) latency_ms: u32,
+    pub(in crate::lab) has_partitions: bool,
+    /// How long the clients make operations.
+    pub(in crate::lab) load: Duration,
+    /// The pause between the load and the final read of each node.
+    pub(in crate::lab) recovery: Duration,
+    pub(in crate::lab) limits: Option<Limits>,
+}
+
+/// A solution stays below each of these.
+#[derive(Debug, Clone, Copy, serde::Serialize)]
+pub(in crate::lab) struct Limits {
+    pub(in crate::lab) messages_per_operation: u64,
+    pub(in crate::lab) median_ms: u64,
+    pub(in crate::lab) max_ms: u64,
+}
+
+const SMALL: Challenge = Challenge {
+    name: "3b",
+    nodes: 5,
+    rate: 10,
+    latency_ms: 0,
+    has_partitions: false,
+    load: Duration::from_secs(20),
+    recovery: Duration::from_secs(10),
+    limits: None,
+};
+
+const fn efficient(name: &'static str, limits: Limits) -> Challenge {
+    Challenge { name, nodes: 25, rate: 100, latency_ms: 100, limits: Some(limits), ..SMALL }
+}
+
+const ALL: [Challenge; 5] = [
+    Challenge { name: "3a", nodes: 1, ..SMALL },
+    SMALL,
+    Challenge { name: "3c", has_partitions: true, ..SMALL },
+    efficient("3d", Limits { messages_per_operation: 30, median_ms: 400, max_ms: 600 }),
+    efficient("3e", Limits { messages_per_operation: 20, median_ms: 1_000, max_ms: 2_000 }),
+];
+
+impl Challenge {
+    /// How long one program takes, without its start.
+    pub(crate) fn duration(&self) -> Duration {
+        self.load + self.recovery
+    }
+
+    pub(crate) fn profile(&self) -> Profile {
+        let text = format!(
+            "description = 'Gossip Glomers'\nnodes = {}\n[default]\nlatency = '{}ms'\n{}",
+            self.nodes,
+            self.latency_ms,
+            if self.has_partitions { PARTITIONS } else { "" }
+        );
+        Profile::parse(self.name, &text).expect("a test parses every challenge's")
+    }
+}
+
+impl FromStr for Challenge {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let found = ALL.into_iter().find(|it| it.name.eq_ignore_ascii_case(text.trim()));
+        found.ok_or("expected 3a, 3b, 3c, 3d or 3e")
+    }
+}
+
+impl fmt::Display for Challenge {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.name)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_3c_cuts_links_and_they_heal_as_the_load_ends() {
+        for challenge in ALL {
+            let profile = challenge.profile();
+            let healed = if challenge.name == "3c" { challenge.load } else { Duration::ZERO };
+            assert_eq!(profile.quiet_from(), Some(healed), "{challenge}");
+            let latency = Duration::from_millis(challenge.latency_ms.into());
+            assert_eq!(profile.default_link().latency, latency, "{challenge}");
+        }
+    }
+}

@@ -1,0 +1,118 @@
+//! The clients of a challenge, which act as Maelstrom's do.
+//!
+//! Each node has one client, which makes one operation at a time. Nobody polls: the reads are part of the load.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use super::network::Network;
+use super::processes::{Failure, excerpt};
+use super::requests::{Requests, is_error, write_number};
+use crate::lab::plan::challenge::Challenge;
+use crate::lab::summary::challenge::History;
+use crate::protocol::profile::topology::Topology;
+
+/// After this, the outcome of an operation is unknown, and its client goes on.
+const OPERATION_TIME_MAX: Duration = Duration::from_secs(5);
+
+/// All nodes start at once, which takes some runtimes long.
+const SET_UP_TIME_MAX: Duration = Duration::from_secs(30);
+
+#[derive(Clone, Copy)]
+enum Operation {
+    Broadcast(usize),
+    Read,
+    FinalRead,
+}
+
+struct Clients<'a> {
+    requests: Requests<'a, Operation>,
+    history: History,
+}
+
+pub(super) async fn run(
+    challenge: &Challenge,
+    topology: Topology,
+    seed: u64,
+    network: Network<'_>,
+) -> Result<History, Failure> {
+    let profile = challenge.profile();
+    let graph = topology.graph(challenge.nodes, &profile);
+    let mut requests =
+        Requests::set_up(network, graph.as_ref(), SET_UP_TIME_MAX, "use more cores").await?;
+    requests.patience = OPERATION_TIME_MAX;
+    requests.network.begin(&profile);
+    let mut clients = Clients { requests, history: History::default() };
+    clients.load(challenge, fastrand::Rng::with_seed(seed)).await?;
+    clients.wait_until(challenge.duration()).await?;
+    (0..challenge.nodes).for_each(|node| clients.read(Operation::FinalRead, node));
+    while clients.requests.open().next().is_some() {
+        clients.step(Duration::MAX).await?;
+    }
+    clients.history.messages = clients.requests.network.costs.messages;
+    Ok(clients.history)
+}
+
+impl Clients<'_> {
+    async fn load(
+        &mut self,
+        challenge: &Challenge,
+        mut random: fastrand::Rng,
+    ) -> Result<(), Failure> {
+        let mut due = Duration::ZERO;
+        while due < challenge.load {
+            self.wait_until(due).await?;
+            let is_free = |node: &usize| self.requests.open().all(|it| it.node != *node);
+            let free: Vec<_> = (0..challenge.nodes).filter(is_free).collect();
+            let Some(node) = random.choice(free) else {
+                self.step(challenge.load).await?;
+                due = self.requests.network.now();
+                continue;
+            };
+            if random.bool() {
+                let value = self.history.broadcast();
+                let body = json!({ "message": value });
+                self.requests.send(Operation::Broadcast(value), "broadcast", node, body);
+            } else {
+                self.read(Operation::Read, node);
+            }
+            due += Duration::from_secs_f64(2.0 * random.f64() / f64::from(challenge.rate));
+        }
+        Ok(())
+    }
+
+    fn read(&mut self, operation: Operation, node: usize) {
+        self.history.read();
+        self.requests.send(operation, "read", node, json!({}));
+    }
+
+    async fn wait_until(&mut self, time: Duration) -> Result<(), Failure> {
+        while self.requests.network.now() < time {
+            self.step(time).await?;
+        }
+        Ok(())
+    }
+
+    /// Takes the next reply if it comes by `until`. Only a final read has to succeed.
+    async fn step(&mut self, until: Duration) -> Result<(), Failure> {
+        let Some((request, reply)) = self.requests.next(until).await? else { return Ok(()) };
+        let (now, is_final) =
+            (self.requests.network.now(), matches!(request.purpose, Operation::FinalRead));
+        match (request.purpose, reply.filter(|it| is_final || !is_error(it))) {
+            (_, None) if is_final => return Err(self.requests.unanswered(&request)),
+            (_, None) => {}
+            (Operation::Broadcast(value), Some(reply)) => {
+                request.check(&reply)?;
+                self.history.acknowledged(value, now);
+            }
+            (_, Some(reply)) => {
+                let number =
+                    |it: &Value| write_number(it).ok_or_else(|| excerpt(it.to_string().as_bytes()));
+                let values = request.values(&reply)?.iter().map(number);
+                self.history.returned(request.node, (request.sent, now), values, is_final);
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,38 @@
+//! Turns the value of `--program` into a shell command.
+
+use std::fs::File;
+use std::io::{BufRead, BufReader, Read};
+use std::path::Path;
+
+use crate::system::advice::quoted;
+
+/// By a file's extension.
+const INTERPRETERS: [(&str, &str); 4] =
+    [("py", "python3"), ("js", "node"), ("rb", "ruby"), ("sh", "sh")];
+
+const FIRST_LINE_BYTES_MAX: u64 = 256;
+
+/// The command that runs the file of this name, if there is one. Any other value is a command already.
+///
+/// A script needs no permission to execute, which submitted files seldom keep.
+pub(super) fn of(program: &str) -> String {
+    let path = Path::new(".").join(program);
+    if !path.is_file() {
+        return program.to_owned();
+    }
+    let usual = || {
+        let extension = path.extension()?;
+        INTERPRETERS.iter().find(|it| extension == it.0).map(|it| it.1.to_owned())
+    };
+    let file = quoted(&path.to_string_lossy());
+    named_interpreter(&path).or_else(usual).map_or(file.clone(), |it| format!("{it} {file}"))
+}
+
+/// What follows `#!`, if this machine has it.
+fn named_interpreter(path: &Path) -> Option<String> {
+    let file = BufReader::new(File::open(path).ok()?.take(FIRST_LINE_BYTES_MAX));
+    let line = file.lines().next()?.ok()?;
+    let words: Vec<_> = line.strip_prefix("#!")?.split_whitespace().collect();
+    let is_installed = Path::new(words.first()?).is_file();
+    is_installed.then(|| words.into_iter().map(quoted).collect::<Vec<_>>().join(" "))
+}

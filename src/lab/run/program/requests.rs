@@ -1,0 +1,169 @@
+//! Matches the replies of a program's nodes with the clients' requests, and says why a reply is missing or wrong.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use super::network::Network;
+use super::processes::{Failure, excerpt};
+use crate::protocol::profile::topology::Graph;
+
+/// `T` is what the client remembers of it.
+#[derive(Clone, Copy)]
+pub(super) struct Request<T> {
+    pub(super) purpose: T,
+    pub(super) kind: &'static str,
+    pub(super) node: usize,
+    pub(super) sent: Duration,
+}
+
+pub(super) struct Requests<'a, T> {
+    pub(super) network: Network<'a>,
+    /// How long a node may take to answer.
+    pub(super) patience: Duration,
+    /// What the user can do about nodes that are too slow.
+    remedy: &'static str,
+    /// By `msg_id`, and so the oldest first.
+    open: BTreeMap<u64, Request<T>>,
+    /// The kinds of request that some node has answered.
+    answered: BTreeSet<&'static str>,
+}
+
+impl<'a, T> Requests<'a, T> {
+    /// Sends every node `init`, then `topology` with this graph or the mesh, and waits for the replies.
+    pub(super) async fn set_up(
+        network: Network<'a>,
+        graph: Option<&Graph>,
+        patience: Duration,
+        remedy: &'static str,
+    ) -> Result<Self, Failure> {
+        let nodes = 0..network.nodes();
+        let names: Vec<_> = nodes.clone().map(|it| format!("n{it}")).collect();
+        let neighbours = |node: usize| -> Vec<_> {
+            let is_edge = |other: &usize| {
+                graph.map_or(*other != node, |it| it.neighbours(node).contains(other))
+            };
+            nodes.clone().filter(is_edge).map(|it| &names[it]).collect()
+        };
+        let topology: BTreeMap<_, _> =
+            nodes.clone().map(|it| (&names[it], neighbours(it))).collect();
+        let mut first = Requests::new(network, patience, remedy);
+        first.ask_all("init", |node| json!({ "node_id": names[node], "node_ids": names })).await?;
+        first.ask_all("topology", |_| json!({ "topology": topology })).await?;
+        Ok(Self::new(first.network, patience, remedy))
+    }
+
+    fn new(network: Network<'a>, patience: Duration, remedy: &'static str) -> Self {
+        Self { network, patience, remedy, open: BTreeMap::new(), answered: BTreeSet::new() }
+    }
+
+    pub(super) fn send(&mut self, purpose: T, kind: &'static str, node: usize, mut body: Value) {
+        body["type"] = kind.into();
+        let id = self.network.request(node, body);
+        self.open.insert(id, Request { purpose, kind, node, sent: self.network.now() });
+    }
+
+    /// The oldest first.
+    pub(super) fn open(&self) -> impl Iterator<Item = &Request<T>> {
+        self.open.values()
+    }
+
+    /// The next request that ends by `until`, with its reply unless that took too long.
+    pub(super) async fn next(
+        &mut self,
+        until: Duration,
+    ) -> Result<Option<(Request<T>, Option<Value>)>, Failure> {
+        let now = self.network.now();
+        let expiry = self.open().next().map_or(now, |it| it.sent) + self.patience;
+        if now >= expiry {
+            return Ok(self.open.pop_first().map(|(_, request)| (request, None)));
+        }
+        let Some(reply) = self.network.next_reply(until.min(expiry)).await? else {
+            return Ok(None);
+        };
+        // Like Maelstrom's clients, these ignore what answers no open request.
+        let request = reply["in_reply_to"].as_f64().and_then(|id| self.open.remove(&(id as u64)));
+        self.answered.extend(request.as_ref().map(|it| it.kind));
+        Ok(request.map(|it| (it, Some(reply))))
+    }
+
+    /// Tells a program that never answers from one that has fallen behind, and from one that has stopped.
+    pub(super) fn unanswered(&self, &Request { kind, node, .. }: &Request<T>) -> Failure {
+        let Self { network, patience, remedy, .. } = self;
+        let late = format!("did not answer {kind} within {patience:?}");
+        let what = if !self.answered.contains(kind) {
+            format!(
+                "{late}. Reply with in_reply_to and flush the output. If it is only slow, {remedy}"
+            )
+        } else if network.silence(node) < *patience / 2 {
+            format!(
+                "is overloaded: it still sends messages, but {late}. The nodes have sent each other {} messages. \
+                 Pass on only what is new, or {remedy}",
+                network.costs.messages
+            )
+        } else {
+            format!(
+                "{late}, and prints nothing. Either it hangs, or this machine is overloaded: {remedy}"
+            )
+        };
+        Failure { node, what }
+    }
+}
+
+impl Requests<'_, ()> {
+    async fn ask_all(
+        &mut self,
+        kind: &'static str,
+        body: impl Fn(usize) -> Value,
+    ) -> Result<(), Failure> {
+        (0..self.network.nodes()).for_each(|node| self.send((), kind, node, body(node)));
+        while !self.open.is_empty() {
+            if let Some((request, reply)) = self.next(Duration::MAX).await? {
+                request.check(&reply.ok_or_else(|| self.unanswered(&request))?)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl<T> Request<T> {
+    /// Requires the reply of success.
+    pub(super) fn check(&self, reply: &Value) -> Result<(), Failure> {
+        let expected = format!("{}_ok", self.kind);
+        if reply["type"] == expected {
+            return Ok(());
+        }
+        Err(self.wrong(reply, &format!("the type {expected}")))
+    }
+
+    /// The values of a successful read.
+    pub(super) fn values<'a>(&self, reply: &'a Value) -> Result<&'a [Value], Failure> {
+        self.check(reply)?;
+        match reply.get("messages") {
+            Some(Value::Array(values)) => Ok(values),
+            // Go prints an empty slice as null, or leaves it out. A list under another name is a mistake.
+            Some(Value::Null) | None
+                if reply.as_object().is_some_and(|it| !it.values().any(Value::is_array)) =>
+            {
+                Ok(&[])
+            }
+            _ => Err(self.wrong(reply, "a list named messages")),
+        }
+    }
+
+    fn wrong(&self, reply: &Value, expected: &str) -> Failure {
+        let reply = excerpt(reply.to_string().as_bytes());
+        let what = format!("answered {} with {reply}. Expected {expected}", self.kind);
+        Failure { node: self.node, what }
+    }
+}
+
+pub(super) fn is_error(reply: &Value) -> bool {
+    reply["type"] == "error"
+}
+
+/// The number of the write that a read returned. Some languages print every number with a fraction.
+pub(super) fn write_number(value: &Value) -> Option<usize> {
+    value.as_f64().filter(|it| *it >= 0.0 && it.fract() == 0.0).map(|it| it as usize)
+}

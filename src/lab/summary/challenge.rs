@@ -1,0 +1,298 @@
+//! Grades a program's run of a challenge by Maelstrom's definitions.
+//!
+//! Its latency is that of Jepsen's `set-full` checker: from a value's acknowledgement, or the first read that returns
+//! it if that ends earlier, to the start of the last read that lacks it. Reads are rare, so this is well below the
+//! time until the last node has the value.
+//!
+//! Two rules are stricter than Maelstrom's: a value is lost if any node's final read lacks it, where Maelstrom takes
+//! the last read only, and a value that nobody broadcast fails the program.
+
+use std::time::Duration;
+
+use serde::Serialize;
+
+use crate::lab::plan::challenge::Challenge;
+use crate::lab::summary::result::rounded;
+use crate::text::counted;
+
+/// A read of a node's own values takes this long only if it waits behind other work.
+const SLOW_READ: Duration = Duration::from_millis(100);
+
+/// More than one slow read in so many makes an overload.
+const SLOW_READS_ONE_IN: usize = 100;
+
+/// What the clients saw. The value of a broadcast is its number.
+#[derive(Default)]
+pub(crate) struct History {
+    values: Vec<Sightings>,
+    reads: usize,
+    prompt_reads: usize,
+    /// The first value that a read returned and nobody had broadcast, with its node.
+    invented: Option<(String, usize)>,
+    /// Between nodes, until the final reads end.
+    pub(in crate::lab) messages: u64,
+}
+
+#[derive(Default)]
+struct Sightings {
+    is_acknowledged: bool,
+    known: Option<Duration>,
+    last_absent: Duration,
+    /// A node whose final read lacks it.
+    missing_at: Option<usize>,
+}
+
+/// The result of one program.
+#[derive(Debug, Serialize)]
+pub(crate) struct Grade {
+    pub(in crate::lab) program: String,
+    pub(in crate::lab) verdict: Verdict,
+    /// Absent if the program did not run to the end.
+    #[serde(flatten)]
+    pub(in crate::lab) figures: Option<Figures>,
+    /// Why it did not pass.
+    pub(in crate::lab) reasons: Vec<String>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Verdict {
+    Pass,
+    Fail,
+    /// The program did not run to the end.
+    Error,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Serialize)]
+pub(in crate::lab) struct Figures {
+    pub(in crate::lab) messages_per_operation: f64,
+    /// Over the values that are not lost; `None` if there are none.
+    pub(in crate::lab) median_ms: Option<u64>,
+    pub(in crate::lab) max_ms: Option<u64>,
+    pub(in crate::lab) lost: usize,
+    pub(in crate::lab) broadcasts: usize,
+    pub(in crate::lab) acknowledged: usize,
+    pub(in crate::lab) reads: usize,
+    pub(in crate::lab) messages: u64,
+    /// Whether the nodes fell behind, so that the figures depend on the machine.
+    pub(in crate::lab) overloaded: bool,
+}
+
+impl History {
+    /// Counts a broadcast, and returns its value.
+    pub(in crate::lab) fn broadcast(&mut self) -> usize {
+        self.values.push(Sightings::default());
+        self.values.len() - 1
+    }
+
+    pub(in crate::lab) fn acknowledged(&mut self, value: usize, now: Duration) {
+        self.values[value].is_acknowledged = true;
+        self.values[value].known.get_or_insert(now);
+    }
+
+    /// Counts a read, whether or not it will be answered.
+    pub(in crate::lab) fn read(&mut self) {
+        self.reads += 1;
+    }
+
+    /// Takes the reply to a read. An `Err` among the `values` is the text of one that is no number.
+    pub(in crate::lab) fn returned(
+        &mut self,
+        node: usize,
+        (sent, now): (Duration, Duration),
+        values: impl Iterator<Item = Result<usize, String>>,
+        is_final: bool,
+    ) {
+        self.prompt_reads += usize::from(now - sent <= SLOW_READ);
+        let mut holds = vec![false; self.values.len()];
+        for value in values {
+            match value {
+                Ok(value) if value < holds.len() => holds[value] = true,
+                _ if self.invented.is_some() => {}
+                Ok(value) => self.invented = Some((value.to_string(), node)),
+                Err(text) => self.invented = Some((text, node)),
+            }
+        }
+        for (value, is_held) in self.values.iter_mut().zip(holds) {
+            if is_held {
+                value.known.get_or_insert(now);
+            } else {
+                value.last_absent = value.last_absent.max(sent);
+                value.missing_at = value.missing_at.or(is_final.then_some(node));
+            }
+        }
+    }
+
+    /// Each lost value, with a node that lacks it.
+    fn lost(&self) -> impl Iterator<Item = (usize, usize)> {
+        let all = self.values.iter().enumerate();
+        all.filter_map(|(number, it)| Some((number, it.known.and(it.missing_at)?)))
+    }
+
+    fn figures(&self) -> Figures {
+        let stable = self.values.iter().filter(|it| it.missing_at.is_none());
+        let mut latencies: Vec<_> = stable
+            .filter_map(|it| Some(it.last_absent.saturating_sub(it.known?).as_millis() as u64))
+            .collect();
+        latencies.sort_unstable();
+        let operations = (self.values.len() + self.reads).max(1);
+        Figures {
+            messages_per_operation: rounded(self.messages as f64 / operations as f64),
+            median_ms: latencies.get(latencies.len() / 2).copied(),
+            max_ms: latencies.last().copied(),
+            lost: self.lost().count(),
+            broadcasts: self.values.len(),
+            acknowledged: self.values.iter().filter(|it| it.is_acknowledged).count(),
+            reads: self.reads,
+            messages: self.messages,
+            overloaded: (self.reads - self.prompt_reads) * SLOW_READS_ONE_IN > self.reads,
+        }
+    }
+
+    fn reasons(&self, challenge: &Challenge, figures: &Figures) -> Vec<String> {
+        let mut reasons = Vec::new();
+        if figures.acknowledged == 0 {
+            reasons.push("no broadcast got broadcast_ok".to_owned());
+        }
+        reasons.extend(self.lost().next().map(|(value, node)| {
+            let lost = counted(figures.lost, "value");
+            format!("{lost} did not reach every node; for example, n{node} lacks {value}")
+        }));
+        reasons.extend(self.invented.iter().map(|(value, node)| {
+            format!("n{node} returned {value}, which had not been broadcast")
+        }));
+        let Some(limits) = challenge.limits else { return reasons };
+        let (cost, limit) = (figures.messages_per_operation, limits.messages_per_operation);
+        if cost >= limit as f64 {
+            reasons.push(format!("{cost:.1} messages per operation are not below {limit}"));
+        }
+        for (name, found, limit) in [
+            ("median", figures.median_ms, limits.median_ms),
+            ("maximum", figures.max_ms, limits.max_ms),
+        ] {
+            let over = found.filter(|it| *it >= limit);
+            reasons.extend(
+                over.map(|ms| format!("the {name} latency of {ms} ms is not below {limit} ms")),
+            );
+        }
+        reasons
+    }
+}
+
+impl Grade {
+    /// Grades a run, or records the error that ended it.
+    pub(crate) fn of(challenge: &Challenge, program: &str, run: Result<History, String>) -> Self {
+        let (verdict, figures, reasons) = match run {
+            Ok(history) => {
+                let figures = history.figures();
+                let reasons = history.reasons(challenge, &figures);
+                (
+                    if reasons.is_empty() { Verdict::Pass } else { Verdict::Fail },
+                    Some(figures),
+                    reasons,
+                )
+            }
+            Err(error) => (Verdict::Error, None, vec![error]),
+        };
+        Self { program: program.to_owned(), verdict, figures, reasons }
+    }
+
+    pub(crate) fn worst(all: &[Self]) -> Verdict {
+        all.iter().map(|it| it.verdict).max().unwrap_or(Verdict::Error)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MS: Duration = Duration::from_millis(1);
+
+    fn read(history: &mut History, node: usize, sent: u32, values: &[usize], is_final: bool) {
+        history.read();
+        history.returned(
+            node,
+            (MS * sent, MS * (sent + 2)),
+            values.iter().copied().map(Ok),
+            is_final,
+        );
+    }
+
+    fn grade(challenge: &str, history: History) -> Grade {
+        Grade::of(&challenge.parse().unwrap(), "node", Ok(history))
+    }
+
+    /// Three values and three reads more, so 6 messages are one per operation.
+    fn with_latencies([least, median, max]: [u32; 3], messages: u64) -> History {
+        let mut history = History { messages, ..History::default() };
+        for latency in [max, median, least] {
+            let value = history.broadcast();
+            history.acknowledged(value, MS * (5_000 - latency));
+        }
+        read(&mut history, 1, 5_000, &[], false);
+        (0..2).for_each(|node| read(&mut history, node, 9_000, &[0, 1, 2], true));
+        history
+    }
+
+    #[test]
+    fn latency_runs_from_when_a_value_is_known_to_the_last_read_that_lacks_it() {
+        let mut history = History { messages: 30, ..History::default() };
+        let values = [(); 5].map(|()| history.broadcast());
+        history.acknowledged(values[0], MS * 10);
+        // This read makes 1 known at 22 ms, before its acknowledgement.
+        read(&mut history, 0, 20, &[0, 1], false);
+        history.acknowledged(values[1], MS * 50);
+        history.acknowledged(values[2], MS * 60);
+        read(&mut history, 1, 310, &[1, 2], false);
+        read(&mut history, 1, 122, &[2], false);
+        read(&mut history, 0, 900, &[0, 1, 2], true);
+        history.acknowledged(values[3], MS * 901);
+        // Nobody has acknowledged or seen 4, so it is not lost. But n0 lacks 3.
+        read(&mut history, 1, 902, &[0, 1, 2, 3], true);
+        let grade = grade("3b", history);
+        let figures = grade.figures.unwrap();
+        // 0: 310 - 10. 1: 122 - 22. 2: no stale read after its acknowledgement.
+        assert_eq!((figures.median_ms, figures.max_ms), (Some(100), Some(300)));
+        assert_eq!((figures.messages_per_operation, figures.lost), (3.0, 1));
+        assert_eq!(grade.reasons, ["1 value did not reach every node; for example, n0 lacks 3"]);
+        assert_eq!((grade.verdict, figures.overloaded), (Verdict::Fail, false));
+    }
+
+    #[test]
+    fn a_figure_passes_only_below_its_limit() {
+        for (challenge, latencies, messages, failed) in [
+            ("3d", [0, 399, 599], 179, ""),
+            ("3d", [0, 399, 599], 180, "30.0 messages per operation are not below 30"),
+            ("3d", [0, 400, 599], 179, "the median latency of 400 ms is not below 400 ms"),
+            ("3d", [0, 399, 600], 179, "the maximum latency of 600 ms is not below 600 ms"),
+            ("3e", [0, 999, 1_999], 119, ""),
+            ("3e", [0, 999, 1_999], 120, "20.0 messages per operation are not below 20"),
+            ("3e", [0, 1_000, 1_999], 119, "the median latency of 1000 ms is not below 1000 ms"),
+            ("3e", [0, 999, 2_000], 119, "the maximum latency of 2000 ms is not below 2000 ms"),
+            ("3c", [0, 4_000, 5_000], 9_999, ""),
+        ] {
+            let grade = grade(challenge, with_latencies(latencies, messages));
+            assert_eq!(grade.reasons.concat(), failed);
+            assert_eq!(grade.verdict == Verdict::Pass, failed.is_empty());
+        }
+    }
+
+    #[test]
+    fn inventing_values_or_accepting_none_fails() {
+        let mut history = with_latencies([0; 3], 0);
+        read(&mut history, 1, 9_500, &[0, 1, 2, 3], false);
+        assert_eq!(grade("3a", history).reasons, ["n1 returned 3, which had not been broadcast"]);
+        let mut history = History::default();
+        history.broadcast();
+        read(&mut history, 0, 10, &[], true);
+        assert_eq!(grade("3a", history).reasons, ["no broadcast got broadcast_ok"]);
+    }
+
+    #[test]
+    fn unanswered_reads_are_an_overload_but_no_failure() {
+        let mut history = with_latencies([0; 3], 0);
+        history.read();
+        let grade = grade("3d", history);
+        assert_eq!((grade.verdict, grade.figures.unwrap().overloaded), (Verdict::Pass, true));
+    }
+}
