@@ -51,8 +51,9 @@ pub(super) async fn run(options: &Options, challenge: Challenge) -> Exit {
 /// Checks the flags, and returns the topology to offer.
 fn check(options: &Options) -> Result<Topology, String> {
     distinct("--program", &options.more.program).map_err(|it| it.to_string())?;
-    // It refuses two outputs on standard output.
-    options.args.config().map_err(|it| it.to_string())?;
+    if options.outputs().filter(|path| is_dash(path)).count() > 1 {
+        return Err("--json - and --csv - share standard output: give one a file".to_owned());
+    }
     check_outputs(options)?;
     match options.more.topology[..] {
         [] => Ok(Topology::Grid),

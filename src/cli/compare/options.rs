@@ -142,7 +142,7 @@ pub(super) struct More {
     pub(super) voters: Vec<usize>,
 
     /// Also measure your own node: a file or shell command that speaks Maelstrom's broadcast protocol. Repeat the
-    /// flag to compare programs. The defaults become --profiles glomers, --topology grid and --rate 50.
+    /// flag to compare programs. The defaults become --profiles glomers, --topology grid, --rate 50 and --writes 250.
     #[arg(long, value_name = "COMMAND", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub(super) program: Vec<String>,
 

@@ -29,6 +29,7 @@ const CATCH_UP_RATE: f64 = 5_000.0;
 
 /// The default rate with `--program`: that of Gossip Glomers 3d, where half of 100 operations are reads.
 const PROGRAM_RATE: f64 = 50.0;
+const PROGRAM_WRITES: usize = 250;
 
 /// A cluster beyond this size has fewer defaults: the handshakes of strong mode grow with its cube.
 const SWEEP_NODES_MAX: usize = 256;
@@ -174,6 +175,7 @@ fn config(args: &CompareArgs, axes: &Axes) -> Result<CompareConfig, CompareArgsE
     args.profiles.get_or_insert_with(|| vec![profile.to_owned()]);
     args.rate = args.rate.or(axes.missed.first().map(|_| CATCH_UP_RATE));
     args.rate = args.rate.or(axes.programs.first().map(|_| PROGRAM_RATE));
+    args.writes = args.writes.or(axes.programs.first().map(|_| PROGRAM_WRITES));
     args.nodes = args.nodes.or(axes.voters.iter().max().map(|most| vec![*most]));
     let mut config = args.config()?;
     config.strategies.truncate(if args.strategies.is_none() { 1 } else { usize::MAX });

@@ -1,7 +1,7 @@
 //! The clients of a comparison: they broadcast the planned writes, and poll.
 //!
-//! The load pauses while a node is overloaded. Otherwise a program that resends after a timeout adds to its own
-//! backlog, and never recovers.
+//! The load pauses while a node is overloaded, and resumes slowly. Otherwise a program that resends after a timeout
+//! adds to its own backlog, and never recovers.
 
 use std::time::Duration;
 
@@ -27,8 +27,17 @@ const PROBES: usize = 200;
 /// How long a node may take to answer if `--deadline` is shorter.
 const PATIENCE_MIN: Duration = Duration::from_secs(5);
 
-/// A node is overloaded if it keeps a read waiting this long while it prints other lines.
-const BACKLOG_MAX: Duration = Duration::from_millis(250);
+/// A node is overloaded if it keeps a read waiting this long, unless it has been silent for so long that it blocks.
+const BACKLOG_MAX: Duration = Duration::from_millis(100);
+const SILENCE_MAX: Duration = Duration::from_secs(1);
+
+/// The least time between two writes doubles with each pause, within these bounds, and shrinks with each other write.
+const SPACING_MIN: Duration = Duration::from_millis(20);
+const SPACING_MAX: Duration = Duration::from_millis(500);
+const SPACING_DECAY: f64 = 0.95;
+
+/// A node rests between two polls for at least so many times as long as it took to answer.
+const POLL_PAUSE_FACTOR: u32 = 3;
 
 const REMEDY: &str = "lower --rate or --nodes, or raise --deadline";
 
@@ -107,15 +116,22 @@ impl<'a> Clients<'a> {
     /// Issues the writes, and waits until all nodes have them or the deadline has passed.
     async fn load(&mut self, plan: &[PlannedWrite]) -> Result<(), Failure> {
         let is_behind = |it: &Self, node| it.readings.is_behind(node);
+        let (mut spacing, mut last) = (Duration::ZERO, Duration::ZERO);
         for write in plan {
-            while self.now() < write.at + self.paused {
-                self.step(write.at + self.paused, is_behind).await?;
+            let due = (write.at + self.paused).max(last + spacing);
+            while self.now() < due {
+                self.step(due, is_behind).await?;
             }
-            let (due, paused) = (self.now(), self.paused);
-            while self.is_overloaded_since(due) {
-                self.step(self.now() + BACKLOG_MAX, is_behind).await?;
-                self.paused = paused + (self.now() - due);
+            let now = self.now();
+            if self.is_overloaded_since(now) {
+                while self.is_overloaded_since(now) {
+                    self.step(self.now() + BACKLOG_MAX, is_behind).await?;
+                }
+                (spacing, last) = ((2 * spacing).clamp(SPACING_MIN, SPACING_MAX), self.now());
+            } else {
+                (spacing, last) = (spacing.mul_f64(SPACING_DECAY), due);
             }
+            self.paused = last - write.at;
             self.readings.issued(write, self.now());
             let body = json!({ "message": write.index });
             self.requests.send(Purpose::Broadcast(write.index), "broadcast", write.node, body);
@@ -130,7 +146,7 @@ impl<'a> Clients<'a> {
     /// Later reads do not count, so every pause ends.
     fn is_overloaded_since(&self, time: Duration) -> bool {
         let mut old = self.requests.open().take_while(|it| it.sent + BACKLOG_MAX < time);
-        old.any(|it| it.kind == "read" && self.requests.network.silence(it.node) < BACKLOG_MAX)
+        old.any(|it| it.kind == "read" && self.requests.network.silence(it.node) < SILENCE_MAX)
     }
 
     fn awaits_acks(&self) -> bool {
@@ -195,8 +211,7 @@ impl<'a> Clients<'a> {
                 self.readings.polled(node, values, sent, now);
                 let pause =
                     (POLL_PAUSE + POLL_PAUSE_PER_VALUE * values.len() as u32) * nodes as u32;
-                // Polls must not add to the work of a node that is slow already.
-                let next = now + pause.max(now - sent);
+                let next = now + pause.max((now - sent) * POLL_PAUSE_FACTOR);
                 *polling = Polling { next, succeeded: sent, ..Polling::default() };
             }
         }
