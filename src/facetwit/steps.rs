@@ -114,14 +114,14 @@ async fn stale(script: &Script) -> Result<(), Error> {
         .next(format!("Comment at {} and read at {}. Watch the push travel.", a.name, b.name))
         .await?;
     let text = format!("Breaking news no. {}", script.id);
+    let issued = Instant::now();
     let written = script.comment(&a, &text).await?;
-    let acknowledged = Instant::now();
     if script.shows(&b, &written).await? {
         return Err(unexpected("The comment arrived before the read, so the read was not stale."));
     }
     let arrived = || async { script.read(&b).await.ok()?.filter(|comment| comment.text == text) };
     script.until("the comment to arrive", arrived).await?;
-    script.say(Observation(format!("{} has it {} later.", b.name, since(acknowledged))));
+    script.say(Observation(format!("{} has it {} after the write.", b.name, since(issued))));
     let conclusion = format!(
         "That read was stale: {} replied to the writer before {} had the comment.",
         a.name, b.name

@@ -418,6 +418,12 @@ impl Net {
         self.links().iter().map(|link| (link.peer, link.round_trip())).collect()
     }
 
+    /// The same for the link to one peer.
+    pub(crate) fn round_trip(&self, peer: NodeId) -> Option<Duration> {
+        let link = self.inner.links.read().get(&peer).cloned();
+        link.map(|link| link.round_trip())
+    }
+
     /// Like [`Self::round_trips`] and much cheaper, but zero for links that are not slow.
     pub(crate) fn slow_round_trips(&self) -> Vec<(NodeId, Duration)> {
         let (links, now) = (self.inner.links.read(), self.now());

@@ -8,8 +8,9 @@ mod inspect;
 mod links;
 mod local;
 
+use std::ops::Range;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use event_listener::Event as Signal;
 use serde::Serialize;
@@ -17,7 +18,7 @@ use serde::Serialize;
 use super::admin::members::MemberState;
 use super::measure;
 use super::node::Node;
-use super::rpc::member::{Command, CommandResult, Done, Outcome, PeerError};
+use super::rpc::member::{Command, CommandResult, Done, Outcome, PeerError, Timed};
 use crate::protocol::cluster::table::Stored;
 use crate::protocol::id::{NodeId, ShardId};
 use crate::protocol::operation::Operation;
@@ -142,22 +143,33 @@ impl Cluster {
         peer: NodeId,
         operation: &Operation<'_>,
     ) -> Result<Outcome, PeerError> {
-        match self.call(peer, Command::execute(operation)?).await? {
-            Done::Executed(outcome) => Ok(outcome),
+        Ok(self.execute_timed(peer, operation).await?.0)
+    }
+
+    /// Like [`Self::execute_at`], with the times at which the member took and answered the operation.
+    pub(crate) async fn execute_timed(
+        &self,
+        peer: NodeId,
+        operation: &Operation<'_>,
+    ) -> Result<(Outcome, Range<Instant>), PeerError> {
+        let Timed { result, served } =
+            self.call_timed(peer, None, Command::execute(operation)?).await;
+        match result? {
+            Done::Executed(outcome) => Ok((outcome, served)),
             _ => Err(PeerError::Unreachable),
         }
     }
 
-    /// Whether `peer` holds a write and all earlier ones of its origin, or gets them `within` this time.
+    /// When `peer` had a write and all earlier ones of its origin. Waits `within` this time if it lacks them.
     /// A partitioned cluster needs the write's `shard`.
-    pub(crate) async fn holds(
+    pub(crate) async fn arrival(
         &self,
         peer: NodeId,
         shard: Option<ShardId>,
         dot: Dot,
         within: Duration,
-    ) -> bool {
-        matches!(self.call_at(peer, shard, Command::Hold(dot, within)).await, Ok(Done::Holds(true)))
+    ) -> Option<Instant> {
+        self.call_timed(peer, shard, Command::Hold(dot, within)).await.arrival()
     }
 
     /// The shard of `key`, if the cluster is partitioned.
@@ -210,18 +222,26 @@ impl Cluster {
         shard: Option<ShardId>,
         command: Command,
     ) -> CommandResult {
+        self.call_timed(peer, shard, command).await.result
+    }
+
+    async fn call_timed(&self, peer: NodeId, shard: Option<ShardId>, command: Command) -> Timed {
         let Some(observer) = self.observer() else {
-            let node = self.local_node(peer)?;
-            if node.net().is_offline() && command.needs_running() {
-                return Err(PeerError::Stopped);
-            }
-            return measure::serve(node.admin(), shard, command).await;
+            let began = Instant::now();
+            let result = match self.local_node(peer) {
+                Ok(node) if node.net().is_offline() && command.needs_running() => {
+                    Err(PeerError::Stopped)
+                }
+                Ok(node) => measure::serve(node.admin(), shard, command).await,
+                Err(error) => Err(error),
+            };
+            return Timed { result, served: began..Instant::now() };
         };
         // The link stays up for a while after a cut, and a request would wait for its time limit.
         if observer.net().faults().iter().any(|(other, fault)| *other == peer && fault.cut) {
-            return Err(PeerError::Unreachable);
+            return Timed::failed(PeerError::Unreachable);
         }
-        observer.host().command(peer, shard, command).await
+        observer.host().timed_command(peer, shard, command).await
     }
 
     /// Sends a command to all members concurrently.

@@ -117,6 +117,7 @@ test("a cut makes peers differ, and healing makes them agree on the conflict's w
   await dashboard.write("dev1", "other", "1");
   await dashboard.write("dev1", "colour", "red");
   await expect(dashboard.spread).toContainText("From dev1 to 2 of 3 peers");
+  await expect(page.locator("#p99")).toHaveText("∞");
   await dashboard.write("dev3", "colour", "green");
   // A group keeps the number that its members had, which depends on when the page saw each write.
   await expect(dashboard.peer("dev1")).toHaveAccessibleName(/^dev1: group [12], lacks 1 write$/);
@@ -129,6 +130,7 @@ test("a cut makes peers differ, and healing makes them agree on the conflict's w
   await expect(dashboard.verdict).toHaveText("All 3 agree");
   await expect.poll(() => dashboard.colours()).toBe(1);
   await expect(dashboard.spread).toContainText("From dev3 to all 3 peers");
+  await expect(page.locator("#p99")).toHaveText(/\d m?s$/);
   await expect(dashboard.alerts).toBeEmpty();
   await expect(dashboard.panel("Lag")).toContainText("peak: 2 writes behind");
 
@@ -297,6 +299,8 @@ test("the mode switches both ways, and strong mode reports a lost quorum", async
   guard.allowFailedRequest(/status of \d+ .*dashboard\/write/);
   await dashboard.submitWrite("dev2", "kept", "no");
   await expect(dashboard.panel("Write").getByRole("status")).toContainText("stopped");
+  await expect(dashboard.spread).toHaveText("The write at dev2 failed, so it has no arrival times.");
+  await expect(page.locator("#spread li")).toHaveCount(0);
 
   await dashboard.button("Start").click();
   await dashboard.act(dashboard.peer("dev1"), "Start");

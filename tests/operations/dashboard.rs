@@ -18,13 +18,13 @@ fn request(node: &NodeProcess, line: &str, headers: &str, body: &str) -> BufRead
     BufReader::new(stream)
 }
 
-fn response(node: &NodeProcess, line: &str, headers: &str, body: &str) -> (u16, String) {
+pub(crate) fn response(node: &NodeProcess, line: &str, headers: &str, body: &str) -> (u16, String) {
     let mut text = String::new();
     request(node, line, headers, body).read_to_string(&mut text).unwrap();
     (text[9..12].parse().unwrap(), text)
 }
 
-fn post(node: &NodeProcess, path: &str, body: &Value) -> Value {
+pub(crate) fn post(node: &NodeProcess, path: &str, body: &Value) -> Value {
     let (status, text) =
         response(node, &format!("POST {path}"), "X-Quorumor: 1\r\n", &body.to_string());
     assert_eq!(status, 200, "{text}");
@@ -32,7 +32,7 @@ fn post(node: &NodeProcess, path: &str, body: &Value) -> Value {
 }
 
 /// The first view that passes the check.
-fn view(node: &NodeProcess, what: &str, check: impl Fn(&Value) -> bool) -> Value {
+pub(crate) fn view(node: &NodeProcess, what: &str, check: impl Fn(&Value) -> bool) -> Value {
     let lines = request(node, "GET /dashboard/events", "", "").lines().map(Result::unwrap);
     let mut views =
         lines.filter_map(|line| serde_json::from_str(line.strip_prefix("data: ")?).ok());
@@ -54,7 +54,7 @@ fn link(node: &NodeProcess, arguments: &str) -> Finished {
     finish(quorumor().arg("link").args(arguments.split_whitespace()).args(["--http", &http]))
 }
 
-fn linked(node: &NodeProcess, arguments: &str) -> String {
+pub(crate) fn linked(node: &NodeProcess, arguments: &str) -> String {
     let Finished { status, stdout, stderr } = link(node, arguments);
     assert!(status.success(), "link {arguments}: {stderr}");
     stdout

@@ -223,8 +223,11 @@ fn traffic(status: &Status, out: &mut Output<'_>) -> fmt::Result {
 }
 
 fn convergence(metrics: &ConvergenceMetrics, out: &mut Output<'_>) -> fmt::Result {
+    let help = "Time from the issue of a sampled write until every replica had it; 61 if it was \
+                refused or did not arrive.";
+    out.single("convergence_all_seconds", help, &metrics.all)?;
     let help = "Time until every live peer held a sampled write of this node.";
-    out.single("convergence_seconds", help, &metrics.seconds)?;
+    out.single("convergence_seconds", help, &metrics.linked)?;
     let help = "Sampled writes that were not confirmed by every live peer.";
     let reasons = [("peer_lost", metrics.peer_lost), ("timeout", metrics.timed_out)];
     let reasons = reasons.map(|(reason, count)| (reason, ConstCounter::new(count)));

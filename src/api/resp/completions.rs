@@ -14,6 +14,7 @@
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
+use std::time::Instant;
 
 use event_listener::{Event, Listener, listener};
 use mio::{Registry, Token as Source, Waker};
@@ -203,7 +204,7 @@ pub enum Found {
     /// So many peers, or whether this one does.
     Count(usize),
     /// Who holds it.
-    Holders(Vec<Holder>),
+    Holders(Vec<(Holder, Option<Instant>)>),
     /// Nobody knows: somebody has ended the waiting with `CLIENT UNBLOCK`.
     Unblocked,
 }

@@ -84,10 +84,10 @@ pub(super) fn timeout(text: &[u8], replies: &mut Replies) -> Option<Option<Durat
 }
 
 /// Answers `QUORUMOR.TRACE`.
-pub(super) fn reply_holders(holders: &[Holder], replies: &mut Replies) {
+pub(super) fn reply_holders(holders: &[(Holder, Option<Instant>)], replies: &mut Replies) {
     replies.array(holders.len());
-    for holder in holders {
-        replies.map(4);
+    for (holder, arrival) in holders {
+        replies.map(5);
         replies.bulk("node");
         replies.bulk(holder.node.to_string());
         replies.bulk("name");
@@ -98,10 +98,13 @@ pub(super) fn reply_holders(holders: &[Holder], replies: &mut Replies) {
             Some(false) => "lacks",
             None => "silent",
         });
-        replies.bulk("answered-after-us");
-        match holder.after {
-            Some(after) => replies.integer(i64::try_from(after.as_micros()).unwrap_or(i64::MAX)),
-            None => replies.null(),
+        let ago = arrival.map(|at| at.elapsed());
+        for (name, time) in [("answered-after-us", holder.after), ("arrived-us-ago", ago)] {
+            replies.bulk(name);
+            match time {
+                Some(time) => replies.integer(i64::try_from(time.as_micros()).unwrap_or(i64::MAX)),
+                None => replies.null(),
+            }
         }
     }
 }
@@ -292,7 +295,7 @@ impl Awaited {
             Until::Here(dot) => {
                 Found::Count(requests.wait_visible(shard, dot, deadline).await.into())
             }
-            Until::Everywhere(dot) => Found::Holders(requests.holders(shard, dot, deadline).await),
+            Until::Everywhere(dot) => Found::Holders(requests.trace(shard, dot, deadline).await),
         }
     }
 }

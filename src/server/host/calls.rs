@@ -19,8 +19,8 @@ use crate::lock::Mutex;
 use crate::msgpack;
 use crate::net::{Lane, Sent, URGENT_EXCHANGE};
 use crate::protocol::id::{NodeId, ShardId};
-use crate::server::rpc::member::{Command, CommandResult, PeerError};
-use crate::server::rpc::{Request, Response, Responses, Sampling, Timing};
+use crate::server::rpc::member::{Command, CommandResult, PeerError, Timed};
+use crate::server::rpc::{Request, Response, Responses, Sampling, Timing, one_way};
 use crate::task;
 
 /// Tags the frames of this channel. The protocol's exchanges have random ids.
@@ -78,14 +78,32 @@ impl Host {
         shard: Option<ShardId>,
         command: Command,
     ) -> CommandResult {
+        self.timed_command(peer, shard, command).await.result
+    }
+
+    /// The same, with the time at which the member did so.
+    pub(crate) async fn timed_command(
+        self: &Arc<Self>,
+        peer: NodeId,
+        shard: Option<ShardId>,
+        command: Command,
+    ) -> Timed {
         let request = match shard {
             Some(shard) => Request::Shard(shard, command),
             None => Request::Cluster(command),
         };
-        match self.call(peer, request).await {
-            Some(Response::Cluster(result)) => result,
-            _ => Err(PeerError::Unreachable),
-        }
+        let response = self.call_all(vec![(peer, request)]).await.each.pop().flatten();
+        let Some((Response::Cluster(result), Timing { caller, callee })) = response else {
+            return Timed::failed(PeerError::Unreachable);
+        };
+        let length = |(start, end): (Duration, Duration)| end.saturating_sub(start);
+        let way = one_way(length(caller).saturating_sub(length(callee)), self.round_trip(peer));
+        Timed { result, served: self.epoch + caller.0 + way..self.epoch + caller.1 - way }
+    }
+
+    /// The round trip of the link to `peer`, if there is one; zero for this node.
+    pub(crate) fn round_trip(&self, peer: NodeId) -> Option<Duration> {
+        if peer == self.id { Some(Duration::ZERO) } else { self.net.get()?.round_trip(peer) }
     }
 
     /// Runs as its own task, so that it is never cancelled before it removes its waiter.

@@ -20,6 +20,7 @@ use super::rpc::member::{
 };
 use crate::net::LinkFault;
 use crate::protocol::id::ShardId;
+use crate::protocol::model::level::LEVEL_0_6;
 use crate::protocol::operation::Operation;
 
 /// Carries out a command. Those about one shard go to this node's replica of `shard`, or else to its home replica.
@@ -47,7 +48,11 @@ pub(crate) async fn serve(
             Done::Surveyed(replica.survey(dot, enough, within.min(SURVEY_TIME)).await)
         }
         Command::Hold(dot, within) => {
-            Done::Holds(replica.hold(dot, Some(Instant::now() + within.min(EXECUTION_MAX))).await)
+            let holds = replica.hold(dot, Some(Instant::now() + within.min(EXECUTION_MAX))).await;
+            match holds && replica.enter().shard().wire_level() >= LEVEL_0_6 {
+                true => Done::Arrived(replica.arrived_ago(dot)),
+                false => Done::Holds(holds),
+            }
         }
         Command::Timeline { cursor, notes_max } => {
             Done::Timeline(replica.timeline(cursor, notes_max))

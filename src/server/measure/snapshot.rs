@@ -1,26 +1,25 @@
 //! One member's state at an instant, without keys or values.
 
-use crate::protocol::model::level::LEVEL_0_5;
+use crate::protocol::model::level::{LEVEL_0_5, LEVEL_0_6};
 use crate::protocol::stability::Reason;
 use crate::server::admin::{Admin, holding};
 use crate::server::host::wall;
 use crate::server::replica::list::Replicas;
 use crate::server::replica::{Replica, advice};
-use crate::server::rpc::member::{ReplicaSnapshot, Snapshot};
+use crate::server::rpc::member::{NOT_ARRIVED, ReplicaSnapshot, Snapshot};
 
 /// The state of this node.
 pub(super) fn of(admin: &Admin) -> Snapshot {
     let replicas = &admin.replicas;
     let (home, host) = (&replicas.home, &replicas.home.host);
     let sent = host.net().peers().into_iter().map(|it| (it.id, it.sent.bytes)).collect();
-    let (faults, convergence) = (host.net().faults(), replicas.sampler.recent(host.now()));
+    let (faults, level) = (host.net().faults(), home.enter().shard().wire_level());
+    let mut convergence = replicas.sampler.recent(host.now(), replicas.data());
+    convergence.retain(|time| *time != NOT_ARRIVED || level >= LEVEL_0_6);
     let data = if host.layout.is_some() { of_partition(replicas) } else { of_replica(home) };
     let (uptime, writes_refused) = (host.uptime(), home.refuses_writes());
     // Older dashboards attribute every wait to strong mode.
-    let held = holding::of(admin)
-        .into_iter()
-        .next()
-        .filter(|_| home.enter().shard().wire_level() >= LEVEL_0_5);
+    let held = holding::of(admin).into_iter().next().filter(|_| level >= LEVEL_0_5);
     let waits = data.waits.or(held.map(|it| it.reason.to_string()));
     Snapshot { uptime, writes_refused, waits, sent, faults, convergence, ..data }
 }

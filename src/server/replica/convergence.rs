@@ -1,38 +1,45 @@
-//! Samples client writes and measures how long they take to reach every live peer.
+//! Samples client writes and measures their convergence: the time from a write's issue until the last
+//! replica has it. A write that was refused, or has not arrived, is slower than all others.
 //!
-//! The node that took a sampled write sends each peer a [`Sampling::Watch`]. The peer responds as soon as
-//! it holds the write, so nothing is polled. The response says how long the peer waited, which lets the
-//! sampler subtract the return trip as NTP does (RFC 5905, section 8) without comparing clocks.
-//! `docs/monitoring.md` lists the errors of this estimate.
+//! The node that took a sampled write sends each peer a [`Sampling::Watch`], and a member without a link
+//! when it returns. The peer responds as soon as it holds the write, so nothing is polled. The response says
+//! how long ago the write arrived and how long the peer waited, which lets the sampler subtract the return
+//! trip without comparing clocks. `docs/monitoring.md` lists the errors of this estimate.
 //!
 //! The messages travel on the RPC channel: they are not counted as protocol traffic, are no input to the
 //! shard and do not flush batched pushes. Locks here are taken after the shard's, never before.
 
+mod arrivals;
 pub(crate) mod samples;
 pub(crate) mod watches;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use self::samples::{Results, Samples};
+use self::arrivals::Arrivals;
+use self::samples::{Held, Pending, Results, Samples};
 use self::watches::{Watch, Watches};
 use super::Replica;
 use crate::lock::Mutex;
-use crate::protocol::cluster::message::{Message as Routed, Outgoing};
+use crate::protocol::cluster::message::{Batch, CallKind, Message as Routed, Outgoing};
 use crate::protocol::cluster::reply::Reply;
 use crate::protocol::id::NodeId;
+use crate::protocol::model::level::LEVEL_0_6;
+use crate::protocol::roster::State;
 use crate::protocol::shard::Shard;
 use crate::protocol::stamp::Dot;
 use crate::protocol::time::Time;
 use crate::protocol::wire::outcome::Token;
 use crate::server::host::Host;
 use crate::server::rpc::Sampling;
+use crate::server::rpc::member::NOT_ARRIVED;
 use crate::task;
 
 pub(crate) use samples::ConvergenceMetrics;
 
-/// A sample is abandoned after this long: several times what strong mode needs on 2 s links.
+/// A write counts as not arrived after this long: several times what strong mode needs on 2 s links.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The shortest average time between samples. With [`TIMEOUT`], it bounds the samples in progress.
@@ -43,6 +50,9 @@ const INTERVAL_PER_PEER: Duration = Duration::from_millis(20);
 
 /// How many samples may be taken ahead of the rate, so that a few quick writes are all measured.
 const BURST: u32 = 5;
+
+/// A younger write whose replicas are all linked is only in flight, and not yet slower than the others.
+const IN_FLIGHT_MIN: Duration = Duration::from_secs(1);
 
 /// Whether a node samples, and the results of all its replicas.
 pub(crate) struct Sampler {
@@ -55,9 +65,21 @@ impl Sampler {
         Self { is_on, results: Arc::default() }
     }
 
-    /// The convergence times of the samples that finished in the last minute, oldest first; at most 600.
-    pub(crate) fn recent(&self, now: Time) -> Vec<Duration> {
-        self.results.lock().recent(now)
+    /// The convergence times of the last minute, with [`NOT_ARRIVED`] for each overdue sample of `replicas`.
+    pub(crate) fn recent(
+        &self,
+        now: Time,
+        replicas: impl IntoIterator<Item = Arc<Replica>>,
+    ) -> Vec<Duration> {
+        let mut times = self.results.lock().recent(now);
+        let slowest = times.iter().filter(|it| **it != NOT_ARRIVED).max();
+        // A confirmation takes as long again as the write.
+        let usual = slowest.map_or(Duration::ZERO, |it| *it * 2).max(IN_FLIGHT_MIN);
+        for replica in replicas {
+            let overdue = replica.convergence.samples.lock().overdue(now, usual);
+            times.extend(std::iter::repeat_n(NOT_ARRIVED, overdue));
+        }
+        times
     }
 
     /// The results of all samples since the start.
@@ -73,10 +95,11 @@ pub(in crate::server) struct Convergence {
     /// The number of shards. Each gets an equal part of the node's sampling rate.
     shards: u32,
     /// These two spare the shard's hot path the locks.
-    has_proposals: AtomicBool,
+    has_pending: AtomicBool,
     has_watches: AtomicBool,
     samples: Mutex<Samples>,
     watches: Mutex<Watches>,
+    arrivals: Mutex<Arrivals>,
 }
 
 impl Convergence {
@@ -85,27 +108,22 @@ impl Convergence {
         Self {
             due_at: AtomicU64::new(if sampler.is_on && has_data { 0 } else { u64::MAX }),
             shards: host.shards().shards() as u32,
-            has_proposals: AtomicBool::new(false),
+            has_pending: AtomicBool::new(false),
             has_watches: AtomicBool::new(false),
             samples: Mutex::new(Samples::new(Arc::clone(&sampler.results))),
             watches: Mutex::default(),
+            arrivals: Mutex::default(),
         }
     }
 
-    /// Abandons the samples that wait for a peer whose link went down.
+    /// Notes that a peer's link went down, and its watches with it.
     pub(in crate::server) fn peer_lost(&self, peer: NodeId) {
         self.samples.lock().peer_lost(peer);
     }
 
-    /// Drops the samples and watches that are older than [`TIMEOUT`].
-    pub(in crate::server) fn expire(&self, now: Time) {
-        self.samples.lock().expire(now);
-        self.watches.lock().expire(now);
-    }
-
-    fn watch(&self, dot: Dot, watch: Watch) {
+    fn watch(&self, watch: Watch) {
         let mut watches = self.watches.lock();
-        watches.insert(dot, watch);
+        watches.insert(watch);
         self.has_watches.store(true, Ordering::Relaxed);
     }
 
@@ -131,34 +149,69 @@ impl Replica {
         }
     }
 
-    /// Samples a write among a data shard's replies, if a sample is due. It counts from the reply.
-    pub(super) fn sample_routed(&self, shard: &Shard, routed: &[Outgoing]) {
-        let now = self.host.now();
-        let replies = routed.iter().flat_map(|outgoing| match &outgoing.message {
-            Routed::Replies { replies, .. } => &replies[..],
-            _ => &[],
-        });
-        let mut dots = replies.filter_map(|(_, outcome)| match outcome {
-            Reply::Executed { written, .. } => written.map(|(_, dot)| dot),
-            _ => None,
-        });
-        self.sample_write(shard, now, dots.next());
+    /// Samples a write that was refused at once, if a sample is due.
+    pub(in crate::server) fn sample_refusal(&self, shard: &Shard, now: Time) {
+        if self.is_sample_due(now) {
+            self.convergence.charge(now, shard.peers().count());
+            self.record_refusal(shard);
+        }
     }
 
     /// Samples a write that the log answers later, if a sample is due.
     #[inline]
     pub(in crate::server) fn sample_proposal(&self, shard: &Shard, now: Time, token: Token) {
         if self.is_sample_due(now) {
-            self.convergence.charge(now, shard.peers().count());
-            self.convergence.samples.lock().propose(token, now);
-            self.convergence.has_proposals.store(true, Ordering::Relaxed);
+            self.add_pending(shard, now, Pending::Proposed(token), now);
         }
     }
 
-    /// Starts the samples whose proposals are answered, and answers the watches that are met.
+    /// Samples the first write of a router's batch, if a sample is due. It was issued at the router.
+    pub(super) fn sample_batch(&self, shard: &Shard, now: Time, router: NodeId, batch: &Batch) {
+        if self.is_sample_due(now)
+            && let Some(call) = batch.calls.iter().position(|it| it.kind == CallKind::Write)
+        {
+            let forwarding = self.host.round_trip(router).unwrap_or_default() / 2;
+            let issued = Time::START + now.since(Time::START).saturating_sub(forwarding);
+            let write = Pending::Routed { router, batch: batch.id, call: call as u32 };
+            self.add_pending(shard, now, write, issued);
+        }
+    }
+
+    /// Starts the samples that a data shard's replies answer.
+    pub(super) fn sample_routed(&self, shard: &Shard, routed: &[Outgoing]) {
+        if !self.convergence.has_pending.load(Ordering::Relaxed) {
+            return;
+        }
+        let samples = &self.convergence.samples;
+        for Outgoing { to: router, message } in routed {
+            let (batch, replies) = match message {
+                Routed::Replies { batch, replies } => (*batch, replies),
+                // The router tries another replica.
+                Routed::Declined { batch, .. } => {
+                    samples.lock().drop_routed(*router, |it| it == *batch);
+                    continue;
+                }
+                _ => continue,
+            };
+            for (call, reply) in replies {
+                let write = Pending::Routed { router: *router, batch, call: *call };
+                let Some(issued) = samples.lock().take_pending(write) else { continue };
+                match reply {
+                    Reply::Executed { written: Some((_, dot)), .. } => {
+                        self.start_sample(shard, issued, *dot);
+                    }
+                    Reply::Refused(_) | Reply::Waited(..) => self.record_refusal(shard),
+                    Reply::Executed { .. } | Reply::TicketUnused | Reply::TicketExpired => {}
+                }
+            }
+        }
+    }
+
+    /// Records arrivals, starts the samples whose proposals are answered, and answers the watches that are met.
     #[inline]
     pub(in crate::server) fn advance_samples(&self, shard: &mut Shard) {
-        if self.convergence.has_proposals.load(Ordering::Relaxed) {
+        self.convergence.arrivals.lock().note(shard.vector(), || self.host.now());
+        if self.convergence.has_pending.load(Ordering::Relaxed) {
             self.start_committed(shard);
         }
         if self.convergence.has_watches.load(Ordering::Relaxed) {
@@ -166,15 +219,37 @@ impl Replica {
         }
     }
 
+    /// Ends the samples and watches that are older than [`TIMEOUT`], and asks the members that have returned.
+    pub(super) fn tend_samples(&self) {
+        let (now, samples) = (self.host.now(), &self.convergence.samples);
+        samples.lock().expire(now);
+        self.convergence.watches.lock().expire(now);
+        let has_open = samples.lock().has_open();
+        if has_open && let Some(slot) = self.inside_if_free() {
+            let linked: BTreeSet<_> = slot.shard.peers().collect();
+            let mut members = self.other_members(&slot.shard);
+            members.insert(self.host.id);
+            samples.lock().follow(now, &members, |peer, id, dot| {
+                linked.contains(&peer)
+                    && self.host.send_sampling(peer, self.id, Sampling::Watch { id, dot })
+            });
+        }
+    }
+
+    /// How long ago a write arrived that this replica holds; zero if it no longer knows.
+    pub(in crate::server) fn arrived_ago(&self, dot: Dot) -> Duration {
+        let arrived = self.convergence.arrivals.lock().time_of(dot);
+        arrived.map_or(Duration::ZERO, |at| self.host.now().since(at))
+    }
+
     /// Handles a peer's message without blocking the link's thread.
     pub(in crate::server) fn receive_sampling(&self, peer: NodeId, message: Sampling) {
         let now = self.host.now();
         match message {
-            Sampling::Held { id, waited } => {
-                self.convergence.samples.lock().held(id, peer, waited, now);
-            }
+            Sampling::Held { id, waited } => self.confirm(id, peer, waited, Duration::ZERO),
+            Sampling::Arrived { id, waited, ago } => self.confirm(id, peer, waited, ago),
             Sampling::Watch { id, dot } => {
-                self.convergence.watch(dot, Watch { peer, id, arrived: now });
+                self.convergence.watch(Watch { peer, id, dot, arrived: now });
                 if let Some(slot) = self.inside_if_free() {
                     self.answer_watches(&slot.shard);
                 } else if self.convergence.watches.lock().schedule_check()
@@ -198,37 +273,66 @@ impl Replica {
             && !self.host.is_recording()
     }
 
+    fn add_pending(&self, shard: &Shard, now: Time, write: Pending, issued: Time) {
+        self.convergence.charge(now, shard.peers().count());
+        self.convergence.samples.lock().add_pending(write, issued);
+        self.convergence.has_pending.store(true, Ordering::Relaxed);
+    }
+
     fn start_committed(&self, shard: &mut Shard) {
         let mut samples = self.convergence.samples.lock();
-        let committed: Vec<_> = shard
-            .answered()
-            .iter()
-            .filter_map(|(token, outcome)| samples.take_proposal(*token).zip(outcome.last_write()))
-            .collect();
-        self.convergence.has_proposals.store(samples.has_proposals(), Ordering::Relaxed);
+        let answered = shard.answered().iter().filter_map(|(token, outcome)| {
+            let issued = samples.take_pending(Pending::Proposed(*token))?;
+            Some((issued, outcome.last_write(), outcome.answer.is_err()))
+        });
+        let answered: Vec<_> = answered.collect();
+        self.convergence.has_pending.store(samples.has_pending(), Ordering::Relaxed);
         drop(samples);
-        for (began, (_, dot)) in committed {
-            self.start_sample(shard, began, dot);
+        for (issued, written, is_refused) in answered {
+            match written {
+                Some((_, dot)) => self.start_sample(shard, issued, dot),
+                None if is_refused => self.record_refusal(shard),
+                None => {}
+            }
         }
     }
 
-    fn start_sample(&self, shard: &Shard, began: Time, dot: Dot) {
-        let peers: Vec<_> = shard.peers().collect();
-        if peers.is_empty() {
+    /// The other replicas that a write has to reach, with or without a link.
+    fn other_members(&self, shard: &Shard) -> BTreeSet<NodeId> {
+        let active = shard.members().filter(|(_, member)| member.state == State::Active);
+        let members = active.map(|(node, _)| node).chain(shard.peers());
+        members.filter(|node| *node != self.host.id).collect()
+    }
+
+    fn record_refusal(&self, shard: &Shard) {
+        if !self.other_members(shard).is_empty() {
+            self.convergence.samples.lock().refused(self.host.now());
+        }
+    }
+
+    fn start_sample(&self, shard: &Shard, issued: Time, dot: Dot) {
+        let mut members = self.other_members(shard);
+        if members.is_empty() {
             return;
         }
         // A non-voter can get the log's reply before gossip brings it the write.
         let own = (!shard.holds(dot)).then_some(self.host.id);
-        let (awaited, now) = (peers.iter().copied().chain(own).collect(), self.host.now());
-        let id = self.convergence.samples.lock().start(began, now, awaited);
+        members.extend(own);
+        let (linked, now) = (shard.peers().chain(own).collect(), self.host.now());
+        let id = self.convergence.samples.lock().start(dot, issued, now, &members, linked);
         if let Some(peer) = own {
-            self.convergence.watch(dot, Watch { peer, id, arrived: now });
+            self.convergence.watch(Watch { peer, id, dot, arrived: now });
         }
-        for peer in peers {
+        for peer in shard.peers() {
             if !self.host.send_sampling(peer, self.id, Sampling::Watch { id, dot }) {
-                return self.convergence.samples.lock().unsent(id);
+                self.convergence.peer_lost(peer);
             }
         }
+    }
+
+    fn confirm(&self, id: u64, peer: NodeId, waited: Duration, ago: Duration) {
+        let held = Held { waited, ago, round_trip: self.host.round_trip(peer) };
+        self.convergence.samples.lock().held(id, peer, &held, self.host.now());
     }
 
     fn answer_watches(&self, shard: &Shard) {
@@ -236,11 +340,12 @@ impl Replica {
         let met = watches.take_met(|dot| shard.holds(dot));
         self.convergence.has_watches.store(!watches.is_empty(), Ordering::Relaxed);
         drop(watches);
-        for Watch { peer, id, arrived } in met {
-            let now = self.host.now();
-            let waited = now.since(arrived);
+        for Watch { peer, id, dot, arrived } in met {
+            let (waited, ago) = (self.host.now().since(arrived), self.arrived_ago(dot));
             if peer == self.host.id {
-                self.convergence.samples.lock().held(id, peer, waited, now);
+                self.confirm(id, peer, waited, ago);
+            } else if shard.wire_level() >= LEVEL_0_6 {
+                self.host.send_sampling(peer, self.id, Sampling::Arrived { id, waited, ago });
             } else {
                 self.host.send_sampling(peer, self.id, Sampling::Held { id, waited });
             }

@@ -102,11 +102,15 @@ impl Entered<'_> {
     ) -> Option<Outcome> {
         let writes = task.step.is_write();
         if writes && let Some(why) = self.replica.unwritable() {
+            self.replica.sample_refusal(&self.slot.shard, self.now);
             return Some(Outcome::failed(Failure::Unwritable(why)));
         }
         let outcome = self
             .change(|shard, now, output| shard.submit(now, token, task, moment, in_order, output));
         match &outcome {
+            Some(Outcome { answer: Err(_), .. }) if writes => {
+                self.replica.sample_refusal(&self.slot.shard, self.now);
+            }
             Some(outcome) => self.sample(outcome.written.last().map(|it| it.dot)),
             None if writes => self.replica.sample_proposal(&self.slot.shard, self.now, token),
             None => {}

@@ -56,8 +56,12 @@ impl Replica {
     pub(crate) fn take_event(&self, slot: &mut Slot, now: Time, event: Event) {
         // The replica's timer sends the pushes that wait for others.
         slot.output.comes_back = matches!(event, Event::Message(_, Message::Batch(_)));
-        if let Event::LinkDown(peer) = event {
-            self.convergence.peer_lost(peer);
+        match &event {
+            Event::LinkDown(peer) => self.convergence.peer_lost(*peer),
+            Event::Message(router, Message::Batch(batch)) => {
+                self.sample_batch(&slot.shard, now, *router, batch);
+            }
+            _ => {}
         }
         self.with_agent(slot, now, |agent, step| agent.handle(step, event));
         self.carry_out(slot, now);

@@ -63,14 +63,14 @@ pub(super) async fn keep_time(replica: Weak<Replica>) {
     }
 }
 
-/// Tells the shard how long the links take, which sets how long a hub gathers. Also expires
+/// Tells the shard how long the links take, which sets how long a hub gathers. Also tends
 /// convergence samples, and at the home replica runs the node's transfers.
 pub(super) async fn keep_round_trips(replica: Weak<Replica>) {
     let mut told = BTreeMap::new();
     loop {
         tick(ROUND_TRIP_INTERVAL).await;
         let Some(replica) = replica.upgrade().filter(|it| !it.host.is_closed()) else { return };
-        replica.convergence.expire(replica.host.now());
+        replica.tend_samples();
         let links = replica.host.net.get().map(Net::round_trips).unwrap_or_default();
         if !replica.is_placed {
             let host = &replica.host;

@@ -11,6 +11,7 @@ use async_lock::Semaphore;
 use async_std::future::timeout;
 use async_std::task;
 use futures_lite::future;
+use futures_util::future::join_all;
 
 use super::Requests;
 use crate::net::wait::unless;
@@ -130,6 +131,32 @@ impl Requests {
             Holder { node, name, holds: None, after: None }
         };
         stored.table.placement(shard).into_iter().flat_map(|it| it.nodes()).map(silent).collect()
+    }
+
+    /// [`Self::holders`], and when the write arrived at each.
+    pub(crate) async fn trace(
+        &self,
+        shard: ShardId,
+        dot: Dot,
+        deadline: Option<Instant>,
+    ) -> Vec<(Holder, Option<Instant>)> {
+        let (host, began) = (&self.home.host, Instant::now());
+        let with_arrival = |mut holder: Holder| async move {
+            let limit = match (holder.holds, host.round_trip(holder.node)) {
+                (Some(false), _) | (_, None) => return (holder, None),
+                (Some(true), Some(round_trip)) => 2 * round_trip + SURVEY_TIME,
+                // Its link may be too slow for a survey.
+                (None, Some(round_trip)) => 2 * round_trip,
+            };
+            let hold = Command::Hold(dot, Duration::ZERO);
+            let call = timeout(limit, Box::pin(host.timed_command(holder.node, Some(shard), hold)));
+            let arrival = call.await.ok().and_then(|it| it.arrival());
+            if holder.holds.is_none() && arrival.is_some() {
+                (holder.holds, holder.after) = (Some(true), Some(began.elapsed()));
+            }
+            (holder, arrival)
+        };
+        join_all(self.holders(shard, dot, deadline).await.into_iter().map(with_arrival)).await
     }
 
     /// [`Self::wait_copies`] for one write.

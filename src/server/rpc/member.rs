@@ -1,7 +1,8 @@
 //! What one member is asked for the dashboard, for FaceTwit and about its replicas, and what it answers.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::ops::Range;
+use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
@@ -24,6 +25,9 @@ const ROUND_TRIP_MAX: Duration = Duration::from_secs(10);
 
 /// Covers the several round trips of a strong write on such links.
 pub(crate) const EXECUTION_MAX: Duration = Duration::from_secs(60);
+
+/// The convergence time of a write that was refused or has not arrived: slower than all others.
+pub(crate) const NOT_ARRIVED: Duration = Duration::MAX;
 
 /// A request to one member.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -67,9 +71,17 @@ pub(crate) enum Done {
     Holds(bool),
     Faults(Vec<(NodeId, LinkFault)>),
     Timeline(Timeline),
+    /// From wire level 25, in place of `Holds(true)`: how long ago the write arrived.
+    Arrived(Duration),
 }
 
 pub(crate) type CommandResult = Result<Done, PeerError>;
+
+/// The result of a [`Command`], and when the member worked on it, by this node's clock.
+pub(crate) struct Timed {
+    pub(crate) result: CommandResult,
+    pub(crate) served: Range<Instant>,
+}
 
 /// The result of an operation at one member.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -179,7 +191,7 @@ pub(crate) struct Snapshot {
     /// The linked peers, with the UDP bytes sent to each.
     pub(crate) sent: Vec<(NodeId, u64)>,
     pub(crate) faults: Vec<(NodeId, LinkFault)>,
-    /// The convergence times of the writes sampled here in the last minute.
+    /// The convergence times of the writes sampled here in the last minute. [`NOT_ARRIVED`] from level 25.
     pub(crate) convergence: Vec<Duration>,
     /// The data replicas of a partitioned node. Omitted if empty, because older peers refuse the field.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -219,6 +231,23 @@ impl Command {
     /// Whether a stopped local peer refuses it. Its links and its last state stay accessible.
     pub(crate) fn needs_running(&self) -> bool {
         matches!(self, Self::Execute(_) | Self::Inspect(..) | Self::Hold(..))
+    }
+}
+
+impl Timed {
+    /// For a command that reached no member.
+    pub(crate) fn failed(error: PeerError) -> Self {
+        let now = Instant::now();
+        Self { result: Err(error), served: now..now }
+    }
+
+    /// When the write of a [`Command::Hold`] arrived, if it has.
+    pub(crate) fn arrival(&self) -> Option<Instant> {
+        match self.result {
+            Ok(Done::Arrived(ago)) => self.served.end.checked_sub(ago),
+            Ok(Done::Holds(true)) => Some(self.served.end),
+            _ => None,
+        }
     }
 }
 

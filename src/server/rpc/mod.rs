@@ -69,13 +69,23 @@ pub(crate) struct Responses {
     pub(crate) now: Duration,
 }
 
-/// A sampling message. If one is lost, the sample is counted as incomplete.
+/// A sampling message. One that is lost with its link is asked for again on the next link.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Sampling {
     /// Asks for [`Sampling::Held`] once the receiver holds `dot` and all earlier writes of its origin.
     Watch { id: u64, dot: Dot },
     /// The response, sent `waited` after the watch arrived.
     Held { id: u64, waited: Duration },
+    /// The response from wire level 25, which also says how long `ago` the write arrived.
+    Arrived { id: u64, waited: Duration, ago: Duration },
+}
+
+/// The delay of one direction of a link, given that a request and its response together `travelled` this long.
+///
+/// It is half of that, as in NTP (RFC 5905, section 8), but at most half of the link's `round_trip`. The rest
+/// was spent in a queue or behind a cut, and subtracting it would make a write look faster than it was.
+pub(crate) fn one_way(travelled: Duration, round_trip: Option<Duration>) -> Duration {
+    travelled.min(round_trip.unwrap_or(travelled)) / 2
 }
 
 impl Request {

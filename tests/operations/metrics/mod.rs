@@ -25,7 +25,7 @@ fn scrape(node: &NodeProcess, headers: &str) -> (String, String) {
     (head.to_owned(), body.to_owned())
 }
 
-fn value(node: &NodeProcess, series: &str) -> f64 {
+pub(crate) fn value(node: &NodeProcess, series: &str) -> f64 {
     let (_, body) = scrape(node, "");
     let found = body.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' '));
     found.and_then(|it| it.parse().ok()).unwrap_or_else(|| panic!("no {series} in\n{body}"))

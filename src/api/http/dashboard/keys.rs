@@ -39,6 +39,7 @@ struct Spread {
     holders: Vec<NodeId>,
     issued: Instant,
     arrived: BTreeMap<NodeId, Duration>,
+    has_failed: bool,
 }
 
 #[derive(Serialize)]
@@ -49,6 +50,8 @@ pub(super) struct SpreadView {
     holders: Vec<String>,
     elapsed_ms: f64,
     arrived_ms: BTreeMap<String, f64>,
+    /// Whether the write was refused, or its outcome is unknown.
+    failed: bool,
 }
 
 impl Spreads {
@@ -64,30 +67,30 @@ impl Spreads {
                 .iter()
                 .map(|(id, at)| (id.to_string(), millis(*at)))
                 .collect(),
+            failed: spread.has_failed,
         })
     }
 
-    /// Follows a write that `from` has just acknowledged, in place of the previous one. Returns its id.
+    /// Follows a write in place of the previous one, and returns its id. A write that failed has no `dot`.
     fn begin(
         self: &Arc<Self>,
         cluster: &Cluster,
         from: NodeId,
         issued: Instant,
         key: &[u8],
-        dot: Dot,
+        dot: Option<Dot>,
     ) -> u64 {
         let (shard, holders) = cluster.holders(key);
         let holders: Vec<_> = holders.iter().map(|peer| peer.id).collect();
-        // A partitioned node may have passed the write on to another replica.
-        let known = shard.is_none().then_some(from);
         let id = {
             let mut current = self.0.lock();
             let id = current.as_ref().map_or(1, |previous| previous.id + 1);
-            let arrived = known.map(|peer| (peer, issued.elapsed())).into_iter().collect();
-            *current = Some(Spread { id, from, shard, holders: holders.clone(), issued, arrived });
+            let (holders, arrived, has_failed) = (holders.clone(), BTreeMap::new(), dot.is_none());
+            *current = Some(Spread { id, from, shard, holders, issued, arrived, has_failed });
             id
         };
-        for peer in holders.into_iter().filter(|peer| Some(*peer) != known) {
+        let Some(dot) = dot else { return id };
+        for peer in holders {
             task::spawn(Self::follow(Arc::downgrade(self), id, cluster.clone(), peer, shard, dot));
         }
         id
@@ -102,14 +105,14 @@ impl Spreads {
         dot: Dot,
     ) {
         loop {
-            let holds = cluster.holds(peer, shard, dot, HOLD_TIME).await;
+            let arrival = cluster.arrival(peer, shard, dot, HOLD_TIME).await;
             {
                 let Some(this) = this.upgrade() else { return };
                 let mut current = this.0.lock();
                 let Some(spread) = current.as_mut().filter(|it| it.id == id) else { return };
-                let elapsed = spread.issued.elapsed();
-                spread.arrived.extend(holds.then_some((peer, elapsed)));
-                if holds || elapsed > FOLLOW_TIME_MAX {
+                let time = arrival.map(|at| at.saturating_duration_since(spread.issued));
+                spread.arrived.extend(time.map(|time| (peer, time)));
+                if time.is_some() || spread.issued.elapsed() > FOLLOW_TIME_MAX {
                     return;
                 }
             }
@@ -135,19 +138,24 @@ pub(super) async fn write(dashboard: &Dashboard, body: Incoming) -> ActionResult
         when: When::Always,
         get: false,
     };
-    let (peer, issued) = (cluster.find(&peer)?.id, Instant::now());
-    let outcome = cluster.execute_at(peer, &Operation::Text(set)).await?;
-    let acknowledged = millis(issued.elapsed());
+    let peer = cluster.find(&peer)?.id;
+    let begin = |issued, dot| dashboard.spreads.begin(cluster, peer, issued, key.as_bytes(), dot);
+    let fail = |failure: Failure| {
+        begin(Instant::now(), None);
+        failure
+    };
+    let executed = cluster.execute_timed(peer, &Operation::Text(set)).await;
+    let (outcome, served) = executed.map_err(|error| fail(error.into()))?;
     if let Answer::Misread(error) = &outcome.answer {
-        return Err(Failure::new(StatusCode::SERVICE_UNAVAILABLE, String::from_utf8_lossy(error)));
+        let why = String::from_utf8_lossy(error);
+        return Err(fail(Failure::new(StatusCode::SERVICE_UNAVAILABLE, why)));
     }
     let Some((stamp, dot)) = outcome.written else {
-        return Err(Failure::new(
-            StatusCode::CONFLICT,
-            "the write was applied but cannot be followed",
-        ));
+        let why = "the write was applied but cannot be followed";
+        return Err(fail(Failure::new(StatusCode::CONFLICT, why)));
     };
-    let spread = dashboard.spreads.begin(cluster, peer, issued, key.as_bytes(), dot);
+    let (spread, acknowledged) =
+        (begin(served.start, Some(dot)), millis(served.end - served.start));
     let body =
         json!({ "spread": spread, "stamp": stamp.to_string(), "acknowledged_ms": acknowledged });
     Ok(json(StatusCode::OK, &body))

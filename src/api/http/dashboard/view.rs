@@ -18,7 +18,7 @@ use crate::protocol::overlay::Overlay;
 use crate::protocol::profile::topology::Topology;
 use crate::protocol::version::VersionVector;
 use crate::server::admin::absence;
-use crate::server::rpc::member::Snapshot;
+use crate::server::rpc::member::{NOT_ARRIVED, Snapshot};
 use crate::server::{Link, LinkFault, Node, Peer, Presence};
 
 /// A member and its last two snapshots.
@@ -94,12 +94,14 @@ struct LinkView {
     loss: f64,
 }
 
+/// A percentile is `None` if it falls on a write that was refused or has not arrived.
 #[derive(Debug, PartialEq, Serialize)]
 struct Percentiles {
     count: usize,
-    p50_ms: f64,
-    p90_ms: f64,
-    p99_ms: f64,
+    not_arrived: usize,
+    p50_ms: Option<f64>,
+    p90_ms: Option<f64>,
+    p99_ms: Option<f64>,
 }
 
 impl Observed {
@@ -207,10 +209,18 @@ impl Percentiles {
     fn of(mut samples: Vec<Duration>) -> Option<Self> {
         samples.sort_unstable();
         let count = samples.len();
+        samples.retain(|time| *time != NOT_ARRIVED);
         let at = |percent: usize| {
             samples.get((count * percent).div_ceil(100).checked_sub(1)?).copied().map(millis)
         };
-        Some(Self { count, p50_ms: at(50)?, p90_ms: at(90)?, p99_ms: at(99)? })
+        let not_arrived = count - samples.len();
+        (count > 0).then(|| Self {
+            count,
+            not_arrived,
+            p50_ms: at(50),
+            p90_ms: at(90),
+            p99_ms: at(99),
+        })
     }
 }
 
@@ -303,13 +313,16 @@ pub(super) mod tests {
 
     #[test]
     fn percentiles_go_by_nearest_rank() {
-        let of = |count| Percentiles::of((1..=count).rev().map(Duration::from_millis).collect());
-        assert_eq!(of(0), None);
-        assert_eq!(of(1), Some(Percentiles { count: 1, p50_ms: 1.0, p90_ms: 1.0, p99_ms: 1.0 }));
-        assert_eq!(
-            of(15),
-            Some(Percentiles { count: 15, p50_ms: 8.0, p90_ms: 14.0, p99_ms: 15.0 })
-        );
+        let of = |arrived, not_arrived| {
+            let times = (1..=arrived).rev().map(Duration::from_millis);
+            let all = std::iter::repeat_n(NOT_ARRIVED, not_arrived).chain(times).collect();
+            Percentiles::of(all).map(|it| [it.p50_ms, it.p90_ms, it.p99_ms])
+        };
+        assert_eq!(of(0, 0), None);
+        assert_eq!(of(1, 0), Some([Some(1.0); 3]));
+        assert_eq!(of(15, 0), Some([8.0, 14.0, 15.0].map(Some)));
+        assert_eq!(of(14, 1), Some([Some(8.0), Some(14.0), None]));
+        assert_eq!(of(0, 1), Some([None; 3]));
     }
 
     #[test]

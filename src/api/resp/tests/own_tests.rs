@@ -39,11 +39,13 @@ fn a_client_reads_its_writes_at_another_peer() {
     // Both hold it: the one that is asked, and the other.
     let holds = |node: &Node| {
         format!(
-            "*8\r\n$4\r\nnode\r\n$32\r\n{}\r\n$4\r\nname\r\n$4\r\ntest\r\n$5\r\nstate\r\n$5\r\nholds\r\n$17\r\nanswered-after-us\r\n",
+            "*10\r\n$4\r\nnode\r\n$32\r\n{}\r\n$4\r\nname\r\n$4\r\ntest\r\n$5\r\nstate\r\n$5\r\nholds\r\n$17\r\nanswered-after-us\r\n",
             node.id()
         )
     };
-    writer.says("QUORUMOR.TRACE", &format!("*2\r\n{}$-1\r\n{}:", holds(&first), holds(&second)));
+    let own = format!("*2\r\n{}$-1\r\n$14\r\narrived-us-ago\r\n:", holds(&first));
+    writer.says("QUORUMOR.TRACE", &own).line();
+    writer.hears(&format!("{}:", holds(&second)), "the other holder");
 }
 
 /// Story: what this peer is, whom it knows and what it holds is told in either version of the protocol.

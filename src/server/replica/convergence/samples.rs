@@ -9,8 +9,11 @@ use prometheus_client::metrics::histogram::Histogram;
 use super::TIMEOUT;
 use crate::lock::Mutex;
 use crate::protocol::id::NodeId;
+use crate::protocol::stamp::Dot;
 use crate::protocol::time::Time;
 use crate::protocol::wire::outcome::Token;
+use crate::server::rpc::member::NOT_ARRIVED;
+use crate::server::rpc::one_way;
 
 /// Upper bounds in seconds, from loopback to [`TIMEOUT`].
 const BUCKETS: [f64; 18] = [
@@ -18,20 +21,25 @@ const BUCKETS: [f64; 18] = [
     5.0, 10.0, 25.0, 60.0,
 ];
 
+/// What the histogram takes for [`NOT_ARRIVED`]: above every bucket, and finite so that the sum is.
+const NOT_ARRIVED_SECONDS: f64 = 61.0;
+
 /// How long a result counts as recent.
 const RECENT: Duration = Duration::from_secs(60);
 
 /// The most recent results that are kept: a minute at the highest sampling rate.
 const RECENT_MAX: usize = 600;
 
-/// The outcomes of a node's samples since its start.
+/// The outcomes of a node's samples since its start. Clones of a histogram share their data.
 #[derive(Clone, Debug)]
 pub(crate) struct ConvergenceMetrics {
-    /// The convergence times of finished samples. Clones share their data.
-    pub(crate) seconds: Histogram,
-    /// Samples abandoned because a peer became unreachable.
+    /// The convergence times of all samples.
+    pub(crate) all: Histogram,
+    /// The times until the peers that were linked at the write had it. The two counters have the rest.
+    pub(crate) linked: Histogram,
+    /// Samples that lost one of those peers.
     pub(crate) peer_lost: u64,
-    /// Samples abandoned after [`TIMEOUT`].
+    /// Samples that one of them did not confirm within [`TIMEOUT`].
     pub(crate) timed_out: u64,
 }
 
@@ -41,27 +49,47 @@ pub(crate) struct Results {
     metrics: ConvergenceMetrics,
 }
 
+/// A sampled write that has no outcome yet.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Pending {
+    /// It waits for the log.
+    Proposed(Token),
+    /// It is a call in a router's batch.
+    Routed { router: NodeId, batch: u64, call: u32 },
+}
+
+/// A peer's response to a watch.
+pub(super) struct Held {
+    /// How long the peer had the watch.
+    pub(super) waited: Duration,
+    /// How long before the response the write arrived.
+    pub(super) ago: Duration,
+    /// The round trip of the link.
+    pub(super) round_trip: Option<Duration>,
+}
+
 pub(super) struct Samples {
-    /// Sampled writes that wait for the log, and when they began.
-    proposals: BTreeMap<Token, Time>,
+    /// With the time of issue.
+    pending: BTreeMap<Pending, Time>,
     open: BTreeMap<u64, Sample>,
     results: Arc<Mutex<Results>>,
 }
 
 struct Sample {
-    /// When the node took the write.
-    began: Time,
-    /// When it sent the watches.
-    sent: Time,
-    awaited: BTreeSet<NodeId>,
-    /// The longest time from `sent` until a peer held the write, so far.
+    dot: Dot,
+    issued: Time,
+    /// The members that have not confirmed the write, and when each was asked over its current link.
+    awaited: BTreeMap<NodeId, Option<Time>>,
+    /// Those of them that were linked at the start. Empty once [`ConvergenceMetrics::linked`] is settled.
+    linked: BTreeSet<NodeId>,
+    /// The latest arrival so far, counted from the issue.
     slowest: Duration,
 }
 
 impl Default for Results {
     fn default() -> Self {
-        let metrics =
-            ConvergenceMetrics { seconds: Histogram::new(BUCKETS), peer_lost: 0, timed_out: 0 };
+        let (all, linked) = (Histogram::new(BUCKETS), Histogram::new(BUCKETS));
+        let metrics = ConvergenceMetrics { all, linked, peer_lost: 0, timed_out: 0 };
         Self { recent: VecDeque::new(), metrics }
     }
 }
@@ -77,7 +105,7 @@ impl Results {
     }
 
     fn add(&mut self, now: Time, result: Duration) {
-        self.metrics.seconds.observe(result.as_secs_f64());
+        self.metrics.all.observe(result.as_secs_f64().min(NOT_ARRIVED_SECONDS));
         if self.recent.len() == RECENT_MAX {
             self.recent.pop_front();
         }
@@ -86,66 +114,135 @@ impl Results {
 }
 
 impl Samples {
-    pub(crate) fn new(results: Arc<Mutex<Results>>) -> Self {
-        Self { proposals: BTreeMap::new(), open: BTreeMap::new(), results }
+    pub(super) fn new(results: Arc<Mutex<Results>>) -> Self {
+        Self { pending: BTreeMap::new(), open: BTreeMap::new(), results }
     }
 
-    pub(crate) fn propose(&mut self, token: Token, now: Time) {
-        self.proposals.insert(token, now);
+    pub(super) fn add_pending(&mut self, write: Pending, issued: Time) {
+        self.pending.insert(write, issued);
     }
 
-    pub(crate) fn take_proposal(&mut self, token: Token) -> Option<Time> {
-        self.proposals.remove(&token)
+    /// Returns the time of issue, if the write is sampled.
+    pub(super) fn take_pending(&mut self, write: Pending) -> Option<Time> {
+        self.pending.remove(&write)
     }
 
-    pub(crate) fn has_proposals(&self) -> bool {
-        !self.proposals.is_empty()
+    /// Forgets the writes of those batches of `router` that will get no reply from here.
+    pub(super) fn drop_routed(&mut self, router: NodeId, is_dropped: impl Fn(u64) -> bool) {
+        self.pending.retain(|write, _| {
+            !matches!(*write, Pending::Routed { router: from, batch, .. }
+                if from == router && is_dropped(batch))
+        });
     }
 
-    /// Returns the sample's id. It is random, because peers keep watches across a restart of this node.
-    pub(crate) fn start(&mut self, began: Time, sent: Time, awaited: BTreeSet<NodeId>) -> u64 {
+    pub(super) fn has_pending(&self) -> bool {
+        !self.pending.is_empty()
+    }
+
+    pub(super) fn has_open(&self) -> bool {
+        !self.open.is_empty()
+    }
+
+    pub(super) fn refused(&mut self, now: Time) {
+        self.results.lock().add(now, NOT_ARRIVED);
+    }
+
+    /// Opens a sample that waits for `members`, of which `linked` can be asked now. Returns its id, which
+    /// is random because peers keep watches across a restart of this node.
+    pub(super) fn start(
+        &mut self,
+        dot: Dot,
+        issued: Time,
+        now: Time,
+        members: &BTreeSet<NodeId>,
+        linked: BTreeSet<NodeId>,
+    ) -> u64 {
+        let awaited = members.iter().map(|it| (*it, linked.contains(it).then_some(now))).collect();
         let id = fastrand::u64(..);
-        self.open.insert(id, Sample { began, sent, awaited, slowest: Duration::ZERO });
+        self.open.insert(id, Sample { dot, issued, awaited, linked, slowest: Duration::ZERO });
         id
     }
 
     /// Records a peer's response, and the result if it was the last one.
-    pub(crate) fn held(&mut self, id: u64, peer: NodeId, waited: Duration, now: Time) {
+    pub(super) fn held(&mut self, id: u64, peer: NodeId, held: &Held, now: Time) {
         let Some(sample) = self.open.get_mut(&id) else { return };
-        if !sample.awaited.remove(&peer) {
-            return;
+        let Some(asked) = sample.awaited.remove(&peer) else { return };
+        let travelled = now.since(asked.unwrap_or(sample.issued)).saturating_sub(held.waited);
+        let since_arrival = one_way(travelled, held.round_trip).saturating_add(held.ago);
+        sample.slowest = sample.slowest.max(now.since(sample.issued).saturating_sub(since_arrival));
+        let mut results = self.results.lock();
+        if sample.linked.remove(&peer) && sample.linked.is_empty() {
+            results.metrics.linked.observe(sample.slowest.as_secs_f64());
         }
-        let elapsed = now.since(sample.sent);
-        let return_trip = elapsed.saturating_sub(waited) / 2;
-        sample.slowest = sample.slowest.max(elapsed - return_trip);
         if sample.awaited.is_empty() {
-            let result = sample.sent.since(sample.began) + sample.slowest;
+            results.add(now, sample.slowest);
             self.open.remove(&id);
-            self.results.lock().add(now, result);
         }
     }
 
-    /// Abandons a sample whose watch could not be sent.
-    pub(crate) fn unsent(&mut self, id: u64) {
-        self.results.lock().metrics.peer_lost += u64::from(self.open.remove(&id).is_some());
+    /// Notes that the watches of `peer` may be lost, so that it is asked again.
+    pub(super) fn peer_lost(&mut self, peer: NodeId) {
+        self.drop_routed(peer, |_| true);
+        for sample in self.open.values_mut() {
+            sample.awaited.entry(peer).and_modify(|asked| *asked = None);
+            if sample.linked.contains(&peer) {
+                sample.linked.clear();
+                self.results.lock().metrics.peer_lost += 1;
+            }
+        }
     }
 
-    pub(crate) fn peer_lost(&mut self, peer: NodeId) {
-        let lost = self.open.extract_if(.., |_, sample| sample.awaited.contains(&peer));
-        self.results.lock().metrics.peer_lost += lost.count() as u64;
+    /// Stops waiting for those who are no longer `members`, and calls `ask` for each that has no watch.
+    /// `ask` returns whether it sent one.
+    pub(super) fn follow(
+        &mut self,
+        now: Time,
+        members: &BTreeSet<NodeId>,
+        ask: impl Fn(NodeId, u64, Dot) -> bool,
+    ) {
+        self.open.retain(|id, sample| {
+            sample.awaited.retain(|peer, _| members.contains(peer));
+            for (peer, asked) in sample.awaited.iter_mut().filter(|(_, asked)| asked.is_none()) {
+                *asked = ask(*peer, *id, sample.dot).then_some(now);
+            }
+            if sample.awaited.is_empty() {
+                let mut results = self.results.lock();
+                results.metrics.peer_lost += u64::from(!sample.linked.is_empty());
+                results.add(now, sample.slowest);
+            }
+            !sample.awaited.is_empty()
+        });
     }
 
-    pub(crate) fn expire(&mut self, now: Time) {
-        let open = self.open.extract_if(.., |_, sample| now.since(sample.began) > TIMEOUT);
-        let proposed = self.proposals.extract_if(.., |_, began| now.since(*began) > TIMEOUT);
-        self.results.lock().metrics.timed_out += (open.count() + proposed.count()) as u64;
+    /// Counts the samples that wait for a member without a link, or are older than `usual`.
+    pub(super) fn overdue(&self, now: Time, usual: Duration) -> usize {
+        let is_old = |issued: &Time| now.since(*issued) > usual;
+        let is_overdue =
+            |it: &&Sample| is_old(&it.issued) || it.awaited.values().any(Option::is_none);
+        self.open.values().filter(is_overdue).count()
+            + self.pending.values().filter(|it| is_old(it)).count()
+    }
+
+    pub(super) fn expire(&mut self, now: Time) {
+        let open = self.open.extract_if(.., |_, sample| now.since(sample.issued) > TIMEOUT);
+        let pending = self.pending.extract_if(.., |_, issued| now.since(*issued) > TIMEOUT);
+        let open = open.map(|(_, sample)| !sample.linked.is_empty());
+        for awaits_linked_peer in open.chain(pending.map(|_| true)) {
+            let mut results = self.results.lock();
+            results.metrics.timed_out += u64::from(awaits_linked_peer);
+            results.add(now, NOT_ARRIVED);
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::net::NodeIdentity;
+    use crate::protocol::id::Origin;
+
+    const DOT: Dot = Dot { origin: Origin(1), seq: 1 };
+    const NEAR: NodeId = NodeId(1);
+    const FAR: NodeId = NodeId(2);
 
     fn ms(count: u64) -> Duration {
         Duration::from_millis(count)
@@ -155,8 +252,18 @@ mod tests {
         Time::START + ms(millis)
     }
 
-    fn peers() -> [NodeId; 2] {
-        [(); 2].map(|()| NodeIdentity::fresh().unwrap().node_id())
+    fn held(waited: u64, ago: u64, round_trip: u64) -> Held {
+        Held { waited: ms(waited), ago: ms(ago), round_trip: Some(ms(round_trip)) }
+    }
+
+    /// Opens a sample of a write that was issued at 0 ms, and asks the `linked` members at 10 ms.
+    fn start(samples: &mut Samples, members: &[NodeId], linked: &[NodeId]) -> u64 {
+        let set = |nodes: &[NodeId]| nodes.iter().copied().collect::<BTreeSet<_>>();
+        samples.start(DOT, at(0), at(10), &set(members), set(linked))
+    }
+
+    fn results(samples: &Samples) -> Vec<Duration> {
+        samples.results.lock().recent.iter().map(|(_, result)| *result).collect()
     }
 
     fn incomplete(samples: &Samples) -> (u64, u64) {
@@ -167,39 +274,64 @@ mod tests {
     /// The slowest peer decides, which need not be the last to respond.
     #[test]
     fn the_return_trip_is_subtracted() {
-        let (mut samples, [near, far]) = (Samples::new(Arc::default()), peers());
-        let id = samples.start(at(0), at(10), [near, far].into());
+        let mut samples = Samples::new(Arc::default());
+        let id = start(&mut samples, &[NEAR, FAR], &[NEAR, FAR]);
         // 5 ms each way and 70 ms of waiting: held at 85 ms.
-        samples.held(id, near, ms(70), at(90));
-        samples.held(id, near, ms(500), at(100));
-        assert!(samples.results.lock().recent(at(100)).is_empty());
+        samples.held(id, NEAR, &held(70, 0, 10), at(90));
+        samples.held(id, NEAR, &held(500, 0, 10), at(100));
+        assert!(results(&samples).is_empty());
         // 50 ms each way: held at 60 ms.
-        samples.held(id, far, ms(0), at(110));
+        samples.held(id, FAR, &held(0, 0, 100), at(110));
         assert_eq!(samples.results.lock().recent(at(110)), [ms(85)]);
         assert!(samples.results.lock().recent(at(111) + RECENT).is_empty());
     }
 
-    /// A peer cannot report a wait that is longer than the exchange.
     #[test]
-    fn an_impossible_wait_is_capped() {
-        let (mut samples, [peer, _]) = (Samples::new(Arc::default()), peers());
-        let id = samples.start(at(0), at(0), [peer].into());
-        samples.held(id, peer, Duration::MAX, at(7));
-        assert_eq!(samples.results.lock().recent(at(7)), [ms(7)]);
+    fn odd_responses_do_not_shorten_the_time() {
+        for (response, expected) in [
+            // A wait that is longer than the exchange.
+            (Held { waited: Duration::MAX, ..held(0, 0, 10) }, 1_000),
+            // The watch was held up by a short cut.
+            (held(0, 0, 10), 995),
+            // The write came 900 ms before the watch.
+            (held(0, 900, 10), 95),
+        ] {
+            let mut samples = Samples::new(Arc::default());
+            let id = start(&mut samples, &[NEAR], &[NEAR]);
+            samples.held(id, NEAR, &response, at(1_000));
+            assert_eq!(results(&samples), [ms(expected)]);
+        }
     }
 
     #[test]
-    fn unfinished_samples_are_counted_once() {
-        let (mut samples, [lost, silent]) = (Samples::new(Arc::default()), peers());
-        samples.start(at(0), at(0), [lost, silent].into());
-        let late = samples.start(at(0), at(0), [silent].into());
-        samples.propose(Token(1), at(0));
-        samples.peer_lost(lost);
+    fn a_member_is_awaited_until_it_returns_or_is_retired() {
+        let mut samples = Samples::new(Arc::default());
+        let [first, second] = [(); 2].map(|()| start(&mut samples, &[NEAR, FAR], &[NEAR]));
+        samples.held(first, NEAR, &held(0, 0, 10), at(20));
+        samples.held(second, NEAR, &held(0, 0, 10), at(20));
+        assert_eq!(
+            (results(&samples), samples.overdue(at(20), TIMEOUT)),
+            (Vec::<Duration>::new(), 2)
+        );
+        samples.follow(at(6_000), &[NEAR, FAR].into(), |peer, id, _| peer == FAR && id == first);
+        assert_eq!(samples.overdue(at(6_000), TIMEOUT), 1);
+        samples.held(first, FAR, &held(0, 100, 10), at(6_010));
+        samples.follow(at(7_000), &[NEAR].into(), |_, _, _| false);
+        assert_eq!((results(&samples), incomplete(&samples)), (vec![ms(5_905), ms(15)], (0, 0)));
+    }
+
+    #[test]
+    fn unfinished_samples_are_counted_once_and_are_the_slowest() {
+        let mut samples = Samples::new(Arc::default());
+        start(&mut samples, &[NEAR, FAR], &[NEAR, FAR]);
+        let late = start(&mut samples, &[FAR], &[FAR]);
+        samples.add_pending(Pending::Proposed(Token(1)), at(0));
+        samples.add_pending(Pending::Routed { router: NEAR, batch: 1, call: 0 }, at(0));
+        samples.peer_lost(NEAR);
         samples.expire(at(0) + TIMEOUT);
         assert_eq!(incomplete(&samples), (1, 0));
         samples.expire(at(1) + TIMEOUT);
-        samples.held(late, silent, ms(0), at(2) + TIMEOUT);
-        assert_eq!(incomplete(&samples), (1, 2));
-        assert!(samples.results.lock().recent.is_empty());
+        samples.held(late, FAR, &held(0, 0, 10), at(2) + TIMEOUT);
+        assert_eq!((results(&samples), incomplete(&samples)), (vec![NOT_ARRIVED; 3], (1, 2)));
     }
 }

@@ -14,6 +14,7 @@ const WATCHES_MAX: usize = 4_096;
 pub(super) struct Watch {
     pub(super) peer: NodeId,
     pub(super) id: u64,
+    pub(super) dot: Dot,
     pub(super) arrived: Time,
 }
 
@@ -25,7 +26,8 @@ pub(super) struct Watches {
 }
 
 impl Watches {
-    pub(super) fn insert(&mut self, dot: Dot, watch: Watch) {
+    pub(super) fn insert(&mut self, watch: Watch) {
+        let dot = watch.dot;
         if self.origins.values().map(BTreeMap::len).sum::<usize>() < WATCHES_MAX {
             self.origins.entry(dot.origin).or_default().insert((dot.seq, watch.id), watch);
         }

@@ -53,6 +53,9 @@
  * @property {string[]} holders The peers that held the key when it was written.
  * @property {number} elapsed_ms
  * @property {Record<string, number>} arrived_ms
+ * @property {boolean} failed Whether the write was refused, or its outcome is unknown.
+ *
+ * @typedef {number | null} Percentile Null if it falls on a write that was refused or has not arrived.
  *
  * @typedef {object} View
  * @property {string} cluster
@@ -67,7 +70,7 @@
  * @property {string} topology
  * @property {Link[]} links
  * @property {Shards | null} shards Null unless the cluster is partitioned.
- * @property {{count: number, p50_ms: number, p90_ms: number, p99_ms: number} | null} convergence
+ * @property {{count: number, not_arrived: number, p50_ms: Percentile, p90_ms: Percentile, p99_ms: Percentile} | null} convergence
  * @property {number} conflicts
  * @property {{kind: string, text: string, remedy: string}[]} alerts
  * @property {Spread | null} spread

@@ -24,11 +24,15 @@ export function showHeadline(view, versions, agreement) {
   if (view.shards) showShardVerdict(view.peers, view.shards, agreement);
   else showVerdict(view, versions);
 
+  const { convergence } = view;
   for (const name of /** @type {const} */ (["p50", "p90", "p99"])) {
-    fill(byId(name), view.convergence ? duration(view.convergence[`${name}_ms`]) : "–");
+    const time = convergence?.[`${name}_ms`];
+    fill(byId(name), time === undefined ? "–" : time === null ? "∞" : duration(time));
   }
-  const samples = view.convergence ? plural(view.convergence.count, "sample") : "no samples";
+  const samples = convergence ? plural(convergence.count, "sample") : "no samples";
+  const missing = convergence?.not_arrived;
   fill(byId("samples"), `Convergence, last minute: ${samples}`);
+  fill(byId("not-arrived"), missing ? `∞: ${missing.toLocaleString("en")} refused or not arrived` : "");
 
   const alerts = view.alerts.map(({ text, remedy }) =>
     html("li", "", html("strong", "", ...sentence(text)), " ", ...sentence(remedy)),

@@ -43,16 +43,16 @@ export class WritePanel {
     if (isFirst) this.#peer.value = view.observer;
 
     const peers = view.peers.filter((peer) => !view.shards || spread?.holders.includes(peer.id));
-    const rows = this.#rows.sync(spread ? peers.map((peer) => peer.id) : []);
+    const rows = this.#rows.sync(spread && !spread.failed ? peers.map((peer) => peer.id) : []);
     if (!spread) return fill(byId("spread-summary"));
+    const origin = isolated(nameOf(view, spread.from));
+    if (spread.failed) return fill(byId("spread-summary"), "The write at ", origin, " failed, so it has no arrival times.");
     const times = peers.flatMap((peer) => spread.arrived_ms[peer.id] ?? []);
     const isComplete = times.length === peers.length;
     const longest = Math.max(...times, isComplete ? 0 : spread.elapsed_ms);
     const all = view.shards ? `${plural(peers.length, "replica")} of shard ${spread.shard}` : `${peers.length} peers`;
     const reach = isComplete ? `${view.shards && peers.length === 1 ? "the" : "all"} ${all} in` : `${times.length} of ${all} after`;
-    const caveat = view.scope === "links" ? " Times include the reply's way back." : "";
-    const origin = isolated(nameOf(view, spread.from));
-    fill(byId("spread-summary"), "From ", origin, ` to ${reach} ${duration(longest)}.${caveat}`);
+    fill(byId("spread-summary"), "From ", origin, ` to ${reach} ${duration(longest)}.`);
     rows.forEach((row, at) => {
       const time = spread.arrived_ms[peers[at].id];
       const isWaiting = time === undefined;

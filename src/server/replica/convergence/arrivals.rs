@@ -1,0 +1,111 @@
+//! When a replica received its latest writes.
+//!
+//! A question about a write often comes after the write, for example after a commit or a cut. The answer
+//! comes from this record, so it does not depend on when the question was asked.
+
+use std::collections::VecDeque;
+
+use crate::protocol::stamp::Dot;
+use crate::protocol::time::Time;
+use crate::protocol::version::VersionVector;
+
+/// The most entries, 128 KiB: a second of uninterrupted writes from four origins.
+const ENTRIES_MAX: usize = 4_096;
+
+/// An origin's writes within one such interval share an entry, which has the time of the last.
+const RESOLUTION_NANOS: u64 = 1_000_000;
+
+#[derive(Default)]
+pub(super) struct Arrivals {
+    /// The last dot of each origin's complete prefix, in the order of the version vector.
+    held: Vec<Dot>,
+    /// The oldest first.
+    entries: VecDeque<Entry>,
+}
+
+/// The writes after sequence number `after`, up to `last`, arrived `at` this time.
+struct Entry {
+    after: u64,
+    last: Dot,
+    at: Time,
+}
+
+impl Arrivals {
+    /// Records the writes that `vector` has gained since the last call. Reads the clock only if there are any.
+    pub(super) fn note(&mut self, vector: &VersionVector, now: impl Fn() -> Time) {
+        let mut origins = 0;
+        for (index, (origin, held)) in vector.iter().enumerate() {
+            if self.held.get(index).is_none_or(|it| it.origin != origin) {
+                let known = self.held.iter().position(|it| it.origin == origin);
+                let seq = known.map_or(0, |known| self.held.remove(known).seq);
+                self.held.insert(index, Dot { origin, seq });
+            }
+            let last = Dot { origin, seq: held.dense() };
+            let after = std::mem::replace(&mut self.held[index], last).seq;
+            if last.seq > after {
+                self.add(Entry { after, last, at: now() });
+            }
+            origins += 1;
+        }
+        self.held.truncate(origins);
+    }
+
+    /// When `dot` and all earlier writes of its origin were here; `None` if they are not, or it is too long ago.
+    pub(super) fn time_of(&self, dot: Dot) -> Option<Time> {
+        let mut entries = self.entries.iter().rev().filter(|it| it.last.origin == dot.origin);
+        entries.find(|it| it.after < dot.seq).filter(|it| dot.seq <= it.last.seq).map(|it| it.at)
+    }
+
+    fn add(&mut self, entry: Entry) {
+        let interval = |it: &Entry| it.at.as_nanos() / RESOLUTION_NANOS;
+        let recent = self.entries.iter_mut().rev();
+        let mut recent = recent.take_while(|it| interval(it) == interval(&entry));
+        if let Some(shared) = recent.find(|it| it.last.origin == entry.last.origin) {
+            (shared.last, shared.at) = (entry.last, entry.at);
+            return;
+        }
+        if self.entries.len() == ENTRIES_MAX {
+            self.entries.pop_front();
+        }
+        self.entries.push_back(entry);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::id::Origin;
+
+    fn at(micros: u64) -> Time {
+        Time::from_nanos(micros * 1_000)
+    }
+
+    fn note(arrivals: &mut Arrivals, micros: u64, held: &[(u64, u64)]) {
+        let mut vector = VersionVector::default();
+        for (origin, last) in held {
+            vector.insert_all(Origin(*origin), 1, *last);
+        }
+        arrivals.note(&vector, || at(micros));
+    }
+
+    #[test]
+    fn a_write_keeps_its_time_while_origins_come_and_go() {
+        let mut arrivals = Arrivals::default();
+        note(&mut arrivals, 1_000, &[(5, 2)]);
+        note(&mut arrivals, 2_000, &[(3, 1), (5, 2)]);
+        note(&mut arrivals, 3_000, &[(5, 3)]);
+        note(&mut arrivals, 3_400, &[(5, 4)]);
+        let time = |origin, seq| arrivals.time_of(Dot { origin: Origin(origin), seq });
+        assert_eq!([time(5, 1), time(5, 2), time(3, 1)], [1_000, 1_000, 2_000].map(at).map(Some));
+        assert_eq!([time(5, 3), time(5, 4)], [Some(at(3_400)); 2]);
+        assert_eq!([time(5, 5), time(4, 1)], [None; 2]);
+    }
+
+    #[test]
+    fn a_forgotten_write_does_not_get_the_time_of_another() {
+        let mut arrivals = Arrivals::default();
+        (1..=ENTRIES_MAX as u64 + 1).for_each(|seq| note(&mut arrivals, seq * 1_000, &[(1, seq)]));
+        let time = |seq| arrivals.time_of(Dot { origin: Origin(1), seq });
+        assert_eq!([time(1), time(2)], [None, Some(at(2_000))]);
+    }
+}
