@@ -358,20 +358,25 @@ pub async fn run(args: CompareArgs) -> Exit {
 }
 
 /// Like [`run`], with all flags.
-pub(super) async fn run_with(options: Options) -> Exit {
+pub(super) async fn run_with(mut options: Options) -> Exit {
     if let Some(challenge) = options.more.challenge {
         return challenge::run(&options, challenge).await;
     }
-    let args = &options.args;
     options.lists.ambiguous.iter().for_each(|line| eprintln!("{line}"));
+    // Read before the minutes of measuring, so that a wrong name is known at once.
+    let baseline = match options.args.baseline.as_deref().map(Baseline::read).transpose() {
+        Ok(baseline) => baseline,
+        Err(error) => return Exit::Usage.because(with_sources(&error)),
+    };
+    if !options.more.program.is_empty() && options.lists.axes.rates.is_empty() {
+        // The default rate of programs was higher in 0.5.0.
+        options.args.rate =
+            options.args.rate.or(baseline.as_ref().and_then(Baseline::program_rate));
+    }
+    let args = &options.args;
     let mut plan = match Plan::of(&options) {
         Ok(plan) => plan,
         Err(error) => return Exit::Usage.because(error),
-    };
-    // Read before the minutes of measuring, so that a wrong name is known at once.
-    let baseline = match args.baseline.as_deref().map(Baseline::read).transpose() {
-        Ok(baseline) => baseline,
-        Err(error) => return Exit::Usage.because(with_sources(&error)),
     };
     if let Err(error) = check_outputs(&options) {
         return Exit::Usage.because(error);

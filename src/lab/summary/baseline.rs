@@ -151,6 +151,11 @@ impl Baseline {
         notes
     }
 
+    /// The rate at which the first program was measured.
+    pub(crate) fn program_rate(&self) -> Option<f64> {
+        self.runs.iter().find(|it| it.detail.conditions.program.is_some()).map(|it| it.result.rate)
+    }
+
     /// The earlier runs that were asked to do the same.
     pub(in crate::lab) fn like(&self, run: &RunResult, detail: &Detail) -> Vec<Run> {
         let same = self.with(run, detail);
