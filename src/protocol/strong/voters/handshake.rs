@@ -71,8 +71,10 @@ impl Voters {
             begin_group(cx, &initial_config);
         }
         let standing = &*cx.standing;
+        // A candidate that abstains will not be added any more.
+        let abstains = cx.roster.abstaining.contains(&cx.state.config().node);
         let is_removed = |voter: &Voter| {
-            standing.is_confirmed
+            (standing.is_confirmed || abstains)
                 && theirs.slot >= standing.ledger.slot
                 && !theirs.voter_set.contains_key(voter)
         };
