@@ -475,7 +475,8 @@ fn write_report(options: &Options, report: &Report) -> Result<Exit, String> {
     let stdout_taken = options.outputs().any(|path| is_dash(path));
     let text = |columns| match columns {
         Some(columns) if !options.more.wide => report.brief(columns),
-        _ => report.text(columns),
+        None if options.more.short => report.brief(COLUMNS_USUAL),
+        _ => report.wide(columns, options.more.wide),
     };
     let mut printed = Exit::Ok;
     if stdout_taken {

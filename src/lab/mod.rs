@@ -7,6 +7,7 @@
 //! it was slow. The modules that programs use are re-exported here.
 
 mod error;
+mod format;
 pub(crate) mod output;
 pub(crate) mod plan;
 pub(crate) mod run;

@@ -2,9 +2,11 @@
 
 mod detection;
 mod failover;
+mod first_screen;
 mod laptops;
 mod pictures;
 mod replay;
 mod returns;
 mod scenarios;
 mod scripted;
+mod sentences;

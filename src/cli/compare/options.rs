@@ -118,9 +118,13 @@ pub(super) struct More {
     #[arg(long, value_name = "DIR", value_parser = parse::path())]
     pub(super) export: Option<PathBuf>,
 
-    /// Show every column and definition, as when the output is not a terminal.
+    /// Show every column, as when the output is not a terminal, and the definitions.
     #[arg(long)]
     pub(super) wide: bool,
+
+    /// Show the short table of a terminal, also in a pipe or file.
+    #[arg(long, conflicts_with = "wide")]
+    pub(super) short: bool,
 
     /// Clocks that stamp writes: lamport, hybrid. Strong mode runs with the first only.
     #[arg(long, value_name = "LIST", value_delimiter = ',', default_value = "lamport")]

@@ -2,22 +2,23 @@
 
 use std::fmt::Write as _;
 
-use crate::lab::output::method;
-use crate::lab::output::report::{median, write_wrapped};
+use crate::lab::format::median;
+use crate::lab::output::layouts;
+use crate::lab::output::report::write_wrapped;
 use crate::lab::output::table;
-use crate::lab::summary::layouts::panel;
+use crate::lab::summary::method;
 use crate::lab::summary::question::{Question, Topic};
 use crate::lab::summary::row::{Row, all_caveats, split_by};
 use crate::lab::summary::sentence;
 use crate::text::printable;
 
 const LEGEND: &str = "Times in ms. Writer waits: from issue to acknowledgement. Issue to all: until \
-    the last node has the write. Stale: reads at another peer that miss a write just acknowledged. \
+    the last node has the write; a refused one is slowest. Stale: reads at another peer that miss a write just acknowledged. \
     A dash: not reached, or not measured.";
 
 /// The table and its legend. It takes 80 columns, and under 100 when clocks are compared.
 pub(crate) fn table(rows: &[Row]) -> String {
-    if let Some(tables) = panel::tables(rows) {
+    if let Some(tables) = layouts::tables(rows) {
         return tables;
     } else if Question::all(rows).first().is_some_and(Question::is_specific) {
         return by_question(rows);
@@ -44,8 +45,8 @@ pub(crate) fn table(rows: &[Row]) -> String {
             let cells = [
                 median(summary.ack_ms.p50),
                 median(summary.ack_ms.p99),
-                median(summary.converge_from_issue_ms.p50),
-                median(summary.converge_from_issue_ms.p99),
+                median(row.totals.issue_to_all_ms.p50),
+                median(row.totals.issue_to_all_ms.p99),
                 percent(row.stale()),
                 percent(row.available()),
                 median(row.costs()[0]),
@@ -96,16 +97,19 @@ pub(in crate::lab) fn answers(rows: &[Row], columns: Option<usize>) -> String {
     text
 }
 
-/// The notes, then the answer to the first question.
+/// The notes, then the answer.
 pub(crate) fn conclusion(rows: &[Row], notes: &[String]) -> String {
     let mut text = String::new();
     for note in notes.iter().chain(&all_caveats(rows)).chain(&method::clock_error(rows)) {
         write_wrapped(&mut text, "", &printable(note), "  ");
     }
     if let Some(question) = Question::all(rows).first() {
-        let result = format!("Result ({}): {}", question.setting(), sentence::answer(question));
-        write_wrapped(&mut text, "\n", &result, "");
-        text.extend(panel::conclusion(rows).filter(|_| !question.is_specific()));
+        let [chosen, defaults] = sentence::answer(rows);
+        write_wrapped(&mut text, "\n", &format!("Result: {chosen}"), "");
+        if !defaults.is_empty() {
+            write_wrapped(&mut text, "", &defaults, "");
+        }
+        text.extend(layouts::conclusion(rows).filter(|_| !question.is_specific()));
     }
     text
 }

@@ -28,6 +28,11 @@ pub(in crate::lab) fn write(
         cells.sort_by_key(|(name, _)| {
             LATER_COLUMNS.iter().position(|it| it.contains(&name.as_str()))
         });
+        let times = detail.issue_to_all_ms.as_ref().map(|it| it.times).unwrap_or_default();
+        let times = PERCENTILE_NAMES.iter().zip([times.p50, times.p90, times.p99, times.max]);
+        cells.extend(times.map(|(name, time)| {
+            (format!("issue_to_all_ms.{name}"), time.map_or(String::new(), count))
+        }));
         cells.into_iter()
     };
     csv.write_record(names().chain(later(details.first().unwrap_or(&none)).map(|(name, _)| name)))?;

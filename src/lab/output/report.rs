@@ -1,7 +1,6 @@
 //! What a comparison says at its end: a table for people, JSON and CSV for programs.
 //!
-//! A number without its definition, sample size, spread, seed and the command that repeats it is
-//! gossip of the wrong kind, so every table carries them underneath. The table shows medians over
+//! The sample size, seed and the command that repeats it stand under the table. The table shows medians over
 //! runs, and with several runs the range of p50 and p99 beside them; JSON has every run and the
 //! summaries; CSV has one line per run.
 //!
@@ -13,9 +12,8 @@ use std::io;
 use serde::ser::SerializeStruct;
 use serde::{Deserialize, Serialize};
 
+use crate::lab::format::{median, plain, range, short};
 use crate::lab::output::brief;
-use crate::lab::output::format::{number, plain, short};
-use crate::lab::output::method;
 use crate::lab::output::table;
 use crate::lab::plan::config::CompareConfig;
 use crate::lab::plan::point::Conditions;
@@ -23,19 +21,17 @@ use crate::lab::plan::sweep::Swept;
 use crate::lab::summary::baseline::{Baseline, Match, RUNS_CLEAR, SAMPLES_MIN};
 use crate::lab::summary::criteria::{CATCH_UP, CATCH_UP_BYTES, TO_ALL};
 use crate::lab::summary::finished::{Detail, Measurements, Run};
-use crate::lab::summary::layouts::{self, panel};
+use crate::lab::summary::layouts;
+use crate::lab::summary::method;
 use crate::lab::summary::ratios::{self, change};
 use crate::lab::summary::result::{RunResult, Summarised, Verdict};
-use crate::lab::summary::row::pooled;
 use crate::lab::summary::row::{Row, Totals};
-use crate::lab::summary::statistics::Spread;
+use crate::lab::summary::saved::{Comparison, FORMAT_VERSION, failure};
 use crate::lab::summary::threshold::{self, Finding, Threshold};
+use crate::lab::summary::warnings;
 use crate::text::printable;
 
-/// The latest version of the JSON and CSV formats. Reports without one have version 1.
-pub(in crate::lab) const FORMAT_VERSION: u32 = 5;
-
-/// The definitions that stand under every table and in every JSON.
+/// The definitions that `--wide` prints, and every JSON holds.
 pub const DEFINITIONS: &[(&str, &str)] = &[
     (
         "to all",
@@ -82,7 +78,8 @@ pub const DEFINITIONS: &[(&str, &str)] = &[
     (
         "issue to all",
         "from the issue of a write until the last live node holds it, or a write to its key \
-         with a higher stamp",
+         with a higher stamp. A refused write counts as slower than all others, and p99 is that of \
+         the writes of all runs together",
     ),
     (
         "stale reads",
@@ -213,7 +210,7 @@ impl Report {
         baseline: Option<&Baseline>,
     ) -> Self {
         let Measurements { runs, mut notes, command } = measurements;
-        notes.extend(missed_partitions(config, &runs).chain(absent_nodes(config)));
+        notes.extend(warnings::of_profiles(config, &runs));
         let rows = Row::group(&runs);
         let (runs, details): (Vec<_>, _) =
             runs.into_iter().map(|run| (run.result, run.detail)).unzip();
@@ -261,12 +258,17 @@ impl Report {
 
     /// The report for people, ending with a line break; for a terminal with so many `columns`, or for a file.
     pub fn text(&self, columns: Option<usize>) -> String {
+        self.wide(columns, true)
+    }
+
+    /// [`Report::text`], with or without the definitions.
+    pub(crate) fn wide(&self, columns: Option<usize>, has_definitions: bool) -> String {
         let mut text = format!("{}\n\n", self.measured(columns));
-        text.extend(panel::tables(&self.rows).map(|tables| tables + "\n"));
+        text.extend(super::layouts::tables(&self.rows).map(|tables| tables + "\n"));
         text += &brief::answers(&self.rows, columns);
         self.write_baseline(&mut text, columns);
         self.write_findings(&mut text);
-        self.write_notes(&mut text);
+        self.write_notes(&mut text, has_definitions);
         text
     }
 
@@ -348,7 +350,7 @@ impl Report {
         let mut rows = Vec::new();
         for more in &self.rows {
             let (found, conditions) = (&more.summary, &more.totals.conditions);
-            let to_all = &found.converge_from_issue_ms;
+            let to_all = &more.totals.issue_to_all_ms;
             let mut row = vec![
                 printable(&found.profile),
                 found.nodes.to_string(),
@@ -359,7 +361,7 @@ impl Report {
             row.extend([to_all.p50, to_all.p90, to_all.p99, to_all.max.worst()].map(median));
             row.extend([found.ack_ms.p50, found.ack_ms.p99].map(median));
             row.extend([
-                median(pooled(&more.runs, |it| Some(it.result.acked_per_second))),
+                median(more.acked_per_second()),
                 more.available(),
                 median(found.gap_ms.worst()),
             ]);
@@ -497,7 +499,7 @@ impl Report {
         }
     }
 
-    fn write_notes(&self, text: &mut String) {
+    fn write_notes(&self, text: &mut String, has_definitions: bool) {
         let config = &self.config;
         let shared = format!(
             "Times in ms{}. n = {} writes in each run, {} per second over all nodes, open-loop, \
@@ -525,15 +527,29 @@ impl Report {
             &method.map_or(shared, |method| format!("Times in ms. {method}")),
             "",
         );
-        for (word, meaning) in definitions(&self.rows) {
+        for (word, meaning) in definitions(&self.rows).iter().filter(|_| has_definitions) {
             write_wrapped(text, "  ", &format!("{word}: {meaning}."), "    ");
         }
-        if self.configurations.iter().any(|found| found.theory_ms.is_some()) {
+        if has_definitions && self.configurations.iter().any(|found| found.theory_ms.is_some()) {
             write_wrapped(text, "  ", &format!("{DEFINITION_THEORY}."), "    ");
         }
         let _ = writeln!(text, "{}", brief::conclusion(&self.rows, &self.notes));
         let _ = writeln!(text, "Seed {}, version {}. Repeat with:", self.seed, self.version);
         let _ = writeln!(text, "  {}", self.command);
+    }
+}
+
+impl Comparison {
+    /// The comparison that has just finished.
+    pub(crate) fn of(report: &Report) -> Self {
+        let failures = report.crossed.iter().map(|it| failure(&it.condition, &it.configuration));
+        Self {
+            name: String::new(),
+            rows: report.rows.clone(),
+            notes: report.notes.iter().cloned().chain(failures).collect(),
+            command: report.command.clone(),
+            version: report.version.to_owned(),
+        }
     }
 }
 
@@ -543,38 +559,6 @@ pub(in crate::lab) fn definitions<'a>(
 ) -> Vec<(&'static str, &'static str)> {
     let has_layouts = rows.into_iter().any(|row| row.shape().is_some());
     [DEFINITIONS, if has_layouts { layouts::DEFINITIONS } else { &[] }].concat()
-}
-
-/// A note for each profile whose first partition comes after the last write.
-fn missed_partitions(config: &CompareConfig, runs: &[Run]) -> impl Iterator<Item = String> {
-    config.links.iter().filter_map(|links| {
-        let cut = links.profile.first_cut()?.as_secs_f64();
-        let own =
-            || runs.iter().map(|it| &it.result).filter(|it| it.profile == links.profile.name());
-        if own().any(|it| it.writes as f64 / it.rate > cut) {
-            return None;
-        }
-        let effect = match own().any(|it| it.seconds > cut) {
-            true => "The partition met only the writes that were still spreading",
-            false => "No partition was met",
-        };
-        Some(format!(
-            "{effect}: {} cuts its links after {cut} s, when all writes had been \
-             issued; more --writes show it.",
-            printable(links.profile.name())
-        ))
-    })
-}
-
-/// A note for each profile that names a node beyond a cluster's size.
-fn absent_nodes(config: &CompareConfig) -> impl Iterator<Item = String> {
-    config.links.iter().filter_map(|links| {
-        let (node, size) = (links.profile.last_named()?, *links.nodes.iter().min()?);
-        let name = printable(links.profile.name());
-        (node >= size).then(|| {
-            format!("{name} names node {node}, which has no effect in a cluster of {size}.")
-        })
-    })
 }
 
 /// Holds every condition against every configuration: what was crossed, and what is unknown.
@@ -627,14 +611,6 @@ pub(in crate::lab) fn write_wrapped(text: &mut String, head: &str, paragraph: &s
     text.push('\n');
 }
 
-pub(in crate::lab) fn median(spread: Spread) -> String {
-    number(spread.median)
-}
-
-pub(in crate::lab) fn range(spread: Spread) -> String {
-    format!("{}..{}", number(spread.min), number(spread.max))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -676,7 +652,29 @@ mod tests {
         assert!(lines.iter().all(|line| line.len() <= 100), "{text}");
         assert!(lines[3].contains("lamport") && lines[4].contains("hybrid"), "{text}");
         assert!(text.contains("hybrid: machine saturated: busiest thread at 97 %"), "{text}");
-        assert!(text.rsplit("\n\n").next().unwrap().starts_with("Result (lan, 3 nodes)"), "{text}");
+        assert!(text.rsplit("\n\n").next().unwrap().starts_with("Result: By clock"), "{text}");
+    }
+
+    #[test]
+    fn saturated_rows_share_one_note() {
+        let run = |(nodes, busy)| {
+            let mut run = Run::from(RunResult { nodes, ..sample_run(0, 1) });
+            run.detail.busy_percent = Some(busy);
+            run
+        };
+        let runs = [(3, 85.0), (4, 97.0), (5, 10.0)].map(run).into();
+        let report = Report::of(
+            &small_config(),
+            Measurements { runs, ..Measurements::default() },
+            &[],
+            None,
+        );
+        let text = report.brief(100).replace("\n  ", " ");
+        assert_eq!(text.matches("machine saturated").count(), 1, "{text}");
+        assert!(
+            text.contains("4 nodes: machine saturated: in the busiest row, busiest thread at 97 %"),
+            "{text}"
+        );
     }
 
     /// Numbers keep three significant digits at every size.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::lab::output::format::plain;
+use crate::lab::format::plain;
 use crate::lab::plan::config::{CompareConfig, Configuration, Consistency};
 use crate::lab::summary::layouts::Shape;
 use crate::protocol::clock::Clock;

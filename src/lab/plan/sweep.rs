@@ -1,6 +1,6 @@
 //! The numeric axes of a comparison, as reports name them.
 
-use crate::lab::output::format::plain;
+use crate::lab::format::plain;
 use crate::lab::plan::config::Consistency;
 use crate::lab::summary::finished::Run;
 

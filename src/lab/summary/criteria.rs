@@ -1,11 +1,12 @@
 //! The numbers by which rows are compared.
 
-use crate::lab::output::format::share;
+use crate::lab::format::share;
+use crate::lab::summary::convergence;
 use crate::lab::summary::finished::Run;
 use crate::lab::summary::row::pooled;
 use bytesize::ByteSize;
 
-use crate::lab::output::format::short;
+use crate::lab::format::short;
 use crate::lab::summary::row::Row;
 use crate::lab::summary::statistics::Spread;
 
@@ -45,10 +46,10 @@ pub(in crate::lab) const ROUNDS: Metric = Metric {
         model.and(row.runs[0].result.rounds_expected).map(|it| it.closed_form)
     },
     ..metric("Rounds", "", |row| {
-        let runs = row.runs.iter().map(|run| &run.result).filter(|it| it.relies_on_rounds());
+        let runs = row.runs.iter().filter(|it| it.result.relies_on_rounds());
         Spread::of(
             &runs
-                .map(|it| Some((it.converge_from_issue_ms.p50? / it.interval_ms).ceil()))
+                .map(|it| Some((convergence::of_run(it).p50? / it.result.interval_ms).ceil()))
                 .collect::<Vec<_>>(),
         )
     })
@@ -56,13 +57,13 @@ pub(in crate::lab) const ROUNDS: Metric = Metric {
 pub(in crate::lab) const TO_ALL: Metric = Metric {
     tail: Some(&TAIL),
     theory: |row| row.summary.theory_ms.map(|it| it.p50).or(row.totals.measures.hops_p50_ms),
-    ..metric("Time from issue to all", "ms", |row| row.summary.converge_from_issue_ms.p50)
+    ..metric("Time from issue to all", "ms", |row| row.totals.issue_to_all_ms.p50)
 };
 pub(in crate::lab) const TAIL: Metric =
-    metric("p99 from issue to all", "ms", |row| row.summary.converge_from_issue_ms.p99);
+    metric("p99 from issue to all", "ms", |row| row.totals.issue_to_all_ms.p99);
 pub(in crate::lab) const WORST: Metric = Metric {
     theory: |row| row.totals.measures.hops_max_ms,
-    ..metric("Worst write", "ms", |row| row.summary.converge_from_issue_ms.max.worst())
+    ..metric("Worst write", "ms", |row| row.totals.issue_to_all_ms.max.worst())
 };
 pub(in crate::lab) const STALE: Metric = metric("Stale reads", "%", |row| {
     let runs: Vec<_> = row.runs.iter().map(|run| Some(run.detail.stale_reads?.percent())).collect();
@@ -74,6 +75,10 @@ pub(in crate::lab) const EVERYWHERE: Metric = metric("On every node", "%", |row|
     pooled(&row.runs, |it| {
         Some(100.0 * it.result.converged as f64 / it.result.writes.max(1) as f64)
     })
+});
+pub(in crate::lab) const OLDER_WON: Metric = metric("Older won", "%", |row| {
+    let counts = row.totals.inversions.filter(|it| it.overwrites > 0);
+    Spread::of(&[counts.map(|it| 100.0 * it.older_won as f64 / it.overwrites as f64)])
 });
 pub(in crate::lab) const MESSAGES: Metric = metric("Messages per write", "", |row| row.costs()[0]);
 pub(in crate::lab) const BYTES: Metric = metric("Bytes per write", "B", |row| row.costs()[1]);
@@ -93,10 +98,6 @@ pub(in crate::lab) const CATCH_UP_BYTES: Metric =
     metric("Traffic", "B", |row| row.spread(|it| it.catch_up_bytes));
 
 impl Metric {
-    pub(in crate::lab) fn without_theory(self) -> Self {
-        Self { theory: |_| None, ..self }
-    }
-
     /// Infinite if it was not reached; `None` if it was not measured.
     pub(in crate::lab) fn value(&self, row: &Row) -> Option<f64> {
         let has_unserved = !row.totals.complete
@@ -115,19 +116,21 @@ impl Metric {
         rows.iter().any(is_notable).then_some(tail)
     }
 
-    /// The row's median with its unit, and what theory expects.
+    /// The row's value with its unit.
+    pub(in crate::lab) fn figure(&self, row: &Row) -> String {
+        match self.value(row) {
+            Some(f64::INFINITY) => "not reached".to_owned(),
+            None => "-".to_owned(),
+            Some(bytes) if self.unit == "B" => ByteSize(bytes as u64).display().si().to_string(),
+            Some(percent) if self.unit == "%" => format!("{} %", share(percent)),
+            Some(0.0) => format!("0 {}", self.unit).trim_end().to_owned(),
+            Some(value) => format!("{} {}", short(value), self.unit).trim_end().to_owned(),
+        }
+    }
+
+    /// The figure, and what theory expects.
     pub(in crate::lab) fn text(&self, row: &Row) -> String {
         let theory = (self.theory)(row).filter(|it| *it > 0.0);
-        let theory = theory.map_or(String::new(), |it| format!(" (theory {})", short(it)));
-        match self.value(row) {
-            Some(f64::INFINITY) => format!("not reached{theory}"),
-            None => format!("-{theory}"),
-            Some(bytes) if self.unit == "B" => ByteSize(bytes as u64).display().si().to_string(),
-            Some(percent) if self.unit == "%" => format!("{} %{theory}", share(percent)),
-            Some(0.0) => format!("0 {}", self.unit).trim_end().to_owned() + &theory,
-            Some(value) => {
-                format!("{} {}", short(value), self.unit).trim_end().to_owned() + &theory
-            }
-        }
+        self.figure(row) + &theory.map_or(String::new(), |it| format!(" (theory {})", short(it)))
     }
 }

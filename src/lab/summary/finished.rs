@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::lab::plan::point::{Conditions, Point};
 use crate::lab::run::record::{Observed, Recorder, Trace};
+use crate::lab::summary::convergence::Convergence;
 use crate::lab::summary::extras::Measures;
 use crate::lab::summary::inversions::Inversions;
 use crate::lab::summary::layouts::footprint::PLOTTED_RUNS_MAX;
@@ -55,6 +56,7 @@ pub(crate) struct Detail {
     pub(in crate::lab) stale_reads: Option<StaleReads>,
     pub(in crate::lab) inversions: Option<Inversions>,
     pub(in crate::lab) plots: Option<Plots>,
+    pub(in crate::lab) issue_to_all_ms: Option<Convergence>,
     /// Present only if layouts are compared.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(in crate::lab) layout: Option<Footprint>,
@@ -126,6 +128,7 @@ impl Run {
                     _ => plots,
                 }
             }),
+            issue_to_all_ms: Some(Convergence::new(&measured, config.runs)),
             layout: None,
             findings: Vec::new(),
             conditions: conditions.clone(),

@@ -3,11 +3,15 @@
 pub mod availability;
 pub mod baseline;
 pub(crate) mod challenge;
+pub(super) mod convergence;
 pub(super) mod criteria;
+pub(super) mod distributions;
 pub(super) mod extras;
 pub(crate) mod finished;
 pub(super) mod inversions;
 pub(crate) mod layouts;
+pub(super) mod lists;
+pub(super) mod method;
 pub(super) mod plots;
 pub(super) mod question;
 pub(crate) mod ratios;

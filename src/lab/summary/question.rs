@@ -1,16 +1,17 @@
-//! The questions that a comparison answers. Text and HTML reports lead with the first.
+//! The tables and charts that suit a comparison, each under a question. Reports lead with the first.
 
 use std::collections::BTreeSet;
 
 use crate::lab::plan::sweep::Swept;
 use crate::lab::summary::criteria::EVERYWHERE;
 use crate::lab::summary::criteria::{
-    AVAILABLE, BYTES, CATCH_UP, CATCH_UP_BYTES, LONGEST_WAIT, MESSAGES, MISSED, Metric, READER,
-    REPAIRED, RESOLUTION, ROUNDS, STALE, TAIL, TO_ALL, WORST, WRITER,
+    AVAILABLE, BYTES, CATCH_UP, CATCH_UP_BYTES, LONGEST_WAIT, MESSAGES, MISSED, Metric, OLDER_WON,
+    READER, REPAIRED, RESOLUTION, ROUNDS, STALE, TAIL, TO_ALL, WORST, WRITER,
 };
+use crate::lab::summary::lists::List;
 use crate::lab::summary::row::{Row, split_by};
-use crate::text::counted;
-use crate::text::printable;
+
+const SIZE: List = List::Number(Swept::Nodes);
 
 /// From this many sizes on, they are a sweep.
 const SIZES_MIN: usize = 3;
@@ -38,47 +39,37 @@ pub(in crate::lab) struct Question<'a> {
 pub(in crate::lab) type Curve<'a> = Vec<(f64, &'a Row)>;
 
 impl<'a> Question<'a> {
-    /// All questions, the most specific first. Of those on one topic, the last setting comes first: by default it is
-    /// the largest and slowest.
+    /// All questions, the most specific first. Each shows all values of the lists that the user chose, and one default
+    /// profile and size. The last of those comes first, because it is the largest and slowest.
     pub(in crate::lab) fn all(rows: &'a [Row]) -> Vec<Self> {
-        let mut settings = split_by(rows, |row| match row.totals.conditions.store {
-            Some(_) => String::new(),
-            None => row.setting(),
-        });
-        settings.reverse();
-        let swept =
-            rows.first().into_iter().flat_map(|row| &row.swept).map(|axis| Topic::Sweep(*axis));
-        let mut topics: Vec<_> = swept.collect();
-        let at = usize::from(topics.first() == Some(&Topic::Sweep(Swept::Missed)));
-        topics.splice(
-            at..at,
-            [
-                Topic::Stores,
-                Topic::Programs,
-                Topic::Fault,
-                Topic::TradeOff,
-                Topic::Rumor,
-                Topic::Topology,
-            ],
-        );
-        let ask =
-            |topic: Topic| settings.iter().filter_map(move |(_, rows)| Self::new(topic, rows));
-        let specific: Vec<_> = topics.into_iter().flat_map(ask).collect();
-        let profiles = split_by(rows, |row| row.summary.profile.clone());
-        let across_sizes =
-            |topic| profiles.iter().rev().filter_map(move |(_, rows)| Self::new(topic, rows));
-        let voters: Vec<_> = across_sizes(Topic::Voters).collect();
-        if !voters.is_empty() {
-            let others = specific.into_iter().filter(|it| it.topic != Topic::Sweep(Swept::Down));
-            return voters.into_iter().chain(others).collect();
-        }
-        across_sizes(Topic::Sweep(Swept::Nodes))
-            .chain(if specific.is_empty() { ask(Topic::Modes).collect() } else { specific })
-            .collect()
+        let has_voters = rows.iter().any(|row| row.totals.conditions.voters_wanted.is_some());
+        let mut held = if has_voters { vec![List::Profile] } else { vec![List::Profile, SIZE] };
+        held.retain(|list| list.is_default(rows));
+        let settings = split_by(rows, |row| held.iter().filter_map(|it| it.value(row)).collect());
+        let swept = rows.first().into_iter().flat_map(|row| &row.swept).copied();
+        let topics = [
+            Topic::Voters,
+            Topic::Sweep(Swept::Nodes),
+            Topic::Sweep(Swept::Missed),
+            Topic::Stores,
+            Topic::Programs,
+            Topic::Fault,
+            Topic::TradeOff,
+            Topic::Rumor,
+            Topic::Topology,
+        ];
+        let sweeps = swept.filter(|it| *it != Swept::Missed && !(has_voters && *it == Swept::Down));
+        let ask = |topic| settings.iter().rev().filter_map(move |(_, rows)| Self::new(topic, rows));
+        let specific: Vec<_> =
+            topics.into_iter().chain(sweeps.map(Topic::Sweep)).flat_map(ask).collect();
+        if specific.is_empty() { ask(Topic::Modes).collect() } else { specific }
     }
 
     fn new(topic: Topic, all: &[&'a Row]) -> Option<Self> {
-        let sizes: BTreeSet<_> = all.iter().map(|row| row.summary.nodes).collect();
+        let sizes = |row: &Row| {
+            let alike = all.iter().filter(|it| it.summary.profile == row.summary.profile);
+            alike.map(|it| it.summary.nodes).collect::<BTreeSet<_>>().len()
+        };
         let applies = |row: &&Row| match topic {
             Topic::Stores => row.totals.conditions.store.is_some(),
             Topic::Programs => all.iter().any(|it| it.totals.conditions.program.is_some()),
@@ -88,7 +79,8 @@ impl<'a> Question<'a> {
             }
             Topic::Fault => all.iter().any(|it| it.totals.conditions.faults.is_some()),
             Topic::Sweep(Swept::Nodes) => {
-                sizes.len() >= SIZES_MIN
+                sizes(row) >= SIZES_MIN
+                    && all.iter().all(|it| it.totals.conditions.voters_wanted.is_none())
                     && row.totals.conditions.store.is_none()
                     && row.totals.conditions.joiner.is_none()
             }
@@ -119,21 +111,20 @@ impl<'a> Question<'a> {
             Topic::Sweep(axis) => axis.titles().2,
             Topic::Modes => "How long does a write take, and what does it cost?",
         };
-        format!("{question} ({})", self.setting())
+        let shared = |list: &List| list.value(self.rows[0]).filter(|_| !self.varies(*list));
+        let mut setting: Vec<_> = [List::Profile, SIZE].iter().filter_map(shared).collect();
+        setting.extend(
+            shared(&List::Number(Swept::Down)).filter(|_| self.rows[0].totals.conditions.down > 0),
+        );
+        match setting.is_empty() {
+            true => question.to_owned(),
+            false => format!("{question} ({})", setting.join(", ")),
+        }
     }
 
-    /// What all rows have in common.
-    pub(in crate::lab) fn setting(&self) -> String {
-        match self.topic {
-            Topic::Stores => "seen from outside".to_owned(),
-            Topic::Voters | Topic::Sweep(Swept::Nodes) => printable(&self.rows[0].summary.profile),
-            _ => match self.rows[0].totals.conditions.down {
-                down @ 1.. if self.rows.iter().all(|it| it.totals.conditions.down == down) => {
-                    format!("{}, {down} down", self.rows[0].setting())
-                }
-                _ => self.rows[0].setting(),
-            },
-        }
+    fn varies(&self, list: List) -> bool {
+        let first = list.value(self.rows[0]);
+        self.rows.iter().any(|row| list.value(row) != first)
     }
 
     /// The axis of its curves.
@@ -148,28 +139,25 @@ impl<'a> Question<'a> {
     /// The curves along an axis, with their names.
     pub(in crate::lab) fn curves(&self, axis: Swept) -> Vec<(String, Curve<'a>)> {
         let points = self.rows.iter().filter_map(|row| Some((row.value(axis)?, *row)));
-        let size = |row| if axis == Swept::Nodes { String::new() } else { self.size_suffix(row) };
-        let mut all =
-            split_by(points, |(_, row)| row.label(Some(axis)) + &row.layout_suffix() + &size(row));
+        let mut all = split_by(points, |(_, row)| {
+            row.label(Some(axis)) + &row.layout_suffix() + &self.suffix(row, Some(axis))
+        });
         all.iter_mut().for_each(|(_, curve)| curve.sort_by(|one, other| one.0.total_cmp(&other.0)));
         all
     }
 
-    fn size_suffix(&self, row: &Row) -> String {
-        let nodes = row.summary.nodes;
-        let is_known = row.totals.conditions.voters_wanted == Some(nodes)
-            || self.rows.iter().all(|it| it.summary.nodes == nodes);
-        if is_known { String::new() } else { format!(", {}", counted(nodes, "node")) }
+    /// The profile and the size, where they differ and neither the `axis` nor the voters tell them.
+    fn suffix(&self, row: &Row, axis: Option<Swept>) -> String {
+        let is_size_told = axis == Some(Swept::Nodes)
+            || row.totals.conditions.voters_wanted == Some(row.summary.nodes);
+        let lists = if is_size_told { &[List::Profile][..] } else { &[List::Profile, SIZE] };
+        let values = lists.iter().filter(|it| self.varies(**it)).filter_map(|it| it.value(row));
+        values.fold(String::new(), |all, value| format!("{all}, {value}"))
     }
 
     /// What tells a row from the others here.
     pub(in crate::lab) fn name(&self, row: &Row) -> String {
-        self.subject(row) + &row.voters_suffix() + row.mark()
-    }
-
-    /// The name of a row within a sentence.
-    pub(in crate::lab) fn subject(&self, row: &Row) -> String {
-        row.variant() + &self.size_suffix(row)
+        row.variant() + &self.suffix(row, None) + &row.voters_suffix() + row.mark()
     }
 
     /// Whether it needs a table of its own.
@@ -194,6 +182,12 @@ impl<'a> Question<'a> {
             Topic::Voters | Topic::Sweep(Swept::Down) => &[TO_ALL, TAIL, AVAILABLE, MESSAGES],
             _ if self.counts_rounds() => &[ROUNDS, TO_ALL, MESSAGES, BYTES],
             Topic::Sweep(_) => &[TO_ALL, TAIL, MESSAGES, BYTES],
+            Topic::Modes if self.rows.iter().any(|row| row.refused() > 0) => {
+                &[AVAILABLE, WRITER, TO_ALL, STALE]
+            }
+            Topic::Modes if self.rows.iter().any(|row| row.names_clock) => {
+                &[OLDER_WON, TO_ALL, STALE, MESSAGES]
+            }
             Topic::Modes => &[WRITER, TO_ALL, STALE, MESSAGES],
         };
         let mut all: Vec<_> = usual

@@ -102,7 +102,7 @@ pub struct RunResult {
     /// The length of a value.
     #[serde(default)]
     pub value_bytes: usize,
-    /// From issue to visible at the last live node.
+    /// From issue to visible at the last live node, over acknowledged writes.
     #[serde(default)]
     pub converge_from_issue_ms: Summary,
     /// From the planned instant of a write to its issue: large if the machine could not keep up.
@@ -171,7 +171,7 @@ pub struct Summarised {
     pub ack_ms: Percentiles,
     /// From acknowledgement to visible at the last live node.
     pub converge_ms: Percentiles,
-    /// From issue to visible at the last live node.
+    /// From issue to visible at the last live node, over acknowledged writes.
     pub converge_from_issue_ms: Percentiles,
     /// Messages sent by all nodes, per write.
     pub messages_per_write: Spread,
@@ -380,7 +380,7 @@ impl Summarised {
 }
 
 impl Percentiles {
-    fn of(runs: &[&RunResult], summary: fn(&RunResult) -> Summary) -> Self {
+    pub(in crate::lab) fn of<T>(runs: &[T], summary: fn(&T) -> Summary) -> Self {
         let spread = |percentile: fn(Summary) -> Option<f64>| {
             let observations: Vec<_> = runs.iter().map(|run| percentile(summary(run))).collect();
             Spread::of(&observations)

@@ -2,17 +2,18 @@
 
 use serde::Serialize;
 
-use crate::lab::output::format::share;
+use crate::lab::format::share;
 use crate::lab::plan::axes::{Level, Method};
 use crate::lab::plan::config::{Consistency, Spreading};
 use crate::lab::plan::point::Conditions;
 use crate::lab::plan::sweep::Swept;
 use crate::lab::run::record::groups_of;
+use crate::lab::summary::convergence;
 use crate::lab::summary::extras::Measures;
 use crate::lab::summary::finished::{Detail, Run};
 use crate::lab::summary::inversions::Inversions;
 use crate::lab::summary::layouts::{Footprint, Shape};
-use crate::lab::summary::result::{RunResult, Summarised, Verdict};
+use crate::lab::summary::result::{Percentiles, RunResult, Summarised, Verdict};
 use crate::lab::summary::staleness::StaleReads;
 use crate::lab::summary::statistics::Spread;
 use crate::lab::summary::warnings;
@@ -52,6 +53,7 @@ pub(in crate::lab) struct Totals {
     pub(in crate::lab) inversions: Option<Inversions>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(in crate::lab) layout: Option<Footprint>,
+    pub(in crate::lab) issue_to_all_ms: Percentiles,
     pub(in crate::lab) interval_ms: f64,
     pub(in crate::lab) fanout: usize,
     pub(in crate::lab) rate: f64,
@@ -81,6 +83,7 @@ impl Row {
         let saturation = warnings::saturation(&runs[0], &summary, busy_percent, &measures);
         let shortfall = warnings::shortfall(&runs);
         let totals = Totals {
+            issue_to_all_ms: convergence::of_runs(&runs),
             interval_ms: first.interval_ms,
             fanout: first.fanout,
             rate: first.rate,
@@ -237,6 +240,15 @@ impl Row {
         self.runs.iter().map(|it| count(&it.result)).fold(0, usize::saturating_add)
     }
 
+    /// The writes that were never acknowledged.
+    pub(in crate::lab) fn refused(&self) -> usize {
+        self.total(|it| it.writes.saturating_sub(it.acked))
+    }
+
+    pub(in crate::lab) fn acked_per_second(&self) -> Spread {
+        pooled(&self.runs, |it| Some(it.result.acked_per_second))
+    }
+
     /// Follows the name of a strong row: its voters, and how many of them failed.
     pub(in crate::lab) fn voters_suffix(&self) -> String {
         let Some(voters) = self.totals.measures.voters.map(|it| counted(it, "voter")) else {
@@ -295,7 +307,7 @@ pub(in crate::lab) fn split_by<T>(
     groups.into_iter().map(|group| (key(&group[0]), group)).collect()
 }
 
-/// Each caveat once, with the rows that it applies to.
+/// Each caveat once, with the rows that it applies to. Saturated rows share the evidence of the busiest.
 pub(in crate::lab) fn all_caveats(rows: &[Row]) -> Vec<String> {
     let has_settings = rows.iter().any(|row| row.setting() != rows[0].setting());
     let name = |row: &Row| match has_settings {
@@ -303,6 +315,15 @@ pub(in crate::lab) fn all_caveats(rows: &[Row]) -> Vec<String> {
         false => row.variant(),
     };
     let all = rows.iter().flat_map(|row| row.totals.caveats.iter().map(move |it| (it, row)));
+    let is_saturation = |caveat: &str| caveat.starts_with(warnings::SATURATED);
+    let saturated: Vec<_> = all.clone().filter(|it| is_saturation(it.0)).collect();
+    let busiest = saturated.iter().max_by_key(|it| it.1.totals.busy_percent.map(|it| it as u64));
+    let merged = |caveat: &String| match busiest {
+        Some((worst, _)) if is_saturation(caveat) && saturated.len() > 1 => {
+            worst.replacen(": ", ": in the busiest row, ", 1)
+        }
+        _ => caveat.clone(),
+    };
     let sentence = |(caveat, those): (String, Vec<(&String, &Row)>)| {
         let names: Vec<_> = those.iter().map(|(_, row)| name(row)).collect();
         match names.len() == rows.len() {
@@ -310,5 +331,5 @@ pub(in crate::lab) fn all_caveats(rows: &[Row]) -> Vec<String> {
             false => format!("Note on {}: {caveat}.", names.join("; ")),
         }
     };
-    split_by(all, |(caveat, _)| (*caveat).clone()).into_iter().map(sentence).collect()
+    split_by(all, |(caveat, _)| merged(caveat)).into_iter().map(sentence).collect()
 }

@@ -5,11 +5,13 @@ use std::path::Path;
 
 use serde::Deserialize;
 
-use crate::lab::output::report::{FORMAT_VERSION, Report};
 use crate::lab::summary::baseline::FILE_BYTES_MAX;
 use crate::lab::summary::finished::Measurements;
 use crate::lab::summary::row::Row;
 use crate::text;
+
+/// The latest version of the JSON and CSV formats. Reports without one have version 1.
+pub(in crate::lab) const FORMAT_VERSION: u32 = 5;
 
 /// The results of one `compare` command.
 #[derive(Debug)]
@@ -69,20 +71,9 @@ impl Comparison {
         let command = command.unwrap_or_else(|| "(not recorded)".to_owned());
         Ok(Self { name, rows: Row::group(&runs), notes, command, version })
     }
-
-    /// The comparison that has just finished.
-    pub(crate) fn of(report: &Report) -> Self {
-        let failures = report.crossed.iter().map(|it| failure(&it.condition, &it.configuration));
-        Self {
-            name: String::new(),
-            rows: report.rows.clone(),
-            notes: report.notes.iter().cloned().chain(failures).collect(),
-            command: report.command.clone(),
-            version: report.version.to_owned(),
-        }
-    }
 }
 
-fn failure(condition: &str, configuration: &str) -> String {
+/// The note on a crossed condition.
+pub(in crate::lab) fn failure(condition: &str, configuration: &str) -> String {
     format!("Failed --fail-if {condition}: {configuration}.")
 }

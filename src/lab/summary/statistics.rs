@@ -117,6 +117,19 @@ impl Samples {
         }
     }
 
+    /// The finished ones as part of `total` samples, of which all others are censored.
+    pub(in crate::lab) fn among(&self, total: usize) -> Self {
+        Self {
+            finished: self.finished.clone(),
+            censored: total.saturating_sub(self.finished.len()),
+        }
+    }
+
+    /// A finished sample, counted from the slowest.
+    pub(in crate::lab) fn slowest(&self, rank: usize) -> Option<Duration> {
+        self.finished.iter().nth_back(rank).copied()
+    }
+
     /// All samples of several parts.
     pub(in crate::lab) fn pooled<'a>(parts: impl Iterator<Item = &'a Self> + Clone) -> Self {
         let finished = parts.clone().flat_map(|part| &part.finished).copied().collect();

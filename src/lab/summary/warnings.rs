@@ -2,7 +2,8 @@
 //!
 //! The table, the page and the JSON all show these sentences.
 
-use crate::lab::output::format::short;
+use crate::lab::format::short;
+use crate::lab::plan::config::CompareConfig;
 use crate::lab::plan::sweep::Swept;
 use crate::lab::run::outside::WRITERS_MIN;
 use crate::lab::summary::baseline::SAMPLES_MIN;
@@ -12,6 +13,9 @@ use crate::lab::summary::result::{RunResult, Summarised, Verdict};
 use crate::lab::summary::saturation::{BUSY_PERCENT_MAX, ISSUE_LAG_MS_MAX, QUEUED_PERCENT_MAX};
 use crate::protocol::config::FANOUT_DEFAULT;
 use crate::protocol::gossip::Peers;
+use crate::text::printable;
+
+pub(in crate::lab) const SATURATED: &str = "machine saturated";
 
 /// With headers, acknowledgements and bursts, this load fills the queue of a shared medium.
 const MEDIUM_PERCENT_MAX: f64 = 60.0;
@@ -27,7 +31,7 @@ pub(in crate::lab) fn shortfall(runs: &[Run]) -> Option<String> {
     let counts = [
         (
             sum(|it| it.writes.saturating_sub(it.acked)),
-            "were not acknowledged, and the times to all leave them out",
+            "were not acknowledged, and count as slower than all others",
         ),
         (sum(|it| it.unfinished), "had not reached every replica at the deadline"),
         (sum(|it| it.lost), "are on no live replica"),
@@ -72,7 +76,7 @@ pub(in crate::lab) fn saturation(
         .conditions
         .joiner
         .is_none()
-        .then(|| format!("machine saturated: {signs}; the times are too high"))
+        .then(|| format!("{SATURATED}: {signs}; the times are too high"))
 }
 
 pub(in crate::lab) fn of_method(
@@ -140,4 +144,41 @@ fn capped_fanout(run: &Run, swept: &[Swept]) -> Option<String> {
 
 fn replicas(run: &Run) -> usize {
     run.detail.shape().map_or(run.result.nodes, |shape| shape.replicas)
+}
+
+/// Notes on what the profiles describe and the runs did not meet.
+pub(in crate::lab) fn of_profiles(config: &CompareConfig, runs: &[Run]) -> Vec<String> {
+    missed_partitions(config, runs).chain(absent_nodes(config)).collect()
+}
+
+/// A note for each profile whose first partition comes after the last write.
+fn missed_partitions(config: &CompareConfig, runs: &[Run]) -> impl Iterator<Item = String> {
+    config.links.iter().filter_map(|links| {
+        let cut = links.profile.first_cut()?.as_secs_f64();
+        let own =
+            || runs.iter().map(|it| &it.result).filter(|it| it.profile == links.profile.name());
+        if own().any(|it| it.writes as f64 / it.rate > cut) {
+            return None;
+        }
+        let effect = match own().any(|it| it.seconds > cut) {
+            true => "The partition met only the writes that were still spreading",
+            false => "No partition was met",
+        };
+        Some(format!(
+            "{effect}: {} cuts its links after {cut} s, when all writes had been \
+             issued; more --writes show it.",
+            printable(links.profile.name())
+        ))
+    })
+}
+
+/// A note for each profile that names a node beyond a cluster's size.
+fn absent_nodes(config: &CompareConfig) -> impl Iterator<Item = String> {
+    config.links.iter().filter_map(|links| {
+        let (node, size) = (links.profile.last_named()?, *links.nodes.iter().min()?);
+        let name = printable(links.profile.name());
+        (node >= size).then(|| {
+            format!("{name} names node {node}, which has no effect in a cluster of {size}.")
+        })
+    })
 }

@@ -24,23 +24,24 @@ fn refused_writes_are_named() {
 }
 
 #[test]
-fn a_row_that_missed_the_deadline_is_not_the_cheapest() {
+fn a_row_that_missed_the_deadline_is_not_the_best() {
     let text =
         text("--strategies eager+push --fanout 1,4 --profiles wan --writes 20 --deadline 100ms");
-    let costs = text.split_once("the messages per write ").expect("a result").1;
-    let cheapest = costs.split_once(" with ").expect("a row").1;
-    assert!(text.contains("fan-out 1 (incomplete)") && cheapest.starts_with("fan-out 4"), "{text}");
+    assert!(
+        text.contains("fan-out 1 (incomplete)") && text.contains("best with fan-out 4"),
+        "{text}"
+    );
 }
 
 #[test]
 fn the_answer_names_an_outage_and_no_loser_of_a_tie() {
     assert_says(
         "--runs 1 --writes 40 --down 0,3",
-        "Strong mode served every write with 0 of 5 voters down, and none with 3;",
+        "served within 1 s was best with 0 down (100 %) and worst with 3 down (0 %).",
     );
     assert_says(
-        "--runs 1 --writes 40 --consistency eventual,majority",
-        "served within 1 s was 100 % throughout.",
+        "--runs 1 --writes 40 --consistency strong --down 3,4",
+        "served within 1 s was the same with 3 down or 4 down (0 %).",
     );
 }
 
@@ -61,7 +62,7 @@ fn the_result_names_the_writes_that_were_left_undone() {
         ),
     ] {
         let text = text(&format!("{flags} --writes 20"));
-        assert!(text.split_once("Result (").expect("a result").1.contains(words), "{text}");
+        assert!(text.split_once("Result: ").expect("a result").1.contains(words), "{text}");
     }
 }
 
@@ -91,6 +92,17 @@ fn a_method_that_decides_the_result_is_named() {
     );
     let plain = text("--consistency eventual,majority --writes 100 --runs 1");
     assert!(!plain.contains("Note"), "{plain}");
+}
+
+#[test]
+fn a_pipe_gets_the_wide_table_and_definitions_need_asking() {
+    let has = |flag| {
+        let text = text(&format!("--writes 5 --runs 1 {flag}"));
+        ["bytes/write", "by nearest rank", "writer waits"].map(|words| text.contains(words))
+    };
+    assert_eq!(has("--even"), [true, false, false]);
+    assert_eq!(has("--wide"), [true, true, false]);
+    assert_eq!(has("--short"), [false, false, true]);
 }
 
 #[test]
@@ -187,10 +199,10 @@ fn an_incomplete_row_has_no_ratio() {
 fn classic_rounds_stand_beside_ours_with_a_formula_only_where_it_holds() {
     assert_says(
         "--writes 5 --strategies classic-push,eager+push,push",
-        "until every node had a write was",
+        "By strategy, the median time until every node had a write was best with eager+push",
     );
     let slow = text("--writes 5 --strategies classic-push --profiles wan --interval 20ms");
-    let rounds = slow.rsplit("median write was ").next().and_then(|it| it.split(" with").next());
+    let rounds = slow.rsplit("median write was ").next().and_then(|it| it.split(". ").next());
     assert!(rounds.is_some_and(|it| it.parse::<f64>().is_ok()), "{slow}");
 }
 

@@ -2,7 +2,6 @@
 //! error that says what to do next, and the exit code that scripts rely on.
 
 mod experiments;
-mod first_screen;
 mod honesty;
 mod import;
 mod programs;

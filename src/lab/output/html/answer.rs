@@ -9,11 +9,11 @@ use crate::lab::summary::criteria::{self, Metric};
 use crate::lab::summary::plots::outages;
 use crate::lab::summary::question::{Curve, Question, Topic};
 use crate::lab::summary::row::Row;
-use crate::lab::summary::sentence;
 
 pub(super) struct Answer {
     pub(super) title: String,
-    pub(super) sentence: String,
+    /// The paragraphs of the answer; empty in all but the first question of a comparison.
+    pub(super) text: [String; 2],
     pub(super) note: &'static str,
     /// The columns and rows of a bar chart, and curves with their key.
     pub(super) columns: Vec<Column>,
@@ -50,7 +50,12 @@ pub(super) struct Column {
 }
 
 impl Answer {
-    pub(super) fn new(tag: &str, question: &Question<'_>, pen: impl Fn(&Row) -> Pen) -> Self {
+    pub(super) fn new(
+        tag: &str,
+        question: &Question<'_>,
+        text: [String; 2],
+        pen: impl Fn(&Row) -> Pen,
+    ) -> Self {
         let (mut bars, mut keys, mut figures) = (Vec::new(), Vec::new(), Vec::new());
         let columns: Vec<_> =
             question.metrics().into_iter().map(|it| Column::new(it, &question.rows)).collect();
@@ -72,8 +77,8 @@ impl Answer {
             keys = hit.map(|row| (question.name(row), pen(row))).collect();
             figures.push(waits(&question.rows, pen));
         }
-        let (title, sentence) = (format!("{tag}{}", question.title()), sentence::answer(question));
-        Self { title, sentence, note: question.note(), columns, bars, keys, figures }
+        let title = format!("{tag}{}", question.title());
+        Self { title, text, note: question.note(), columns, bars, keys, figures }
     }
 }
 

@@ -71,7 +71,7 @@ impl Axis {
 
 /// A tick labelled with its value.
 pub(super) fn tick(at: f64) -> (f64, String) {
-    (at, crate::lab::output::format::plain(at))
+    (at, crate::lab::format::plain(at))
 }
 
 /// Keeps both ends of a long name, since host names often differ only at the end.

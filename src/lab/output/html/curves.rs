@@ -3,7 +3,7 @@
 use super::axis::Axis;
 use super::chart::{Chart, HALF, Mark, Pen};
 use super::{Figure, Series};
-use crate::lab::summary::plots::Plots;
+use crate::lab::summary::distributions;
 use crate::lab::summary::result::Percentiles;
 use crate::lab::summary::row::split_by;
 
@@ -14,7 +14,7 @@ pub(super) const TO_ALL: &str = "Issue to all (ms, log scale)";
 pub(super) fn acknowledged(series: &[&Series<'_>]) -> Option<Figure> {
     let mut chart = Chart::default();
     for one in series {
-        add_distribution(&mut chart, one, |plots| &plots.ack_ms, one.row.summary.ack_ms);
+        add_curve(&mut chart, one.pen, distributions::acknowledged(one.row));
     }
     Some(Figure {
         title: "How long the writer waits",
@@ -27,12 +27,11 @@ pub(super) fn acknowledged(series: &[&Series<'_>]) -> Option<Figure> {
 pub(super) fn converged(series: &[&Series<'_>]) -> Option<Figure> {
     let mut chart = Chart::default();
     for one in series {
-        let summary = one.row.summary.converge_from_issue_ms;
-        add_distribution(&mut chart, one, |plots| &plots.issue_to_all_ms, summary);
+        add_curve(&mut chart, one.pen, distributions::converged(one.row));
     }
     Some(Figure {
         title: "How long until every node has the write",
-        caption: "Acknowledged writes only. Unfinished writes are censored: they keep a curve below 100 %.".into(),
+        caption: "Refused and unfinished writes keep a curve below 100 %.".into(),
         svg: share_over_time(&chart, SINCE_ISSUE, "Writes on every node (%)")?,
     })
 }
@@ -41,7 +40,7 @@ pub(super) fn converged(series: &[&Series<'_>]) -> Option<Figure> {
 pub(super) fn reached(series: &[&Series<'_>]) -> Option<Figure> {
     let (mut chart, mut models) = (Chart::default(), Vec::new());
     for one in series {
-        let curve = pooled(one, |plots| &plots.issue_to_peer_ms);
+        let curve = distributions::reached(one.row);
         let run = &one.row.runs[0].result;
         let model = one.row.runs[0].model().filter(|it| {
             it.nodes > 1 && !curve.is_empty() && !models.contains(&(*it, run.interval_ms))
@@ -61,7 +60,7 @@ pub(super) fn reached(series: &[&Series<'_>]) -> Option<Figure> {
     };
     Some(Figure {
         title: "How a write spreads",
-        caption: format!("Mean over all writes. {theory}"),
+        caption: format!("Mean over acknowledged writes. {theory}"),
         svg: share_over_time(&chart, SINCE_ISSUE, "Other peers reached (%)")?,
     })
 }
@@ -70,18 +69,7 @@ pub(super) fn reached(series: &[&Series<'_>]) -> Option<Figure> {
 pub(super) fn stale(series: &[&Series<'_>]) -> Option<Figure> {
     let mut chart = Chart::default();
     for one in series {
-        let curves: Vec<_> = one.plots().map(|it| &it.stale).filter(|it| !it.is_empty()).collect();
-        let mut times: Vec<f64> =
-            curves.iter().flat_map(|it| it.iter().map(|point| point.0)).collect();
-        times.sort_by(f64::total_cmp);
-        times.dedup();
-        let mean = |t: f64| {
-            let shares = curves
-                .iter()
-                .map(|it| it[it.partition_point(|point| point.0 <= t).saturating_sub(1)].1);
-            (t, shares.sum::<f64>() / curves.len() as f64)
-        };
-        add_curve(&mut chart, one.pen, times.into_iter().map(mean).collect());
+        add_curve(&mut chart, one.pen, distributions::stale(one.row));
     }
     Some(Figure {
         title: "How likely a read is stale",
@@ -101,9 +89,11 @@ pub(super) fn by_size(series: &[&Series<'_>]) -> Option<Figure> {
     for (_, mut sizes) in split_by(series, |one| one.label.clone()) {
         sizes.sort_by_key(|one| one.row.summary.nodes);
         let points = |pick: fn(Percentiles) -> Option<f64>| -> Vec<_> {
-            let summaries = sizes.iter().map(|one| &one.row.summary);
-            summaries
-                .filter_map(|it| Some((it.nodes as f64, pick(it.converge_from_issue_ms)?)))
+            sizes
+                .iter()
+                .filter_map(|it| {
+                    Some((it.row.summary.nodes as f64, pick(it.row.totals.issue_to_all_ms)?))
+                })
                 .collect()
         };
         chart.add(Mark::Dashed(sizes[0].pen), points(|it| it.p99.median));
@@ -124,7 +114,7 @@ pub(super) fn by_size(series: &[&Series<'_>]) -> Option<Figure> {
 pub(super) fn by_cost(series: &[&Series<'_>]) -> Option<Figure> {
     let mut chart = Chart::default();
     for one in series.iter().filter(|one| one.row.totals.complete) {
-        let (bytes, time) = (one.row.costs()[1].median, one.row.summary.converge_from_issue_ms);
+        let (bytes, time) = (one.row.costs()[1].median, one.row.totals.issue_to_all_ms);
         let (median, tail) = (bytes.zip(time.p50.median), bytes.zip(time.p99.median));
         chart.add(Mark::Line(one.pen), median.into_iter().chain(tail).collect());
         chart.add(Mark::Markers(one.pen), median.into_iter().collect());
@@ -147,22 +137,6 @@ fn share_over_time(chart: &Chart, x: &'static str, y: &'static str) -> Option<St
         .then(|| chart.svg(HALF, Axis::log(x, &chart.values().0), Axis::linear(y, 100.0)))
 }
 
-/// Adds a cumulative distribution, or its four known percentiles if the runs have no plot data.
-fn add_distribution(
-    chart: &mut Chart,
-    series: &Series<'_>,
-    pick: fn(&Plots) -> &Vec<f64>,
-    summary: Percentiles,
-) {
-    let mut curve = pooled(series, pick);
-    if curve.is_empty() {
-        let known =
-            [(summary.p50, 50.0), (summary.p90, 90.0), (summary.p99, 99.0), (summary.max, 100.0)];
-        curve.extend(known.iter().filter_map(|(time, share)| Some((time.median?, *share))));
-    }
-    add_curve(chart, series.pen, curve);
-}
-
 /// Adds a line with a few markers, staggered so that equal curves both stay visible.
 fn add_curve(chart: &mut Chart, pen: Pen, points: Vec<(f64, f64)>) {
     let step = (points.len() / 4).max(1);
@@ -170,14 +144,4 @@ fn add_curve(chart: &mut Chart, pen: Pen, points: Vec<(f64, f64)>) {
         points.iter().copied().skip(step * (1 + pen.0 * 2 % 7) / 8).step_by(step).collect();
     chart.add(Mark::Line(pen), points);
     chart.add(Mark::Markers(pen), markers);
-}
-
-/// The cumulative distribution over all plotted runs, each with the same weight.
-fn pooled(series: &Series<'_>, pick: fn(&Plots) -> &Vec<f64>) -> Vec<(f64, f64)> {
-    let runs: Vec<_> = series.plots().map(pick).collect();
-    let mut times: Vec<f64> = runs.iter().flat_map(|run| run.iter().skip(1).copied()).collect();
-    times.sort_by(f64::total_cmp);
-    let start = times.first().copied();
-    let ranked = start.into_iter().chain(times).zip(0..);
-    ranked.map(|(time, rank)| (time, f64::from(rank) / runs.len() as f64)).collect()
 }

@@ -3,7 +3,7 @@
 use super::axis::Axis;
 use super::chart::{Chart, Mark, Pen, THIRD};
 use super::{Figure, Series};
-use crate::lab::output::format::short;
+use crate::lab::format::short;
 use crate::lab::summary::plots::{Propagation, Timeline};
 use crate::protocol::overlay::Carrier;
 

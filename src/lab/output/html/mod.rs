@@ -16,15 +16,17 @@ use askama::Template;
 
 use self::answer::Answer;
 use self::chart::Pen;
-use crate::lab::output::method;
-use crate::lab::output::report::{definitions, median, range};
+use crate::lab::format::{median, range};
+use crate::lab::output::report::definitions;
 use crate::lab::summary::layouts::footprint::PLOTTED_RUNS_MAX;
 use crate::lab::summary::layouts::panel::Panel;
+use crate::lab::summary::method;
 use crate::lab::summary::plots::Plots;
 use crate::lab::summary::question::Question;
 use crate::lab::summary::ratios::Ratios;
 use crate::lab::summary::row::{Row, all_caveats, split_by};
 use crate::lab::summary::saved::Comparison;
+use crate::lab::summary::sentence;
 use crate::text::printable;
 
 /// The report of one comparison, or of two side by side.
@@ -61,7 +63,8 @@ fn with_page<T>(comparisons: &[Comparison], use_page: impl FnOnce(&Page<'_>) -> 
     };
     let answers = sources.iter().flat_map(|source| {
         let questions = Question::all(&source.comparison.rows).into_iter();
-        questions.map(|question| Answer::new(source.tag, &question, pen))
+        let mut text = sentence::answer(&source.comparison.rows);
+        questions.map(move |it| Answer::new(source.tag, &it, std::mem::take(&mut text), pen))
     });
     let page = Page {
         answers: answers.collect(),
@@ -158,7 +161,7 @@ impl Series<'_> {
     /// Each with the title that it has on a narrow screen.
     fn cells(&self) -> [(&'static str, String); 11] {
         let (row, summary) = (self.row, &self.row.summary);
-        let to_all = summary.converge_from_issue_ms;
+        let to_all = row.totals.issue_to_all_ms;
         let spread =
             if summary.runs == 1 { "-".to_owned() } else { range(to_all.p50).replace("..", "–") };
         [

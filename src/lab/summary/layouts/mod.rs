@@ -19,7 +19,7 @@ use crate::server::Layout;
 pub(in crate::lab) use footprint::Footprint;
 pub(in crate::lab) use traffic::Traffic;
 
-/// The terms of a layout comparison. They follow [`crate::lab::output::report::DEFINITIONS`].
+/// The terms of a layout comparison. They follow the general ones.
 pub(in crate::lab) const DEFINITIONS: &[(&str, &str)] = &[
     (
         "layout",

@@ -1,14 +1,11 @@
 //! The layouts of one mode side by side, for the terminal and the HTML report.
 
 use std::collections::BTreeSet;
-use std::fmt::Write as _;
 
 use bytesize::ByteSize;
 
 use super::Footprint;
-use crate::lab::output::format::short;
-use crate::lab::output::method;
-use crate::lab::output::report::{median, write_wrapped};
+use crate::lab::format::{median, short};
 use crate::lab::summary::availability::Availability;
 use crate::lab::summary::result::{Percentiles, Verdict};
 use crate::lab::summary::row::{Row, split_by};
@@ -16,11 +13,6 @@ use crate::text::counted;
 
 /// The table ends at this many failures. The chart, JSON and CSV have them all.
 const FAILURES_SHOWN_MAX: usize = 5;
-
-const LEGEND: &str = "Writes go to a random node, which forwards them if it lacks the shard. Keys \
-    available: computed from the real placement, over all sets of nodes that fail at once. A shard \
-    needs one live replica in eventual mode, and a majority of its voters in strong mode. A dash: not \
-    reached.";
 
 /// The rows that differ only in their layout.
 pub(in crate::lab) struct Panel<'a> {
@@ -35,38 +27,6 @@ pub(in crate::lab) struct Line {
     pub(in crate::lab) cells: Vec<String>,
     /// Whether it belongs to the last line that is not a part.
     pub(in crate::lab) is_part: bool,
-}
-
-/// The tables of all panels with their legend; `None` unless layouts were compared.
-pub(in crate::lab) fn tables(rows: &[Row]) -> Option<String> {
-    let mut text = String::new();
-    for panel in Panel::all(rows) {
-        write_wrapped(&mut text, "", &panel.title, "");
-        let names = panel.line("", |_, it| it.shape.to_string());
-        for line in std::iter::once(names).chain(panel.lines()) {
-            let label = format!("{}{}", if line.is_part { "  " } else { "" }, line.label);
-            let cells = line.cells.iter().fold(String::new(), |all, it| format!("{all} {it:>14}"));
-            let _ = writeln!(text, "  {}", format!("{label:33}{cells}").trim_end());
-        }
-        panel.warnings().iter().for_each(|it| write_wrapped(&mut text, "  ^ ", it, "    "));
-        text.push('\n');
-    }
-    (!text.is_empty()).then(|| {
-        let method = method::method(rows).unwrap_or_default();
-        write_wrapped(&mut text, "", &format!("{LEGEND} {method}"), "");
-        text
-    })
-}
-
-/// The trade-off in the last setting, in sentences; `None` unless layouts were compared.
-pub(in crate::lab) fn conclusion(rows: &[Row]) -> Option<String> {
-    let (panels, mut text) = (Panel::all(rows), String::new());
-    let last = panels.last()?.setting();
-    for panel in panels.iter().filter(|panel| panel.setting() == last) {
-        write_wrapped(&mut text, "\n", &format!("Result ({}):", panel.title), "");
-        panel.sentences().iter().for_each(|it| write_wrapped(&mut text, "  ", it, "    "));
-    }
-    Some(text)
 }
 
 impl<'a> Panel<'a> {
@@ -100,9 +60,7 @@ impl<'a> Panel<'a> {
             part(self.line("forwarding", |_, it| format!("{:.2}", it.mean().forwarding_per_write))),
             part(self.line("rounds", |_, it| format!("{:.2}", it.mean().rounds_per_write))),
             self.line("Writer waits, p50 / p99 (ms)", |row, _| times(row.summary.ack_ms)),
-            self.line("On all copies, p50 / p99 (ms)", |row, _| {
-                times(row.summary.converge_from_issue_ms)
-            }),
+            self.line("On all copies, p50 / p99 (ms)", |row, _| times(row.totals.issue_to_all_ms)),
             self.line("Acknowledged within 1 s (%)", |row, _| row.available()),
             self.line("Stale reads (%)", |row, _| row.stale()),
             self.line("Verdict", |row, _| row.outcome().to_owned()),
@@ -147,7 +105,11 @@ impl<'a> Panel<'a> {
         warnings
     }
 
-    fn line(&self, label: &str, cell: impl Fn(&Row, &Footprint) -> String) -> Line {
+    pub(in crate::lab) fn line(
+        &self,
+        label: &str,
+        cell: impl Fn(&Row, &Footprint) -> String,
+    ) -> Line {
         let cells = self.columns.iter().map(|(row, it)| cell(row, it)).collect();
         Line { label: label.to_owned(), cells, is_part: false }
     }

@@ -1,5 +1,7 @@
 //! Numbers and durations as reports print them.
 
+use crate::lab::summary::statistics::Spread;
+
 pub(in crate::lab) fn number(number: Option<f64>) -> String {
     number.map_or("-".to_owned(), short)
 }
@@ -26,4 +28,12 @@ pub(in crate::lab) fn share(percent: f64) -> String {
         ..=0.0 | 100.0.. => plain(percent),
         _ => short(percent.clamp(0.001, 99.9)),
     }
+}
+
+pub(in crate::lab) fn median(spread: Spread) -> String {
+    number(spread.median)
+}
+
+pub(in crate::lab) fn range(spread: Spread) -> String {
+    format!("{}..{}", number(spread.min), number(spread.max))
 }

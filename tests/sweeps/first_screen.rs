@@ -6,22 +6,23 @@
 
 use std::fs;
 use std::path::Path;
+use std::process::Command;
 
 use serde_json::Value;
 
-use crate::common::quorumor;
+use crate::sentences::check_answer;
 
 const NEVER: f64 = f64::INFINITY;
 
-struct Write {
+pub(crate) struct Write {
     ack: f64,
     to_all: f64,
     read: f64,
 }
 
-struct Row {
+pub(crate) struct Row {
     name: String,
-    runs: Vec<(Value, Vec<Write>)>,
+    pub(crate) runs: Vec<(Value, Vec<Write>)>,
 }
 
 fn sorted(values: impl Iterator<Item = f64>) -> Vec<f64> {
@@ -62,6 +63,17 @@ impl Row {
         self.runs.iter().flat_map(|it| &it.1).all(|it| it.ack.max(it.to_all) < NEVER)
     }
 
+    /// The writes that were refused, those that did not reach every node, and all.
+    pub(crate) fn counts(&self) -> [usize; 3] {
+        let writes = || self.runs.iter().flat_map(|it| &it.1);
+        let refused = writes().filter(|it| it.ack == NEVER).count();
+        [
+            refused,
+            writes().filter(|it| it.ack < NEVER && it.to_all == NEVER).count(),
+            writes().count(),
+        ]
+    }
+
     /// A strong row names its voters, and how many of them failed.
     fn label(&self) -> String {
         let down = sorted(self.runs.iter().filter_map(|it| it.0["voters_down"].as_f64()));
@@ -83,14 +95,18 @@ impl Row {
     }
 
     /// NaN if it was not measured.
-    fn value(&self, title: &str) -> f64 {
+    pub(crate) fn value(&self, title: &str) -> f64 {
         let runs = sorted(self.runs.iter().map(|(run, writes)| of_run(title, run, writes)));
-        let sum = |name| {
-            self.runs.iter().filter_map(|it| it.0["stale_reads"][name].as_f64()).sum::<f64>()
+        let sum = |pointer| {
+            self.runs.iter().filter_map(|it| it.0.pointer(pointer)?.as_f64()).sum::<f64>()
         };
         let median = f64::midpoint(runs[(runs.len() - 1) / 2], runs[runs.len() / 2]);
         match title {
-            "Stale reads" => 100.0 * sum("stale") / sum("reads"),
+            "Stale reads" => 100.0 * sum("/stale_reads/stale") / sum("/stale_reads/reads"),
+            "Older won" => 100.0 * sum("/inversions/older_won") / sum("/inversions/overwrites"),
+            "p99 from issue to all" => {
+                rank(&sorted(self.runs.iter().flat_map(|it| &it.1).map(|it| it.to_all)), 99)
+            }
             "Worst write" | "Longest wait" => runs[runs.len() - 1],
             "Rounds" if median == NEVER => f64::NAN,
             "Messages per write" | "Bytes per write"
@@ -98,22 +114,22 @@ impl Row {
             {
                 f64::NAN
             }
-            "Served in 1 s" | "Messages per write" | "Bytes per write" => {
-                runs.iter().sum::<f64>() / runs.len() as f64
-            }
+            "Served in 1 s" | "On every node" | "Nodes missed" | "Messages per write"
+            | "Bytes per write" => runs.iter().sum::<f64>() / runs.len() as f64,
             _ => median,
         }
     }
 }
 
+fn rank(all: &[f64], percent: usize) -> f64 {
+    *all.get((all.len() * percent).div_ceil(100).max(1) - 1).unwrap_or(&NEVER)
+}
+
 fn of_run(title: &str, run: &Value, writes: &[Write]) -> f64 {
-    let rank = |all: &[f64], percent: usize| {
-        *all.get((all.len() * percent).div_ceil(100).max(1) - 1).unwrap_or(&NEVER)
-    };
     let acked = || writes.iter().filter(|it| it.ack < NEVER);
     let (acks, to_all, reads) = (
         sorted(writes.iter().map(|it| it.ack)),
-        sorted(acked().map(|it| it.to_all)),
+        sorted(writes.iter().map(|it| it.to_all)),
         sorted(acked().map(|it| it.read)),
     );
     let served =
@@ -125,19 +141,23 @@ fn of_run(title: &str, run: &Value, writes: &[Write]) -> f64 {
         "Reader's wait" => rank(&reads, 50),
         "Reader's p99" => rank(&reads, 99),
         "Time from issue to all" => rank(&to_all, 50),
-        "p99 from issue to all" => rank(&to_all, 99),
         "Worst write" => rank(&to_all, 100),
         "Rounds" => (rank(&to_all, 50) / run["interval_ms"].as_f64().unwrap()).ceil(),
         "Served in 1 s" => 100.0 * served.count() as f64 / writes.len() as f64,
         "Messages per write" => run["messages_per_write"].as_f64().unwrap(),
         "Bytes per write" => run["bytes_per_write"].as_f64().unwrap(),
-        "Stale reads" => 0.0,
+        "On every node" => {
+            100.0 * to_all.partition_point(|it| *it < NEVER) as f64 / writes.len() as f64
+        }
+        "Time to agree" => run["catch_up_ms"].as_f64().unwrap_or(NEVER),
+        "Nodes missed" => run["rumor_missed_percent"].as_f64().unwrap(),
+        "Stale reads" | "Older won" | "p99 from issue to all" => 0.0,
         _ => panic!("no model for {title:?}"),
     }
 }
 
 /// Whether a text is a value, rounded as reports do.
-fn shows(text: &str, value: f64) -> bool {
+pub(crate) fn shows(text: &str, value: f64) -> bool {
     let words: Vec<_> = text.split(' ').collect();
     let (scale, slack) = match words.get(1) {
         Some(&"kB") => (1e3, 51.0),
@@ -155,27 +175,23 @@ fn shows(text: &str, value: f64) -> bool {
 }
 
 /// Each text between an `open` and the next `close`.
-fn between<'a>(text: &'a str, open: &str, close: &str) -> Vec<&'a str> {
+pub(crate) fn between<'a>(text: &'a str, open: &str, close: &str) -> Vec<&'a str> {
     text.split(open).skip(1).map(|it| it.split(close).next().unwrap()).collect()
 }
 
-/// Each time in the sentence is one of a row, and the row with the most writes undone is named with their number.
-fn check_sentence(sentence: &str, rows: &[Row], flags: &str) {
-    let titles =
-        ["Writer's wait", "Longest wait", "Time from issue to all", "p99 from issue to all"];
-    let words: Vec<_> = sentence.split(' ').collect();
-    for time in words.windows(3).filter(|it| it[2].starts_with("ms") && it[0] != "every") {
-        let is_known = |row: &Row| titles.iter().any(|title| shows(time[1], row.value(title)));
-        assert!(rows.iter().any(is_known), "{flags}: {time:?} in {sentence}");
-    }
-    let undone = |row: &Row| {
-        row.runs.iter().flat_map(|it| &it.1).filter(|it| it.ack.max(it.to_all) == NEVER).count()
-    };
-    let counts = words.windows(4).filter(|it| (it[1], it[3]) == ("of", "writes"));
-    let named: usize = counts.map(|it| it[0].parse::<usize>().unwrap()).sum();
-    // That answer states the share served for each number of failures.
-    let is_survival = sentence.starts_with("Strong mode");
-    assert!(is_survival || Some(named) == rows.iter().map(undone).max(), "{flags}: {sentence}");
+/// The first screen of a simulated comparison, and its exported rows.
+pub(crate) fn compare(flags: &str) -> (String, Vec<Row>) {
+    let folder = tempfile::tempdir().unwrap();
+    let done = Command::new(env!("CARGO_BIN_EXE_quorumor"))
+        .args(["compare", "--simulate", "--export=out", "--json=a.json", "--html=-"])
+        .args(flags.split_whitespace())
+        .current_dir(&folder)
+        .output()
+        .unwrap();
+    let said = String::from_utf8_lossy(&done.stderr);
+    assert!(matches!(done.status.code(), Some(0 | 5)), "{flags}: {said}");
+    let page = String::from_utf8(done.stdout).unwrap().replace("&#39;", "'");
+    (between(&page, "<body>", "<details")[0].to_owned(), Row::read_all(folder.path()))
 }
 
 #[test]
@@ -196,35 +212,19 @@ fn every_number_follows_from_the_writes() {
     for seed in 0..40 {
         let mut random = fastrand::Rng::with_seed(seed as u64);
         let flags = format!(
-            "compare --simulate {} --seed {seed} --profiles {} --deadline {} --writes {} --runs {} --keys 20 --rate 25",
+            "{} --seed {seed} --profiles {} --deadline {} --writes {} --runs {} --keys 20 --rate 25",
             questions[seed % questions.len()],
             random.choice(["lan", "wifi", "split", "wan"]).unwrap(),
             random.choice(["50ms", "5s", "5s"]).unwrap(),
             random.usize(10..50),
             random.usize(1..4),
         );
-        let folder = tempfile::tempdir().unwrap();
-        let done = quorumor()
-            .args(flags.split(' '))
-            .args(["--export=out", "--json=a.json", "--html=-"])
-            .current_dir(&folder)
-            .output()
-            .unwrap();
-        assert!(
-            matches!(done.status.code(), Some(0 | 5)),
-            "{flags}: {}",
-            String::from_utf8_lossy(&done.stderr)
-        );
-        let (page, rows) = (
-            String::from_utf8(done.stdout).unwrap().replace("&#39;", "'"),
-            Row::read_all(folder.path()),
-        );
-        let screen = between(&page, "<body>", "<details")[0];
-        check_sentence(between(screen, "<p class=\"answer\">", "</p>")[0], &rows, &flags);
-        for (html, row) in between(screen, "<th scope=\"row\">", "</tr>").into_iter().zip(&rows) {
+        let (screen, rows) = compare(&flags);
+        check_answer(&screen, &rows, &flags);
+        for (html, row) in between(&screen, "<th scope=\"row\">", "</tr>").into_iter().zip(&rows) {
             assert!(html.contains(&format!("{}</th>", row.label())), "{flags}: {html}");
             for (cell, title) in
-                between(html, "<td ", "<").into_iter().zip(between(screen, "<th>", "<"))
+                between(html, "<td ", "<").into_iter().zip(between(&screen, "<th>", "<"))
             {
                 let text = cell.split_once('>').unwrap().1;
                 assert!(

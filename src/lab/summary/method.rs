@@ -1,7 +1,7 @@
 //! Says how a comparison was measured, for the terminal and the HTML report.
 
-use crate::lab::output::format::number;
-use crate::lab::output::format::short;
+use crate::lab::format::number;
+use crate::lab::format::short;
 use crate::lab::plan::sweep::Swept;
 use crate::lab::summary::extras::Measures;
 use crate::lab::summary::row::Row;
@@ -30,9 +30,9 @@ pub(in crate::lab) fn method(rows: &[Row]) -> Option<String> {
     let runs = match (counts().min()?, counts().max()?) {
         (_, 1) => "One run".to_owned(),
         (least, most) if least < most => {
-            format!("Median times and pooled shares of {least} to {most} runs")
+            format!("Medians, with pooled shares and p99 to all, of {least} to {most} runs")
         }
-        (_, runs) => format!("Median times and pooled shares of {runs} runs"),
+        (_, runs) => format!("Medians, with pooled shares and p99 to all, of {runs} runs"),
     };
     let (is_outside, is_fixed) =
         (row.totals.conditions.store.is_some(), |axis| !row.swept.contains(&axis));

@@ -1,0 +1,119 @@
+//! The convergence time that every output shows: from a write's issue until the last live replica has it.
+//!
+//! A write that was refused, or has not arrived, is slower than all others. The released key `converge_from_issue_ms`
+//! leaves refused writes out, so no output but JSON and CSV reads it.
+
+use serde::{Deserialize, Serialize};
+
+use crate::lab::run::record::Measured;
+use crate::lab::summary::finished::Run;
+use crate::lab::summary::result::Percentiles;
+use crate::lab::summary::statistics::{Summary, milliseconds};
+
+/// So many of a run's slowest times are all kept. Beyond them, a rank is off by at most this fraction of itself.
+const EXACT_RANKS: usize = 64;
+
+/// The times of all writes of one run.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub(in crate::lab) struct Convergence {
+    #[serde(flatten)]
+    pub(in crate::lab) times: Summary,
+    /// The finished writes at [`ranks`], as far as the p99 of all runs can depend on them.
+    slowest: Vec<f64>,
+}
+
+impl Convergence {
+    /// For one of so many `runs`.
+    pub(in crate::lab) fn new(measured: &Measured, runs: usize) -> Self {
+        let samples = measured.converge_from_issue.among(measured.writes);
+        let needed = ranks().take_while(|rank| *rank <= samples.len() * runs / 100);
+        let slowest = needed.map_while(|rank| samples.slowest(rank)).map(milliseconds).collect();
+        Self { times: samples.summary(), slowest }
+    }
+}
+
+/// The percentiles of a run. An earlier report with refused writes has them only in its plot data.
+pub(in crate::lab) fn of_run(run: &Run) -> Summary {
+    let (writes, acked) = (run.result.writes, run.result.acked);
+    let at = |percent: usize| {
+        let plotted = &run.detail.plots.as_ref().filter(|_| acked > 0)?.issue_to_all_ms;
+        plotted.get(percent.saturating_mul(writes).div_ceil(acked)).copied()
+    };
+    match &run.detail.issue_to_all_ms {
+        Some(convergence) => convergence.times,
+        None if acked >= writes => run.result.converge_from_issue_ms,
+        None => Summary { p50: at(50), p90: at(90), p99: at(99), ..Summary::default() },
+    }
+}
+
+/// The percentiles of a row. Its p99 is that of all writes together, since a median would hide one run's slow writes.
+pub(in crate::lab) fn of_runs(runs: &[Run]) -> Percentiles {
+    let mut times = Percentiles::of(runs, of_run);
+    let all: Option<Vec<_>> = runs.iter().map(|run| run.detail.issue_to_all_ms.as_ref()).collect();
+    if let Some(all) = all {
+        times.p99.median = pooled_p99(&all);
+    }
+    times
+}
+
+fn pooled_p99(runs: &[&Convergence]) -> Option<f64> {
+    let sum = |count: fn(&Summary) -> usize| {
+        runs.iter().map(|it| count(&it.times)).fold(0, usize::saturating_add)
+    };
+    let mut slower = (sum(|it| it.n) / 100).checked_sub(sum(|it| it.censored))?;
+    let weighted = runs.iter().flat_map(|run| run.slowest.iter().copied().zip(ranks().map(step)));
+    let mut times: Vec<_> = weighted.collect();
+    times.sort_by(|one, other| other.0.total_cmp(&one.0));
+    times.into_iter().find_map(|(time, writes)| {
+        let is_reached = writes > slower;
+        slower = slower.saturating_sub(writes);
+        is_reached.then_some(time)
+    })
+}
+
+/// Counted from the slowest write, which has rank 0.
+fn ranks() -> impl Iterator<Item = usize> {
+    std::iter::successors(Some(0), |rank: &usize| rank.checked_add(step(*rank)))
+}
+
+fn step(rank: usize) -> usize {
+    1 + rank / EXACT_RANKS
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::lab::summary::statistics::Samples;
+
+    /// One of 3 runs, whose writes took `times` in ms, and which refused some more.
+    fn run(times: impl Iterator<Item = u64>, refused: usize) -> Convergence {
+        let converge_from_issue = Samples::new(times.map(Duration::from_millis).collect(), 0);
+        let writes = converge_from_issue.len() + refused;
+        Convergence::new(&Measured { writes, converge_from_issue, ..Measured::default() }, 3)
+    }
+
+    #[test]
+    fn a_refused_write_is_slower_than_all_others() {
+        let times = run(1..=6, 4).times;
+        assert_eq!((times.p50, times.p90, times.n, times.censored), (Some(5.0), None, 10, 4));
+    }
+
+    /// Of 300 writes, 3 are slower than the p99.
+    #[test]
+    fn the_p99_is_that_of_all_writes() {
+        let fast = run(1..=100, 0);
+        assert_eq!(pooled_p99(&[&fast, &run(901..=1_000, 0), &fast]), Some(997.0));
+        assert_eq!(pooled_p99(&[&fast, &run(1..=97, 3), &fast]), Some(100.0));
+        assert_eq!(pooled_p99(&[&fast, &run(1..=96, 4), &fast]), None);
+    }
+
+    /// The exact p99 is at rank 3,000 of the slow run.
+    #[test]
+    fn long_runs_keep_few_times() {
+        let (fast, slow) = (run((0..100_000).map(|_| 1), 0), run(1..=100_000, 0));
+        let p99 = pooled_p99(&[&fast, &slow, &fast]).unwrap();
+        assert!(slow.slowest.len() < 300 && (97_000.0..97_047.0).contains(&p99), "{p99}");
+    }
+}

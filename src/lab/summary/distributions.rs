@@ -1,0 +1,64 @@
+//! The curves of a row over all its plotted runs, each run with the same weight. A point is a time in ms and a percentage.
+
+use crate::lab::summary::finished::Run;
+use crate::lab::summary::plots::Plots;
+use crate::lab::summary::result::Percentiles;
+use crate::lab::summary::row::Row;
+
+pub(in crate::lab) fn acknowledged(row: &Row) -> Vec<(f64, f64)> {
+    or_known(pooled(row, |it| &it.ack_ms, |_| 1.0), row.summary.ack_ms)
+}
+
+/// Plot data covers the acknowledged writes, so the curve ends at their share.
+pub(in crate::lab) fn converged(row: &Row) -> Vec<(f64, f64)> {
+    let acked = |run: &Run| run.result.acked as f64 / run.result.writes.max(1) as f64;
+    or_known(pooled(row, |it| &it.issue_to_all_ms, acked), row.totals.issue_to_all_ms)
+}
+
+/// The share of other peers that an acknowledged write has reached.
+pub(in crate::lab) fn reached(row: &Row) -> Vec<(f64, f64)> {
+    pooled(row, |it| &it.issue_to_peer_ms, |_| 1.0)
+}
+
+/// The probability of a stale read.
+pub(in crate::lab) fn stale(row: &Row) -> Vec<(f64, f64)> {
+    let curves: Vec<_> = plotted(row).map(|it| &it.1.stale).filter(|it| !it.is_empty()).collect();
+    let mut times: Vec<f64> = curves.iter().flat_map(|it| it.iter().map(|point| point.0)).collect();
+    times.sort_by(f64::total_cmp);
+    times.dedup();
+    let mean = |t: f64| {
+        let shares = curves
+            .iter()
+            .map(|it| it[it.partition_point(|point| point.0 <= t).saturating_sub(1)].1);
+        (t, shares.sum::<f64>() / curves.len() as f64)
+    };
+    times.into_iter().map(mean).collect()
+}
+
+fn plotted(row: &Row) -> impl Iterator<Item = (&Run, &Plots)> {
+    row.runs.iter().filter_map(|run| Some((run, run.detail.plots.as_ref()?)))
+}
+
+/// A cumulative distribution, from percentiles that cover a `share` of each run's writes.
+fn pooled(row: &Row, pick: fn(&Plots) -> &Vec<f64>, share: fn(&Run) -> f64) -> Vec<(f64, f64)> {
+    let runs = plotted(row).count() as f64;
+    let steps = plotted(row)
+        .flat_map(|(run, plots)| pick(plots).iter().skip(1).map(move |time| (*time, share(run))));
+    let mut steps: Vec<_> = steps.collect();
+    steps.sort_by(|one, other| one.0.total_cmp(&other.0));
+    let (start, mut sum) = (steps.first().map(|it| (it.0, 0.0)), 0.0);
+    let add = |(time, step)| {
+        sum += step;
+        (time, sum / runs)
+    };
+    start.into_iter().chain(steps).map(add).collect()
+}
+
+/// Without plot data, four percentiles are known.
+fn or_known(curve: Vec<(f64, f64)>, times: Percentiles) -> Vec<(f64, f64)> {
+    if !curve.is_empty() {
+        return curve;
+    }
+    let known = [(times.p50, 50.0), (times.p90, 90.0), (times.p99, 99.0), (times.max, 100.0)];
+    known.iter().filter_map(|(time, share)| Some((time.median?, *share))).collect()
+}
