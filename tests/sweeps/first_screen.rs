@@ -190,7 +190,8 @@ pub(crate) fn compare(flags: &str) -> (String, Vec<Row>) {
         .unwrap();
     let said = String::from_utf8_lossy(&done.stderr);
     assert!(matches!(done.status.code(), Some(0 | 5)), "{flags}: {said}");
-    let page = String::from_utf8(done.stdout).unwrap().replace("&#39;", "'");
+    let page =
+        String::from_utf8(done.stdout).unwrap().replace("&#39;", "'").replace("\u{a0}%", " %");
     (between(&page, "<body>", "<details")[0].to_owned(), Row::read_all(folder.path()))
 }
 

@@ -167,7 +167,10 @@ fn check_ends(ends: &str, list: &str, title: &str, set: &[&Row], context: &str) 
             for price in figures[1..].iter().filter(|it| !it.starts_with("theory")) {
                 let title =
                     if price.ends_with("reads") { "Stale reads" } else { "Messages per write" };
-                assert!(shows(price, row.value(title)), "{price}: {context}");
+                assert!(
+                    shows(price.trim_start_matches("with "), row.value(title)),
+                    "{price}: {context}"
+                );
             }
         }
     }

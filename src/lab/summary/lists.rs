@@ -117,7 +117,7 @@ impl List {
     /// A row for each value, as alike as possible in the other lists.
     ///
     /// Of several such sets it takes one that refused writes, then the last conditions, which by default are the
-    /// hardest, and the first value of every other list.
+    /// hardest, and the first value of every other list. Failures take the last mode, by default the one with a primary.
     pub(in crate::lab) fn rows(self, rows: &[Row]) -> Vec<&Row> {
         let others: Vec<_> = Self::among(rows).into_iter().filter(|it| *it != self).collect();
         let values: Vec<_> = others.iter().map(|list| list.values(rows)).collect();
@@ -141,7 +141,9 @@ impl List {
                 all.iter().map(|it| (distance(&it.2), it.1)).min_by_key(|it| it.0)
             });
             let (distances, rows): (Vec<_>, Vec<_>) = nearest.unzip();
-            let conditions = others.iter().zip(centre).filter(|it| it.0.is_condition());
+            let conditions = others.iter().zip(centre).filter(|it| {
+                it.0.is_condition() || (self, *it.0) == (Self::Number(Swept::Down), Self::Mode)
+            });
             let rank = (
                 distances.iter().sum::<usize>(),
                 Reverse(rows.iter().any(|row| row.refused() > 0)),

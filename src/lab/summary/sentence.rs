@@ -145,7 +145,7 @@ fn details(list: List, metric: Metric, row: &Row) -> String {
         (metric.theory)(row).filter(|it| *it > 0.0).map(|it| format!(", theory {}", short(it)));
     theory
         .into_iter()
-        .chain(price.map(|(it, words)| format!(", {} {words}", it.figure(row))))
+        .chain(price.map(|(it, words)| format!(", with {} {words}", it.figure(row))))
         .collect()
 }
 

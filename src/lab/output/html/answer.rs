@@ -77,6 +77,7 @@ impl Answer {
             keys = hit.map(|row| (question.name(row), pen(row))).collect();
             figures.push(waits(&question.rows, pen));
         }
+        let text = text.map(|it| it.replace(" %", "\u{a0}%"));
         let title = format!("{tag}{}", question.title());
         Self { title, text, note: question.note(), columns, bars, keys, figures }
     }
