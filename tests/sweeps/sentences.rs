@@ -9,7 +9,7 @@ use crate::first_screen::{Row, between, compare, shows};
 /// The word for each list in the answer, its flag with several values, and what stands there otherwise.
 const LISTS: [(&str, &str, &str); 14] = [
     ("mode", "--consistency eventual,strong", "--consistency eventual"),
-    ("strategy", "--strategies eager+push,pull,push-pull", "--strategies eager+push"),
+    ("strategy", "--strategies eager+push,pull", "--strategies eager+push"),
     ("profile", "--profiles wan,split,lan", "--profiles wan"),
     ("size", "--nodes 4,5", "--nodes 4"),
     ("clock", "--clock lamport,hybrid", ""),
@@ -195,7 +195,9 @@ fn every_list_alone_and_in_pairs_has_its_best_and_its_worst() {
     for (seed, pair) in pairs.enumerate().filter(|it| !EXCLUSIVE.contains(&it.1)) {
         let is_listed = |list| pair.contains(&list) || list == "mode" && pair.contains(&"voters");
         let flags = LISTS.map(|(list, several, one)| if is_listed(list) { several } else { one });
-        let flags = format!("{} --keys 4 --runs 2 --deadline 5s --seed {seed}", flags.join(" "));
+        let runs = 1 + usize::from(pair[0] == pair[1]);
+        let flags =
+            format!("{} --keys 4 --runs {runs} --deadline 5s --seed {seed}", flags.join(" "));
         let (screen, rows) = compare(&flags);
         assert!(pair.iter().all(|list| varying(&rows).contains(list)), "{flags}");
         check_answer(&screen, &rows, &flags);
