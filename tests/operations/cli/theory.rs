@@ -6,21 +6,19 @@ use super::questions::{column, compare};
 
 #[test]
 fn each_number_of_voters_survives_a_minority() {
-    assert_says(
-        "--voters 3,5,7 --writes 20",
-        "Strong mode served every write with up to 1 of 3 voters down, and none with 2; \
-         every write with up to 2 of 5 voters down, and none with 3 to 4; \
-         every write with up to 3 of 7 voters down, and none with 4.",
-    );
+    let report = compare("--simulate --voters 3,5,7 --writes 20");
+    let served =
+        [&[20.0, 20.0, 0.0][..], &[20.0, 20.0, 20.0, 0.0, 0.0], &[20.0, 20.0, 20.0, 20.0, 0.0]];
+    assert_eq!(column(&report, "/acked"), served.concat());
     for flags in ["--profiles glomers", "--nodes 15"] {
         assert_says(
             &format!("--voters 3 --writes 20 {flags}"),
-            "every write with up to 1 of 3 voters down, and none with 2.",
+            "best with 0 down or 1 down (100 %) and worst with 2 down (0 %).",
         );
     }
     assert_says(
         "--shards 4 --down 0,1 --consistency strong --writes 20",
-        "(both) served every write with up to 1 of 6 nodes down",
+        "By layout (1 down), the share of clients served within 1 s was best with replicated or both (100 %)",
     );
     let real = compare("--voters 7 --down 3,4 --writes 20");
     assert_eq!(
@@ -66,10 +64,10 @@ fn each_primary_fails_in_its_turn() {
 
 #[test]
 fn the_farthest_node_of_a_line_or_ring_is_so_many_hops_away() {
-    assert_says(
-        "--profiles glomers --nodes 6 --topology line,ring --writes 100 --keys 100000",
-        "was 400 ms (theory 400) with line, and 300 ms (theory 300) with ring.",
-    );
+    let text = text("--profiles glomers --nodes 6 --topology line,ring --writes 100 --keys 100000");
+    for words in ["best with ring (300 ms, theory 300,", "worst with line (400 ms, theory 400,"] {
+        assert!(text.contains(words), "no {words:?} in {text}");
+    }
 }
 
 #[test]
