@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a helper of tests fails the test")]
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 use crate::first_screen::{Row, between, compare, shows};
 
@@ -188,10 +189,10 @@ fn check_outage(sentence: &str, rows: &[Row], context: &str) -> usize {
     refused + missing
 }
 
-#[test]
-fn every_list_alone_and_in_pairs_has_its_best_and_its_worst() {
-    let pairs = (0..LISTS.len())
-        .flat_map(|one| (one..LISTS.len()).map(move |other| [LISTS[one].0, LISTS[other].0]));
+/// Checks some of the [`LISTS`], alone and with each later one.
+fn check_lists(some: Range<usize>) {
+    let pairs =
+        some.flat_map(|one| (one..LISTS.len()).map(move |other| [LISTS[one].0, LISTS[other].0]));
     for (seed, pair) in pairs.enumerate().filter(|it| !EXCLUSIVE.contains(&it.1)) {
         let is_listed = |list| pair.contains(&list) || list == "mode" && pair.contains(&"voters");
         let flags = LISTS.map(|(list, several, one)| if is_listed(list) { several } else { one });
@@ -202,6 +203,21 @@ fn every_list_alone_and_in_pairs_has_its_best_and_its_worst() {
         assert!(pair.iter().all(|list| varying(&rows).contains(list)), "{flags}");
         check_answer(&screen, &rows, &flags);
     }
+}
+
+#[test]
+fn lists_of_clusters_have_their_best_and_worst() {
+    check_lists(0..3);
+}
+
+#[test]
+fn lists_of_sizes_and_settings_have_their_best_and_worst() {
+    check_lists(3..7);
+}
+
+#[test]
+fn lists_of_conditions_have_their_best_and_worst() {
+    check_lists(7..LISTS.len());
 }
 
 #[test]

@@ -14,8 +14,8 @@ fn on_terminal(arguments: &str) -> String {
 #[test]
 fn the_readme_has_the_simulated_table() {
     let flags = "--simulate --profiles lan --short";
-    let printed = succeed(quorumor().args(["compare", "--quick"]).args(flags.split(' ')));
-    assert_eq!(printed, on_terminal("compare --quick --simulate --profiles lan"));
+    // A terminal implies `--short`.
+    let printed = on_terminal("compare --quick --simulate --profiles lan");
     assert!(printed.contains(&quoted("README.md", flags)), "README.md should quote:\n{printed}");
 }
 

@@ -11,14 +11,12 @@ fn each_number_of_voters_survives_a_minority() {
         [&[20.0, 20.0, 0.0][..], &[20.0, 20.0, 20.0, 0.0, 0.0], &[20.0, 20.0, 20.0, 20.0, 0.0]];
     assert_eq!(column(&report, "/acked"), served.concat());
     for flags in ["--profiles glomers", "--nodes 15"] {
-        assert_says(
-            &format!("--voters 3 --writes 20 {flags}"),
-            "best with 0 down or 1 down (100 %) and worst with 2 down (0 %).",
-        );
+        let report = compare(&format!("--simulate --voters 3 --writes 20 {flags}"));
+        assert_eq!(column(&report, "/acked"), served[0]);
     }
     assert_says(
-        "--shards 4 --down 0,1 --consistency strong --writes 20",
-        "By layout (1 down), the share of clients served within 1 s was best with replicated or both (100 %)",
+        "--shards 4 --down 0,1 --consistency strong --writes 20 --runs 2",
+        "By layout (1 down), it was best with replicated or both (100 %)",
     );
     let real = compare("--voters 7 --down 3,4 --writes 20");
     assert_eq!(
