@@ -29,6 +29,7 @@ use crate::lab::summary::row::{Row, Totals};
 use crate::lab::summary::saved::{Comparison, FORMAT_VERSION, failure};
 use crate::lab::summary::threshold::{self, Finding, Threshold};
 use crate::lab::summary::warnings;
+use crate::protocol::profile::topology::Topology;
 use crate::text::printable;
 
 /// The definitions that `--wide` prints, and every JSON holds.
@@ -312,7 +313,8 @@ impl Report {
     /// An earlier reader would take runs that differ only in their conditions for repetitions.
     fn format_version(&self) -> u32 {
         let needs = |detail: &Detail| match &detail.conditions {
-            it if it.program.is_some() || it.voters_wanted.is_some() => FORMAT_VERSION,
+            it if matches!(it.topology, Topology::Tree3 | Topology::Tree4) => FORMAT_VERSION,
+            it if it.program.is_some() || it.voters_wanted.is_some() => 5,
             it if it.classic || it.faults.is_some() || it.store.is_some() => 4,
             it if *it != Conditions::default() => 3,
             _ => 2,
