@@ -17,7 +17,6 @@ use crate::protocol::id::Origin;
 use crate::protocol::operation::Answer;
 use crate::protocol::time::WallTime;
 use crate::protocol::wire::outcome::Token;
-use crate::sim::disk::SYNC_INTERVAL;
 use crate::sim::plan::wall_at;
 use crate::sim::records;
 use crate::sim::requests::Told;
@@ -48,10 +47,9 @@ struct Request {
 
 struct Reply {
     answers: Vec<Answer>,
-    /// The node that wrote, in eventual mode.
-    writer: Option<usize>,
-    wall: WallTime,
-    /// Whether its writer crashed before it had to sync.
+    /// The node that wrote in eventual mode, and the end of its journal at the reply.
+    written: Option<(usize, usize)>,
+    /// Whether that node crashed before it had synced so far.
     may_be_lost: bool,
 }
 
@@ -93,7 +91,8 @@ impl Losses {
         }
         let origin = stamp.filter(|(it, _)| !it.epoch.is_strong()).map(|(it, _)| it.origin);
         let writer = origin.and_then(|it| self.writers.get(&it).copied());
-        *reply = Some(Reply { answers, writer, wall, may_be_lost: false });
+        let written = writer.map(|node| (node, world.nodes[node].disk.end()));
+        *reply = Some(Reply { answers, written, may_be_lost: false });
     }
 
     /// Notes the origins under which a node writes now. It takes new ones while it runs.
@@ -104,11 +103,9 @@ impl Losses {
 
     /// Notes that a node is about to crash with the default durability, which may take its last eventual writes.
     pub(super) fn crash(&mut self, world: &World, node: usize) {
-        let unsynced = SYNC_INTERVAL + 2 * world.setup.sync_time_max;
+        let is_unsynced = |(writer, end)| writer == node && end > world.nodes[node].disk.durable();
         for reply in self.requests.values_mut().filter_map(|it| it.reply.as_mut()) {
-            reply.may_be_lost |= u128::from(wall_at(world.now()).0 - reply.wall.0)
-                <= unsynced.as_millis()
-                && reply.writer == Some(node);
+            reply.may_be_lost |= reply.written.is_some_and(is_unsynced);
         }
     }
 
@@ -123,9 +120,10 @@ impl Losses {
             for (line, answer) in lines.iter().zip(&reply.answers) {
                 let may_be_forgotten = self.has_forgotten && line.deletes();
                 redis.run(line, answer, !reply.may_be_lost && !may_be_forgotten);
-                // A conflict on a key explains what is missing under its new name.
+                // A conflict on a key explains what is missing under its new name. Past the backlog, a write that the
+                // `RENAME` had not seen stays under the old name.
                 if let ([from, to], Answer::Ok) = (&line.keys[..], answer)
-                    && excused.contains(from)
+                    && (excused.contains(from) || self.has_forgotten)
                 {
                     excused.insert(to.clone());
                 }

@@ -59,9 +59,8 @@ impl Line {
         }
     }
 
-    /// Whether it leaves only a tombstone of its first key.
     pub(super) fn deletes(&self) -> bool {
-        matches!(&*self.words[0], "DEL" | "RENAME")
+        self.words[0] == "DEL"
     }
 
     /// The deadlines that it may have set, if its reply came at `wall`.
