@@ -164,6 +164,19 @@ fn every_view_agrees_with_the_delay_with_and_without_a_cut() {
     assert!(across > 2_000.0, "{across} ms");
 }
 
+#[test]
+fn a_late_arrival_fails_and_none_follows_its_confirmation_at_level_24() {
+    let setup = Setup { is_partitioned: false, is_strong: false };
+    let fleet = setup.start(2, &["--allow-faults", "--wire-level", "24"]);
+    let first = &fleet.nodes[0];
+    linked(first, &format!("set --latency {DELAY_MS}ms"));
+    let late = command(first, &["set", "key", "value", "--wait", "100ms"]);
+    assert_eq!(late.status.code(), Some(5), "{}", late.stdout);
+    for replica in set(first, "key", "50s") {
+        assert!(replica["arrived_ms"].as_f64() <= replica["after_ms"].as_f64(), "{replica}");
+    }
+}
+
 /// The log or a router holds up the reply, so the replicas have the write before anybody asks them.
 #[test]
 fn forwarding_and_the_commit_count_and_the_reply_does_not() {

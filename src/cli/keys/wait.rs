@@ -40,7 +40,10 @@ pub(super) fn report(
     let time = |it: &Replica| it.arrived_ms.unwrap_or(f64::INFINITY);
     replicas.sort_by(|one, other| time(one).total_cmp(&time(other)));
     let (all, holding) = (replicas.len(), replicas.iter().filter_map(|it| it.after_ms).count());
-    let converged = holding == all && all > 0;
+    let is_everywhere = holding == all && all > 0;
+    // A survey can outlast the limit.
+    let converged =
+        is_everywhere && replicas.iter().all(|it| time(it) <= limit.as_secs_f64() * 1e3);
     let printed = if is_json {
         output::json_line(&json!({ "written": true, "converged": converged, "replicas": replicas }))
     } else {
@@ -50,6 +53,9 @@ pub(super) fn report(
     };
     match converged {
         true => printed,
+        false if is_everywhere => {
+            Err(Exit::NotConverged.because(format!("written everywhere, but not within {limit:?}")))
+        }
         false => Err(Exit::NotConverged
             .because("written, but not everywhere yet; the others get it when they catch up")),
     }
@@ -69,7 +75,8 @@ fn follow(
             let time = |name| holder.field(name).parse().ok().map(Duration::from_micros);
             let confirmed = asked + time("answered-after-us").unwrap_or_default();
             let arrived = time("arrived-us-ago").map(|ago| answered.saturating_sub(ago));
-            let arrived = arrived.unwrap_or(confirmed);
+            // A replica that does not know the arrival, as below wire level 25, gives the time of a later question.
+            let arrived = arrived.unwrap_or(confirmed).min(confirmed);
             times.entry(holder.field("node").to_owned()).or_insert((arrived, confirmed));
         }
         let members = connection.members("QUORUMOR.MEMBERS")?;
