@@ -63,3 +63,15 @@ fn replay(scenario: &str, seed: &str, history: &str) {
         .expect("a start");
     assert!(done.status.success(), "{history}: {}", String::from_utf8_lossy(&done.stdout));
 }
+
+#[test]
+#[ignore = "an open fault: a returning node's first routed write has an unknown outcome, although a majority is linked"]
+fn a_write_right_after_a_return_is_answered() {
+    replay("laptops", "3000691", "two laptops return after a switch there and back");
+}
+
+#[test]
+#[ignore = "an open fault: a resync with late writes stands still for over 5 s, and the node refuses its clients"]
+fn a_resync_goes_on_when_the_other_laptop_restarts() {
+    replay("laptops", "3000829", "two laptops return and restart in strong mode");
+}
