@@ -13,8 +13,7 @@
 
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::time::Duration;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use event_listener::{Event, Listener, listener};
 use mio::{Registry, Token as Source, Waker};
@@ -39,7 +38,7 @@ pub(super) enum Completion {
     /// The shard has answered a request.
     Answer(Token, Outcome),
     /// What a client waited for is found out.
-    Found(Key, Found),
+    Found(Key, Learned),
     /// A blocking command has ended.
     Unblocked(Key, Outcome),
     /// Blocked clients have had their turn, so these connections may try their held commands again.
@@ -204,9 +203,23 @@ pub enum Found {
     /// So many peers, or whether this one does.
     Count(usize),
     /// Who holds it.
-    Holders(Vec<(Holder, Option<Instant>)>),
+    Holders(Vec<Holder>),
     /// Nobody knows: somebody has ended the waiting with `CLIENT UNBLOCK`.
     Unblocked,
+}
+
+/// A [`Found`] with what that released type cannot hold.
+#[derive(Debug)]
+pub(super) struct Learned {
+    pub(super) found: Found,
+    /// When the write arrived at each of [`Found::Holders`].
+    pub(super) arrivals: Vec<Option<Instant>>,
+}
+
+impl From<Found> for Learned {
+    fn from(found: Found) -> Self {
+        Self { found, arrivals: Vec::new() }
+    }
 }
 
 #[cfg(test)]

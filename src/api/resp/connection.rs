@@ -14,7 +14,7 @@ use async_std::task::JoinHandle;
 use super::blocked::Blocking;
 use super::buffers::{BUFFER_BYTES, Buffers};
 use super::clients::Card;
-use super::completions::{Found, Key};
+use super::completions::{Key, Learned};
 use super::outgoing::{Outgoing, Place, Sent};
 use super::own::Awaited;
 use super::parse::Requests;
@@ -338,12 +338,12 @@ impl Connection {
     }
 
     /// Answers what its client waited for.
-    pub(super) fn found(&mut self, found: &Found, outputs: &mut Vec<Vec<u8>>) {
+    pub(super) fn found(&mut self, found: &Learned, outputs: &mut Vec<Vec<u8>>) {
         if matches!(self.next, Next::Ask(_) | Next::Asked) {
             self.asking = None;
             self.card.waits(false);
             self.until = None;
-            self.session.found(found, self.outgoing.replies(outputs));
+            self.session.learn(found, self.outgoing.replies(outputs));
             self.next = Next::Execute;
         }
     }

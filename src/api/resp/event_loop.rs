@@ -536,7 +536,7 @@ impl EventLoop {
             let unblocked = async {
                 released.await;
                 match card.is_released_by_error() {
-                    true => Found::Unblocked,
+                    true => Found::Unblocked.into(),
                     false => find_out(Instant::now().checked_add(LAST_LOOK)).await,
                 }
             };

@@ -4,7 +4,7 @@
 //! `QUORUMOR.STAMP` gives the [mark](Marks) of this connection's last write. At another peer, `QUORUMOR.WAITFOR`
 //! waits until the write is there, so that a client which goes from peer to peer reads its own writes.
 
-use super::completions::Found;
+use super::completions::{Found, Learned};
 use super::mark::Marks;
 use super::shared::{Shared, is_cluster};
 use std::time::{Duration, Instant};
@@ -84,9 +84,13 @@ pub(super) fn timeout(text: &[u8], replies: &mut Replies) -> Option<Option<Durat
 }
 
 /// Answers `QUORUMOR.TRACE`.
-pub(super) fn reply_holders(holders: &[(Holder, Option<Instant>)], replies: &mut Replies) {
+pub(super) fn reply_holders(
+    holders: &[Holder],
+    arrivals: &[Option<Instant>],
+    replies: &mut Replies,
+) {
     replies.array(holders.len());
-    for (holder, arrival) in holders {
+    for (at, holder) in holders.iter().enumerate() {
         replies.map(5);
         replies.bulk("node");
         replies.bulk(holder.node.to_string());
@@ -98,7 +102,7 @@ pub(super) fn reply_holders(holders: &[(Holder, Option<Instant>)], replies: &mut
             Some(false) => "lacks",
             None => "silent",
         });
-        let ago = arrival.map(|at| at.elapsed());
+        let ago = arrivals.get(at).copied().flatten().map(|at| at.elapsed());
         for (name, time) in [("answered-after-us", holder.after), ("arrived-us-ago", ago)] {
             replies.bulk(name);
             match time {
@@ -286,16 +290,20 @@ impl Awaited {
         requests: &Requests,
         until: Until,
         deadline: Option<Instant>,
-    ) -> Found {
+    ) -> Learned {
         let shard = self.shard.unwrap_or(ShardId(0));
         match until {
             Until::Peers(_, count) => {
-                Found::Count(requests.wait_copies(&self.writes, count, deadline).await)
+                Found::Count(requests.wait_copies(&self.writes, count, deadline).await).into()
             }
             Until::Here(dot) => {
-                Found::Count(requests.wait_visible(shard, dot, deadline).await.into())
+                Found::Count(requests.wait_visible(shard, dot, deadline).await.into()).into()
             }
-            Until::Everywhere(dot) => Found::Holders(requests.trace(shard, dot, deadline).await),
+            Until::Everywhere(dot) => {
+                let (holders, arrivals) =
+                    requests.trace(shard, dot, deadline).await.into_iter().unzip();
+                Learned { found: Found::Holders(holders), arrivals }
+            }
         }
     }
 }

@@ -43,6 +43,7 @@ use crate::server::requests::batch::{Batch, Path};
 use crate::server::requests::writes::Writes;
 
 pub use super::completions::Found;
+use super::completions::Learned;
 
 /// After this many bytes of replies they are sent before more is executed, so that a pipeline of
 /// large reads never gathers more than this and one reply.
@@ -257,10 +258,14 @@ impl Session {
 
     /// Answers what the client waited for when `Session::run` stopped.
     pub fn found(&mut self, found: &Found, replies: &mut Replies) {
+        self.learn(&found.clone().into(), replies);
+    }
+
+    pub(super) fn learn(&mut self, Learned { found, arrivals }: &Learned, replies: &mut Replies) {
         if self.replying == Replying::On {
             match found {
                 Found::Count(count) => replies.count(*count),
-                Found::Holders(holders) => own::reply_holders(holders, replies),
+                Found::Holders(holders) => own::reply_holders(holders, arrivals, replies),
                 Found::Unblocked => replies.error(UNBLOCKED),
             }
         }
