@@ -71,6 +71,7 @@ impl Store {
         };
         let is_steady = (of_role == Role::Count || footprint::is_large(fields))
             && fields.live(Role::Deadline) + fields.live(Role::End) == 0
+            && !(books.may_have_rival(new.stamp) && fields.is_new_type(of_role))
             && whole
                 .as_ref()
                 .is_none_or(|it| it.stamp() <= role::floor(of_role, new.stamp, &new.content));

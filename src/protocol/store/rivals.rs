@@ -13,7 +13,7 @@
 //!
 //! Left out: a pair whose higher stamp was written by a node that no longer holds the shard.
 
-use super::entry::Entry;
+use super::entry::{Entry, Fields};
 use super::version::Cell;
 use super::{Books, Loser, Store};
 use crate::protocol::model::cell::Key;
@@ -88,6 +88,13 @@ fn acts_on((field, cell): (&[u8], &Cell), (other_field, other): (&[u8], &Cell)) 
     }
 }
 
+impl Fields {
+    /// Whether a role has one value, beside values of another type.
+    pub(super) fn is_new_type(&self, of_role: Role) -> bool {
+        self.live(of_role) == 1 && TYPES.iter().any(|it| *it != of_role && self.live(*it) > 0)
+    }
+}
+
 impl Entry {
     /// Searches for a cell that conflicts with the one that has just been merged at `field`.
     pub(super) fn rival(&self, field: &[u8], books: &Books) -> Search {
@@ -95,12 +102,9 @@ impl Entry {
             return Search::Done(None);
         };
         let of_role = Role::of(field);
-        let is_new_type = || {
-            fields.live(of_role) == 1
-                && TYPES.iter().any(|it| *it != of_role && fields.live(*it) > 0)
-        };
-        let acts_on_all =
-            field.is_empty() || matches!(of_role, Role::Deadline | Role::End) || is_new_type();
+        let acts_on_all = field.is_empty()
+            || matches!(of_role, Role::Deadline | Role::End)
+            || fields.is_new_type(of_role);
         if !acts_on_all {
             let named = [&[][..], &role::DEADLINE_NAME].into_iter();
             let named = named.filter_map(|name| Some((name, self.cell(name)?)));
