@@ -183,7 +183,7 @@ fn an_interrupted_comparison_reports_its_finished_runs() {
             (done.status.code(), 1 + 50 * column(&report, "/writes").len()),
             (Some(1), lines())
         );
-        assert!(report["notes"].to_string().contains("ended early"));
+        assert!(report["notes"].to_string().contains("is incomplete"));
     }
 }
 
