@@ -95,7 +95,7 @@ fn restore(
     if target.info()?.field("maxmemory_policy") == Some("noeviction") {
         summary.allow_deletes();
     }
-    let first_slot = |range: Vec<Value>| parse(range.into_iter().next()?).ok();
+    let first_slot = |range: Vec<Value>| parse::<u16>(range.into_iter().next()?).ok();
     let shards: Vec<u16> = target.slot_ranges().into_iter().filter_map(first_slot).collect();
     let (seconds, micros): (u64, u64) = target.query(&cmd("TIME"))?;
     let wall = WallTime(seconds.saturating_mul(1000).saturating_add(micros / 1000));
