@@ -11,10 +11,14 @@ use serde_json::json;
 use super::connection::{Connection, Member};
 use super::output;
 use crate::cli::Exit;
+use crate::cli::resp::command;
 use crate::text::{distinguish, printable};
 
 /// The pause between two surveys is the time so far divided by this.
 const PAUSE_DIVISOR: u32 = 20;
+
+/// How long `WAIT` gives peers on slower links, at a node that asks them only by a survey.
+const SLOW_LINK_TIME: Duration = Duration::from_secs(5);
 
 /// What is known of one replica.
 #[derive(Serialize)]
@@ -41,9 +45,9 @@ pub(super) fn report(
     replicas.sort_by(|one, other| time(one).total_cmp(&time(other)));
     let (all, holding) = (replicas.len(), replicas.iter().filter_map(|it| it.after_ms).count());
     let is_everywhere = holding == all && all > 0;
-    // A survey can outlast the limit.
-    let converged =
-        is_everywhere && replicas.iter().all(|it| time(it) <= limit.as_secs_f64() * 1e3);
+    // A survey can outlast the limit. A limit of 0 asks for one survey.
+    let is_in_time = |it: &Replica| limit.is_zero() || time(it) <= limit.as_secs_f64() * 1e3;
+    let converged = is_everywhere && replicas.iter().all(is_in_time);
     let printed = if is_json {
         output::json_line(&json!({ "written": true, "converged": converged, "replicas": replicas }))
     } else {
@@ -82,7 +86,23 @@ fn follow(
         let members = connection.members("QUORUMOR.MEMBERS")?;
         let up = members.iter().filter(|it| it.field("state") == "up");
         let up: BTreeSet<_> = up.map(|it| it.field("node")).collect();
-        let is_away = |it: &Member| it.field("state") == "silent" && !up.contains(it.field("node"));
+        let is_silent = |it: &Member| it.field("state") == "silent";
+        let is_away = |it: &Member| is_silent(it) && !up.contains(it.field("node"));
+        let patience = limit.saturating_sub(sent.elapsed()).min(SLOW_LINK_TIME).as_millis() as u64;
+        let peers = holders.len().saturating_sub(1);
+        // A node of 0.5.0 names no arrival.
+        if holders.iter().all(|it| it.field("arrived-us-ago").is_empty())
+            && holders.iter().any(is_silent)
+            && !holders.iter().any(|it| is_away(it) || it.field("state") == "lacks")
+            && peers > 0
+            && patience > 0
+            && connection.query::<usize>(&command("WAIT", (peers, patience)))? >= peers
+        {
+            let now = sent.elapsed();
+            for holder in &holders {
+                times.entry(holder.field("node").to_owned()).or_insert((now, now));
+            }
+        }
         let millis = |time: Duration| time.as_micros() as f64 / 1e3;
         let replica = |it: &Member| Replica {
             node: it.field("node").to_owned(),
