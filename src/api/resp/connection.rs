@@ -437,11 +437,19 @@ impl Connection {
     fn unexecuted(&self) -> Rest {
         match self.next {
             Next::Close | Next::Linger(_) | Next::Leave => Rest::Nothing,
-            Next::Read if self.readable => Rest::Running,
-            Next::Read | Next::Ask(_) if self.requests.outstanding() == 0 => Rest::Nothing,
+            Next::Read | Next::Execute | Next::Ask(_) if !self.has_input() => Rest::Nothing,
             Next::Read | Next::Execute | Next::Held => Rest::Running,
             Next::Ask(_) | Next::Block | Next::Asked => Rest::Blocked,
         }
+    }
+
+    /// Whether requests have arrived that are not executed yet. `readable` alone may be out of date, and would
+    /// join the client's next pipeline to this one.
+    fn has_input(&self) -> bool {
+        self.requests.outstanding() > 0
+            || self.readable
+                && (self.tls.as_ref().is_some_and(|tls| !tls.is_drained())
+                    || self.card.stream().peek(&mut [0]).is_ok_and(|count| count > 0))
     }
 
     /// Sends the replies that may leave, and what TLS has buffered.
