@@ -1,56 +1,76 @@
-//! A presence service: each instance embeds a node, publishes its status and follows the others'.
+//! A shared status board: each machine embeds a node, posts the lines that you type, and shows everybody's.
 
 #![allow(clippy::print_stdout, reason = "an example shows what it does")]
 
-use std::collections::BTreeMap;
+use std::env;
+use std::error::Error;
 use std::time::Duration;
 
-use quorumor::{Db, Error};
+use async_std::io::{BufReader, stdin};
+use async_std::prelude::*;
+use async_std::task;
+use quorumor::{Db, Event, Mirror};
+use serde::{Deserialize, Serialize};
 
-const PREFIX: &str = "presence:";
-
-/// The status of an instance that stops announcing itself expires after this time.
-const TTL: Duration = Duration::from_secs(600);
-
-fn main() -> Result<(), Error> {
-    futures_lite::future::block_on(run())
+#[derive(Serialize, Deserialize)]
+struct Status {
+    name: String,
+    text: String,
 }
 
-async fn run() -> Result<(), Error> {
-    // On a LAN, each instance would pass `secret_file` and find the others by itself.
-    let kitchen = Db::builder("kitchen").start().await?;
-    let garden = Db::builder("garden").peer(kitchen.peer_address()).start().await?;
-    let mut changes = kitchen.watch(PREFIX);
-    announce(&kitchen, "kitchen", "baking").await?;
-    announce(&garden, "garden", "watering").await?;
-
-    // Reading everything again is the right response to any change, including `Lagged`.
-    while changes.recv().await.is_some() {
-        let statuses = everybody(&kitchen).await?;
-        if statuses.len() == 2 {
-            statuses.iter().for_each(|(key, status)| println!("{key} is {status}"));
-            break;
-        }
+fn main() {
+    if let Err(error) = task::block_on(run()) {
+        eprintln!("{error}");
+        std::process::exit(1);
     }
-    garden.close().await;
-    kitchen.close().await;
+}
+
+async fn run() -> Result<(), Box<dyn Error>> {
+    let name = env::args().nth(1).ok_or("usage: embedded NAME [CODE [HOST:PORT]]")?;
+    // The directory keeps the data and the secret, so later starts need no code and no network.
+    let mut builder = Db::builder(&name).data_dir(format!("board-{name}"));
+    builder = match (env::args().nth(2), env::args().nth(3)) {
+        (None, _) => builder.create(),
+        (Some(code), None) => builder.join(code),
+        (Some(code), Some(inviter)) => builder.join(code).peer(inviter),
+    };
+    if let Ok(address) = env::var("LISTEN") {
+        builder = builder.listen(address.parse()?);
+    }
+    let db = builder.start().await?;
+    println!("Type a status, /invite, /strong or /eventual.");
+    task::spawn(show(db.mirror("status:")));
+
+    let mut lines = BufReader::new(stdin()).lines();
+    while let Some(Ok(line)) = lines.next().await {
+        obey(&db, &name, line).await.unwrap_or_else(|error| eprintln!("{error}"));
+    }
+    db.close().await;
     Ok(())
 }
 
-async fn announce(db: &Db, name: &str, status: &str) -> Result<(), Error> {
-    db.set_with_ttl(format!("{PREFIX}{name}"), status, TTL).await?;
+async fn obey(db: &Db, name: &str, text: String) -> Result<(), Box<dyn Error>> {
+    match text.strip_prefix('/') {
+        Some("invite") => println!("code: {}", db.invite(1, Duration::from_secs(600)).await?),
+        Some(mode) => db.switch_mode(mode.parse()?).await?,
+        None => {
+            // Eventual mode takes this offline too; strong mode needs a majority.
+            db.set_typed(format!("status:{name}"), &Status { name: name.into(), text }).await?;
+            println!("posted in {} mode", db.mode());
+        }
+    }
     Ok(())
 }
 
-async fn everybody(db: &Db) -> Result<BTreeMap<String, String>, Error> {
-    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    let (mut statuses, mut scan) = (BTreeMap::new(), db.scan(PREFIX));
-    while let Some(keys) = scan.next_page().await? {
-        for key in keys {
-            if let Some(status) = db.get(&key).await? {
-                statuses.insert(text(&key), text(&status));
-            }
+async fn show(mut mirror: Mirror) {
+    while let Some(event) = mirror.recv().await {
+        match event {
+            Event::Set(entry) => match entry.decode() {
+                Ok(Status { name, text }) => println!("{}: {text:?}", name.escape_debug()),
+                Err(error) => eprintln!("{error}"),
+            },
+            Event::Stale(why) => println!("out of date: {why}"),
+            _ => {}
         }
     }
-    Ok(statuses)
 }

@@ -1,7 +1,8 @@
 //! Quorumor, a replicated key-value store for a LAN, as a library.
 //!
 //! **Start with [`Db`].** It runs a full cluster member in your process. [`Builder`] has its settings,
-//! and [`Client`] has its commands on strings, counters, hashes, lists and sets.
+//! and [`Client`] has its commands on strings, counters, hashes, lists, sets and serde types. [`Db::mirror`] follows
+//! the data, and [`Db::invite`] adds other machines.
 //!
 //! ```
 //! use std::time::Duration;
@@ -92,6 +93,45 @@ mod system;
 mod task;
 mod text;
 
-pub use embed::{Builder, Change, Client, Db, Error, Receipt, Scan, Watch};
+pub use embed::{
+    Batch, Builder, Change, Client, Db, Entries, Entry, Error, Event, Mirror, Receipt, Scan, Value,
+    Watch,
+};
+#[doc(inline)]
+pub use protocol::clock::Clock;
 #[doc(inline)]
 pub use protocol::operation::Mode;
+
+/// The commands of [`Client::execute`], and their answers.
+pub mod operation {
+    #[doc(inline)]
+    pub use crate::protocol::operation::{
+        Answer, Argument, By, Combine, End, Ends, Expiry, Hash, Inside, Keys, Lists, Name, Only,
+        Operation, Part, Refused, Score, Sets, Sorted, Text, Toward, Version, When, Why,
+    };
+    #[doc(inline)]
+    pub use crate::protocol::store::Kind;
+}
+
+/// The ids, stamps, counters and causes in the signatures of [`Db`] and [`server`].
+pub mod types {
+    #[doc(inline)]
+    pub use crate::{
+        net::{
+            IdentityError, NetError,
+            discovery::{DiscoveryState, DiscoveryStatus},
+        },
+        protocol::boundary::Counters,
+        protocol::cell::Key,
+        protocol::config::{Durability, Strategy},
+        protocol::digest::DigestHash,
+        protocol::id::{NodeId, Origin, ShardId},
+        protocol::membership::{MembershipCounters, PeerState},
+        protocol::profile,
+        protocol::record::RecordError,
+        protocol::restore::RestoreRefused,
+        protocol::stamp::{Dot, Epoch, Lamport, Stamp},
+        protocol::store::Fingerprint,
+        storage::{BackupError, Rejected, StorageError},
+    };
+}

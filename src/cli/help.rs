@@ -27,7 +27,7 @@ const COMMANDS: [Group; 8] = [
     ("Start peers", &["node", "invite", "dev", "facetwit"]),
     ("Compare convergence times", &["compare", "report", "link", "simulate"]),
     ("Toggle the consistency mode", &["mode"]),
-    ("Read and write", &["set", "get", "del", "watch", "call"]),
+    ("Read and write", &["set", "get", "del", "keys", "watch", "call"]),
     ("Inspect", &["status", "members", "shards", "doctor"]),
     ("Change the members", &["leave", "retire", "recover"]),
     ("Move data", &["backup", "restore", "import", "orphans"]),

@@ -18,11 +18,12 @@ use serde::{Deserialize, Serialize};
 use super::Exit;
 use super::client::{Endpoint, FetchError, HttpArgs, fetch};
 use super::exit::print;
-use super::join::{Guest, Terms};
+use super::join::Guest;
 use super::node::{first_address, own_address};
 use super::settings::{Interval, Settings};
 use super::stored::Stored;
 use crate::api::http::HttpListener;
+use crate::embed::joined::{CODE_LIFETIME_MAX, Terms};
 use crate::net::Secret;
 use crate::net::invitation::{Code, GUESSES_MAX, Invitation};
 use crate::server::Node;
@@ -35,9 +36,6 @@ const FIRST_LIFETIME: Duration = Duration::from_secs(600);
 /// How often and at what interval the port is tried while the member closes its own invitation.
 const PORT_TRIES: usize = 40;
 const PORT_INTERVAL: Duration = Duration::from_millis(50);
-
-/// The longest lifetime of a code: a lesson.
-const LIFETIME_MAX: Duration = Duration::from_secs(2 * 3600);
 
 /// Arguments of `quorumor invite`.
 #[derive(Debug, Args)]
@@ -141,7 +139,7 @@ pub(super) async fn run(args: InviteArgs) -> Exit {
 
 async fn invite(args: &InviteArgs) -> Result<Exit, Exit> {
     let (machines, lifetime) = (usize::from(args.machines.get()), args.expires.0);
-    if lifetime > LIFETIME_MAX {
+    if lifetime > CODE_LIFETIME_MAX {
         return Err(Exit::Usage.because("--expires is at most 2h; invite again for later machines"));
     }
     let endpoint = &args.member.http;
@@ -238,8 +236,7 @@ fn terms(member: &Member) -> Result<Vec<u8>, Exit> {
             member.secret_file.display()
         )));
     }
-    let terms = Terms { secret: secret.to_text(), settings: member.settings.clone() };
-    Ok(rmp_serde::to_vec_named(&terms).expect("two strings can be encoded"))
+    Ok(Terms::encode(&secret, &member.settings))
 }
 
 fn instructions(

@@ -1,57 +1,24 @@
 //! The secret, the node's name and the shared settings that `--create` and `--join` keep in the data directory.
-//!
-//! The secret is written last, so a directory that has it has the settings too.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use super::Exit;
 use super::node::{name_problem, occupied};
 use super::settings::{Settings, parse};
+pub(super) use crate::embed::joined::{Stored, is_used};
+use crate::embed::joined::{hides_secret, knows_members, toml_line};
 use crate::net::Secret;
 use crate::server::Node;
 use crate::server::admin::cluster_file::ClusterRecord;
-use crate::storage::{self, Directory};
+use crate::storage::Directory;
 use crate::{system, task};
 
 /// How often a merging node looks whether it has met its new cluster.
 const MERGE_INTERVAL: Duration = Duration::from_millis(20);
 
-/// A pair of files in the data directory.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) struct Stored(&'static str);
-
 impl Stored {
-    /// What a start without flags uses.
-    pub(super) const JOINED: Self = Self("joined");
-    /// What `--join --merge` has obtained, until the merge has worked.
-    pub(super) const MERGING: Self = Self("joined.merging");
-
-    pub(super) fn secret_file(self, data: &Path) -> PathBuf {
-        data.join(format!("{}.secret", self.0))
-    }
-
-    pub(super) fn settings_file(self, data: &Path) -> PathBuf {
-        data.join(format!("{}.toml", self.0))
-    }
-
-    pub(super) fn write(
-        self,
-        directory: &Directory,
-        secret: &Secret,
-        settings: &str,
-    ) -> Result<(), Exit> {
-        // It may be absent.
-        let _ = fs::remove_file(self.secret_file(directory.path()));
-        directory
-            .write_text(&format!("{}.toml", self.0), settings)
-            .and_then(|()| {
-                directory.write_text(&format!("{}.secret", self.0), &secret.to_file_text())
-            })
-            .map_err(|error| Exit::Failed.because(error))
-    }
-
     /// Adds the stored secret and settings where `settings` name none.
     pub(super) fn complete(self, settings: Settings) -> Result<Settings, Exit> {
         let Some(data) = settings.data_directory().filter(|it| self.secret_file(it).exists())
@@ -96,9 +63,7 @@ pub(super) fn name_toml(settings: &Settings, data: &Path) -> String {
         toml::from_str::<Settings>(&text).ok()?.name
     };
     let name = settings.name.clone().filter(|it| name_problem("--name", Some(it)).is_none());
-    // A JSON string is a TOML string too.
-    let line = |name| format!("name = {}\n", serde_json::Value::String(name));
-    name.or_else(stored).map(line).unwrap_or_default()
+    name.or_else(stored).map(|name| toml_line("name", name)).unwrap_or_default()
 }
 
 /// The data directory, for a `flag` that cannot do without one.
@@ -114,13 +79,10 @@ pub(super) fn directory_for<'a>(flag: &str, settings: &'a Settings) -> Result<&'
 pub(super) fn open(data: &Path) -> Result<Directory, Exit> {
     occupied::check_owner(data)?;
     let directory = Directory::open(data).map_err(|error| Exit::Failed.because(error))?;
-    let (probe, name) = (data.join("joined.probe.new"), data.display());
-    let exposed = system::create_secret(&probe).and_then(|file| system::exposed_mode(&file));
-    // Otherwise the next start removes it.
-    let _ = fs::remove_file(&probe);
-    match exposed {
-        Ok(None) => Ok(directory),
-        Ok(Some(_)) => Err(Exit::Refused.because(format!(
+    let name = data.display();
+    match hides_secret(data) {
+        Ok(true) => Ok(directory),
+        Ok(false) => Err(Exit::Refused.because(format!(
             "{name} is on a drive that cannot hide the secret from other accounts, such as a shared folder or WSL's \
              /mnt/c. Repeat the command in your home folder, or with --data there"
         ))),
@@ -150,7 +112,9 @@ pub(super) fn create(settings: &Settings, heading: &str) -> Result<bool, Exit> {
         // A directory that has run keeps its own layout.
         let layout = layout.filter(|_| !directory.has_journal().unwrap_or(true));
         let text = heading.to_owned() + &name_toml(settings, data) + &settings.shared_toml(layout);
-        Stored::JOINED.write(&directory, &secret, &text)?;
+        Stored::JOINED
+            .write(&directory, &secret, &text)
+            .map_err(|why| Exit::Failed.because(why))?;
     }
     Ok(!knows_members(data))
 }
@@ -209,17 +173,4 @@ pub(super) async fn finish_merge(node: &Node, settings: &Settings) {
         Ok(()) => log::info!("merged; later starts need neither --join nor --merge"),
         Err(error) => log::error!("cannot store the new secret in {}: {error}", data.display()),
     }
-}
-
-/// Whether a directory holds data, or knows other members.
-pub(super) fn is_used(data: &Path) -> bool {
-    match ClusterRecord::read(data) {
-        Some(record) => record.membership.has_data || !record.membership.members.is_empty(),
-        // A restored directory has no record, nor has one of an earlier release.
-        None => storage::has_journal(data).unwrap_or(false),
-    }
-}
-
-fn knows_members(data: &Path) -> bool {
-    ClusterRecord::read(data).is_some_and(|record| !record.membership.members.is_empty())
 }

@@ -56,7 +56,7 @@ pub(super) fn without_passwords(mut text: String) -> String {
 pub(super) fn exit(error: &clap::Error) -> ! {
     // A value such as `-hello` reads as `-h`, and must not pass for a write.
     let words = arguments();
-    let takes_data = ["set", "get", "del", "watch", "call"].map(OsString::from);
+    let takes_data = ["set", "get", "del", "keys", "watch", "call"].map(OsString::from);
     let is_plain = matches!(&words[..], [_, _, word] if ["-h", "--help", "-V", "--version"].iter().any(|it| word == it));
     if error.exit_code() == 0 && !is_plain && words.get(1).is_some_and(|it| takes_data.contains(it))
     {

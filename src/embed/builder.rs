@@ -1,18 +1,24 @@
 //! The settings of an embedded node, and its start-up.
 
+mod entrance;
+
 use std::fmt;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
+use self::entrance::Entrance;
 use super::db::{Db, Listeners};
 use super::error::Error;
+use super::inviter::Inviter;
 use crate::api::http::{HttpAccess, HttpListener};
 use crate::api::resp::listener::{OpenError, RespListener};
 use crate::api::resp::settings::{Password, Settings};
 use crate::net::{self, NodeIdentity, Secret};
+use crate::protocol::clock::Clock;
 use crate::protocol::config::Durability;
 use crate::protocol::operation::Mode;
 use crate::protocol::strong::VOTERS_MAX;
+use crate::server::requests::policy::ConditionalWrites;
 use crate::server::{Layout, Node, NodeConfig, StartOptions, StorageConfig};
 use crate::text;
 
@@ -35,6 +41,11 @@ pub struct Builder {
     syncs_every_write: bool,
     merges: bool,
     secret_file: Option<PathBuf>,
+    entrance: Option<Entrance>,
+    clock: Option<Clock>,
+    /// Only an inviter sets it.
+    conditional_writes: Option<ConditionalWrites>,
+    memory_bytes_max: Option<usize>,
     peers: Vec<String>,
     listen: Option<SocketAddr>,
     discovery: Option<bool>,
@@ -56,6 +67,10 @@ impl Builder {
             syncs_every_write: false,
             merges: false,
             secret_file: None,
+            entrance: None,
+            clock: None,
+            conditional_writes: None,
+            memory_bytes_max: None,
             peers: Vec::new(),
             listen: None,
             discovery: None,
@@ -85,7 +100,33 @@ impl Builder {
         Self { syncs_every_write: enabled, ..self }
     }
 
-    /// Reads the cluster secret from a file that `quorumor keygen` wrote. Peers on other machines need it.
+    /// Creates a cluster with a new secret, unless the data directory keeps one already. [`Db::invite`] adds members.
+    ///
+    /// The node then listens on `0.0.0.0:7400` and discovers peers on the LAN by default.
+    pub fn create(self) -> Self {
+        Self { entrance: Some(Entrance::Create), ..self }
+    }
+
+    /// Joins a cluster with a code from [`Db::invite`] or `quorumor invite`, and takes its secret and shared settings.
+    /// The inviter is one of the [peers](Self::peer), or else is looked for on this machine and the LAN.
+    ///
+    /// A [data directory](Self::data_dir) keeps them, so later starts work offline, with or without the code.
+    pub fn join(self, code: impl AsRef<str>) -> Self {
+        let code = code.as_ref().parse().map_err(|why| format!("the code cannot be used: {why}"));
+        Self { entrance: Some(Entrance::Join(code)), ..self }
+    }
+
+    /// Sets the clock that stamps writes in eventual mode. All members should have the same.
+    pub fn clock(self, clock: Clock) -> Self {
+        Self { clock: Some(clock), ..self }
+    }
+
+    /// Refuses writes that add data while keys and values take more than `bytes`. The default, 0, is no limit.
+    pub fn max_memory(self, bytes: usize) -> Self {
+        Self { memory_bytes_max: (bytes > 0).then_some(bytes), ..self }
+    }
+
+    /// Reads the cluster secret from a file that `quorumor keygen` wrote, in place of a code.
     ///
     /// With a secret, the node listens on `0.0.0.0:7400` and discovers peers on the LAN by default.
     pub fn secret_file(self, path: impl Into<PathBuf>) -> Self {
@@ -160,21 +201,27 @@ impl Builder {
     /// Recovers the data directory, opens the listeners and begins to dial. It does not wait for peers.
     ///
     /// # Errors
-    /// [`Error::Invalid`] for a bad setting, and [`Error::Start`] if a file or port cannot be used.
+    /// [`Error::Invalid`] for a bad setting, and [`Error::Start`] if a file, a port or the code cannot be used.
     /// Nothing is left running or locked.
-    pub async fn start(self) -> Result<Db, Error> {
-        let peers: Result<Vec<_>, _> = self.peers.iter().map(|text| parse_peer(text)).collect();
-        let peers = peers.map_err(Error::Invalid)?;
+    pub async fn start(mut self) -> Result<Db, Error> {
+        self.entrance = self.entrance.take().or_else(|| self.earlier_entrance());
         self.check().map_err(Error::Invalid)?;
+        let secret = Box::pin(self.obtain_secret()).await?;
+        // Again, with the cluster's settings.
+        self.check().map_err(Error::Invalid)?;
+        let peers = self.parsed_peers().map_err(Error::Invalid)?;
         let options = StartOptions {
             consistency: self.consistency,
             merge: self.merges,
+            clock: self.clock.unwrap_or_default(),
             initial_voters: self.voters.is_none().then_some(INITIAL_VOTERS),
-            layout: self.layout().map_err(Error::Invalid)?,
+            layout: self.requested_layout().map_err(Error::Invalid)?,
             ..StartOptions::default()
         };
-        let node =
-            Box::pin(Node::start_with(self.config()?, options)).await.map_err(Error::start)?;
+        let node = Box::pin(Node::start_with(self.config(secret)?, options))
+            .await
+            .map_err(Error::start)?;
+        node.requests().set_conditional_writes(self.conditional_writes.unwrap_or_default());
         let mut listeners = Listeners::default();
         if let Err(error) = self.open(&node, &mut listeners).await {
             listeners.close().await;
@@ -184,10 +231,24 @@ impl Builder {
         for (host, port) in peers {
             node.dial_host(&host, port);
         }
-        Ok(Db::run(node, listeners))
+        let inviter = Inviter::new(self.shared_toml(node.layout()));
+        Ok(Db::run(node, listeners, inviter))
+    }
+
+    fn parsed_peers(&self) -> Result<Vec<(String, u16)>, String> {
+        self.peers.iter().map(|text| parse_peer(text)).collect()
+    }
+
+    fn has_secret(&self) -> bool {
+        self.secret_file.is_some() || self.entrance.is_some()
+    }
+
+    fn has_discovery(&self) -> bool {
+        self.discovery.unwrap_or(!self.listen_address().ip().is_loopback())
     }
 
     fn check(&self) -> Result<(), String> {
+        self.parsed_peers()?;
         for (what, name) in [("node", Some(&self.name)), ("cluster", self.cluster.as_ref())] {
             match name.map(String::as_str) {
                 Some("") => Err("it is empty"),
@@ -199,11 +260,13 @@ impl Builder {
             return Err(format!("{voters} voters: expected 1 to {VOTERS_MAX}"));
         }
         let is_loopback = self.listen_address().ip().is_loopback();
-        let problem = if !is_loopback && self.secret_file.is_none() {
-            "other machines can reach the `listen` address: set `secret_file` to a file from \
-             `quorumor keygen`, or listen on 127.0.0.1"
+        let problem = if !is_loopback && !self.has_secret() {
+            "other machines can reach the `listen` address: use `create`, `join` or `secret_file`, or listen on \
+             127.0.0.1"
+        } else if self.secret_file.is_some() && self.entrance.is_some() {
+            "`create` and `join` obtain the secret: remove `secret_file`"
         } else if is_loopback && self.discovery == Some(true) {
-            "discovery needs `secret_file` and a `listen` address that is not loopback"
+            "discovery needs `create`, `join` or `secret_file`, and a `listen` address that is not loopback"
         } else if self.syncs_every_write && self.data_dir.is_none() {
             "`sync_every_write` needs `data_dir`"
         } else if self.password.as_ref().is_some_and(|password| password.matches(b"")) {
@@ -214,7 +277,8 @@ impl Builder {
         Err(problem.to_owned())
     }
 
-    fn layout(&self) -> Result<Option<Layout>, String> {
+    /// Without one, a node takes that of its data directory.
+    fn requested_layout(&self) -> Result<Option<Layout>, String> {
         match (self.shards, self.replicas) {
             (None | Some(1), None) => Ok(None),
             (None, Some(_)) => Err("`replicas` needs `shards`".to_owned()),
@@ -226,21 +290,21 @@ impl Builder {
     }
 
     fn listen_address(&self) -> SocketAddr {
-        self.listen.unwrap_or_else(|| match self.secret_file {
-            Some(_) => (Ipv4Addr::UNSPECIFIED, PEER_PORT).into(),
-            None => (Ipv4Addr::LOCALHOST, 0).into(),
+        self.listen.unwrap_or_else(|| match self.has_secret() {
+            true => (Ipv4Addr::UNSPECIFIED, PEER_PORT).into(),
+            false => (Ipv4Addr::LOCALHOST, 0).into(),
         })
     }
 
-    fn config(&self) -> Result<NodeConfig, Error> {
+    fn config(&self, secret: Option<Secret>) -> Result<NodeConfig, Error> {
         let mut config = NodeConfig::new(&self.name, NodeIdentity::fresh().map_err(Error::start)?);
         if let Some(cluster) = &self.cluster {
             config.cluster.clone_from(cluster);
         }
-        let secret = self.secret_file.as_deref().map(Secret::read);
-        config.secret = secret.transpose().map_err(Error::start)?;
+        config.secret = secret;
+        config.memory_bytes_max = self.memory_bytes_max;
         config.listen = self.listen_address();
-        config.discovery = self.discovery.unwrap_or(!config.listen.ip().is_loopback());
+        config.discovery = self.has_discovery();
         config.expects_peers = !self.peers.is_empty();
         config.voters = self.voters.unwrap_or(config.voters);
         config.storage = self.data_dir.as_ref().map(StorageConfig::new);

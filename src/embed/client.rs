@@ -4,9 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::batch::Batch;
 use super::error::Error;
 use super::replica::{Replica, Route};
 use super::scan::Scan;
+use super::value::{Entry, Value, encode};
 use crate::protocol::id::NodeId;
 use crate::protocol::operation::{
     self, Answer, Argument, End, Ends, Expiry, Hash, Keys, Lists, Mode, Operation, Refused, Sets,
@@ -68,6 +73,35 @@ impl Client {
         value: impl AsRef<[u8]>,
     ) -> Result<Receipt, Error> {
         self.put(word(&key), word(&value), Expiry::None).await
+    }
+
+    /// Returns the value that [`set_typed`](Self::set_typed) wrote.
+    ///
+    /// # Errors
+    /// [`Error::Decode`], with the key, if the string is not a `T`.
+    pub async fn get_typed<T: DeserializeOwned>(
+        &self,
+        key: impl AsRef<[u8]>,
+    ) -> Result<Option<T>, Error> {
+        let key = key.as_ref().to_vec();
+        self.get(&key).await?.map(|it| Entry { key, value: Value::String(it) }.decode()).transpose()
+    }
+
+    /// Sets a key to any serde type. The string is MessagePack with field names, from `rmp_serde::to_vec_named`.
+    pub async fn set_typed(
+        &self,
+        key: impl AsRef<[u8]>,
+        value: &(impl Serialize + ?Sized),
+    ) -> Result<Receipt, Error> {
+        let value = encode(key.as_ref(), value)?;
+        self.set(key, value).await
+    }
+
+    /// Makes all changes of a batch, or none, under one stamp.
+    ///
+    /// In a partitioned cluster its keys must be in one shard: give them the same hash tag, such as `{ada}`.
+    pub async fn apply(&self, batch: &Batch) -> Result<(), Error> {
+        answers(self.execute(&batch.operation()?).await?).map(drop)
     }
 
     /// Sets a string that expires after `ttl`, which must be at least 1 ms.
@@ -233,7 +267,7 @@ impl Client {
         Ok(strings(answer)?.into_iter().collect())
     }
 
-    /// Lists the keys that begin with `prefix`, page by page. The prefix is literal, not a pattern.
+    /// Lists the keys that begin with `prefix`, or with [`Scan::values`] their values too. The prefix is literal, not a pattern.
     pub fn scan(&self, prefix: impl AsRef<[u8]>) -> Scan {
         Scan::new(self.clone(), prefix.as_ref())
     }
@@ -281,7 +315,7 @@ fn integer(answer: Answer) -> Result<i64, Error> {
     }
 }
 
-pub(super) fn string(answer: Answer) -> Result<Vec<u8>, Error> {
+fn string(answer: Answer) -> Result<Vec<u8>, Error> {
     optional(answer)?.ok_or_else(Error::malformed)
 }
 
@@ -293,7 +327,7 @@ fn optional(answer: Answer) -> Result<Option<Vec<u8>>, Error> {
     }
 }
 
-pub(super) fn strings(answer: Answer) -> Result<Vec<Vec<u8>>, Error> {
+fn strings(answer: Answer) -> Result<Vec<Vec<u8>>, Error> {
     match answer {
         Answer::Array(all) | Answer::Map(all) | Answer::Set(all) => {
             all.into_iter().map(string).collect()
@@ -302,13 +336,17 @@ pub(super) fn strings(answer: Answer) -> Result<Vec<Vec<u8>>, Error> {
     }
 }
 
-/// Unpacks an array of `N` answers. A refusal among them is the error.
-pub(super) fn tuple<const N: usize>(answer: Answer) -> Result<[Answer; N], Error> {
+fn tuple<const N: usize>(answer: Answer) -> Result<[Answer; N], Error> {
+    answers(answer)?.try_into().map_err(|_| Error::malformed())
+}
+
+/// Unpacks an array. A refusal in it is the error.
+fn answers(answer: Answer) -> Result<Vec<Answer>, Error> {
     let Answer::Array(all) = answer else { return Err(Error::malformed()) };
     for answer in &all {
         if let Answer::Refused(why) = answer {
             return Err(Error::of_failure(*why));
         }
     }
-    all.try_into().map_err(|_| Error::malformed())
+    Ok(all)
 }

@@ -15,8 +15,9 @@ use futures_lite::FutureExt;
 use super::builder::Builder;
 use super::client::Client;
 use super::error::Error;
+use super::inviter::Inviter;
 use super::replica::{Lifetime, POLL_INTERVAL, Replica, Route};
-use super::watch::Watch;
+use super::watch::{Mirror, Watch};
 use crate::api::http::HttpListener;
 use crate::api::resp::listener::RespListener;
 use crate::protocol::operation::{Keys, Mode, Operation};
@@ -38,6 +39,7 @@ const AGREEMENT_TIME: Duration = Duration::from_secs(1);
 pub struct Db {
     client: Client,
     lifetime: Lifetime,
+    inviter: Arc<Inviter>,
     redis: Option<SocketAddr>,
     http: Option<SocketAddr>,
     /// Why the node stopped by itself.
@@ -87,14 +89,45 @@ impl Db {
         &self.client.0.node
     }
 
-    /// Streams the changes to keys that begin with `prefix`, from now on.
+    /// Streams the present values of the keys that begin with `prefix`, and then their changes, in all shards.
     ///
-    /// To mirror data, call this first and then [`scan`](Client::scan).
+    /// ```no_run
+    /// # use quorumor::Event;
+    /// # async fn run(db: quorumor::Db) -> Result<(), quorumor::Error> {
+    /// let mut scores = std::collections::HashMap::<Vec<u8>, u32>::new();
+    /// let mut mirror = db.mirror("score:");
+    /// while let Some(event) = mirror.recv().await {
+    ///     match event {
+    ///         Event::Reset => scores.clear(),
+    ///         Event::Set(entry) => _ = scores.insert(entry.key.clone(), entry.decode()?),
+    ///         Event::Deleted(key) => _ = scores.remove(&key),
+    ///         Event::Stale(why) => eprintln!("out of date: {why}"),
+    ///         _ => {}
+    ///     }
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn mirror(&self, prefix: impl AsRef<[u8]>) -> Mirror {
+        Mirror::start(&self.client.0, &self.lifetime, prefix.as_ref())
+    }
+
+    /// Streams the names of the keys that change from now on and begin with `prefix`, in all shards.
     ///
-    /// **A partitioned node sees only the changes to its own replicas.** While the prefix may match keys of
-    /// another shard, the stream also yields [`Change::Lagged`](super::Change::Lagged) once a second.
+    /// [`mirror`](Self::mirror) also has values, and reports outages.
     pub fn watch(&self, prefix: impl AsRef<[u8]>) -> Watch {
-        Watch::start(self.node().clone(), prefix.as_ref().to_vec())
+        Watch::start(self.node(), &self.lifetime, prefix.as_ref())
+    }
+
+    /// Returns a code with which so many `machines` can join, by [`Builder::join`] or `quorumor node --join`.
+    ///
+    /// The code ends after `lifetime`, which is at most 2 h, after 5 wrong guesses, at the next call, or when the node
+    /// closes. Until then the node also listens on TCP at its [peer address](Self::peer_address).
+    ///
+    /// # Errors
+    /// [`Error::Invalid`] if the node has no secret, and [`Error::Unavailable`] if the TCP port is taken.
+    pub async fn invite(&self, machines: usize, lifetime: Duration) -> Result<String, Error> {
+        self.inviter.invite(&self.client.0, machines, lifetime).await
     }
 
     /// The cluster's mode, as far as this node knows. A partitioned cluster counts as strong while it switches.
@@ -200,22 +233,24 @@ impl Db {
     }
 
     /// Takes over a started node and its listeners.
-    pub(super) fn run(node: Node, listeners: Listeners) -> Self {
+    pub(super) fn run(node: Node, listeners: Listeners, inviter: Inviter) -> Self {
         let ((stop, stop_requested), (done, stopped)) =
             (channel::bounded(1), channel::bounded::<()>(1));
         let lifetime = Lifetime { stop, stopped };
         let db = Self {
             client: Client(Arc::new(Replica::new(node.clone(), Route::Owned(lifetime.clone())))),
             lifetime,
+            inviter: Arc::new(inviter),
             redis: listeners.redis.as_ref().map(RespListener::address),
             http: listeners.http.as_ref().map(HttpListener::address),
             stop_reason: Arc::default(),
         };
-        let stop_reason = Arc::clone(&db.stop_reason);
+        let (stop_reason, inviter) = (Arc::clone(&db.stop_reason), Arc::clone(&db.inviter));
         task::spawn(async move {
             let requested = async { stop_requested.recv().await.ok().and(None) };
             let reason = requested.or(async { Some(stops_by_itself(&node).await) }).await;
             stop_requested.close();
+            inviter.end().await;
             listeners.close().await;
             match reason {
                 None => node.drain(DRAIN_TIME).await,

@@ -41,6 +41,15 @@ pub enum Error {
     /// The node did not start, for example because its directory or a port is in use.
     #[error("cannot start the node: {0}")]
     Start(#[source] Box<dyn std::error::Error + Send + Sync>),
+    /// A value is not of the requested serde type. Nothing was changed.
+    #[error("cannot decode the value of {:?}: {source}", String::from_utf8_lossy(key))]
+    #[non_exhaustive]
+    Decode {
+        /// The key that holds it.
+        key: Vec<u8>,
+        /// What is wrong with it.
+        source: Box<dyn std::error::Error + Send + Sync>,
+    },
 }
 
 impl Error {

@@ -3,26 +3,33 @@
 //! It adds no replication logic. It gives the server's operations typed results, makes reads follow the
 //! cluster's mode, and ties a node and its listeners to one lifetime.
 //!
-//! - `builder`: settings and start-up.
+//! - `builder`: settings and start-up. `joined`, `inviter`: creating, joining and inviting with a code.
 //! - `db`: the running node: waiting, the mode switch, closing.
-//! - `client`: typed commands.
+//! - `client`: typed commands. `batch`: several as one write. `value`: whole values, and serde types.
 //! - `replica`: sends an operation to a member, and holds it while that member loads.
-//! - `scan`, `watch`: pages of keys, and the stream of changes.
+//! - `scan`, `watch`: the streams of keys and of changes, built on `items`.
 //! - `error`: the error type, and how the server's refusals map to it.
 
+mod batch;
 mod builder;
 mod client;
 mod db;
 mod error;
+mod inviter;
+mod items;
+pub(crate) mod joined;
 mod replica;
 mod scan;
+mod value;
 mod watch;
 
+pub use batch::Batch;
 pub use builder::Builder;
 pub(crate) use builder::{INITIAL_VOTERS, PEER_PORT};
 pub use client::{Client, Receipt};
 pub(crate) use db::DRAIN_TIME;
 pub use db::Db;
 pub use error::Error;
-pub use scan::Scan;
-pub use watch::{Change, Watch};
+pub use scan::{Entries, Scan};
+pub use value::{Entry, Value};
+pub use watch::{Change, Event, Mirror, Watch};

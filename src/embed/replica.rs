@@ -148,14 +148,16 @@ impl Replica {
 
     /// Whether the node's data is complete enough for the operation.
     fn admits(&self, operation: &Operation<'_>) -> bool {
-        let node = &self.node;
-        let overwrites =
-            matches!(operation, Operation::Text(Text::Set { when: When::Always, get: false, .. }));
-        overwrites
-            || match node.router().state().admit(Need::Value) {
-                ServiceState::Wait(Wait::UnknownMode | Wait::CatchUp) => false,
-                _ => !node.home().is_direct() || !self.is_catching_up(),
-            }
+        matches!(operation, Operation::Text(Text::Set { when: When::Always, get: false, .. }))
+            || self.is_loaded()
+    }
+
+    /// Whether the node's data is complete enough for a read.
+    pub(super) fn is_loaded(&self) -> bool {
+        match self.node.router().state().admit(Need::Value) {
+            ServiceState::Wait(Wait::UnknownMode | Wait::CatchUp) => false,
+            _ => !self.node.home().is_direct() || !self.is_catching_up(),
+        }
     }
 
     /// Whether start-up still misses data. Unlike [`Wait::CatchUp`] this counts a small

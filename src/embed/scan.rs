@@ -1,45 +1,126 @@
-//! Lists the keys with a prefix, in bounded pages.
+//! Lists the keys with a prefix and their values, in bounded pages.
 
-use futures_lite::future;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
 
-use super::client::{Client, string, strings, tuple};
+use futures_lite::{Stream, StreamExt, future, stream};
+
+use super::client::Client;
 use super::error::Error;
-use crate::protocol::operation::{Argument, Keys, Operation, SCANNED_MAX};
+use super::items::Items;
+use super::value::{Entry, Value};
+use crate::protocol::operation::{Answer, Argument, Keys, Operation};
+use crate::protocol::store::Kind;
+use crate::server::requests::listing::{self, Page};
 
-/// The keys that begin with a prefix, in no particular order. Returned by [`Client::scan`].
+/// How many values are read at once. In strong mode they share a round trip.
+const READS_AHEAD: usize = 16;
+
+/// How often a read starts over because the key has changed its type.
+const READ_ATTEMPTS_MAX: usize = 8;
+
+/// A [`Stream`] of the keys that begin with a prefix, in no particular order. Returned by [`Client::scan`].
 ///
 /// A scan walks all keys and is not a snapshot. A key that exists throughout is returned exactly once,
-/// whichever replicas serve the pages.
+/// whichever replicas serve the pages. The stream ends after an error.
 #[derive(Debug)]
 pub struct Scan {
     client: Client,
-    pattern: Vec<u8>,
-    /// `None` after the last page.
-    cursor: Option<u64>,
+    pages: Items<Result<Vec<Vec<u8>>, Error>>,
+    /// The rest of the page that the stream is in.
+    keys: Vec<Vec<u8>>,
+    has_failed: bool,
 }
+
+/// A [`Stream`] of keys with their values. Returned by [`Scan::values`].
+#[derive(Debug)]
+pub struct Entries(Items<Result<Entry, Error>>);
 
 impl Scan {
     pub(super) fn new(client: Client, prefix: &[u8]) -> Self {
-        let escaped = prefix.iter().flat_map(|byte| [b'\\', *byte]);
-        Self { client, pattern: escaped.chain([b'*']).collect(), cursor: Some(0) }
+        let start = (client.clone(), listing::pattern(prefix), Some(0));
+        let pages = stream::unfold(start, async |(client, pattern, mut cursor)| {
+            let page = next_page(&client, &pattern, &mut cursor).await.transpose()?;
+            Some((page, (client, pattern, cursor)))
+        });
+        Self { client, pages: Items::new(pages), keys: Vec::new(), has_failed: false }
     }
 
     /// Returns the next 1 to 1,000 keys, or `None` at the end. After an error, the next call retries
     /// the same page.
     pub async fn next_page(&mut self) -> Result<Option<Vec<Vec<u8>>>, Error> {
-        while let Some(cursor) = self.cursor {
-            let pattern = Some(Argument(&self.pattern));
-            let scan = Keys::Scan { cursor, count: SCANNED_MAX as u64, pattern, kind: None };
-            let [next, keys] = tuple(self.client.execute(&Operation::Keys(scan)).await?)?;
-            let next = String::from_utf8_lossy(&string(next)?).parse::<u64>();
-            let (next, keys) = (next.map_err(|_| Error::malformed())?, strings(keys)?);
-            self.cursor = (next != 0).then_some(next);
-            if !keys.is_empty() {
-                return Ok(Some(keys));
-            }
-            // A local page is ready at once, and a rare prefix would block the caller's executor.
-            future::yield_now().await;
+        match self.keys.is_empty() {
+            true => future::poll_fn(|context| self.pages.poll(context)).await.transpose(),
+            false => Ok(Some(std::mem::take(&mut self.keys))),
         }
-        Ok(None)
     }
+
+    /// Also reads each key's value. A key that is deleted meanwhile is left out.
+    pub fn values(self) -> Entries {
+        let client = self.client.clone();
+        let reads = self.map(move |key| read(client.clone(), key));
+        Entries(Items::new(
+            futures_util::StreamExt::buffered(reads, READS_AHEAD).filter_map(Result::transpose),
+        ))
+    }
+}
+
+impl Stream for Scan {
+    type Item = Result<Vec<u8>, Error>;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        if self.keys.is_empty() && !self.has_failed {
+            let page = ready!(self.pages.poll(context)).transpose();
+            self.has_failed = page.is_err();
+            self.keys = page?.unwrap_or_default();
+        }
+        Poll::Ready(self.keys.pop().map(Ok))
+    }
+}
+
+impl Stream for Entries {
+    type Item = Result<Entry, Error>;
+
+    fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        self.0.poll(context)
+    }
+}
+
+/// The next page that has keys. `cursor` is `None` after the last.
+async fn next_page(
+    client: &Client,
+    pattern: &[u8],
+    cursor: &mut Option<u64>,
+) -> Result<Option<Vec<Vec<u8>>>, Error> {
+    while let Some(from) = *cursor {
+        let page = Page::of(client.execute(&listing::scan(from, pattern)).await?)
+            .ok_or_else(Error::malformed)?;
+        *cursor = page.next;
+        if !page.keys.is_empty() {
+            return Ok(Some(page.keys));
+        }
+        // A local page is ready at once, and a rare prefix would block the caller's executor.
+        future::yield_now().await;
+    }
+    Ok(None)
+}
+
+async fn read(client: Client, key: Result<Vec<u8>, Error>) -> Result<Option<Entry>, Error> {
+    let (key, mut kind) = (key?, Kind::Text);
+    for _ in 0..READ_ATTEMPTS_MAX {
+        // The type comes with the value, in case the guess is wrong.
+        let operations =
+            vec![Operation::Keys(Keys::Type(Argument(&key))), listing::read_whole(kind, &key)];
+        let both = client.execute(&Operation::Batch { watched: Vec::new(), operations }).await?;
+        let Answer::Array(both) = both else { return Err(Error::malformed()) };
+        let Ok([Answer::Status(name), value]) = <[_; 2]>::try_from(both) else {
+            return Err(Error::malformed());
+        };
+        match listing::kind_named(&name) {
+            Some(other) if other != kind => kind = other,
+            _ => return Ok(Value::of(kind, value).map(|value| Entry { key, value })),
+        }
+    }
+    let key = String::from_utf8_lossy(&key);
+    Err(Error::Unavailable(format!("other clients keep changing the type of {key:?}: try again")))
 }

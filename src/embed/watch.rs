@@ -1,34 +1,18 @@
-//! A bounded stream of the changes to a node's copy.
-//!
-//! The node reports changes under its shard lock, so it never waits for the reader. When the queue is
-//! full it appends one [`Change::Lagged`] and drops changes until there is room.
-//!
-//! A partitioned node does not see the shards of other nodes. It says so with regular [`Change::Lagged`] items,
-//! so a reader that mirrors data stays correct.
+//! The public forms of `server::watch`: changed keys, and a mirror with values.
 
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::{Duration, Instant};
 
-use async_std::channel::{self, Receiver, Sender};
-use futures_lite::{Stream, StreamExt};
+use futures_lite::{Stream, StreamExt, future, stream};
 
-use crate::lock::Mutex;
-use crate::protocol::cell::RESERVED_PREFIX;
-use crate::protocol::change::{self, Changes};
-use crate::protocol::cluster::layout::hash_tag;
-use crate::server::Node;
+use super::items::Items;
+use super::replica::{Lifetime, POLL_INTERVAL, Replica};
+use super::value::{Entry, Value};
+use crate::protocol::change;
+use crate::server::rpc::watch::{self as inner, Detail, Query};
+use crate::server::{Node, watch};
 use crate::task;
-
-/// How many changes wait for a slow reader.
-const QUEUED_MAX: usize = 1_024;
-
-/// How often a watch checks for a resync, a closed node and a dropped reader.
-const CHECK_INTERVAL: Duration = Duration::from_millis(100);
-
-/// How often a watch reports that it cannot see all shards.
-const PARTIAL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// An item of a [`Watch`]. It names the key; read the key to get its value.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,119 +24,133 @@ pub enum Change {
     Deleted(Vec<u8>),
     /// The key's TTL ran out.
     Expired(Vec<u8>),
-    /// Changes were missed, because 1,024 were waiting or the node resynced, or may have been missed
-    /// because they were in a shard that the node does not hold. Read the keys again. The stream continues.
+    /// Changes may have been missed: 1,024 were waiting, a replica resynced, or the watch has just reached a
+    /// shard's replica. Read the keys again. The stream continues.
     Lagged,
 }
 
-/// A [`Stream`] of the changes that reach one node. Returned by [`Db::watch`](super::Db::watch).
+/// An item of a [`Mirror`]. A map that applies them in order ends with the store's data.
+#[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
+pub enum Event {
+    /// Forget all keys: the present ones follow.
+    Reset,
+    /// The key has this value. It may be the same as before.
+    Set(Entry),
+    /// The key does not exist: it was deleted, or has expired.
+    Deleted(Vec<u8>),
+    /// All present keys have been reported, and changes follow.
+    Current,
+    /// The data may be out of date, for this reason, such as a lost quorum. [`Event::Reset`] follows when it has passed.
+    Stale(String),
+}
+
+/// A [`Stream`] of changed keys. Returned by [`Db::watch`](super::Db::watch).
 ///
-/// It covers writes from every member, in the order in which this node applies them. A node that
+/// It covers writes from every member, in the order in which one replica of each shard applies them. A replica that
 /// catches up may see only the last of several writes to a key. The stream ends when the node closes.
 #[derive(Debug)]
-pub struct Watch(Pin<Box<Receiver<Change>>>);
+pub struct Watch(Items<Change>);
+
+/// A [`Stream`] of present values and then changed ones. Returned by [`Db::mirror`](super::Db::mirror).
+///
+/// Several changes of a key may come as one event, and the keys of a batch come one by one. The stream starts at its
+/// first poll, and ends when the node closes.
+#[derive(Debug)]
+pub struct Mirror(Items<Event>);
 
 impl Watch {
-    pub(super) fn start(node: Node, prefix: Vec<u8>) -> Self {
-        let (sender, receiver) = channel::bounded(QUEUED_MAX + 1);
-        let queue = Arc::new(Mutex::new(Queue { sender, ends_lagged: false }));
-        let feed = Arc::clone(&queue);
-        let (source, wanted) = (node.clone(), prefix.clone());
-        let listener =
-            node.listen(drop, move |changes| feed.lock().extend(&wanted, &source, changes));
-        let mut partial_since = is_partial(&node, &prefix).then(Instant::now);
-        let (mut resyncs, mut was_resyncing) = resyncs(&node);
-        // Never turned off again: that could race with another watch that starts.
-        node.hear_changes(&listener, true);
-        task::spawn(async move {
-            while !node.is_closed() && !queue.lock().sender.is_closed() {
-                task::sleep(CHECK_INTERVAL).await;
-                // A resync replaces the data without reporting changes.
-                let (count, is_resyncing) = self::resyncs(&node);
-                if !is_resyncing && (was_resyncing || count != resyncs) {
-                    queue.lock().lag();
-                }
-                (resyncs, was_resyncing) = (count, is_resyncing);
-                if partial_since.take_if(|since| since.elapsed() >= PARTIAL_INTERVAL).is_some() {
-                    queue.lock().lag();
-                }
-                partial_since = partial_since.or(is_partial(&node, &prefix).then(Instant::now));
-            }
-            drop(listener);
-        });
-        Self(Box::pin(receiver))
+    pub(super) fn start(node: &Node, lifetime: &Lifetime, prefix: &[u8]) -> Self {
+        let events = watch::start(node.admin(), Query::new(prefix, Detail::Keys));
+        Self(until_closed(events.flat_map(stream::iter).filter_map(Change::of), lifetime))
     }
 
     /// Waits for the next change. Returns `None` once the node has closed. Dropping the future loses
     /// no change.
     pub async fn recv(&mut self) -> Option<Change> {
-        self.0.next().await
+        self.next().await
+    }
+}
+
+impl Mirror {
+    pub(super) fn start(replica: &Arc<Replica>, lifetime: &Lifetime, prefix: &[u8]) -> Self {
+        let events = watch::start(replica.node.admin(), Query::new(prefix, Detail::Mirror));
+        // A strong reference would keep the node running.
+        let replica = Arc::downgrade(replica);
+        let loaded = async move {
+            while replica.upgrade().is_some_and(|it| !it.is_loaded()) {
+                task::sleep(POLL_INTERVAL).await;
+            }
+            Vec::new()
+        };
+        let events = stream::once_future(loaded).chain(events);
+        Self(until_closed(events.flat_map(stream::iter).filter_map(Event::of), lifetime))
+    }
+
+    /// Waits for the next event. Returns `None` once the node has closed. Dropping the future loses no event.
+    pub async fn recv(&mut self) -> Option<Event> {
+        self.next().await
     }
 }
 
 impl Stream for Watch {
     type Item = Change;
 
-    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Change>> {
-        self.0.as_mut().poll_next(context)
+    fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Change>> {
+        self.0.poll(context)
     }
 }
 
-/// The sending end. Its channel has one spare slot, for [`Change::Lagged`].
-struct Queue {
-    sender: Sender<Change>,
-    /// Whether the last item sent is [`Change::Lagged`].
-    ends_lagged: bool,
+impl Stream for Mirror {
+    type Item = Event;
+
+    fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Event>> {
+        self.0.poll(context)
+    }
 }
 
-impl Queue {
-    fn extend(&mut self, prefix: &[u8], node: &Node, changes: Changes) {
-        let wanted = changes
-            .iter()
-            .filter(|(key, _)| key.starts_with(prefix) && !key.starts_with(RESERVED_PREFIX));
-        for (key, change) in wanted {
-            if self.sender.len() >= QUEUED_MAX {
-                return self.lag();
-            }
-            self.send(match *change {
-                // A delete leaves concurrent writes with higher stamps.
-                change::Change::DELETED
-                    if !node.replicas().of_key(key).is_some_and(|it| it.reader.remains(key)) =>
-                {
-                    Change::Deleted(key.to_vec())
+impl Change {
+    fn of(event: inner::Event) -> Option<Self> {
+        let inner::Event::Change { change, remains } = event else {
+            return matches!(event, inner::Event::Lost).then_some(Self::Lagged);
+        };
+        let key = change.key.into_vec();
+        Some(match change.event {
+            name if name == change::Change::DELETED.name && !remains => Self::Deleted(key),
+            name if name == change::Change::EXPIRED.name => Self::Expired(key),
+            _ => Self::Updated(key),
+        })
+    }
+}
+
+impl Event {
+    fn of(event: inner::Event) -> Option<Self> {
+        Some(match event {
+            inner::Event::Value(key, value) => {
+                match value.and_then(|(kind, it)| Value::of(kind, it)) {
+                    Some(value) => Self::Set(Entry { key: key.into_vec(), value }),
+                    None => Self::Deleted(key.into_vec()),
                 }
-                change::Change::EXPIRED => Change::Expired(key.to_vec()),
-                _ => Change::Updated(key.to_vec()),
-            });
-        }
-    }
-
-    fn lag(&mut self) {
-        if !self.ends_lagged || self.sender.is_empty() {
-            self.send(Change::Lagged);
-        }
-    }
-
-    fn send(&mut self, change: Change) {
-        self.ends_lagged = change == Change::Lagged;
-        // This fails only when the reader is gone.
-        let _ = self.sender.try_send(change);
+            }
+            inner::Event::Reset => Self::Reset,
+            inner::Event::Current => Self::Current,
+            inner::Event::Gap(why) => Self::Stale(why),
+            inner::Event::Change { .. } | inner::Event::Lost => return None,
+        })
     }
 }
 
-/// How many resyncs the node has had, and whether one is running.
-fn resyncs(node: &Node) -> (u64, bool) {
-    node.replicas().data().iter().fold((0, false), |(count, is_running), replica| {
-        let entered = replica.enter();
-        (count + entered.shard().counters().rebuilds, is_running || entered.shard().is_filling())
-    })
-}
-
-/// Whether keys with this prefix can be in a shard that the node does not serve.
-fn is_partial(node: &Node, prefix: &[u8]) -> bool {
-    let layout = node.host().shards();
-    // A whole hash tag in the prefix decides the shard.
-    let only = hash_tag(prefix).map(|_| layout.shard_of(prefix));
-    let mut shards = layout.ids().filter(|shard| only.is_none_or(|only| only == *shard));
-    shards.any(|shard| node.router().serving_replica(shard).is_none())
+/// Ends a stream once the node has closed and no item is ready.
+fn until_closed<T: Send + 'static>(
+    items: impl Stream<Item = T> + Send + 'static,
+    lifetime: &Lifetime,
+) -> Items<T> {
+    Items::new(stream::unfold(
+        (items.boxed(), lifetime.stopped.clone()),
+        async |(mut items, stopped)| {
+            let item =
+                future::or(items.next(), async { stopped.recv().await.ok().and(None) }).await?;
+            Some((item, (items, stopped)))
+        },
+    ))
 }

@@ -45,6 +45,7 @@ pub enum WriteError {
     Exhausted,
 }
 
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 impl Node {
     /// Executes an operation in either mode.
     ///

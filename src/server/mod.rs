@@ -12,6 +12,7 @@
 //! - `placement`: which replicas a node holds, and its route to every shard.
 //! - `requests`: the one way in for tasks, and waiting for their copies.
 //! - `admin`: status, members, mode, readiness, backup and recovery.
+//! - `watch`: follows the keys of all shards.
 //! - `redis`: what the Redis listeners of a cluster share.
 //! - `measure`: probes for `compare --attach`, and the dashboard's view.
 //! - `node`: starts and stops the parts. `compat`: released methods, as adapters.
@@ -29,11 +30,12 @@ pub(crate) mod redis;
 pub(crate) mod replica;
 pub(crate) mod requests;
 pub(crate) mod rpc;
+pub(crate) mod watch;
 
 pub use crate::net::LinkFault;
 pub use crate::protocol::cluster::layout::{Layout, LayoutError};
 pub use crate::protocol::restore::Restored;
-pub use crate::storage::{Position, Stopped};
+pub use crate::storage::Stopped;
 pub use admin::backup::{
     About, Backup, BackupRefused, Made, MakeError, Restore, RestoreError, check, make_directory,
 };
@@ -49,24 +51,31 @@ pub use admin::status::{
     Blocker, Collection, PeerStatus, Security, Status, StorageStatus, SyncStatus,
 };
 pub use cluster::{Cluster, Link, LocalOptions, Peer, Presence};
-pub use compat::WriteError;
 pub use config::error::StartError;
-pub use config::options::StartOptions;
-pub use config::{NodeConfig, Observer, StorageConfig};
 pub use host::counters::MessageCount;
 pub use host::detect::Liveness;
-pub use host::identity::examine;
-pub use host::listeners::Listener;
-pub use host::pending::Answers;
 pub use host::stopping::GaveWay;
 pub use measure::faults::FaultError;
 pub use node::Node;
 #[cfg(test)]
 pub(crate) use node::tests::race_with_resync;
 pub use replica::ask::{Agreement, Opinion};
-pub use replica::durable::Journaled;
-pub use replica::entered::Entered;
-pub use rpc::member::{Holder, Inspection, Outcome, PeerError, Version};
+pub use rpc::member::{Inspection, Outcome, PeerError, Version};
+
+// What a node is built from. `Builder` and `Db` replace these for programs.
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
+pub use {
+    crate::storage::Position,
+    compat::WriteError,
+    config::options::StartOptions,
+    config::{NodeConfig, Observer, StorageConfig},
+    host::identity::examine,
+    host::listeners::Listener,
+    host::pending::Answers,
+    replica::durable::Journaled,
+    replica::entered::Entered,
+    rpc::member::Holder,
+};
 
 #[deprecated(note = "renamed to `SyncStatus`")]
 pub use SyncStatus as FillStatus;

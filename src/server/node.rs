@@ -27,6 +27,7 @@ use super::replica::eviction::Evictor;
 use super::replica::list::Replicas;
 use super::replica::{Replica, Slot, durable};
 use super::requests::Requests;
+use super::watch::leases::Leases;
 use crate::net::{Membership, Net};
 use crate::protocol::boundary::Output;
 use crate::protocol::cluster::layout::CONTROL;
@@ -47,6 +48,7 @@ struct Parts {
     evictor: Arc<Evictor>,
     cluster_file: Arc<ClusterFile>,
     redis: Redis,
+    leases: Leases,
     probes: Arc<Probes>,
 }
 
@@ -55,6 +57,7 @@ impl Node {
     ///
     /// # Errors
     /// When the address cannot be used, or other machines could reach it and there is no secret.
+    #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
     pub async fn start(config: NodeConfig) -> Result<Self, StartError> {
         Self::start_at(config, Instant::now()).await
     }
@@ -64,6 +67,7 @@ impl Node {
     ///
     /// # Errors
     /// As [`Node::start`].
+    #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
     pub async fn start_at(config: NodeConfig, epoch: Instant) -> Result<Self, StartError> {
         Self::start_with(config, StartOptions { epoch: Some(epoch), ..StartOptions::default() })
             .await
@@ -73,6 +77,7 @@ impl Node {
     ///
     /// # Errors
     /// As [`Node::start`].
+    #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
     pub async fn start_with(config: NodeConfig, options: StartOptions) -> Result<Self, StartError> {
         let epoch = options.epoch.unwrap_or_else(Instant::now);
         let consistency = options.consistency.unwrap_or(config.consistency);
@@ -160,7 +165,14 @@ impl Node {
         let cluster_file = Arc::new(ClusterFile::new(Arc::clone(&home), directory, stored.clone()));
         // Before a peer can delete the marker of an interrupted session.
         let (probes, redis) = (Probes::resume(&admin), Redis::new(&admin));
-        let parts = Arc::new(Parts { admin, evictor, cluster_file, redis, probes });
+        let parts = Arc::new(Parts {
+            admin,
+            evictor,
+            cluster_file,
+            redis,
+            leases: Leases::default(),
+            probes,
+        });
         if let Err(error) = parts.open_links(level, membership, options) {
             // Unlock the directory now, so that the caller can retry.
             home.host.close();

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use nix::sys::resource::{UsageWho, getrusage};
 use nix::sys::time::{TimeVal, TimeValLike};
+use rustix::event::{PollFd, PollFlags, poll};
 use rustix::process::{Resource, Rlimit, geteuid, getrlimit, setrlimit};
 use socket2::Socket;
 
@@ -21,6 +22,14 @@ use super::Usage;
 
 /// Whether mio reports a socket as readable again only after a read has returned `WouldBlock`.
 pub(crate) const READS_UNTIL_BLOCKED: bool = false;
+
+/// Blocks until standard output has lost its reader, as a pipe to `head` does. Returns false if it cannot tell.
+pub(crate) fn await_closed_output() -> bool {
+    let output = io::stdout();
+    let mut polled = [PollFd::new(&output, PollFlags::HUP)];
+    rustix::io::retry_on_intr(|| poll(&mut polled, None)).is_ok()
+        && polled[0].revents().intersects(PollFlags::ERR | PollFlags::HUP)
+}
 
 /// Opens a file that only this account can access, if it has to be created.
 pub(crate) fn open_private(options: &mut OpenOptions, path: &Path) -> io::Result<File> {

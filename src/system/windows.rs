@@ -29,6 +29,11 @@ use super::sddl;
 /// Whether mio reports a socket as readable again only after a read has returned `WouldBlock`.
 pub(crate) const READS_UNTIL_BLOCKED: bool = true;
 
+/// Returns false: Windows reports a pipe without a reader only at the next write.
+pub(crate) fn await_closed_output() -> bool {
+    false
+}
+
 /// The pauses between attempts to rename a file that a virus scanner or indexer has open: 1 s in all.
 const RENAME_PAUSES_MS: [u64; 6] = [1, 4, 15, 60, 220, 700];
 

@@ -1,9 +1,9 @@
 //! The built-in client, and what clients see of refusals and limits, with real processes.
 
 use std::fs::{self, File};
-use std::process::Child;
 
 use crate::common::fleet::{Fleet, await_mode, command, run, switch};
+use crate::common::watch::Watch;
 use crate::common::{Finished, NodeProcess, eventually, finish, quorumor, succeed};
 use serde_json::{Value, json};
 
@@ -12,40 +12,9 @@ fn parse(text: &str) -> Value {
 }
 
 #[track_caller]
-fn assert_ends(done: Finished, code: i32, part: &str) {
+pub(crate) fn assert_ends(done: Finished, code: i32, part: &str) {
     let said = done.stdout + &done.stderr;
     assert!(done.status.code() == Some(code) && said.contains(part), "{}: {said}", done.status);
-}
-
-/// A running `quorumor watch --json`.
-struct Watch(Child, tempfile::TempDir);
-
-impl Watch {
-    fn start(node: &NodeProcess, arguments: &[&str]) -> Self {
-        let folder = tempfile::tempdir().expect("a folder");
-        let file = |name| File::create(folder.path().join(name)).expect("a file");
-        let mut command = quorumor();
-        command.args(["watch", "--json", &format!("--http={}", node.http)]).args(arguments);
-        let child = command.stdout(file("out")).stderr(file("err")).spawn().expect("the program");
-        let watch = Self(child, folder);
-        watch.read_until("err", "Watching", 1);
-        watch
-    }
-
-    /// The whole lines of a file, once they have `part` so many times.
-    fn read_until(&self, name: &str, part: &str, count: usize) -> String {
-        eventually(part, || {
-            let text = fs::read_to_string(self.1.path().join(name)).ok()?;
-            (text.ends_with('\n') && text.matches(part).count() >= count).then_some(text)
-        })
-    }
-}
-
-impl Drop for Watch {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
 }
 
 #[test]
@@ -83,6 +52,36 @@ fn values_keep_their_bytes_and_failures_have_exit_codes() {
     assert_ends(ping(format!("--resp={}", node.resp)), 0, "PONG");
     assert_ends(ping(format!("--resp={}", node.http)), 3, "--resp");
     assert_ends(ping(format!("--http={}", node.resp)), 3, "--resp");
+}
+
+#[test]
+fn a_write_without_a_reply_has_an_unknown_outcome() {
+    use std::io::{Read, Write};
+    for (line, replies, code) in [
+        ("call INCR n", 0, 3),
+        ("call INCR n", 1, 1),
+        ("set k v", 1, 1),
+        ("del k", 1, 1),
+        ("set k v --wait", 2, 1),
+        ("get k", 1, 3),
+        ("call GET k", 1, 3),
+    ] {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = format!("--resp={}", listener.local_addr().unwrap());
+        let server = std::thread::spawn(move || {
+            let (mut stream, _) = listener.accept().unwrap();
+            for number in 0..=replies {
+                assert!(stream.read(&mut [0; 256]).unwrap() > 0);
+                stream.write_all(if number < replies { b"+OK\r\n" } else { b"" }).unwrap();
+            }
+        });
+        assert_ends(
+            finish(quorumor().args(line.split(' ')).arg(address)),
+            code,
+            "connection failed",
+        );
+        server.join().unwrap();
+    }
 }
 
 #[test]
@@ -205,6 +204,13 @@ fn a_refusal_keeps_its_code_unless_the_pipeline_had_an_effect() {
         let replies: Vec<_> = (0..=count).map(|_| client.reply().unwrap().text()).collect();
         assert!(replies[0].starts_with(code), "{count} {refused}, {last}: {}", replies[0]);
         assert!(replies[1..].iter().all(|it| !it.starts_with("ERR")), "{count} {refused}, {last}");
+    }
+    // A pipeline that follows at once is a new one, however the last one ended.
+    for earlier in ["WAIT 0 1", "XREAD BLOCK 1 STREAMS {UP}s $"].repeat(200) {
+        client.ask(&earlier.replace("UP", up).split(' ').collect::<Vec<_>>());
+        client.send(format!("INCR {down}\r\nINCR {up}\r\n").as_bytes());
+        let [first, _] = [(); 2].map(|()| client.reply().unwrap().text());
+        assert!(first.starts_with("ERR CLUSTERDOWN "), "after {earlier}: {first}");
     }
     // With lines of 32 bytes, a read ends exactly between two commands.
     let [first, read, last] = [("INCR", down), ("GET", down), ("INCR", up)]

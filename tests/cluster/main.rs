@@ -2,7 +2,9 @@
 
 #[path = "../common/mod.rs"]
 mod common;
+mod embed;
 mod examples;
 mod keys;
 mod mistakes;
 mod waits;
+mod watch;

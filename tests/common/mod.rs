@@ -20,6 +20,7 @@ pub(crate) mod rerun;
 #[cfg(unix)]
 pub(crate) mod script;
 pub(crate) mod servers;
+pub(crate) mod watch;
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};

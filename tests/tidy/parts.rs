@@ -30,6 +30,7 @@ const SERVER: &[&str] = &[
     "placement",
     "requests",
     "admin",
+    "watch",
     "redis",
     "measure",
     "node",

@@ -125,7 +125,12 @@ impl Completions {
             );
             return;
         }
-        self.offered.fetch_add(bytes, Ordering::Relaxed);
+        self.publish(completion);
+    }
+
+    /// Adds messages that must not be dropped. The caller bounds them.
+    pub(super) fn publish(&self, completion: Completion) {
+        self.offered.fetch_add(completion.bytes(), Ordering::Relaxed);
         self.push(completion);
     }
 

@@ -1,70 +1,151 @@
-//! Serves `quorumor watch` on a shard channel, so that it has the listener's password, TLS and output limits.
+//! Serves `quorumor watch` on shard channels, so that it has the listener's password and TLS without a new command.
 //!
-//! While the channel [`CHANNEL`] + prefix has a subscriber, a task publishes each `Update` on it, at this listener only.
-//! A message is the MessagePack of a serial number and the update, so that a client notices one that was dropped.
+//! A client subscribes to [`CHANNEL`] followed by the MessagePack of a random number and its query. Each `SSUBSCRIBE` to
+//! that channel is answered by one piece of a list of events, so a slow or suspended client holds its watch back.
+//!
+//! Clients of 0.5.0 subscribe once to [`CHANNEL_0_5`] followed by their prefix, and get numbered `Update`s.
 
-use std::collections::BTreeSet;
-use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
 
-use super::completions::Completion;
-use super::pubsub::SHARD_PREFIX;
+use async_std::channel::{self, Receiver, Sender};
+use async_std::future::timeout;
+use futures_lite::stream::Boxed;
+use futures_lite::{StreamExt, future};
+use serde::Serialize;
+
+use super::completions::{Completion, Completions};
+use super::pubsub::{SHARD_PREFIX, Subscriptions};
 use super::shared::Shared;
 use crate::lock::Mutex;
 use crate::protocol::message::Published;
-use crate::server::redis::watch::Watch;
+use crate::server::rpc::changes::Update;
+use crate::server::rpc::watch::{Detail, Event, Outbox, Query};
+use crate::server::watch;
 use crate::{msgpack, task};
 
-/// The start of the channels' names.
-pub(crate) const CHANNEL: &[u8] = b"__quorumor_watch__:";
+/// The starts of the channels' names.
+pub(crate) const CHANNEL: &[u8] = b"__quorumor_follow__:";
+pub(crate) const CHANNEL_0_5: &[u8] = b"__quorumor_watch__:";
 
-/// The most prefixes that are watched at a listener. A peer serves 64 requests at once.
-const WATCHES_MAX: usize = 16;
+/// The most watches at a listener.
+const WATCHES_MAX: usize = 256;
 
-/// The pause after a poll that found nothing, and after one that found changes.
-const IDLE_PAUSE: Duration = Duration::from_millis(25);
-const BUSY_PAUSE: Duration = Duration::from_millis(2);
+/// How often an empty message tells a client that the node is running, and the node checks that the client is.
+pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
 
-/// How often an empty update tells clients that the watch is running.
-const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
+/// Passes each `SSUBSCRIBE` to the task of its channel. Removing an entry ends the task.
+pub(super) type Watched = Arc<Mutex<BTreeMap<Vec<u8>, Sender<()>>>>;
 
-/// The prefixes that have a task.
-pub(super) type Watched = Arc<Mutex<BTreeSet<Vec<u8>>>>;
+/// One channel's watch.
+struct Publisher {
+    channel: Vec<u8>,
+    events: Boxed<Vec<Event>>,
+    requests: Receiver<()>,
+    completions: Arc<Completions>,
+}
 
-/// Starts publishing on a shard channel that just got a subscriber, if it is that of a watch.
+/// Handles a subscription to a shard channel, if it is that of a watch.
 pub(super) fn serve(shared: &Shared, name: &[u8]) -> Result<(), String> {
-    let Some(prefix) = name.strip_prefix(CHANNEL).map(<[u8]>::to_vec) else { return Ok(()) };
-    let mut running = shared.watched.lock();
-    if running.contains(&prefix) {
+    let (query, is_0_5) = match (name.strip_prefix(CHANNEL), name.strip_prefix(CHANNEL_0_5)) {
+        (Some(encoded), _) => match msgpack::decode::<(u64, Query)>(encoded) {
+            Ok((_, query)) => (query, false),
+            Err(_) => return Err("ERR this channel is reserved for `quorumor watch`".to_owned()),
+        },
+        (_, Some(prefix)) => (Query::new(prefix, Detail::Changes), true),
+        _ => return Ok(()),
+    };
+    let (channel, mut running) = ([SHARD_PREFIX, name].concat(), shared.watched.lock());
+    if let Some(requests) = running.get(&channel) {
+        // One request at a time counts.
+        let _ = requests.try_send(());
         return Ok(());
-    } else if running.len() >= WATCHES_MAX {
+    }
+    running.retain(|channel, _| shared.subscriptions.may_want(channel));
+    if running.len() >= WATCHES_MAX {
         return Err(format!(
-            "ERR this node already watches {WATCHES_MAX} prefixes: end a watch, or use another node"
+            "ERR this node already serves {WATCHES_MAX} watches: end one, or use another node"
         ));
     }
-    running.insert(prefix.clone());
-    let (admin, channel) = (Arc::clone(shared.node().admin()), [SHARD_PREFIX, name].concat());
-    let (watched, completions) = (Arc::clone(&shared.watched), Arc::clone(&shared.completions));
-    let subscriptions = Arc::downgrade(&shared.subscriptions);
-    task::spawn(async move {
-        let has_ended = || {
-            // Locked first, so that a new subscriber either is seen here or starts a new task.
-            let mut running = watched.lock();
-            let is_wanted = subscriptions.upgrade().is_some_and(|it| it.may_want(&channel));
-            !is_wanted && running.remove(&prefix)
-        };
-        let (mut watch, mut number, mut due) = (Watch::default(), 0_u64, Instant::now());
-        while !has_ended() {
-            let update = watch.poll(&admin, &prefix).await;
-            let is_idle = update.changes.is_empty();
-            if !is_idle || update.has_gap || due <= Instant::now() {
-                let message = msgpack::encode(&(number, update)).into();
-                let published = Published { channel: channel.clone().into(), message };
-                completions.offer(Completion::Published(vec![published]));
-                (number, due) = (number + 1, Instant::now() + HEARTBEAT_INTERVAL);
-            }
-            task::sleep(if is_idle { IDLE_PAUSE } else { BUSY_PAUSE }).await;
-        }
-    });
+    let (sender, requests) = channel::bounded(1);
+    running.insert(channel.clone(), sender);
+    let (watched, subscriptions) =
+        (Arc::clone(&shared.watched), Arc::downgrade(&shared.subscriptions));
+    let abandoned = abandoned(watched, subscriptions, channel.clone());
+    let (admin, completions) = (Arc::clone(shared.node().admin()), Arc::clone(&shared.completions));
+    task::spawn(future::or(abandoned, async move {
+        let publisher =
+            Publisher { channel, events: watch::start(&admin, query), requests, completions };
+        if is_0_5 { publisher.run_0_5().await } else { publisher.run().await }
+    }));
     Ok(())
+}
+
+/// Returns once the channel has no subscriber.
+async fn abandoned(watched: Watched, subscriptions: Weak<Subscriptions>, channel: Vec<u8>) {
+    loop {
+        task::sleep(HEARTBEAT_INTERVAL).await;
+        // Locked first, so that a new subscriber either is seen here or starts a new task.
+        let mut running = watched.lock();
+        if !subscriptions.upgrade().is_some_and(|it| it.may_want(&channel)) {
+            running.remove(&channel);
+            return;
+        }
+    }
+}
+
+impl Publisher {
+    async fn run(mut self) {
+        let mut outbox = Outbox::default();
+        loop {
+            if outbox.is_empty() {
+                outbox = Outbox::of(&self.next().await);
+            }
+            self.completions.publish(self.message(&outbox.take()));
+            if self.requests.recv().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    async fn run_0_5(mut self) {
+        let (mut number, mut is_in_gap) = (0_u64, None);
+        loop {
+            let (mut update, events) = (Update::default(), self.next().await);
+            if self.requests.is_closed() {
+                return;
+            }
+            for event in events {
+                match event {
+                    Event::Gap(_) => (update.has_gap, is_in_gap) = (true, Some(true)),
+                    Event::Current => is_in_gap = Some(false),
+                    event => update.changes.extend(event.into_change()),
+                }
+            }
+            // The first update tells the client that all shards are watched.
+            if is_in_gap.is_none() && update.changes.is_empty() {
+                continue;
+            }
+            let resumed = (update.has_gap && is_in_gap == Some(false)).then(Update::default);
+            update.has_gap |= is_in_gap == Some(true);
+            for update in [update].into_iter().chain(resumed) {
+                self.completions.offer(self.message(&(number, update)));
+                number += 1;
+            }
+            future::yield_now().await;
+        }
+    }
+
+    /// The next events; none for a heartbeat, for a further subscriber, or at the end.
+    async fn next(&mut self) -> Vec<Event> {
+        let asked = async { self.requests.recv().await.ok().and(None) };
+        let events = timeout(HEARTBEAT_INTERVAL, future::or(self.events.next(), asked)).await;
+        events.ok().flatten().unwrap_or_default()
+    }
+
+    fn message(&self, content: &impl Serialize) -> Completion {
+        let message = msgpack::encode(content).into();
+        Completion::Published(vec![Published { channel: self.channel.clone().into(), message }])
+    }
 }

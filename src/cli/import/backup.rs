@@ -62,7 +62,7 @@ pub(in crate::cli) fn run(mut file: File, target: &Target, plan: &Plan<'_>) -> E
     };
     let target = match target.connect() {
         Ok(open) => Connection::new(Side::Target, open.address, open.transport),
-        Err(exit) => return exit,
+        Err(failure) => return failure.into(),
     };
     let mut summary = Summary::new(if plan.is_dry_run { Job::DryRun } else { Job::Restore });
     summary.begin(vec![shown.to_string()], keys);

@@ -59,6 +59,26 @@ pub(in crate::cli) struct Connection {
     pub(in crate::cli) address: String,
     /// What to tell the user if the connection fails now.
     pub(super) advice: &'static str,
+    /// Whether a whole write was sent. From then on, a failure must not invite a script to repeat it.
+    has_written: bool,
+}
+
+/// A failure that is not printed yet. Converting it to its [`Exit`] prints it.
+pub(in crate::cli) struct Failure {
+    pub(super) exit: Exit,
+    pub(super) why: String,
+}
+
+impl Failure {
+    pub(super) fn new(exit: Exit, why: impl Display) -> Self {
+        Self { exit, why: why.to_string() }
+    }
+}
+
+impl From<Failure> for Exit {
+    fn from(failure: Failure) -> Self {
+        failure.exit.because(failure.why)
+    }
 }
 
 /// One member in the reply to `QUORUMOR.MEMBERS` or `QUORUMOR.TRACE`.
@@ -72,8 +92,9 @@ impl Member {
 }
 
 impl Target {
-    pub(in crate::cli) fn connect(&self) -> Result<Connection, Exit> {
-        let password = self.endpoint.credentials.password().map_err(|it| it.exit().because(it))?;
+    pub(in crate::cli) fn connect(&self) -> Result<Connection, Failure> {
+        let password =
+            self.endpoint.credentials.password().map_err(|it| Failure::new(it.exit(), it))?;
         let Listener { host, port, has_tls, node } = match self.resp.clone() {
             Some((host, port)) => Listener { host, port, has_tls: false, node: None },
             None => self.find()?,
@@ -81,16 +102,19 @@ impl Target {
         let identity = self.cert_file.as_deref().zip(self.key_file.as_deref());
         let has_tls = has_tls || self.ca_file.is_some() || identity.is_some();
         let config = has_tls.then(|| tls::client_config(self.ca_file.as_deref(), identity));
-        let config = config.transpose().map_err(|why| Exit::Usage.because(why))?;
+        let config = config.transpose().map_err(|why| Failure::new(Exit::Usage, why))?;
         let address = text::address(&host, port);
         let transport = Transport::open(&host, port, config, "--ca-file").map_err(|why| {
-            Exit::Unreachable.because(format!("cannot reach the node's --resp at {address}: {why}"))
+            Failure::new(
+                Exit::Unreachable,
+                format!("cannot reach the node's --resp at {address}: {why}"),
+            )
         })?;
         let advice = match has_tls {
             true => "if the node requires a client certificate, pass --cert-file and --key-file",
             false => "is this the node's --resp address?",
         };
-        let mut connection = Connection { transport, address, advice };
+        let mut connection = Connection { transport, address, advice, has_written: false };
         connection.query::<()>(&password.map_or(cmd("PING"), |it| command("AUTH", it)))?;
         // Behind a tunnel or port mapping, the port may belong to another cluster.
         if let Some(node) = node {
@@ -105,12 +129,14 @@ impl Target {
         Ok(connection)
     }
 
-    fn find(&self) -> Result<Listener, Exit> {
+    fn find(&self) -> Result<Listener, Failure> {
         let http = self.endpoint.without_password();
-        let fail = |why: &str| Exit::Unreachable.because(format!("{http}: {why}"));
+        let fail = |why: &str| Failure::new(Exit::Unreachable, format!("{http}: {why}"));
         let status = match future::block_on(fetch(&http, Method::GET, "/status", Duration::ZERO)) {
             Err(FetchError::Http(_)) => Err(fail("no HTTP here: pass a Redis address with --resp")),
-            status => status.map_err(|error| error.report(&http)),
+            status => {
+                status.map_err(|error| Failure::new(error.exit(), format!("{http}: {error}")))
+            }
         }?;
         let bound = status["resp"]["address"].as_str().and_then(|it| it.parse::<SocketAddr>().ok());
         let bound =
@@ -132,54 +158,73 @@ impl Target {
 }
 
 impl Connection {
-    pub(super) fn query<T: FromRedisValue>(&mut self, command: &Cmd) -> Result<T, Exit> {
-        // A node that closes the connection on a request says why first, so the read reports the failure.
-        let _ = self.transport.send(std::slice::from_ref(command));
+    pub(super) fn query<T: FromRedisValue>(&mut self, command: &Cmd) -> Result<T, Failure> {
+        self.send(std::slice::from_ref(command));
         self.receive()
     }
 
-    /// Sends a command that may change data.
-    pub(super) fn change<T: FromRedisValue>(&mut self, command: &Cmd) -> Result<T, Exit> {
-        self.advice = "the command may have been executed";
-        self.query(command)
+    /// Returns whether all was sent. A node that closes the connection on a request says why first, so the next read
+    /// reports the failure.
+    pub(super) fn send(&mut self, commands: &[Cmd]) -> bool {
+        self.transport.send(commands).is_ok()
     }
 
-    pub(super) fn receive<T: FromRedisValue>(&mut self) -> Result<T, Exit> {
-        match self.transport.receive() {
-            Ok(Value::ServerError(error)) => {
+    /// Sends a command that may change data.
+    pub(super) fn change<T: FromRedisValue>(&mut self, command: &Cmd) -> Result<T, Failure> {
+        if self.send(std::slice::from_ref(command)) {
+            (self.advice, self.has_written) = ("the command may have been executed", true);
+        }
+        self.receive()
+    }
+
+    pub(super) fn receive<T: FromRedisValue>(&mut self) -> Result<T, Failure> {
+        let reply = self.reply()?;
+        self.parse(reply)
+    }
+
+    /// The next reply, which may be an error.
+    pub(super) fn reply(&mut self) -> Result<Value, Failure> {
+        self.transport.receive().map_err(|why| match why {
+            why if why.is_timeout() => self.lost("timed out"),
+            why if why.is_io_error() => self.lost(why),
+            _ => self.lost("not the Redis protocol"),
+        })
+    }
+
+    pub(super) fn parse<T: FromRedisValue>(&self, reply: Value) -> Result<T, Failure> {
+        match reply {
+            Value::ServerError(error) => {
                 Err(refused(error.code(), error.details().unwrap_or_default()))
             }
-            Ok(value) => T::from_redis_value(value).map_err(|_| self.malformed()),
-            Err(why) if why.is_timeout() => Err(self.lost("timed out")),
-            Err(why) if why.is_io_error() => Err(self.lost(why)),
-            Err(_) => Err(self.lost("not the Redis protocol")),
+            value => T::from_redis_value(value).map_err(|_| self.malformed()),
         }
     }
 
     /// Sends a command that lists members.
-    pub(super) fn members(&mut self, name: &str) -> Result<Vec<Member>, Exit> {
+    pub(super) fn members(&mut self, name: &str) -> Result<Vec<Member>, Failure> {
         Ok(self.query::<Vec<_>>(&cmd(name))?.into_iter().map(Member).collect())
     }
 
-    pub(super) fn set_reply_timeout(&self, timeout: Option<Duration>) -> Result<(), Exit> {
+    pub(super) fn set_reply_timeout(&self, timeout: Option<Duration>) -> Result<(), Failure> {
         self.transport.set_reply_timeout(timeout).map_err(|why| self.lost(why))
     }
 
-    pub(super) fn malformed(&self) -> Exit {
+    pub(super) fn malformed(&self) -> Failure {
         self.fail(Exit::Failed, "unexpected reply; use the same release as the node")
     }
 
-    fn lost(&self, why: impl Display) -> Exit {
-        self.fail(Exit::Unreachable, &format!("the connection failed ({why}); {}", self.advice))
+    fn lost(&self, why: impl Display) -> Failure {
+        let exit = if self.has_written { Exit::Failed } else { Exit::Unreachable };
+        self.fail(exit, &format!("the connection failed ({why}); {}", self.advice))
     }
 
-    fn fail(&self, exit: Exit, why: &str) -> Exit {
-        exit.because(format!("{}: {why}", self.address))
+    fn fail(&self, exit: Exit, why: &str) -> Failure {
+        Failure::new(exit, format!("{}: {why}", self.address))
     }
 }
 
 /// Reports an error reply.
-fn refused(code: &str, details: &str) -> Exit {
+fn refused(code: &str, details: &str) -> Failure {
     let (exit, advice) = match code {
         "NOAUTH" | "WRONGPASS" => {
             (Exit::Refused, " Pass the node's password with --password-file.")
@@ -190,5 +235,5 @@ fn refused(code: &str, details: &str) -> Exit {
         "UNKNOWN" => (Exit::Failed, ""),
         _ => (Exit::Refused, ""),
     };
-    exit.because(format!("{code} {details}{advice}"))
+    Failure::new(exit, format!("{code} {details}{advice}"))
 }

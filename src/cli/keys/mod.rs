@@ -1,10 +1,12 @@
-//! `quorumor set`, `get`, `del`, `watch` and `call`: a client of one node's Redis listener.
+//! `quorumor set`, `get`, `del`, `keys`, `watch` and `call`: a client of one node's Redis listener.
 //!
 //! `connection` finds the listener and turns failures into exit codes, and `output` formats bytes and replies.
-//! `wait` follows a write to its replicas, and `watch` prints changes.
+//! `wait` follows a write to its replicas, `list` prints keys, and `watch` prints the events of a `subscription`.
 
 mod connection;
+mod list;
 mod output;
+mod subscription;
 mod wait;
 mod watch;
 
@@ -23,6 +25,7 @@ use super::resp::command;
 use super::settings::parse;
 use crate::protocol::cell::VALUE_BYTES_MAX;
 use crate::protocol::command::parse::{Flags, served};
+use crate::protocol::model::database::Database;
 use crate::text::counted;
 
 /// How long `set --wait` waits.
@@ -69,13 +72,20 @@ pub(super) enum KeyCommand {
         #[command(flatten)]
         options: Options,
     },
-    /// Prints changes of keys as they arrive, until Ctrl-C.
-    Watch {
-        /// Only keys that start with this text. It is not a pattern.
-        prefix: Option<OsString>,
+    /// Lists keys, in no particular order.
+    Keys {
+        #[command(flatten)]
+        selection: Selection,
+        /// Also prints each value.
+        #[arg(long)]
+        values: bool,
         #[command(flatten)]
         options: Options,
     },
+    /// Prints changes of keys as they arrive, until Ctrl-C.
+    ///
+    /// To wait until a key exists: quorumor watch KEY --initial --once --timeout 30s
+    Watch(watch::WatchArgs),
     /// Sends any Redis command and prints the reply.
     ///
     /// Prints one element per line. Exits with code 4 if the reply is nil.
@@ -90,6 +100,21 @@ pub(super) enum KeyCommand {
         #[command(flatten)]
         options: Options,
     },
+}
+
+#[derive(Debug, Args)]
+pub(super) struct Selection {
+    /// Only keys that start with this text. It is not a pattern.
+    prefix: Option<OsString>,
+    /// The database, 0 to 15.
+    #[arg(long, value_name = "N", default_value = "0", value_parser = database)]
+    database: Database,
+}
+
+impl Selection {
+    fn prefix(&self) -> &[u8] {
+        self.prefix.as_deref().unwrap_or_default().as_encoded_bytes()
+    }
 }
 
 #[derive(Debug, Args)]
@@ -110,9 +135,8 @@ pub(super) fn run(command: KeyCommand) -> Exit {
         }
         KeyCommand::Get { key, options } => get(key.as_encoded_bytes(), &options),
         KeyCommand::Del { keys, options } => del(&keys, &options),
-        KeyCommand::Watch { prefix, options } => {
-            watch::run(prefix.unwrap_or_default().as_encoded_bytes(), &options)
-        }
+        KeyCommand::Keys { selection, values, options } => list::run(&selection, values, &options),
+        KeyCommand::Watch(args) => Err(watch::run(args)),
         KeyCommand::Call { words, database, options } => call(&words, database, &options),
     };
     result.err().unwrap_or(Exit::Ok)
@@ -133,6 +157,10 @@ fn set(
         None if options.json => output::json_line(&json!({ "written": true })),
         None => output::line("OK"),
     }
+}
+
+fn database(text: &str) -> Result<Database, &'static str> {
+    text.parse::<i64>().ok().and_then(|number| number.try_into().ok()).ok_or("expected 0 to 15")
 }
 
 fn time_limit(text: &str) -> Result<Duration, &'static str> {

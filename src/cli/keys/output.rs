@@ -10,14 +10,20 @@ use serde_json::{Value as Json, json};
 
 use crate::cli::Exit;
 use crate::cli::exit::printed;
+use crate::embed;
+use crate::protocol::store::Kind;
 use crate::text::printable;
 
 pub(super) fn line(text: &str) -> Result<(), Exit> {
     write(format!("{text}\n").as_bytes())
 }
 
-/// Also escapes the control characters that JSON allows, because terminals obey some of them.
 pub(super) fn json_line(value: &Json) -> Result<(), Exit> {
+    line(&json_text(value))
+}
+
+/// Also escapes the control characters that JSON allows, because terminals obey some of them.
+pub(super) fn json_text(value: &Json) -> String {
     let mut text = String::new();
     for character in value.to_string().chars() {
         match character.is_control() {
@@ -25,7 +31,39 @@ pub(super) fn json_line(value: &Json) -> Result<(), Exit> {
             false => text.push(character),
         }
     }
-    line(&text)
+    text
+}
+
+/// A key with its value, as one line. A collection is shown as JSON.
+pub(super) fn entry(key: &[u8], kind: Kind, value: &embed::Value) -> String {
+    let value = match value {
+        embed::Value::String(bytes) => escaped(bytes),
+        embed::Value::Stream => "(stream)".to_owned(),
+        embed::Value::Oversized => format!("({}, too large to show)", kind.name()),
+        other => format!("({}) {}", kind.name(), json_text(&json_value(other))),
+    };
+    format!("{} = {value}", escaped(key))
+}
+
+pub(super) fn json_entry(key: &[u8], kind: Kind, value: &embed::Value) -> Json {
+    json!({ "key": json_bytes(key), "type": kind.name(), "value": json_value(value) })
+}
+
+/// Fields may not be UTF-8 and scores may be infinite, so hashes are pairs and scores are strings.
+fn json_value(value: &embed::Value) -> Json {
+    use embed::Value::{Hash, List, Oversized, Set, SortedSet, Stream, String};
+    match value {
+        String(bytes) => json_bytes(bytes),
+        Hash(all) => {
+            all.iter().map(|(field, it)| json!([json_bytes(field), json_bytes(it)])).collect()
+        }
+        List(all) => all.iter().map(|it| json_bytes(it)).collect(),
+        Set(all) => all.iter().map(|it| json_bytes(it)).collect(),
+        SortedSet(all) => {
+            all.iter().map(|(it, score)| json!([json_bytes(it), score.to_string()])).collect()
+        }
+        Stream | Oversized => Json::Null,
+    }
 }
 
 /// Prints bytes as they are, or as escaped lines if the output is a terminal.

@@ -1,79 +1,184 @@
-//! `quorumor watch`: prints the updates that a node publishes for a prefix (`api::resp::watch`).
+//! `quorumor watch`: prints the events of a subscription, and with `--initial` reconnects.
 
+use std::convert::Infallible;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, mpsc};
+use std::thread;
 use std::time::{Duration, SystemTime};
 
-use redis::Value;
-use serde_json::json;
+use clap::Args;
+use serde_json::{Value as Json, json};
 
-use super::Options;
+use super::connection::Failure;
 use super::output::{self, escaped, json_bytes};
-use crate::api::resp::watch::CHANNEL;
+use super::subscription::Subscription;
+use super::{Options, Selection};
 use crate::cli::Exit;
-use crate::cli::resp::command;
-use crate::msgpack;
-use crate::server::redis::watch::Update;
-use crate::server::rpc::changes::{KeyChange, PEER_TIME};
+use crate::cli::settings::parse;
+use crate::embed::Value;
+use crate::server::rpc::watch::{Detail, Event, KeyChange, Query};
+use crate::system;
+use crate::text::printable;
 
-/// A node that sends no heartbeat for this long is gone. It may be waiting for a peer.
-const SILENCE_MAX: Duration = PEER_TIME.saturating_mul(3);
+/// The pause before each attempt to reach the node again.
+const RECONNECT_PAUSE: Duration = Duration::from_millis(250);
 
-/// Runs until the connection or the output ends.
-pub(super) fn run(prefix: &[u8], options: &Options) -> Result<(), Exit> {
-    let mut connection = options.target.connect()?;
-    connection.advice = "watch needs a node of release 0.5.0 or later";
-    connection.set_reply_timeout(Some(SILENCE_MAX))?;
-    connection.query::<()>(&command("SSUBSCRIBE", [CHANNEL, prefix].concat()))?;
-    let (mut expected, mut is_in_gap, mut had_gap) = (None, false, false);
-    loop {
-        let (_, _, message): (Value, Value, Vec<u8>) = connection.receive()?;
-        let (number, update): (u64, Update) =
-            msgpack::decode(&message).map_err(|_| connection.malformed())?;
-        if expected.is_none() {
-            connection.advice = "the node has stopped, or this output was read too slowly";
-            match prefix {
-                [] => eprintln!("Watching all keys. Ctrl-C stops."),
-                _ => eprintln!(
-                    "Watching keys that start with \"{}\". Ctrl-C stops.",
-                    escaped(prefix)
-                ),
-            }
+#[derive(Debug, Args)]
+pub(in crate::cli) struct WatchArgs {
+    #[command(flatten)]
+    selection: Selection,
+    /// Begins with the present values, and starts over after a gap or a restart of the node. Whoever applies `reset`,
+    /// `set` and `del` in order has the store's data.
+    #[arg(long)]
+    initial: bool,
+    /// Exits after the first change; with --initial, as soon as a key exists.
+    #[arg(long)]
+    once: bool,
+    /// Exits with code 5 if --once has waited this long.
+    #[arg(long, value_name = "TIME", requires = "once", value_parser = parse::duration)]
+    timeout: Option<Duration>,
+    #[command(flatten)]
+    options: Options,
+}
+
+/// Turns events into lines.
+struct Printer {
+    args: WatchArgs,
+    /// `None` until the watch has begun.
+    is_in_gap: Option<bool>,
+    /// Whether the output so far may lack changes.
+    is_partial: Arc<AtomicBool>,
+}
+
+/// Runs until the connection, the output or the time ends.
+pub(super) fn run(args: WatchArgs) -> Exit {
+    let (limit, initial) = (args.timeout.unwrap_or(Duration::MAX), args.initial);
+    let ((ended, end), is_partial) = (mpsc::channel(), Arc::<AtomicBool>::default());
+    let (closed, printer) =
+        (ended.clone(), Printer { args, is_in_gap: None, is_partial: Arc::clone(&is_partial) });
+    // Both threads block, and end with the process.
+    thread::spawn(move || system::await_closed_output().then(|| closed.send(Exit::Ok)));
+    thread::spawn(move || printer.follow().map_err(|exit| ended.send(exit)));
+    match end.recv_timeout(limit) {
+        Ok(Exit::Ok) if is_partial.load(Ordering::Relaxed) => Exit::Failed,
+        Ok(exit) => exit,
+        Err(mpsc::RecvTimeoutError::Disconnected) => Exit::Failed,
+        Err(_) if initial => Exit::NotConverged.because(format!("no such key was seen within {limit:?}")),
+        Err(_) => Exit::NotConverged.because(format!(
+            "no change was seen within {limit:?}; with --initial, a key that exists already counts too"
+        )),
+    }
+}
+
+impl Printer {
+    fn follow(mut self) -> Result<Infallible, Exit> {
+        let WatchArgs { selection, initial, options, .. } = &self.args;
+        let detail = if *initial { Detail::Mirror } else { Detail::Changes };
+        let query =
+            Query { database: selection.database, ..Query::new(selection.prefix(), detail) };
+        let mut opened = Ok(Subscription::open(&options.target, &query)?);
+        loop {
+            opened = match opened.and_then(|mut it| Ok((it.next()?, it))) {
+                Ok((events, subscription)) => {
+                    events.into_iter().try_for_each(|event| self.print(event))?;
+                    Ok(subscription)
+                }
+                // A node that stops in the middle of an HTTP reply gives `Failed`.
+                Err(Failure { exit: Exit::Unreachable | Exit::Failed, why })
+                    if query.is_mirror() =>
+                {
+                    self.print(Event::Gap(why))?;
+                    thread::sleep(RECONNECT_PAUSE);
+                    Subscription::open(&self.args.options.target, &query)
+                }
+                Err(failure) => return Err(failure.into()),
+            };
         }
-        let is_skip = expected.replace(number.wrapping_add(1)).is_some_and(|it| it != number);
-        let was_in_gap = std::mem::replace(&mut is_in_gap, update.has_gap || is_skip);
-        had_gap |= is_in_gap;
-        let time = humantime::format_rfc3339_millis(SystemTime::now()).to_string();
-        let print = || {
-            if is_in_gap != was_in_gap {
-                print_gap(&time, is_in_gap, options.json)?;
+    }
+
+    fn print(&mut self, event: Event) -> Result<(), Exit> {
+        match event {
+            Event::Change { change, .. } => self.change(&change),
+            Event::Value(key, value) => {
+                match value.and_then(|(kind, it)| Some((kind, Value::of(kind, it)?))) {
+                    Some((kind, value)) => self.line(
+                        "set",
+                        || output::entry(&key, kind, &value),
+                        || output::json_entry(&key, kind, &value),
+                    ),
+                    None if self.args.once => Ok(()),
+                    None => self.change(&KeyChange { key, event: "del".to_owned(), value: None }),
+                }
             }
-            update.changes.iter().try_for_each(|it| print_change(&time, it, options.json))
+            Event::Gap(why) if !self.enter(true) => {
+                let text = format!("changes may be missing: {}", printable(&why));
+                match self.args.once {
+                    true => eprintln!("warning: {text}"),
+                    false => self.is_partial.store(true, Ordering::Relaxed),
+                }
+                self.state("gap", &text, json!({ "reason": why }))
+            }
+            Event::Reset => {
+                self.enter(false);
+                self.is_partial.store(false, Ordering::Relaxed);
+                self.state("reset", "the present keys follow", json!({}))
+            }
+            Event::Current if self.args.initial => {
+                self.state("current", "changes follow", json!({}))
+            }
+            Event::Current if self.enter(false) => {
+                self.state("resumed", "all changes are shown again", json!({}))
+            }
+            Event::Gap(_) | Event::Current | Event::Lost => Ok(()),
+        }
+    }
+
+    /// Records whether the watch is in a gap, and returns whether it was. The first call prints the heading.
+    fn enter(&mut self, is_in_gap: bool) -> bool {
+        self.is_in_gap.replace(is_in_gap).unwrap_or_else(|| {
+            let keys = match self.args.selection.prefix() {
+                [] => "all keys".to_owned(),
+                prefix => format!("keys that start with \"{}\"", escaped(prefix)),
+            };
+            eprintln!(
+                "Watching {keys} in database {}. Ctrl-C stops.",
+                self.args.selection.database.index()
+            );
+            false
+        })
+    }
+
+    fn change(&self, KeyChange { key, event, value }: &KeyChange) -> Result<(), Exit> {
+        let text = || {
+            escaped(key)
+                + &value.as_ref().map(|it| format!(" = {}", escaped(it))).unwrap_or_default()
         };
-        print().map_err(|exit| if had_gap { Exit::Failed } else { exit })?;
+        self.line(
+            event,
+            text,
+            || json!({ "key": json_bytes(key), "value": value.as_ref().map(|it| json_bytes(it)) }),
+        )
     }
-}
 
-fn print_gap(time: &str, has_begun: bool, is_json: bool) -> Result<(), Exit> {
-    let (event, meaning) = match has_begun {
-        true => (
-            "gap",
-            "changes may be missing: too many at once, or a replica is down, syncing or older than 0.5.0",
-        ),
-        false => ("resumed", "all changes are shown again"),
-    };
-    match is_json {
-        true => output::json_line(&json!({ "time": time, "event": event })),
-        false => output::line(&format!("{time} {event} ({meaning})")),
+    /// Prints an event without a key. `--once` prints only its key.
+    fn state(&self, event: &str, meaning: &str, fields: Json) -> Result<(), Exit> {
+        if self.args.once { Ok(()) } else { self.line(event, || format!("({meaning})"), || fields) }
     }
-}
 
-fn print_change(time: &str, change: &KeyChange, is_json: bool) -> Result<(), Exit> {
-    let KeyChange { key, event, value } = change;
-    if is_json {
-        let (key, value) = (json_bytes(key), value.as_ref().map(|it| json_bytes(it)));
-        return output::json_line(
-            &json!({ "time": time, "event": event, "key": key, "value": value }),
-        );
+    fn line(
+        &self,
+        event: &str,
+        text: impl FnOnce() -> String,
+        fields: impl FnOnce() -> Json,
+    ) -> Result<(), Exit> {
+        let time = humantime::format_rfc3339_millis(SystemTime::now()).to_string();
+        if self.args.options.json {
+            let mut line = fields();
+            (line["time"], line["event"]) = (time.into(), event.into());
+            output::json_line(&line)?;
+        } else {
+            output::line(&format!("{time} {} {}", printable(event), text()))?;
+        }
+        if self.args.once { Err(Exit::Ok) } else { Ok(()) }
     }
-    let value = value.as_ref().map(|it| format!(" = {}", escaped(it))).unwrap_or_default();
-    output::line(&format!("{time} {} {}{value}", escaped(event.as_bytes()), escaped(key)))
 }

@@ -30,6 +30,20 @@ trait Stream: Read + Write {}
 
 impl<T: Read + Write> Stream for T {}
 
+/// Repeats interrupted reads. On Linux, Ctrl-Z and `fg` interrupt a read that has a timeout.
+struct Uninterrupted<'a>(&'a mut dyn Stream);
+
+impl Read for Uninterrupted<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        loop {
+            match self.0.read(buffer) {
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                result => return result,
+            }
+        }
+    }
+}
+
 impl Transport {
     /// Connects. The error for an untrusted certificate advises `ca_flag`.
     pub(super) fn open(
@@ -70,7 +84,7 @@ impl Transport {
 
     /// Reads one reply. An error reply is a value.
     pub(super) fn receive(&mut self) -> RedisResult<Value> {
-        self.parser.parse_value(&mut self.stream)
+        self.parser.parse_value(Uninterrupted(&mut *self.stream))
     }
 }
 

@@ -505,14 +505,7 @@ impl Settings {
 
     /// The same with a layout, as TOML.
     pub(super) fn shared_toml(&self, layout: Option<Layout>) -> String {
-        let layout = layout
-            .into_iter()
-            .flat_map(|it| [("shards", it.shards()), ("replicas", it.replicas())]);
-        let all =
-            self.shared().into_iter().chain(layout.map(|(name, count)| (name, count.to_string())));
-        // A JSON string is a TOML string too.
-        all.map(|(name, value)| format!("{name} = {}\n", serde_json::Value::String(value)))
-            .collect()
+        crate::embed::joined::shared_toml(self.shared(), layout)
     }
 
     /// The settings in a file.

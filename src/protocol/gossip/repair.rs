@@ -81,6 +81,7 @@ impl Gossip {
                 }
                 if state.store_mut().repair(write.stamp, dot.seq, cell) {
                     self.repair.repaired += 1;
+                    state.touch(&cell.key);
                     if state.keeps_records() {
                         output.append.repaired(write.stamp, dot.seq, cell);
                         output.append.settle();

@@ -20,6 +20,7 @@ pub struct Digest(pub VersionVector);
 impl DigestHash {
     /// The hash of `vector`: of all its numbers in one piece, which takes a fraction of the time of
     /// hashing them one by one.
+    #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
     pub fn of(vector: &VersionVector) -> Self {
         let mut bytes = Vec::with_capacity(8 * (2 * vector.len() + 2 * vector.ranges()));
         let mut add = |number: u64| bytes.extend_from_slice(&number.to_le_bytes());

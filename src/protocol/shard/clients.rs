@@ -354,6 +354,22 @@ impl Shard {
             self.expiry.tell_deadlines(&self.state);
         }
     }
+
+    /// Whether to collect keys for [`Self::take_touched`].
+    pub(crate) fn track_touched(&mut self, tracks: bool) {
+        self.state.track_touched(tracks);
+    }
+
+    /// The keys that cells were merged into since the last call, whether or not that had an event.
+    #[inline]
+    pub(crate) fn take_touched(&mut self) -> Vec<Key> {
+        self.state.take_touched()
+    }
+
+    /// The time up to which keys are reported as expired.
+    pub(crate) fn expired_until(&self) -> WallTime {
+        self.state.wall()
+    }
 }
 
 impl Shard {

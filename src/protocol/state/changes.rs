@@ -16,6 +16,23 @@ impl Replicated {
         !std::mem::replace(&mut self.tells_changes, tells) && tells
     }
 
+    pub(crate) fn track_touched(&mut self, tracks: bool) {
+        self.touched = tracks.then(|| self.take_touched());
+    }
+
+    /// Notes that a key's value may change. Not every change has an event: an end cell has none.
+    #[inline]
+    pub(crate) fn touch(&mut self, key: &Key) {
+        if let Some(touched) = self.touched.as_mut().filter(|it| it.last() != Some(key)) {
+            touched.push(key.clone());
+        }
+    }
+
+    #[inline]
+    pub(crate) fn take_touched(&mut self) -> Vec<Key> {
+        self.touched.as_mut().map(std::mem::take).unwrap_or_default()
+    }
+
     /// Tells that a key has changed, unless it was not there and is not there now.
     pub(crate) fn tell_change(
         &self,

@@ -26,7 +26,7 @@ pub(crate) use careless::Careless;
 pub(crate) use durable::Recording;
 pub(crate) use writes::incarnation_after;
 
-use crate::protocol::model::cell::{Seen, Write};
+use crate::protocol::model::cell::{Key, Seen, Write};
 use crate::protocol::model::config::{Config, Durability, Tuning};
 use crate::protocol::model::digest::DigestHash;
 use crate::protocol::model::fold::Fold;
@@ -72,6 +72,8 @@ pub(crate) struct Replicated {
     /// Whether eviction can still free memory, in any of them.
     can_evict: bool,
     tells_changes: bool,
+    /// The keys that cells were merged into, while a mirror wants them.
+    touched: Option<Vec<Key>>,
     counters: Counters,
     rng: fastrand::Rng,
     /// When the input that is being handled came.
@@ -125,6 +127,7 @@ impl Replicated {
             other_bytes: 0,
             can_evict: false,
             tells_changes: false,
+            touched: None,
             counters: Counters::default(),
             now: Time::START,
             wall: WallTime(0),

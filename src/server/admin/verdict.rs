@@ -53,13 +53,16 @@ pub(crate) fn explain(admin: &Admin, mut outcome: Outcome) -> Outcome {
     outcome
 }
 
-/// Logs each new verdict until the node closes.
+/// Logs each new verdict, and tells watches of an outage, until the node closes.
 pub(crate) async fn keep_logged(admin: Weak<Admin>) {
     let mut last = None;
     loop {
         tick(INTERVAL).await;
         let Some(admin) = admin.upgrade().filter(|it| !it.host.is_closed()) else { return };
         let verdict = of(&admin);
+        if !verdict.is_serving() {
+            admin.host.change_queues.wake();
+        }
         if last.as_ref() != Some(&verdict) {
             let level = if verdict.service == Service::Blocked {
                 log::Level::Warn

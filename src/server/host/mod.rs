@@ -1,11 +1,12 @@
 //! The host: what a node has once, however many shards it holds.
 //!
 //! It owns the identity, the configuration, the memory budget, the clock, the links, failure detection, calls to
-//! other servers, pub/sub listeners and the counters. It holds no replica and takes no shard's lock.
+//! other servers, pub/sub listeners, the queues of watches and the counters. It holds no replica and takes no shard's lock.
 
 pub(crate) mod addresses;
 pub(super) mod aside;
 pub(crate) mod calls;
+pub(crate) mod change_queues;
 pub(crate) mod counters;
 pub(crate) mod detect;
 pub(crate) mod identity;
@@ -24,6 +25,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use self::addresses::Addresses;
 use self::aside::Aside;
 use self::calls::Calls;
+use self::change_queues::ChangeQueues;
 use self::counters::{Damaged, Sent};
 use self::detect::Detector;
 use self::listeners::Listeners;
@@ -61,6 +63,7 @@ pub(crate) struct Host {
     pub(crate) addresses: Addresses,
     pub(crate) pending: Pending,
     pub(crate) listeners: Listeners,
+    pub(crate) change_queues: ChangeQueues,
     pub(crate) memory: Memory,
     pub(crate) stopping: Stopping,
     pub(crate) sent: Sent,
@@ -99,6 +102,7 @@ impl Host {
             transfers: Transfers::default(),
             calls: Calls::default(),
             listeners: Listeners::default(),
+            change_queues: ChangeQueues::default(),
             pending: Pending::default(),
             memory,
             stopping: Stopping::default(),

@@ -175,7 +175,8 @@ impl Parts {
                 Response::Recovery(survey::serve(&*admin.requests.router, request).await)
             }
             Request::Listeners(request) => Response::Listeners(self.redis.serve(request).await),
-            Request::Changes(request) => Response::Changes(self.redis.changes.read(admin, request)),
+            Request::Changes(request) => Response::Changes(self.leases.serve_0_5(admin, request)),
+            Request::Feed(id, request) => Response::Feed(self.leases.serve(admin, id, request)),
             Request::Scripts(message) => Response::Scripts(self.redis.scripts.receive(message)),
         }
     }

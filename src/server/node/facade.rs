@@ -38,6 +38,7 @@ impl Node {
     }
 
     /// Its configuration.
+    #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
     pub fn config(&self) -> &NodeConfig {
         &self.host().config
     }
@@ -54,6 +55,7 @@ impl Node {
     }
 
     /// The time on its clock.
+    #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
     pub fn now(&self) -> Time {
         self.host().now()
     }
@@ -165,6 +167,7 @@ impl Node {
     }
 
     /// Whether strong mode is stuck, because too few voters are up to remove one that is gone.
+    #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
     pub fn needs_who_is_gone(&self) -> bool {
         ready::needs_who_is_gone(self.admin())
     }
@@ -286,6 +289,7 @@ impl Node {
     /// Subscribes to published messages and, after [`Node::hear_changes`], to local changes of keys.
     ///
     /// The callbacks run on any thread, under a lock, and must not block.
+    #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
     pub fn listen(
         &self,
         published: impl Fn(Vec<Published>) + Send + Sync + 'static,
@@ -295,6 +299,7 @@ impl Node {
     }
 
     /// Whether a listener is told of changes from now on.
+    #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
     pub fn hear_changes(&self, listener: &Listener, hears: bool) {
         listener.set_hears_changes(hears);
         self.replicas().tell_changes(hears);
@@ -303,6 +308,7 @@ impl Node {
     /// Publishes messages to all peers, and to all who listen here except for `except`.
     ///
     /// What is longer than [`PUBLISHED_BYTES_MAX`](crate::protocol::message::PUBLISHED_BYTES_MAX) stays here.
+    #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
     pub fn publish(&self, messages: Vec<Published>, except: Option<&Arc<Listener>>) {
         self.requests().publish(&messages, except);
     }

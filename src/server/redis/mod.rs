@@ -1,5 +1,5 @@
 //! What Redis listeners need of their node beside keys: the `scripts` cache, the `topology` for cluster clients,
-//! `latency` histograms, recent `changes` for a `watch`, and the subscriptions, addresses and health of the other listeners.
+//! `latency` histograms, and the subscriptions, addresses and health of the other listeners.
 //!
 //! A node asks its linked peers when a client wants to know, and caches nothing. So an answer includes a
 //! subscription that was just confirmed elsewhere, nothing is left of a dead node, and an idle cluster sends
@@ -23,11 +23,9 @@ use crate::lock::Mutex;
 use crate::protocol::id::NodeId;
 
 mod absent;
-mod changes;
 pub(crate) mod latency;
 pub(crate) mod scripts;
 pub(crate) mod topology;
-pub(crate) mod watch;
 
 /// How many surveys of each kind a node runs at once. A peer serves 64 requests at once.
 const SURVEYS_MAX: usize = 8;
@@ -58,7 +56,6 @@ pub(crate) struct PeerListener {
 pub(crate) struct Redis {
     pub(crate) scripts: Arc<Scripts>,
     pub(crate) latency: CommandLatency,
-    pub(crate) changes: changes::RecentChanges,
     host: Arc<Host>,
     admin: Arc<Admin>,
     open: Mutex<Vec<Weak<dyn RedisListener>>>,
@@ -72,7 +69,6 @@ impl Redis {
         Self {
             scripts: Arc::new(Scripts::new(Arc::clone(&admin.replicas.home))),
             latency: CommandLatency::default(),
-            changes: changes::RecentChanges::default(),
             host: Arc::clone(&admin.host),
             admin: Arc::clone(admin),
             open: Mutex::default(),

@@ -16,6 +16,7 @@ use crate::protocol::id::ShardId;
 use crate::protocol::model::database::{DATABASES, Database};
 use crate::protocol::shard::Shard;
 use crate::server::host::{Host, wall};
+use crate::server::rpc::watch::Query;
 use crate::task;
 
 /// The home replica, and the replicas that hold user keys.
@@ -74,7 +75,7 @@ impl Replicas {
         let (host, durable) = (Arc::clone(&self.home.host), self.home.durable.clone());
         let replica = Replica::new(host, slot, durable, &self.sampler);
         *self.data[usize::from(replica.id.0)].write() = Some(Arc::clone(&replica));
-        replica.inside().shard.tell_changes(replica.host.listeners.hear_changes());
+        report_as_wanted(&replica);
         replica
     }
 
@@ -83,15 +84,16 @@ impl Replicas {
         let mut deleted = self.deleted.lock();
         *deleted = add_counters(&deleted, replica.inside().shard.counters());
         *self.data[usize::from(shard.0)].write() = None;
+        replica.host.change_queues.lose(shard);
         // Freeing a large store takes a while.
         drop(task::spawn_blocking(move || drop(replica)));
     }
 
-    /// Has the shards report changes of keys while any listener wants that. `has_begun`: whether one just began to.
+    /// Has the shards report changes of keys while a listener or watch wants that. `has_begun`: whether one just began to.
     pub(crate) fn tell_changes(&self, has_begun: bool) {
         let host = &self.home.host;
         for replica in self.data() {
-            replica.inside().shard.tell_changes(host.listeners.hear_changes());
+            report_as_wanted(&replica);
             if has_begun && !host.is_closed() {
                 // Existing TTLs now need a timer, and an idle shard would not set one.
                 replica.handle(Input::Wake(wall()));
@@ -122,6 +124,13 @@ impl Replicas {
         }
         counts
     }
+}
+
+/// Asks under the shard's lock, so that a watch that ends cannot turn off the reports for one that starts.
+fn report_as_wanted(replica: &Replica) {
+    let (shard, host) = (&mut replica.inside().shard, &replica.host);
+    shard.tell_changes(host.listeners.hear_changes() || host.change_queues.any(|_| true));
+    shard.track_touched(host.change_queues.any(Query::is_mirror));
 }
 
 fn add_counters(one: &Counters, other: &Counters) -> Counters {

@@ -48,14 +48,24 @@ impl Replica {
     }
 
     /// Tells what happened, and those who listen which keys have changed.
-    pub(super) fn tell_all(&self, shard: &Shard, now: Time, events: impl Iterator<Item = Event>) {
+    pub(super) fn tell_all(
+        &self,
+        shard: &mut Shard,
+        now: Time,
+        events: impl Iterator<Item = Event>,
+    ) {
         let mut changes = Vec::new();
         for event in events {
             self.tell(shard, now, &event);
-            if let Event::Changed { key, change } = event {
-                changes.push((key, change));
+            match event {
+                Event::Changed { key, change } => changes.push((key, change)),
+                Event::Rebuilding { .. } => self.host.change_queues.wake(),
+                // A join removes cells without events.
+                Event::Rebuilt { .. } => self.host.change_queues.lose(self.id),
+                _ => {}
             }
         }
+        self.host.change_queues.record(shard, &changes);
         self.host.listeners.report(&changes);
     }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use async_std::task;
 
+use super::listing::Page;
 use super::writes::Writes;
 use super::{Client, Requests};
 use crate::protocol::command::context::Context;
@@ -73,11 +74,12 @@ impl Slices<'_> {
     ) -> Result<Option<u64>, Failure> {
         let scan = Keys::Scan { cursor, count: SLICE_KEYS, pattern: None, kind: None };
         let page = self.submit(&on_keys(database, scan)).await?;
-        let (next, names) = parse_page(&page).ok_or(Failure::FlushInterrupted)?;
-        if !names.is_empty() {
+        let Page { keys, next } = Page::of(page).ok_or(Failure::FlushInterrupted)?;
+        if !keys.is_empty() {
+            let names = keys.iter().map(|key| Argument(key)).collect();
             self.submit(&on_keys(database, Keys::Delete(names))).await?;
         }
-        Ok(Some(next).filter(|next| *next != 0))
+        Ok(next)
     }
 
     async fn submit(&mut self, task: &Task<'_>) -> Result<Answer, Failure> {
@@ -93,14 +95,4 @@ fn on_keys(database: Database, keys: Keys<'_>) -> Task<'_> {
 
 fn in_database(database: Database, step: Step<'_>) -> Task<'_> {
     Task::new(Context { database, ..Context::default() }, step)
-}
-
-/// The next cursor and the names in an answer to `SCAN`.
-fn parse_page(page: &Answer) -> Option<(u64, Vec<Argument<'_>>)> {
-    let Answer::Array(parts) = page else { return None };
-    let [Answer::Bulk(cursor), Answer::Array(names)] = &parts[..] else { return None };
-    let names = names
-        .iter()
-        .filter_map(|name| if let Answer::Bulk(name) = name { Some(Argument(name)) } else { None });
-    Some((str::from_utf8(cursor).ok()?.parse().ok()?, names.collect()))
 }

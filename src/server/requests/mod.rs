@@ -5,11 +5,12 @@
 //!
 //! - `flush`: an asynchronous flush in slices. `publish`: messages to all peers.
 //! - `writes`: what one client has written. `copies`: which replicas hold that.
-//! - `policy`: what eventual mode does with conditional writes.
+//! - `policy`: what eventual mode does with conditional writes. `listing`: pages of keys, and whole values.
 
 pub(crate) mod batch;
 pub(super) mod copies;
 mod flush;
+pub(crate) mod listing;
 pub(crate) mod policy;
 mod publish;
 pub(crate) mod writes;

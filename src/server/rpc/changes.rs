@@ -1,14 +1,10 @@
-//! How a node reads the recent changes of keys at a replica, for `quorumor watch`. From wire level 24.
-
-use std::time::Duration;
+//! The messages of a watch in 0.5.0, at wire level 24. Later nodes use those of `watch` among themselves.
 
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
+use super::watch::KeyChange;
 use crate::protocol::id::ShardId;
-
-/// How long a peer may take. The slowest supported links have a round trip of 4 s.
-pub(crate) const PEER_TIME: Duration = Duration::from_secs(5);
 
 /// Asks for the changes after a cursor. If it or its response is lost, the watch reports a gap.
 #[derive(Debug, Serialize, Deserialize)]
@@ -33,19 +29,17 @@ pub(crate) struct Response {
 /// A position in one node's changes.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(crate) struct Cursor {
-    /// The random id of the recording.
+    /// The id of the feed.
     pub(crate) recording: u64,
-    /// The node's resyncs, which replace data without reporting changes.
+    /// This and `next` mean something only to a source that runs 0.5.0.
     pub(crate) resyncs: u64,
     pub(crate) next: u64,
 }
 
-/// What happened to a key of database 0.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct KeyChange {
-    pub(crate) key: ByteBuf,
-    /// As in keyspace notifications.
-    pub(crate) event: String,
-    /// The new value of a short string.
-    pub(crate) value: Option<ByteBuf>,
+/// What a listener publishes for `quorumor watch`, after a serial number.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Update {
+    pub(crate) changes: Vec<KeyChange>,
+    /// Whether changes are lost, or a shard has no source now.
+    pub(crate) has_gap: bool,
 }

@@ -10,6 +10,7 @@ pub(crate) mod redis;
 pub(crate) mod scripts;
 pub(crate) mod timeline;
 pub(crate) mod transfer;
+pub(crate) mod watch;
 
 use std::time::Duration;
 
@@ -37,6 +38,8 @@ pub(crate) enum Request {
     Scripts(scripts::Message),
     /// From wire level 24.
     Changes(changes::Request),
+    /// From wire level 25: a request about the feed with this id.
+    Feed(u64, watch::Request),
 }
 
 /// The answer to the [`Request`] of the same name.
@@ -49,6 +52,8 @@ pub(crate) enum Response {
     Listeners(redis::Response),
     Scripts(scripts::Message),
     Changes(changes::Response),
+    /// `None` if there is no such feed.
+    Feed(Option<watch::Piece>),
 }
 
 /// When a call passed each end.
@@ -95,7 +100,7 @@ impl Request {
             Self::Probe(_, command) => command.time_limit(),
             Self::Transfer(_, request) => request.time_limit(),
             Self::Listeners(request) => request.time_limit(),
-            Self::Changes(_) => changes::PEER_TIME,
+            Self::Changes(_) | Self::Feed(..) => watch::PEER_TIME,
             Self::Scripts(_) => scripts::PEER_TIME,
             Self::Recovery(request) => request.time_limit(),
             Self::Cluster(command) | Self::Shard(_, command) => command.time_limit(),

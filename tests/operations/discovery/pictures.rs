@@ -13,7 +13,7 @@ use std::process::{Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use data_encoding::HEXLOWER;
+use data_encoding::{BASE64, HEXLOWER};
 use ring::digest::{SHA256, digest};
 use serde_json::{Value, json};
 
@@ -172,6 +172,20 @@ impl Group {
         at_once(peers, |at| poll(&format!("{:?} at {at}", post.profile), || self.shows(at, post)));
     }
 
+    /// Waits for the post with `watch`, and finds it with `keys`. Only with shards do these fetch it over a link.
+    fn assert_followed(&self, peers: &[&str], post: &Post) {
+        let key = if self.is_partitioned { post.key() } else { return };
+        at_once(peers, |at| {
+            for line in ["watch --initial --once --json", "keys --values --json"] {
+                let done = finish(self.world.quorumor(at).args(line.split(' ')).arg(&key));
+                assert!(done.status.success(), "{line} at {at}: {}", done.stderr);
+                let entry: Value = serde_json::from_str(&done.stdout).unwrap();
+                let value = BASE64.decode(entry["value"]["base64"].as_str().unwrap().as_bytes());
+                assert!(value.unwrap().ends_with(&post.picture), "{line} at {at}");
+            }
+        });
+    }
+
     /// Runs a step while a client at each `healthy` peer writes comments.
     fn step(&self, name: &str, healthy: &[&str], step: impl FnOnce() + Send) {
         let began = Instant::now();
@@ -265,6 +279,7 @@ fn toggle(group: &Group) {
         let post = Post::new("strong");
         let (primary, others) = group.primary(&post);
         group.post_during(primary, &post, || group.switch(others[0], "eventual"));
+        group.assert_followed(&NAMES, &post);
         group.await_shown(&NAMES, &post);
     });
 }
@@ -304,6 +319,7 @@ fn fail_over(group: &Group) {
             );
         });
         group.assert_shown(&others, &post);
+        group.assert_followed(&others, &post);
     });
 }
 

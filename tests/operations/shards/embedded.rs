@@ -44,7 +44,8 @@ fn a_node_without_a_replica_serves_every_method() {
             all.last().unwrap().wait_ready(PATIENCE).await.unwrap();
         }
         let (holder, db) = (&all[0], &all[2]);
-        let (mut complete, mut partial) = (holder.watch("k"), db.watch("k"));
+        let (local, mut remote) = (holder.watch("k"), db.watch("k"));
+        assert_eq!(remote.recv().await, Some(Change::Lagged));
         db.set("k", "1").await.unwrap();
         assert_eq!((db.get("k").await.unwrap(), db.node().get("k")), (Some(b"1".to_vec()), None));
         db.wait_replicated(1, PATIENCE).await.unwrap();
@@ -54,9 +55,10 @@ fn a_node_without_a_replica_serves_every_method() {
         assert!(matches!(db.list_push("k", "x").await, Err(Error::WrongType)));
         assert!(matches!(db.compare_and_set("k", None, "2").await, Err(Error::NeedsStrong)));
         assert!(db.delete("k").await.unwrap());
-        assert_eq!(complete.recv().await, Some(Change::Updated(b"k".to_vec())));
-        assert_eq!(complete.recv().await, Some(Change::Deleted(b"k".to_vec())));
-        assert_eq!(partial.recv().await, Some(Change::Lagged));
+        for mut watch in [local, remote] {
+            assert_eq!(watch.recv().await, Some(Change::Updated(b"k".to_vec())));
+            assert_eq!(watch.recv().await, Some(Change::Deleted(b"k".to_vec())));
+        }
         db.wait_converged(PATIENCE).await.unwrap();
 
         db.switch_mode(Mode::Strong).await.unwrap();

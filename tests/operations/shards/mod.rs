@@ -9,6 +9,7 @@ mod commands;
 mod dashboard;
 mod embedded;
 mod lab;
+mod mirror;
 mod operations;
 mod operator;
 mod recover;

@@ -351,6 +351,7 @@ impl<'a> Operation<'a> {
     ///
     /// # Errors
     /// When the bytes are not exactly one operation. Memory is taken only for what is there.
+    #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
     pub fn decode(bytes: &'a [u8]) -> Result<Self, DecodeError> {
         if let Some((key, value)) = Self::plain_set(bytes) {
             return Ok(Self::set(key, value, Expiry::None));

@@ -85,6 +85,7 @@ impl WritePath<'_> {
                 )
             });
             self.waiters.note(&key);
+            self.state.touch(&key);
             let reserved = key.is_reserved().then(|| content.clone());
             let store = self.state.store_mut();
             let new = NewCell { stamp, seq: dot.seq, content, seen };

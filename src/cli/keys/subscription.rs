@@ -1,0 +1,94 @@
+//! Receives the events of a watch from a node's Redis listener (`api::resp::watch`).
+
+use std::time::Duration;
+
+use redis::{Cmd, Value};
+use serde::de::DeserializeOwned;
+
+use super::connection::{Connection, Failure, Target};
+use crate::api::resp::watch::{CHANNEL, CHANNEL_0_5, HEARTBEAT_INTERVAL};
+use crate::cli::Exit;
+use crate::cli::resp::command;
+use crate::msgpack;
+use crate::server::rpc::changes::Update;
+use crate::server::rpc::watch::{Event, Inbox, Query};
+
+/// A node that sends no heartbeat for this long is gone.
+const SILENCE_MAX: Duration = HEARTBEAT_INTERVAL.saturating_mul(3);
+
+pub(super) struct Subscription {
+    connection: Connection,
+    protocol: Protocol,
+}
+
+enum Protocol {
+    /// This command asks for the next piece.
+    Pieces(Cmd),
+    /// That of 0.5.0, with the number of the next update.
+    Updates(Option<u64>),
+}
+
+impl Subscription {
+    pub(super) fn open(target: &Target, query: &Query) -> Result<Self, Failure> {
+        let mut connection = target.connect()?;
+        connection.advice = "the node has stopped, or cannot be reached";
+        connection.set_reply_timeout(Some(SILENCE_MAX))?;
+        let info: String = connection.query(&command("INFO", "server"))?;
+        let minor = info
+            .split_once("quorumor_version:0.")
+            .and_then(|(_, it)| it.split('.').next()?.parse::<u32>().ok());
+        let protocol = match minor {
+            Some(5) if query.suits_0_5() => {
+                connection
+                    .query::<()>(&command("SSUBSCRIBE", [CHANNEL_0_5, &query.prefix].concat()))?;
+                Protocol::Updates(None)
+            }
+            Some(..=5) => {
+                return Err(Failure::new(
+                    Exit::Unreachable,
+                    "the node's release is too old for this watch: upgrade it",
+                ));
+            }
+            _ => {
+                let own = msgpack::encode(&(
+                    getrandom::u64().unwrap_or_else(|_| fastrand::u64(..)),
+                    query,
+                ));
+                Protocol::Pieces(command("SSUBSCRIBE", [CHANNEL, &own].concat()))
+            }
+        };
+        Ok(Self { connection, protocol })
+    }
+
+    /// The next events, or none after a heartbeat. [`Event::Gap`] and [`Event::Current`] may repeat.
+    pub(super) fn next(&mut self) -> Result<Vec<Event>, Failure> {
+        let (connection, mut inbox) = (&mut self.connection, Inbox::default());
+        match &mut self.protocol {
+            Protocol::Pieces(request) => loop {
+                connection.query::<()>(request)?;
+                if let Some(events) =
+                    inbox.add(message(connection)?).map_err(|_| connection.malformed())?
+                {
+                    return Ok(events);
+                }
+            },
+            Protocol::Updates(expected) => {
+                let (number, update): (u64, Update) = message(connection)?;
+                let is_skip =
+                    expected.replace(number.wrapping_add(1)).is_some_and(|it| it != number);
+                let state = match update.has_gap || is_skip {
+                    true => {
+                        Event::Gap("too many at once, or a replica is down or syncing".to_owned())
+                    }
+                    false => Event::Current,
+                };
+                Ok([state].into_iter().chain(update.changes.into_iter().map(Event::from)).collect())
+            }
+        }
+    }
+}
+
+fn message<T: DeserializeOwned>(connection: &mut Connection) -> Result<T, Failure> {
+    let (_, _, message): (Value, Value, Vec<u8>) = connection.receive()?;
+    msgpack::decode(&message).map_err(|_| connection.malformed())
+}

@@ -1,0 +1,173 @@
+//! How a node gets its secret and its cluster's settings: from a file, its data directory, an inviter, or anew.
+
+use std::fmt::Display;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::Path;
+use std::str::FromStr;
+
+use async_std::net::ToSocketAddrs;
+use toml::{Table, Value};
+
+use super::{Builder, PEER_PORT};
+use crate::embed::error::Error;
+use crate::embed::joined::{self, Admission, JoinError, Stored};
+use crate::net::Secret;
+use crate::net::invitation::Code;
+use crate::server::Layout;
+use crate::server::admin::cluster_file::ClusterRecord;
+use crate::storage::Directory;
+use crate::text::{self, SMALL_FILE_BYTES_MAX};
+
+/// Marks the settings that a `Builder` has stored. It uses those of the command line only on request, because a
+/// program that just opens such a directory must not begin to listen on the LAN.
+const BY_BUILDER: &str = "# A program that embeds a node starts as this member.\n";
+
+/// The way into a cluster without a secret file.
+#[derive(Clone, Debug)]
+pub(super) enum Entrance {
+    Create,
+    Join(Result<Code, String>),
+}
+
+impl Builder {
+    /// What resumes the cluster that an earlier start has created or joined.
+    pub(super) fn earlier_entrance(&self) -> Option<Entrance> {
+        let data = self.data_dir.as_deref().filter(|_| self.secret_file.is_none())?;
+        let is_stored =
+            Stored::JOINED.secret_file(data).exists() && Stored::JOINED.has_line(data, BY_BUILDER);
+        is_stored.then_some(Entrance::Create)
+    }
+
+    /// Returns the secret, and fills in the settings that come with it.
+    pub(super) async fn obtain_secret(&mut self) -> Result<Option<Secret>, Error> {
+        let code = match self.entrance.clone() {
+            None => {
+                return self
+                    .secret_file
+                    .as_deref()
+                    .map(Secret::read)
+                    .transpose()
+                    .map_err(Error::start);
+            }
+            Some(Entrance::Create) => None,
+            Some(Entrance::Join(code)) => Some(code.map_err(Error::Invalid)?),
+        };
+        let (data, heading) =
+            (self.data_dir.clone(), code.map(joined::heading).unwrap_or_default());
+        if let Some(data) = data.as_deref().filter(|it| Stored::JOINED.secret_file(it).exists())
+            && (code.is_none() || Stored::JOINED.has_line(data, &heading))
+        {
+            return self.resume(data).map(Some);
+        }
+        // Before the code is used up.
+        let directory =
+            data.as_deref().map(|data| self.open_unused(data, code.is_some())).transpose()?;
+        let (secret, settings) = match code {
+            Some(code) => self.redeem(code).await.map(|it| (it.secret, it.settings))?,
+            None => {
+                let layout = self.requested_layout().map_err(Error::Invalid)?;
+                // A directory that has run keeps its own layout.
+                let is_new = directory.as_ref().is_none_or(|it| !it.has_journal().unwrap_or(true));
+                (
+                    Secret::generate().map_err(Error::start)?,
+                    self.shared_toml(layout.filter(|_| is_new)),
+                )
+            }
+        };
+        self.adopt(&settings, true).map_err(|_| Error::start(JoinError::Unreadable))?;
+        if let Some(directory) = directory {
+            let text =
+                heading + BY_BUILDER + &joined::toml_line("name", self.name.clone()) + &settings;
+            Stored::JOINED.write(&directory, &secret, &text).map_err(Error::start)?;
+        }
+        Ok(Some(secret))
+    }
+
+    /// What every member must be told alike.
+    pub(super) fn shared_toml(&self, layout: Option<Layout>) -> String {
+        let all = [
+            ("cluster", self.cluster.clone()),
+            ("conditional-writes", self.conditional_writes.map(|it| it.to_string())),
+            ("clock", self.clock.map(|it| it.to_string())),
+            ("voters", self.voters.map(|it| it.to_string())),
+        ];
+        joined::shared_toml(
+            all.into_iter().filter_map(|(name, value)| Some((name, value?))).collect(),
+            layout,
+        )
+    }
+
+    fn resume(&mut self, data: &Path) -> Result<Secret, Error> {
+        let file = Stored::JOINED.settings_file(data);
+        let text = text::read(&file, SMALL_FILE_BYTES_MAX).map_err(|why| why.to_string());
+        // Until its first link, the node knows no member but the inviter, and would begin a cluster of its own.
+        let adopted = text.and_then(|text| self.adopt(&text, !joined::knows_members(data)));
+        adopted.map_err(|why| Error::start(format!("{}: {why}", file.display())))?;
+        Secret::read(&Stored::JOINED.secret_file(data)).map_err(Error::start)
+    }
+
+    /// Opens a directory that may get a new secret.
+    fn open_unused(&self, data: &Path, joins: bool) -> Result<Directory, Error> {
+        let directory = Directory::open(data).map_err(Error::start)?;
+        let is_used = joined::is_used(data);
+        let problem = if joins && is_used && Stored::JOINED.secret_file(data).exists() {
+            "already belongs to a cluster: start without the code to stay in it, or join with a new `data_dir`"
+        } else if joins && is_used && !self.merges {
+            "already has data: join with a new `data_dir`, or set `merge` to bring the data along"
+        } else if !joins && ClusterRecord::read(data).is_some_and(|it| it.had_secret()) {
+            "belongs to a cluster with a secret: pass that with `secret_file`, or use a new `data_dir`"
+        } else if !joined::hides_secret(data).map_err(Error::start)? {
+            "is on a drive that cannot hide the secret from other accounts: use a `data_dir` in your home folder"
+        } else {
+            return Ok(directory);
+        };
+        Err(Error::Invalid(format!("{} {problem}", data.display())))
+    }
+
+    async fn redeem(&self, code: Code) -> Result<Admission, Error> {
+        let mut named = Vec::new();
+        for (host, port) in self.parsed_peers().map_err(Error::Invalid)? {
+            match (host.as_str(), port).to_socket_addrs().await {
+                Ok(found) => named.extend(found),
+                Err(why) => log::warn!("cannot resolve {host}: {why}"),
+            }
+        }
+        let local =
+            self.peers.is_empty().then(|| SocketAddr::from((Ipv4Addr::LOCALHOST, PEER_PORT)));
+        let lan = (self.peers.is_empty() && self.has_discovery()).then(|| self.listen_address());
+        joined::redeem(code, &self.name, Vec::from_iter(local), named, lan)
+            .await
+            .map_err(Error::start)
+    }
+
+    /// Takes the settings in `toml` where the program has made none.
+    fn adopt(&mut self, toml: &str, needs_peers: bool) -> Result<(), String> {
+        let table: Table = toml::from_str(toml).map_err(|why| why.to_string())?;
+        fill(&mut self.cluster, &table, "cluster")?;
+        fill(&mut self.conditional_writes, &table, "conditional-writes")?;
+        fill(&mut self.clock, &table, "clock")?;
+        fill(&mut self.voters, &table, "voters")?;
+        fill(&mut self.shards, &table, "shards")?;
+        fill(&mut self.replicas, &table, "replicas")?;
+        if let Some(peers) = table.get("peer").filter(|_| needs_peers && self.peers.is_empty()) {
+            let peers = peers.as_array().map_or(std::slice::from_ref(peers), Vec::as_slice);
+            self.peers.extend(peers.iter().filter_map(Value::as_str).map(str::to_owned));
+        }
+        Ok(())
+    }
+}
+
+fn fill<T: FromStr<Err: Display>>(
+    setting: &mut Option<T>,
+    table: &Table,
+    name: &str,
+) -> Result<(), String> {
+    let text = match table.get(name) {
+        None => return Ok(()),
+        Some(Value::String(text)) => text.clone(),
+        Some(Value::Integer(number)) => number.to_string(),
+        Some(_) => return Err(format!("`{name}` must be a string or a whole number")),
+    };
+    setting.get_or_insert(text.parse().map_err(|why| format!("`{name}`: {why}"))?);
+    Ok(())
+}

@@ -1,0 +1,72 @@
+//! Serves an embedded node's invitation in the background.
+
+use std::time::Duration;
+
+use async_lock::{Mutex, MutexGuard};
+use async_std::future::timeout;
+
+use super::error::Error;
+use super::joined::{CODE_LIFETIME_MAX, Terms};
+use super::replica::Replica;
+use crate::net::invitation::{Code, GUESSES_MAX, Invitation};
+use crate::task::{self, JoinHandle};
+
+/// A node has one code at a time, because the invitation takes its port.
+#[derive(Debug)]
+pub(super) struct Inviter {
+    /// What every member must be told alike, as TOML.
+    settings: String,
+    serving: Mutex<Option<JoinHandle<()>>>,
+}
+
+impl Inviter {
+    pub(super) fn new(settings: String) -> Self {
+        Self { settings, serving: Mutex::default() }
+    }
+
+    pub(super) async fn invite(
+        &self,
+        member: &Replica,
+        machines: usize,
+        lifetime: Duration,
+    ) -> Result<String, Error> {
+        let Some(secret) = &member.node.config().secret else {
+            return Err(Error::Invalid(
+                "the node has no secret: start it with `create`, `join` or `secret_file`".into(),
+            ));
+        };
+        if machines == 0 || lifetime.is_zero() || lifetime > CODE_LIFETIME_MAX {
+            return Err(Error::Invalid(
+                "invite at least 1 machine, for more than 0 s and at most 2 h".into(),
+            ));
+        }
+        let (mut serving, address) = (self.end().await, member.node.address());
+        member.check_running()?;
+        let code = Code::generate().map_err(|why| Error::Unavailable(why.to_string()))?;
+        let invitation = Invitation::open(address, code).await.map_err(|why| {
+            Error::Unavailable(format!(
+                "cannot listen on TCP {address}: {why}; free that port, or set `listen`"
+            ))
+        })?;
+        let terms = Terms::encode(secret, &self.settings);
+        *serving = Some(task::spawn(async move {
+            let served = invitation.serve(&terms, machines, |(name, address)| match name {
+                Some(name) => log::info!("admitted {name:?} at {}", address.ip()),
+                None => log::warn!("a wrong code from {}", address.ip()),
+            });
+            if timeout(lifetime, served).await == Ok(false) {
+                log::warn!("the code is void after {GUESSES_MAX} wrong guesses");
+            }
+        }));
+        Ok(code.to_string())
+    }
+
+    /// Ends the present code, and frees its port. No other begins while the guard is held.
+    pub(super) async fn end(&self) -> MutexGuard<'_, Option<JoinHandle<()>>> {
+        let mut serving = self.serving.lock().await;
+        if let Some(task) = serving.take() {
+            task.cancel().await;
+        }
+        serving
+    }
+}

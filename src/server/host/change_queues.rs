@@ -1,0 +1,202 @@
+//! The changes that wait for each watch of this node's replicas.
+//!
+//! Replicas fill the queues under their shard's lock, so they never wait for a reader. A full queue drops changes and
+//! reports [`Event::Lost`]. A mirror's queue holds only keys, each once, so a busy key cannot fill it.
+
+use std::collections::{HashSet, VecDeque};
+use std::sync::Arc;
+
+use async_std::channel::{self, Receiver, Sender};
+use parking_lot::RwLock;
+use serde_bytes::ByteBuf;
+
+use super::wall;
+use crate::lock::Mutex;
+use crate::protocol::cell::Key;
+use crate::protocol::change::Changes;
+use crate::protocol::id::ShardId;
+use crate::protocol::shard::Shard;
+use crate::protocol::store::Reader;
+use crate::protocol::time::WallTime;
+use crate::server::rpc::watch::{Detail, Event, KeyChange, PIECE_BYTES, Query};
+
+/// The memory of one queue: about 100,000 small changes. Many queues get equal shares of the second limit.
+const QUEUE_BYTES_MAX: usize = 16 << 20;
+const SHARED_BYTES_MAX: usize = 128 << 20;
+
+/// The length of a queue with [`Detail::Keys`], which `Change::Lagged` documents.
+const KEYS_MAX: usize = 1_024;
+
+/// Longer values are left out of a change, because they are copied under the shard's lock.
+const VALUE_BYTES_MAX: usize = 4096;
+
+/// What a key in a mirror's queue takes beside its bytes.
+const KEY_OVERHEAD_BYTES: usize = 4 * size_of::<Key>();
+
+/// The queues of a node. Their locks are taken after a shard's, never before.
+#[derive(Default)]
+pub(crate) struct ChangeQueues(RwLock<Vec<Arc<ChangeQueue>>>);
+
+/// The unread changes of one watch in some shards.
+pub(crate) struct ChangeQueue {
+    pub(crate) query: Query,
+    pub(crate) shards: Vec<ShardId>,
+    unread: Mutex<Unread>,
+    wakeups: (Sender<()>, Receiver<()>),
+}
+
+#[derive(Default)]
+struct Unread {
+    events: VecDeque<Event>,
+    /// A mirror's changed keys, oldest first, and the same as a set.
+    keys: VecDeque<Key>,
+    queued: HashSet<Key>,
+    bytes: usize,
+    /// Whether changes after the queued ones were dropped.
+    has_loss: bool,
+    /// The latest time by which the queued keys may have expired.
+    expired_until: WallTime,
+}
+
+impl ChangeQueues {
+    pub(crate) fn add(&self, query: Query, shards: Vec<ShardId>) -> Arc<ChangeQueue> {
+        let queue = Arc::new(ChangeQueue {
+            query,
+            shards,
+            unread: Mutex::default(),
+            wakeups: channel::bounded(1),
+        });
+        self.0.write().push(Arc::clone(&queue));
+        queue
+    }
+
+    pub(crate) fn remove(&self, queue: &Arc<ChangeQueue>) {
+        self.0.write().retain(|it| !Arc::ptr_eq(it, queue));
+    }
+
+    pub(crate) fn any(&self, wanted: impl Fn(&Query) -> bool) -> bool {
+        self.0.read().iter().any(|queue| wanted(&queue.query))
+    }
+
+    /// Queues what a shard has just changed.
+    #[inline]
+    pub(crate) fn record(&self, shard: &mut Shard, changes: &Changes) {
+        let touched = shard.take_touched();
+        if changes.is_empty() && touched.is_empty() {
+            return;
+        }
+        let all = self.0.read();
+        let room = QUEUE_BYTES_MAX.min(SHARED_BYTES_MAX / all.len().max(1));
+        for queue in all.iter().filter(|it| it.shards.contains(&shard.config().shard)) {
+            let (query, mut unread) = (&queue.query, queue.unread.lock());
+            if query.is_mirror() {
+                let keys = touched.iter().chain(changes.iter().map(|(key, _)| key));
+                unread.add_keys(
+                    keys.filter(|key| query.name(key).is_some()),
+                    shard.expired_until(),
+                    room,
+                );
+            } else {
+                unread.add_changes(query, shard.store().reader(), changes, room);
+            }
+            if unread.bytes > 0 || unread.has_loss {
+                queue.wake();
+            }
+        }
+    }
+
+    /// Reports that a replica has changed, or was deleted, without events.
+    pub(crate) fn lose(&self, shard: ShardId) {
+        for queue in self.0.read().iter().filter(|it| it.shards.contains(&shard)) {
+            queue.unread.lock().has_loss = true;
+            queue.wake();
+        }
+    }
+
+    /// Has all readers check their replicas.
+    pub(crate) fn wake(&self) {
+        self.0.read().iter().for_each(|queue| queue.wake());
+    }
+}
+
+impl ChangeQueue {
+    /// Returns once there may be something new since the last call.
+    pub(crate) async fn woken(&self) {
+        // The queue holds the sender, so this cannot fail.
+        let _ = self.wakeups.1.recv().await;
+    }
+
+    /// Takes the oldest events, enough for a few pieces.
+    pub(crate) fn take_events(&self) -> Vec<Event> {
+        let (mut unread, mut events) = (self.unread.lock(), Vec::new());
+        let left = unread.bytes.saturating_sub(4 * PIECE_BYTES);
+        while unread.bytes > left
+            && let Some(event) = unread.events.pop_front()
+        {
+            unread.bytes -= event.bytes();
+            events.push(event);
+        }
+        if unread.has_loss && unread.events.is_empty() {
+            *unread = Unread::default();
+            events.push(Event::Lost);
+        }
+        events
+    }
+
+    /// Takes a mirror's oldest changed key, with the time at which to read it. A shard's clock can be a little
+    /// ahead of the system's, and would not report an expiry a second time.
+    pub(crate) fn take_key(&self) -> Option<(Key, WallTime)> {
+        let mut unread = self.unread.lock();
+        let key = unread.keys.pop_front()?;
+        unread.queued.remove(&key);
+        unread.bytes -= KEY_OVERHEAD_BYTES + key.len();
+        Some((key, wall().max(unread.expired_until)))
+    }
+
+    fn wake(&self) {
+        // A full channel wakes the reader already.
+        let _ = self.wakeups.0.try_send(());
+    }
+}
+
+impl Unread {
+    fn add_keys<'a>(&mut self, keys: impl Iterator<Item = &'a Key>, now: WallTime, room: usize) {
+        self.expired_until = if self.keys.is_empty() { now } else { now.max(self.expired_until) };
+        for key in keys {
+            if self.has_loss || self.bytes > room {
+                // The mirror starts over, and needs none of the keys.
+                *self = Self { has_loss: true, ..Self::default() };
+                return;
+            }
+            if self.queued.insert(key.clone()) {
+                self.bytes += KEY_OVERHEAD_BYTES + key.len();
+                self.keys.push_back(key.clone());
+            }
+        }
+    }
+
+    fn add_changes(&mut self, query: &Query, reader: &Reader, changes: &Changes, room: usize) {
+        // The store shows the state after all of these changes, so only a key's last write has its value.
+        let (mut later, has_values) = (HashSet::new(), query.detail == Detail::Changes);
+        let wanted = changes.iter().rev().filter_map(|(key, change)| {
+            let name = query.name(key)?;
+            let has_value =
+                has_values && change.name != "expire" && later.insert(name) && change.class == '$';
+            Some((key, name, change.name, has_value))
+        });
+        for (key, name, event, has_value) in Vec::from_iter(wanted).into_iter().rev() {
+            self.has_loss |= self.bytes > room || !has_values && self.events.len() >= KEYS_MAX;
+            if self.has_loss {
+                return;
+            }
+            let short = |value: Option<&[u8]>| {
+                value.filter(|it| it.len() <= VALUE_BYTES_MAX).map(ByteBuf::from)
+            };
+            let value = has_value.then(|| reader.string(key, wall(), short)).flatten();
+            let change = KeyChange { key: ByteBuf::from(name), event: event.to_owned(), value };
+            let event = Event::Change { change, remains: reader.remains(key) };
+            self.bytes += event.bytes();
+            self.events.push_back(event);
+        }
+    }
+}

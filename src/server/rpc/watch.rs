@@ -1,0 +1,217 @@
+//! What a watch asks for and what it gets: within a node, between nodes, and between a node and `quorumor watch`.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_bytes::ByteBuf;
+
+use crate::msgpack;
+use crate::protocol::cell::is_reserved;
+use crate::protocol::id::ShardId;
+use crate::protocol::model::database::Database;
+use crate::protocol::operation::{ANSWER_BYTES_MAX, Answer};
+use crate::protocol::store::Kind;
+
+/// How long a peer may take. The slowest supported links have a round trip of 4 s.
+pub(crate) const PEER_TIME: Duration = Duration::from_secs(5);
+
+/// The size of a [`Piece`]. It fits a socket's buffer, and crosses a slow link well within [`PEER_TIME`].
+pub(crate) const PIECE_BYTES: usize = 64 << 10;
+
+/// The longest message in pieces: the largest value with its encoding.
+const MESSAGE_BYTES_MAX: usize = 2 * ANSWER_BYTES_MAX;
+
+/// The keys that a watch follows.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Query {
+    pub(crate) database: Database,
+    pub(crate) prefix: ByteBuf,
+    pub(crate) detail: Detail,
+}
+
+/// What a watch reports.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Detail {
+    /// An [`Event::Change`] per write, without values.
+    Keys,
+    /// The same with the values of short strings.
+    Changes,
+    /// An [`Event::Value`] for each present key, and again after it has changed.
+    Mirror,
+}
+
+/// One item of a watch.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Event {
+    /// A write or an expiry. The key `remains` after a delete that lost to a concurrent write.
+    Change { change: KeyChange, remains: bool },
+    /// A key's type and the answer to its `listing::read_whole`, or `None` if it does not exist.
+    Value(ByteBuf, Option<(Kind, Answer)>),
+    /// Some earlier changes were not reported.
+    Lost,
+    /// The watch may be incomplete, for this reason, until the next [`Event::Current`].
+    Gap(String),
+    /// A mirror starts: earlier values are void.
+    Reset,
+    /// Every shard reports its changes, and a mirror has all present values.
+    Current,
+}
+
+/// What happened to a key.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct KeyChange {
+    pub(crate) key: ByteBuf,
+    /// As in keyspace notifications.
+    pub(crate) event: String,
+    /// The new value of a short string.
+    pub(crate) value: Option<ByteBuf>,
+}
+
+/// The next events of one feed, and its status after them.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Batch {
+    pub(crate) events: Vec<Event>,
+    pub(crate) status: Status,
+}
+
+/// The state of a feed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Status {
+    /// It has not reported yet.
+    Opening,
+    /// Present values are still to come.
+    Listing,
+    Live,
+    /// A replica may be missing writes, for example without a quorum.
+    Stalled(String),
+    /// Its shards need another feed.
+    Ended(String),
+}
+
+/// What a watch asks of a feed at a peer. If this or its response is lost, the watch gives the feed up.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Request {
+    /// Opens the feed, and reads from it.
+    Open(Query, Vec<ShardId>),
+    /// Asks for the next piece of a [`Batch`].
+    Read,
+    /// Keeps the feed open for a slow reader.
+    Renew,
+    Close,
+}
+
+/// A part of an encoded message. The receiver asks for each, so a large value neither fills a queue nor times out.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Piece {
+    bytes: Bytes,
+    is_last: bool,
+}
+
+/// The unsent rest of a message.
+#[derive(Default)]
+pub(crate) struct Outbox(Bytes);
+
+/// The received start of a message.
+#[derive(Default)]
+pub(crate) struct Inbox(Vec<u8>);
+
+/// Pieces that make no message.
+#[derive(Debug)]
+pub(crate) struct Malformed;
+
+impl Query {
+    /// A query in database 0.
+    pub(crate) fn new(prefix: &[u8], detail: Detail) -> Self {
+        Self { database: Database::DEFAULT, prefix: ByteBuf::from(prefix), detail }
+    }
+
+    pub(crate) fn is_mirror(&self) -> bool {
+        self.detail == Detail::Mirror
+    }
+
+    /// Whether a node that runs 0.5.0 can serve it.
+    pub(crate) fn suits_0_5(&self) -> bool {
+        !self.is_mirror() && self.database == Database::DEFAULT
+    }
+
+    /// The name of a stored key, if the query covers it.
+    pub(crate) fn name<'a>(&self, stored: &'a [u8]) -> Option<&'a [u8]> {
+        let (database, name) = Database::split(stored);
+        (database == self.database && name.starts_with(&self.prefix) && !is_reserved(stored))
+            .then_some(name)
+    }
+}
+
+impl Event {
+    /// About the memory that it takes, with an allowance for its allocations.
+    pub(crate) fn bytes(&self) -> usize {
+        2 * size_of::<Self>()
+            + match self {
+                Self::Change { change, .. } => {
+                    change.key.len() + change.value.as_ref().map_or(0, |it| it.len())
+                }
+                Self::Value(key, value) => {
+                    key.len() + value.as_ref().map_or(0, |(_, it)| it.bytes())
+                }
+                _ => 0,
+            }
+    }
+
+    pub(crate) fn into_change(self) -> Option<KeyChange> {
+        if let Self::Change { change, .. } = self { Some(change) } else { None }
+    }
+}
+
+impl From<KeyChange> for Event {
+    /// For a change from 0.5.0, which does not say whether the key remains.
+    fn from(change: KeyChange) -> Self {
+        Self::Change { change, remains: false }
+    }
+}
+
+impl Batch {
+    pub(crate) fn ended(why: impl Into<String>) -> Self {
+        Self { events: Vec::new(), status: Status::Ended(why.into()) }
+    }
+
+    /// Whether it tells anything to a reader that last saw `status`. A listing advances even without events.
+    pub(crate) fn is_news(&self, status: &Status) -> bool {
+        !self.events.is_empty() || self.status != *status || self.status == Status::Listing
+    }
+
+    pub(crate) fn has_loss(&self) -> bool {
+        self.events.iter().any(|event| matches!(event, Event::Lost))
+    }
+}
+
+impl Outbox {
+    pub(crate) fn of(message: &impl Serialize) -> Self {
+        Self(msgpack::encode(message).into())
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(crate) fn take(&mut self) -> Piece {
+        let bytes = self.0.split_to(self.0.len().min(PIECE_BYTES));
+        Piece { bytes, is_last: self.0.is_empty() }
+    }
+}
+
+impl Inbox {
+    /// Returns the message with its last piece.
+    pub(crate) fn add<T: DeserializeOwned>(
+        &mut self,
+        piece: Piece,
+    ) -> Result<Option<T>, Malformed> {
+        if self.0.len() > MESSAGE_BYTES_MAX {
+            return Err(Malformed);
+        }
+        self.0.extend_from_slice(&piece.bytes);
+        let message = piece.is_last.then(|| msgpack::decode(&std::mem::take(&mut self.0)));
+        message.transpose().map_err(|_| Malformed)
+    }
+}

@@ -1,0 +1,170 @@
+//! One watch's events from replicas of this node.
+//!
+//! A mirror's feed queues changes before it lists, and reads a value only when its event is taken. So the last event of
+//! a key always has the replica's present value, however listing and writes interleave.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use async_std::future::timeout;
+use serde_bytes::ByteBuf;
+
+use crate::protocol::command::context::Context;
+use crate::protocol::command::task::{Step, Task};
+use crate::protocol::id::ShardId;
+use crate::protocol::operation::{Moment, Operation};
+use crate::protocol::time::WallTime;
+use crate::protocol::verdict::{Judge, Service};
+use crate::server::admin::Admin;
+use crate::server::host::change_queues::ChangeQueue;
+use crate::server::host::{moment, wall};
+use crate::server::requests::listing::{self, Page};
+use crate::server::rpc::watch::{Batch, Event, PIECE_BYTES, Query, Status};
+
+/// How often a busy or stalled feed checks its replicas. An idle one is woken instead.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// How long a batch searches for keys with a rare prefix, before the executor gets its thread back.
+const SEARCH_TIME: Duration = Duration::from_millis(2);
+
+/// A batch of values ends after this size.
+const BATCH_BYTES: usize = 4 * PIECE_BYTES;
+
+/// Follows some shards until it is dropped.
+pub(super) struct Feed {
+    admin: Arc<Admin>,
+    queue: Arc<ChangeQueue>,
+    /// Where the listing goes on in each shard that it has not finished.
+    cursors: Vec<(ShardId, u64)>,
+    /// The keys of the listing's last page that are not read yet.
+    listed: Vec<Vec<u8>>,
+    status: Status,
+    checked_at: Instant,
+}
+
+impl Feed {
+    /// Reports every change from now on.
+    pub(super) fn open(admin: &Arc<Admin>, query: Query, shards: Vec<ShardId>) -> Self {
+        let cursors =
+            shards.iter().filter(|_| query.is_mirror()).map(|shard| (*shard, 0)).collect();
+        let queue = admin.host.change_queues.add(query, shards);
+        admin.replicas.tell_changes(true);
+        let (admin, checked_at) = (Arc::clone(admin), Instant::now());
+        Self { admin, queue, cursors, listed: Vec::new(), status: Status::Opening, checked_at }
+    }
+
+    pub(super) fn shards(&self) -> &[ShardId] {
+        &self.queue.shards
+    }
+
+    /// Waits for events or a new status.
+    pub(super) async fn next(&mut self) -> Batch {
+        loop {
+            let (before, batch) = (self.status.clone(), self.take());
+            match batch.status {
+                _ if batch.is_news(&before) => return batch,
+                Status::Live => self.queue.woken().await,
+                _ => _ = timeout(CHECK_INTERVAL, self.queue.woken()).await,
+            }
+        }
+    }
+
+    /// Takes the events that are ready. A mirror's first batch has no values.
+    pub(super) fn take(&mut self) -> Batch {
+        let mut batch = Batch { events: self.queue.take_events(), status: self.status.clone() };
+        let is_running = matches!(self.status, Status::Listing | Status::Live);
+        if is_running && self.queue.query.is_mirror() {
+            // A replica that is gone reports a loss.
+            self.read_values(&mut batch.events);
+        }
+        let is_due = !is_running || batch.has_loss() || self.checked_at.elapsed() >= CHECK_INTERVAL;
+        let is_listed = self.cursors.is_empty() && self.listed.is_empty();
+        let running = if is_listed { Status::Live } else { Status::Listing };
+        self.status = is_due.then(|| self.obstacle()).flatten().unwrap_or(running);
+        Batch { status: self.status.clone(), ..batch }
+    }
+
+    /// What keeps the replicas from reporting all changes.
+    fn obstacle(&mut self) -> Option<Status> {
+        self.checked_at = Instant::now();
+        let Admin { host, requests, .. } = &*self.admin;
+        let replicas =
+            self.shards().iter().map(|shard| requests.router.serving_replica(*shard).ok_or(shard));
+        let replicas = match replicas.collect::<Result<Vec<_>, _>>() {
+            Ok(replicas) => replicas,
+            Err(shard) => return Some(Status::Ended(format!("shard {shard} is moving"))),
+        };
+        // A wait such as a mode switch only delays changes, but a mirror must not start from a copy that is loading.
+        let is_starting = self.status == Status::Opening && self.queue.query.is_mirror();
+        let limit = if is_starting { Service::Waiting } else { Service::Blocked };
+        let why = replicas.iter().find_map(|replica| {
+            let entered = replica.enter();
+            let verdict = Judge::new(entered.shard(), None, host.now()).conclude(None);
+            let resync = entered.shard().is_filling().then(|| "a replica is resyncing".to_owned());
+            (verdict.service >= limit).then(|| verdict.to_string()).or(resync)
+        });
+        why.map(Status::Stalled)
+    }
+
+    /// Reads changed and listed keys in turn, so that neither kind starves.
+    fn read_values(&mut self, events: &mut Vec<Event>) -> Option<()> {
+        let (began, mut bytes) = (Instant::now(), 0);
+        while bytes < BATCH_BYTES {
+            while self.listed.is_empty()
+                && !self.cursors.is_empty()
+                && began.elapsed() < SEARCH_TIME
+            {
+                self.list_page()?;
+            }
+            let (listed, changed) = (self.listed.pop(), self.queue.take_key());
+            if listed.is_none() && changed.is_none() {
+                break;
+            }
+            let changed =
+                changed.as_ref().and_then(|(key, at)| Some((self.queue.query.name(key)?, *at)));
+            for (name, at) in listed.iter().map(|name| (&name[..], wall())).chain(changed) {
+                let event = self.read(name, at)?;
+                bytes += event.bytes();
+                events.push(event);
+            }
+        }
+        Some(())
+    }
+
+    fn list_page(&mut self) -> Option<()> {
+        let (shard, cursor) = *self.cursors.last()?;
+        let (replica, pattern) =
+            (self.admin.replicas.get(shard)?, listing::pattern(&self.queue.query.prefix));
+        let found = self
+            .task(listing::scan(cursor, &pattern))
+            .look(replica.enter().shard().store(), moment());
+        let Page { keys, next } = Page::of(found.answer)?;
+        self.listed = keys;
+        self.cursors.pop();
+        self.cursors.extend(next.map(|cursor| (shard, cursor)));
+        Some(())
+    }
+
+    fn read(&self, name: &[u8], wall: WallTime) -> Option<Event> {
+        let replica = self.admin.replicas.of_key(name)?;
+        // The lock keeps the type and the value together.
+        let entered = replica.enter();
+        let store = entered.shard().store();
+        let kind = store.reader().kind(&self.queue.query.database.stored(name), wall);
+        let read =
+            |kind| self.task(listing::read_whole(kind, name)).look(store, Moment { wall, dice: 0 });
+        Some(Event::Value(ByteBuf::from(name), kind.map(|kind| (kind, read(kind).answer))))
+    }
+
+    fn task<'a>(&self, operation: Operation<'a>) -> Task<'a> {
+        let context = Context { database: self.queue.query.database, ..Context::default() };
+        Task::new(context, Step::Operation(operation))
+    }
+}
+
+impl Drop for Feed {
+    fn drop(&mut self) {
+        self.admin.host.change_queues.remove(&self.queue);
+        self.admin.replicas.tell_changes(false);
+    }
+}

@@ -1,0 +1,99 @@
+//! The feeds that this node keeps for watches at its peers.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use super::feed::Feed;
+use crate::lock::Mutex;
+use crate::protocol::id::ShardId;
+use crate::server::admin::Admin;
+use crate::server::rpc::changes::{self, Cursor};
+use crate::server::rpc::watch::{Detail, Event, Outbox, PEER_TIME, Piece, Query, Request, Status};
+use crate::task;
+
+/// A feed ends after this time without a request.
+const LEASE_TIME: Duration = PEER_TIME.saturating_mul(3);
+
+/// The most feeds for peers: 20 watches at each of 50 nodes.
+const LEASES_MAX: usize = 1_000;
+
+/// The feeds by their random ids.
+#[derive(Default)]
+pub(crate) struct Leases(Arc<Mutex<HashMap<u64, Lease>>>);
+
+struct Lease {
+    feed: Feed,
+    outbox: Outbox,
+    renewed_at: Instant,
+}
+
+impl Leases {
+    /// Answers at once: requests that waited for changes would use up the places of other calls.
+    pub(crate) fn serve(&self, admin: &Arc<Admin>, id: u64, request: Request) -> Option<Piece> {
+        match request {
+            Request::Open(query, shards) => self.open(admin, id, query, shards),
+            Request::Read => {}
+            Request::Renew => return self.renew(id, |_| Piece::default()),
+            Request::Close => drop(self.0.lock().remove(&id)),
+        }
+        self.renew(id, |Lease { feed, outbox, .. }| {
+            if outbox.is_empty() {
+                *outbox = Outbox::of(&feed.take());
+            }
+            outbox.take()
+        })
+    }
+
+    /// Answers a peer that runs 0.5.0. It names its shards in every request.
+    pub(crate) fn serve_0_5(
+        &self,
+        admin: &Arc<Admin>,
+        request: changes::Request,
+    ) -> changes::Response {
+        let changes::Request { prefix, mut shards, cursor } = request;
+        shards.retain(|shard| admin.requests.router.serving_replica(*shard).is_some());
+        let is_same = |id: &u64| self.renew(*id, |it| it.feed.shards() == shards) == Some(true);
+        let known = cursor.map(|it| it.recording).filter(is_same);
+        let id = known.unwrap_or_else(|| fastrand::u64(..));
+        if known.is_none() {
+            self.open(admin, id, Query::new(&prefix, Detail::Changes), shards.clone());
+        }
+        let batch = self.renew(id, |it| it.feed.take());
+        let has_gap = cursor.is_some() && known.is_none()
+            || batch.as_ref().is_none_or(|it| it.has_loss() || it.status != Status::Live);
+        let changes =
+            batch.into_iter().flat_map(|it| it.events).filter_map(Event::into_change).collect();
+        changes::Response {
+            shards,
+            changes,
+            cursor: Cursor { recording: id, resyncs: 0, next: 0 },
+            has_gap,
+        }
+    }
+
+    fn renew<T>(&self, id: u64, then: impl FnOnce(&mut Lease) -> T) -> Option<T> {
+        self.0.lock().get_mut(&id).map(|lease| {
+            lease.renewed_at = Instant::now();
+            then(lease)
+        })
+    }
+
+    fn open(&self, admin: &Arc<Admin>, id: u64, query: Query, shards: Vec<ShardId>) {
+        let mut all = self.0.lock();
+        if all.len() >= LEASES_MAX {
+            return;
+        }
+        let feed = Feed::open(admin, query, shards);
+        all.insert(id, Lease { feed, outbox: Outbox::default(), renewed_at: Instant::now() });
+        let all = Arc::downgrade(&self.0);
+        task::spawn(async move {
+            let left =
+                || LEASE_TIME.checked_sub(all.upgrade()?.lock().get(&id)?.renewed_at.elapsed());
+            while let Some(left) = left() {
+                task::sleep(left).await;
+            }
+            all.upgrade().inspect(|all| drop(all.lock().remove(&id)));
+        });
+    }
+}

@@ -1,0 +1,183 @@
+//! Follows the keys of all shards from one node, for `quorumor watch`, `Db::watch` and `Db::mirror`.
+//!
+//! Each shard has one source, so a key's events keep their order: a `feed` at this node, or one that a peer keeps in its
+//! `leases` and `remote` polls. Replicas apply writes at different times, so a change of source is a gap. After any
+//! gap a mirror starts over. Events are produced on demand, so a slow reader costs only its bounded queues.
+
+mod feed;
+pub(crate) mod leases;
+mod remote;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::Duration;
+
+use futures_lite::stream::{self, Boxed};
+use futures_lite::{StreamExt, future};
+
+use self::feed::Feed;
+use super::admin::{Admin, verdict};
+use super::rpc::watch::{Batch, Event, Query, Status};
+use crate::protocol::cluster::layout::hash_tag;
+use crate::protocol::id::ShardId;
+use crate::protocol::operation::{Argument, Keys, Operation};
+use crate::task;
+
+/// The pause before a shard gets a new source.
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
+
+const LOST: &str = "more changes came than were read, or a replica has resynced";
+
+/// Starts a watch. Its items are never empty, and it never ends. Changes of local replicas count from this call on.
+pub(crate) fn start(admin: &Arc<Admin>, query: Query) -> Boxed<Vec<Event>> {
+    let (admin, sources) = (Arc::clone(admin), VecDeque::new());
+    let mut watch = Watch { admin, query, sources, phase: Phase::Starting, events: Vec::new() };
+    if !watch.query.is_mirror() {
+        watch.attach(watch.shards());
+    }
+    stream::unfold(watch, async |mut watch| Some((watch.next().await, watch))).boxed()
+}
+
+struct Watch {
+    admin: Arc<Admin>,
+    query: Query,
+    /// In the order of their turns. A mirror has none until it starts, or starts over.
+    sources: VecDeque<Source>,
+    phase: Phase,
+    events: Vec<Event>,
+}
+
+/// What the reader was last told.
+#[derive(PartialEq, Eq)]
+enum Phase {
+    Starting,
+    Current,
+    Gap,
+}
+
+struct Source {
+    shards: Vec<ShardId>,
+    /// When it ends, the shards get new sources.
+    batches: Boxed<Batch>,
+    status: Status,
+    /// Whether the reader has yet to learn that the source began after the watch.
+    is_late: bool,
+}
+
+impl Watch {
+    async fn next(&mut self) -> Vec<Event> {
+        while self.events.is_empty() {
+            if self.query.is_mirror() {
+                // A local listing is always ready, and would block the reader's executor.
+                future::yield_now().await;
+            }
+            if !self.sources.is_empty() {
+                self.advance().await;
+            } else if let Err(why) = self.start_mirror().await {
+                self.gap(why);
+            }
+        }
+        std::mem::take(&mut self.events)
+    }
+
+    /// Voids the reader's values only once every shard is able to replace them.
+    async fn start_mirror(&mut self) -> Result<(), String> {
+        if self.phase == Phase::Gap {
+            task::sleep(RETRY_PAUSE).await;
+        }
+        // In strong mode, a read makes the voters that answer it apply all acknowledged writes.
+        let prefix = Argument(&self.query.prefix);
+        let read = if hash_tag(&prefix).is_some() { Keys::Type(prefix) } else { Keys::Size };
+        let outcome = self.admin.requests.execute(Operation::Keys(read)).await;
+        verdict::explain(&self.admin, outcome).checked().map_err(|why| why.to_string())?;
+        self.attach(self.shards());
+        for source in &mut self.sources {
+            let batch = source.batches.next().await.ok_or(LOST)?;
+            obstacle(&batch).map_or(Ok(()), Err)?;
+        }
+        self.phase = Phase::Starting;
+        self.events.push(Event::Reset);
+        Ok(())
+    }
+
+    /// Handles the next batch of any source.
+    async fn advance(&mut self) {
+        let (at, batch) = future::poll_fn(|context| {
+            let polls = self.sources.iter_mut().map(|it| it.batches.poll_next(context)).enumerate();
+            polls
+                .map(|(at, poll)| poll.map(|batch| (at, batch)))
+                .find(Poll::is_ready)
+                .unwrap_or(Poll::Pending)
+        })
+        .await;
+        let mut source = self.sources.remove(at).expect("it was just polled");
+        let Some(batch) = batch else { return self.attach(source.shards) };
+        let obstacle = obstacle(&batch);
+        match batch.status {
+            Status::Ended(_) => {
+                source.batches =
+                    stream::once_future(task::sleep(RETRY_PAUSE)).filter_map(|()| None).boxed();
+            }
+            _ if std::mem::take(&mut source.is_late) => self.events.push(Event::Lost),
+            _ => {}
+        }
+        self.events.extend(batch.events);
+        self.sources.push_back(Source { status: batch.status, ..source });
+        obstacle.into_iter().for_each(|why| self.gap(why));
+        let is_live =
+            !self.sources.is_empty() && self.sources.iter().all(|it| it.status == Status::Live);
+        if is_live && std::mem::replace(&mut self.phase, Phase::Current) != Phase::Current {
+            self.events.push(Event::Current);
+        }
+    }
+
+    fn gap(&mut self, why: String) {
+        if std::mem::replace(&mut self.phase, Phase::Gap) != Phase::Gap {
+            self.events.push(Event::Gap(why));
+        }
+        if self.query.is_mirror() {
+            self.sources.clear();
+        }
+    }
+
+    /// The shards that can hold matching keys. A whole hash tag in the prefix decides the shard.
+    fn shards(&self) -> Vec<ShardId> {
+        let (layout, prefix) = (self.admin.host.shards(), &self.query.prefix);
+        hash_tag(prefix).map_or_else(|| layout.ids().collect(), |_| vec![layout.shard_of(prefix)])
+    }
+
+    /// Gives these shards their sources, at this node where it serves them.
+    fn attach(&mut self, shards: Vec<ShardId>) {
+        let (Admin { host, requests, .. }, mut by_node) =
+            (&*self.admin, BTreeMap::<_, Vec<_>>::new());
+        for shard in shards {
+            let own = requests.router.serves(shard).then_some(host.id);
+            by_node.entry(own.or_else(|| requests.router.target(shard))).or_default().push(shard);
+        }
+        for (node, shards) in by_node {
+            let (query, is_local) = (self.query.clone(), node == Some(host.id));
+            let is_late = !query.is_mirror() && (!is_local || self.phase != Phase::Starting);
+            let batches = match node {
+                None => {
+                    stream::once(Batch::ended(format!("shard {} has no live replica", shards[0])))
+                        .boxed()
+                }
+                Some(_) if is_local => {
+                    let feed = Feed::open(&self.admin, query, shards.clone());
+                    stream::unfold(feed, async |mut feed| Some((feed.next().await, feed))).boxed()
+                }
+                Some(peer) => remote::follow(Arc::clone(host), peer, query, shards.clone()).boxed(),
+            };
+            self.sources.push_back(Source { shards, batches, status: Status::Opening, is_late });
+        }
+    }
+}
+
+/// Why a batch means a gap.
+fn obstacle(batch: &Batch) -> Option<String> {
+    match &batch.status {
+        Status::Stalled(why) | Status::Ended(why) => Some(why.clone()),
+        _ => batch.has_loss().then(|| LOST.to_owned()),
+    }
+}

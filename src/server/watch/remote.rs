@@ -1,0 +1,109 @@
+//! Polls a feed at a peer, for the shards that this node does not hold.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_std::channel::{self, Receiver, Sender};
+use async_std::future::timeout;
+
+use crate::protocol::id::{NodeId, ShardId};
+use crate::protocol::model::level::{LEVEL_0_5, LEVEL_0_6};
+use crate::server::host::Host;
+use crate::server::rpc::watch::{Batch, Event, Inbox, PEER_TIME, Piece, Query, Request, Status};
+use crate::server::rpc::{self, changes};
+use crate::task;
+
+/// The pause after a poll that found nothing.
+const IDLE_PAUSE: Duration = Duration::from_millis(25);
+
+struct Remote {
+    host: Arc<Host>,
+    peer: NodeId,
+    id: u64,
+    query: Query,
+    shards: Vec<ShardId>,
+    status: Status,
+    /// The position at a peer that runs 0.5.0.
+    cursor: Option<changes::Cursor>,
+}
+
+/// Follows `shards` at `peer`, until a batch has [`Status::Ended`] or the receiver is dropped.
+pub(super) fn follow(
+    host: Arc<Host>,
+    peer: NodeId,
+    query: Query,
+    shards: Vec<ShardId>,
+) -> Receiver<Batch> {
+    let ((sender, receiver), id) = (channel::bounded(1), fastrand::u64(..));
+    task::spawn(
+        Remote { host, peer, id, query, shards, status: Status::Opening, cursor: None }.run(sender),
+    );
+    receiver
+}
+
+impl Remote {
+    async fn run(mut self, sender: Sender<Batch>) {
+        while !sender.is_closed() && !matches!(self.status, Status::Ended(_)) {
+            let batch = self.poll().await;
+            if !batch.is_news(&self.status) {
+                task::sleep(IDLE_PAUSE).await;
+                continue;
+            }
+            self.status = batch.status.clone();
+            let mut sending = pin!(sender.send(batch));
+            while timeout(PEER_TIME, &mut sending).await.is_err() {
+                self.call(Request::Renew).await;
+            }
+        }
+        self.call(Request::Close).await;
+    }
+
+    async fn poll(&mut self) -> Batch {
+        let shard = self.shards[0];
+        let batch = match self.host.net().level(self.peer) {
+            None => None,
+            Some(LEVEL_0_6..) => self.read().await,
+            Some(LEVEL_0_5) if self.query.suits_0_5() => self.read_0_5().await,
+            Some(_) => Some(Batch::ended(format!(
+                "shard {shard} is on a node of an older release; upgrade it"
+            ))),
+        };
+        batch.unwrap_or_else(|| {
+            Batch::ended(format!("the replica of shard {shard} does not answer"))
+        })
+    }
+
+    async fn read(&self) -> Option<Batch> {
+        let open = || Request::Open(self.query.clone(), self.shards.clone());
+        let (mut first, mut inbox) =
+            ((self.status == Status::Opening).then(open), Inbox::default());
+        loop {
+            let piece = self.call(first.take().unwrap_or(Request::Read)).await?;
+            if let Some(batch) = inbox.add(piece).ok()? {
+                return Some(batch);
+            }
+        }
+    }
+
+    async fn call(&self, request: Request) -> Option<Piece> {
+        self.host.net().level(self.peer).filter(|level| *level >= LEVEL_0_6)?;
+        match self.host.call(self.peer, rpc::Request::Feed(self.id, request)).await? {
+            rpc::Response::Feed(piece) => piece,
+            _ => None,
+        }
+    }
+
+    async fn read_0_5(&mut self) -> Option<Batch> {
+        let (prefix, shards) = (self.query.prefix.clone(), self.shards.clone());
+        let request =
+            rpc::Request::Changes(changes::Request { prefix, shards, cursor: self.cursor });
+        let rpc::Response::Changes(response) = self.host.call(self.peer, request).await? else {
+            return None;
+        };
+        self.cursor = Some(response.cursor);
+        let changes = response.changes.into_iter().map(Event::from);
+        let events = changes.chain(response.has_gap.then_some(Event::Lost)).collect();
+        (response.shards == self.shards).then_some(Batch { events, status: Status::Live })
+    }
+}
