@@ -141,6 +141,35 @@ test("a cut makes peers differ, and healing makes them agree on the conflict's w
   await expect(answers).toHaveText([/^dev1, dev2, dev3red.*winner dev1.*loser dev3/]);
 });
 
+for (const flags of [[], ["--shards", "4", "--consistency", "strong"]]) {
+  test(`the inspector lists keys by prefix, in pages ${flags.join(" ")}`, async ({ page, quorumor }) => {
+    const dev = await quorumor.start(["dev", ...flags]);
+    const dashboard = await Dashboard.open(page, dev.url, /agree/);
+    const names = [...Array(120).keys()].map((number) => `user*${number}`);
+    for (const key of [...names, `user${MARKUP}`]) {
+      const options = { data: { peer: "dev1", key, value: "v" }, headers: { "X-Quorumor": "1" } };
+      await expect(await page.request.post(new URL("dashboard/write", dev.url).href, options)).toBeOK();
+    }
+    const keys = page.locator("#listing-keys button");
+    await page.getByLabel("Stored at").selectOption({ label: "dev1" });
+    await page.getByLabel("Prefix").fill("user*");
+    await dashboard.button("List keys").click();
+    await expect(keys).toHaveCount(100);
+    const first = await keys.allTextContents();
+    await dashboard.button("Next page").click();
+    await expect(keys).toHaveCount(20);
+    expect([...first, ...(await keys.allTextContents())].sort()).toEqual(names.sort());
+    await expect(dashboard.button("Next page")).toBeHidden();
+
+    await page.getByLabel("Prefix").fill(`user${MARKUP[0]}`);
+    await dashboard.button("List keys").click();
+    await expect(keys).toHaveText([`user${MARKUP}`]);
+    await keys.click();
+    await expect(dashboard.panel("Inspect").getByRole("listitem")).toHaveText([/^dev1, dev2, dev3v/]);
+    await dashboard.expectNoOverflow();
+  });
+}
+
 test("the timeline shows a strong write's messages at their latency, and can step back through them", async ({ page, quorumor }) => {
   const dashboard = await Dashboard.ofDev(page, quorumor, 3, ["--consistency", "strong"]);
   await dashboard.write("dev1", "first", "1");

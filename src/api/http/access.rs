@@ -176,7 +176,13 @@ mod tests {
                 "/leave",
                 "/new",
             ];
-            let dashboard = ["/dashboard/inspect", "/dashboard/conflicts", "/links", "/peers/stop"];
+            let dashboard = [
+                "/dashboard/inspect",
+                "/dashboard/keys",
+                "/dashboard/conflicts",
+                "/links",
+                "/peers/stop",
+            ];
             for path in admin.into_iter().chain(dashboard) {
                 let by_address = request(path, "127.0.0.1", None);
                 assert_eq!(access.check(&by_address, || true), local, "{access:?} {path}");

@@ -26,6 +26,7 @@ pub(super) fn find(name: &str) -> Option<(&'static str, &'static str)> {
         "inspect.js" => (SCRIPT, include_str!("assets/inspect.js")),
         "lag.js" => (SCRIPT, include_str!("assets/lag.js")),
         "layout.js" => (SCRIPT, include_str!("assets/layout.js")),
+        "listing.js" => (SCRIPT, include_str!("assets/listing.js")),
         "links.js" => (SCRIPT, include_str!("assets/links.js")),
         "logs.js" => (SCRIPT, include_str!("assets/logs.js")),
         "main.js" => (SCRIPT, include_str!("assets/main.js")),

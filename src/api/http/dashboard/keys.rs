@@ -1,4 +1,4 @@
-//! The dashboard's routes that touch keys and values: write and watch it spread, inspect, conflicts.
+//! The dashboard's routes that touch keys and values: write and watch it spread, list, inspect, conflicts.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -16,6 +16,7 @@ use crate::lock::Mutex;
 use crate::protocol::id::{NodeId, ShardId};
 use crate::protocol::operation::{Answer, Expiry, Operation, Text, When};
 use crate::protocol::stamp::Dot;
+use crate::server::requests::listing::{self, Page};
 use crate::server::{Cluster, Version};
 use crate::task;
 
@@ -159,6 +160,30 @@ pub(super) async fn write(dashboard: &Dashboard, body: Incoming) -> ActionResult
     let body =
         json!({ "spread": spread, "stamp": stamp.to_string(), "acknowledged_ms": acknowledged });
     Ok(json(StatusCode::OK, &body))
+}
+
+/// One `SCAN` page of the keys that a peer serves. It may be empty before the end.
+pub(super) async fn list(cluster: &Cluster, body: Incoming) -> ActionResult {
+    #[derive(Deserialize)]
+    #[serde(deny_unknown_fields)]
+    struct List {
+        peer: String,
+        prefix: String,
+        cursor: u64,
+    }
+    let List { peer, prefix, cursor } = action::read(body).await?;
+    let pattern = listing::pattern(prefix.as_bytes());
+    let outcome =
+        cluster.execute_at(cluster.find(&peer)?.id, &listing::scan(cursor, &pattern)).await?;
+    let Page { keys, next } = Page::of(outcome.answer).ok_or_else(|| {
+        Failure::new(StatusCode::SERVICE_UNAVAILABLE, "this peer cannot list keys now; try another")
+    })?;
+    // Only a name that is text can be inspected.
+    let keys = keys.iter().map(|key| match str::from_utf8(key) {
+        Ok(name) => json!({ "name": name, "is_text": true }),
+        Err(_) => json!({ "name": key.escape_ascii().to_string(), "is_text": false }),
+    });
+    Ok(json(StatusCode::OK, &json!({ "keys": keys.collect::<Value>(), "next": next })))
 }
 
 pub(super) async fn inspect(cluster: &Cluster, body: Incoming) -> ActionResult {

@@ -59,7 +59,10 @@ pub(super) fn is_open(path: &str) -> bool {
 
 /// Whether a path under `/dashboard/` takes POST.
 pub(super) fn takes_post(path: &str) -> bool {
-    matches!(path, "/dashboard/write" | "/dashboard/inspect" | "/dashboard/compare")
+    matches!(
+        path,
+        "/dashboard/write" | "/dashboard/inspect" | "/dashboard/keys" | "/dashboard/compare"
+    )
 }
 
 /// Whether the client asks for a web page by name, as browsers do and `curl` does not.
@@ -92,6 +95,7 @@ pub(super) async fn answer(
         "events" => Ok(events::stream(node, caller)),
         "write" => keys::write(dashboard, body).await,
         "inspect" => keys::inspect(&dashboard.cluster, body).await,
+        "keys" => keys::list(&dashboard.cluster, body).await,
         "conflicts" => Ok(keys::conflicts(&dashboard.cluster).await),
         "compare" => dashboard.comparison.start(node),
         "report" => dashboard.comparison.report(),

@@ -12,6 +12,7 @@ import { InspectPanel } from "./inspect.js";
 import { LagPanel } from "./lag.js";
 import { layOut } from "./layout.js";
 import { LinkLines } from "./links.js";
+import { ListingPanel } from "./listing.js";
 import { Menu } from "./menu.js";
 import { ModePanel } from "./mode.js";
 import { PeerDiscs } from "./peers.js";
@@ -24,8 +25,9 @@ const write = new WritePanel();
 const faults = new FaultsPanel();
 const inspect = new InspectPanel();
 const conflicts = new ConflictsPanel((key) => inspect.choose(key));
+const listing = new ListingPanel((key) => inspect.choose(key));
 const menu = new Menu({ write: (peer) => write.choose(peer), impair: (links) => faults.choose(links) });
-const panels = [new ModePanel(), write, faults, new LagPanel(), conflicts, new ComparePanel(), menu];
+const panels = [new ModePanel(), write, faults, new LagPanel(), conflicts, listing, new ComparePanel(), menu];
 
 const ring = byId("ring");
 const versions = new Versions();
