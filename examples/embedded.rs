@@ -28,7 +28,8 @@ fn main() {
 async fn run() -> Result<(), Box<dyn Error>> {
     let name = env::args().nth(1).ok_or("usage: embedded NAME [CODE [HOST:PORT]]")?;
     // The directory keeps the data and the secret, so later starts need no code and no network.
-    let mut builder = Db::builder(&name).data_dir(format!("board-{name}"));
+    let directory = format!("board-{name}");
+    let mut builder = Db::builder(&name).data_dir(&directory);
     builder = match (env::args().nth(2), env::args().nth(3)) {
         (None, _) => builder.create(),
         (Some(code), None) => builder.join(code),
@@ -38,6 +39,11 @@ async fn run() -> Result<(), Box<dyn Error>> {
         builder = builder.listen(address.parse()?);
     }
     let db = builder.start().await?;
+    if env::args().len() == 2 && db.node().members().len() <= 1 {
+        println!(
+            "This board has no other member. To join another, delete {directory} and pass a code."
+        );
+    }
     println!("Type a status, /invite, /strong or /eventual.");
     task::spawn(show(db.mirror("status:")));
 
@@ -53,8 +59,9 @@ async fn obey(db: &Db, name: &str, text: String) -> Result<(), Box<dyn Error>> {
     match text.strip_prefix('/') {
         Some("invite") => println!("code: {}", db.invite(1, Duration::from_secs(600)).await?),
         Some(mode) => db.switch_mode(mode.parse()?).await?,
+        None if text.is_empty() => {}
         None => {
-            // Eventual mode takes this offline too; strong mode needs a majority.
+            // Eventual mode takes this offline too; strong mode needs a majority of the voters.
             db.set_typed(format!("status:{name}"), &Status { name: name.into(), text }).await?;
             println!("posted in {} mode", db.mode());
         }

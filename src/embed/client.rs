@@ -75,7 +75,9 @@ impl Client {
         self.put(word(&key), word(&value), Expiry::None).await
     }
 
-    /// Returns the value that [`set_typed`](Self::set_typed) wrote.
+    /// Returns the value that [`set_typed`](Self::set_typed) wrote, up to 128 levels deep.
+    ///
+    /// Use [`counter`](Self::counter) for counters: in MessagePack, the text `5` is the number 53.
     ///
     /// # Errors
     /// [`Error::Decode`], with the key, if the string is not a `T`.

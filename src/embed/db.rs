@@ -114,7 +114,7 @@ impl Db {
 
     /// Streams the names of the keys that change from now on and begin with `prefix`, in all shards.
     ///
-    /// [`mirror`](Self::mirror) also has values, and reports outages.
+    /// [`mirror`](Self::mirror) also has values, and reports a lost quorum or shard.
     pub fn watch(&self, prefix: impl AsRef<[u8]>) -> Watch {
         Watch::start(self.node(), &self.lifetime, prefix.as_ref())
     }

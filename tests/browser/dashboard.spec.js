@@ -151,14 +151,14 @@ for (const flags of [[], ["--shards", "4", "--consistency", "strong"]]) {
       await expect(await page.request.post(new URL("dashboard/write", dev.url).href, options)).toBeOK();
     }
     const keys = page.locator("#listing-keys button");
-    await page.getByLabel("Stored at").selectOption({ label: "dev1" });
+    await page.getByLabel("As seen by").selectOption({ label: "dev1" });
     await page.getByLabel("Prefix").fill("user*");
     await dashboard.button("List keys").click();
     await expect(keys).toHaveCount(100);
     const first = await keys.allTextContents();
     await dashboard.button("Next page").click();
     await expect(keys).toHaveCount(20);
-    expect([...first, ...(await keys.allTextContents())].sort()).toEqual(names.sort());
+    expect([...first, ...(await keys.allTextContents())]).toEqual(names);
     await expect(dashboard.button("Next page")).toBeHidden();
 
     await page.getByLabel("Prefix").fill(`user${MARKUP[0]}`);

@@ -33,6 +33,7 @@ fn values_keep_their_bytes_and_failures_have_exit_codes() {
         ("set --wait 5 v", 2, "put --wait after the value"),
         ("set k --wait 5s", 2, "standard input is empty"),
         ("set k -1 --wait", 0, "OK on 1 of 1: ada "),
+        ("set k -1 --wait=0s", 0, "OK on 1 of 1: ada "),
         ("call GET k --database 1", 4, "nil"),
         ("del k k", 0, "deleted 1 key"),
         ("get k", 4, "no such key"),

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use crate::common::fleet::{
-    Fleet, await_highest_level, await_voters, command, load, pipeline, run, switch,
+    Fleet, await_highest_level, await_mode, await_voters, command, load, pipeline, run, switch,
 };
 use crate::common::watch::Watch;
 use crate::common::{NodeProcess, eventually};
@@ -49,6 +49,7 @@ fn keys_and_a_watch_show_the_same_values_of_every_type() {
     let odd = run(&node, &["keys", "odd", "--values"]);
     assert!(odd.ends_with("b\n") && !odd.trim_end().contains(char::is_control), "{odd:?}");
     assert_eq!(run(&node, &["keys", "none"]), "");
+    assert_ends(command(&node, &["keys", "*"]), 0, "not a pattern");
 }
 
 #[test]
@@ -97,4 +98,23 @@ fn a_watch_says_when_the_quorum_is_lost() {
     assert!(gap.contains("1 of 3 voters is up"), "{gap}");
     fleet.nodes[1].start_again(&[]);
     watch.read_until("out", r#""resumed""#, 1);
+}
+
+#[test]
+fn a_copy_is_not_replaced_from_a_node_that_restarts_empty() {
+    let mut fleet = Fleet::start(2, &[]);
+    eventually("a write at both", || {
+        command(&fleet.nodes[0], &["set", "k", "v", "--wait"]).stdout.find("2 of 2")
+    });
+    fleet.nodes.iter_mut().for_each(NodeProcess::end);
+    std::fs::remove_dir_all(fleet.nodes[1].folder().join("quorumor-data")).unwrap();
+    let waiting = Watch::start(&fleet.nodes[1], &["k", "--initial", "--once", "--timeout=5m"]);
+    fleet.nodes[1].start_again(&[]);
+    await_mode(&fleet.nodes[1], "eventual");
+    let watch = Watch::start(&fleet.nodes[1], &["--initial"]);
+    assert_eq!(lines(&watch.read_until("out", "event", 1))[0]["event"], "gap");
+    fleet.nodes[0].start_again(&[]);
+    let text = watch.read_until("out", "current", 1);
+    assert!(text.split("current").next().unwrap().contains(r#""value":"v""#), "{text}");
+    waiting.read_until("out", r#""value":"v""#, 1);
 }

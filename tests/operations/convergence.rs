@@ -10,7 +10,7 @@ use std::time::Instant;
 use serde_json::{Value, json};
 
 use crate::common::fleet::{Fleet, await_highest_level, command};
-use crate::common::{NodeProcess, eventually, quorumor, succeed};
+use crate::common::{NodeProcess, eventually, finish, quorumor, succeed};
 use crate::dashboard::{linked, post, response, view};
 use crate::harness::Setup;
 use crate::metrics::value;
@@ -162,6 +162,15 @@ fn every_view_agrees_with_the_delay_with_and_without_a_cut() {
     let cut = "[[partition]]\ngroups = ['even', 'odd']\nstart = '0s'\nfor = '2s'\n";
     let across = compare_on_profile(cut, &["--simulate"]);
     assert!(across > 2_000.0, "{across} ms");
+
+    // An attached run names the member behind the cut, and measures the others.
+    await_links(nodes);
+    linked(first, "cut n2");
+    await_links(&nodes[..2]);
+    assert_agree("compare --attach beside a cut", || [DELAY_MS, attach()]);
+    let run =
+        finish(quorumor().args(WORKLOAD.split(' ')).args(["--attach", &first.http.to_string()]));
+    assert!(run.stderr.contains("not measured: n2"), "{}", run.stderr);
 }
 
 #[test]

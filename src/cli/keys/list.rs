@@ -18,6 +18,7 @@ const PIPELINE_BYTES: usize = 16 << 10;
 const COMMAND_OVERHEAD_BYTES: usize = 64;
 
 pub(super) fn run(selection: &Selection, has_values: bool, options: &Options) -> Result<(), Exit> {
+    selection.warn_of_pattern();
     let mut connection = options.target.connect()?;
     connection.advice = "the list is incomplete";
     connection.query::<()>(&command("SELECT", selection.database.index()))?;

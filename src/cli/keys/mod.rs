@@ -84,7 +84,7 @@ pub(super) enum KeyCommand {
     },
     /// Prints changes of keys as they arrive, until Ctrl-C.
     ///
-    /// To wait until a key exists: quorumor watch KEY --initial --once --timeout 30s
+    /// To wait for any key with a prefix: quorumor watch PREFIX --initial --once --timeout 30s
     Watch(watch::WatchArgs),
     /// Sends any Redis command and prints the reply.
     ///
@@ -114,6 +114,15 @@ pub(super) struct Selection {
 impl Selection {
     fn prefix(&self) -> &[u8] {
         self.prefix.as_deref().unwrap_or_default().as_encoded_bytes()
+    }
+
+    /// Users of Redis type `user:*`.
+    fn warn_of_pattern(&self) {
+        if self.prefix().ends_with(b"*") {
+            eprintln!(
+                "warning: a prefix is not a pattern, so this * matches only itself; leave it out"
+            );
+        }
     }
 }
 

@@ -52,6 +52,7 @@ struct Printer {
 
 /// Runs until the connection, the output or the time ends.
 pub(super) fn run(args: WatchArgs) -> Exit {
+    args.selection.warn_of_pattern();
     let (limit, initial) = (args.timeout.unwrap_or(Duration::MAX), args.initial);
     let ((ended, end), is_partial) = (mpsc::channel(), Arc::<AtomicBool>::default());
     let (closed, printer) =
@@ -76,7 +77,11 @@ impl Printer {
         let detail = if *initial { Detail::Mirror } else { Detail::Changes };
         let query =
             Query { database: selection.database, ..Query::new(selection.prefix(), detail) };
-        let mut opened = Ok(Subscription::open(&options.target, &query)?);
+        let mut opened = Subscription::open(&options.target, &query);
+        // Without a time limit, a mistyped address must not be tried for ever.
+        if self.args.timeout.is_none() {
+            opened = Ok(opened?);
+        }
         loop {
             opened = match opened.and_then(|mut it| Ok((it.next()?, it))) {
                 Ok((events, subscription)) => {

@@ -9,7 +9,7 @@
 
 mod collect;
 pub(super) mod distribute;
-mod fitness;
+pub(crate) mod fitness;
 pub(crate) mod transfer;
 pub(super) mod write;
 

@@ -1,7 +1,7 @@
 //! Computes a node's verdict, logs it when it changes, and puts it into clients' errors.
 
 use std::sync::Weak;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use serde::Serialize;
 
@@ -9,6 +9,7 @@ use super::Admin;
 use crate::net::tick;
 use crate::protocol::verdict::{Judge, Service, Verdict};
 use crate::protocol::wire::outcome::{Failure, Outcome};
+use crate::server::host::wall;
 
 /// The time between two looks, and so the age of a verdict in an error.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -53,16 +54,14 @@ pub(crate) fn explain(admin: &Admin, mut outcome: Outcome) -> Outcome {
     outcome
 }
 
-/// Logs each new verdict, and tells watches of an outage, until the node closes.
+/// Logs each new verdict, and alerts the watches, until the node closes.
 pub(crate) async fn keep_logged(admin: Weak<Admin>) {
-    let mut last = None;
+    let (mut last, mut clock) = (None, (Instant::now(), wall()));
     loop {
         tick(INTERVAL).await;
         let Some(admin) = admin.upgrade().filter(|it| !it.host.is_closed()) else { return };
         let verdict = of(&admin);
-        if !verdict.is_serving() {
-            admin.host.change_queues.wake();
-        }
+        admin.replicas.alert_watches(&mut clock, verdict.is_serving());
         if last.as_ref() != Some(&verdict) {
             let level = if verdict.service == Service::Blocked {
                 log::Level::Warn

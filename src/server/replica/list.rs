@@ -4,6 +4,7 @@
 //! shard, so the list of data replicas has that one entry. In a partitioned one it is the control shard.
 
 use std::sync::Arc;
+use std::time::Instant;
 
 use parking_lot::RwLock;
 
@@ -15,9 +16,13 @@ use crate::protocol::boundary::{Counters, Input};
 use crate::protocol::id::ShardId;
 use crate::protocol::model::database::{DATABASES, Database};
 use crate::protocol::shard::Shard;
+use crate::protocol::time::WallTime;
 use crate::server::host::{Host, wall};
 use crate::server::rpc::watch::Query;
 use crate::task;
+
+/// A smaller step of the wall clock moves an expiry too little to matter to a watch.
+const CLOCK_STEP_MILLISECONDS: u64 = 1_000;
 
 /// The home replica, and the replicas that hold user keys.
 pub(crate) struct Replicas {
@@ -98,6 +103,25 @@ impl Replicas {
                 // Existing TTLs now need a timer, and an idle shard would not set one.
                 replica.handle(Input::Wake(wall()));
             }
+        }
+    }
+
+    /// Tells watches what no write announces: an outage, or a step of the wall clock since the last `reading`.
+    pub(crate) fn alert_watches(&self, reading: &mut (Instant, WallTime), is_serving: bool) {
+        let (queues, (then, before)) = (&self.home.host.change_queues, *reading);
+        *reading = (Instant::now(), wall());
+        let (expected, now) = (before.0 + (reading.0 - then).as_millis() as u64, reading.1.0);
+        if expected.abs_diff(now) > CLOCK_STEP_MILLISECONDS && queues.any(|_| true) {
+            for replica in self.data() {
+                replica.handle(Input::Wake(wall()));
+                // Expired keys may be back.
+                if now < expected {
+                    queues.lose(replica.id);
+                }
+            }
+        }
+        if !is_serving {
+            queues.wake();
         }
     }
 

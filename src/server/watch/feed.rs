@@ -16,6 +16,7 @@ use crate::protocol::operation::{Moment, Operation};
 use crate::protocol::time::WallTime;
 use crate::protocol::verdict::{Judge, Service};
 use crate::server::admin::Admin;
+use crate::server::admin::backup::fitness;
 use crate::server::host::change_queues::ChangeQueue;
 use crate::server::host::{moment, wall};
 use crate::server::requests::listing::{self, Page};
@@ -94,10 +95,13 @@ impl Feed {
             Ok(replicas) => replicas,
             Err(shard) => return Some(Status::Ended(format!("shard {shard} is moving"))),
         };
-        // A wait such as a mode switch only delays changes, but a mirror must not start from a copy that is loading.
+        // A wait such as a mode switch only delays changes, but a mirror must not start from a partial copy.
         let is_starting = self.status == Status::Opening && self.queue.query.is_mirror();
         let limit = if is_starting { Service::Waiting } else { Service::Blocked };
         let why = replicas.iter().find_map(|replica| {
+            if is_starting && let Some(gap) = fitness::gap(&self.admin, replica) {
+                return Some(format!("a replica has only part of the data, because {gap}"));
+            }
             let entered = replica.enter();
             let verdict = Judge::new(entered.shard(), None, host.now()).conclude(None);
             let resync = entered.shard().is_filling().then(|| "a replica is resyncing".to_owned());

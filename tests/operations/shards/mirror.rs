@@ -15,10 +15,13 @@ use futures_lite::future::block_on;
 use quorumor::{Db, Event, Value};
 use serde_json::{Value as Json, json};
 
-use crate::common::fleet::{Fleet, await_highest_level, await_mode, pipeline, run, shards, switch};
+use crate::common::fleet::{
+    Fleet, await_highest_level, await_mode, command, pipeline, run, shards, switch,
+};
+use crate::common::needs::faketime;
 use crate::common::rerun::alone;
 use crate::common::watch::Watch;
-use crate::common::{NodeProcess, PATIENCE, Reply, eventually};
+use crate::common::{Launch, NodeProcess, PATIENCE, Reply, eventually};
 
 /// Each key's type and value, as `[type, value]`.
 type Data = BTreeMap<String, Json>;
@@ -252,4 +255,33 @@ fn a_suspended_watch_goes_on_and_reports_what_it_lost() {
     assert!(watch.read_until("out", r#""resumed""#, 1).contains(r#""gap""#));
     node.ask(&["SET", "last", "v"]);
     watch.read_until("out", "last", 1);
+}
+
+#[test]
+fn a_mirror_follows_steps_of_the_clock() {
+    let clock = tempfile::NamedTempFile::new().unwrap();
+    let set_clock = |offset: &str| std::fs::write(&clock, offset).unwrap();
+    set_clock("+0");
+    let mut through = ["env", "FAKETIME_CACHE_DURATION=1", "FAKETIME_DONT_FAKE_MONOTONIC=1"]
+        .map(String::from)
+        .to_vec();
+    through.push(format!("LD_PRELOAD={}", faketime().display()));
+    through.push(format!("FAKETIME_TIMESTAMP_FILE={}", clock.path().display()));
+    let arguments = ["listen", "resp", "http"].map(|it| format!("--{it}=127.0.0.1:0")).into();
+    let node =
+        NodeProcess::launch(Launch { name: "ada".into(), through, arguments, ..Launch::default() });
+    // An absent member keeps the expired key from being purged.
+    let mut absent = NodeProcess::start("bob", &[node.listen]);
+    eventually("a write at both", || {
+        command(&node, &["set", "k", "v", "--wait"]).stdout.find("2 of 2")
+    });
+    absent.kill();
+    node.ask(&["SET", "lease", "v", "EX", "1800"]);
+    let watch = Watch::start(&node, &["lease", "--initial"]);
+    watch.read_until("out", "current", 1);
+    set_clock("+1h");
+    watch.read_until("out", r#""del""#, 1);
+    set_clock("+0");
+    watch.read_until("out", r#""set""#, 2);
+    assert_eq!(node.ask(&["GET", "lease"]).text(), "v");
 }

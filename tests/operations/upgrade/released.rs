@@ -13,6 +13,7 @@ use std::time::Duration;
 use std::{env, fs, thread};
 
 use super::{NEW_LEVEL, OLD_LEVEL};
+use crate::common::watch::Watch;
 use crate::common::{
     Client, Launch, NodeProcess, PROGRAM, Reply, eventually, free_port, quorumor, succeed,
 };
@@ -211,6 +212,21 @@ fn levels(node: &NodeProcess) -> Vec<u8> {
     all.map(|it| serde_json::from_value(it["level"].clone()).unwrap()).collect()
 }
 
+/// The `watch` of either release sees the keys of all shards, at a node of either.
+fn assert_watched(nodes: &[NodeProcess]) {
+    let at =
+        |program| nodes.iter().map(move |node| Watch::start_program(program, node, &["watched"]));
+    let watches: Vec<_> =
+        [RELEASED.as_path(), Path::new(PROGRAM)].into_iter().flat_map(at).collect();
+    for number in 0..40 {
+        assert_eq!(nodes[0].ask(&["SET", &format!("watched{number}"), "v"]).text(), "OK");
+    }
+    for watch in watches {
+        let text = watch.read_until("out", r#""value":"v""#, 40);
+        assert_eq!(text.lines().count(), 40, "{text}");
+    }
+}
+
 fn start_released(flags: &[&str]) -> Vec<NodeProcess> {
     let mut nodes: Vec<NodeProcess> = Vec::new();
     let program = RELEASED.clone();
@@ -251,6 +267,10 @@ fn upgrade(mode: &str, layout: &[&str]) {
         nodes[at].program = program.to_owned();
         nodes[at].start_again(&[]);
         nodes[at].await_ready();
+        if program == old {
+            await_progress(&writers);
+            assert_watched(&nodes);
+        }
     }
     let replicas = if layout.is_empty() { 0 } else { 12 * 3 };
     eventually("the new level at every node and replica", || {

@@ -7,6 +7,7 @@
 use crate::protocol::model::replica_state::Gap;
 use crate::protocol::verdict::Service;
 use crate::server::admin::{Admin, verdict};
+use crate::server::replica::Replica;
 
 /// A refusal to back up a partial copy.
 #[derive(Debug, thiserror::Error)]
@@ -59,6 +60,14 @@ pub(super) fn judge(
             "the backup may lack recent writes: the node had not synced with a peer".to_owned()
         }),
     })
+}
+
+/// Why a backup would refuse this replica's copy.
+pub(crate) fn gap(admin: &Admin, replica: &Replica) -> Option<Gap> {
+    match replica.is_placed {
+        true => replica.enter().shard().gap(),
+        false => judge(admin, true, false).err().map(|Partial(gap)| gap),
+    }
 }
 
 /// Whether the node was told of peers, and has completed no round with one since its start.

@@ -10,6 +10,10 @@ import { plural } from "./format.js";
 
 const PAGE_KEYS = 100;
 
+/** A peer returns keys in no order. So many are fetched ahead and sorted. */
+const SORTED_KEYS = 5000;
+const ORDER = new Intl.Collator("en", { numeric: true });
+
 export class ListingPanel {
   #peer = byId("listing-peer", HTMLSelectElement);
   #next = byId("listing-next", HTMLButtonElement);
@@ -39,20 +43,21 @@ export class ListingPanel {
     this.#listing = listing;
     byId("listing-keys").replaceChildren();
     this.#result.run(async () => {
-      while (listing.cursor !== null && listing.unshown.length <= PAGE_KEYS) {
+      while (listing.cursor !== null && listing.unshown.length <= SORTED_KEYS) {
         const { peer, prefix, cursor } = listing;
         /** @type {{keys: Key[], next: number | null}} */
         const { keys, next } = await post("dashboard/keys", { peer, prefix, cursor });
         if (this.#listing !== listing) return [];
         listing.cursor = next;
-        listing.unshown = [...listing.unshown, ...keys].sort((a, b) => a.name.localeCompare(b.name, "en", { numeric: true }));
+        listing.unshown = [...listing.unshown, ...keys].sort((a, b) => ORDER.compare(a.name, b.name));
       }
       const [page, first] = [listing.unshown.splice(0, PAGE_KEYS), listing.shown + 1];
       listing.shown += page.length;
       byId("listing-keys").replaceChildren(...page.map((key) => this.#button(key)));
       this.#next.hidden = listing.unshown.length === 0;
-      const count = first === 1 && this.#next.hidden ? plural(page.length, "key") : `Keys ${first} to ${listing.shown}`;
-      return [`${count} in database 0`];
+      if (listing.cursor !== null) return [`Keys ${first} to ${listing.shown} in database 0, too many to sort them all`];
+      const range = first === 1 && this.#next.hidden ? "" : `${first} to ${listing.shown} of `;
+      return [`${range}${plural(listing.shown + listing.unshown.length, "key")} in database 0`];
     });
   }
 
