@@ -250,7 +250,7 @@ fn a_suspended_watch_goes_on_and_reports_what_it_lost() {
     let watch = Watch::start(&node, &[]);
     let signal = |signal| kill_process(Pid::from_child(&watch.0), signal).unwrap();
     signal(Signal::STOP);
-    pipeline(&node, (0..12_000).map(|_| format!("SET k {}", "v".repeat(4_000))));
+    pipeline(&node, (0..12_000).map(|number| format!("SET k{number} {}", "v".repeat(4_000))));
     signal(Signal::CONT);
     assert!(watch.read_until("out", r#""resumed""#, 1).contains(r#""gap""#));
     node.ask(&["SET", "last", "v"]);
