@@ -13,6 +13,7 @@ use crate::msgpack;
 use crate::protocol::command::operation::{Answer, Moment};
 use crate::protocol::lifecycle::write_path::WritePath;
 use crate::protocol::model::cell::{CellWrite, Stamped, Write};
+use crate::protocol::model::level::LEVEL_0_6;
 use crate::protocol::model::role::{self, Role};
 use crate::protocol::model::stamp::{Dot, Stamp};
 use crate::protocol::model::time::WallTime;
@@ -47,6 +48,10 @@ pub(crate) struct LateBatch {
     seen: VersionVector,
     /// In the last batch: the late dots whose cells were replaced or deleted. Another member may still hold those cells.
     superseded: Option<Captured>,
+    /// With `superseded`, from level 25: the sender's newer reserved cells, such as roster entries. They may have replaced
+    /// some of those dots, and replicas with the same dots must have the same cells.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    reserved: Vec<Write>,
 }
 
 impl LateBatch {
@@ -65,14 +70,13 @@ impl LateBatch {
                 .peekable()
         };
         let mut origins: Vec<_> = late.iter().map(of_origin).collect();
-        let mut batch =
-            Self { writes: Vec::new(), seen: state.vector().to_send(), superseded: None };
+        let mut batch = Self { seen: state.vector().to_send(), ..Self::default() };
         let (mut settled, mut ends, mut bytes) = (VersionVector::default(), BTreeSet::new(), 0);
         loop {
             let heads = origins.iter_mut().filter_map(|cells| Some((cells.peek()?.0, cells)));
             let next = heads.min_by_key(|(stamp, _)| *stamp).and_then(|(_, cells)| cells.next());
             let Some((stamp, dot, cell)) = next else {
-                batch.superseded = Some(superseded(state, ledger));
+                batch.end(state, ledger);
                 break;
             };
             let room = |last: &Write| if last.stamp == stamp { WRITE_BYTES_MAX } else { bytes_max };
@@ -103,6 +107,25 @@ impl LateBatch {
         }
     }
 
+    /// Adds what ends a delta, for the dots beyond the base that have no cell.
+    fn end(&mut self, state: &Replicated, ledger: &Ledger) {
+        let (dots, mut stored) = (beyond_base(state, ledger), VersionVector::default());
+        let cells = dots.iter().flat_map(|(origin, held)| state.store().cells_by(origin, held));
+        for (stamp, dot, cell) in cells {
+            stored.insert(dot);
+            if cell.key.is_reserved() && state.level().get() >= LEVEL_0_6 {
+                self.reserved.push(Write::new(stamp, dot.seq, [cell]));
+            }
+        }
+        let gone = dots.without(&stored);
+        let mut vector = gone.clone();
+        if let Some(fold) = state.fold() {
+            vector.insert(fold.terms.marker);
+            gone.iter().for_each(|(origin, _)| vector.merge(&fold.held(origin)));
+        }
+        self.superseded = Some(Captured { vector: vector.to_send(), ..state.capture(false) });
+    }
+
     pub(super) fn call(&self, wall: WallTime) -> Call {
         let mut operation = vec![TAG];
         msgpack::append(&mut operation, self);
@@ -111,7 +134,10 @@ impl LateBatch {
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let batch: Self = msgpack::decode(bytes.strip_prefix(&[TAG])?).ok()?;
-        batch.writes.iter().all(Write::is_well_formed).then_some(batch)
+        let mut reserved = batch.reserved.iter().flat_map(|it| &it.cells);
+        let is_valid = batch.writes.iter().all(Write::is_well_formed)
+            && reserved.all(|cell| cell.key.is_reserved());
+        is_valid.then_some(batch)
     }
 
     /// The answer, if the batch must not merge at this slot. It depends only on what all voters agree on.
@@ -140,23 +166,14 @@ impl LateBatch {
         writer.state.store_mut().set_merging_late(false);
         if let Some(Captured { vector, lamport, .. }) = self.superseded {
             writer.state.reach(lamport);
+            for write in self.reserved {
+                if writer.state.judge(&write).is_ok() {
+                    writer.merge(write, output);
+                }
+            }
             writer.state.hold(&vector, output);
         }
     }
-}
-
-/// What ends a delta, for the dots beyond the base that have no cell. Cells that are not late come by gossip.
-fn superseded(state: &Replicated, ledger: &Ledger) -> Captured {
-    let (dots, mut stored) = (beyond_base(state, ledger), VersionVector::default());
-    let cells = dots.iter().flat_map(|(origin, held)| state.store().cells_by(origin, held));
-    cells.for_each(|(_, dot, _)| _ = stored.insert(dot));
-    let gone = dots.without(&stored);
-    let mut vector = gone.clone();
-    if let Some(fold) = state.fold() {
-        vector.insert(fold.terms.marker);
-        gone.iter().for_each(|(origin, _)| vector.merge(&fold.held(origin)));
-    }
-    Captured { vector: vector.to_send(), ..state.capture(false) }
 }
 
 /// Counts the cells that lose to a later epoch. The store would not, as it assumes that the winner saw them.
