@@ -56,12 +56,11 @@ impl Gossip {
         let has_released =
             std::mem::replace(&mut link.withholds, !handshake.gives()) && handshake.gives();
         let cleared = clearance == Clearance::Active;
-        let is_cleared_there =
-            handshake.standing_of(state.config().origin) == Some(Clearance::Active);
+        link.knows_us = handshake.standing_of(state.config().origin) == Some(Clearance::Active);
         link.takes = cleared && !handshake.filling;
         // What a node holds by its vector may be lost, if its records have a hole.
         let may_give = state.may(Duty::Vouch) && state.store().late().is_none();
-        link.gives = cleared && !is_filling && may_give && is_cleared_there;
+        link.gives = cleared && !is_filling && may_give && link.knows_us;
         let (takes, gives) = (link.takes, link.gives);
         if takes && gives || is_later_incarnation {
             link.asked_in_vain = 0;
@@ -189,7 +188,7 @@ impl Gossip {
         self.source.take_if(|source| *source == peer);
         self.pushes.reroute();
         if let Some(link) = self.peers.live_mut(peer) {
-            (link.takes, link.gives) = (false, false);
+            (link.takes, link.gives, link.knows_us) = (false, false, false);
             (link.clearance, link.reported) = (Clearance::Unknown, None);
             link.held = VersionVector::default();
         }

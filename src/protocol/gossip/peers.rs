@@ -46,6 +46,8 @@ pub(crate) struct Peer {
     /// Whether its writes are taken, and whether ours are given to it.
     pub(crate) takes: bool,
     pub(crate) gives: bool,
+    /// Whether it has cleared this node's present origin. Until then it may drop this node's requests.
+    pub(crate) knows_us: bool,
     /// Whether it wants a full copy, and gives nothing meanwhile.
     pub(crate) filling: bool,
     /// Whether it gives nothing, as it wants a full copy or has late writes.
@@ -107,6 +109,7 @@ impl Peer {
             round_trip,
             takes: cleared,
             gives: cleared,
+            knows_us: cleared,
             filling: false,
             withholds: false,
             clearance: Clearance::Unknown,

@@ -85,6 +85,10 @@ impl Requests {
     ) -> Vec<NodeId> {
         let rank = |(voter, node): (&Voter, &NodeId)| {
             let link = peers.live(*node).filter(|link| !link.withholds)?;
+            // A late batch goes to no second voter if the first one drops it.
+            if standing.has_late_writes && !link.knows_us {
+                return None;
+            }
             let is_avoided = self.refusing.get(node).is_some_and(|until| state.now() < *until);
             // Requests to another voter could overtake those in flight.
             let is_other = is_avoided || self.passed.target() != Some(*node);
