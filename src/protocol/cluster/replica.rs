@@ -164,8 +164,10 @@ impl ReplicaAgent {
         }
         self.service.is_serving = placement.is_open && role == Some(Role::Serving);
         let driver = placement.serving().find(|node| *node == me || self.links.contains_key(node));
-        let peers = peers(step.shard, placement, driver);
-        self.link(step, peers);
+        // The outcomes of accepted requests come over these links, also if the table has dropped this replica.
+        if role.is_some() || self.service.is_idle() {
+            self.link(step, peers(step.shard, placement, driver));
+        }
         let abstaining = mover::abstaining(placement, step.shard.config().voters);
         step.shard.set_abstaining(step.now, abstaining, step.output);
         match role {
