@@ -116,6 +116,7 @@ pub(crate) struct Group {
     changing_until: Option<Time>,
     /// When the timers first fired after the last decision, and their present backoff.
     retrying: Option<(Time, Duration)>,
+    congestion: timing::Congestion,
     voter: Voter,
     actions: Vec<Action>,
     /// The latest requests that arrived too far ahead of this voter's log, by slot.
@@ -187,6 +188,7 @@ impl Group {
             paused_until: now,
             changing_until: None,
             retrying: None,
+            congestion: timing::Congestion::default(),
             voter,
             actions,
             early: BTreeMap::new(),
@@ -278,7 +280,11 @@ impl Group {
     /// The library drops a request that is too far ahead, and catches up. The request is replayed afterwards, so that a
     /// voter taking over from a dead primary need not wait to retransmit.
     pub(crate) fn receive(&mut self, now: Time, bytes: Bytes) {
-        if let Purpose::Request(slot) | Purpose::SlowRequest(slot) = Purpose::of(&bytes)
+        let purpose = Purpose::of(&bytes);
+        if let Purpose::Reply(slot) = purpose {
+            self.congestion.note_reply(now, slot);
+        }
+        if let Purpose::Request(slot) | Purpose::SlowRequest(slot) = purpose
             && slot >= self.committed() + self.timing.slots_recorded()
         {
             self.early.retain(|_, it| it.len() <= LARGE_BYTES);
@@ -298,6 +304,11 @@ impl Group {
                 self.feed(now, Input::Message(bytes));
             }
         }
+    }
+
+    /// Notes that a request for `slot` on the slow path leaves now.
+    pub(crate) fn note_slow_request(&mut self, now: Time, slot: u64) {
+        self.congestion.note_request(now, slot);
     }
 
     /// All records up to this number are durable.
@@ -342,9 +353,10 @@ impl Group {
         self.delayed(asked + timing::PRIMARY_PATIENCE)
     }
 
-    /// Adapts a LAN's timer to the links and to the size of the proposals.
+    /// Adapts a LAN's timer to the links, to their queues and to the size of the proposals.
     fn delayed(&self, due: Time) -> Time {
-        (self.busy_until.clamp(due, due + timing::BUSY_MAX) + self.current.lag())
+        let lag = self.current.lag().max(self.congestion.lag(due));
+        (self.busy_until.clamp(due, due + timing::BUSY_MAX) + lag)
             .max(self.paused_until)
             .max(self.changing_until.unwrap_or_default())
     }

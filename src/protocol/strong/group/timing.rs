@@ -6,6 +6,8 @@
 
 use std::time::Duration;
 
+use crate::protocol::model::time::Time;
+
 /// How long a request waits for its answer before it is resent, on a LAN: longer than a slow disk's sync.
 const RETRANSMIT: Duration = Duration::from_millis(250);
 
@@ -53,6 +55,45 @@ pub(super) const BUSY_MAX: Duration = Duration::from_secs(3);
 /// fill a narrow medium by themselves.
 pub(super) fn backoff(retrying: Duration) -> Duration {
     retrying.saturating_sub(RETRANSMIT).min(2 * RETRANSMIT)
+}
+
+/// The most that congestion delays a timer, as the primary may have died.
+const CONGESTION_LAG_MAX: Duration = Duration::from_secs(1);
+
+/// How long a measurement of congestion holds, from its request. A later reply shows an outage, not a queue.
+const CONGESTION_TIME: Duration = Duration::from_secs(2);
+
+/// How long the first request of a contested slot has waited for a reply.
+///
+/// A link's round trip leaves out queues. Once they are longer than the hedge, every voter would contest every slot,
+/// and those messages would keep the queues full.
+#[derive(Debug, Default)]
+pub(super) struct Congestion {
+    /// The slot after the last one that was requested.
+    next_slot: u64,
+    asked: Option<(u64, Time)>,
+    lag: Duration,
+    until: Time,
+}
+
+impl Congestion {
+    pub(super) fn note_request(&mut self, now: Time, slot: u64) {
+        if slot >= self.next_slot {
+            (self.next_slot, self.asked) = (slot.saturating_add(1), Some((slot, now)));
+        }
+    }
+
+    pub(super) fn note_reply(&mut self, now: Time, slot: u64) {
+        if let Some((_, asked)) = self.asked.take_if(|(of, _)| *of == slot) {
+            self.lag = (4 * now.since(asked).saturating_sub(HEDGE_MIN)).min(CONGESTION_LAG_MAX);
+            self.until = asked + CONGESTION_TIME;
+        }
+    }
+
+    /// Like [`Timing::lag`], for a timer that is due then.
+    pub(super) fn lag(&self, due: Time) -> Duration {
+        if due < self.until { self.lag } else { Duration::ZERO }
+    }
 }
 
 /// Timing for a given round trip between voters; the default suits a LAN.

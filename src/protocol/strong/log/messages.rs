@@ -136,12 +136,14 @@ impl Log {
         {
             return;
         }
-        if matches!(purpose, Purpose::SlowRequest(_))
-            && self.primary() == Some(to)
+        if let Purpose::SlowRequest(slot) = purpose
             && let Some(voting) = self.role.voting_mut()
         {
-            voting.unanswered.get_or_insert((to, now, voting.group.committed()));
-            self.poll_later(now);
+            voting.group.note_slow_request(now, slot);
+            if self.progress.primary == Some(to) {
+                voting.unanswered.get_or_insert((to, now, voting.group.committed()));
+                self.poll_later(now);
+            }
         }
         let word = StrongMessage::Core { to, from, applied: self.slots_applied(standing), bytes };
         let words = match purpose {
