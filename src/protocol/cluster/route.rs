@@ -127,7 +127,7 @@ struct Pending<T> {
     /// How many calls have come back with their tickets unused.
     returned: usize,
     hedge: Hedge,
-    /// The replicas that have refused the whole batch for lack of a quorum, or do not know its outcome.
+    /// The replicas that have refused the whole batch for lack of a quorum, or cannot tell its outcome.
     isolated: Vec<NodeId>,
 }
 
@@ -306,19 +306,23 @@ impl<T> Route<T> {
         out: &mut Routed<T>,
     ) {
         let Some(mut pending) = self.take(from, batch) else { return };
-        let all_are = |refusal| {
-            replies.len() == pending.calls.len()
-                && replies.iter().all(|(_, it)| *it == Reply::Refused(refusal))
-        };
-        let is_forgotten = all_are(Refusal::Unknown) && pending.calls.iter().all(is_repeatable);
-        if !pending.hedge.is_spent && (all_are(Refusal::NoQuorum) || is_forgotten) {
-            // Another replica may have a quorum, or the reply that this one has lost in a restart.
-            pending.is_in_doubt |= is_forgotten;
+        let is_whole = replies.len() == pending.calls.len()
+            && (pending.unanswered, pending.returned) == (replies.len(), 0);
+        let all_are = |refusal| replies.iter().all(|(_, it)| *it == Reply::Refused(refusal));
+        let stays_in_doubt = (pending.is_in_doubt || all_are(Refusal::Unknown))
+            && replies.iter().all(|(_, it)| !it.is_executed() && *it != Reply::TicketExpired)
+            && pending.calls.iter().all(is_repeatable);
+        if is_whole && (all_are(Refusal::NoQuorum) || stays_in_doubt) {
+            // Another replica may have a quorum, a vote, or the reply that this one has lost in a restart.
+            pending.is_in_doubt |= stays_in_doubt;
             pending.isolated.push(from);
             let has_untried = self.replicas.iter().any(|it| !pending.isolated.contains(it));
             if has_untried && self.hopeless(now, pending.began).is_none() {
                 self.paused.insert(from, now + DECLINE_PAUSE);
-                return self.send(now, pending, out);
+                if let Some(pending) = self.end_attempt(now, from, batch, pending, out) {
+                    self.send(now, pending, out);
+                }
+                return;
             }
         }
         for write in self.recent.iter_mut().filter(|write| pending.after.contains(&write.dot)) {

@@ -168,17 +168,21 @@ fn a_hedged_write_is_refused_only_if_neither_replica_can_have_applied_it() {
                 _ => route.unlinked(later, node, out),
             }
         }
+        // Further attempts find no quorum.
+        for now in (1..5).map(|it| later + it * DECLINE_PAUSE) {
+            route.tick(now, out);
+            for Outgoing { to, message } in std::mem::take(&mut out.send) {
+                let Message::Batch(batch) = message else { panic!("{message:?}") };
+                assert!(!ends.contains(&"done") && batch.calls[0].ticket == first.calls[0].ticket);
+                let refusals = [0, 1].map(|it| (it, Reply::Refused(Refusal::NoQuorum)));
+                route.replied(now, to, batch.id, refusals.into(), out);
+            }
+        }
         let expected = match ENDS.map(|end| ends.contains(&end)) {
-            [true, ..] => Some(Outcome::answered(Answer::Ok)),
-            [_, _, true, ..] | [_, true, .., true] => Some(Outcome::failed(Refusal::Unknown)),
-            [_, true, ..] => Some(Outcome::failed(Refusal::NoQuorum)),
-            _ => None,
+            [true, ..] => Outcome::answered(Answer::Ok),
+            [_, _, true, ..] | [.., true] => Outcome::failed(Refusal::Unknown),
+            _ => Outcome::failed(Refusal::NoQuorum),
         };
-        assert_eq!(out.send.len(), usize::from(expected.is_none()), "{ends:?}");
-        assert_eq!(
-            out.replies,
-            Vec::from_iter(expected.into_iter().flat_map(|it| [(0, it.clone()), (1, it)])),
-            "{ends:?}"
-        );
+        assert_eq!(out.replies, [(0, expected.clone()), (1, expected)], "{ends:?}");
     }
 }
