@@ -127,10 +127,15 @@ fn first_rival<'a>(
     let type_of = |(field, cell): (&[u8], &Cell)| {
         Some(Role::of(field)).filter(|it| cell.shows() && TYPES.contains(it) && !field.is_empty())
     };
+    let is_other_type = |of_role| match new.0.is_empty() {
+        // A count adds to a string.
+        true => new.1.shows() && !matches!(of_role, Role::Count | Role::Other),
+        false => type_of(new).is_some_and(|it| it != of_role),
+    };
     let hides_new = |kept: (&[u8], &Cell)| {
         kept.1.stamp() > new.1.stamp()
             && kept.1.stamp().origin != new.1.stamp().origin
-            && type_of(kept).zip(type_of(new)).is_some_and(|(one, other)| one != other)
+            && type_of(kept).is_some_and(is_other_type)
     };
     let rivals = cells
         .filter(|kept| books.are_concurrent(kept.1, new.1) || hides_new(*kept))
