@@ -50,6 +50,9 @@ fn rare_histories_lose_nothing_quietly() {
         ("1000576", "a crash takes an unsynced write of a node's previous origin"),
         ("1000631", "both laptops leave while one is being removed from the voters"),
         ("2000268", "the writer of a second type crashes before its sync"),
+        ("4000051", "a write in doubt goes on to a replica that does not vote"),
+        ("4000352", "a hash hides a concurrent string, and its writer crashes"),
+        ("4000354", "a list hides a concurrent string, and its writer has joined a copy"),
     ] {
         replay("laptops-losses", seed, history);
     }
@@ -65,13 +68,11 @@ fn replay(scenario: &str, seed: &str, history: &str) {
 }
 
 #[test]
-#[ignore = "an open fault: a returning node's first routed write has an unknown outcome, although a majority is linked"]
 fn a_write_right_after_a_return_is_answered() {
     replay("laptops", "3000691", "two laptops return after a switch there and back");
 }
 
 #[test]
-#[ignore = "an open fault: a resync with late writes stands still for over 5 s, and the node refuses its clients"]
-fn a_resync_goes_on_when_the_other_laptop_restarts() {
+fn late_writes_go_to_a_voter_that_knows_their_sender() {
     replay("laptops", "3000829", "two laptops return and restart in strong mode");
 }

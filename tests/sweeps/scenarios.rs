@@ -73,21 +73,13 @@ fn every_scenario_of_a_switch_holds_over_many_seeds() {
 #[test]
 fn every_partitioned_scenario_holds_over_many_seeds() {
     let all = partitioned::SCENARIOS;
-    hold_long_runs(all.len(), 100, |kind, seed| {
-        // Another seed takes the place of the open fault below.
-        let seed = if (all[kind].name, seed) == OPEN_FAULT { 1_004 } else { seed };
-        all[kind].run(seed, None, None)
-    });
+    hold_long_runs(all.len(), 100, |kind, seed| all[kind].run(seed, None, None));
 }
 
-const OPEN_FAULT: (&str, u64) = ("shards-orphans", 4);
-
 #[test]
-#[ignore = "an open fault: a voter reports damage after a retired replica has returned with late writes"]
 fn late_writes_of_a_retired_replica_raise_no_alarm() {
-    let (name, seed) = OPEN_FAULT;
-    let scenario = partitioned::SCENARIOS.iter().find(|it| it.name == name).unwrap();
-    let fault = scenario.run(seed, None, None).fault;
+    let scenario = partitioned::SCENARIOS.iter().find(|it| it.name == "shards-orphans").unwrap();
+    let fault = scenario.run(4, None, None).fault;
     assert_eq!(fault.map(|it| it.to_string()), None);
 }
 
@@ -240,8 +232,7 @@ fn rare_loads_with_shards_make_progress() {
 }
 
 #[test]
-#[ignore = "an open fault: a small write among large ones has an unknown outcome after 5 s"]
-fn a_small_write_among_large_ones_is_answered() {
+fn voter_changes_of_all_shards_do_not_flood_a_narrow_medium() {
     assert_pictures_hold("shards-pictures", &[1_240_258]);
 }
 
