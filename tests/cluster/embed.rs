@@ -33,7 +33,7 @@ async fn next(mirror: &mut Mirror) -> Option<Event> {
 async fn check_types_batches_and_scans(db: &Db) {
     let post = Post { text: "hello".into(), likes: 3 };
     db.set("{a}old", "text").await.unwrap();
-    db.set("{a}deep", [0x91; 100_000]).await.unwrap();
+    db.set("{a}deep", vec![0x91; 100_000]).await.unwrap();
     for key in ["{a}old", "{a}deep"] {
         let error = db.get_typed::<serde_json::Value>(key).await.unwrap_err();
         assert!(
