@@ -38,6 +38,7 @@ fn rare_histories_match_the_model() {
         ("2000475", "a leaving replica has missed its removal from the voters"),
         ("2000477", "a returning voter replays an eventual epoch while its clients wait"),
         ("2000578", "an offline TTL survives a forgotten delete"),
+        ("4000886", "an offline TTL survives a forgotten PERSIST"),
     ] {
         replay("laptops", seed, history);
     }
@@ -75,4 +76,10 @@ fn a_write_right_after_a_return_is_answered() {
 #[test]
 fn late_writes_go_to_a_voter_that_knows_their_sender() {
     replay("laptops", "3000829", "two laptops return and restart in strong mode");
+}
+
+#[test]
+#[ignore = "an open fault of the checker: it expects an answer from a node that has links to only 2 of 5 voters"]
+fn a_refusal_without_a_linked_majority_is_no_fault() {
+    replay("laptops", "4000769", "one of a returning voter's first two peers crashes");
 }

@@ -6,7 +6,7 @@
 //!
 //! Left out: keys with a request whose outcome is unknown, and expired content once a replica has forgotten something
 //! past the backlog. By rule 2 a write then survives an expiry that it had not seen, and of which no trace may be left.
-//! So do a TTL or a value that a forgotten `DEL` or `RENAME` had not seen.
+//! So do a TTL or a value that a forgotten `DEL`, `PERSIST` or `RENAME` had not seen.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;

@@ -59,8 +59,9 @@ impl Line {
         }
     }
 
+    /// Whether it deletes a key or its TTL.
     pub(super) fn deletes(&self) -> bool {
-        self.words[0] == "DEL"
+        matches!(&*self.words[0], "DEL" | "PERSIST")
     }
 
     /// The deadlines that it may have set, if its reply came at `wall`.
