@@ -79,7 +79,24 @@ fn late_writes_go_to_a_voter_that_knows_their_sender() {
 }
 
 #[test]
-#[ignore = "an open fault of the checker: it expects an answer from a node that has links to only 2 of 5 voters"]
-fn a_refusal_without_a_linked_majority_is_no_fault() {
-    replay("laptops", "4000769", "one of a returning voter's first two peers crashes");
+#[ignore = "an open fault: a voter whose links are still coming up refuses at once when it loses one of them"]
+fn a_returning_voter_serves_when_one_of_its_first_peers_crashes() {
+    replay("laptops", "4000769", "a server crashes 240 ms after the return");
+    replay("laptops", "5000691", "the other laptop crashes 50 ms after the return");
+}
+
+#[test]
+#[ignore = "an open fault: a write is applied, but its node has been removed from the voters and reports an unknown outcome"]
+fn a_returning_voter_learns_the_outcome_of_its_first_write() {
+    replay("laptops", "5000027", "a laptop returns after a switch there and back");
+}
+
+#[test]
+#[ignore = "an open fault: with shards at level 24, a write right after a restart has no reply for 10 s"]
+fn a_write_between_a_restart_and_a_switch_is_answered() {
+    replay(
+        "laptops-losses",
+        "5000729",
+        "a laptop returns and restarts before a switch to strong mode",
+    );
 }
