@@ -118,3 +118,26 @@ fn a_copy_is_not_replaced_from_a_node_that_restarts_empty() {
     assert!(text.split("current").next().unwrap().contains(r#""value":"v""#), "{text}");
     waiting.read_until("out", r#""value":"v""#, 1);
 }
+
+/// 0.5.0 has no limit on the watches of one prefix.
+#[test]
+fn a_plain_watch_works_beyond_the_limit_on_watches() {
+    let node = NodeProcess::start("ada", &[]);
+    let mut others = node.client();
+    for id in 0..=u8::MAX {
+        let channel =
+            [&b"__quorumor_follow__:\x92\xcc"[..], &[id], b"\x93\x00\xc4\x01k\xa7Changes"].concat();
+        others.send(&redis::cmd("SSUBSCRIBE").arg(channel).get_packed_command());
+    }
+    others.send(b"SSUBSCRIBE last\r\n");
+    eventually("all subscriptions", || {
+        node.ask(&["PUBSUB", "SHARDNUMSUB", "last"]).text().find("last 1")
+    });
+    assert_ends(command(&node, &["watch", "k", "--initial"]), 7, "256 watches");
+    assert_ends(command(&node, &["watch", "k", "--once", "--timeout=2s"]), 5, "no change");
+    let watches = [(); 2].map(|()| Watch::start(&node, &["k"]));
+    node.ask(&["SET", "k", "v"]);
+    for watch in watches {
+        watch.read_until("out", r#""value":"v""#, 1);
+    }
+}

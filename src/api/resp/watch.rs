@@ -29,7 +29,7 @@ use crate::{msgpack, task};
 pub(crate) const CHANNEL: &[u8] = b"__quorumor_follow__:";
 pub(crate) const CHANNEL_0_5: &[u8] = b"__quorumor_watch__:";
 
-/// The most watches at a listener.
+/// The most channels of each kind at a listener. Any number of clients can share one of 0.5.0.
 const WATCHES_MAX: usize = 256;
 
 /// How often an empty message tells a client that the node is running, and the node checks that the client is.
@@ -63,7 +63,8 @@ pub(super) fn serve(shared: &Shared, name: &[u8]) -> Result<(), String> {
         return Ok(());
     }
     running.retain(|channel, _| shared.subscriptions.may_want(channel));
-    if running.len() >= WATCHES_MAX {
+    let is_alike = |it: &&Vec<u8>| it[SHARD_PREFIX.len()..].starts_with(CHANNEL_0_5) == is_0_5;
+    if running.keys().filter(is_alike).count() >= WATCHES_MAX {
         return Err(format!(
             "ERR this node already serves {WATCHES_MAX} watches: end one, or use another node"
         ));

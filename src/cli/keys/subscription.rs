@@ -19,6 +19,8 @@ const SILENCE_MAX: Duration = HEARTBEAT_INTERVAL.saturating_mul(3);
 pub(super) struct Subscription {
     connection: Connection,
     protocol: Protocol,
+    /// Subscribes to the channel of 0.5.0, which all watches of a prefix share, if that suits the query.
+    shared: Option<Cmd>,
 }
 
 enum Protocol {
@@ -37,13 +39,14 @@ impl Subscription {
         let minor = info
             .split_once("quorumor_version:0.")
             .and_then(|(_, it)| it.split('.').next()?.parse::<u32>().ok());
-        let protocol = match minor {
-            Some(5) if query.suits_0_5() => {
-                connection
-                    .query::<()>(&command("SSUBSCRIBE", [CHANNEL_0_5, &query.prefix].concat()))?;
+        let mut shared =
+            query.suits_0_5().then(|| command("SSUBSCRIBE", [CHANNEL_0_5, &query.prefix].concat()));
+        let protocol = match (minor, shared.take_if(|_| minor == Some(5))) {
+            (_, Some(subscribe)) => {
+                connection.query::<()>(&subscribe)?;
                 Protocol::Updates(None)
             }
-            Some(..=5) => {
+            (Some(..=5), _) => {
                 return Err(Failure::new(
                     Exit::Unreachable,
                     "the node's release is too old for this watch: upgrade it",
@@ -57,11 +60,22 @@ impl Subscription {
                 Protocol::Pieces(command("SSUBSCRIBE", [CHANNEL, &own].concat()))
             }
         };
-        Ok(Self { connection, protocol })
+        Ok(Self { connection, protocol, shared })
     }
 
     /// The next events, or none after a heartbeat. [`Event::Gap`] and [`Event::Current`] may repeat.
     pub(super) fn next(&mut self) -> Result<Vec<Event>, Failure> {
+        match (self.receive(), self.shared.take()) {
+            // The node has no room for a watch of its own.
+            (Err(Failure { exit: Exit::Refused, .. }), Some(subscribe)) => {
+                self.protocol = Protocol::Updates(None);
+                self.connection.query::<()>(&subscribe).map(|()| Vec::new())
+            }
+            (events, _) => events,
+        }
+    }
+
+    fn receive(&mut self) -> Result<Vec<Event>, Failure> {
         let (connection, mut inbox) = (&mut self.connection, Inbox::default());
         match &mut self.protocol {
             Protocol::Pieces(request) => loop {
