@@ -459,6 +459,8 @@ impl World {
             Due::Sync { node, frames, .. } => {
                 self.unless_paused(Happening::Synced { node: node as usize, frames })
             }
+            // The node has crashed since, and would never learn that this link is down.
+            Due::PeerUp(node, peer) if self.nodes[node as usize].sees[peer as usize] == 0 => None,
             Due::PeerUp(node, peer) => {
                 let (node, peer) = (node as usize, peer as usize);
                 self.unless_paused(Happening::PeerUp { node, peer })

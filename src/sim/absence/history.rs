@@ -54,9 +54,10 @@ pub(super) struct Write {
     pub(super) replies: Option<Vec<String>>,
     /// Whether a replica lacked it after giving up the backlog of its writer.
     pub(super) is_past_backlog: bool,
-    /// Whether it wrote a cell that replaces the whole key. The first write after an expiry needs none once all members
-    /// have confirmed that expiry.
+    /// Whether it wrote a cell that replaces an expired key. It needs none once all members have confirmed the expiry.
     pub(super) replaces: bool,
+    /// The end of the key, if this write found it expired.
+    end: Option<Effect>,
     predicted: Vec<String>,
     effects: Vec<Effect>,
 }
@@ -82,6 +83,7 @@ impl History {
         view.seen = self.due(&call, &view);
         let request = self.request(&view.seen, stamp, call.wall);
         let (predicted, effects) = request.run(&call.actions);
+        let end = request.run(&[Action::End]).1.pop();
         let higher = view.seen.iter().copied().find(|at| self.writes[*at].stamp >= stamp);
         let is_needless = effects.is_empty();
         let (replies, is_past_backlog) = (None, false);
@@ -93,6 +95,7 @@ impl History {
             replies,
             is_past_backlog,
             replaces: true,
+            end,
             predicted,
             effects,
         });
@@ -231,10 +234,7 @@ impl History {
             .iter()
             .flat_map(|at| self.writes[*at].view.seen.difference(seen))
             .map(|at| &self.writes[*at]);
-        let confirmed = overtaken
-            .filter(|it| !it.replaces)
-            .flat_map(|it| &it.effects)
-            .filter(|it| it.recreates());
+        let confirmed = overtaken.filter(|it| !it.replaces).flat_map(|it| &it.end);
         let seen = seen.iter().flat_map(|at| &self.writes[*at].effects).chain(confirmed).collect();
         Request { seen, ranks: &self.ranks, stamp, wall }
     }

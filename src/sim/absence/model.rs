@@ -281,10 +281,6 @@ impl Effect {
         if let Change::Count { since, sum } = self.change { Some((since, sum)) } else { None }
     }
 
-    pub(super) fn recreates(&self) -> bool {
-        matches!(self.change, Change::Recreate(_))
-    }
-
     /// Whether it removes something and leaves no value, so that a replica can forget it.
     pub(super) fn is_delete(&self) -> bool {
         matches!(self.change, Change::Assign(_, None) | Change::Retract(..) | Change::Recreate(_))

@@ -12,6 +12,7 @@ use serde::Serialize;
 use super::command::{Action, Contents, text};
 use super::history::{Call, History, View, Write};
 use super::lan::SERVERS;
+use crate::protocol::model::cell::Seen;
 use crate::protocol::model::database::Database;
 use crate::protocol::model::role::{self, Role};
 use crate::protocol::operation::{Answer, Moment};
@@ -78,8 +79,10 @@ struct Journaled {
     later: VersionVector,
     /// The part of that which came as cells.
     later_cells: VersionVector,
+    /// The cells that it replaces.
+    covered: Seen,
     has_value: bool,
-    /// Whether it has a cell that replaces the whole key.
+    /// Whether it has a cell that replaces an expired key.
     replaces: bool,
     /// Whether it left nothing of the key, or found nothing.
     starts: bool,
@@ -202,9 +205,12 @@ impl Oracle {
     /// Finds the new writes in a node's journal from position `from` on.
     pub(super) fn observe_writes(&mut self, world: &World, node: usize, from: usize) {
         let mut new = BTreeMap::<_, Journaled>::new();
-        let mut earlier = VersionVector::default();
+        let (mut earlier, mut purged) = (VersionVector::default(), BTreeSet::new());
         for piece in world.nodes[node].disk.records(from) {
             for record in record::read(piece, &mut None) {
+                if let Ok(Record::Forgotten(keys)) = &record {
+                    purged.extend(keys.iter().map(|(key, _)| key.clone()));
+                }
                 if let Ok(Record::Held(held)) = &record {
                     new.values_mut().for_each(|it| it.later.merge(&held.without(&earlier)));
                     earlier.merge(held);
@@ -214,7 +220,9 @@ impl Oracle {
                     (records::text(&it.cell.key), Dot { origin: it.stamp.origin, seq: it.seq });
                 let Some(history) = self.keys.get_mut(&key) else { continue };
                 if history.writes.iter().any(|write| write.dots.contains(&dot)) {
-                    new.values_mut().for_each(|it| _ = it.later_cells.insert(dot));
+                    // A join journals some of the replica's own cells again.
+                    let before = new.values_mut().filter(|it| !it.covered.contains(dot));
+                    before.for_each(|it| _ = it.later_cells.insert(dot));
                     if earlier.insert(dot) {
                         new.values_mut().for_each(|it| _ = it.later.insert(dot));
                     }
@@ -227,7 +235,11 @@ impl Oracle {
                 }
                 let write = new.entry((it.stamp, key)).or_default();
                 write.dots.push(dot);
-                write.replaces |= role::begins(&it.cell.field);
+                write.covered.merge(&it.cell.seen);
+                let has_expired =
+                    Role::of(&it.cell.field) == Role::End || it.cell.seen.ends() > WallTime(0);
+                write.replaces |=
+                    role::begins(&it.cell.field) && has_expired && !purged.contains(&it.cell.key);
                 write.starts |= role::empties(&it.cell.field) || role::is_filler(&it.cell);
                 write.ends |= Role::of(&it.cell.field) == Role::End;
                 write.has_value |= it.cell.content.value().is_some();
@@ -246,7 +258,7 @@ impl Oracle {
         node: usize,
         key: &str,
         stamp: Stamp,
-        Journaled { dots, later, later_cells, has_value, replaces, starts, ends }: Journaled,
+        Journaled { dots, later, later_cells, has_value, replaces, starts, ends, .. }: Journaled,
     ) -> Result<(), String> {
         self.observe_key(world, key);
         let (Some(history), Some(shard)) = (self.keys.get_mut(key), replica(world, node, key))

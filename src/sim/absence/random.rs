@@ -97,7 +97,11 @@ pub(crate) fn run(
         lan: Lan::new(conditions),
         nodes: SERVERS + laptops,
         switches,
-        splits: !is_default && layout.is_none() && rng.u8(..4) == 0,
+        // With the flag, a laptop that has retired the others would found a second strong cluster. Those never merge.
+        splits: !is_default
+            && layout.is_none()
+            && rng.u8(..4) == 0
+            && !(switches && conditions.switches_by_flag),
         restores: !is_default && layout.is_none(),
         backup: None,
         copied: None,

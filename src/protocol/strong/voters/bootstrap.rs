@@ -248,7 +248,9 @@ fn cancel_bootstrap(cx: &mut Context<'_>, id: &[u8; 16]) {
 
 /// The id of a group that `node` initiates, with the random half zeroed.
 fn initial_member(node: NodeId) -> [u8; 16] {
-    (node.0 & u128::from(u64::MAX)).to_be_bytes()
+    // Simulated nodes differ only in the high half of their ids.
+    let low = node.0 & u128::from(u64::MAX);
+    if low == 0 { node.0 >> 64 } else { low }.to_be_bytes()
 }
 
 fn initiator_of(initial_config: &InitialConfig) -> Option<NodeId> {
