@@ -131,7 +131,7 @@ impl Entry {
         winner.new.content = Content::Tombstone;
         let fields = self.fields.get_or_insert_default();
         if let Some(own) = fields.cells.get_mut(field)
-            && let Some(stays) = own.stays(&winner.new, Role::End, field)
+            && let Some(stays) = own.stays(&winner.new, Role::End, field, &winner.books.witness)
         {
             return stays;
         }

@@ -246,12 +246,14 @@ impl Entry {
         if let Some(whole) = &mut self.whole
             && whole.stamp() > new.floor(of_role)
         {
-            return Merged::Lost { concurrent_with: whole.absorb_loser(new) };
+            return Merged::Lost {
+                concurrent_with: whole.absorb_loser(new, &winner.books.witness),
+            };
         }
         if self.has_ends()
             && let Some(end) = self.end_over(new.knows_ends(of_role, field), new.floor(of_role))
         {
-            let concurrent_with = end.absorb_loser(new);
+            let concurrent_with = end.absorb_loser(new, &winner.books.witness);
             if !ends::stays_as_deletion(of_role) {
                 return Merged::Lost { concurrent_with };
             }
@@ -276,7 +278,7 @@ impl Entry {
             }
             return Merged::Won { lost: winner.lost };
         };
-        if let Some(stays) = own.stays(new, of_role, field) {
+        if let Some(stays) = own.stays(new, of_role, field, &winner.books.witness) {
             return stays;
         }
         winner.replaces(field, own);
@@ -289,7 +291,8 @@ impl Entry {
     /// A whole key is up against its own earlier version; then it covers what is older.
     fn merge_whole(&mut self, field: &[u8], mut winner: Winner<'_>) -> Merged {
         if let Some(own) = &mut self.whole
-            && let Some(stays) = own.stays(&winner.new, winner.of_role, field)
+            && let Some(stays) =
+                own.stays(&winner.new, winner.of_role, field, &winner.books.witness)
         {
             return stays;
         }
@@ -317,7 +320,7 @@ impl Entry {
         }
         let shows = winner.new.shows();
         let end = self.end_over(winner.new.seen().ends(), stamp).filter(|_| shows);
-        let ended = end.map(|end| end.absorb_loser(&winner.new));
+        let ended = end.map(|end| end.absorb_loser(&winner.new, &winner.books.witness));
         if ended.is_some() {
             winner.new.content = Content::Tombstone;
         }
@@ -447,7 +450,7 @@ impl Winner<'_> {
     /// As [`Winner::replaces`] for each of many cells, without reading their names and values or freeing them.
     fn replaces_all(&mut self, fields: Fields, whole: Option<&Cell>) {
         let Self { key, new, books, lost, .. } = self;
-        let late = books.late.clone();
+        let late = books.missed().cloned();
         books.displace_all(key, fields, whole, |old| {
             lost.extend(new.unseen(old, late.as_ref()));
             new.absorb(old);
@@ -459,7 +462,7 @@ impl Winner<'_> {
         // A removal that an add outlives took what it had seen: nothing is lost.
         if self.of_role != Role::Set {
             // Only a writer that has seen an element knows its position.
-            let late = self.books.late.as_ref().filter(|_| self.of_role != Role::List);
+            let late = self.books.missed().filter(|_| self.of_role != Role::List);
             self.lost.extend(self.new.unseen(old, late));
         }
     }

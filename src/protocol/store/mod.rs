@@ -178,6 +178,8 @@ struct Books {
     newest: Option<Stamp>,
     /// The dots that missed a switch and that the cluster still lacks. No write of a later epoch has seen them.
     late: Option<VersionVector>,
+    /// The late dots that were left to gossip in this epoch. Its writes have seen them only if they say so.
+    released: Option<VersionVector>,
     witness: Witness,
     /// By database.
     keys_live: [usize; DATABASES],
@@ -255,7 +257,12 @@ impl Store {
     }
 
     pub(super) fn set_late(&mut self, late: Option<VersionVector>) {
-        self.books.late = late;
+        (self.books.late, self.books.released) = (late, None);
+    }
+
+    /// Leaves the late dots to gossip.
+    pub(super) fn release_late(&mut self) {
+        self.books.released = self.books.late.take();
     }
 
     /// Notes that the cluster has these dots.
@@ -409,12 +416,6 @@ impl Store {
             true => self.greatest_stamp(&cell.key) > Some(stamp),
             false => self.would_lose(stamp, seq, cell),
         }
-    }
-
-    /// The greatest stamp of a cell and of those that cover its whole key.
-    pub(super) fn winner(&self, key: &[u8], field: &Field) -> Option<Stamp> {
-        let entry = self.map.get(key)?;
-        entry.whole.iter().chain(entry.cell(field)).chain(entry.end_cells()).map(Cell::stamp).max()
     }
 
     fn greatest_stamp(&self, key: &[u8]) -> Option<Stamp> {

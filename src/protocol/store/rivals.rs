@@ -8,8 +8,9 @@
 //! reports a pair only where it knows that the writers had not seen each other:
 //! - It wrote one cell itself before the other arrived, and the other has the lower stamp. Of two concurrent writes, the
 //!   writer of the higher stamp finds that.
-//! - One is late, and the other is of a later epoch.
-//! - They are values of different types, and the lower stamp arrives last. No writer that had seen it adds another type.
+//! - One is late, and the other comes from the cluster that lacks it.
+//! - They are values of different types, and the lower stamp arrives last. No writer that had seen it adds another type,
+//!   or increments a string that is no number.
 //!
 //! Left out: a pair whose higher stamp was written by a node that no longer holds the shard.
 
@@ -18,8 +19,10 @@ use super::version::Cell;
 use super::{Books, Loser, Store};
 use crate::protocol::model::cell::Key;
 use crate::protocol::model::id::Origin;
+use crate::protocol::model::number;
 use crate::protocol::model::role::{self, Role};
 use crate::protocol::model::stamp::{Dot, Stamp};
+use crate::protocol::model::version::VersionVector;
 
 /// How many of its origins a replica remembers. It gets one with each start.
 const OWN_ORIGINS_MAX: usize = 16;
@@ -45,12 +48,20 @@ pub(super) enum Search {
 }
 
 impl Witness {
-    fn wrote(&self, dot: Dot) -> bool {
+    /// Whether the writer of a `kept` cell had certainly not seen the one that arrives now.
+    pub(super) fn has_missed(&self, kept: &Cell, new: &Cell) -> bool {
+        let dot = kept.dot();
         self.own.iter().any(|last| last.origin == dot.origin && last.seq >= dot.seq)
+            || self.is_merging_late && kept.stamp().epoch > new.stamp().epoch
     }
 }
 
 impl Books {
+    /// The kept dots that a write of a later epoch may not have seen.
+    pub(super) fn missed(&self) -> Option<&VersionVector> {
+        self.late.as_ref().or(self.released.as_ref())
+    }
+
     /// Whether a cell with this stamp can be known as concurrent with a kept one. A replica's own write never is.
     #[inline]
     pub(super) fn may_have_rival(&self, stamp: Stamp) -> bool {
@@ -60,14 +71,8 @@ impl Books {
     fn are_concurrent(&self, kept: &Cell, new: &Cell) -> bool {
         let (of_kept, of_new) = (kept.stamp(), new.stamp());
         let is_known = match of_kept > of_new {
-            true => {
-                self.witness.wrote(kept.dot())
-                    || self.witness.is_merging_late && of_kept.epoch > of_new.epoch
-            }
-            false => {
-                of_kept.epoch < of_new.epoch
-                    && self.late.as_ref().is_some_and(|late| late.contains(kept.dot()))
-            }
+            true => self.witness.has_missed(kept, new),
+            false => self.late.as_ref().is_some_and(|late| late.contains(kept.dot())),
         };
         is_known
             && of_kept.origin != of_new.origin
@@ -128,8 +133,10 @@ fn first_rival<'a>(
         Some(Role::of(field)).filter(|it| cell.shows() && TYPES.contains(it) && !field.is_empty())
     };
     let is_other_type = |of_role| match new.0.is_empty() {
-        // A count adds to a string.
-        true => new.1.shows() && !matches!(of_role, Role::Count | Role::Other),
+        true => new.1.content.value().is_some_and(|string| match of_role {
+            Role::Count => number::integer(string).is_none(),
+            _ => of_role != Role::Other,
+        }),
         false => type_of(new).is_some_and(|it| it != of_role),
     };
     let hides_new = |kept: (&[u8], &Cell)| {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use twox_hash::XxHash3_64;
 
 use super::NewCell;
+use super::rivals::Witness;
 use super::{Loser, Merged};
 use crate::protocol::model::cell::{Content, Seen};
 use crate::protocol::model::id::Origin;
@@ -177,12 +178,18 @@ impl Cell {
     }
 
     /// What becomes of `new` if this version of the cell stays; `None` if it is to go.
-    pub(super) fn stays(&mut self, new: &Self, of_role: Role, field: &[u8]) -> Option<Merged> {
+    pub(super) fn stays(
+        &mut self,
+        new: &Self,
+        of_role: Role,
+        field: &[u8],
+        witness: &Witness,
+    ) -> Option<Merged> {
         if self.stamp() == new.stamp() {
             return Some(Merged::Known);
         }
         self.prevails(new, of_role, field).then(|| {
-            let concurrent_with = self.absorb_loser(new);
+            let concurrent_with = self.absorb_loser(new, witness);
             Merged::Lost { concurrent_with: concurrent_with.filter(|_| of_role != Role::Set) }
         })
     }
@@ -212,10 +219,9 @@ impl Cell {
         }
     }
 
-    /// Whether the writer of this version had seen `other`. It had seen all of earlier epochs, except `late` writes.
-    fn has_seen(&self, other: &Self, late: Option<&VersionVector>) -> bool {
+    /// Whether the writer of this version had seen `other`. It had seen all of earlier epochs, unless `other` `is_late`.
+    fn has_seen(&self, other: &Self, is_late: impl FnOnce() -> bool) -> bool {
         let own = self.origin() == other.origin() && self.seq() > other.seq();
-        let is_late = || late.is_some_and(|late| late.contains(other.dot()));
         own || self.provenance.epoch > other.provenance.epoch && !is_late()
             || self.seen().contains(other.dot())
     }
@@ -225,7 +231,8 @@ impl Cell {
     pub(super) fn unseen(&self, other: &Self, late: Option<&VersionVector>) -> Option<Loser> {
         let loser =
             || Loser { stamp: other.stamp(), dot: other.dot(), is_deletion: !other.shows() };
-        (!self.has_seen(other, late)).then(loser)
+        let is_late = || late.is_some_and(|late| late.contains(other.dot()));
+        (!self.has_seen(other, is_late)).then(loser)
     }
 
     /// Remembers that this node has seen `other`, which is not what the cell holds.
@@ -245,8 +252,8 @@ impl Cell {
     }
 
     /// Takes note of a smaller version; the stamp of this one if neither writer had seen the other.
-    pub(super) fn absorb_loser(&mut self, loser: &Self) -> Option<Stamp> {
-        let concurrent = !self.has_seen(loser, None);
+    pub(super) fn absorb_loser(&mut self, loser: &Self, witness: &Witness) -> Option<Stamp> {
+        let concurrent = !self.has_seen(loser, || witness.has_missed(self, loser));
         self.absorb(loser);
         concurrent.then(|| self.stamp())
     }

@@ -214,7 +214,10 @@ impl LateWrites {
             |(origin, _)| Some(Dot { origin, seq: cx.state.vector().origin(origin)?.dense() });
         self.released = origins.filter_map(last).collect();
         cx.standing.withhold(false);
-        cx.state.store_mut().set_late(None);
+        match cx.standing.has_log() {
+            true => cx.state.store_mut().set_late(None),
+            false => cx.state.store_mut().release_late(),
+        }
         cx.record_standing();
         cx.state.notify(Notice::Info("merged the writes that missed a mode switch".to_owned()));
         cx.emit(Effect::HandshakeAll);

@@ -14,8 +14,8 @@ use crate::protocol::command::operation::{Answer, Moment};
 use crate::protocol::lifecycle::write_path::WritePath;
 use crate::protocol::model::cell::{CellWrite, Stamped, Write};
 use crate::protocol::model::level::LEVEL_0_6;
-use crate::protocol::model::role::{self, Role};
-use crate::protocol::model::stamp::{Dot, Stamp};
+use crate::protocol::model::role;
+use crate::protocol::model::stamp::Stamp;
 use crate::protocol::model::time::WallTime;
 use crate::protocol::model::version::VersionVector;
 use crate::protocol::state::Replicated;
@@ -159,7 +159,6 @@ impl LateBatch {
         writer.state.forget_deletes(&self.writes, &self.seen, output);
         writer.state.store_mut().set_merging_late(true);
         for write in self.writes {
-            count_conflicts(writer.state, &write, output);
             writer.state.reach(write.stamp.lamport);
             writer.merge(write, output);
         }
@@ -172,20 +171,6 @@ impl LateBatch {
                 }
             }
             writer.state.hold(&vector, output);
-        }
-    }
-}
-
-/// Counts the cells that lose to a later epoch. The store would not, as it assumes that the winner saw them.
-fn count_conflicts(state: &mut Replicated, write: &Write, output: &mut Output) {
-    for (seq, cell) in (write.seq..).zip(&write.cells) {
-        if !state.context().contains(Dot { seq, ..write.dot() })
-            && role::role_of(&cell.key, &cell.field) != Role::Set
-            && state.store().would_lose(write.stamp, seq, cell)
-            && let Some(winner) = state.store().winner(&cell.key, &cell.field)
-            && winner.epoch > write.stamp.epoch
-        {
-            state.conflict(cell.key.clone(), cell.field.clone(), winner, write.stamp, output);
         }
     }
 }
