@@ -122,6 +122,8 @@ struct Pending<T> {
     target: Option<(NodeId, Time)>,
     after: Vec<Dot>,
     first_ticket: Option<Ticket>,
+    /// Whether it has been sent to another node.
+    has_left: bool,
     /// Whether a lost replica may have proposed the calls that have tickets.
     is_in_doubt: bool,
     /// How many calls have come back with their tickets unused.
@@ -165,6 +167,26 @@ impl<T> Calls<T> {
         self.bytes += call.bytes();
         self.calls.push(call);
         self.askers.push(Some(asker));
+    }
+}
+
+impl<T> Pending<T> {
+    fn new(now: Time, Calls { calls, askers, bytes, .. }: Calls<T>) -> Self {
+        Self {
+            unanswered: calls.len(),
+            first_ticket: first_ticket(&calls),
+            calls: Arc::new(calls),
+            askers,
+            bytes,
+            began: now,
+            target: None,
+            after: Vec::new(),
+            has_left: false,
+            is_in_doubt: false,
+            returned: 0,
+            hedge: Hedge::default(),
+            isolated: Vec::new(),
+        }
     }
 }
 
@@ -248,27 +270,13 @@ impl<T> Route<T> {
     }
 
     /// Takes new calls.
-    pub(crate) fn submit(&mut self, now: Time, mut calls: Calls<T>, out: &mut Routed<T>) {
+    pub(crate) fn submit(&mut self, now: Time, calls: Calls<T>, out: &mut Routed<T>) {
         if self.pending_bytes > PENDING_BYTES_MAX {
             let refused =
                 calls.askers.into_iter().flatten().map(|it| (it, Outcome::failed(Refusal::Busy)));
             return out.replies.extend(refused);
         }
-        if let Some(incarnation) = self.incarnation
-            && self.epoch.is_strong()
-            && self.replicas.len() > 1
-            && self.replicas[0] != self.me
-        {
-            let mut open = Vec::from_iter(self.pending.values().filter_map(|it| it.first_ticket));
-            open.sort_unstable_by_key(|it| it.number);
-            let sender = (self.epoch, !Ticket::sender_of(self.me), incarnation);
-            let mut ticket =
-                self.tickets.issue(sender, calls.bytes > LARGE_BYTES, &mut open.into_iter());
-            for call in calls.calls.iter_mut().filter(|it| !is_independent_read(it)) {
-                call.ticket = Some(Box::new(ticket()));
-            }
-        }
-        self.begin(now, calls, false, out);
+        self.begin(now, Pending::new(now, calls), out);
     }
 
     /// Gives strong writes to other nodes a ticket from now on, so that they survive the loss of their replica.
@@ -276,24 +284,25 @@ impl<T> Route<T> {
         self.incarnation = Some(incarnation);
     }
 
-    fn begin(&mut self, now: Time, calls: Calls<T>, is_in_doubt: bool, out: &mut Routed<T>) {
-        let Calls { calls, askers, bytes, .. } = calls;
-        self.pending_bytes += bytes;
-        let pending = Pending {
-            unanswered: calls.len(),
-            first_ticket: calls.iter().find_map(|it| it.ticket.as_deref().copied()),
-            calls: Arc::new(calls),
-            askers,
-            bytes,
-            began: now,
-            target: None,
-            after: Vec::new(),
-            is_in_doubt,
-            returned: 0,
-            hedge: Hedge::default(),
-            isolated: Vec::new(),
-        };
+    fn begin(&mut self, now: Time, pending: Pending<T>, out: &mut Routed<T>) {
+        self.pending_bytes += pending.bytes;
         self.send(now, pending, out);
+    }
+
+    /// Gives a batch its tickets as it first leaves this node. The table may have been old when it was submitted.
+    fn issue_tickets(&mut self, pending: &mut Pending<T>) {
+        let is_useful = self.epoch.is_strong() && self.replicas.len() > 1;
+        let Some(incarnation) = self.incarnation.filter(|_| is_useful) else { return };
+        let mut open = Vec::from_iter(self.pending.values().filter_map(|it| it.first_ticket));
+        open.sort_unstable_by_key(|it| it.number);
+        let sender = (self.epoch, !Ticket::sender_of(self.me), incarnation);
+        let mut ticket =
+            self.tickets.issue(sender, pending.bytes > LARGE_BYTES, &mut open.into_iter());
+        let calls = Arc::make_mut(&mut pending.calls);
+        for call in calls.iter_mut().filter(|it| !is_independent_read(it)) {
+            call.ticket = Some(Box::new(ticket()));
+        }
+        pending.first_ticket = first_ticket(calls);
     }
 
     /// Takes a replica's answers to a batch.
@@ -408,11 +417,12 @@ impl<T> Route<T> {
         self.recent.retain(|write| now.since(write.at) < RECENT_TIME);
         self.pinned.take_if(|_| self.recent.is_empty());
         self.avoided.retain(|_, at| now.since(*at) < AVOID_TIME);
-        let is_due = |_: &u64, it: &mut Pending<T>| {
+        let is_due = |(_, it): &(&u64, &Pending<T>)| {
             it.target.is_none_or(|(_, at)| self.transfers.is_overdue(at + REPLY_TIME, now))
         };
-        let due: Vec<_> = self.pending.extract_if(.., is_due).collect();
-        for (_, pending) in due {
+        // One at a time, because a new ticket voids all that are older than the oldest pending one.
+        for id in Vec::from_iter(self.pending.iter().filter(is_due).map(|(id, _)| *id)) {
+            let Some(pending) = self.pending.remove(&id) else { continue };
             match pending.target {
                 Some(_) => self.fail(now, pending, Refusal::Unknown.into(), out),
                 None => self.send(now, pending, out),
@@ -454,7 +464,8 @@ impl<T> Route<T> {
             }
         }
         if !repeated.calls.is_empty() {
-            self.begin(now, repeated, pending.is_in_doubt, out);
+            let Pending { has_left, is_in_doubt, .. } = pending;
+            self.begin(now, Pending { has_left, is_in_doubt, ..Pending::new(now, repeated) }, out);
         }
     }
 
@@ -471,6 +482,9 @@ impl<T> Route<T> {
         pending.target =
             self.untried(now, &pending).or_else(|| self.target(now)).map(|to| (to, now));
         if let Some((to, _)) = pending.target {
+            if to != self.me && !std::mem::replace(&mut pending.has_left, true) {
+                self.issue_tickets(&mut pending);
+            }
             let batch = self.batch(self.next_id, to, &pending);
             pending.after.clone_from(&batch.after);
             out.send.push(Outgoing { to, message: Message::Batch(batch) });
@@ -515,6 +529,10 @@ impl<T> Route<T> {
             }
         }
     }
+}
+
+fn first_ticket(calls: &[Call]) -> Option<Ticket> {
+    calls.iter().find_map(|it| it.ticket.as_deref().copied())
 }
 
 fn is_repeatable(call: &Call) -> bool {

@@ -143,6 +143,24 @@ fn a_write_whose_ticket_is_unused_goes_again_behind_the_one_before() {
     assert_eq!(story.1.replies.len(), 1);
 }
 
+#[test]
+fn a_ticket_is_of_the_epoch_in_which_its_write_leaves_the_node() {
+    for first in [&[NodeId(0), A][..], &[]] {
+        let mut story = Story::new();
+        story.0.epoch = Epoch(1);
+        story.0.use_tickets(5);
+        story.place(first, first);
+        story.submit(&[(1, CallKind::Write)]);
+        story.0.epoch = Epoch(3);
+        story.place(&[A, B], &[A, B]);
+        if !first.is_empty() {
+            let (own, batch) = story.sent();
+            story.0.declined(NOW, own, batch.id, Decline::Moved, &mut story.1);
+        }
+        assert_eq!(story.sent().1.calls[0].ticket.as_ref().map(|it| it.epoch), Some(Epoch(3)));
+    }
+}
+
 /// Every pair of ends of the two attempts, in either order.
 #[test]
 fn a_hedged_write_is_refused_only_if_neither_replica_can_have_applied_it() {
