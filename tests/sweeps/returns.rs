@@ -39,6 +39,18 @@ fn rare_histories_match_the_model() {
         ("2000477", "a returning voter replays an eventual epoch while its clients wait"),
         ("2000578", "an offline TTL survives a forgotten delete"),
         ("4000886", "an offline TTL survives a forgotten PERSIST"),
+        ("3000691", "a write right after two laptops return from a switch there and back"),
+        ("3000829", "late writes go to a voter that does not know their sender yet"),
+        ("4000769", "a server crashes while a returning voter's links come up"),
+        ("5000027", "a removed voter returns, and writes before its first handshake"),
+        ("5000691", "the other laptop crashes 50 ms after the return"),
+        ("6000233", "a node returns while its shard is shrinking to three voters"),
+        ("6000252", "a join journals an expired key's cells again"),
+        ("6001950", "a dropped replica forwards a write over a one-sided link"),
+        ("6002103", "a late push meets an expired TTL of its own epoch"),
+        ("6002865", "a delete meets late writes after they were left to gossip"),
+        ("7001176", "an increment overtakes the SET that followed a confirmed expiry"),
+        ("7002548", "a renewal interrupts a join, and a source gives up a full sync"),
     ] {
         replay("laptops", seed, history);
     }
@@ -54,6 +66,11 @@ fn rare_histories_lose_nothing_quietly() {
         ("4000051", "a write in doubt goes on to a replica that does not vote"),
         ("4000352", "a hash hides a concurrent string, and its writer crashes"),
         ("4000354", "a list hides a concurrent string, and its writer has joined a copy"),
+        ("5000729", "a laptop crashes as its first link comes up"),
+        ("6000597", "a write waits for a route while its node learns of two switches"),
+        ("6000795", "a late set member loses to a strong SET"),
+        ("6001903", "a count hides a concurrent word, and its writer crashes"),
+        ("7000313", "three nodes propose the first voters at once"),
     ] {
         replay("laptops-losses", seed, history);
     }
@@ -66,37 +83,4 @@ fn replay(scenario: &str, seed: &str, history: &str) {
         .output()
         .expect("a start");
     assert!(done.status.success(), "{history}: {}", String::from_utf8_lossy(&done.stdout));
-}
-
-#[test]
-fn a_write_right_after_a_return_is_answered() {
-    replay("laptops", "3000691", "two laptops return after a switch there and back");
-}
-
-#[test]
-fn late_writes_go_to_a_voter_that_knows_their_sender() {
-    replay("laptops", "3000829", "two laptops return and restart in strong mode");
-}
-
-#[test]
-#[ignore = "an open fault: a voter whose links are still coming up refuses at once when it loses one of them"]
-fn a_returning_voter_serves_when_one_of_its_first_peers_crashes() {
-    replay("laptops", "4000769", "a server crashes 240 ms after the return");
-    replay("laptops", "5000691", "the other laptop crashes 50 ms after the return");
-}
-
-#[test]
-#[ignore = "an open fault: a write is applied, but its node has been removed from the voters and reports an unknown outcome"]
-fn a_returning_voter_learns_the_outcome_of_its_first_write() {
-    replay("laptops", "5000027", "a laptop returns after a switch there and back");
-}
-
-#[test]
-#[ignore = "an open fault: with shards at level 24, a write right after a restart has no reply for 10 s"]
-fn a_write_between_a_restart_and_a_switch_is_answered() {
-    replay(
-        "laptops-losses",
-        "5000729",
-        "a laptop returns and restarts before a switch to strong mode",
-    );
 }

@@ -56,11 +56,11 @@ impl Gossip {
         let has_released =
             std::mem::replace(&mut link.withholds, !handshake.gives()) && handshake.gives();
         let cleared = clearance == Clearance::Active;
-        link.knows_us = handshake.standing_of(state.config().origin) == Some(Clearance::Active);
+        let knows_us = handshake.standing_of(state.config().origin) == Some(Clearance::Active);
         link.takes = cleared && !handshake.filling;
         // What a node holds by its vector may be lost, if its records have a hole.
         let may_give = state.may(Duty::Vouch) && state.store().late().is_none();
-        link.gives = cleared && !is_filling && may_give && link.knows_us;
+        link.gives = cleared && !is_filling && may_give && knows_us;
         let (takes, gives) = (link.takes, link.gives);
         if takes && gives || is_later_incarnation {
             link.asked_in_vain = 0;
@@ -73,6 +73,10 @@ impl Gossip {
         if has_changed || has_folded {
             self.pushes.reroute();
             self.exchanges.drop_directions(peer, !takes || has_folded, !gives);
+        }
+        if !knows_us {
+            // The peer has closed its side of the link, and will not finish the deltas that it was sending.
+            self.exchanges.drop_directions(peer, true, false);
         }
         Some(Opened { is_untold, is_newly_open: (has_changed || has_released) && takes && gives })
     }
@@ -91,6 +95,13 @@ impl Gossip {
         match clearance == Clearance::Active && handshake.gives() {
             true => self.lag.observe(peer, &handshake.digest.0, state.vector()),
             false => self.lag.forget(peer),
+        }
+    }
+
+    /// Notes under which origin a peer knows this node.
+    pub(crate) fn note_known_as(&mut self, peer: NodeId, handshake: &Handshake) {
+        if let Some(link) = self.peers.live_mut(peer) {
+            link.knows_as = handshake.you.map(|(origin, _)| origin);
         }
     }
 
@@ -121,6 +132,7 @@ impl Gossip {
             self.lag.reconnect(now);
         }
         let is_new = self.peers.up(peer, round_trip, !state.config().roster);
+        self.peers.last_up = self.peers.last_up.max(is_new.then_some(now));
         self.peers.update_slack(now);
         self.pushes.reroute();
         Some(is_new)
@@ -188,7 +200,7 @@ impl Gossip {
         self.source.take_if(|source| *source == peer);
         self.pushes.reroute();
         if let Some(link) = self.peers.live_mut(peer) {
-            (link.takes, link.gives, link.knows_us) = (false, false, false);
+            (link.takes, link.gives) = (false, false);
             (link.clearance, link.reported) = (Clearance::Unknown, None);
             link.held = VersionVector::default();
         }

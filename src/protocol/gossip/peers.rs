@@ -46,8 +46,8 @@ pub(crate) struct Peer {
     /// Whether its writes are taken, and whether ours are given to it.
     pub(crate) takes: bool,
     pub(crate) gives: bool,
-    /// Whether it has cleared this node's present origin. Until then it may drop this node's requests.
-    pub(crate) knows_us: bool,
+    /// This node's origin in the peer's last handshake. The peer drops requests from any other origin.
+    pub(crate) knows_as: Option<Origin>,
     /// Whether it wants a full copy, and gives nothing meanwhile.
     pub(crate) filling: bool,
     /// Whether it gives nothing, as it wants a full copy or has late writes.
@@ -91,6 +91,8 @@ pub(crate) struct Peers {
     permutation: Vec<NodeId>,
     deal: Option<usize>,
     pub(crate) slack: Slack,
+    /// When the newest link came up.
+    pub(crate) last_up: Option<Time>,
 }
 
 /// One message of an eager push: to whom, and to which span it is passed on.
@@ -109,7 +111,7 @@ impl Peer {
             round_trip,
             takes: cleared,
             gives: cleared,
-            knows_us: cleared,
+            knows_as: None,
             filling: false,
             withholds: false,
             clearance: Clearance::Unknown,
@@ -172,6 +174,11 @@ impl Peers {
             Some(link) => link.as_ref(),
             None => self.assumed.as_ref().filter(|_| self.ids.binary_search(&peer).is_ok()),
         }
+    }
+
+    /// Whether a live peer has had a handshake from this origin.
+    pub(crate) fn knows(&self, peer: NodeId, origin: Origin) -> bool {
+        self.live(peer).is_some_and(|link| link.knows_as == Some(origin))
     }
 
     /// A live peer, to be changed.

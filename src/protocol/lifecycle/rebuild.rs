@@ -105,7 +105,10 @@ impl Resync {
 
     /// Whether a new incarnation may begin now; takes note that it does.
     pub(crate) fn may_renew(&mut self, now: Time) -> bool {
-        take_turn(&mut self.renewed, now)
+        let may_renew = take_turn(&mut self.renewed, now);
+        // A new incarnation interrupts a join, which may start again at once.
+        self.asked.take_if(|_| may_renew);
+        may_renew
     }
 
     /// Whether a join may begin now, outside a resync; takes note that it does.

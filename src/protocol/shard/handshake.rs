@@ -116,6 +116,7 @@ impl Shard {
             }
             return;
         };
+        self.gossip.note_known_as(peer, &handshake);
         let (theirs, ours) = (handshake.lamport, self.state.lamport());
         if self.state.is_runaway(theirs) {
             return self.gossip.quarantine(

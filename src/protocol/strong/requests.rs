@@ -8,7 +8,7 @@
 //! (`proposing`, `staging`). If a batch times out, the requests that overflowed it are refused without effect.
 //!
 //! A request that arrives during a switch is held, and runs in the mode that follows. So does a request that the log
-//! decides after its epoch has ended.
+//! decides after its epoch has ended. Requests are also held while links come up (`linking`).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -41,6 +41,7 @@ use reads::Question;
 use staging::{Staging, Stragglers};
 
 mod in_flight;
+mod linking;
 mod passing;
 mod proposing;
 mod queue;
@@ -367,6 +368,9 @@ impl Requests {
             ServiceState::Wait(_) => {
                 self.held.push_back((cx.now, asker, call));
             }
+            _ if matches!(asker, Asker::Client(..)) && cx.awaits_handshakes(service) => {
+                self.held.push_back((cx.now, asker, call));
+            }
             ServiceState::Forward => self.send_elsewhere(asker, call),
             ServiceState::Propose if !cx.log.has_quorum(cx.state, cx.peers, cx.standing) => {
                 self.answer(asker, Outcome::failed(Refusal::NoQuorum), cx.output);
@@ -466,7 +470,7 @@ impl Requests {
         let slack = cx.peers.slack.times(ROUND_TRIPS_MAX, cx.now);
         let is_late = |deadline: Time| cx.state.transfers().is_overdue(deadline + slack, cx.now);
         let mut refused: Vec<(Asker, Refusal)> = Vec::new();
-        if !has_quorum {
+        if !has_quorum && !cx.is_linking() {
             let gathered = self.writes.take_all().into_iter().chain(self.reads.drain(..));
             refused.extend(gathered.map(|(asker, _)| (asker, Refusal::NoQuorum)));
         }
@@ -505,7 +509,7 @@ impl Requests {
         self.writes.put_back(requeued);
     }
 
-    /// Whether any request is held by a `Wait` state.
+    /// Whether any request is held.
     pub(crate) fn holds_any(&self) -> bool {
         !self.held.is_empty()
     }

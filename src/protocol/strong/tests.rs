@@ -16,6 +16,7 @@ mod halt_tests;
 mod holes_tests;
 mod knowing_tests;
 mod late_tests;
+mod linking_tests;
 mod operator_tests;
 mod orphans_tests;
 mod recover_tests;

@@ -148,8 +148,10 @@ impl Log {
     }
 
     pub(crate) fn require_voters(&mut self, standing: &Standing, voters_min: usize) {
+        // The ledger has a removal before the library does.
         let present =
-            self.fewest_voters(standing).filter(|_| standing.has_log() && self.voters_min > 0);
+            self.fewest_voters(standing).map(|it| it.min(standing.ledger.voter_set.len()));
+        let present = present.filter(|_| standing.has_log() && self.voters_min > 0);
         self.voters_to_serve =
             present.map_or(voters_min, |it| it.max(self.voters_to_serve).min(voters_min));
         self.voters_min = voters_min;

@@ -85,18 +85,17 @@ impl Requests {
     ) -> Vec<NodeId> {
         let rank = |(voter, node): (&Voter, &NodeId)| {
             let link = peers.live(*node).filter(|link| !link.withholds)?;
+            let may_drop = !peers.knows(*node, state.config().origin);
             // A late batch goes to no second voter if the first one drops it.
-            if standing.has_late_writes && !link.knows_us {
+            if standing.has_late_writes && may_drop {
                 return None;
             }
             let is_avoided = self.refusing.get(node).is_some_and(|until| state.now() < *until);
             // Requests to another voter could overtake those in flight.
             let is_other = is_avoided || self.passed.target() != Some(*node);
-            // A voter drops requests before the handshake, and one that never reported progress may not follow yet.
-            Some((
-                (is_avoided, is_other, !link.takes, !link.gives, log.heard(*voter).is_none()),
-                *node,
-            ))
+            // A voter that never reported progress may not follow yet.
+            let is_unheard = log.heard(*voter).is_none();
+            Some(((may_drop, is_avoided, is_other, !link.takes, !link.gives, is_unheard), *node))
         };
         let mut voters = Vec::from_iter(standing.ledger.voter_set.iter().filter_map(rank));
         voters.sort_by_key(|(rank, _)| *rank);
@@ -142,7 +141,8 @@ impl Requests {
             return Vec::new();
         }
         let sends_late = cx.standing.has_late_writes && cx.standing.has_log();
-        if self.passed.is_empty() && service != ServiceState::Forward && !sends_late {
+        let forwards = service == ServiceState::Forward && !cx.awaits_handshakes(service);
+        if self.passed.is_empty() && !forwards && !sends_late {
             // The service state has changed since these requests were queued.
             return self.passing.take_all();
         }
@@ -249,6 +249,9 @@ impl Requests {
         let mut is_due = is_silent || self.passed.has_left_behind(cx);
         while std::mem::take(&mut is_due) || self.passed.has_stranded() {
             let mut voters = self.ranked_voters(cx.state, cx.peers, cx.standing, cx.log);
+            // Each voter is asked once, so one that would drop the request is the last resort.
+            let is_urgent = self.passed.has_stranded();
+            voters.retain(|voter| is_urgent || cx.peers.knows(*voter, cx.state.config().origin));
             voters.sort_by_key(|voter| Some(*voter) == silent);
             let Some((to, messages)) = self.passed.resend(cx, &voters) else { break };
             self.refusing.extend(silent.map(|it| (it, cx.now + REFUSING_TIME)));

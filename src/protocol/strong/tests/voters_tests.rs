@@ -104,7 +104,10 @@ fn who_votes_no_longer_is_needed_until_the_others_have_come_past_its_slots() {
     let wish = cluster.ask(0, Request::Switch(&order));
     assert_eq!(cluster.switched(wish), Switched::Already { epoch: Epoch(1) });
     let votes = |cluster: &Cluster| voters::votes_alone(cluster.shard(0).strong_view()).len();
-    cluster.until("three to vote", |cluster| votes(cluster) == 3);
+    cluster.until("three to vote", |cluster| {
+        votes(cluster) == 3
+            && cluster.shard(0).deciding_voters().into_iter().all(|it| it.len() == 3)
+    });
     let shard = cluster.shards[0].as_mut().unwrap();
     let strong = &mut shard.strong();
     let group = strong.log.group().unwrap();

@@ -46,7 +46,11 @@ impl Turn<'_> {
 
     /// Dispatches the held requests in order, once the replica serves again.
     pub(super) fn release_held(&mut self) {
-        if !self.requests.holds_any() || !self.service().is_serving() {
+        if !self.requests.holds_any() {
+            return;
+        }
+        let service = self.service();
+        if !service.is_serving() || self.with_requests(|_, cx| cx.awaits_handshakes(service)) {
             return;
         }
         for (_, asker, call) in self.requests.release_held(self.now) {

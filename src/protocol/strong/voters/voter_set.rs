@@ -13,7 +13,6 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 use super::Voters;
-use super::bootstrap::fresh_voter;
 use super::handshake::votes_alone;
 use super::replacement::needs_quorum;
 use crate::protocol::model::config::VOTERS_DEFAULT;
@@ -179,8 +178,7 @@ impl Voters {
         let voter = match voter {
             Some(voter) => voter,
             None => {
-                let taken = ledger.voter_set.clone();
-                let voter = fresh_voter(cx, &taken);
+                let voter = candidate_id(cx);
                 cx.standing.become_candidate(voter);
                 cx.record_standing();
                 voter
@@ -192,7 +190,8 @@ impl Voters {
                 *node != cx.state.config().node && cx.gossip.peers().live(*node).is_some()
             })
             .collect();
-        if let Some(node) = cx.state.rng().choice(others) {
+        // Only the managing voter fills a vacancy, and this member cannot tell which one that is.
+        for node in others {
             cx.then(Next::SayDurably(node, StrongMessage::Seat { voter }));
         }
     }
@@ -336,6 +335,17 @@ impl Voters {
         cx.log.note_changed();
         self.asked_to_vote = None;
         cx.emit(Effect::HandshakeAll);
+    }
+}
+
+/// An id that no earlier voter had: the log would take a namesake's entries for duplicates. With `--seed`, a new replica
+/// draws the same numbers as the node's previous one, but it has another origin.
+fn candidate_id(cx: &mut Context<'_>) -> Voter {
+    loop {
+        let voter = Voter((cx.state.rng().u32(..) ^ cx.state.config().origin.0 as u32).max(1));
+        if !cx.standing.ledger.voter_set.contains_key(&voter) {
+            return voter;
+        }
     }
 }
 

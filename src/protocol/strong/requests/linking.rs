@@ -1,0 +1,39 @@
+//! Requests wait while a node's links are coming up.
+//!
+//! A node that starts or returns gets its links one by one, and only their handshakes tell it whether it still votes.
+//! Until then it would refuse a request for lack of a majority, or send it where no reply comes from.
+
+use std::time::Duration;
+
+use super::RequestContext;
+use crate::protocol::model::id::NodeId;
+use crate::protocol::model::replica_state::ServiceState;
+
+/// How long after a new link further links and handshakes are expected, on a LAN.
+const LINKING_TIME: Duration = Duration::from_secs(1);
+
+impl RequestContext<'_> {
+    /// Whether a link has just come up.
+    pub(super) fn is_linking(&self) -> bool {
+        let time = || LINKING_TIME + self.peers.slack.times(2, self.now);
+        self.peers.last_up.is_some_and(|at| self.now.since(at) < time())
+    }
+
+    /// Whether clients must wait for a handshake: with a majority to propose, and with one voter to forward.
+    pub(crate) fn awaits_handshakes(&self, service: ServiceState) -> bool {
+        if !self.is_linking() {
+            return false;
+        }
+        let (config, ledger) = (self.state.config(), &self.standing.ledger);
+        let knows_us = |node: &&NodeId| self.peers.knows(**node, config.origin);
+        let met = ledger.voter_set.values().filter(knows_us).count();
+        match service {
+            ServiceState::Propose => {
+                met + 1 < ledger.majority()
+                    || !self.log.has_quorum(self.state, self.peers, self.standing)
+            }
+            ServiceState::Forward => met == 0,
+            _ => false,
+        }
+    }
+}
