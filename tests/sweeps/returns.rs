@@ -51,6 +51,7 @@ fn rare_histories_match_the_model() {
         ("6002865", "a delete meets late writes after they were left to gossip"),
         ("7001176", "an increment overtakes the SET that followed a confirmed expiry"),
         ("7002548", "a renewal interrupts a join, and a source gives up a full sync"),
+        ("8000495", "a read comes back while another client's write is in doubt"),
     ] {
         replay("laptops", seed, history);
     }

@@ -123,8 +123,9 @@ pub(crate) struct Requests {
     /// Forwarded requests that await a reply.
     passed: in_flight::InFlight,
     pub(super) replies: replies::Replies,
-    /// Requests that voters returned unexecuted. Those in `returned_by` return all others until they get `anew`.
-    returned: BTreeMap<u64, (Asker, Call)>,
+    /// Requests that voters returned unexecuted, and when each was sent.
+    returned: BTreeMap<u64, (Time, (Asker, Call))>,
+    /// The voters that return all requests until they get `anew`.
     returned_by: BTreeSet<NodeId>,
     /// Since when voters have returned every request.
     returned_since: Option<Time>,
@@ -397,7 +398,8 @@ impl Requests {
         self.waiting = proposed + asked.len() + gathered + self.held.len() + self.passed.size().0;
         let queued = self.writes.iter().chain(&self.reads).chain(self.passing.iter()).chain(asked);
         let held: usize = self.held.iter().map(|(.., call)| call.operation.len()).sum();
-        let returned: usize = self.returned.values().map(|(_, call)| call.operation.len()).sum();
+        let returned: usize =
+            self.returned.values().map(|(_, (_, call))| call.operation.len()).sum();
         self.waiting_bytes = queued.map(|(_, call)| call.operation.len()).sum::<usize>()
             + returned
             + held

@@ -34,14 +34,14 @@ pub(super) struct InFlight {
 }
 
 #[derive(Debug)]
-struct Forwarded {
-    asker: Asker,
+pub(super) struct Forwarded {
+    pub(super) asker: Asker,
     call: Call,
     writes: bool,
     /// The number of the first request in its message. Requests keep their order only within one message.
-    message: u64,
+    pub(super) message: u64,
     is_large: bool,
-    sent: Time,
+    pub(super) sent: Time,
     /// The voters that got this request, and the state of each attempt.
     attempts: SmallVec<[(NodeId, Attempt); 1]>,
 }
@@ -56,6 +56,10 @@ enum Attempt {
 }
 
 impl Forwarded {
+    pub(super) fn may_have_written(&self) -> bool {
+        self.writes && (self.has(Attempt::Open) || self.has(Attempt::Lost))
+    }
+
     fn has(&self, attempt: Attempt) -> bool {
         self.attempts.iter().any(|(_, it)| *it == attempt)
     }
@@ -212,14 +216,14 @@ impl InFlight {
         })
     }
 
-    /// Handles a voter's reply. Returns the asker if the reply settles the request.
+    /// Handles a voter's reply. If that settles the request, returns its asker and when it was first sent.
     pub(super) fn receive(
         &mut self,
         now: Time,
         voter: NodeId,
         number: u64,
         reply: &Relayed,
-    ) -> Option<Asker> {
+    ) -> Option<(Asker, Time)> {
         let request = self.requests.get_mut(&number)?;
         let end = if *reply == Relayed::Refused(Refusal::Unknown) {
             Attempt::Lost
@@ -245,7 +249,7 @@ impl InFlight {
             *since = now;
         }
         self.bytes -= request.call.operation.len();
-        self.requests.remove(&number).map(|it| it.asker)
+        self.requests.remove(&number).map(|it| (it.asker, it.sent))
     }
 
     /// Ends the attempts at a voter. A small request that this leaves in doubt may go again to the voters that have
@@ -272,19 +276,10 @@ impl InFlight {
         oldest.zip(self.target()).is_some_and(|(it, target)| it.may_go_to(cx, target))
     }
 
-    /// Removes the stranded and overdue requests. Returns each one's asker, whether it may have written, and its message.
-    pub(super) fn give_up(&mut self, is_overdue: impl Fn(Time) -> bool) -> Vec<(Asker, bool, u64)> {
+    /// Removes the stranded and overdue requests.
+    pub(super) fn give_up(&mut self, is_overdue: impl Fn(Time) -> bool) -> Vec<Forwarded> {
         let hopeless =
             self.requests.extract_if(.., |_, it| !it.has(Attempt::Open) || is_overdue(it.sent));
-        hopeless
-            .inspect(|(_, it)| self.bytes -= it.call.operation.len())
-            .map(|(_, it)| {
-                (
-                    it.asker,
-                    it.writes && (it.has(Attempt::Open) || it.has(Attempt::Lost)),
-                    it.message,
-                )
-            })
-            .collect()
+        hopeless.map(|(_, it)| it).inspect(|it| self.bytes -= it.call.operation.len()).collect()
     }
 }

@@ -1,5 +1,6 @@
 //! Forwards requests from a non-voter to a voter, and carries the replies back.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::queue::fitting;
@@ -125,7 +126,8 @@ impl Requests {
         {
             return false;
         }
-        self.passing.put_back(std::mem::take(&mut self.returned).into_values().collect());
+        let returned = std::mem::take(&mut self.returned).into_values();
+        self.passing.put_back(returned.map(|(_, request)| request).collect());
         true
     }
 
@@ -181,7 +183,7 @@ impl Requests {
                 cx.log.poll_now(cx.now);
             }
         }
-        let asker = self.passed.receive(cx.now, peer, number, &outcome);
+        let settled = self.passed.receive(cx.now, peer, number, &outcome);
         if let Relayed::Executed { written: Some((stamp, _)), .. } = &outcome
             && !cx.state.is_runaway(stamp.lamport)
         {
@@ -197,13 +199,13 @@ impl Requests {
             self.returned_since = None;
         }
         let is_first = is_returned && self.returned_by.insert(peer);
-        let Some(asker) = asker else { return is_first };
+        let Some((asker, sent)) = settled else { return is_first };
         let patience = PATIENCE + cx.peers.slack.times(ROUND_TRIPS_MAX, cx.now);
         match outcome {
             Relayed::Returned(call)
                 if cx.now.since(*self.returned_since.get_or_insert(cx.now)) < patience =>
             {
-                self.returned.insert(number, (asker, Call { ticket: None, ..call }));
+                self.returned.insert(number, (sent, (asker, Call { ticket: None, ..call })));
             }
             outcome => self.answer(asker, outcome.open(cx.state.config().shard), cx.output),
         }
@@ -264,18 +266,18 @@ impl Requests {
         let hopeless = self
             .passed
             .give_up(|sent| cx.state.transfers().is_overdue(sent + PATIENCE + slack, cx.now));
-        for (_, _, message) in hopeless.iter().filter(|(_, writes, _)| *writes) {
-            // That write may still be applied, and the requests that were queued behind it must not overtake it.
-            let mut behind: Waiting = std::mem::take(&mut self.returned).into_values().collect();
-            behind.extend(self.passing.take_overflow(*message));
+        // A write in doubt may still be applied, and the rest of its pipeline must not overtake it.
+        let in_doubt = hopeless.iter().filter(|it| it.may_have_written());
+        for (message, sent) in BTreeSet::from_iter(in_doubt.map(|it| (it.message, it.sent))) {
+            let returned = self.returned.extract_if(.., |_, (at, _)| *at == sent);
+            let mut behind: Waiting = returned.map(|(_, (_, request))| request).collect();
+            behind.extend(self.passing.take_overflow(message));
             self.refuse_all(behind, Refusal::Busy, cx.output);
         }
-        for (asker, writes, _) in hopeless {
-            self.answer(
-                asker,
-                Outcome::failed(if writes { Refusal::Unknown } else { Refusal::NoQuorum }),
-                cx.output,
-            );
+        for request in hopeless {
+            let refusal =
+                if request.may_have_written() { Refusal::Unknown } else { Refusal::NoQuorum };
+            self.answer(request.asker, Outcome::failed(refusal), cx.output);
         }
     }
 
