@@ -149,6 +149,8 @@ impl Entry {
             let goes = covered || other == &**field;
             if goes {
                 winner.replaces(other, old);
+                // Two ends of the same expiry say the same.
+                winner.lost.pop_if(|it| other == &**field && it.dot == old.dot());
             }
             goes
         });

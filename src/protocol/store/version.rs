@@ -190,7 +190,8 @@ impl Cell {
         }
         self.prevails(new, of_role, field).then(|| {
             let concurrent_with = self.absorb_loser(new, witness);
-            Merged::Lost { concurrent_with: concurrent_with.filter(|_| of_role != Role::Set) }
+            let is_loss = !matches!(of_role, Role::Set | Role::End);
+            Merged::Lost { concurrent_with: concurrent_with.filter(|_| is_loss) }
         })
     }
 

@@ -112,6 +112,18 @@ fn a_write_that_meets_a_forgotten_expiry_is_a_conflict() {
     assert!(lan.losses.conflicts.contains("s"));
 }
 
+#[test]
+fn nodes_that_end_the_same_expired_key_count_no_conflict() {
+    let mut lan = lan(None);
+    lan.send_each(0, "key", &["HSET f 1", "EXPIRE"]);
+    lan.leave(&[LAPTOP]);
+    lan.pass(12 * SECOND);
+    lan.send_each(0, "key", &["HSET o 1"]);
+    lan.send_each(LAPTOP, "key", &["HSET l 1"]);
+    lan.meet();
+    assert_eq!((lan.verdict().conflicts, lan.verdict().fault.map(|it| it.what)), (0, None));
+}
+
 /// The laptop gets the cells by origin, and so not in the order in which they were written.
 #[test]
 fn writes_that_follow_each_other_count_no_conflict() {
