@@ -72,6 +72,7 @@ fn rare_histories_lose_nothing_quietly() {
         ("6000795", "a late set member loses to a strong SET"),
         ("6001903", "a count hides a concurrent word, and its writer crashes"),
         ("7000313", "three nodes propose the first voters at once"),
+        ("8001810", "a local RENAME has seen only the second of two pushes"),
     ] {
         replay("laptops-losses", seed, history);
     }

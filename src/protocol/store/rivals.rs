@@ -48,11 +48,13 @@ pub(super) enum Search {
 }
 
 impl Witness {
+    fn wrote(&self, dot: Dot) -> bool {
+        self.own.iter().any(|last| last.origin == dot.origin && last.seq >= dot.seq)
+    }
+
     /// Whether the writer of a `kept` cell had certainly not seen the one that arrives now.
     pub(super) fn has_missed(&self, kept: &Cell, new: &Cell) -> bool {
-        let dot = kept.dot();
-        self.own.iter().any(|last| last.origin == dot.origin && last.seq >= dot.seq)
-            || self.is_merging_late && kept.stamp().epoch > new.stamp().epoch
+        self.wrote(kept.dot()) || self.is_merging_late && kept.stamp().epoch > new.stamp().epoch
     }
 }
 
@@ -168,6 +170,22 @@ impl Store {
     /// Says whether the cells that are merged from now on are late, so that no write of a later epoch has seen them.
     pub(in crate::protocol) fn set_merging_late(&mut self, is_merging_late: bool) {
         self.books.witness.is_merging_late = is_merging_late;
+    }
+
+    /// This replica's write to a whole key, if it covers an element that arrives only now. The write may claim to have
+    /// seen it, as it names only the last dot of each origin. But a `RENAME` has not moved it.
+    pub(in crate::protocol) fn own_replacement(
+        &self,
+        key: &Key,
+        field: &[u8],
+        stamp: Stamp,
+    ) -> Option<Stamp> {
+        if !matches!(Role::of(field), Role::Hash | Role::Set | Role::List | Role::Sorted) {
+            return None;
+        }
+        let entry = self.map.get(key)?;
+        let own = entry.whole.as_ref().filter(|it| self.books.witness.wrote(it.dot()))?.stamp();
+        (own > stamp && own.origin != stamp.origin).then_some(own)
     }
 
     /// Finishes [`Search::AmongOwn`]. It reads this replica's cells above `stamp` or those of the key, whichever are

@@ -87,6 +87,8 @@ impl WritePath<'_> {
             self.waiters.note(&key);
             self.state.touch(&key);
             let reserved = key.is_reserved().then(|| content.clone());
+            // A join may bring a cell that this replica has had before.
+            let is_new_value = !is_join && content.value().is_some();
             let store = self.state.store_mut();
             let new = NewCell { stamp, seq: dot.seq, content, seen };
             let merged = store.merge_cell(&key, &field, new, is_last);
@@ -134,7 +136,9 @@ impl WritePath<'_> {
                 }
                 Merged::Ended { concurrent_with } | Merged::Lost { concurrent_with } => {
                     stands = false;
-                    if let Some(winner) = concurrent_with {
+                    let store = Some(self.state.store()).filter(|_| is_new_value);
+                    let own = || store?.own_replacement(&key, &field, stamp);
+                    if let Some(winner) = concurrent_with.or_else(own) {
                         self.state.conflict(key, field, winner, stamp, output);
                     }
                 }
