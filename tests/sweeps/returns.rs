@@ -52,6 +52,8 @@ fn rare_histories_match_the_model() {
         ("7001176", "an increment overtakes the SET that followed a confirmed expiry"),
         ("7002548", "a renewal interrupts a join, and a source gives up a full sync"),
         ("8000495", "a read comes back while another client's write is in doubt"),
+        ("8001891", "a node that missed the switch to eventual mode loses its write's replica"),
+        ("9000533", "a voter with undecided slots answers a read's query, and leaves"),
     ] {
         replay("laptops", seed, history);
     }

@@ -62,8 +62,10 @@ impl Progress {
         };
         let is_linked = |it: usize| places[it] == OFFICE && (it == node || is_usable(it));
         if is_linked(node) && has_majority(world, world.shard_of(key), is_linked) {
-            let lacks_ticket =
-                world.setup.layout.is_some() && world.settled_mode(node) != Some(Mode::Strong);
+            // A write takes its mode from the cluster, and a returning node may have missed a switch.
+            let is_strong =
+                [node, 0].iter().all(|it| world.settled_mode(*it) == Some(Mode::Strong));
+            let lacks_ticket = world.setup.layout.is_some() && !is_strong;
             self.owed.insert(
                 token,
                 Owed { node, key: key.to_owned(), asked: world.now(), lacks_ticket },

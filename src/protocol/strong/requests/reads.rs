@@ -1,18 +1,19 @@
 //! Linearizable reads by a quorum query (a *question*), which takes no slot and writes nothing.
 //!
 //! Each voter replies with its *mark*: one past the highest slot that it has recorded. An acknowledged write was
-//! durably recorded by a majority, which intersects the majority that replies. Its slot is therefore below the highest
-//! mark, and a voter that has applied all slots below that mark may read locally.
+//! durably recorded by a majority, which intersects any other. So a voter may read locally once it has applied all slots
+//! below the marks of some majority. The other marks may be far ahead: a voter that was cut off has recorded slots
+//! that nobody decides.
 //!
 //! During a reconfiguration, the reader needs a majority of each configuration that has unapplied slots. It cannot miss
-//! an unknown configuration: a known one decided the change, so that slot is below the mark too.
+//! an unknown configuration: a known one decided the change, so that slot is below a mark too.
 //!
 //! The library's own reads are not used. It numbers them like entries and remembers undecided numbers forever, so its
 //! state would grow with every write after the first read.
 //!
 //! Source: the guide of the crate `quepaxa` on reads, and its proof of them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::{PATIENCE, RequestContext, Requests, Waiting};
@@ -32,9 +33,7 @@ const ASK_INTERVAL: Duration = Duration::from_millis(250);
 #[derive(Debug)]
 pub(super) struct Question {
     number: u64,
-    /// The highest mark received.
-    mark: u64,
-    answered: BTreeSet<Voter>,
+    marks: BTreeMap<Voter, u64>,
     /// When it was asked last.
     asked: Time,
     /// When the reads are refused.
@@ -53,20 +52,20 @@ impl Requests {
             // This member no longer votes.
             return reads.into_iter().for_each(|(asker, call)| self.send_elsewhere(asker, call));
         };
-        let (mark, answered) = (group.mark(), BTreeSet::from([group.voter()]));
+        let marks = BTreeMap::from([(group.voter(), group.mark())]);
         let number = cx.state.rng().u64(..);
         let deadline = cx.now + PATIENCE;
-        let question = Question { number, mark, answered, asked: cx.now, deadline, reads };
+        let question = Question { number, marks, asked: cx.now, deadline, reads };
         self.question = Some(question);
         self.ask_voters(cx);
         self.settle_question(cx);
     }
 
-    /// Repeats the query to silent voters, if that is due.
+    /// Goes on towards the marks, and repeats the query to silent voters if that is due.
     pub(crate) fn ask_marks_again(&mut self, cx: &mut RequestContext<'_>) {
-        let question = &self.question;
-        let interval = ASK_INTERVAL + cx.peers.slack.times(1, cx.now) / 2;
-        if question.as_ref().is_some_and(|it| cx.now.since(it.asked) >= interval) {
+        let Some(question) = &self.question else { return };
+        question.marks.values().for_each(|mark| cx.log.hear_of_slots(cx.standing, *mark));
+        if cx.now.since(question.asked) >= ASK_INTERVAL + cx.peers.slack.times(1, cx.now) / 2 {
             self.ask_voters(cx);
         }
     }
@@ -80,8 +79,7 @@ impl Requests {
         question.asked = cx.now;
         let number = question.number;
         let voters: BTreeSet<Voter> = group.orders(applied).flatten().copied().collect();
-        let silent: Vec<Voter> = voters.difference(&question.answered).copied().collect();
-        for voter in silent {
+        for voter in voters.into_iter().filter(|it| !question.marks.contains_key(it)) {
             if let Some(node) = cx.standing.node_of(voter) {
                 cx.log.say(cx.state, node, StrongMessage::Ask { to: voter, number }, cx.output);
             }
@@ -104,13 +102,12 @@ impl Requests {
         cx.log.hear_of_slots(cx.standing, mark);
         let question = self.question.as_mut();
         if let Some(question) = question.filter(|question| question.number == number) {
-            question.answered.insert(from);
-            question.mark = question.mark.max(mark);
+            question.marks.entry(from).or_insert(mark);
             self.settle_question(cx);
         }
     }
 
-    /// Serves the waiting reads once a majority has replied and all slots below the mark are applied.
+    /// Serves the waiting reads once all slots below the marks of a majority are applied.
     pub(crate) fn settle_question(&mut self, cx: &mut RequestContext<'_>) {
         let applied = cx.standing.ledger.slot;
         let (Some(question), Some(group)) = (&self.question, cx.log.group()) else {
@@ -118,12 +115,12 @@ impl Requests {
         };
         // The library's configurations match the applied state only if every delivered slot is applied.
         let is_whole = group.decided() == applied;
-        if !is_whole || question.mark > applied || !cx.log.follows(cx.standing) {
+        if !is_whole || !cx.log.follows(cx.standing) {
             return;
         }
         let is_majority = |voters: &[Voter]| {
-            let answered = voters.iter().filter(|voter| question.answered.contains(voter));
-            answered.count() >= majority_of(voters.len())
+            let marks = voters.iter().filter_map(|voter| question.marks.get(voter));
+            marks.filter(|mark| **mark <= applied).count() >= majority_of(voters.len())
         };
         if !group.orders(applied).all(is_majority) {
             return;
