@@ -117,10 +117,10 @@ fn clients_of_a_backup_wait_for_nothing_that_is_held_back() {
 
     let mut busy = Busy::new(3);
     let token = busy.cluster.get(busy.spared(), "key");
-    // The read has to wait for this slot as well.
+    // Only the primary has recorded this slot, so the read does not wait for it.
     busy.cluster.set(busy.primary, "other", "value");
     let answer = Answer::Bulk(busy.writes.to_string().into());
-    assert_eq!(busy.answer(token), (Reply::Operated { answer, written: None }, 3 * HOP));
+    assert_eq!(busy.answer(token), (Reply::Operated { answer, written: None }, 2 * HOP));
 }
 
 /// Whoever asks who holds a write, at the primary or of it, has all backups told.
