@@ -15,5 +15,8 @@ pub(crate) const LEVEL_0_5: u8 = 24;
 /// The level of 0.6.0.
 pub(crate) const LEVEL_0_6: u8 = 25;
 
+/// The level of 0.7.0.
+pub(crate) const LEVEL_0_7: u8 = 26;
+
 /// The highest level of this build.
-pub(crate) const LEVEL_MAX: u8 = LEVEL_0_6;
+pub(crate) const LEVEL_MAX: u8 = LEVEL_0_7;
