@@ -37,7 +37,7 @@ use super::probes::Probes;
 use super::round_trip::{ANNOUNCEMENT_INTERVAL, RoundTrip};
 use super::sideband::{Addresses, Keys, Packet};
 use super::socket::Socket;
-use super::tuning::EXCHANGES_MAX;
+use super::tuning::{EXCHANGES_MAX, STANDING_EXCHANGES};
 use super::tunnels::Route;
 use super::{Handler, Lane, Net, NetEvent, PeerInfo, Sent, URGENT_EXCHANGE};
 use crate::lock::Mutex;
@@ -73,6 +73,10 @@ const TALK: u64 = u64::MAX;
 const RELAY: u64 = URGENT_EXCHANGE - 3;
 /// What may wait in it: 80 ms at 50 Mbit/s. Relayed connections take a dropped packet as congestion.
 const RELAY_BYTES_MAX: usize = 512 << 10;
+
+/// The exchanges whose streams open with the link and never idle out. Opening one later could wait until bulk transfers
+/// return their stream credit.
+const STANDING: [u64; STANDING_EXCHANGES] = [URGENT_EXCHANGE, RELAY, PIECES.0];
 
 /// One connection to one peer.
 pub(super) struct Link {
@@ -310,6 +314,10 @@ impl Link {
                 return;
             }
             *gate = Gate::Open;
+            for id in STANDING {
+                let mut exchanges = self.exchanges.lock();
+                exchanges.entry(id).or_insert_with(|| self.start_writer(id, Queue::default()));
+            }
             let way = if self.route.is_some() { ", through another member" } else { "" };
             log::info!("link up: {} at {}, {:?}{way}", self.name, self.address, self.peer);
             let event = NetEvent::Up {
@@ -469,26 +477,34 @@ impl Link {
             return queued;
         }
         let writers = self.writers.load(Ordering::Relaxed);
-        let is_crowded = exchanges.len() >= EXCHANGES_MAX || writers >= WRITERS_MAX;
-        if is_crowded && ![URGENT_EXCHANGE, RELAY, PIECES.0].contains(&id) {
+        let is_crowded =
+            exchanges.len() >= EXCHANGES_MAX + STANDING.len() || writers >= WRITERS_MAX;
+        if is_crowded && !STANDING.contains(&id) {
             return false;
         }
-        self.writers.fetch_add(1, Ordering::Relaxed);
-        let queue = Arc::new(Queue::default());
+        let queue = Queue::default();
         queue.put(frame, usize::MAX);
+        let queue = self.start_writer(id, queue);
         if !last {
-            exchanges.insert(id, Arc::clone(&queue));
+            exchanges.insert(id, queue);
         }
-        let link = Arc::clone(self);
+        true
+    }
+
+    /// Starts the task that opens an exchange's stream and writes `queue` to it.
+    fn start_writer(self: &Arc<Self>, id: u64, queue: Queue) -> Arc<Queue> {
+        self.writers.fetch_add(1, Ordering::Relaxed);
+        let queue = Arc::new(queue);
+        let (link, frames) = (Arc::clone(self), Arc::clone(&queue));
         let writer = async move {
-            Arc::clone(&link).write_exchange(id, &queue).await;
+            Arc::clone(&link).write_exchange(id, &frames).await;
             link.writers.fetch_sub(1, Ordering::Relaxed);
         };
         match id {
             URGENT_EXCHANGE => driver::spawn_portable(Box::pin(writer)),
             _ => driver::spawn(writer),
         }
-        true
+        queue
     }
 
     /// Writes pushes until the queue ends or the connection does.
@@ -529,6 +545,9 @@ impl Link {
         loop {
             patience.move_to(Instant::now() + EXCHANGE_IDLE_MAX);
             let idle = async {
+                if STANDING.contains(&id) {
+                    future::pending::<()>().await;
+                }
                 (&mut patience).await;
                 0
             };

@@ -38,10 +38,12 @@ const INITIAL_RTT: Duration = Duration::from_millis(100);
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 /// Exchanges that may be open at once in each direction of a link.
 pub(super) const EXCHANGES_MAX: usize = 30;
-/// What may be on the way on all streams of a link. Larger than all streams together can fill
-/// (30 exchanges, one push stream, 1 MiB each), so that no bulk transfer ever stands between a
-/// pushed write and the wire.
-const LINK_WINDOW_BYTES: u32 = 32 << 20;
+/// The exchanges whose streams stay open as long as the link. They are not counted among the others.
+pub(super) const STANDING_EXCHANGES: usize = 3;
+/// The streams in each direction of a link, with that of pushes.
+const STREAMS_MAX: u32 = (EXCHANGES_MAX + STANDING_EXCHANGES + 1) as u32;
+/// What may be in flight on all streams of a link. It is more than they can fill, so no stream waits for another's bytes.
+const LINK_WINDOW_BYTES: u32 = (STREAMS_MAX + 1) * STREAM_WINDOW_BYTES;
 /// Peers acknowledge every so many packets ...
 const ACK_EVERY_PACKETS: u32 = 8;
 /// ... or after this time. Fewer acknowledgements than QUIC's "every second packet" save a quarter
@@ -188,7 +190,6 @@ fn transport(idle_factor: u32) -> TransportConfig {
     let mut acks = AckFrequencyConfig::default();
     acks.ack_eliciting_threshold(VarInt::from_u32(ACK_EVERY_PACKETS - 1))
         .max_ack_delay(Some(ACK_DELAY_MAX));
-    let streams = u32::try_from(EXCHANGES_MAX + 1).expect("31 fits");
     let mut transport = TransportConfig::default();
     transport
         .max_idle_timeout(Some(
@@ -197,7 +198,7 @@ fn transport(idle_factor: u32) -> TransportConfig {
         .keep_alive_interval(Some(KEEP_ALIVE * idle_factor))
         .initial_rtt(INITIAL_RTT)
         .max_concurrent_bidi_streams(VarInt::from_u32(0))
-        .max_concurrent_uni_streams(VarInt::from_u32(streams))
+        .max_concurrent_uni_streams(VarInt::from_u32(STREAMS_MAX))
         .stream_receive_window(VarInt::from_u32(STREAM_WINDOW_BYTES))
         .receive_window(VarInt::from_u32(LINK_WINDOW_BYTES))
         .send_window(u64::from(LINK_WINDOW_BYTES))

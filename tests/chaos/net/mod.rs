@@ -671,6 +671,23 @@ fn votes_overtake_bulk() {
     assert!(before < PARTS / 2, "{before} of {PARTS} parts went before it");
 }
 
+/// Exchanges take all of the link's stream credit, and more of them wait for it.
+#[test]
+fn the_first_vote_needs_no_stream_credit() {
+    let [a, b] = slow_pair();
+    const EXCHANGES: usize = 60;
+    for id in 0..EXCHANGES as u64 {
+        let bulk = Lane::Exchange { id, last: true };
+        assert_eq!(a.net.send(b.id(), bulk, Bytes::from(vec![7; 40_000])), Sent::Queued);
+    }
+    let urgent = Lane::Exchange { id: URGENT_EXCHANGE, last: false };
+    assert_eq!(a.net.send(b.id(), urgent, Bytes::from_static(b"vote")), Sent::Queued);
+    let before = b.wait("the vote", |events| {
+        Node::frames(events).iter().position(|(_, bytes)| &bytes[..] == b"vote")
+    });
+    assert!(before < EXCHANGES / 6, "{before} of {EXCHANGES} exchanges went before it");
+}
+
 /// A cut that is shorter than the idle timeout breaks no link, and what was sent meanwhile arrives
 /// when it heals.
 #[test]
