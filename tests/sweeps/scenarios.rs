@@ -232,6 +232,11 @@ fn rare_loads_with_shards_make_progress() {
 }
 
 #[test]
+fn late_writes_are_not_sent_again_for_a_voter_that_is_still_joining() {
+    assert_pictures_hold("shards-pictures", &[128]);
+}
+
+#[test]
 fn voter_changes_of_all_shards_do_not_flood_a_narrow_medium() {
     assert_pictures_hold("shards-pictures", &[1_240_258]);
 }

@@ -224,7 +224,8 @@ impl LateWrites {
     }
 }
 
-/// Whether gossip has brought late writes that the voter `peer` lacks, although it is not behind in the log.
+/// Whether gossip has brought late writes that the voter `peer` lacks, although it is not behind in the log. This member
+/// may know of the slot that merged them only from the ledger.
 fn has_unlogged_writes(cx: &Context<'_>, peer: NodeId, theirs: &VersionVector) -> bool {
     let ledger = &cx.standing.ledger;
     let Some(opened) = ledger.opened.as_ref().filter(|_| ledger.merges_late_writes()) else {
@@ -235,6 +236,7 @@ fn has_unlogged_writes(cx: &Context<'_>, peer: NodeId, theirs: &VersionVector) -
         && !cx.standing.following
         && cx.view().votes(peer)
         && cx.state.vector().without(theirs).origin(opened.origin).is_none()
+        && theirs.origin(opened.origin).map_or(0, |it| it.last()) >= opened.count
         && cx.state.store().cells_among(&dots).any(|(stamp, cell)| is_late(ledger, stamp, &cell))
 }
 
