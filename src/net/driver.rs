@@ -10,8 +10,9 @@
 //! the tasks that put it on the wire.
 //!
 //! What must stay true:
-//! - A task is run by this thread only, unless it is *portable*, and never by two at a time. It must not block: the
-//!   shard's lock, which is short, is the longest that it may wait for, and a portable one does not take that.
+//! - A task is run by this thread only, unless it is *portable*, and never by two at a time. It must be short.
+//! - Work of unknown length, such as anything under a shard's lock, is a *job*. Jobs run between tasks, so they hold no
+//!   link's lock, and the `watchdog` can give the event loop to a new thread meanwhile.
 //! - Between looking for the last time and falling asleep nothing is missed: both sides write their own
 //!   flag before they read the other's, in one total order (`SeqCst`).
 //! - A task that panics ends by itself and takes nobody along.
@@ -35,6 +36,7 @@ use std::time::{Duration, Instant};
 use mio::net::UdpSocket;
 use mio::{Events, Interest, Registry, Token};
 
+use super::watchdog::Watchdog;
 use crate::lock::Mutex;
 use crate::system;
 
@@ -63,6 +65,8 @@ thread_local! {
     static CORKS: Cell<usize> = const { Cell::new(0) };
     /// Whether it has put tasks into the line meanwhile.
     static HAS_ENQUEUED: Cell<bool> = const { Cell::new(false) };
+    /// Whether it runs the event loop now, and no job.
+    static IS_EVENT_LOOP: Cell<bool> = const { Cell::new(false) };
     /// Whom it is to wake afterwards, each once.
     static DEFERRED: RefCell<VecDeque<Waker>> = const { RefCell::new(VecDeque::new()) };
 }
@@ -121,7 +125,10 @@ fn wake_deferred() {
 
 /// What the thread and everybody who wakes it share.
 struct Driver {
+    poll: Mutex<mio::Poll>,
     ready: Mutex<Vec<Arc<Task>>>,
+    jobs: Mutex<VecDeque<Box<dyn FnOnce() + Send>>>,
+    watchdog: Watchdog,
     asleep: AtomicBool,
     waker: mio::Waker,
     registry: Registry,
@@ -142,6 +149,8 @@ fn driver() -> io::Result<&'static Driver> {
             let poll = mio::Poll::new()?;
             let driver = Driver {
                 ready: Mutex::default(),
+                jobs: Mutex::default(),
+                watchdog: Watchdog::default(),
                 asleep: AtomicBool::new(false),
                 waker: mio::Waker::new(poll.registry(), WOKEN)?,
                 registry: poll.registry().try_clone()?,
@@ -149,18 +158,36 @@ fn driver() -> io::Result<&'static Driver> {
                 next_socket: AtomicUsize::new(0),
                 timers: Mutex::default(),
                 next_timer: AtomicU64::new(0),
+                poll: Mutex::new(poll),
             };
-            let run = move || {
-                if let Ok(driver) = DRIVER.wait() {
-                    driver.run(poll);
-                }
-            };
-            thread::Builder::new().name("quic".to_owned()).spawn(run)?;
+            start_thread("quic", Driver::run)?;
+            start_thread("watchdog", |it| {
+                it.watchdog.watch(|| start_thread("quic", Driver::run).is_ok())
+            })?;
             Ok(driver)
         };
         start().map_err(|error| error.kind())
     });
     started.as_ref().map_err(|kind| (*kind).into())
+}
+
+fn start_thread(name: &str, run: fn(&Driver)) -> io::Result<()> {
+    let run = move || DRIVER.wait().iter().for_each(run);
+    thread::Builder::new().name(name.to_owned()).spawn(run).map(drop)
+}
+
+/// Whether the caller runs in a task of the event loop, and so must leave work of unknown length to [`spawn_job`].
+#[inline]
+pub(crate) fn is_event_loop() -> bool {
+    IS_EVENT_LOOP.get()
+}
+
+/// Runs `job` on the event loop's thread after the tasks that are ready. It may take any time.
+pub(crate) fn spawn_job(job: impl FnOnce() + Send + 'static) {
+    if let Ok(driver) = driver() {
+        driver.jobs.lock().push_back(Box::new(job));
+        driver.notify();
+    }
 }
 
 /// Runs a task on the thread of QUIC.
@@ -226,6 +253,10 @@ impl Task {
 impl Driver {
     fn enqueue(&self, task: Arc<Task>) {
         self.ready.lock().push(task);
+        self.notify();
+    }
+
+    fn notify(&self) {
         match CORKS.get() {
             0 => self.rouse(),
             _ => HAS_ENQUEUED.set(true),
@@ -236,7 +267,9 @@ impl Driver {
     fn stand_in(&self) {
         for _ in 0..STAND_IN_TASKS_MAX {
             let mut ready = self.ready.lock();
-            if ready.is_empty() || !self.asleep.load(Ordering::SeqCst) {
+            if ready.is_empty() && self.jobs.lock().is_empty()
+                || !self.asleep.load(Ordering::SeqCst)
+            {
                 return;
             }
             let Some(at) = ready.iter().position(|task| task.is_portable) else { break };
@@ -255,7 +288,9 @@ impl Driver {
         }
     }
 
-    fn run(&self, mut poll: mio::Poll) {
+    /// Runs the event loop until the watchdog has replaced this thread.
+    fn run(&self) {
+        IS_EVENT_LOOP.set(true);
         let mut events = Events::with_capacity(EVENTS_MAX);
         let mut ready = Vec::new();
         // For good: this thread looks at the line by itself.
@@ -268,7 +303,7 @@ impl Driver {
             if HAS_ENQUEUED.get() {
                 self.rouse();
             }
-            if let Err(error) = poll.poll(&mut events, timeout)
+            if let Err(error) = self.poll.lock().poll(&mut events, timeout)
                 && error.kind() != ErrorKind::Interrupted
             {
                 log::error!("the QUIC event loop failed: {error}; restart the node");
@@ -284,6 +319,9 @@ impl Driver {
             self.fire();
             let mut deferred_rounds = 0;
             for _ in 0..ROUNDS_MAX {
+                if !self.run_jobs() {
+                    return;
+                }
                 std::mem::swap(&mut *self.ready.lock(), &mut ready);
                 if ready.is_empty() {
                     break;
@@ -298,10 +336,27 @@ impl Driver {
         }
     }
 
+    /// Returns whether this thread still has the event loop.
+    fn run_jobs(&self) -> bool {
+        if self.jobs.lock().is_empty() {
+            return true;
+        }
+        IS_EVENT_LOOP.set(false);
+        let has_loop = self.watchdog.run(|is_replaced| {
+            let next = || if is_replaced() { None } else { self.jobs.lock().pop_front() };
+            while let Some(job) = next() {
+                // As a task, one that panics takes nobody along.
+                let _ = catch_unwind(AssertUnwindSafe(job));
+            }
+        });
+        IS_EVENT_LOOP.set(has_loop);
+        has_loop
+    }
+
     /// How long the thread may sleep; for ever if nothing limits it.
     fn doze(&self) -> Option<Duration> {
         self.asleep.store(true, Ordering::SeqCst);
-        if !self.ready.lock().is_empty() {
+        if !self.ready.lock().is_empty() || !self.jobs.lock().is_empty() {
             self.asleep.store(false, Ordering::SeqCst);
             return Some(Duration::ZERO);
         }
@@ -502,6 +557,28 @@ mod tests {
                 assert!(Instant::now() >= at(millis));
             }
         });
+    }
+
+    /// Each job blocks until all later ones and a task with a timer have run.
+    #[test]
+    fn the_event_loop_goes_on_while_jobs_block() {
+        let (done, finished) = std::sync::mpsc::channel();
+        let gate = Arc::new(std::sync::Barrier::new(4));
+        for _ in 0..3 {
+            let (gate, done) = (Arc::clone(&gate), done.clone());
+            spawn_job(move || {
+                gate.wait();
+                done.send(is_event_loop()).unwrap();
+            });
+        }
+        spawn(async move {
+            Alarm::new(Instant::now() + Duration::from_millis(10)).await;
+            assert!(is_event_loop());
+            spawn_job(move || _ = gate.wait());
+        });
+        for _ in 0..3 {
+            assert_eq!(finished.recv_timeout(Duration::from_secs(20)), Ok(false));
+        }
     }
 
     /// Story: whatever is started under a cork runs, and a task that is not portable on the thread of QUIC only.

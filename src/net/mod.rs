@@ -19,7 +19,7 @@
 //!
 //! What each file is about:
 //! - `identity`: the secret, keys, certificates, ids; `tuning`: QUIC's settings and their reasons.
-//! - `driver`: the thread that QUIC runs on; `socket`: UDP under quinn; `emulation`: a profile's network in between.
+//! - `driver`, `watchdog`: the thread that QUIC runs on; `socket`: UDP under quinn; `emulation`: a profile's network in between.
 //! - `faults`: cuts, latency and loss set at run time.
 //! - `round_trip`: how slow a link is now.
 //! - `hello`: the first words on a connection, and the words at its end; `listener`: who gets in;
@@ -91,13 +91,14 @@ mod tunnels;
 mod twins;
 mod unlinked;
 pub(crate) mod wait;
+mod watchdog;
 
 pub(crate) use affiliation::Membership;
 pub use boundary::{
     DATAGRAM_BYTES_MAX, Handler, Lane, Limits, NetConfig, NetError, NetEvent, NetStats, PeerInfo,
     Sent, URGENT_EXCHANGE,
 };
-pub(crate) use driver::{Alarm, Cork, spawn, tick};
+pub(crate) use driver::{Alarm, Cork, is_event_loop, spawn, spawn_job, tick};
 pub use emulation::{Emulation, EmulationCount, load_profile};
 pub use faults::LinkFault;
 pub use hello::RefusedReason;
@@ -108,6 +109,7 @@ pub(crate) use relay::RelayedPeer;
 pub use socket::DatagramCount;
 pub(crate) use trial::Trial;
 pub(crate) use unlinked::UnlinkedPeer;
+pub(crate) use watchdog::WATCH_INTERVAL;
 
 use affiliation::Affiliation;
 use candidates::{Added, Candidates, Source, Ticket, Turn};

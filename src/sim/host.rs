@@ -238,7 +238,7 @@ impl Running<'_> {
     pub(super) fn link(&mut self, peer: usize, round_trip: Option<Duration>) {
         let peer = id_of(peer);
         match round_trip {
-            Some(round_trip) => self.host.transfers.link_up(peer, round_trip),
+            Some(round_trip) => self.host.transfers.link_up(peer, round_trip, self.setup.level),
             None => self.host.transfers.link_down(peer),
         }
         let input = round_trip.map_or(Input::PeerDown(peer), |it| Input::PeerUp(peer, it));

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use quorumor::protocol::operation::Mode;
-use quorumor::sim::load::{Answered, Cluster, Links};
+use quorumor::sim::load::{Answered, Cluster, Key, Links};
 
 use crate::scripted::{Broken, MS, SECOND, Setup, builtin};
 
@@ -233,6 +233,68 @@ fn service_is_normal_after_an_overload(setup: Setup) -> Result<(), Broken> {
     cluster.settle()?;
     let served = cluster.answered(begin).iter().filter(|it| it.bytes > SMALL).count();
     assert!(served >= 6, "{served} writes succeeded, but 6 fit into the 2 s");
+    Ok(())
+}
+
+/// The stream fills 45 % of the medium. It starts at different times, so that some outages span a truncation of the log.
+#[test]
+fn requests_of_a_primary_end_after_its_outage_beside_a_stream() -> Result<(), Broken> {
+    for (setup, lead) in
+        [Setup::STRONG, Setup::SHARDS].into_iter().flat_map(|it| (5..9).map(move |lead| (it, lead)))
+    {
+        let mut cluster = setup.start(3, 3, Links::shared(20).profile())?;
+        let primary = cluster.primary().unwrap();
+        start_small_clients(&mut cluster, 3, 100 * MS);
+        cluster.start_writer((primary + 1) % 3, MB, SECOND);
+        cluster.pass(lead * (SECOND + cluster.transfer_time(MB)))?;
+        cluster.cut_off(primary);
+        cluster.pass(3 * SECOND)?;
+        cluster.bring_back(primary)?;
+        let returned = cluster.now();
+        cluster.await_replies()?;
+        let wait = cluster.now().since(returned);
+        assert!(
+            wait <= 5 * SECOND,
+            "after {lead} pictures, a request waited {wait:?} after the outage"
+        );
+        cluster.settle()?;
+    }
+    Ok(())
+}
+
+/// Overwrites one key with 500 kB ten times a second, which is 4 times what the medium carries to two nodes.
+fn overwrite_for(cluster: &mut Cluster, key: &mut Key, seconds: u32) -> Result<(), Broken> {
+    for _ in 0..10 * seconds {
+        cluster.pass(100 * MS)?;
+        *key = cluster.overwrite(0, *key, 500 * KB)?;
+    }
+    Ok(())
+}
+
+#[test]
+fn a_link_carries_only_the_latest_value_of_a_hot_key() -> Result<(), Broken> {
+    for (is_partitioned, switches) in [(false, false), (false, true), (true, false), (true, true)] {
+        let setup = Setup { mode: Mode::Eventual, is_partitioned };
+        let mut cluster = setup.start(3, 3, Links::shared(20).profile())?;
+        let mut key = cluster.set(0, SMALL)?;
+        overwrite_for(&mut cluster, &mut key, 1)?;
+        let early = key;
+        overwrite_for(&mut cluster, &mut key, 4)?;
+        assert!(cluster.is_confirmed(early), "WAIT does not end while the load runs");
+        let end = cluster.now();
+        if switches {
+            cluster.pass(10 * MS)?;
+            cluster.switch(Mode::Strong)?;
+            cluster.set(1, SMALL)?;
+            cluster.await_replies()?;
+        }
+        while !cluster.has_arrived(key) && cluster.now().since(end) < 60 * SECOND {
+            cluster.pass(10 * MS)?;
+        }
+        let wait = cluster.now().since(end);
+        assert!(wait <= 3 * SECOND, "{wait:?}; partitioned: {is_partitioned}, switch: {switches}");
+        cluster.settle()?;
+    }
     Ok(())
 }
 

@@ -10,7 +10,7 @@ use crate::msgpack;
 use crate::protocol::model::id::{NodeId, ShardId};
 use crate::protocol::model::stamp::{Dot, Epoch};
 use crate::protocol::model::version::VersionVector;
-use crate::protocol::transfer::{Cutter, Kind};
+use crate::protocol::transfer::{Cutter, Kind, Subject};
 use crate::protocol::wire::outcome::Refusal;
 use crate::protocol::wire::ticket::Ticket;
 
@@ -96,14 +96,14 @@ impl Message {
 
     /// Chooses the parts of `frame`, this message's encoding. Returns `None` if it is sent as it is.
     pub(crate) fn cut<'a>(&self, shard: ShardId, frame: &'a Bytes) -> Option<Cutter<'a>> {
-        let (kind, choose): (_, fn(&mut Cutter<'a>, &[u8])) = match self {
-            Self::Batch(_) => (Kind::Request, Cutter::requests),
-            Self::Replies { .. } => (Kind::Reply, Cutter::replies),
+        let (kind, id, choose): (_, _, fn(&mut Cutter<'a>, &[u8])) = match self {
+            Self::Batch(batch) => (Kind::Request, batch.id, Cutter::requests),
+            Self::Replies { batch, .. } => (Kind::Reply, *batch, Cutter::replies),
             _ => return None,
         };
         let mut cutter = Cutter::new(shard, kind, frame);
         choose(&mut cutter, &frame[FRAME_MARK.len()..]);
-        cutter.end()
+        Some(cutter.end()?.about(Subject::Requests([id].into_iter().collect())))
     }
 
     /// `None` if the frame is of another kind.

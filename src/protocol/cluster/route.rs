@@ -131,6 +131,10 @@ struct Pending<T> {
     hedge: Hedge,
     /// The replicas that have refused the whole batch for lack of a quorum, or cannot tell its outcome.
     isolated: Vec<NodeId>,
+    /// Whether a replica has declined it until it has caught up.
+    awaits_copy: bool,
+    /// When work that it waits for was last seen.
+    excused: Option<Time>,
 }
 
 impl<T> Default for Calls<T> {
@@ -186,6 +190,8 @@ impl<T> Pending<T> {
             returned: 0,
             hedge: Hedge::default(),
             isolated: Vec::new(),
+            awaits_copy: false,
+            excused: None,
         }
     }
 }
@@ -223,13 +229,17 @@ impl<T> Route<T> {
 
     /// The replicas that may be asked now, the best first.
     fn usable(&self, now: Time) -> impl Iterator<Item = NodeId> {
-        // Other replicas may lack this node's writes until its own has caught up with the last switch.
-        let may_have_late = self.own.as_ref().is_some_and(|own| own.epoch < Some(self.epoch));
+        let may_have_late = self.may_have_late_writes();
         let is_usable = move |node: &NodeId| {
             (*node == self.me || !may_have_late)
                 && self.paused.get(node).is_none_or(|until| *until <= now)
         };
         self.pinned.iter().chain(self.writable()).chain(&self.replicas).copied().filter(is_usable)
+    }
+
+    /// Other replicas may lack this node's writes until its own has caught up with the last switch.
+    fn may_have_late_writes(&self) -> bool {
+        self.own.as_ref().is_some_and(|own| own.epoch < Some(self.epoch))
     }
 
     /// Whether a batch is waiting for a replica, so that [`Self::tick`] should come soon.
@@ -326,7 +336,7 @@ impl<T> Route<T> {
             pending.is_in_doubt |= stays_in_doubt;
             pending.isolated.push(from);
             let has_untried = self.replicas.iter().any(|it| !pending.isolated.contains(it));
-            if has_untried && self.hopeless(now, pending.began).is_none() {
+            if has_untried && self.hopeless(now, &pending).is_none() {
                 self.paused.insert(from, now + DECLINE_PAUSE);
                 if let Some(pending) = self.end_attempt(now, from, batch, pending, out) {
                     self.send(now, pending, out);
@@ -379,7 +389,8 @@ impl<T> Route<T> {
         out: &mut Routed<T>,
     ) {
         let Some(pending) = self.take(from, batch) else { return };
-        let Some(pending) = self.end_attempt(now, from, batch, pending, out) else { return };
+        let Some(mut pending) = self.end_attempt(now, from, batch, pending, out) else { return };
+        pending.awaits_copy |= matches!(why, Decline::Behind | Decline::Loading);
         match why {
             Decline::Behind => {
                 let mut holders = self.recent.iter().rev().map(|write| write.holder);
@@ -417,8 +428,10 @@ impl<T> Route<T> {
         self.recent.retain(|write| now.since(write.at) < RECENT_TIME);
         self.pinned.take_if(|_| self.recent.is_empty());
         self.avoided.retain(|_, at| now.since(*at) < AVOID_TIME);
+        self.note_excuses(now);
         let is_due = |(_, it): &(&u64, &Pending<T>)| {
-            it.target.is_none_or(|(_, at)| self.transfers.is_overdue(at + REPLY_TIME, now))
+            it.target
+                .is_none_or(|(_, at)| self.transfers.is_overdue(at + REPLY_TIME, it.excused, now))
         };
         // One at a time, because a new ticket voids all that are older than the oldest pending one.
         for id in Vec::from_iter(self.pending.iter().filter(is_due).map(|(id, _)| *id)) {
@@ -429,6 +442,23 @@ impl<T> Route<T> {
             }
         }
         self.hedge(now, out);
+    }
+
+    /// Notes the work that old batches wait for: their own at a peer, or bytes that a replica needs before it takes them.
+    fn note_excuses(&mut self, now: Time) {
+        let may_have_late = self.may_have_late_writes();
+        let old = self.pending.iter_mut().filter(|(_, it)| now.since(it.began) >= SEARCH_TIME / 2);
+        for (id, pending) in old {
+            pending.excused = pending.excused.max(match pending.target {
+                Some((to, _)) if to != self.me => {
+                    let second = pending.hedge.second.map(|it| self.transfers.pending_at(it, *id));
+                    self.transfers.pending_at(to, *id).max(second.flatten())
+                }
+                None if !pending.awaits_copy && !may_have_late => None,
+                // The node's own replica has deadlines of its own.
+                _ => self.transfers.moved_at(),
+            });
+        }
     }
 
     fn untried(&self, now: Time, pending: &Pending<T>) -> Option<NodeId> {
@@ -475,7 +505,7 @@ impl<T> Route<T> {
     }
 
     fn send(&mut self, now: Time, mut pending: Pending<T>, out: &mut Routed<T>) {
-        if let Some(failure) = self.hopeless(now, pending.began) {
+        if let Some(failure) = self.hopeless(now, &pending) {
             return self.fail(now, pending, failure, out);
         }
         self.next_id += 1;
@@ -504,14 +534,16 @@ impl<T> Route<T> {
     }
 
     /// The failure of a batch that has looked for a replica long enough.
-    fn hopeless(&self, now: Time, began: Time) -> Option<Failure> {
+    fn hopeless(&self, now: Time, pending: &Pending<T>) -> Option<Failure> {
         if self.is_open && self.replicas.is_empty() && now.since(self.replicas_since) >= OUTAGE_TIME
         {
             return Some(Failure::ShardDown(self.shard));
         }
         let failure =
             if self.is_open { Failure::ShardBusy(self.shard) } else { Failure::NotFormed };
-        self.transfers.is_overdue(began + SEARCH_TIME, now).then_some(failure)
+        self.transfers
+            .is_overdue(pending.began + SEARCH_TIME, pending.excused, now)
+            .then_some(failure)
     }
 
     fn fail(&mut self, now: Time, pending: Pending<T>, failure: Failure, out: &mut Routed<T>) {

@@ -18,6 +18,7 @@ use super::reply::Reply;
 use crate::protocol::model::stamp::Dot;
 use crate::protocol::model::time::Time;
 use crate::protocol::shard::Shard;
+use crate::protocol::transfer::REPORT_INTERVAL;
 use crate::protocol::wire::outcome::{Failure, Outcome, Token};
 
 /// Marks this service's tokens among those of the shard's other callers.
@@ -48,6 +49,8 @@ pub(super) struct Service {
     /// For each node, its last write that this replica forwarded to a voter which had already switched to
     /// eventual mode, and when. The node takes this replica for its holder.
     forwarded: BTreeMap<NodeId, (Dot, Time)>,
+    /// When nodes were last told which of their batches are open.
+    reported: Time,
     tokens: u64,
     /// The bytes of replies in the last message of the outbox.
     message_bytes: usize,
@@ -72,6 +75,7 @@ impl Service {
             waiting,
             open,
             forwarded: BTreeMap::new(),
+            reported: Time::START,
             tokens: 0,
             message_bytes: 0,
             rng,
@@ -116,6 +120,11 @@ impl Service {
                 }
                 self.reply(shard, caller, outcome, outbox);
             }
+        }
+        let now = shard.state().now();
+        if !self.is_idle() && now.since(self.reported) >= REPORT_INTERVAL {
+            self.reported = now;
+            shard.report_pending(now, self.open.values().map(|it| (it.node, it.batch)));
         }
     }
 

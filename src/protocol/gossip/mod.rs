@@ -98,9 +98,10 @@ impl Gossip {
         self.pushes.hold_back(now, output);
     }
 
-    /// Passes on what was gathered for relaying, if its window has closed.
-    pub(crate) fn flush_relays(&mut self, state: &Replicated, now: Time, output: &mut Output) {
+    /// Relays the writes whose window has closed, and withdraws overwritten pushes.
+    pub(crate) fn wake_pushes(&mut self, state: &mut Replicated, now: Time, output: &mut Output) {
         self.pushes.wake(now, state.sender(), output);
+        self.pushes.review(state, now);
     }
 
     /// How many deltas are being sent and how many received.

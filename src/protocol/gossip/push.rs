@@ -5,6 +5,8 @@
 //!
 //! A write is pushed at once, unless pushes already leave at their highest sustained rate. It then waits for the next
 //! one, or until 256 KiB are waiting.
+//!
+//! A push of a large value may wait for a narrow link. While any does, those that were overwritten are withdrawn.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,6 +20,7 @@ use crate::protocol::model::time::Time;
 #[cfg(test)]
 use crate::protocol::state::Careless;
 use crate::protocol::state::{Merge, Replicated};
+use crate::protocol::transfer::VALUE_BYTES_MIN;
 use crate::protocol::wire::boundary::{Lane, Output, PUSH_BYTES_MAX, Send, Sender};
 use crate::protocol::wire::message::{Message, Span};
 
@@ -35,6 +38,11 @@ const HELD_BYTES_MAX: usize = 4 * PUSH_BYTES_MAX;
 /// When the shard asks to be woken for what it holds back, if nobody has come back by then.
 const PATIENCE: Duration = Duration::from_millis(10);
 
+/// How often waiting pushes are checked against the store, and for how long after a large push at least. The caller may
+/// encode and offer it later, on another thread.
+const REVIEW_INTERVAL: Duration = Duration::from_millis(50);
+const REVIEW_TIME_MIN: Duration = Duration::from_millis(500);
+
 /// The way of pushes from here, and what waits to be passed on.
 #[derive(Debug, Default)]
 pub(crate) struct Pushes {
@@ -48,6 +56,8 @@ pub(crate) struct Pushes {
     held: Vec<Send>,
     /// Until when pushes are held back.
     pause_until: Time,
+    /// When waiting pushes are checked next, and when the last large one left.
+    review: Option<(Time, Time)>,
 }
 
 impl Pushes {
@@ -58,7 +68,16 @@ impl Pushes {
 
     pub(crate) fn deadline(&self) -> Option<Time> {
         let held = (!self.held.is_empty()).then(|| self.pause_until + PATIENCE);
-        self.deadline.into_iter().chain(held).min()
+        self.deadline.into_iter().chain(held).chain(self.review.map(|(at, _)| at)).min()
+    }
+
+    /// Withdraws overwritten pushes, if a check is due.
+    pub(crate) fn review(&mut self, state: &mut Replicated, now: Time) {
+        if let Some((_, pushed)) = self.review.take_if(|(at, _)| *at <= now)
+            && (state.withdraw_pushes() || now.since(pushed) < REVIEW_TIME_MIN)
+        {
+            self.review = Some((now + REVIEW_INTERVAL, pushed));
+        }
     }
 
     /// Puts what was held back where what follows can join it.
@@ -86,6 +105,9 @@ impl Pushes {
             let pause = PAUSE_PER_PEER * peers.min(PAUSE_PEERS_MAX) as u32;
             // The pause counts from the end of the last one, so after a quiet time two pushes may follow each other.
             self.pause_until = (self.pause_until.min(now) + pause).max(now);
+        }
+        if bytes >= VALUE_BYTES_MIN && output.send.iter().any(pushes_large_value) {
+            self.review.get_or_insert((now + REVIEW_INTERVAL, now)).1 = now;
         }
     }
 
@@ -124,6 +146,11 @@ impl Pushes {
             sender.push(&leg.to, leg.relay, write, output);
         }
     }
+}
+
+fn pushes_large_value(send: &Send) -> bool {
+    let Message::Push { writes, .. } = &send.envelope.message else { return false };
+    writes.iter().any(|write| write.bytes() >= VALUE_BYTES_MIN)
 }
 
 impl Gossip {

@@ -3,8 +3,9 @@
 use bytes::Bytes;
 
 use crate::protocol::model::cell::Write;
+use crate::protocol::model::stamp::Dot;
 use crate::protocol::strong::group::{Purpose, batches_in, entries_in};
-use crate::protocol::transfer::{Cutter, Kind, VALUE_BYTES_MIN};
+use crate::protocol::transfer::{Cutter, Kind, Subject, VALUE_BYTES_MIN};
 use crate::protocol::wire::codec::CHECKSUM_BYTES;
 use crate::protocol::wire::message::{Envelope, Message};
 use crate::protocol::wire::strong_message::StrongMessage;
@@ -24,7 +25,9 @@ pub(crate) fn cut<'a>(envelope: &Envelope, frame: &'a Bytes) -> Option<Cutter<'a
     let has_values = |writes| frame.len() >= VALUE_BYTES_MIN && values(writes).next().is_some();
     let body = &frame[CHECKSUM_BYTES..];
     match &envelope.message {
-        Message::Push { writes, .. } if has_values(writes) => cells(Kind::Push, writes),
+        Message::Push { writes, .. } if has_values(writes) => {
+            Some(cells(Kind::Push, writes)?.about(Subject::Cells(dots(writes).collect())))
+        }
         Message::Delta { chunk, .. } if has_values(&chunk.writes) => {
             cells(Kind::Delta, &chunk.writes)
         }
@@ -38,13 +41,23 @@ pub(crate) fn cut<'a>(envelope: &Envelope, frame: &'a Bytes) -> Option<Cutter<'a
                     _ = batches_in(bytes, |batch| cutter.batch(batch, entries_in(batch)))
                 })
             }
-            StrongMessage::Forward { .. } => cut(Kind::Request, &|cutter| cutter.requests(body)),
-            StrongMessage::Forwarded { .. } => cut(Kind::Reply, &|cutter| cutter.replies(body)),
+            StrongMessage::Forward { calls, .. } => {
+                let cutter = cut(Kind::Request, &|cutter| cutter.requests(body))?;
+                Some(cutter.about(Subject::Requests(calls.iter().map(|it| it.0).collect())))
+            }
+            StrongMessage::Forwarded { outcomes } => {
+                let cutter = cut(Kind::Reply, &|cutter| cutter.replies(body))?;
+                Some(cutter.about(Subject::Requests(outcomes.iter().map(|it| it.0).collect())))
+            }
             StrongMessage::Install(install) => cells(Kind::Delta, &install.chunk.writes),
             _ => None,
         },
         _ => None,
     }
+}
+
+fn dots(writes: &[Write]) -> impl Iterator<Item = Dot> {
+    writes.iter().flat_map(|it| (it.seq..=it.last_dot().seq).map(|seq| Dot { seq, ..it.dot() }))
 }
 
 fn values(writes: &[Write]) -> impl Iterator<Item = &[u8]> {

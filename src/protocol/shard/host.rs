@@ -62,6 +62,15 @@ impl Shard {
         self.state.transfers_mut().take_packets()
     }
 
+    /// Tells peers which of their routed batches wait here, so that these do not time out there.
+    pub(crate) fn report_pending(
+        &mut self,
+        now: Time,
+        batches: impl Iterator<Item = (NodeId, u64)>,
+    ) {
+        self.state.transfers_mut().report_pending(now, batches);
+    }
+
     /// The next tasks are another client's, and may pass the earlier ones of this output.
     pub(crate) fn next_client(&mut self) {
         self.strong.end_run();

@@ -441,7 +441,7 @@ impl Shard {
     }
 
     fn wake(&mut self, now: Time, output: &mut Output) {
-        self.gossip.flush_relays(&self.state, now, output);
+        self.gossip.wake_pushes(&mut self.state, now, output);
         self.collect(now, output);
         self.expire(now, output);
         self.fold(now, output);

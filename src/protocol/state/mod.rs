@@ -267,6 +267,11 @@ impl Replicated {
         &mut self.transfers
     }
 
+    /// Withdraws the waiting pushes whose cells have all been replaced. Returns whether others still wait.
+    pub(crate) fn withdraw_pushes(&mut self) -> bool {
+        self.transfers.withdraw_pushes(|dot| self.store.stamp(dot).is_some())
+    }
+
     /// Whether large values travel as transfers between all members.
     pub(crate) fn uses_transfers(&self) -> bool {
         self.transfers.is_attached() && self.level.get() >= LEVEL_0_6

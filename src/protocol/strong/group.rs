@@ -27,9 +27,11 @@ use format::{are_decisions, entries_of, mark_of, orders, unabridge};
 
 pub(crate) use format::{Head, Purpose, batches_in, entries_in};
 pub(crate) use timing::Timing;
+pub(crate) use waves::Bundle;
 
 mod format;
 mod timing;
+mod waves;
 
 /// An upper bound on an entry's overhead in a slot.
 const ENTRY_BYTES_EXTRA: usize = 1024;
@@ -51,6 +53,8 @@ pub(crate) enum Done {
         /// The entries, as they were proposed.
         entries: Vec<Bytes>,
     },
+    /// A proposal of this voter is decided, in this slot or in one that a state transfer has skipped before it.
+    Committed { proposal: u64, slot: u64 },
     /// The others have truncated slots that this voter lacks, so it needs a state transfer.
     Lacks,
     /// The new voter set.
@@ -117,6 +121,7 @@ pub(crate) struct Group {
     /// When the timers first fired after the last decision, and their present backoff.
     retrying: Option<(Time, Duration)>,
     congestion: timing::Congestion,
+    waves: waves::Waves,
     voter: Voter,
     actions: Vec<Action>,
     /// The latest requests that arrived too far ahead of this voter's log, by slot.
@@ -189,6 +194,7 @@ impl Group {
             changing_until: None,
             retrying: None,
             congestion: timing::Congestion::default(),
+            waves: waves::Waves::default(),
             voter,
             actions,
             early: BTreeMap::new(),
@@ -241,11 +247,11 @@ impl Group {
         self.replica.commit_index()
     }
 
-    /// Queues an entry for the log.
-    pub(crate) fn propose(&mut self, now: Time, entry: Bytes) -> Result<(), Refused> {
+    /// Queues an entry for the log. Returns its number in [`Done::Committed`].
+    pub(crate) fn propose(&mut self, now: Time, entry: Bytes) -> Result<u64, Refused> {
         let at = self.at(now);
         self.note_size(entry.len());
-        let result = self.replica.propose(at, entry).map(drop).map_err(refused);
+        let result = self.replica.propose(at, entry).map(|id| id.0).map_err(refused);
         self.drain();
         result
     }
@@ -281,6 +287,13 @@ impl Group {
     /// voter taking over from a dead primary need not wait to retransmit.
     pub(crate) fn receive(&mut self, now: Time, bytes: Bytes) {
         let purpose = Purpose::of(&bytes);
+        if purpose == Purpose::Forward && self.awaits_wave(now) {
+            return self
+                .waves
+                .hold(bytes)
+                .into_iter()
+                .for_each(|it| self.feed(now, Input::Message(it)));
+        }
         if let Purpose::Reply(slot) = purpose {
             self.congestion.note_reply(now, slot);
         }
@@ -304,6 +317,30 @@ impl Group {
                 self.feed(now, Input::Message(bytes));
             }
         }
+    }
+
+    /// Notes that a request for `slot` on the fast path leaves now.
+    pub(crate) fn note_request(&mut self, now: Time, slot: u64) {
+        if self.is_pipelined() && self.current.has_waves() {
+            self.waves.note_slot(now, self.committed(), slot);
+        }
+    }
+
+    pub(crate) fn is_pipelined(&self) -> bool {
+        self.timing.slots_in_flight() > 1
+    }
+
+    /// Whether this primary's new entries wait for the slots that it has started.
+    pub(crate) fn awaits_wave(&self, now: Time) -> bool {
+        self.waves.is_open(now, self.committed())
+    }
+
+    /// Starts the entries of backups that have waited for the last wave. Returns whether there were any.
+    pub(crate) fn start_wave(&mut self, now: Time) -> bool {
+        let waiting = if self.awaits_wave(now) { Vec::new() } else { self.waves.take_waiting() };
+        let has_entries = !waiting.is_empty();
+        waiting.into_iter().for_each(|it| self.feed(now, Input::Message(it)));
+        has_entries
     }
 
     /// Notes that a request for `slot` on the slow path leaves now.
@@ -554,8 +591,8 @@ impl Group {
                 Action::Commit { slot, entries } => {
                     self.slots += 1;
                     self.retrying = None;
-                    let is_changing = self.timing.slots_in_flight() > 1
-                        && self.orders(slot.0 + 1).nth(1).is_some();
+                    let is_changing =
+                        self.is_pipelined() && self.orders(slot.0 + 1).nth(1).is_some();
                     self.changing_until =
                         is_changing.then(|| self.now + timing::CHANGE_PAUSE + self.current.lag());
                     let entries = entries.into_iter().map(|entry| entry.payload).collect();
@@ -569,7 +606,9 @@ impl Group {
                     ));
                 }
                 Action::Retired { .. } => self.is_needed = false,
-                // The decided entries already show the outcome of a proposal.
+                Action::Committed { id, slot } => {
+                    done.push(Done::Committed { proposal: id.0, slot: slot.0 })
+                }
                 _ => {}
             }
         }

@@ -7,6 +7,8 @@
 //! Small requests pass other clients' large ones (`queue`), and a large entry travels before it is proposed
 //! (`proposing`, `staging`). If a batch times out, the requests that overflowed it are refused without effect.
 //!
+//! Only work that a request waits for extends its deadline: its own bytes, earlier slots (`log_wait`) or a long command.
+//!
 //! A request that arrives during a switch is held, and runs in the mode that follows. So does a request that the log
 //! decides after its epoch has ended. Requests are also held while links come up (`linking`).
 
@@ -35,6 +37,7 @@ use crate::protocol::wire::ledger::{CALL_BYTES_MAX, Call, Phase};
 use crate::protocol::wire::outcome::Failure;
 use crate::protocol::wire::outcome::{Answered, Outcome, Refusal, Token};
 use crate::protocol::wire::standing::Standing;
+use log_wait::LogDelay;
 use proposing::{Draft, Proposed};
 use queue::Queue;
 use reads::Question;
@@ -42,6 +45,7 @@ use staging::{Staging, Stragglers};
 
 mod in_flight;
 mod linking;
+mod log_wait;
 mod passing;
 mod proposing;
 mod queue;
@@ -114,6 +118,8 @@ pub(crate) struct Requests {
     reads: Waiting,
     passing: Queue,
     held: VecDeque<(Time, Asker, Call)>,
+    /// When bytes last moved that the held requests wait for.
+    held_excused: Option<Time>,
     /// Entries of this voter that are not decided.
     proposed: BTreeMap<u64, Proposed>,
     /// Those of them that are on their way to the voters.
@@ -132,6 +138,8 @@ pub(crate) struct Requests {
     /// Busy, lagging or silent voters, and until when to avoid each.
     refusing: BTreeMap<NodeId, Time>,
     outcomes: BTreeMap<NodeId, Vec<(u64, Relayed)>>,
+    /// When members were last told which of their requests wait here.
+    reported: Time,
     answered: Answered,
     /// Each member's recently forwarded requests, to drop duplicates.
     taken: BTreeMap<NodeId, (Origin, Taken)>,
@@ -470,7 +478,6 @@ impl Requests {
         let has_quorum = cx.log.has_quorum(cx.state, cx.peers, cx.standing);
         let is_switching = cx.standing.ledger.phase != Phase::Settled;
         let slack = cx.peers.slack.times(ROUND_TRIPS_MAX, cx.now);
-        let is_late = |deadline: Time| cx.state.transfers().is_overdue(deadline + slack, cx.now);
         let mut refused: Vec<(Asker, Refusal)> = Vec::new();
         if !has_quorum && !cx.is_linking() {
             let gathered = self.writes.take_all().into_iter().chain(self.reads.drain(..));
@@ -483,7 +490,16 @@ impl Requests {
             (false, false) => (PATIENCE, Refusal::NoQuorum),
             (true, _) => (PATIENCE, Refusal::NotBegun),
         };
-        let late = self.held.partition_point(|(since, ..)| is_late(*since + patience));
+        let transfers = cx.state.transfers();
+        self.held_excused = self.held_excused.max(match service {
+            // No node takes writes meanwhile, so all of the shard's bytes are needed.
+            ServiceState::Wait(Wait::Switch | Wait::MoreVoters) => transfers.moved_at(),
+            ServiceState::Wait(_) => transfers.fetched_at().max(self.passed.late_pending_at(cx)),
+            _ => None,
+        });
+        let late = self.held.partition_point(|(since, ..)| {
+            transfers.is_overdue(*since + patience + slack, self.held_excused, cx.now)
+        });
         let failure = match service {
             ServiceState::Wait(wait) => Failure::Waited(refusal, wait),
             _ => refusal.into(),
@@ -491,14 +507,16 @@ impl Requests {
         for (_, asker, _) in Vec::from_iter(self.held.drain(..late)) {
             self.answer(asker, Outcome::failed(failure.clone()), cx.output);
         }
-        self.give_up_entries(is_late, &mut refused);
-        let question = self.question.take_if(|question| is_late(question.deadline));
+        let delay = LogDelay::of(cx);
+        self.give_up_entries(cx, &delay, &mut refused);
+        let question = self.question.take_if(|question| question.wait.is_over(cx, &delay));
         let reads = question.into_iter().flat_map(|question| question.reads);
         refused.extend(reads.map(|(asker, _)| (asker, Refusal::NoQuorum)));
         for (asker, refusal) in refused {
             self.answer(asker, Outcome::failed(refusal), cx.output);
         }
         self.fail_over(cx);
+        self.report_pending(cx);
     }
 
     /// The writes that are queued from now on come before all others. Pass the result to [`Self::end_requeue`].

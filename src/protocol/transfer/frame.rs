@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::activity::RequestIds;
 use super::cache::Name;
 use crate::msgpack;
 use crate::protocol::model::id::ShardId;
@@ -41,8 +42,14 @@ pub(super) enum Frame {
     Ack { mark: u64, unwanted: Option<Name> },
     /// The receiver has all parts of this offer. Lost: the offer expires.
     Done(u64),
-    /// The sender's bytes for these shards are moving, so requests that depend on them should not time out.
+    /// The sender's bytes for these shards are moving. Repeated while they are.
     Moving(BTreeSet<ShardId>),
+    /// These requests of the receiver are waiting at the sender, or their replies are on their way. Repeated. Level 26.
+    Pending(RequestIds),
+    /// A long command holds up the sender. Repeated. Level 26.
+    Busy,
+    /// The sender will not send the parts of these offers. Lost: the receiver asks for them again. Level 26.
+    Withdrawn(BTreeSet<u64>),
 }
 
 /// A message with some of its parts.

@@ -12,8 +12,10 @@
 //! - `cache`: the parts that this node has.
 //! - `sending`, `window`: offers, pieces and flow control on one link.
 //! - `receiving`: parked messages, and the parts that they wait for.
+//! - `activity`: the work that requests may be waiting for.
 //! - `view`: what one shard asks about its transfers.
 
+mod activity;
 mod cache;
 mod frame;
 mod outline;
@@ -35,15 +37,16 @@ use crate::protocol::model::id::{NodeId, ShardId};
 use crate::protocol::model::time::Time;
 use crate::protocol::wire::boundary::Lane;
 use crate::protocol::wire::message::RoundId;
+use activity::Activity;
 use cache::{Cache, Name, Part};
 use frame::Frame;
 pub(crate) use frame::{Kind, is_frame};
-pub(crate) use outline::{Cutter, LARGE_BYTES, Outline, VALUE_BYTES_MIN};
+pub(crate) use outline::{Cutter, LARGE_BYTES, Outline, Subject, VALUE_BYTES_MIN};
 pub(crate) use receiving::Arrived;
 use receiving::Receiving;
 pub(crate) use sending::Receipt;
 use sending::Sending;
-pub(crate) use view::ShardTransfers;
+pub(crate) use view::{REPORT_INTERVAL, ShardTransfers};
 use window::{QUEUE_TIME, QueueDelay};
 
 /// The interval of [`Transfers::tick`].
@@ -84,21 +87,21 @@ struct State {
     cache: Cache,
     links: BTreeMap<NodeId, Sending>,
     receiving: Receiving,
-    /// When each shard's bytes last moved, here or at a peer.
-    moved: BTreeMap<ShardId, Time>,
+    activity: Activity,
     queue: QueueDelay,
 }
 
 impl Transfers {
-    /// Notes a link, or its new round trip without queues.
-    pub(crate) fn link_up(&self, peer: NodeId, round_trip: Duration) {
-        self.0.lock().links.entry(peer).or_default().set_round_trip(round_trip);
+    /// Notes a link with its wire level, or its new round trip without queues.
+    pub(crate) fn link_up(&self, peer: NodeId, round_trip: Duration, level: u8) {
+        self.0.lock().links.entry(peer).or_default().set_link(round_trip, level);
     }
 
     /// Drops the messages to and from a peer.
     pub(crate) fn link_down(&self, peer: NodeId) {
         let mut state = self.0.lock();
         state.links.remove(&peer);
+        state.activity.busy.remove(&Some(peer));
         state.receiving.link_down(peer);
     }
 
@@ -133,7 +136,7 @@ impl Transfers {
         frame: &[u8],
     ) -> Result<Actions, rmp_serde::decode::Error> {
         let (frame, mut actions) = (Frame::decode(frame)?, Actions::default());
-        let State { cache, links, receiving, moved, queue } = &mut *self.0.lock();
+        let State { cache, links, receiving, activity, queue } = &mut *self.0.lock();
         let link = links.entry(from).or_default();
         link.set_queue_delay(queue.at(now));
         match frame {
@@ -157,7 +160,10 @@ impl Transfers {
                 }
             }
             Frame::Done(offer) => actions.wake = link.confirm(offer),
-            Frame::Moving(shards) => moved.extend(shards.into_iter().map(|shard| (shard, now))),
+            Frame::Moving(shards) => activity.moved.extend(shards.into_iter().map(|it| (it, now))),
+            Frame::Pending(ids) => activity.note_pending(now, &ids),
+            Frame::Busy => drop(activity.busy.insert(Some(from), now)),
+            Frame::Withdrawn(offers) => receiving.withdrawn(from, &offers),
         }
         while let Some(piece) = link.next_piece(now) {
             let lane = Lane::Exchange { round: PIECES, last: false };
@@ -167,13 +173,33 @@ impl Transfers {
         Ok(actions)
     }
 
-    /// Retries stalled transfers, frees memory, and tells all peers which shards wait for this node's bytes.
+    /// Notes that a long command holds up one of this node's shards, and tells the peers.
+    pub(crate) fn report_busy(&self, now: Time) -> Vec<Packet> {
+        let (mut state, mut actions) = (self.0.lock(), Actions::default());
+        if state.activity.busy.insert(None, now).is_none_or(|at| now.since(at) >= TICK / 2) {
+            let peers = state.links.iter().filter(|(_, link)| link.has_reports());
+            peers.for_each(|(peer, _)| actions.say(*peer, &Frame::Busy));
+        }
+        actions.send
+    }
+
+    /// Retries stalled transfers, frees memory, and tells the peers which shards and replies wait for this node's bytes.
     pub(crate) fn tick(&self, now: Time) -> Vec<Packet> {
-        let State { cache, links, receiving, moved, .. } = &mut *self.0.lock();
+        let State { cache, links, receiving, activity, .. } = &mut *self.0.lock();
         let mut actions = Actions::default();
         receiving.tick(now, &mut actions);
         links.values_mut().for_each(|link| link.tick(now));
         cache.sweep(now);
+        for (peer, link) in links.iter() {
+            activity.note_pending(now, &link.moving_requests(now, Kind::Request));
+            let replies = link.moving_requests(now, Kind::Reply);
+            if link.has_reports() && !replies.is_empty() {
+                actions.say(*peer, &Frame::Pending(replies));
+            }
+        }
+        let fetching = receiving.moving(now).filter(|it| matches!(it.1, Kind::Log | Kind::Delta));
+        activity.fetched.extend(fetching.map(|(shard, _)| (shard, now)));
+        let moved = &mut activity.moved;
         let sent = || links.values().flat_map(|link| link.moving(now));
         // The first tick is silent, so a short transfer costs no broadcast.
         let has_lasted =
@@ -201,9 +227,15 @@ impl Transfers {
     }
 }
 
+impl Packet {
+    /// A control frame, which goes ahead of bulk data.
+    fn control(to: NodeId, frame: &Frame) -> Self {
+        Self { to, lane: Lane::Vote, bytes: frame.encode() }
+    }
+}
+
 impl Actions {
-    /// Sends a control frame, ahead of bulk data.
     fn say(&mut self, to: NodeId, frame: &Frame) {
-        self.send.push(Packet { to, lane: Lane::Vote, bytes: frame.encode() });
+        self.send.push(Packet::control(to, frame));
     }
 }

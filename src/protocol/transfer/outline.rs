@@ -10,10 +10,12 @@ use bytes::Bytes;
 use memchr::memmem;
 use rmp::Marker;
 
+use super::activity::RequestIds;
 use super::cache::Part;
 use super::frame::Kind;
 use crate::protocol::command::operation::Operation;
 use crate::protocol::model::id::ShardId;
+use crate::protocol::model::stamp::Dot;
 use crate::protocol::wire::boundary::Lane;
 
 /// A value of this size is a part of its own. It takes 3 ms at 20 Mbit/s.
@@ -25,11 +27,23 @@ pub(crate) const LARGE_BYTES: usize = 64 << 10;
 /// The smallest part of a log entry. Below it, a name would save no packet.
 const ENTRY_BYTES_MIN: usize = 768;
 
+/// What a message is about, as far as its sender must know while it waits for the link.
+#[derive(Clone, Debug, Default)]
+pub(crate) enum Subject {
+    #[default]
+    Other,
+    /// It carries these requests, or their replies.
+    Requests(RequestIds),
+    /// It pushes the cells with these dots.
+    Cells(Arc<[Dot]>),
+}
+
 /// A message with named parts.
 #[derive(Debug)]
 pub(crate) struct Outline {
     pub(super) shard: ShardId,
     pub(super) kind: Kind,
+    pub(super) subject: Subject,
     pub(super) bytes: usize,
     /// Each part after the inline bytes that precede it.
     pub(super) parts: Vec<(Bytes, Arc<Part>)>,
@@ -40,6 +54,7 @@ pub(crate) struct Outline {
 pub(crate) struct Cutter<'a> {
     shard: ShardId,
     kind: Kind,
+    subject: Subject,
     message: &'a Bytes,
     parts: Vec<Range<usize>>,
     /// Everything before this offset is cut.
@@ -55,7 +70,11 @@ impl Outline {
 
 impl<'a> Cutter<'a> {
     pub(crate) fn new(shard: ShardId, kind: Kind, message: &'a Bytes) -> Self {
-        Self { shard, kind, message, parts: Vec::new(), done: 0 }
+        Self { shard, kind, subject: Subject::Other, message, parts: Vec::new(), done: 0 }
+    }
+
+    pub(crate) fn about(self, subject: Subject) -> Self {
+        Self { subject, ..self }
     }
 
     /// Whether a consensus message of this size can have parts.
@@ -125,6 +144,7 @@ impl<'a> Cutter<'a> {
         Outline {
             shard: *shard,
             kind: *kind,
+            subject: self.subject.clone(),
             bytes: message.len(),
             parts,
             tail: message.slice(done..),

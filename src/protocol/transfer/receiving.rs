@@ -245,6 +245,10 @@ impl Receiving {
         self.tick(now, actions);
     }
 
+    pub(super) fn withdrawn(&mut self, from: NodeId, offers: &BTreeSet<u64>) {
+        self.drop_where(|it| it.from == from && it.offer.id.is_some_and(|id| offers.contains(&id)));
+    }
+
     pub(super) fn link_down(&mut self, peer: NodeId) {
         self.heard.remove(&peer);
         self.drop_where(|it| it.from == peer);

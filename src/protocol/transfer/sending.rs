@@ -1,16 +1,22 @@
 //! The sending side of one link: open offers, and the parts that the peer has asked for.
+//!
+//! A push whose cells have all been overwritten is withdrawn, and a gossip round brings its dots. One that has begun to
+//! travel is finished, or a key that is overwritten faster than the link carries it would never arrive.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use super::STALL;
+use super::activity::RequestIds;
 use super::cache::{Cache, Name, Part, lifetime};
 use super::frame::{Frame, Kind, Offer, Piece, Segment};
-use super::outline::{LARGE_BYTES, Outline};
+use super::outline::{LARGE_BYTES, Outline, Subject};
 use super::window::Window;
 use crate::protocol::model::id::{NodeId, ShardId};
+use crate::protocol::model::level::LEVEL_0_7;
+use crate::protocol::model::stamp::Dot;
 use crate::protocol::model::time::Time;
 
 /// The bytes that go along with an offer although pieces fill the window, so that small writes pass large ones.
@@ -34,6 +40,8 @@ pub(crate) struct Receipt(Arc<AtomicBool>);
 
 #[derive(Debug, Default)]
 pub(super) struct Sending {
+    /// The link's wire level.
+    level: u8,
     window: Window,
     queue_delay: Duration,
     offers: BTreeMap<u64, Open>,
@@ -42,6 +50,8 @@ pub(super) struct Sending {
     queue: BTreeMap<u64, (Arc<Part>, usize)>,
     /// Their keys in `queue`, the shortest part first.
     queued: BTreeMap<Name, u64>,
+    /// The parts that only one push has named, and of which nothing was sent.
+    untouched: BTreeSet<Name>,
     /// Whether the last piece passed an older part.
     has_passed: bool,
     last_id: u64,
@@ -54,10 +64,11 @@ pub(super) struct Sending {
 struct Open {
     shard: ShardId,
     kind: Kind,
+    subject: Subject,
     /// Keeps the parts in the cache.
     _parts: Vec<Arc<Part>>,
-    /// The bytes that the peer will probably ask for.
-    bytes: usize,
+    /// The parts that the peer will probably ask for.
+    new: Vec<Name>,
     sent: Time,
     receipt: Receipt,
 }
@@ -74,8 +85,13 @@ impl Receipt {
 }
 
 impl Sending {
-    pub(super) fn set_round_trip(&mut self, round_trip: Duration) {
-        self.window.round_trip = round_trip;
+    pub(super) fn set_link(&mut self, round_trip: Duration, level: u8) {
+        (self.window.round_trip, self.level) = (round_trip, level);
+    }
+
+    /// Whether the peer knows the frames `Pending`, `Busy` and `Withdrawn`.
+    pub(super) fn has_reports(&self) -> bool {
+        self.level >= LEVEL_0_7
     }
 
     pub(super) fn set_queue_delay(&mut self, delay: Duration) {
@@ -113,7 +129,8 @@ impl Sending {
         }
         let (room, lifetime, is_stage) =
             (self.room(), lifetime(outline.bytes, self.stall()), kind == Kind::Stage);
-        let (mut segments, mut named, mut carried, mut bytes) = (Vec::new(), Vec::new(), 0, 0);
+        let (mut segments, mut named, mut new, mut carried) =
+            (Vec::new(), Vec::new(), Vec::new(), 0);
         for (before, part) in &outline.parts {
             let (cached, name) = (cache.keep(now, part, lifetime), part.name);
             let is_new = cached.share_with(to);
@@ -124,21 +141,26 @@ impl Sending {
                 carried += name.bytes;
                 segments.push(Segment::Carried(name, part.bytes.clone()));
             } else {
-                bytes += if is_new { name.bytes } else { 0 };
+                new.extend(is_new.then_some(name));
+                match is_new && kind == Kind::Push {
+                    true => self.untouched.insert(name),
+                    false => self.untouched.remove(&name),
+                };
                 named.push(Arc::clone(&cached.part));
                 segments.push(Segment::Named(name));
             }
         }
         segments.push(Segment::Inline(outline.tail.clone()));
         let receipt = Receipt::default();
-        let id = (is_stage || bytes > 0 || outline.bytes - carried > LARGE_BYTES).then(|| {
-            self.last_id += 1;
-            self.offered_bytes += bytes;
-            let open =
-                Open { shard, kind, _parts: named, bytes, sent: now, receipt: receipt.clone() };
-            self.offers.insert(self.last_id, open);
-            self.last_id
-        });
+        let id =
+            (is_stage || !new.is_empty() || outline.bytes - carried > LARGE_BYTES).then(|| {
+                self.last_id += 1;
+                self.offered_bytes += new.iter().map(|it| it.bytes).sum::<usize>();
+                let (subject, receipt) = (outline.subject.clone(), receipt.clone());
+                let open = Open { shard, kind, subject, _parts: named, new, sent: now, receipt };
+                self.offers.insert(self.last_id, open);
+                self.last_id
+            });
         let mark = self.window.send(now, carried, self.window.bytes() / 2);
         Some((Frame::Offer(Offer { id, mark, shard, kind, segments }), receipt))
     }
@@ -184,6 +206,7 @@ impl Sending {
         let (name, offset) = (part.name, *next);
         *next = name.bytes.min(offset + bytes_max);
         let bytes = part.bytes.slice(offset..*next);
+        self.untouched.remove(&name);
         if *next == name.bytes {
             self.dequeue(name);
         }
@@ -210,16 +233,66 @@ impl Sending {
 
     /// Closes an offer. Returns its shard if that waits for the receipt.
     pub(super) fn confirm(&mut self, id: u64) -> Option<ShardId> {
-        let open = self.offers.remove(&id)?;
-        self.offered_bytes -= open.bytes;
+        let open = self.close(id)?;
         open.receipt.0.store(true, Ordering::Release);
         (open.kind == Kind::Stage).then_some(open.shard)
     }
 
+    fn close(&mut self, id: u64) -> Option<Open> {
+        let open = self.offers.remove(&id)?;
+        for name in &open.new {
+            self.offered_bytes -= name.bytes;
+            self.untouched.remove(name);
+        }
+        Some(open)
+    }
+
+    /// Withdraws a shard's pushes of which no cell `is_kept`, and returns their offers. The peer must have asked for their
+    /// parts, so that the withdrawal cannot overtake the offer.
+    pub(super) fn withdraw(
+        &mut self,
+        shard: ShardId,
+        is_kept: impl Fn(Dot) -> bool,
+    ) -> BTreeSet<u64> {
+        let waits = |name: &Name| self.untouched.contains(name) && self.queued.contains_key(name);
+        let is_stale = |(_, it): &(&u64, &Open)| {
+            it.shard == shard
+                && !it.new.is_empty()
+                && it.new.iter().all(waits)
+                && matches!(&it.subject, Subject::Cells(dots) if !dots.iter().any(|it| is_kept(*it)))
+        };
+        let stale = BTreeSet::from_iter(self.offers.iter().filter(is_stale).map(|(id, _)| *id));
+        for id in &stale {
+            self.close(*id).into_iter().flat_map(|it| it.new).for_each(|name| self.dequeue(name));
+        }
+        stale
+    }
+
+    /// Whether a later [`Self::withdraw`] could find anything.
+    pub(super) fn has_untouched(&self) -> bool {
+        !self.untouched.is_empty()
+    }
+
+    /// Whether the peer is taking bytes.
+    pub(super) fn is_moving(&self, now: Time) -> bool {
+        self.moved.is_some_and(|at| now.since(at) < self.stall())
+    }
+
     /// The open offers, if the peer is taking bytes.
     pub(super) fn moving(&self, now: Time) -> impl Iterator<Item = (ShardId, Kind)> {
-        let is_moving = self.moved.is_some_and(|at| now.since(at) < self.stall());
+        let is_moving = self.is_moving(now);
         self.offers.values().take_while(move |_| is_moving).map(|it| (it.shard, it.kind))
+    }
+
+    /// The requests that the moving offers of one kind are about.
+    pub(super) fn moving_requests(&self, now: Time, kind: Kind) -> RequestIds {
+        let (mut all, is_moving) = (RequestIds::default(), self.is_moving(now));
+        for open in self.offers.values().take_while(|_| is_moving).filter(|it| it.kind == kind) {
+            if let Subject::Requests(ids) = &open.subject {
+                all.add(ids);
+            }
+        }
+        all
     }
 
     pub(super) fn tick(&mut self, now: Time) {
@@ -227,9 +300,11 @@ impl Sending {
         if self.moved.is_some_and(|at| now.since(at) >= OFFER_TIME) {
             (self.queue, self.queued) = Default::default();
         }
-        if self.queue.is_empty() {
-            let expired = self.offers.extract_if(.., |_, it| now.since(it.sent) >= OFFER_TIME);
-            self.offered_bytes -= expired.map(|(_, it)| it.bytes).sum::<usize>();
+        while self.queue.is_empty()
+            && let Some((&id, oldest)) = self.offers.first_key_value()
+            && now.since(oldest.sent) >= OFFER_TIME
+        {
+            self.close(id);
         }
     }
 }

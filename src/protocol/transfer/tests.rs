@@ -6,6 +6,8 @@ use super::frame::Piece;
 use super::*;
 use crate::msgpack;
 use crate::protocol::command::operation::{End, Expiry, Operation};
+use crate::protocol::model::id::Origin;
+use crate::protocol::model::stamp::Dot;
 
 const SHARD: ShardId = ShardId(0);
 
@@ -140,13 +142,70 @@ fn a_value_is_the_same_part_in_every_command() {
     }
 }
 
+fn at(seconds: u64) -> Time {
+    Time::START + Duration::from_secs(seconds)
+}
+
 #[test]
-fn deadlines_wait_for_moving_bytes_of_their_own_shard_only() {
-    let (node, at) = (Transfers::default(), |seconds| Time::START + Duration::from_secs(seconds));
-    let [ours, other] = [SHARD, ShardId(1)].map(|shard| ShardTransfers::new(&node, shard));
+fn a_deadline_waits_for_its_own_work_and_long_commands_only() {
+    let node = Transfers::default();
+    let shard = ShardTransfers::new(&node, SHARD);
     node.receive(at(400), NodeId(1), &Frame::Moving([SHARD].into()).encode()).unwrap();
-    assert!(!ours.is_overdue(at(390), at(404)) && other.is_overdue(at(390), at(404)));
-    assert!(ours.is_overdue(at(390), at(405)) && ours.is_overdue(at(100), at(400)));
+    assert_eq!(ShardTransfers::new(&node, ShardId(1)).moved_at(), None);
+    let own = shard.moved_at();
+    assert!(!shard.is_overdue(at(390), own, at(404)) && shard.is_overdue(at(390), None, at(404)));
+    assert!(shard.is_overdue(at(390), own, at(405)) && shard.is_overdue(at(100), own, at(400)));
+    node.report_busy(at(404));
+    assert!(!shard.is_overdue(at(390), None, at(408)) && shard.is_overdue(at(390), None, at(409)));
+}
+
+#[test]
+fn a_forwarded_request_is_excused_by_its_own_report_or_a_busy_peer() {
+    let [(asker, old), (voter, other)] = [(NodeId(0), NodeId(3)), (NodeId(1), NodeId(2))];
+    let [here, there] = [Transfers::default(), Transfers::default()];
+    for (node, peer, level) in [(&here, voter, 26), (&here, other, 26), (&here, old, 25)]
+        .into_iter()
+        .chain([(&there, asker, 26), (&there, old, 25)])
+    {
+        node.link_up(peer, Duration::ZERO, level);
+        node.receive(at(10), peer, &Frame::Moving([SHARD].into()).encode()).unwrap();
+    }
+    let [ours, mut theirs] = [&here, &there].map(|it| ShardTransfers::new(it, SHARD));
+    let deliver = |now, packets: Vec<Packet>| {
+        assert!(packets.iter().map(|it| it.to).eq([asker]), "an old peer gets no report");
+        here.receive(now, voter, &packets[0].bytes).unwrap();
+    };
+    theirs.report_pending(at(11), [(asker, 7), (asker, 8), (old, 9), (asker, 10)].into_iter());
+    deliver(at(11), theirs.take_packets());
+    let reported = [6, 7, 8, 9, 10].map(|id| ours.pending_at(voter, id).is_some());
+    assert_eq!(reported, [false, true, true, false, true]);
+    assert_eq!(ours.pending_at(old, 9), Some(at(10)));
+    deliver(at(12), there.report_busy(at(12)));
+    assert_eq!([voter, other].map(|it| ours.pending_at(it, 9)), [Some(at(12)), None]);
+}
+
+#[test]
+fn an_overwritten_push_is_withdrawn_unless_it_has_begun_or_is_named_again() {
+    let mut mesh = Mesh::default();
+    mesh.nodes[1].link_up(NodeId(0), Duration::ZERO, 26);
+    let messages = Vec::from_iter((0..4).map(|it| message(0, &[value(it, 500_000)])));
+    for (seq, message) in (0..).zip(&messages) {
+        let cells = Subject::Cells([Dot { origin: Origin(1), seq }].into());
+        let mut cutter = Cutter::new(SHARD, Kind::Push, message).about(cells);
+        cutter.replies(message);
+        let outline = mesh.nodes[1].outline(cutter.end().unwrap());
+        let (frame, _) = mesh.nodes[1].offer(mesh.now, NodeId(0), &outline).unwrap();
+        mesh.frames.push_back((1, 0, frame));
+    }
+    mesh.offer(1, &messages[2]);
+    let mut shard = ShardTransfers::new(&mesh.nodes[1], SHARD);
+    mesh.run(|from, frame| {
+        shard.withdraw_pushes(|dot| dot.seq == 3);
+        let withdrawn = if from == 1 { shard.take_packets() } else { Vec::new() };
+        withdrawn.into_iter().map(|it| it.bytes).chain([frame]).collect()
+    });
+    assert!(mesh.arrived == [0, 2, 2, 3].map(|it| messages[it].clone()));
+    assert!(mesh.bytes < 1_520_000, "{} bytes", mesh.bytes);
 }
 
 #[test]

@@ -1,17 +1,21 @@
 //! One shard's view of its node's transfers. Without any, as in a program that drives a `Shard` itself, nothing moves.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::activity::{GRACE, RequestIds};
+use super::frame::Frame;
 use super::window::BYTES_FIRST;
 use super::{Cutter, Kind, Outline, Packet, Receipt, State, Transfers, WAIT_MAX};
 use crate::protocol::model::id::{NodeId, ShardId};
+use crate::protocol::model::stamp::Dot;
 use crate::protocol::model::time::Time;
 use crate::protocol::wire::boundary::Lane;
 
-/// How long work gets after its bytes have stopped moving: a request's usual timeout.
-const GRACE: Duration = Duration::from_secs(5);
+/// The interval of [`ShardTransfers::report_pending`].
+pub(crate) const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long a large request waits for moving bytes before it goes to another node too. A peer reports them within 1 s.
 const SILENCE: Duration = Duration::from_secs(2);
@@ -19,7 +23,7 @@ const SILENCE: Duration = Duration::from_secs(2);
 #[derive(Debug, Default)]
 pub(crate) struct ShardTransfers {
     node: Option<(Transfers, ShardId)>,
-    /// Offers of staged entries, for the shard's caller to send.
+    /// Frames for the shard's caller to send.
     outbox: Vec<Packet>,
 }
 
@@ -32,14 +36,77 @@ impl ShardTransfers {
         self.node.is_some()
     }
 
-    /// Whether a deadline has passed. Nothing times out while the shard's bytes move, here or between other nodes.
-    pub(crate) fn is_overdue(&self, deadline: Time, now: Time) -> bool {
-        deadline <= now && (deadline + WAIT_MAX <= now || !self.has_moved(now, GRACE))
+    /// Whether a deadline has passed. `excused` is when the work that the request waits for was last seen: one of the
+    /// times below. A long command on this node excuses every request.
+    pub(crate) fn is_overdue(&self, deadline: Time, excused: Option<Time>, now: Time) -> bool {
+        let busy = || self.ask(|state, _| state.activity.busy.get(&None).copied());
+        deadline <= now
+            && (deadline + WAIT_MAX <= now
+                || excused.max(busy()).is_none_or(|at| at + GRACE <= now))
+    }
+
+    /// When any bytes of the shard last moved, here or between other nodes. For waits that stop the whole shard.
+    pub(crate) fn moved_at(&self) -> Option<Time> {
+        self.ask(|state, shard| state.activity.moved.get(&shard).copied())
+    }
+
+    /// When this node last received bytes of slots or deltas. For waits until it has caught up.
+    pub(crate) fn fetched_at(&self) -> Option<Time> {
+        self.ask(|state, shard| state.activity.fetched.get(&shard).copied())
+    }
+
+    /// When a long command last held up a peer.
+    pub(crate) fn busy_at(&self, peer: NodeId) -> Option<Time> {
+        self.ask(|state, _| state.activity.busy.get(&Some(peer)).copied())
+    }
+
+    /// When a request to `peer` was last known to be on its way, waiting there, or being answered. A peer below level 26
+    /// does not say so, and any bytes of the shard count instead.
+    pub(crate) fn pending_at(&self, peer: NodeId, id: u64) -> Option<Time> {
+        let (has_reports, reported) = self.ask(|state, _| {
+            (
+                state.links.get(&peer).is_some_and(|it| it.has_reports()),
+                state.activity.pending_at(id),
+            )
+        });
+        if has_reports { reported.max(self.busy_at(peer)) } else { self.moved_at() }
+    }
+
+    /// Tells peers which of their requests are waiting here, if those may take longer than usual.
+    pub(crate) fn report_pending(
+        &mut self,
+        now: Time,
+        requests: impl Iterator<Item = (NodeId, u64)>,
+    ) {
+        if !self.ask(|state, shard| state.activity.is_recent(shard, now)) {
+            return;
+        }
+        let mut reports = BTreeMap::<_, RequestIds>::new();
+        requests.for_each(|(peer, id)| reports.entry(peer).or_default().extend([id]));
+        for (peer, ids) in reports {
+            if self.ask(|state, _| state.links.get(&peer).is_some_and(|it| it.has_reports())) {
+                self.outbox.push(Packet::control(peer, &Frame::Pending(ids)));
+            }
+        }
+    }
+
+    /// Withdraws the waiting pushes of which no cell `is_kept`. Returns whether others still wait.
+    pub(crate) fn withdraw_pushes(&mut self, is_kept: impl Fn(Dot) -> bool) -> bool {
+        let Some((transfers, shard)) = &self.node else { return false };
+        let mut waits = false;
+        for (peer, link) in transfers.0.lock().links.iter_mut().filter(|it| it.1.has_reports()) {
+            let offers = link.withdraw(*shard, &is_kept);
+            if !offers.is_empty() {
+                self.outbox.push(Packet::control(*peer, &Frame::Withdrawn(offers)));
+            }
+            waits |= link.has_untouched();
+        }
+        waits
     }
 
     /// Whether a large request that was sent at `sent` is probably still on its way to the voters.
     pub(crate) fn excuses(&self, sent: Time, now: Time) -> bool {
-        now < sent + SILENCE || self.has_moved(now, SILENCE)
+        now < sent.max(self.moved_at().unwrap_or(sent)) + SILENCE
     }
 
     /// Whether a message of one of these kinds is arriving.
@@ -54,6 +121,11 @@ impl ShardTransfers {
         self.ask(|state, shard| {
             state.links.values().flat_map(|it| it.moving(now)).any(|it| it == (shard, kind))
         })
+    }
+
+    /// Whether a peer is taking this node's bytes.
+    pub(crate) fn is_sending_to(&self, peer: NodeId, now: Time) -> bool {
+        self.ask(|state, _| state.links.get(&peer).is_some_and(|it| it.is_moving(now)))
     }
 
     /// What the node's transfers, of any shard, may add to a round trip now.
@@ -83,10 +155,6 @@ impl ShardTransfers {
 
     pub(crate) fn take_packets(&mut self) -> Vec<Packet> {
         std::mem::take(&mut self.outbox)
-    }
-
-    fn has_moved(&self, now: Time, within: Duration) -> bool {
-        self.ask(|state, shard| state.moved.get(&shard).is_some_and(|at| now.since(*at) < within))
     }
 
     fn ask<T: Default>(&self, ask: impl FnOnce(&State, ShardId) -> T) -> T {

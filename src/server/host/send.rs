@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 
 use super::Host;
-use crate::net::{Lane as Link, Sent as Queued, URGENT_EXCHANGE};
+use crate::net::{Lane as Link, Net, Sent as Queued, URGENT_EXCHANGE};
 use crate::protocol::boundary::{Lane, Send};
 use crate::protocol::codec;
 use crate::protocol::id::{NodeId, Origin, ShardId};
@@ -28,6 +28,11 @@ const DRAIN_MAX: Duration = Duration::from_secs(1);
 impl Host {
     pub(super) fn send_one(&self, send: Send) {
         self.send_on(&send.to, link_of(send.lane), Some(send.lane), send.envelope);
+    }
+
+    /// Tells the transfers of a new link, or of its present round trip.
+    pub(in crate::server) fn note_link(&self, net: &Net, peer: NodeId, round_trip: Duration) {
+        self.transfers.link_up(peer, round_trip, net.level(peer).unwrap_or_default());
     }
 
     /// Sends frames of transfers.

@@ -74,7 +74,7 @@ impl Parts {
             NetEvent::Refused { .. } => {}
             NetEvent::GivesWay { why } => host.stopping.give_way(why),
             NetEvent::Up { peer, name, round_trip, .. } => {
-                host.transfers.link_up(peer, round_trip);
+                host.note_link(net, peer, round_trip);
                 replicas.home.handle(Input::PeerUp(peer, round_trip));
                 requests.router.follow_link(peer, Some(round_trip));
                 host.detector.linked(net, host.now(), peer, &name);

@@ -1,28 +1,28 @@
-//! The line before the shard: who finds it busy leaves what it brings, and who comes out of the shard takes that in.
+//! The queue of inputs that found the shard locked. Whoever unlocks the shard handles them.
 //!
-//! An operation on hundreds of thousands of members keeps the shard for seconds. The threads of the links, of the
-//! timers and of the journal must not wait for that: a link whose thread waits answers no heartbeat, and all peers
-//! would take this node for dead. Clients wait; what they ask needs the shard.
+//! A command on a million keys holds the lock for seconds. Clients wait for that. Links, timers and the journal do not:
+//! they queue their input. The QUIC event loop always queues it, and handles it in a job ([`net::spawn_job`]), because
+//! any input may apply a long command and the loop must go on answering probes.
 //!
-//! What must stay true:
-//! - what comes is taken in in its order: nobody passes those who stand in the line;
-//! - nobody leaves the shard without looking whether somebody has left something meanwhile.
+//! Invariants:
+//! - Inputs are handled in their order.
+//! - Nobody unlocks the shard without looking at the queue.
 
 use std::collections::VecDeque;
 use std::ops::{Deref, DerefMut};
 use std::sync::MutexGuard;
-use std::sync::atomic::{AtomicUsize, Ordering, fence};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering, fence};
 use std::time::{Duration, Instant};
 
 use super::{Replica, Slot};
 use crate::lock::Mutex;
-use crate::net::Cork;
+use crate::net::{self, Cork, WATCH_INTERVAL};
 use crate::protocol::boundary::Input;
 use crate::protocol::cluster::replica::Event;
 use crate::server::host::wall;
 use crate::task;
 
-/// So many bytes of messages may stand in the line: a few of the largest. Who brings more waits.
+/// The most bytes of peers' messages that wait: a few of the largest. Further ones are dropped, as by a full link.
 const BYTES_MAX: usize = 256 << 20;
 
 /// How long somebody who comes out of the shard takes in what others bring, before a thread of its own does that.
@@ -40,9 +40,19 @@ pub(super) struct Line {
     inputs: Mutex<VecDeque<(usize, Work)>>,
     count: AtomicUsize,
     bytes: AtomicUsize,
+    /// How many inputs have ever left the queue.
+    taken: AtomicUsize,
+    /// Whether a job of the event loop is about to handle the queue.
+    has_job: AtomicBool,
 }
 
 impl Line {
+    /// Whether an input has been waiting since the last call. `queued` is the caller's memory of that call.
+    pub(super) fn is_held_up(&self, queued: &mut usize) -> bool {
+        let (inputs, taken) = (self.inputs.lock(), self.taken.load(Ordering::Relaxed));
+        taken < std::mem::replace(queued, taken + inputs.len())
+    }
+
     fn is_empty(&self) -> bool {
         self.count.load(Ordering::SeqCst) == 0
     }
@@ -59,6 +69,7 @@ impl Line {
         let (bytes, input) = inputs.pop_front()?;
         self.bytes.fetch_sub(bytes, Ordering::SeqCst);
         self.count.fetch_sub(1, Ordering::SeqCst);
+        self.taken.fetch_add(1, Ordering::Relaxed);
         Some(input)
     }
 }
@@ -143,28 +154,44 @@ impl Replica {
 
     fn enqueue(&self, input: Work) {
         if self.line.is_empty()
+            && !net::is_event_loop()
             && let Some(mut inside) = self.inside_if_free()
         {
             return self.take_in(&mut inside, input);
         }
+        // Routed batches are not counted: nothing repeats them, and their senders bound them.
         let bytes = match &input {
             Work::Shard(Input::Message(_, envelope)) => envelope.message.bytes(),
-            // A batch of this node's own is bounded by its route, and may come from within the shard.
-            Work::Agent(Event::Message(from, message)) if *from != self.host.id => message.bytes(),
             _ => 0,
         };
         if bytes > 0 && self.line.bytes.load(Ordering::SeqCst) + bytes > BYTES_MAX {
-            return self.take_in(&mut self.inside_after_all(), input);
+            return self.host.sent.count_dropped();
         }
         self.line.push(bytes, input);
         self.work_off();
     }
 
-    /// Takes in what stands in the line, unless somebody is in the shard, who does it then.
+    /// Handles the queue, unless another thread has the lock and will do that.
     fn work_off(&self) {
+        if !net::is_event_loop() {
+            return self.drain(0);
+        }
+        if !self.line.has_job.swap(true, Ordering::SeqCst)
+            && let Some(replica) = self.this.upgrade()
+        {
+            net::spawn_job(move || {
+                replica.line.has_job.store(false, Ordering::SeqCst);
+                // Handling all that it has read slows the event loop to the shard's pace, and so its peers.
+                replica.drain(replica.line.count.load(Ordering::SeqCst));
+            });
+        }
+    }
+
+    /// Handles `own` inputs, and others for [`ERRAND_MAX`]. Another thread gets the rest.
+    fn drain(&self, mut own: usize) {
         let mut began = None;
         loop {
-            // Either who is in the shard sees what was left here, or it is seen here that the shard is free.
+            // Either the lock's holder sees the queued input, or this thread sees that the lock is free.
             fence(Ordering::SeqCst);
             if self.line.is_empty() {
                 return self.relieve_memory();
@@ -175,14 +202,15 @@ impl Replica {
             let began = *began.get_or_insert_with(Instant::now);
             while let Some(input) = self.line.pop() {
                 self.take_in(&mut slot, input);
-                if began.elapsed() >= ERRAND_MAX {
+                own = own.saturating_sub(1);
+                if self.line.is_empty() || began.elapsed() >= ERRAND_MAX {
                     break;
                 }
             }
             drop(slot);
             drop(cork);
-            if began.elapsed() >= ERRAND_MAX
-                && !self.line.is_empty()
+            if !self.line.is_empty()
+                && began.elapsed() >= if own > 0 { WATCH_INTERVAL } else { ERRAND_MAX }
                 && let Some(replica) = self.this.upgrade()
             {
                 drop(task::spawn_blocking(move || replica.work_off()));

@@ -161,6 +161,7 @@ impl Replica {
         // So that the shard says when it wants to be woken.
         self.handle(Input::Wake(wall()));
         net::spawn(timers::keep_time(self.this.clone()));
+        net::spawn(timers::keep_transfers(self.this.clone()));
         task::spawn(timers::keep_round_trips(self.this.clone()));
     }
 

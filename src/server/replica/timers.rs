@@ -63,8 +63,27 @@ pub(super) async fn keep_time(replica: Weak<Replica>) {
     }
 }
 
-/// Tells the shard how long the links take, which sets how long a hub gathers. Also tends
-/// convergence samples, and at the home replica runs the node's transfers.
+/// Reports a long command that holds up the shard, and at the home replica runs the node's transfers. It runs on the
+/// QUIC event loop, since any other thread may be waiting for the shard.
+pub(super) async fn keep_transfers(replica: Weak<Replica>) {
+    let mut queued = 0;
+    loop {
+        tick(transfer::TICK).await;
+        let Some(replica) = replica.upgrade().filter(|it| !it.host.is_closed()) else { return };
+        let host = &replica.host;
+        if replica.line.is_held_up(&mut queued) {
+            host.send_packets(host.transfers.report_busy(host.now()));
+        }
+        if !replica.is_placed
+            && let Some(net) = host.net.get()
+        {
+            net.round_trips().into_iter().for_each(|(peer, time)| host.note_link(net, peer, time));
+            host.send_packets(host.transfers.tick(host.now()));
+        }
+    }
+}
+
+/// Tells the shard how long the links take, which sets how long a hub gathers. Also tends convergence samples.
 pub(super) async fn keep_round_trips(replica: Weak<Replica>) {
     let mut told = BTreeMap::new();
     loop {
@@ -72,11 +91,6 @@ pub(super) async fn keep_round_trips(replica: Weak<Replica>) {
         let Some(replica) = replica.upgrade().filter(|it| !it.host.is_closed()) else { return };
         replica.tend_samples();
         let links = replica.host.net.get().map(Net::round_trips).unwrap_or_default();
-        if !replica.is_placed {
-            let host = &replica.host;
-            links.iter().for_each(|(peer, time)| host.transfers.link_up(*peer, *time));
-            host.send_packets(host.transfers.tick(host.now()));
-        }
         told = links
             .into_iter()
             .filter(|(peer, time)| told.get(peer) == Some(time) || replica.retime(*peer, *time))

@@ -1,10 +1,11 @@
-//! Clients' requests, and which replies they may get. Each key is written once, with a value of its own.
+//! Clients' requests, and which replies they may get. Each write has a value of its own, and most a key.
 
 use std::collections::BTreeSet;
 use std::fmt;
 use std::time::Duration;
 
 use crate::protocol::operation::{Answer, Moment};
+use crate::protocol::stamp::Dot;
 use crate::protocol::time::Time;
 use crate::protocol::wire::outcome::Token;
 use crate::sim::plan::wall_at;
@@ -14,8 +15,9 @@ use crate::sim::world::World;
 /// A key that a client has set.
 #[derive(Clone, Copy, Debug)]
 pub struct Key {
-    /// The request that wrote it.
+    /// The request that wrote it, and the first one that did.
     number: usize,
+    first: usize,
     pub(super) bytes: usize,
 }
 
@@ -37,6 +39,8 @@ pub struct Answered {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Owed {
     Nothing,
+    /// Any reply, also that the outcome is unknown.
+    Reply,
     AnswerOrRefusal,
     Answer,
 }
@@ -55,7 +59,7 @@ pub(super) struct Request {
 enum Outcome {
     Unknown,
     Refused,
-    Answered(Time),
+    Answered(Time, Option<Dot>),
 }
 
 #[derive(Default)]
@@ -72,11 +76,11 @@ pub(super) struct Requests {
 
 impl Key {
     fn name(self) -> String {
-        format!("k{}", self.number)
+        format!("k{}", self.first)
     }
 
     fn value(self) -> Vec<u8> {
-        let name = self.name();
+        let name = format!("k{}", self.number);
         let mut value = name.as_bytes().repeat(self.bytes.div_ceil(name.len()));
         value.truncate(self.bytes);
         value
@@ -94,7 +98,21 @@ impl Key {
 impl Requests {
     /// The key for the next request to write.
     pub(super) fn new_key(&self, bytes: usize) -> Key {
-        Key { number: self.all.len(), bytes }
+        Key { number: self.all.len(), first: self.all.len(), bytes }
+    }
+
+    /// The same for a request that overwrites `key`.
+    pub(super) fn next_version(&self, key: Key, bytes: usize) -> Key {
+        Key { first: key.first, ..self.new_key(bytes) }
+    }
+
+    /// Whether every replica has an acknowledged write's value, and whether each would confirm it to `WAIT`.
+    pub(super) fn copies(&self, world: &World, key: Key) -> (bool, bool) {
+        let Outcome::Answered(_, Some(dot)) = self.all[key.number].1 else { return (false, false) };
+        let shard = world.shard_of(&key.name());
+        let replicas = || world.placed_replicas().filter(|(_, id, _)| *id == shard);
+        let has_value = replicas().all(|(.., it)| it.store().stamp(dot).is_some());
+        (has_value, replicas().all(|(.., it)| it.holds(dot)))
     }
 
     pub(super) fn ask(&mut self, request: Request) -> (Token, Command) {
@@ -129,9 +147,11 @@ impl Requests {
         let number = token.0 as usize;
         let (request, _) = &self.all[number];
         self.all[number].1 = match told {
-            Told::Answer(answer, _) if self.is_right(request, answer) => Outcome::Answered(now),
+            Told::Answer(answer, written) if self.is_right(request, answer) => {
+                Outcome::Answered(now, written.map(|(_, dot)| dot))
+            }
             Told::Refused(_) if request.owed < Owed::Answer => Outcome::Refused,
-            Told::Unknown if request.owed == Owed::Nothing => Outcome::Unknown,
+            Told::Unknown if request.owed <= Owed::Reply => Outcome::Unknown,
             Told::Answer(Answer::Bulk(_), _) => return Err(format!("{request} got a wrong value")),
             _ => {
                 return Err(format!("{request} got {told} after {:.1?}", now.since(request.asked)));
@@ -148,7 +168,7 @@ impl Requests {
 
     pub(super) fn answered(&self) -> impl Iterator<Item = Answered> {
         self.all.iter().filter_map(|(Request { node, key, asked, .. }, outcome)| {
-            let Outcome::Answered(at) = outcome else { return None };
+            let Outcome::Answered(at, _) = outcome else { return None };
             Some(Answered { node: *node, bytes: key.bytes, asked: *asked, wait: at.since(*asked) })
         })
     }
@@ -156,7 +176,7 @@ impl Requests {
     /// The keys of acknowledged writes, oldest first.
     pub(super) fn written(&self) -> impl DoubleEndedIterator<Item = Key> {
         let done =
-            self.all.iter().filter(|it| !it.0.is_read && matches!(it.1, Outcome::Answered(_)));
+            self.all.iter().filter(|it| !it.0.is_read && matches!(it.1, Outcome::Answered(..)));
         done.map(|(request, _)| request.key)
     }
 
@@ -164,7 +184,9 @@ impl Requests {
     pub(super) fn settle(&mut self, world: &World) -> Result<(), String> {
         let moment = Moment { wall: wall_at(world.now()), dice: 0 };
         let replicas: Vec<_> = world.placed_replicas().collect();
-        for (write, outcome) in self.all.iter().filter(|(it, _)| !it.is_read) {
+        let mut keys = BTreeSet::new();
+        let last = self.all.iter().rev().filter(|(it, _)| !it.is_read && keys.insert(it.key.first));
+        for (write, outcome) in last {
             let (read, shard) = (write.key.read().plain(), world.shard_of(&write.key.name()));
             let task = read.task(moment.wall).expect("a GET is valid");
             // At rest, the replicas of a shard have one fingerprint.
@@ -172,7 +194,7 @@ impl Requests {
             let answer =
                 replica.map_or(Answer::Nil, |(.., it)| task.look(it.store(), moment).answer);
             match outcome {
-                Outcome::Answered(_) if !write.key.is_in(&answer) => {
+                Outcome::Answered(..) if !write.key.is_in(&answer) => {
                     return Err(format!("{write} was acknowledged, and is lost"));
                 }
                 Outcome::Refused if answer != Answer::Nil => {
@@ -192,7 +214,7 @@ impl Requests {
         let (write, outcome) = &self.all[request.key.number];
         let is_ordered = self.strong_since.is_some_and(|since| since <= write.asked)
             && write.owed.min(request.owed) == Owed::Answer;
-        let is_visible = matches!(outcome, Outcome::Answered(at) if *at <= request.asked)
+        let is_visible = matches!(outcome, Outcome::Answered(at, _) if *at <= request.asked)
             && (is_ordered || request.key.number < self.settled);
         request.key.is_in(answer) || *answer == Answer::Nil && !is_visible
     }

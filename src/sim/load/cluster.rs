@@ -176,6 +176,22 @@ impl Cluster {
         self.send(node, key, false, None).map(|()| key)
     }
 
+    /// Sends a `SET` of an earlier key from a new client. The key's earlier writes must have their answers.
+    pub fn overwrite(&mut self, node: usize, key: Key, bytes: usize) -> Result<Key, Fault> {
+        let key = self.requests.next_version(key, bytes);
+        self.send(node, key, false, None).map(|()| key)
+    }
+
+    /// Whether every replica has the value of this acknowledged write.
+    pub fn has_arrived(&self, key: Key) -> bool {
+        self.requests.copies(&self.world, key).0
+    }
+
+    /// Whether every replica would confirm this write to `WAIT`, also if it was overwritten.
+    pub fn is_confirmed(&self, key: Key) -> bool {
+        self.requests.copies(&self.world, key).1
+    }
+
     /// Sends a `GET` from a new client.
     pub fn get(&mut self, node: usize, key: Key) -> Result<(), Fault> {
         self.send(node, key, true, None)
@@ -200,10 +216,10 @@ impl Cluster {
         }
     }
 
-    /// Takes a node off the network without notice. It keeps running.
+    /// Takes a node off the network without notice. It keeps running, and owes each request some reply.
     pub fn cut_off(&mut self, node: usize) {
         self.note(format!("node {node} is cut off"));
-        self.set_owed(node, Owed::Nothing);
+        self.set_owed(node, Owed::Reply);
     }
 
     /// Kills a node.
@@ -224,7 +240,7 @@ impl Cluster {
     /// Switches the mode without the nodes that are away, and waits for that.
     pub fn switch(&mut self, to: Mode) -> Result<(), Fault> {
         let (away, present): (Vec<_>, Vec<_>) =
-            (0..self.owed.len()).partition(|node| self.owed[*node] == Owed::Nothing);
+            (0..self.owed.len()).partition(|node| self.owed[*node] <= Owed::Reply);
         let has_switched =
             |it: &Self| present.iter().all(|at| it.world.settled_mode(*at) == Some(to));
         if has_switched(self) {
@@ -338,7 +354,7 @@ impl Cluster {
     fn set_owed(&mut self, node: usize, owed: Owed) {
         self.owed[node] = owed;
         self.requests.excuse(node, owed);
-        self.world.set_places(&Vec::from_iter(self.owed.iter().map(|it| *it == Owed::Nothing)));
+        self.world.set_places(&Vec::from_iter(self.owed.iter().map(|it| *it <= Owed::Reply)));
     }
 
     fn await_rest(&mut self) -> Result<(), Fault> {

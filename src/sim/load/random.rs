@@ -1,7 +1,8 @@
 //! Random scripts: the scenarios `pictures` and `shards-pictures` of `quorumor simulate`.
 //!
 //! A seed draws the links, the size of a picture, and a few episodes. Every node has clients with small requests
-//! during an episode, and the cluster comes to rest after it. At the previous release's wire level, values are small
+//! during an episode, and the cluster comes to rest after it. Some runs end with an outage beside a steady stream of
+//! pictures. At the previous release's wire level, values are small
 //! and there is no overload.
 
 use std::time::Duration;
@@ -34,6 +35,10 @@ const PICTURE_BYTES: [usize; 10] =
 /// Bounds on the writes of a burst, or of a laptop while it is away. Two writes are always allowed.
 const BURST_BYTES_MAX: usize = 6_000_000;
 const BURST_WRITES_MAX: usize = 1_000;
+
+/// The pictures of a steady stream, and the most of them before an outage: the log is truncated after about 8.
+const STREAM_BYTES: usize = 1_000_000;
+const STREAM_LEAD_MAX: u32 = 8;
 
 /// Random loads on one layout.
 #[derive(Clone, Copy, Debug)]
@@ -126,7 +131,29 @@ impl Script {
             self.cluster.await_replies()?;
             self.cluster.settle()?;
         }
+        if self.overloads && self.rng.u8(..3) == 0 {
+            self.outage_in_stream()?;
+            self.cluster.settle()?;
+        }
         Ok(())
+    }
+
+    /// The primary loses its network for a few seconds. Its clients' requests must end while the stream goes on.
+    fn outage_in_stream(&mut self) -> Result<(), Fault> {
+        self.switch(Mode::Strong)?;
+        self.cluster.settle()?;
+        self.bytes = STREAM_BYTES;
+        self.begin("an outage in a stream");
+        let lost = self.cluster.primary().unwrap_or(0);
+        let transfer = self.cluster.transfer_time(self.bytes);
+        let pause = transfer.max(1_000 * MS);
+        let writer = (lost + self.rng.usize(1..self.nodes)) % self.nodes;
+        self.cluster.start_writer(writer, self.bytes, pause);
+        self.cluster.pass((transfer + pause) * self.rng.u32(..=STREAM_LEAD_MAX))?;
+        self.cluster.cut_off(lost);
+        self.cluster.pass(MS * self.rng.u32(1_000..4_000))?;
+        self.cluster.bring_back(lost)?;
+        self.cluster.await_replies()
     }
 
     fn post_and_view(&mut self) -> Result<(), Fault> {

@@ -73,7 +73,7 @@ impl World {
     fn offer(&mut self, from: usize, to: usize, outline: &Outline) -> Option<Cargo> {
         let transfers = &self.host(from).filter(|_| self.nodes[from].sees[to] != 0)?.transfers;
         // A node is not told of the links that a large world assumes.
-        transfers.link_up(id_of(to), self.network.round_trip(from, to));
+        transfers.link_up(id_of(to), self.network.round_trip(from, to), self.setup.level);
         Some(Cargo::Transfer(transfers.offer(self.now, id_of(to), outline)?.0))
     }
 

@@ -8,6 +8,7 @@ mod failures;
 mod flush;
 mod import;
 mod links;
+mod long;
 mod machine;
 mod memory;
 mod scan;

@@ -23,7 +23,7 @@ pub(super) struct Hedge {
     /// A batch is hedged at most once.
     pub(super) is_spent: bool,
     /// The replica that has the batch besides its target.
-    second: Option<NodeId>,
+    pub(super) second: Option<NodeId>,
     /// The calls that only one of the two has refused, by index.
     refusals: BTreeMap<u32, (NodeId, Reply)>,
 }

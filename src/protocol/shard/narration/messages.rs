@@ -5,7 +5,7 @@ use twox_hash::XxHash3_64;
 
 use super::commands;
 use crate::protocol::command::operation::Mode;
-use crate::protocol::strong::group::Purpose;
+use crate::protocol::strong::group::{Bundle, Purpose};
 use crate::protocol::wire::message::Message;
 use crate::protocol::wire::strong_message::StrongMessage;
 
@@ -88,7 +88,10 @@ impl Narration {
 
     fn of_word(word: &StrongMessage) -> Self {
         let (kind, text) = match word {
-            StrongMessage::Core { bytes, .. } => return Self::of_consensus(Purpose::of(bytes)),
+            StrongMessage::Core { bytes, .. } => {
+                let last = Bundle::split(bytes.clone()).last().unwrap_or_default();
+                return Self::of_consensus(Purpose::of(&last));
+            }
             StrongMessage::Forward { .. } => {
                 (Kind::Forward, "{from} passes clients' requests to {to}, a voter.")
             }

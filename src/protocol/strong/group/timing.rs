@@ -24,6 +24,9 @@ pub(super) const OUTSIDER_PAUSE: Duration = HEDGE_MAX.saturating_mul(5);
 /// From this round trip on, slots are pipelined. On a wired LAN that is no faster and takes a third more CPU.
 const PIPELINE_FROM: Duration = Duration::from_millis(2);
 
+/// Below this round trip, a pipelined log starts its slots in waves. Above it, waiting for one would cost too much.
+const WAVES_BELOW: Duration = Duration::from_millis(50);
+
 /// The round-trip time per pipelined slot. A deeper pipeline would only make batches smaller.
 const SLOT_INTERVAL: Duration = Duration::from_millis(3);
 
@@ -149,6 +152,10 @@ impl Timing {
         } else {
             self.entries_in_flight().max(PIPELINE_SLOTS_MIN)
         }
+    }
+
+    pub(super) fn has_waves(self) -> bool {
+        self.round_trip < WAVES_BELOW
     }
 
     /// The most small entries of one voter in a pipelined log, where each takes a slot.

@@ -75,8 +75,13 @@ impl Log {
     /// The most small entries in flight, if the log is pipelined. It is 1 if the links only seemed slow at the
     /// handshake, so that writes are still batched.
     pub(crate) fn pipeline_depth(&self, peers: &Peers, standing: &Standing) -> Option<usize> {
-        let is_pipelined = self.group()?.timing.slots_in_flight() > 1;
+        let is_pipelined = self.group()?.is_pipelined();
         is_pipelined.then(|| Self::link_timing(peers, standing).entries_in_flight() as usize)
+    }
+
+    /// Proposes the backups' entries that have waited for the primary's last slots. Returns whether there were any.
+    pub(crate) fn start_wave(&mut self, now: Time) -> bool {
+        self.role.group_mut().is_some_and(|group| group.start_wave(now))
     }
 
     /// Has the next poll sync the log's writes that came by gossip, as it does a voter's decisions.

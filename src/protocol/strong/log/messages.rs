@@ -5,9 +5,10 @@ use bytes::Bytes;
 use super::Log;
 use super::driving::RECORDS_BYTES_MAX;
 use crate::protocol::model::id::NodeId;
+use crate::protocol::model::level::LEVEL_0_7;
 use crate::protocol::model::time::Time;
 use crate::protocol::state::Replicated;
-use crate::protocol::strong::group::{Head, Packet, Purpose};
+use crate::protocol::strong::group::{Bundle, Group, Head, Packet, Purpose};
 use crate::protocol::transfer::Kind;
 use crate::protocol::wire::boundary::{Lane, Output, PUSH_BYTES_MAX};
 use crate::protocol::wire::ledger::Voter;
@@ -27,7 +28,12 @@ impl Log {
         word: StrongMessage,
         output: &mut Output,
     ) {
+        let bundles =
+            state.level().get() >= LEVEL_0_7 && self.group().is_some_and(Group::is_pipelined);
         for word in self.batching.take_decisions(to).chain([word]) {
+            if bundles && bundle(state, to, &word, output).is_some() {
+                continue;
+            }
             let message = Message::Strong(Box::new(word));
             let lane = match message.bytes() > PUSH_BYTES_MAX {
                 true => Lane::Exchange { round: RoundId(state.rng().u64(..)), last: true },
@@ -145,6 +151,11 @@ impl Log {
                 self.poll_later(now);
             }
         }
+        if let Purpose::Request(slot) = purpose
+            && let Some(group) = self.role.group_mut()
+        {
+            group.note_request(now, slot);
+        }
         let word = StrongMessage::Core { to, from, applied: self.slots_applied(standing), bytes };
         let words = match purpose {
             Purpose::Request(slot) => self.batching.request(now, node, slot, word),
@@ -181,5 +192,29 @@ impl Log {
             self.batching.attend(now, peer);
             self.say(state, peer, StrongMessage::Mark { from: to, number, mark }, output);
         }
+    }
+}
+
+/// Adds a consensus message to the one before it in `output`, if that is one too and both are short.
+fn bundle(
+    state: &Replicated,
+    peer: NodeId,
+    next: &StrongMessage,
+    output: &mut Output,
+) -> Option<()> {
+    let StrongMessage::Core { to, from, applied, bytes } = next else { return None };
+    let last = output.send.iter_mut().rfind(|it| it.to.contains(&peer))?;
+    let is_current =
+        (last.envelope.epoch, last.envelope.origin) == (state.epoch(), state.config().origin);
+    let Message::Strong(last) = &mut last.envelope.message else { return None };
+    match &**last {
+        StrongMessage::Core { to: same_to, from: (voter, _), bytes: earlier, .. }
+            if is_current && (same_to, voter) == (to, &from.0) =>
+        {
+            let bytes = Bundle::join(earlier, bytes)?;
+            **last = StrongMessage::Core { to: *to, from: *from, applied: *applied, bytes };
+            Some(())
+        }
+        _ => None,
     }
 }

@@ -194,8 +194,8 @@ impl Log {
         self.propose(now, entry.encode()).is_ok()
     }
 
-    /// Proposes an encoded entry.
-    pub(crate) fn propose(&mut self, now: Time, entry: impl Into<Bytes>) -> Result<(), Refused> {
+    /// Proposes an encoded entry, and returns the library's number for it.
+    pub(crate) fn propose(&mut self, now: Time, entry: impl Into<Bytes>) -> Result<u64, Refused> {
         self.role.group_mut().ok_or(Refused::Stopped)?.propose(now, entry.into())
     }
 

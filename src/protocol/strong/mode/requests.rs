@@ -418,7 +418,10 @@ pub(crate) fn conclude(
     outcome: Option<Switched>,
 ) -> Option<SwitchRequest> {
     let deadline = request.deadline + cx.gossip.peers().slack.times(REQUEST_ROUND_TRIPS, cx.now);
-    let is_late = cx.state.transfers().is_overdue(deadline, cx.now);
+    let (transfers, ledger) = (cx.state.transfers(), &cx.standing.ledger);
+    let is_draining = ledger.phase != Phase::Settled || cx.standing.fenced > ledger.epoch;
+    let excused = if is_draining { transfers.moved_at() } else { transfers.fetched_at() };
+    let is_late = transfers.is_overdue(deadline, excused, cx.now);
     let Some(outcome) = outcome.or(is_late.then_some(Switched::Unknown)) else {
         return Some(request);
     };

@@ -149,8 +149,10 @@ impl Switch {
         let slack = cx.gossip.peers().slack.times(1, cx.now);
         let waited =
             drive.proposed.is_some_and(|at| cx.now.since(at) < Duration::from_secs(1) + 3 * slack);
-        if cx.state.transfers().is_overdue(drive.began + PATIENCE + ROUND_TRIPS_MAX * slack, cx.now)
-        {
+        let (transfers, deadline) =
+            (cx.state.transfers(), drive.began + PATIENCE + ROUND_TRIPS_MAX * slack);
+        // Fenced members make no writes, so all of the shard's bytes belong to the base.
+        if transfers.is_overdue(deadline, transfers.moved_at(), cx.now) {
             if !waited {
                 self.propose_end(cx, &Entry::Abort { epoch });
             }

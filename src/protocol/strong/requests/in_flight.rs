@@ -5,6 +5,7 @@
 //! asked has refused it, because any other may still commit it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use smallvec::{SmallVec, smallvec};
 
@@ -58,6 +59,18 @@ enum Attempt {
 impl Forwarded {
     pub(super) fn may_have_written(&self) -> bool {
         self.writes && (self.has(Attempt::Open) || self.has(Attempt::Lost))
+    }
+
+    /// When a voter was last known to be working on this request, which has `number`.
+    fn pending_at(&self, cx: &RequestContext<'_>, number: u64) -> Option<Time> {
+        let times = self.attempts.iter().map(|it| cx.state.transfers().pending_at(it.0, number));
+        times.max().flatten()
+    }
+
+    fn is_overdue(&self, cx: &RequestContext<'_>, number: u64, patience: Duration) -> bool {
+        let deadline = self.sent + patience;
+        deadline <= cx.now
+            && cx.state.transfers().is_overdue(deadline, self.pending_at(cx, number), cx.now)
     }
 
     fn has(&self, attempt: Attempt) -> bool {
@@ -210,7 +223,7 @@ impl InFlight {
         voters: &[NodeId],
     ) -> bool {
         self.requests.get_mut(&number).is_some_and(|it| {
-            !cx.state.transfers().is_overdue(it.sent + PATIENCE / 2, cx.now)
+            !it.is_overdue(cx, number, PATIENCE / 2)
                 && voters.iter().any(|other| it.is_new_to(*other))
                 && it.end_attempt(voter, Attempt::Refused)
         })
@@ -276,10 +289,22 @@ impl InFlight {
         oldest.zip(self.target()).is_some_and(|(it, target)| it.may_go_to(cx, target))
     }
 
+    /// When this member's late writes were last known to be on their way into the log.
+    pub(super) fn late_pending_at(&self, cx: &RequestContext<'_>) -> Option<Time> {
+        let is_late = |it: &Forwarded| matches!(it.asker, Asker::Client(_, Shape::Late));
+        let (number, late) = self.requests.iter().find(|(_, it)| is_late(it))?;
+        late.pending_at(cx, *number)
+    }
+
     /// Removes the stranded and overdue requests.
-    pub(super) fn give_up(&mut self, is_overdue: impl Fn(Time) -> bool) -> Vec<Forwarded> {
-        let hopeless =
-            self.requests.extract_if(.., |_, it| !it.has(Attempt::Open) || is_overdue(it.sent));
+    pub(super) fn give_up(
+        &mut self,
+        cx: &RequestContext<'_>,
+        patience: Duration,
+    ) -> Vec<Forwarded> {
+        let hopeless = self.requests.extract_if(.., |number, it| {
+            !it.has(Attempt::Open) || it.is_overdue(cx, *number, patience)
+        });
         hopeless.map(|(_, it)| it).inspect(|it| self.bytes -= it.call.operation.len()).collect()
     }
 }

@@ -14,7 +14,7 @@ use crate::protocol::model::id::NodeId;
 use crate::protocol::model::replica_state::ServiceState;
 use crate::protocol::state::Replicated;
 use crate::protocol::strong::log::Log;
-use crate::protocol::transfer::Kind;
+use crate::protocol::transfer::{Kind, REPORT_INTERVAL};
 use crate::protocol::wire::ledger::{Call, Voter};
 use crate::protocol::wire::outcome::Failure;
 use crate::protocol::wire::standing::Standing;
@@ -230,6 +230,24 @@ impl Requests {
         }
     }
 
+    /// Tells members which of their forwarded requests still wait here, so that these do not time out there.
+    pub(super) fn report_pending(&mut self, cx: &mut RequestContext<'_>) {
+        if cx.now.since(self.reported) < REPORT_INTERVAL {
+            return;
+        }
+        self.reported = cx.now;
+        let asked = self.question.iter().flat_map(|it| &it.reads);
+        let queued = self.writes.iter().chain(&self.reads).chain(asked).map(|(asker, _)| asker);
+        let askers = queued
+            .chain(self.proposed.values().flat_map(|it| &it.askers))
+            .chain(self.held.iter().map(|(_, asker, _)| asker));
+        let forwarded = askers.filter_map(|asker| match asker {
+            Asker::Peer(peer, number) => Some((*peer, *number)),
+            _ => None,
+        });
+        cx.state.transfers_mut().report_pending(cx.now, forwarded);
+    }
+
     /// The link to a member has ended.
     pub(crate) fn lost_peer(&mut self, cx: &mut RequestContext<'_>, peer: NodeId) {
         self.outcomes.remove(&peer);
@@ -263,9 +281,7 @@ impl Requests {
             cx.log.poll_by(cx.now, at);
         }
         let slack = cx.peers.slack.times(ROUND_TRIPS_MAX, cx.now);
-        let hopeless = self
-            .passed
-            .give_up(|sent| cx.state.transfers().is_overdue(sent + PATIENCE + slack, cx.now));
+        let hopeless = self.passed.give_up(cx, PATIENCE + slack);
         // A write in doubt may still be applied, and the rest of its pipeline must not overtake it.
         let in_doubt = hopeless.iter().filter(|it| it.may_have_written());
         for (message, sent) in BTreeSet::from_iter(in_doubt.map(|it| (it.message, it.sent))) {

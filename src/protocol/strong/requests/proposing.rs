@@ -2,11 +2,11 @@
 
 use bytes::Bytes;
 
+use super::log_wait::{LogDelay, LogWait};
 use super::queue::BATCH_BYTES;
 use super::staging::Staging;
-use super::{Asker, PATIENCE, RequestContext, Requests, Waiting};
+use super::{Asker, RequestContext, Requests, Waiting};
 use crate::protocol::command::script::SharedCode;
-use crate::protocol::model::time::Time;
 #[cfg(test)]
 use crate::protocol::state::Careless;
 use crate::protocol::strong::group::Refused;
@@ -18,12 +18,15 @@ use crate::protocol::wire::outcome::{Outcome, Refusal};
 const ENTRIES_MAX: usize = 16;
 
 /// The limit for large entries: one can travel while the other is decided.
-const LARGE_ENTRIES_MAX: usize = 2;
+pub(super) const LARGE_ENTRIES_MAX: usize = 2;
 
 /// An undecided entry of this voter.
 #[derive(Debug)]
 pub(super) struct Proposed {
-    deadline: Time,
+    wait: LogWait,
+    /// The library's number for it, and its slot once that is known.
+    proposal: Option<u64>,
+    slot: Option<u64>,
     bytes: usize,
     is_large: bool,
     pub(super) askers: Vec<Asker>,
@@ -49,6 +52,7 @@ impl Requests {
             _ => LARGE_ENTRIES_MAX,
         };
         if self.proposed.len() - large < small_max
+            && !cx.log.group().is_some_and(|it| it.awaits_wave(cx.now))
             && let Some(batch) = self.writes.take_small()
         {
             self.propose_batch(cx, batch, false);
@@ -105,6 +109,12 @@ impl Requests {
         self.proposed.remove(&number).map(|entry| entry.askers)
     }
 
+    /// Notes the slot of an entry that was decided and not applied.
+    pub(crate) fn note_committed(&mut self, proposal: u64, slot: u64) {
+        let entries = self.proposed.values_mut().filter(|it| it.proposal == Some(proposal));
+        entries.for_each(|it| it.slot = Some(slot));
+    }
+
     /// Notes the start of a slot. One that was skipped before it may have held any undecided entry.
     pub(crate) fn begin_slot(&mut self, slot: u64) {
         if self.next_slot.take() != Some(slot) {
@@ -122,13 +132,20 @@ impl Requests {
         self.proposed.values().filter_map(|it| it.watched.clone()).collect()
     }
 
-    /// Fails the entries whose deadline `is_late`, and refuses the writes that must not overtake them.
+    /// Fails the entries that have timed out or whose slot was skipped, and refuses the writes that must not overtake them.
     pub(super) fn give_up_entries(
         &mut self,
-        is_late: impl Fn(Time) -> bool,
+        cx: &RequestContext<'_>,
+        delay: &LogDelay,
         refused: &mut Vec<(Asker, Refusal)>,
     ) {
-        for (number, entry) in self.proposed.extract_if(.., |_, it| is_late(it.deadline)) {
+        for (number, _) in self.staged.iter().filter(|(_, (it, _))| it.is_moving(cx)) {
+            self.proposed.entry(*number).and_modify(|it| it.wait.excuse(cx.now));
+        }
+        let is_over = |_: &u64, it: &mut Proposed| {
+            it.slot.is_some_and(|slot| slot < cx.standing.ledger.slot) || it.wait.is_over(cx, delay)
+        };
+        for (number, entry) in self.proposed.extract_if(.., is_over) {
             refused.extend(
                 self.writes
                     .take_overflow(number)
@@ -158,7 +175,9 @@ impl Requests {
         let staging =
             draft.incarnation.and_then(|_| Staging::begin(cx, &draft.entry, self.small_bytes()));
         let proposed = Proposed {
-            deadline: cx.now + PATIENCE,
+            wait: LogWait::new(cx.now),
+            proposal: None,
+            slot: None,
             bytes: draft.entry.len(),
             is_large,
             askers,
@@ -182,9 +201,10 @@ impl Requests {
             false => Err(Refused::Stopped),
         };
         let Err(why) = result else {
-            self.proposed
-                .entry(number)
-                .and_modify(|it| (it.deadline, it.watched) = (cx.now + PATIENCE, Some(entry)));
+            self.proposed.entry(number).and_modify(|it| {
+                (it.wait, it.proposal, it.watched) =
+                    (LogWait::new(cx.now), result.ok(), Some(entry))
+            });
             return;
         };
         let askers = self.decided(number).unwrap_or_default();

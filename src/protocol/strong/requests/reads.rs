@@ -16,7 +16,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::{PATIENCE, RequestContext, Requests, Waiting};
+use super::log_wait::LogWait;
+use super::{RequestContext, Requests, Waiting};
 use crate::protocol::command::operation::{Moment, Refused as Declined};
 use crate::protocol::command::task::Task;
 use crate::protocol::model::id::NodeId;
@@ -36,8 +37,7 @@ pub(super) struct Question {
     marks: BTreeMap<Voter, u64>,
     /// When it was asked last.
     asked: Time,
-    /// When the reads are refused.
-    pub(super) deadline: Time,
+    pub(super) wait: LogWait,
     pub(super) reads: Waiting,
 }
 
@@ -54,8 +54,7 @@ impl Requests {
         };
         let marks = BTreeMap::from([(group.voter(), group.mark())]);
         let number = cx.state.rng().u64(..);
-        let deadline = cx.now + PATIENCE;
-        let question = Question { number, marks, asked: cx.now, deadline, reads };
+        let question = Question { number, marks, asked: cx.now, wait: LogWait::new(cx.now), reads };
         self.question = Some(question);
         self.ask_voters(cx);
         self.settle_question(cx);

@@ -58,6 +58,12 @@ impl Staging {
         Some(Self { outline, receipts, began: cx.now, retry_at: cx.now + RETRY, ready_at: None })
     }
 
+    /// Whether the entry is on its way to a voter, or a majority has it.
+    pub(super) fn is_moving(&self, cx: &RequestContext<'_>) -> bool {
+        let is_sent = |voter| cx.state.transfers().is_sending_to(voter, cx.now);
+        self.ready_at.is_some() || self.receipts.iter().any(|(to, it)| it.is_open() && is_sent(*to))
+    }
+
     /// Offers the entry to the voters that lack it. Returns whether it is time to propose it.
     ///
     /// A voter's clients wait while it lacks a decided entry. So after a majority, the others get as long again.

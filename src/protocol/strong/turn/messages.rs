@@ -4,6 +4,7 @@ use super::Turn;
 use crate::protocol::model::digest::Digest;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::strong::event::{Effect, Remote};
+use crate::protocol::strong::group::Bundle;
 use crate::protocol::strong::history::History;
 use crate::protocol::strong::requests::Asker;
 use crate::protocol::strong::voters;
@@ -24,14 +25,17 @@ impl Turn<'_> {
         self.log.hear_of_epoch(peer, epoch);
         match message {
             StrongMessage::Core { to, from, applied, bytes } => {
-                if !self.log.hear_sender(self.state, self.standing, peer, from, applied, &bytes) {
-                    return;
+                for bytes in Bundle::split(bytes) {
+                    if !self.log.hear_sender(self.state, self.standing, peer, from, applied, &bytes)
+                    {
+                        return;
+                    }
+                    self.log.receive(self.standing, self.now, peer, to, bytes);
                 }
                 if !self.standing.ledger.voter_set.contains_key(&from.0) {
                     // The sender may be a removed voter, which learns of its removal only by handshake.
                     self.effects.push(Effect::RequestHandshake(peer));
                 }
-                self.log.receive(self.standing, self.now, peer, to, bytes);
             }
             StrongMessage::Applied { from, slot, wall, primary }
                 if self.standing.node_of(from.0) == Some(peer) =>

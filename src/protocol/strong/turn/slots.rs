@@ -29,7 +29,8 @@ impl Turn<'_> {
         loop {
             todo.extend(self.log.take_work());
             let Some(done) = todo.pop_front() else {
-                if !self.log.cut(self.gossip.peers(), self.standing, self.now)
+                if !self.log.start_wave(self.now)
+                    && !self.log.cut(self.gossip.peers(), self.standing, self.now)
                     && !self.with_requests(|requests, cx| requests.hasten_reconfiguration(cx))
                     && !self.continue_takeover()
                 {
@@ -62,6 +63,7 @@ impl Turn<'_> {
                     self.apply_slot(slot, entries);
                 }
             }
+            Done::Committed { proposal, slot } => self.requests.note_committed(proposal, slot),
             Done::Lacks => self.log.stop_following(self.state, self.standing, self.output),
             Done::Reconfigured(voters) => {
                 let nodes = voters.iter().filter_map(|voter| self.standing.node_of(*voter));

@@ -1,0 +1,63 @@
+//! Moves the QUIC event loop to a new thread while the old one is held up by a node's work.
+//!
+//! A peer's message is handled on the thread that has read it, because a hand-off costs more than most messages do.
+//! But any message may start a long command, and no list of such messages would stay complete. So the work is timed
+//! instead of classified. The replaced thread finishes its work and ends.
+
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::thread::{self, Thread};
+use std::time::Duration;
+
+/// The interval of the watchdog's checks. Work that spans two of them loses the event loop.
+pub(crate) const WATCH_INTERVAL: Duration = Duration::from_millis(50);
+
+#[derive(Default)]
+pub(super) struct Watchdog {
+    /// Counts the starts and ends of work, so it is odd while some runs.
+    steps: AtomicU64,
+    is_parked: AtomicBool,
+    thread: OnceLock<Thread>,
+}
+
+impl Watchdog {
+    /// Runs `work`, which can ask whether its thread has been replaced. Returns whether the thread still has the loop.
+    pub(super) fn run(&self, work: impl FnOnce(&dyn Fn() -> bool)) -> bool {
+        let begun = self.steps.fetch_add(1, Ordering::SeqCst) + 1;
+        if self.is_parked.swap(false, Ordering::SeqCst) {
+            self.thread.wait().unpark();
+        }
+        work(&|| self.steps.load(Ordering::SeqCst) != begun);
+        self.end(begun)
+    }
+
+    /// Watches on this thread for good. `replace` starts a thread for the event loop, and returns whether it could.
+    pub(super) fn watch(&self, replace: impl Fn() -> bool) {
+        self.thread.get_or_init(thread::current);
+        loop {
+            let step = self.steps.load(Ordering::SeqCst);
+            thread::sleep(WATCH_INTERVAL);
+            if step.is_multiple_of(2) {
+                self.park_at(step);
+            } else if self.end(step) {
+                while !replace() {
+                    thread::sleep(WATCH_INTERVAL);
+                }
+            }
+        }
+    }
+
+    /// The worker and the watchdog race to end a step. The winner decides who runs the event loop.
+    fn end(&self, begun: u64) -> bool {
+        self.steps.compare_exchange(begun, begun + 1, Ordering::SeqCst, Ordering::SeqCst).is_ok()
+    }
+
+    /// Sleeps until work begins, unless some has since `step`.
+    fn park_at(&self, step: u64) {
+        self.is_parked.store(true, Ordering::SeqCst);
+        if self.steps.load(Ordering::SeqCst) == step {
+            thread::park();
+        }
+        self.is_parked.store(false, Ordering::SeqCst);
+    }
+}

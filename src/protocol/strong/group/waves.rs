@@ -1,0 +1,110 @@
+//! Batches the writes of a pipelined log on links of a few milliseconds.
+//!
+//! Such a log has a wide window, so that a takeover is quick. But the library batches only when its window is full, and
+//! would give each write a slot with messages and syncs of its own. So the primary starts slots in *waves*: new entries
+//! wait until the slots of the last wave are decided, and then start together. The messages of a wave to one voter
+//! travel as one [`Bundle`].
+//!
+//! The library sees only a network that delays some messages.
+
+use bytes::Bytes;
+
+use crate::protocol::model::time::Time;
+use crate::protocol::transfer::Cutter;
+
+/// The most messages that wait for the next wave: the entries that 9 voters may have in flight, with room to spare.
+const WAITING_MAX: usize = 256;
+
+/// Begins a bundle. The library's messages begin with `QP`.
+const MARK: &[u8] = b"QB";
+
+/// A bundle ends at this size, at which a few more bytes of headers do not matter.
+const BUNDLE_BYTES_MAX: usize = 8 << 10;
+
+/// The primary's latest wave, and the entries of backups that wait for its end.
+#[derive(Debug, Default)]
+pub(super) struct Waves {
+    began: Time,
+    /// The slot after its last one.
+    end: u64,
+    waiting: Vec<Bytes>,
+}
+
+/// Several short messages of the library in one, each after its length in 2 bytes. Wire level 26.
+pub(crate) struct Bundle;
+
+impl Waves {
+    /// Whether new entries must wait. Those that come at the instant at which a wave begins join it.
+    pub(super) fn is_open(&self, now: Time, committed: u64) -> bool {
+        self.began < now && committed < self.end
+    }
+
+    /// Notes that the primary has started a slot.
+    pub(super) fn note_slot(&mut self, now: Time, committed: u64, slot: u64) {
+        if !self.is_open(now, committed) {
+            (self.began, self.end) = (now, self.end.max(slot + 1));
+        }
+    }
+
+    /// Keeps a backup's entries for the next wave. Returns them if too many wait.
+    pub(super) fn hold(&mut self, message: Bytes) -> Option<Bytes> {
+        if self.waiting.len() >= WAITING_MAX {
+            return Some(message);
+        }
+        self.waiting.push(message);
+        None
+    }
+
+    pub(super) fn take_waiting(&mut self) -> Vec<Bytes> {
+        std::mem::take(&mut self.waiting)
+    }
+}
+
+impl Bundle {
+    /// A bundle of `earlier`, which may be one, and `next`. A message that transfers could shorten stays apart.
+    pub(crate) fn join(earlier: &[u8], next: &[u8]) -> Option<Bytes> {
+        let (mut bundle, added) = match earlier.starts_with(MARK) {
+            true => (earlier.to_vec(), &[next][..]),
+            false => (MARK.to_vec(), &[earlier, next][..]),
+        };
+        for message in added {
+            if Cutter::suits_entries(message.len()) || bundle.len() >= BUNDLE_BYTES_MAX {
+                return None;
+            }
+            bundle.extend(u16::try_from(message.len()).ok()?.to_le_bytes());
+            bundle.extend(*message);
+        }
+        Some(bundle.into())
+    }
+
+    /// The messages of a bundle, or `bytes` itself if it is none. A truncated message is left out.
+    pub(crate) fn split(mut bytes: Bytes) -> impl Iterator<Item = Bytes> {
+        let whole = (!bytes.starts_with(MARK)).then(|| std::mem::take(&mut bytes));
+        let mut at = MARK.len();
+        whole.into_iter().chain(std::iter::from_fn(move || {
+            let (length, rest) = bytes.get(at..)?.split_first_chunk()?;
+            let message = rest.get(..usize::from(u16::from_le_bytes(*length)))?;
+            at += length.len() + message.len();
+            Some(bytes.slice_ref(message))
+        }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_bundle_returns_its_whole_messages_in_order() {
+        let messages = [&b"QP one"[..], b"QP", b"QP three"].map(Bytes::from_static);
+        let two = Bundle::join(&messages[0], &messages[1]).unwrap();
+        let three = Bundle::join(&two, &messages[2]).unwrap();
+        assert!(Bundle::split(three.clone()).eq(messages.clone()));
+        assert!(Bundle::split(messages[0].clone()).eq([messages[0].clone()]));
+        for length in two.len()..three.len() {
+            assert!(Bundle::split(three.slice(..length)).eq(messages[..2].iter().cloned()));
+        }
+        let long = [7; 1_000];
+        assert!(Bundle::join(&two, &long).is_none() && Bundle::join(&long, b"QP").is_none());
+    }
+}

@@ -1,0 +1,65 @@
+//! The deadline of an entry or a read that waits for the log.
+//!
+//! It must follow the slots that were under way until its usual timeout, so their bytes extend the deadline. The bytes of
+//! later slots do not, and neither do bytes between other nodes while those are ahead of this one.
+
+use super::proposing::LARGE_ENTRIES_MAX;
+use super::{PATIENCE, ROUND_TRIPS_MAX, RequestContext};
+use crate::protocol::model::time::Time;
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct LogWait {
+    timeout: Time,
+    /// The slot by which the log has served the request, unless it has lost it.
+    last_slot: u64,
+    /// When work that it must follow was last seen.
+    excused: Option<Time>,
+}
+
+/// What the log of this voter is waiting for now.
+pub(super) struct LogDelay {
+    /// One past the last slot that a new request could have to follow.
+    end: u64,
+    /// When bytes or a long command last held up the next slot.
+    held_up: Option<Time>,
+}
+
+impl LogDelay {
+    pub(super) fn of(cx: &RequestContext<'_>) -> Self {
+        let (transfers, ledger) = (cx.state.transfers(), &cx.standing.ledger);
+        let applied = ledger.voter_set.keys().filter_map(|voter| cx.log.heard(*voter));
+        let applied = applied.map(|(_, slots)| slots).max().unwrap_or(0);
+        let is_stalled_everywhere = applied <= ledger.slot
+            && cx.log.follows(cx.standing)
+            && cx.log.has_quorum(cx.state, cx.peers, cx.standing);
+        let bytes =
+            if is_stalled_everywhere { transfers.moved_at() } else { transfers.fetched_at() };
+        let command = ledger.voter_set.values().filter_map(|it| transfers.busy_at(*it)).max();
+        let begun = applied.max(cx.log.group().map_or(ledger.slot, |it| it.mark()));
+        let queued = LARGE_ENTRIES_MAX * ledger.voter_set.len();
+        Self { end: begun.saturating_add(queued as u64), held_up: bytes.max(command) }
+    }
+}
+
+impl LogWait {
+    pub(super) fn new(now: Time) -> Self {
+        Self { timeout: now + PATIENCE, last_slot: 0, excused: None }
+    }
+
+    /// Notes that the request's own bytes are moving.
+    pub(super) fn excuse(&mut self, now: Time) {
+        self.excused = Some(now);
+    }
+
+    /// Whether the request has timed out. Call it at every poll.
+    pub(super) fn is_over(&mut self, cx: &RequestContext<'_>, delay: &LogDelay) -> bool {
+        if cx.now < self.timeout || self.last_slot == 0 {
+            self.last_slot = delay.end;
+        }
+        if cx.standing.ledger.slot < self.last_slot {
+            self.excused = self.excused.max(delay.held_up);
+        }
+        let deadline = self.timeout + cx.peers.slack.times(ROUND_TRIPS_MAX, cx.now);
+        cx.state.transfers().is_overdue(deadline, self.excused, cx.now)
+    }
+}
