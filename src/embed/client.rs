@@ -75,7 +75,8 @@ impl Client {
         self.put(word(&key), word(&value), Expiry::None).await
     }
 
-    /// Returns the value that [`set_typed`](Self::set_typed) wrote, up to 128 levels deep.
+    /// Returns the value that [`set_typed`](Self::set_typed) wrote, up to 128 levels deep, or 384 if
+    /// enum variants are counted.
     ///
     /// Use [`counter`](Self::counter) for counters: in MessagePack, the text `5` is the number 53.
     ///

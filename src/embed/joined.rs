@@ -122,7 +122,7 @@ pub(crate) async fn redeem(
         }
     };
     let Terms { secret, mut settings } =
-        rmp_serde::from_slice(&terms).map_err(|_| JoinError::Unreadable)?;
+        crate::msgpack::decode_named(&terms).map_err(|_| JoinError::Unreadable)?;
     if inviter.is_ipv4() || !is_link_local(inviter.ip()) {
         settings =
             format!("peer = [\"{}\"]\n{settings}", SocketAddr::new(inviter.ip(), inviter.port()));

@@ -6,11 +6,15 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::error::Error;
+use crate::msgpack;
 use crate::protocol::operation::{Answer, Refused};
 use crate::protocol::store::Kind;
 
 /// The deepest nesting that is decoded. Any client can write a key, and must not overflow a reader's stack.
 const DEPTH_MAX: usize = 128;
+
+/// The same if enum variants count too. It leaves room for two of them around each struct or sequence.
+const DEPTH_WITH_VARIANTS_MAX: usize = 3 * DEPTH_MAX;
 
 /// A key with its value.
 #[derive(Clone, Debug, PartialEq)]
@@ -50,6 +54,7 @@ impl Entry {
     pub fn decode<T: DeserializeOwned>(&self) -> Result<T, Error> {
         let decode = || {
             let Value::String(bytes) = &self.value else { return Err("it is a collection".into()) };
+            msgpack::check_depth(bytes, DEPTH_WITH_VARIANTS_MAX)?;
             let mut rest = &bytes[..];
             let mut reader = rmp_serde::Deserializer::new(&mut rest);
             reader.set_max_depth(DEPTH_MAX);

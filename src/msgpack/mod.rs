@@ -1,17 +1,21 @@
 //! MessagePack with structs as arrays, as in messages, log entries and journal records.
 //!
 //! Serde compiles a type's code once for each serializer and deserializer, so the crate uses one of each. Formats
-//! that name their fields call `rmp_serde` directly.
+//! that name their fields use `rmp_serde`, through [`decode_named`] if they are a single value.
 
 mod reader;
 #[cfg(test)]
 mod tests;
 
 use rmp_serde::decode::Error;
+use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 
 /// The limit on nested arrays and maps: enough for any message, with the deepest reply of a script.
 pub(crate) const DEPTH_MAX: usize = 48;
+
+/// The limit on nested enum variants, which need no array between them. A reply has one for each array.
+const VARIANTS_MAX: usize = 2 * DEPTH_MAX;
 
 pub(crate) fn encode(value: &impl Serialize) -> Vec<u8> {
     let mut bytes = Vec::new();
@@ -32,8 +36,24 @@ pub(crate) fn decode<'de, T: Deserialize<'de>>(mut bytes: &'de [u8]) -> Result<T
 
 /// Decodes the first value, and leaves what follows it in `bytes`.
 pub(crate) fn take<'de, T: Deserialize<'de>>(bytes: &mut &'de [u8]) -> Result<T, Error> {
-    let mut reader = reader::Reader { rest: bytes, depth_left: DEPTH_MAX };
+    let mut reader =
+        reader::Reader { rest: bytes, depth_left: DEPTH_MAX, variants_left: VARIANTS_MAX };
     let value = T::deserialize(&mut reader).map_err(|error| *error.0)?;
     *bytes = reader.rest;
     Ok(value)
+}
+
+/// Decodes the first value of a format that names its fields.
+pub(crate) fn decode_named<'de, T: Deserialize<'de>>(bytes: &'de [u8]) -> Result<T, Error> {
+    check_depth(bytes, DEPTH_MAX)?;
+    rmp_serde::from_slice(bytes)
+}
+
+/// Fails unless the first value is nested less than `depth_max` deep.
+///
+/// The limit of `rmp_serde` leaves out enums. Read without a type, a variant is a map, and counts.
+pub(crate) fn check_depth(bytes: &[u8], depth_max: usize) -> Result<(), Error> {
+    let mut reader = rmp_serde::Deserializer::from_read_ref(bytes);
+    reader.set_max_depth(depth_max);
+    IgnoredAny::deserialize(&mut reader).map(drop)
 }

@@ -36,6 +36,7 @@ fn truncated() -> Error {
 pub(super) struct Reader<'de> {
     pub(super) rest: &'de [u8],
     pub(super) depth_left: usize,
+    pub(super) variants_left: usize,
 }
 
 /// The elements of an array, or the entries of a map.
@@ -258,7 +259,13 @@ impl<'de> de::VariantAccess<'de> for Variant<'_, 'de> {
     }
 
     fn newtype_variant_seed<T: DeserializeSeed<'de>>(self, seed: T) -> Result<T::Value> {
-        seed.deserialize(self.content()?)
+        let reader = self.content()?;
+        let left = reader.variants_left;
+        reader.variants_left =
+            left.checked_sub(1).ok_or_else(|| fail(Cause::DepthLimitExceeded))?;
+        let value = seed.deserialize(&mut *reader)?;
+        reader.variants_left = left;
+        Ok(value)
     }
 
     fn tuple_variant<V: Visitor<'de>>(self, _: usize, visitor: V) -> Result<V::Value> {

@@ -89,3 +89,21 @@ fn depth_lengths_and_ranges_are_checked() {
     assert!(decode::<(u8, u8)>(&encode(&(1, 2, 3))).is_err());
     assert!(decode::<u8>(&encode(&256)).is_err() && decode::<u64>(&encode(&-1)).is_err());
 }
+
+#[test]
+fn nested_variants_are_limited() {
+    #[derive(Deserialize)]
+    enum Chain {
+        End,
+        Link(#[expect(dead_code, reason = "only its depth matters")] Box<Chain>),
+    }
+    let nested = |depth| [b"\x81\xa4Link".repeat(depth), b"\xa3End".to_vec()].concat();
+    assert!(decode::<Chain>(&nested(VARIANTS_MAX)).is_ok());
+    assert!(decode_named::<Chain>(&nested(DEPTH_MAX - 1)).is_ok());
+    let deep = nested(100_000);
+    for refused in [decode::<Chain>(&deep), decode_named::<Chain>(&deep)] {
+        assert!(matches!(refused, Err(Error::DepthLimitExceeded)));
+    }
+    let side_by_side = [vec![0xdc, 1, 0], nested(2).repeat(256)].concat();
+    assert!(decode::<Vec<Chain>>(&side_by_side).is_ok());
+}

@@ -17,6 +17,13 @@ struct Post {
     likes: u32,
 }
 
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+enum Formula {
+    True,
+    Not(Box<Formula>),
+    And(Box<Formula>, Box<Formula>),
+}
+
 /// The bound checks that the futures are `Send`.
 fn run(test: impl Future<Output = ()> + Send) {
     block_on(Box::pin(test));
@@ -41,6 +48,13 @@ async fn check_types_batches_and_scans(db: &Db) {
             "{error}"
         );
     }
+    let wrap = |inner, _| Formula::Not(Formula::And(Box::new(inner), Formula::True.into()).into());
+    let deepest = (0..127).fold(Formula::True, wrap);
+    db.set_typed("{a}deep", &deepest).await.unwrap();
+    assert_eq!(db.get_typed("{a}deep").await.unwrap(), Some(deepest));
+    let negations = [b"\x81\xa3Not".repeat(100_000), b"\xa4True".to_vec()].concat();
+    db.set("{a}deep", negations).await.unwrap();
+    assert!(matches!(db.get_typed::<Formula>("{a}deep").await, Err(Error::Decode { .. })));
     let mut batch = Batch::new();
     db.apply(&batch).await.unwrap();
     batch.set_typed("{a}post", &post).unwrap().delete("{a}old").delete("{a}deep");

@@ -40,7 +40,7 @@ struct Record {
 
 impl Record {
     fn read(directory: &Path) -> Option<Self> {
-        rmp_serde::from_slice(&storage::read_blob(directory, BLOB).ok()??).ok()
+        crate::msgpack::decode_named(&storage::read_blob(directory, BLOB).ok()??).ok()
     }
 }
 

@@ -218,7 +218,7 @@ impl Stored {
     pub(crate) fn read(control: &Shard) -> Option<Self> {
         let reader = control.store().reader();
         let decode = |bytes: Option<&[u8]>| match bytes {
-            Some(bytes) => rmp_serde::from_slice(bytes).ok(),
+            Some(bytes) => crate::msgpack::decode_named(bytes).ok(),
             None => Some(Table::default()),
         };
         let table = reader

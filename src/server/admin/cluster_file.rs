@@ -41,7 +41,7 @@ pub(crate) struct ClusterRecord {
 impl ClusterRecord {
     /// Reads the file of a data directory; `None` if it is missing or damaged.
     pub(crate) fn read(directory: &Path) -> Option<Self> {
-        rmp_serde::from_slice(&storage::read_blob(directory, BLOB).ok()??).ok()
+        crate::msgpack::decode_named(&storage::read_blob(directory, BLOB).ok()??).ok()
     }
 
     /// Whether the directory was ever used with a secret.
