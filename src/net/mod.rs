@@ -531,7 +531,8 @@ impl Net {
         &self.inner.name
     }
 
-    fn levels(&self) -> Levels {
+    /// The wire levels that links may have. The lowest follows the cluster's level.
+    pub(crate) fn levels(&self) -> Levels {
         Levels { min: self.inner.level_min.load(Ordering::SeqCst), max: self.inner.level_max }
     }
 

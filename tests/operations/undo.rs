@@ -9,7 +9,7 @@ use std::thread;
 
 use serde_json::Value;
 
-use crate::common::fleet::{command, pipeline, run};
+use crate::common::fleet::{await_highest_level, command, pipeline, run};
 use crate::common::servers::Process;
 use crate::common::{NodeProcess, Reply, eventually, quorumor};
 use crate::harness::Setup;
@@ -220,4 +220,54 @@ fn a_large_key_is_whole_or_untouched(setup: Setup) {
     let refused = command(node, &["restore", &file, "--as-new", "--existing=replace"]);
     assert_eq!(refused.status.code(), Some(1), "{}", refused.stderr);
     assert_eq!([ask(node, "KEYS *"), ask(node, "GET large")], ["large", "own"]);
+}
+
+everywhere!(an_unfinished_key_keeps_what_clients_wrote);
+
+/// The marker is that of a killed 0.6.0.
+fn an_unfinished_key_keeps_what_clients_wrote(setup: Setup) {
+    let fleet = setup.start(1, &["--durability=none"]);
+    let node = &fleet.nodes[0];
+    let write = |writes: &[&str]| pipeline(node, writes.iter().map(|it| (*it).to_owned()));
+    write(&["RPUSH list 1 2 3", "SET other 1"]);
+    let file = back_up(node);
+    write(&["FLUSHALL", "RPUSH list 1", "SET quorumor:import:unfinished list"]);
+    assert_eq!(restore(node, &file, &["--prefix=other"])["copied"], 1);
+    assert_eq!(ask(node, "LRANGE list 0 -1"), "1");
+    assert_eq!(restore(node, &file, &[])["copied"], 1);
+    assert_eq!([ask(node, "LRANGE list 0 -1"), ask(node, "DBSIZE")], ["1 2 3", "2"]);
+
+    write(&["SET list own", "SET quorumor:import:unfinished list"]);
+    assert_eq!(restore(node, &file, &[])["skipped"], 2);
+    assert_eq!([ask(node, "GET list"), ask(node, "DBSIZE")], ["own", "2"]);
+}
+
+#[test]
+fn restores_on_both_sides_of_a_cut_merge_into_one() {
+    for is_partitioned in [false, true] {
+        let fleet = Setup { is_partitioned, is_strong: false }.start(2, &["--allow-faults"]);
+        let [one, other] = &fleet.nodes[..] else { unreachable!() };
+        fleet.nodes.iter().for_each(await_highest_level);
+        let old = NodeProcess::start_with("old", &[], &["--durability=none"]);
+        pipeline(&old, (0..20).map(|n| format!("RPUSH list:{n} a b a")));
+        let file = back_up(&old);
+
+        run(one, &["link", "cut", "n0", "n1"]);
+        // A shard's first replica may be the other node, until that counts as down.
+        fleet.await_serving();
+        assert_eq!(ask(one, "LPUSH list:0 before"), "1");
+        assert_eq!(restore(one, &file, &[])["copied"], 19);
+        assert_eq!(restore(other, &file, &[])["copied"], 20);
+        assert_eq!([ask(one, "RPUSH list:1 behind"), ask(other, "RPUSH list:2 after")], ["4", "4"]);
+        run(one, &["link", "heal"]);
+
+        let reads: Vec<_> = (0..20).map(|n| format!("LRANGE list:{n} 0 -1")).collect();
+        let mut expected = vec!["before a b a", "a b a behind", "a b a after"];
+        expected.resize(20, "a b a");
+        for node in &fleet.nodes {
+            run(node, &["status", "--wait-converged", "60s"]);
+            let lists: Vec<_> = replies(node, &reads).into_iter().map(Reply::text).collect();
+            assert_eq!(lists, expected);
+        }
+    }
 }

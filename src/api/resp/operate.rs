@@ -15,6 +15,7 @@ use crate::protocol::command::script::Script;
 use crate::protocol::command::task::{Step, Task};
 use crate::protocol::message::Published;
 use crate::protocol::model::database::Database;
+use crate::protocol::model::level::LEVEL_0_7;
 use crate::protocol::operation::{Answer, Keys, Mode, Operation, Text, When};
 use crate::protocol::wire::outcome::Outcome;
 use crate::server::Node;
@@ -85,10 +86,15 @@ impl Session {
     /// What this connection adds to a task.
     #[inline]
     pub(super) fn context(&self, batch: &Batch<'_>) -> Context {
+        let is_copy = self.is_copying && batch.requests.wire_level() >= LEVEL_0_7;
         Context {
             database: self.card.database(),
-            decides_locally: decides_locally(batch),
+            // A copy's conditions only spare the keys that this node knows of.
+            decides_locally: self.is_copying
+                || batch.requests.conditional_writes() == ConditionalWrites::Local,
             is_resp3: self.protocol() == Protocol::Resp3,
+            level: is_copy.then_some(LEVEL_0_7),
+            is_copy,
             ..Context::default()
         }
     }
@@ -108,10 +114,11 @@ impl Session {
         };
         let script =
             scripts::named_by(shared, call).map_err(|misread| refuse(misread, replies)).ok()?;
-        let step = read(batch, call, script.as_deref(), replies)?
+        let context = self.context(batch);
+        let step = read(batch, context, call, script.as_deref(), replies)?
             .map_err(|misread| refuse(misread, replies))
             .ok()?;
-        let task = Task::new(self.context(batch), step);
+        let task = Task::new(context, step);
         Some(run(self, batch, &task, replies))
     }
 
@@ -198,16 +205,12 @@ pub(super) fn publish(node: &Node, messages: &[Published]) {
     }
 }
 
-#[inline]
-fn decides_locally(batch: &Batch<'_>) -> bool {
-    batch.requests.conditional_writes() == ConditionalWrites::Local
-}
-
 /// The step that a client asks for, unless the mode refuses it and that has been answered. What is wrong with the
 /// arguments is left to the caller: a transaction answers that when it is executed.
 #[inline]
 pub(super) fn read<'a>(
     batch: &Batch<'_>,
+    context: Context,
     call: Call<'_, 'a>,
     script: Option<&'a Script>,
     replies: &mut Replies,
@@ -219,7 +222,7 @@ pub(super) fn read<'a>(
     if let Ok(step) = &parsed
         && batch.requests.router.mode() == Mode::Eventual
         && let Some(text) =
-            step.refusal(decides_locally(batch), || format!("'{}'", what(call.command, step)))
+            step.refusal(context.decides_locally, || format!("'{}'", what(call.command, step)))
     {
         replies.error(text);
         return None;

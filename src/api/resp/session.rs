@@ -31,6 +31,7 @@ use super::shared::{Shared, is_cluster};
 use super::transaction::Transaction;
 use super::waiting::Precedence;
 use super::{census, cluster, describe, info, operate, sentinel, timing, tools, watch};
+use crate::protocol::command::context::COPY_LIBRARY;
 use crate::protocol::command::parse::{Call, Run};
 use crate::protocol::message::Published;
 use crate::protocol::model::database::Database;
@@ -121,6 +122,8 @@ pub struct Session {
     authenticated: bool,
     protocol: Protocol,
     replying: Replying,
+    /// Whether it has named itself an import or a restore, by [`COPY_LIBRARY`].
+    pub(super) is_copying: bool,
     pub(super) writes: Writes,
     /// The writes that its pending [`Wait`] is about.
     pub(super) awaited: Awaited,
@@ -152,6 +155,7 @@ impl Session {
             authenticated: shared.settings().password.is_none(),
             protocol: Protocol::default(),
             replying: Replying::On,
+            is_copying: false,
             writes: Writes::default(),
             awaited: Awaited::default(),
             gathered: Gathered::default(),
@@ -399,7 +403,8 @@ impl Session {
         replies: &mut Replies,
     ) -> Next {
         if self.transaction.is_open() && !command.verb.ends_queueing() {
-            self.transaction.queue(batch, command, arguments, replies);
+            let context = self.context(batch);
+            self.transaction.queue(batch, context, command, arguments, replies);
             return Next::Go;
         }
         if !shared.waiting.is_empty() && !self.is_next(shared, Call { command, arguments }) {
@@ -765,7 +770,10 @@ impl Session {
         let attribute = rest.at(0).to_ascii_lowercase();
         let value = valid_name(rest.at(1));
         match (attribute.as_slice(), value) {
-            (b"lib-name", Some(name)) => self.card.use_library(name),
+            (b"lib-name", Some(name)) => {
+                self.card.use_library(name);
+                self.is_copying = name == COPY_LIBRARY;
+            }
             (b"lib-ver", Some(version)) => self.card.use_library_version(version),
             (b"lib-name", None) => return reply_bad_name("lib-name", rest.at(1), replies),
             (b"lib-ver", None) => return reply_bad_name("lib-ver", rest.at(1), replies),

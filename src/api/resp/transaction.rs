@@ -210,6 +210,7 @@ impl Transaction {
     pub(super) fn queue(
         &mut self,
         batch: &Batch<'_>,
+        context: Context,
         command: &'static Command,
         arguments: Arguments<'_>,
         replies: &mut Replies,
@@ -224,7 +225,7 @@ impl Transaction {
         let is_taken = match command.verb {
             Verb::Publish => pubsub::published(arguments, replies).is_some(),
             _ if is_aside(command) || matches!(command.run, Some(Run::Eval { .. })) => true,
-            _ => read(batch, Call { command, arguments }, None, replies).is_some(),
+            _ => read(batch, context, Call { command, arguments }, None, replies).is_some(),
         };
         if is_taken {
             queue.requests.push((command, kept));
@@ -295,6 +296,7 @@ impl Session {
                 // The mode may have changed since it was queued.
                 Planned::Step(script) => match read(
                     batch,
+                    context,
                     Call { command, arguments: kept.arguments() },
                     script.as_deref(),
                     replies,

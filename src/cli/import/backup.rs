@@ -12,9 +12,10 @@ use std::time::Instant;
 use redis::{Arg, Cmd, Value, cmd};
 
 use super::Existing;
-use super::connection::{Ask, Connection, Error, Replies, Side, command, parse};
+use super::connection::{Ask, Connection, Error, Replies, Side, command};
 use super::copy::{Copier, FieldTtls};
 use super::ledger::Ledger;
+use super::partial;
 use super::summary::{Job, Summary};
 use super::ttl::Frozen;
 use crate::cli::Exit;
@@ -32,8 +33,7 @@ use crate::protocol::store::Store;
 use crate::server::MakeError;
 use crate::server::admin::backup::each_piece;
 
-/// The most keys in one pipeline. A client's write between the check for a key and its restore is overwritten, and
-/// this keeps that time short.
+/// The most keys in one pipeline.
 const BATCH_KEYS: usize = 250;
 
 /// What to restore, and how.
@@ -95,8 +95,7 @@ fn restore(
     if target.info()?.field("maxmemory_policy") == Some("noeviction") {
         summary.allow_deletes();
     }
-    let first_slot = |range: Vec<Value>| parse::<u16>(range.into_iter().next()?).ok();
-    let shards: Vec<u16> = target.slot_ranges().into_iter().filter_map(first_slot).collect();
+    let (has_conditions, shards) = (target.announce_copy()?, target.first_slots());
     let (seconds, micros): (u64, u64) = target.query(&cmd("TIME"))?;
     let wall = WallTime(seconds.saturating_mul(1000).saturating_add(micros / 1000));
     let frozen = Frozen { instant: Instant::now(), wall };
@@ -119,13 +118,14 @@ fn restore(
                 existing: plan.existing,
                 field_ttls: FieldTtls::Absent,
                 is_strong,
+                has_conditions,
                 frozen: Some(frozen),
                 shards: &shards,
                 ledger: &mut ledger,
                 summary,
             };
             if !plan.is_dry_run && visited.insert(database) {
-                copier.discard_unfinished()?;
+                partial::discard_drafts(copier.target)?;
             }
             for names in names.chunks(BATCH_KEYS).map(<[_]>::to_vec) {
                 if plan.is_dry_run { copier.rehearse(names) } else { copier.copy_named(names) }?;

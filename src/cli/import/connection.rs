@@ -9,9 +9,11 @@ use redis::{Cmd, ConnectionAddr, FromRedisValue, IntoConnectionInfo, Value, cmd}
 use rustls::ClientConfig;
 
 use super::DATABASE_MAX;
+use super::partial::UNFINISHED;
 use crate::cli::Exit;
 pub(super) use crate::cli::resp::command;
 use crate::cli::resp::{REPLY_TIMEOUT, Transport, tls};
+use crate::protocol::command::context::COPY_LIBRARY;
 
 /// Which of the two servers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -66,6 +68,13 @@ pub(super) enum Error {
         "the target has {held} of its {length} elements: the target evicted it, or the source changed it"
     )]
     Incomplete { held: usize, length: usize },
+    #[error("a client wrote it, or the target evicted it, before it was complete")]
+    Changed,
+    #[error(
+        "an earlier run left it partial, and it now differs from the source: delete it, pass --existing replace, \
+         or keep it with `HDEL {UNFINISHED} KEY`"
+    )]
+    Diverged,
     #[error("the target evicted it, or a client deleted it: raise --max-memory on every node")]
     Evicted,
 }
@@ -87,6 +96,10 @@ impl Error {
             Self::Refused { reply, .. } => reply.split(' ').take(2).any(|it| codes.contains(&it)),
             _ => matches!(self, Self::Unreachable { .. }),
         }
+    }
+
+    pub(super) fn is_wrong_type(&self) -> bool {
+        matches!(self, Self::Refused { reply, .. } if reply.starts_with("WRONGTYPE"))
     }
 
     pub(super) fn is_unknown_command(&self) -> bool {
@@ -221,6 +234,12 @@ impl dyn Ask + '_ {
     pub(super) fn query<T: FromRedisValue>(&mut self, command: &Cmd) -> Result<T, Error> {
         self.pipeline(std::slice::from_ref(command))?.take()
     }
+
+    /// Runs commands in one transaction, and returns their replies; `None` if a watched key has changed.
+    pub(super) fn transact(&mut self, commands: &[Cmd]) -> Result<Option<Replies>, Error> {
+        let mut replies = self.pipeline(&[&[cmd("MULTI")], commands, &[cmd("EXEC")]].concat())?;
+        Ok(replies.take_transaction(commands.len())?.map(|it| Replies::new(replies.side, it)))
+    }
 }
 
 /// An authenticated connection.
@@ -255,6 +274,24 @@ impl Connection {
 
     pub(super) fn is_strong(&mut self) -> Result<bool, Error> {
         Ok(self.query::<String>(&cmd("QUORUMOR.MODE"))? == "strong")
+    }
+
+    /// Tells a Quorumor node that this connection copies keys. Returns whether it then takes conditional writes: in
+    /// eventual mode, releases up to 0.6.0 do not.
+    pub(super) fn announce_copy(&mut self) -> Result<bool, Error> {
+        let announce = command("CLIENT", ("SETINFO", "LIB-NAME", COPY_LIBRARY));
+        let mut replies =
+            self.pipeline(&[announce, command("WATCH", UNFINISHED), cmd("UNWATCH")])?;
+        let refusal = replies.check(2).err();
+        Ok(
+            !matches!(refusal, Some(Error::Refused { reply, .. }) if reply.starts_with("NEEDSSTRONG")),
+        )
+    }
+
+    /// The first slot of each shard of a partitioned cluster.
+    pub(super) fn first_slots(&mut self) -> Vec<u16> {
+        let first = |range: Vec<Value>| parse::<u16>(range.into_iter().next()?).ok();
+        self.slot_ranges().into_iter().filter_map(first).collect()
     }
 
     pub(super) fn info(&mut self) -> Result<Info, Error> {
@@ -318,9 +355,17 @@ impl Replies {
         T::from_redis_value(value).map_err(|_| Error::Malformed(side))
     }
 
-    /// Whether the last of the next `count` replies is that of an `EXEC` that ran its commands.
-    pub(super) fn has_executed(&self, count: usize) -> bool {
-        matches!(self.values.as_slice().get(count - 1), Some(Value::Array(_)))
+    /// Consumes the replies from `MULTI` to `EXEC`, with `count` commands between them. Returns the commands' own
+    /// replies; `None` if a watched key has changed.
+    pub(super) fn take_transaction(&mut self, count: usize) -> Result<Option<Vec<Value>>, Error> {
+        let queued = self.check(1 + count);
+        match self.values.next() {
+            Some(Value::Array(results)) => Ok(Some(results)),
+            other => {
+                let executed = Self::new(self.side, other.into_iter().collect()).check(1);
+                queued.and(executed).map(|()| None)
+            }
+        }
     }
 
     /// Consumes `count` replies and returns the first error among them.

@@ -1,10 +1,11 @@
 //! Copies one database, a `SCAN` page at a time.
 //!
-//! Strings and small collections are pipelined, and each is written atomically with its TTL. Streams and
-//! large collections are written in pages. Meanwhile [`UNFINISHED`] holds the key's name, so that the run
-//! after an interruption deletes the partial key instead of skipping it. A source that cannot change
-//! needs pages only for a key that exceeds one [`Transaction`]. Strong mode can then build it under another name and
-//! rename it, if it fits into one write.
+//! Strings and small collections are each written atomically with their TTL. Streams and large collections are
+//! written in pages; see [`partial`]. A source that cannot change needs pages only for a key that exceeds one
+//! [`Transaction`]. Strong mode can then build it under another name and rename it, if it fits into one write.
+//!
+//! With `--existing skip`, each write is conditional on the key's absence, and none begins with a `DEL`. In eventual
+//! mode that would also delete what clients have written at nodes that the target has not heard from.
 
 use std::time::Instant;
 
@@ -14,13 +15,11 @@ use super::Existing;
 use super::connection::{Ask, Error, Replies, command};
 use super::key::{Key, Kind, PAGE_ELEMENTS_MAX, check_size};
 use super::ledger::Ledger;
+use super::partial::{self, Guard, Pages, UNFINISHED};
 use super::stream;
 use super::summary::{Outcome, Summary};
-use super::transaction::{Transaction, WRITE_BYTES_MAX, Write, combine, joined};
+use super::transaction::{Transaction, WRITE_BYTES_MAX, Write, combine};
 use super::ttl::{Expiry, Frozen, NO_SUCH_KEY, Ttl};
-
-/// The target key that names the partly written key of its database.
-const UNFINISHED: &str = "quorumor:import:unfinished";
 
 /// The `COUNT` of each `SCAN`.
 const SCAN_KEYS: usize = 1000;
@@ -50,9 +49,11 @@ pub(super) struct Copier<'a> {
     pub(super) existing: Existing,
     pub(super) field_ttls: FieldTtls,
     pub(super) is_strong: bool,
+    /// Whether the target takes `SET NX` and `WATCH`.
+    pub(super) has_conditions: bool,
     /// Set for a backup.
     pub(super) frozen: Option<Frozen>,
-    /// The first slot of each of the target's shards. Only a backup needs them.
+    /// The first slot of each of the target's shards.
     pub(super) shards: &'a [u16],
     pub(super) ledger: &'a mut Ledger,
     pub(super) summary: &'a mut Summary,
@@ -65,6 +66,16 @@ struct Page {
     expiring: u64,
 }
 
+/// How the copy of a key in pages has ended, unless it failed.
+enum Filled {
+    /// `expiring` of its hash fields have lost a TTL.
+    Whole { ttl: Ttl, expiring: u64 },
+    /// The target has a client's key of that name.
+    Kept,
+    /// The source no longer has it.
+    Gone,
+}
+
 impl Copier<'_> {
     /// Records each key's outcome in the summary, and returns the number of keys that the scan found. An error
     /// means that the import cannot go on.
@@ -72,7 +83,7 @@ impl Copier<'_> {
         self.summary.begin_database(self.database);
         self.source.execute(&[command("SELECT", self.database)])?;
         self.target.execute(&[command("SELECT", self.database)])?;
-        self.discard_unfinished()?;
+        partial::discard_drafts(self.target)?;
         let (mut cursor, mut scanned) = (0_u64, 0);
         loop {
             let scan = command("SCAN", (cursor, "COUNT", SCAN_KEYS));
@@ -86,14 +97,21 @@ impl Copier<'_> {
         }
     }
 
-    /// Deletes the key that an interrupted run has written in part.
-    pub(super) fn discard_unfinished(&mut self) -> Result<(), Error> {
-        let name = self.target.query::<Option<Vec<u8>>>(&command("GET", UNFINISHED))?;
-        name.map_or(Ok(()), |name| self.discard(&name))
-    }
-
     /// Copies keys of the database that both sides have selected.
-    pub(super) fn copy_named(&mut self, names: Vec<Vec<u8>>) -> Result<(), Error> {
+    pub(super) fn copy_named(&mut self, mut names: Vec<Vec<u8>>) -> Result<(), Error> {
+        // A scan can return a key twice.
+        names.sort_unstable();
+        names.dedup();
+        let marked = partial::marked(self.target)?;
+        let unfinished = names.extract_if(.., |name| marked.contains(name)).collect();
+        for key in self.inspect(unfinished)? {
+            if key.kind == Kind::String {
+                partial::unmark(self.target, &key.name)?;
+                names.push(key.name);
+            } else {
+                self.copy_paged(&key, true)?;
+            }
+        }
         let names = self.select(names)?;
         let keys = self.inspect(names)?;
         self.copy_keys(&keys)
@@ -203,7 +221,7 @@ impl Copier<'_> {
                 reads.extend([read, command("PTTL", &key.name)]);
                 bytes += key.bytes;
             } else {
-                self.copy_paged(key)?;
+                self.copy_paged(key, false)?;
             }
             if bytes >= BATCH_BYTES {
                 self.copy_batch(&std::mem::take(&mut batch), &std::mem::take(&mut reads))?;
@@ -215,17 +233,71 @@ impl Copier<'_> {
         self.write_combined(writes)
     }
 
-    /// If the target refuses a transaction of several keys, each is tried alone. An outage ends the copy.
-    fn write_combined(&mut self, writes: Vec<(Write<'_>, usize)>) -> Result<(), Error> {
-        for group in combine(writes, self.shards) {
-            match self.target.execute(&joined(&group)) {
-                Ok(()) => group
-                    .iter()
-                    .try_for_each(|it| self.record_held(it.name, Outcome::Copied, it.ttl))?,
-                Err(error) if error.is_outage() => return Err(error),
-                Err(_) => self.write_batch(group)?,
+    /// Whether a write must fail if its key exists.
+    fn is_conditional(&self) -> bool {
+        self.existing == Existing::Skip && self.has_conditions
+    }
+
+    /// The command that makes room for a collection, if the policy asks for it.
+    fn clear(&self, key: &Key) -> Option<Cmd> {
+        (self.existing == Existing::Replace).then(|| command("DEL", key.target()))
+    }
+
+    fn write_combined(&mut self, writes: Vec<Write<'_>>) -> Result<(), Error> {
+        combine(writes, self.shards).iter().try_for_each(|group| self.write_group(group))
+    }
+
+    /// If a transaction of several keys does not run, each is tried alone. An outage ends a restore.
+    fn write_group(&mut self, group: &[Write<'_>]) -> Result<(), Error> {
+        match (self.transact(group), group) {
+            (Ok(Some(mut replies)), _) => {
+                for write in group {
+                    let written = replies.check(write.commands.len());
+                    // A transaction goes on after an error, and the next run would skip what it wrote.
+                    if written.as_ref().is_err_and(|error| !error.is_wrong_type()) {
+                        self.target.execute(&[command("DEL", write.name)])?;
+                    }
+                    self.record_write(write, written.map(|()| true))?;
+                }
+                Ok(())
+            }
+            (Err(error @ Error::Unreachable { .. }), _) => Err(error),
+            (Err(error), _) if error.is_outage() => match self.frozen {
+                Some(_) => Err(error),
+                None => group.iter().try_for_each(|it| self.record_write(it, Err(error.clone()))),
+            },
+            (other, [write]) => self.record_write(write, other.map(|_| false)),
+            _ => group.chunks(1).try_for_each(|alone| self.write_group(alone)),
+        }
+    }
+
+    /// Returns `None`, and writes nothing, if a client has created a key that the policy keeps.
+    fn transact(&mut self, group: &[Write<'_>]) -> Result<Option<Replies>, Error> {
+        if self.is_conditional() {
+            let names: Vec<_> = group.iter().map(|write| write.name).collect();
+            let checks = [command("WATCH", &names), command("EXISTS", &names)];
+            let mut replies = self.target.pipeline(&checks)?;
+            let existing = replies.check(1).and_then(|()| replies.take::<usize>());
+            if !matches!(existing, Ok(0)) {
+                self.target.execute(&[cmd("UNWATCH")])?;
+                return existing.map(|_| None);
             }
         }
+        let commands: Vec<_> = group.iter().flat_map(|write| &write.commands).cloned().collect();
+        self.target.transact(&commands)
+    }
+
+    /// `written` is false if the key was there.
+    fn record_write(
+        &mut self,
+        write: &Write<'_>,
+        written: Result<bool, Error>,
+    ) -> Result<(), Error> {
+        if matches!(written, Ok(true)) {
+            self.summary.drop_field_ttls(write.expiring);
+            return self.record_held(write.name, Outcome::Copied, write.ttl);
+        }
+        self.summary.record(write.name, written.map(|_| Outcome::Skipped));
         Ok(())
     }
 
@@ -233,7 +305,7 @@ impl Copier<'_> {
     fn add_transaction<'k>(
         &mut self,
         key: &'k Key,
-        writes: &mut Vec<(Write<'k>, usize)>,
+        writes: &mut Vec<Write<'k>>,
     ) -> Result<usize, Error> {
         let mut transaction = Transaction::new(&key.name, self.is_strong);
         let mut copier = Copier {
@@ -243,17 +315,17 @@ impl Copier<'_> {
             summary: &mut *self.summary,
             ..*self
         };
-        let written = copier.write_elements(key).and_then(|_| copier.write_ttl(key));
+        let written = copier.write_elements(key, 0).and_then(|_| copier.write_ttl(key));
         let bytes = transaction.bytes();
         match written {
             Ok(Some(_)) if transaction.is_too_large() => {
                 let is_renamed = self.is_strong && bytes <= WRITE_BYTES_MAX;
                 let drafted = is_renamed.then(|| key.drafted(UNFINISHED));
-                self.copy_paged(drafted.as_ref().unwrap_or(key))?;
+                self.copy_paged(drafted.as_ref().unwrap_or(key), false)?;
             }
             Ok(Some(ttl)) => {
                 let commands = transaction.finish();
-                writes.push((Write { name: &key.name, commands, ttl, expiring: 0 }, bytes));
+                writes.push(Write { name: &key.name, commands, ttl, expiring: 0 });
             }
             other => self.summary.record(&key.name, other.map(|_| Outcome::Vanished)),
         }
@@ -275,39 +347,44 @@ impl Copier<'_> {
             }
         }
         let mut replies = self.source.pipeline(&questions)?;
-        let mut writes = Vec::new();
+        let (mut strings, mut collections) = (Vec::new(), Vec::new());
         for (key, items, ttl) in values {
             let page = self.take_field_ttls(key, items, &mut replies);
-            let expiry = ttl.expiry(self.frozen);
-            match page.and_then(|it| Ok((write_whole(key, &it.items, expiry)?, it.expiring))) {
+            match page.and_then(|it| Ok((self.write_whole(key, &it.items, ttl)?, it.expiring))) {
                 Ok((Some(commands), expiring)) => {
+                    let writes =
+                        if key.kind == Kind::String { &mut strings } else { &mut collections };
                     writes.push(Write { name: &key.name, commands, ttl, expiring });
                 }
                 other => self.summary.record(&key.name, other.map(|_| Outcome::Vanished)),
             }
         }
-        self.write_batch(writes)
+        let sets: Vec<_> = strings.iter_mut().filter_map(|write| write.commands.pop()).collect();
+        let mut replies = self.target.pipeline(&sets)?;
+        for write in &strings {
+            self.record_write(write, replies.take::<Option<String>>().map(|it| it.is_some()))?;
+        }
+        self.write_combined(collections)
     }
 
-    fn write_batch(&mut self, mut writes: Vec<Write<'_>>) -> Result<(), Error> {
-        let counts: Vec<_> = writes.iter().map(|write| write.commands.len()).collect();
-        let commands: Vec<_> =
-            writes.iter_mut().flat_map(|write| std::mem::take(&mut write.commands)).collect();
-        let mut replies = self.target.pipeline(&commands)?;
-        for (Write { name, ttl, expiring, .. }, count) in writes.into_iter().zip(counts) {
-            let has_executed = replies.has_executed(count);
-            if let Err(error) = replies.check(count) {
-                self.summary.record(name, Err(error));
-                // A transaction goes on after an error, and the next run would skip what it wrote.
-                if has_executed {
-                    self.target.execute(&[command("DEL", name)])?;
-                }
-            } else {
-                self.summary.drop_field_ttls(expiring);
-                self.record_held(name, Outcome::Copied, ttl)?;
-            }
+    /// The commands that write a value and its TTL, one for a string; `None` if the key is gone.
+    fn write_whole(
+        &self,
+        key: &Key,
+        items: &[Vec<u8>],
+        ttl: Ttl,
+    ) -> Result<Option<Vec<Cmd>>, Error> {
+        let Some(expiry) = ttl.expiry(self.frozen).filter(|_| !items.is_empty()) else {
+            return Ok(None);
+        };
+        if key.kind == Kind::String {
+            let options = (self.is_conditional().then_some("NX"), expiry.map(Expiry::option));
+            return Ok(Some(vec![command("SET", (&key.name, items, options))]));
         }
-        Ok(())
+        let mut commands = Vec::from_iter(self.clear(key));
+        commands.extend(key.add(items)?);
+        commands.extend(expiry.map(|it| it.command(&key.name)));
+        Ok(Some(commands))
     }
 
     fn may_have_field_ttls(&self, key: &Key, items: &[Vec<u8>]) -> bool {
@@ -345,57 +422,127 @@ impl Copier<'_> {
         Ok(Page { items, expiring })
     }
 
-    fn copy_paged(&mut self, key: &Key) -> Result<(), Error> {
-        let marked = self.target.execute(&[command("SET", (UNFINISHED, key.target()))]);
-        let is_marked = marked.is_ok();
-        let written = marked.and_then(|()| self.write_pages(key));
-        match written.and_then(|it| it.map(|it| Ok((self.publish(key)?, it))).transpose()) {
-            Err(error @ Error::Unreachable { .. }) => Err(error),
-            Ok(Some((false, _))) => {
-                self.summary.record(&key.name, Ok(Outcome::Skipped));
-                self.discard(key.target())
+    /// `is_marked`: whether an earlier run has left the key unfinished.
+    fn copy_paged(&mut self, key: &Key, is_marked: bool) -> Result<(), Error> {
+        let guard = match self.existing {
+            Existing::Skip if !key.is_draft() && self.has_conditions => Guard::Watch,
+            Existing::Skip if !key.is_draft() => Guard::Length,
+            _ => Guard::None,
+        };
+        let ended = match self.claim(key, guard, is_marked) {
+            Ok(Some(held)) => self.fill(key, guard, held)?,
+            Ok(None) if is_marked => {
+                partial::unmark(self.target, &key.name).map(|()| Ok(Filled::Kept))?
             }
-            Ok(Some((true, (ttl, expiring)))) => {
-                // A key counts as copied only once the next run would no longer delete it.
-                self.target.execute(&[command("DEL", UNFINISHED)])?;
+            other => other.map(|_| Filled::Kept),
+        };
+        if let Err(error @ Error::Unreachable { .. }) = ended {
+            return Err(error);
+        }
+        self.target.execute(&[cmd("UNWATCH")])?;
+        match ended {
+            Ok(Filled::Whole { ttl, expiring }) => {
                 self.summary.drop_field_ttls(expiring);
-                self.record_held(&key.name, Outcome::Copied, ttl)
+                return self.record_held(&key.name, Outcome::Copied, ttl);
             }
-            other => {
-                self.summary.record(&key.name, other.map(|_| Outcome::Vanished));
-                if is_marked { self.discard(key.target()) } else { Ok(()) }
+            Ok(Filled::Kept) => self.summary.record(&key.name, Ok(Outcome::Skipped)),
+            other => self.summary.record(&key.name, other.map(|_| Outcome::Vanished)),
+        }
+        Ok(())
+    }
+
+    /// Watches the target's key and marks it as unfinished. Returns how many of the source's elements it has; `None`
+    /// if it is a client's, and stays.
+    fn claim(&mut self, key: &Key, guard: Guard, is_marked: bool) -> Result<Option<usize>, Error> {
+        let (name, mut held) = (key.target(), 0);
+        if guard == Guard::Watch {
+            self.target.execute(&[command("WATCH", name)])?;
+        }
+        if guard != Guard::None
+            && let Some(kind) = Kind::parse(&self.target.query::<String>(&command("TYPE", name))?)?
+        {
+            if !is_marked || kind != key.kind {
+                return Ok(None);
+            }
+            held = self.target.query(&kind.length(name))?;
+            if !partial::is_part(key, held, self.source, self.target)? {
+                // Another run may have finished it without having seen this mark.
+                let may_be_whole = held >= key.length && kind != Kind::Stream;
+                return if may_be_whole { Ok(None) } else { Err(Error::Diverged) };
             }
         }
+        partial::mark(self.target, name).map(|()| Some(held))
+    }
+
+    /// Completes a claimed key, or else deletes it. It stays marked only if it is partial and somebody else has
+    /// written it. The outer error ends the run.
+    fn fill(
+        &mut self,
+        key: &Key,
+        guard: Guard,
+        held: usize,
+    ) -> Result<Result<Filled, Error>, Error> {
+        let name = key.target();
+        let mut pages = Pages::new(&mut *self.target, key, guard, held);
+        let mut copier = Copier {
+            source: &mut *self.source,
+            target: &mut pages,
+            ledger: &mut *self.ledger,
+            summary: &mut *self.summary,
+            ..*self
+        };
+        let mut filled = copier.write_pages(key, held);
+        let deleted = match &filled {
+            Err(error @ Error::Unreachable { .. }) => return Err(error.clone()),
+            Ok(Filled::Whole { .. }) => Ok(()),
+            _ => copier.target.execute(&[command("DEL", name)]),
+        };
+        match deleted {
+            Err(Error::Changed)
+                if held == 0 && !pages.has_written() && matches!(filled, Err(Error::Changed)) =>
+            {
+                filled = Ok(Filled::Kept);
+            }
+            Err(Error::Changed) => {
+                if self.target.query(&command("EXISTS", name))? {
+                    return Ok(filled.and(Err(Error::Changed)));
+                }
+            }
+            other => other?,
+        }
+        partial::unmark(self.target, name).map(|()| filled)
     }
 
     /// Gives a draft its name. Returns false if a client has created the key meanwhile, and that one stays.
     fn publish(&mut self, key: &Key) -> Result<bool, Error> {
         let names = (key.target(), &key.name);
         match self.existing {
-            _ if key.target() == key.name => Ok(true),
+            _ if !key.is_draft() => Ok(true),
             Existing::Replace => self.target.execute(&[command("RENAME", names)]).map(|()| true),
             Existing::Skip => self.target.query(&command("RENAMENX", names)),
         }
     }
 
-    /// Returns the key's TTL and the number of its fields that had one; `None` if the key is gone.
-    fn write_pages(&mut self, key: &Key) -> Result<Option<(Ttl, u64)>, Error> {
-        let expiring = self.write_elements(key)?;
+    fn write_pages(&mut self, key: &Key, held: usize) -> Result<Filled, Error> {
+        let expiring = self.write_elements(key, held)?;
         // After an eviction between two pages, the later ones have created the key again.
         let length = self.source.query(&key.kind.length(&key.name))?;
         let held = self.target.query(&key.kind.length(key.target()))?;
         if held < length {
             return Err(Error::Incomplete { held, length });
         }
-        Ok(self.write_ttl(key)?.map(|ttl| (ttl, expiring)))
+        let Some(ttl) = self.write_ttl(key)? else { return Ok(Filled::Gone) };
+        Ok(if self.publish(key)? { Filled::Whole { ttl, expiring } } else { Filled::Kept })
     }
 
-    /// Replaces the target's key by the source's elements. Returns the number of fields that had a TTL.
-    fn write_elements(&mut self, key: &Key) -> Result<u64, Error> {
-        self.target.execute(&[command("DEL", key.target())])?;
+    /// Writes the source's elements to a key that has `held` of them. Returns the number of fields that had a TTL.
+    fn write_elements(&mut self, key: &Key, held: usize) -> Result<u64, Error> {
+        // A stream cannot be continued. It needs strong mode, where the target has seen every write.
+        let restart = (key.kind == Kind::Stream).then(|| command("DEL", key.target()));
+        self.target.execute(self.clear(key).or(restart).as_slice())?;
         match key.kind {
             Kind::Stream => stream::copy(key, self.source, self.target, self.summary).map(|()| 0),
-            Kind::List => self.copy_list(key).map(|()| 0),
+            Kind::List => self.copy_list(key, held).map(|()| 0),
             Kind::Hash => self.copy_scanned(key, "HSCAN"),
             Kind::Set => self.copy_scanned(key, "SSCAN"),
             _ => self.copy_scanned(key, "ZSCAN"),
@@ -429,9 +576,9 @@ impl Copier<'_> {
         }
     }
 
-    fn copy_list(&mut self, key: &Key) -> Result<(), Error> {
+    fn copy_list(&mut self, key: &Key, held: usize) -> Result<(), Error> {
         let page = key.page_elements();
-        for first in (0..key.length).step_by(page) {
+        for first in (held..key.length).step_by(page) {
             let read = command("LRANGE", (&key.name, first, first + page - 1));
             let items: Vec<Vec<u8>> = self.source.query(&read)?;
             self.target.execute(&key.add(&items)?)?;
@@ -440,12 +587,6 @@ impl Copier<'_> {
         // Pushes and pops shift the indexes, so pages would have missed or repeated elements.
         let length: usize = self.source.query(&key.kind.length(&key.name))?;
         if length == key.length || length == 0 { Ok(()) } else { Err(Error::ListChanged) }
-    }
-
-    /// Deletes a partly written key, and only then the record of it.
-    fn discard(&mut self, name: &[u8]) -> Result<(), Error> {
-        self.target.execute(&[command("DEL", name)])?;
-        self.target.execute(&[command("DEL", UNFINISHED)])
     }
 }
 
@@ -461,21 +602,4 @@ fn read_whole(
     };
     let ttl = Ttl::new(replies.take()?, asked);
     Ok((items?, ttl))
-}
-
-/// The commands that write a value and its TTL; `None` if the key is gone.
-fn write_whole(
-    key: &Key,
-    items: &[Vec<u8>],
-    expiry: Option<Option<Expiry>>,
-) -> Result<Option<Vec<Cmd>>, Error> {
-    let Some(expiry) = expiry.filter(|_| !items.is_empty()) else { return Ok(None) };
-    if key.kind == Kind::String {
-        return Ok(Some(vec![command("SET", (&key.name, items, expiry.map(Expiry::option)))]));
-    }
-    let mut commands = vec![cmd("MULTI"), command("DEL", &key.name)];
-    commands.extend(key.add(items)?);
-    commands.extend(expiry.map(|it| it.command(&key.name)));
-    commands.push(cmd("EXEC"));
-    Ok(Some(commands))
 }

@@ -93,6 +93,10 @@ impl Key {
         Self { name: self.name.clone(), draft: names.find(|it| slot_of(it) == slot), ..*self }
     }
 
+    pub(super) fn is_draft(&self) -> bool {
+        self.draft.is_some()
+    }
+
     /// The name that its elements are written to.
     pub(super) fn target(&self) -> &[u8] {
         self.draft.as_ref().unwrap_or(&self.name)

@@ -12,6 +12,7 @@ mod connection;
 mod copy;
 mod key;
 mod ledger;
+mod partial;
 mod source;
 mod stream;
 mod summary;
@@ -205,6 +206,7 @@ fn import(
         );
     }
 
+    let (has_conditions, shards) = (target.announce_copy()?, target.first_slots());
     let mut ledger = Ledger::new();
     for server in &mut servers {
         let field_ttls = match server.has_field_ttls {
@@ -225,8 +227,9 @@ fn import(
                 existing: args.existing,
                 field_ttls,
                 is_strong,
+                has_conditions,
                 frozen: None,
-                shards: &[],
+                shards: &shards,
                 ledger: &mut ledger,
                 summary,
             };

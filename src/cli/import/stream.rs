@@ -14,6 +14,9 @@ use super::summary::Summary;
 /// The most placeholders in one stream, about 100 MiB. Further entries are dropped and counted.
 const PLACEHOLDERS_MAX: usize = 500_000;
 
+/// The field and value of a placeholder.
+const PLACEHOLDER: [&str; 2] = ["deleted", ""];
+
 /// The fields of an `XINFO` reply.
 type Info = HashMap<String, Value>;
 
@@ -57,7 +60,7 @@ pub(super) fn copy(
                 for (id, ..) in pending {
                     let at = order(&id)?;
                     if !page.contains_key(&at) && placeholders.len() < PLACEHOLDERS_MAX {
-                        page.insert(at, command("XADD", (to, &id, "deleted", "")));
+                        page.insert(at, command("XADD", (to, &id, &PLACEHOLDER)));
                         placeholders.push(at);
                     }
                 }
@@ -93,6 +96,28 @@ pub(super) fn copy(
         target.execute(&[command("XDEL", (to, ids))])?;
     }
     target.execute(&[command("XTRIM", (to, "MAXLEN", length)), set_counters])
+}
+
+/// Whether no client has added to the target's stream or read it in a group: its last entry and its groups are the
+/// source's.
+pub(super) fn is_part(
+    name: &[u8],
+    source: &mut dyn Ask,
+    target: &mut dyn Ask,
+) -> Result<bool, Error> {
+    let groups = |server: &mut dyn Ask| -> Result<Vec<(Vec<u8>, String)>, Error> {
+        let groups: Vec<Info> = server.query(&command("XINFO", ("GROUPS", name)))?;
+        groups.iter().map(|it| Ok((field(it, "name")?, field(it, "last-delivered-id")?))).collect()
+    };
+    let known = groups(source)?;
+    if !groups(target)?.iter().all(|group| known.contains(group)) {
+        return Ok(false);
+    }
+    let last: Vec<Value> = target.query(&command("XREVRANGE", (name, "+", "-", "COUNT", 1)))?;
+    let Some(entry) = last.first() else { return Ok(true) };
+    let (id, fields): (String, Vec<Vec<u8>>) = parse(entry.clone())?;
+    Ok(fields == PLACEHOLDER.map(str::as_bytes)
+        || source.query::<Vec<Value>>(&command("XRANGE", (name, &id, &id)))? == last)
 }
 
 /// Returns the number of pending entries for which the target has neither a message nor a placeholder.

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use redis::{Cmd, Value, cmd};
+use redis::{Cmd, Value};
 
 use super::connection::{Ask, Error, Replies, Side};
 use super::ttl::Ttl;
@@ -24,7 +24,7 @@ const ARGUMENT_BYTES_EXTRA: usize = 32;
 /// The size of a transaction of several keys. It has under 1,000 values, which eventual mode replicates atomically.
 const COMBINED_BYTES_MAX: usize = 32 << 10;
 
-/// The commands that write one key atomically: one command, or those from `MULTI` to `EXEC`.
+/// The commands that write one key with its TTL.
 pub(super) struct Write<'a> {
     pub(super) name: &'a [u8],
     pub(super) commands: Vec<Cmd>,
@@ -33,10 +33,11 @@ pub(super) struct Write<'a> {
     pub(super) expiring: u64,
 }
 
-/// Groups transactions and their sizes so that each group fits into one. `shards` has the first slot of each shard.
-pub(super) fn combine<'a>(writes: Vec<(Write<'a>, usize)>, shards: &[u16]) -> Vec<Vec<Write<'a>>> {
+/// Groups writes so that each group fits into one transaction. `shards` has the first slot of each shard.
+pub(super) fn combine<'a>(writes: Vec<Write<'a>>, shards: &[u16]) -> Vec<Vec<Write<'a>>> {
     let (mut groups, mut open) = (Vec::new(), BTreeMap::<_, (Vec<_>, usize)>::new());
-    for (write, bytes) in writes {
+    for write in writes {
+        let bytes: usize = write.commands.iter().map(|it| size(it, write.name.len())).sum();
         let slot = slot_of(write.name);
         let shard = shards.iter().filter(|first| **first <= slot).max();
         let (group, size) = open.entry(shard).or_default();
@@ -51,10 +52,10 @@ pub(super) fn combine<'a>(writes: Vec<(Write<'a>, usize)>, shards: &[u16]) -> Ve
     groups
 }
 
-/// One transaction with the commands of several.
-pub(super) fn joined(group: &[Write<'_>]) -> Vec<Cmd> {
-    let queued = group.iter().flat_map(|it| it.commands.get(1..it.commands.len() - 1)).flatten();
-    [cmd("MULTI")].into_iter().chain(queued.cloned()).chain([cmd("EXEC")]).collect()
+/// About what a command on a key with a name of this length takes at the target.
+fn size(command: &Cmd, name_bytes: usize) -> usize {
+    let extra = command.args_iter().len() * (name_bytes + ARGUMENT_BYTES_EXTRA);
+    command.get_packed_command().len() + extra
 }
 
 /// Stands in for the target, and queues commands as a server does after `MULTI`.
@@ -69,7 +70,7 @@ impl Transaction {
     /// For the key with this name.
     pub(super) fn new(name: &[u8], is_strong: bool) -> Self {
         let bytes_max = if is_strong { STRONG_BYTES_MAX } else { WRITE_BYTES_MAX };
-        Self { commands: vec![cmd("MULTI")], name_bytes: name.len(), bytes: 0, bytes_max }
+        Self { commands: Vec::new(), name_bytes: name.len(), bytes: 0, bytes_max }
     }
 
     pub(super) fn bytes(&self) -> usize {
@@ -81,9 +82,8 @@ impl Transaction {
         self.bytes > self.bytes_max || self.commands.len() >= BATCH_MAX
     }
 
-    /// The commands from `MULTI` to `EXEC`.
-    pub(super) fn finish(mut self) -> Vec<Cmd> {
-        self.commands.push(cmd("EXEC"));
+    /// The queued commands.
+    pub(super) fn finish(self) -> Vec<Cmd> {
         self.commands
     }
 }
@@ -91,8 +91,7 @@ impl Transaction {
 impl Ask for Transaction {
     fn pipeline(&mut self, commands: &[Cmd]) -> Result<Replies, Error> {
         for command in commands {
-            let extra = command.args_iter().len() * (self.name_bytes + ARGUMENT_BYTES_EXTRA);
-            self.bytes += command.get_packed_command().len() + extra;
+            self.bytes += size(command, self.name_bytes);
             if !self.is_too_large() {
                 self.commands.push(command.clone());
             }

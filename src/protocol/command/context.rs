@@ -6,6 +6,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::protocol::model::database::Database;
 
+/// The `LIB-NAME` by which `import` and `restore --as-new` ask for [`Context::is_copy`].
+pub(crate) const COPY_LIBRARY: &str = "quorumor-copy";
+
 /// What a connection, or the node that it came to, adds to a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Context {
@@ -23,6 +26,10 @@ pub(crate) struct Context {
     /// The wire level at which the task entered the log; `None` for 21. Commands and scripts behave as at that level.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) level: Option<u8>,
+    /// Whether the task copies keys from elsewhere, so that its cells must merge with those of another copy. From
+    /// wire level 26.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_copy: bool,
 }
 
 /// What a task leaves for the listener to do.

@@ -23,7 +23,7 @@ use crate::msgpack;
 use crate::protocol::model::cell::Cells;
 use crate::protocol::model::database::Database;
 use crate::protocol::model::id::Origin;
-use crate::protocol::model::level::{LEVEL_0_3, LEVEL_0_4, LEVEL_MAX};
+use crate::protocol::model::level::{LEVEL_0_3, LEVEL_0_4, LEVEL_0_7, LEVEL_MAX};
 use crate::protocol::store::{Reader, Store};
 
 /// Starts an encoded task: MessagePack's `false`, which starts no operation and no restore batch.
@@ -316,8 +316,9 @@ impl<'a> Task<'a> {
         }
         let mut bytes = Vec::with_capacity(256);
         bytes.push(TAG);
+        let is_copy = self.context.is_copy && level >= LEVEL_0_7;
         let level = Some(level).filter(|level| *level >= LEVEL_0_3);
-        let context = Context { is_full, level, ..self.context };
+        let context = Context { is_full, level, is_copy, ..self.context };
         msgpack::append(&mut bytes, &(context, &self.step));
         bytes
     }
@@ -423,5 +424,16 @@ mod tests {
         let decoded = Task::decode(&bytes).unwrap();
         assert_eq!((decoded.context.level, &decoded.encode(false)), (Some(LEVEL_MAX), &bytes));
         assert!(Task::decode(&task.encode_at(LEVEL_MAX + 1, false)).is_err());
+    }
+
+    #[test]
+    fn a_task_is_a_copy_only_from_level_26() {
+        let step = Step::Batch { watched: Vec::new(), steps: Vec::new() };
+        let plain = Task::new(Context::default(), step.clone());
+        let copy = Task::new(Context { is_copy: true, ..Context::default() }, step);
+        for level in 21..LEVEL_0_7 {
+            assert_eq!(copy.encode_at(level, false), plain.encode_at(level, false));
+        }
+        assert!(Task::decode(&copy.encode_at(LEVEL_0_7, false)).unwrap().context.is_copy);
     }
 }

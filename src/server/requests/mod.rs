@@ -85,6 +85,11 @@ impl Requests {
         outcomes
     }
 
+    /// The cluster's wire level, which every link speaks. Takes no lock.
+    pub(crate) fn wire_level(&self) -> u8 {
+        self.home.host.net().levels().min
+    }
+
     #[inline]
     pub(crate) fn conditional_writes(&self) -> ConditionalWrites {
         match self.decides_locally.load(Ordering::Relaxed) {

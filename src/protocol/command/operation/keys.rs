@@ -350,8 +350,10 @@ impl Snapshot {
         event: &'static str,
     ) {
         cx.name_events(event, REPLACED);
-        // What the other name had goes, so the whole key is written in any case.
-        if !self.cells.iter().any(|(field, _)| field.is_whole_key()) {
+        // What the other name had goes, so the whole key is written. An import leaves what it has not seen.
+        if cx.context.is_copy && cx.kind(key).is_none() {
+            cx.begin(key);
+        } else if !self.cells.iter().any(|(field, _)| field.is_whole_key()) {
             cx.put(key, Field::whole_key(), Content::Tombstone);
         }
         for (field, value) in self.cells {

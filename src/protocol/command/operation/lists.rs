@@ -4,6 +4,9 @@
 //! of one push it is. A push to an end takes a number beyond all that show there, so pushes that did
 //! not know of each other stand side by side in the order of their origins, and none is lost. What
 //! names an element by where it stands needs strong mode, where the order is one.
+//!
+//! The places of a *copy*, which an import or a restore writes, depend only on the elements. Two copies of one list
+//! therefore have the same cells, and merge into one list.
 
 use std::collections::BTreeMap;
 
@@ -13,6 +16,7 @@ use twox_hash::XxHash3_64;
 use super::execution::Execution;
 use super::{Answer, Argument, Mode, Refused, Why, part};
 use crate::protocol::model::cell::Content;
+use crate::protocol::model::id::Origin;
 use crate::protocol::model::number::span;
 use crate::protocol::model::role;
 use crate::protocol::model::role::Place;
@@ -25,6 +29,14 @@ const SPACING: i64 = 1 << 20;
 
 /// How far apart those are then: room for eight more at any spot.
 const STEP_MIN: i64 = 1 << 8;
+
+/// Stands in the places of a copy. No writer has this origin.
+const COPY_ORIGIN: Origin = Origin(0);
+
+/// The elements of a copy share a number until there are this many, or they have this size. An insertion between
+/// them moves those behind it.
+const COPY_RUN_ELEMENTS_MAX: u32 = 500;
+const COPY_RUN_BYTES_MAX: usize = 1 << 20;
 
 /// An end of a list.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -264,6 +276,10 @@ fn push(
     if before == 0 {
         cx.begin(key);
     }
+    if cx.context.is_copy && end == End::Right {
+        append_copy(cx, key, elements, number);
+        return Ok(before + elements.len());
+    }
     let origin = cx.origin();
     let last = elements.len().saturating_sub(1);
     let first = first_index(cx) as usize;
@@ -273,6 +289,26 @@ fn push(
         cx.put(key, role::list_field(place), Content::from(&**element));
     }
     Ok(before + elements.len())
+}
+
+/// Appends elements of a copy, at places that do not depend on how it is divided into pushes. `free` is the number
+/// beyond the list's end.
+fn append_copy(cx: &mut Execution<'_>, key: &[u8], elements: &[Argument<'_>], free: i64) {
+    let open_run = cx.look(key, |shown| {
+        let (last, _) = shown.elements().next_back().filter(|it| it.0.origin == COPY_ORIGIN)?;
+        let run = shown.elements().rev().take_while(|(place, _)| place.number == last.number);
+        let bytes: usize = run.map(|(_, element)| element.len()).sum();
+        Some((last.number, last.index.saturating_add(1), bytes))
+    });
+    let (mut number, mut index, mut bytes) = open_run.unwrap_or((free, 0, 0));
+    for element in elements {
+        if index >= COPY_RUN_ELEMENTS_MAX || bytes >= COPY_RUN_BYTES_MAX {
+            (number, index, bytes) = (further(number, End::Right), 0, 0);
+        }
+        let place = Place { number, origin: COPY_ORIGIN, index };
+        cx.put(key, role::list_field(place), Content::from(&**element));
+        (index, bytes) = (index + 1, bytes + element.len());
+    }
 }
 
 /// The index of a write's first element. In eventual mode each write takes another, so that no position is used

@@ -1,7 +1,6 @@
 //! Data that the target does not end up with, although no command fails.
 
 use std::sync::Once;
-use std::sync::atomic::{AtomicU32, Ordering};
 
 use super::*;
 
@@ -53,18 +52,16 @@ fn a_key_that_is_evicted_between_two_pages_is_not_left_partial() {
         redis.call('SADD', 'SADD', 'm' .. n) redis.call('HSET', 'HSET', n, n)
         redis.call('RPUSH', 'RPUSH', n) redis.call('XADD', 'XADD', n .. '-0', 'a', 1) end";
     eval::<()>(&mut connect(redis.address, 0), fill);
-    let (ours, names) = (node.resp, ["SADD", "HSET", "RPUSH", "XADD"]);
-    let writes = names.map(|_| AtomicU32::new(0));
-    let target = proxy::start(ours, move |request| {
-        let index = names.iter().position(|name| *name == request[0])?;
-        if writes[index].fetch_add(1, Ordering::Relaxed) == 1 {
-            send(&mut connect(ours, 0), &[&format!("DEL {}", request[1])]);
-        }
-        None
-    });
-    let (summary, said) = import_into(&format!("redis://{}", redis.address), target, &[], 1);
-    assert!(summary["failed"] == 4 && said.contains("700 of its 1200 elements"), "{said}");
-    assert_eq!(ask::<u64>(&mut connect(ours, 0), "DBSIZE"), 0);
+    let (ours, url) = (node.resp, format!("redis://{}", redis.address));
+    for (existing, reason) in
+        [("replace", "700 of its 1200 elements"), ("skip", "before it was complete")]
+    {
+        let deletes = ["SADD", "HSET", "RPUSH", "XADD"].map(|key| (key, format!("DEL {key}")));
+        let target = proxy::between_pages(ours, deletes.into());
+        let (summary, said) = import_into(&url, target, &["--existing", existing], 1);
+        assert!(summary["failed"] == 4 && said.contains(reason), "{said}");
+        assert_eq!(ask::<u64>(&mut connect(ours, 0), "DBSIZE"), 0);
+    }
 }
 
 #[test]

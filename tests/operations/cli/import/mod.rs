@@ -4,6 +4,7 @@
 
 mod losses;
 mod proxy;
+mod repeated;
 mod sources;
 mod tls;
 

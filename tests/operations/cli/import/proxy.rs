@@ -1,8 +1,9 @@
 //! A proxy in front of a real server, to act at a chosen point of an import or to answer in the server's place.
 
+use std::collections::BTreeMap;
 use std::io::Write;
 use std::net::{SocketAddr, TcpListener};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::thread;
 
 use redis::{Parser, Value};
@@ -33,6 +34,24 @@ pub(super) fn start(
         }
     });
     address
+}
+
+/// Sends a client's write for each key, after the key's first page and before its second. A key has the name of the
+/// command that writes its pages.
+pub(super) fn between_pages(
+    server: SocketAddr,
+    writes: BTreeMap<&'static str, String>,
+) -> SocketAddr {
+    let due = Mutex::new((super::connect(server, 0), writes));
+    start(server, move |request| {
+        let (client, due) = &mut *due.lock().unwrap();
+        let key = *request.get(1).filter(|key| **key == request[0] && due.contains_key(**key))?;
+        let length = if key == "XADD" { "XLEN" } else { "EXISTS" };
+        if super::ask::<u64>(client, &format!("{length} {key}")) > 0 {
+            super::send(client, &[&due.remove(key)?]);
+        }
+        None
+    })
 }
 
 fn encode(value: &Value) -> String {

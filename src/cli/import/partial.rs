@@ -1,0 +1,182 @@
+//! Keys that are written in pages, and so can be left partial.
+//!
+//! The hash [`UNFINISHED`] names them meanwhile. Clients can write such a key at any time, and `--existing skip` must
+//! keep what they wrote. So a run continues a key only if it [is a part](is_part) of the source's, and [`Pages`] writes
+//! to it only while nobody else does.
+
+use redis::{Arg, Cmd, Value, cmd};
+
+use super::connection::{Ask, Error, Replies, Side, command};
+use super::key::{Key, Kind, PAGE_BYTES};
+use super::stream;
+
+/// The target key whose fields are the names of the partly written keys of its database.
+pub(super) const UNFINISHED: &str = "quorumor:import:unfinished";
+
+/// The names of the partly written keys.
+pub(super) fn marked(target: &mut dyn Ask) -> Result<Vec<Vec<u8>>, Error> {
+    target.query(&command("HKEYS", UNFINISHED))
+}
+
+pub(super) fn mark(target: &mut dyn Ask, name: &[u8]) -> Result<(), Error> {
+    target.execute(&[command("HSET", (UNFINISHED, name, ""))])
+}
+
+pub(super) fn unmark(target: &mut dyn Ask, name: &[u8]) -> Result<(), Error> {
+    target.execute(&[command("HDEL", (UNFINISHED, name))])
+}
+
+/// Deletes the [drafts](Key::drafted) that an interrupted run has left in the selected database.
+pub(super) fn discard_drafts(target: &mut dyn Ask) -> Result<(), Error> {
+    // Up to 0.6.0 the marker was a string with one name.
+    if let Ok(Some(name)) = target.query::<Option<Vec<u8>>>(&command("GET", UNFINISHED)) {
+        let convert = [command("DEL", UNFINISHED), command("HSET", (UNFINISHED, name, ""))];
+        target.transact(&convert)?;
+    }
+    for draft in marked(target)?.iter().filter(|it| it.starts_with(UNFINISHED.as_bytes())) {
+        target.execute(&[command("DEL", draft)])?;
+        unmark(target, draft)?;
+    }
+    Ok(())
+}
+
+/// Whether the source's key has all of the `held` elements of the target's, which is of the same type.
+pub(super) fn is_part(
+    key: &Key,
+    held: usize,
+    source: &mut dyn Ask,
+    target: &mut dyn Ask,
+) -> Result<bool, Error> {
+    let (name, page) = (&key.name, key.page_elements());
+    let (scan, lookup, width) = match key.kind {
+        Kind::String => return Ok(false),
+        Kind::Stream => return stream::is_part(name, source, target),
+        Kind::List => {
+            for first in (0..held).step_by(page) {
+                let read = command("LRANGE", (name, first, held.min(first + page) - 1));
+                if source.query::<Vec<Vec<u8>>>(&read)? != target.query::<Vec<Vec<u8>>>(&read)? {
+                    return Ok(false);
+                }
+            }
+            return Ok(true);
+        }
+        Kind::Hash => ("HSCAN", "HGET", 2),
+        Kind::Set => ("SSCAN", "SISMEMBER", 1),
+        Kind::SortedSet => ("ZSCAN", "ZSCORE", 2),
+    };
+    let mut cursor = 0_u64;
+    loop {
+        let (next, items): (u64, Vec<Vec<u8>>) =
+            target.query(&command(scan, (name, cursor, "COUNT", page)))?;
+        let elements = items.chunks_exact(width);
+        let lookups: Vec<_> = elements.clone().map(|it| command(lookup, (name, &it[0]))).collect();
+        let mut replies = source.pipeline(&lookups)?;
+        for element in elements {
+            let is_same = match (key.kind, element) {
+                // Servers spell a score differently.
+                (Kind::SortedSet, [_, score]) => {
+                    let score = str::from_utf8(score).ok().and_then(|it| it.parse().ok());
+                    replies.take::<Option<f64>>()? == score
+                }
+                (_, [_, value]) => replies.take::<Option<Vec<u8>>>()?.as_ref() == Some(value),
+                _ => replies.take()?,
+            };
+            if !is_same {
+                return Ok(false);
+            }
+        }
+        cursor = next;
+        if cursor == 0 {
+            return Ok(true);
+        }
+    }
+}
+
+/// How a run notices that somebody else writes a key.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Guard {
+    /// It need not: the key is to be replaced, or is a draft.
+    None,
+    /// By its length. The target refuses `WATCH`.
+    Length,
+    /// By `WATCH`, and by its length in the moment between an `EXEC` and the next `WATCH`.
+    Watch,
+}
+
+/// Stands in for the target, and runs the commands for one key in transactions. Once somebody else has written the
+/// key, it runs none and fails with [`Error::Changed`].
+pub(super) struct Pages<'a> {
+    target: &'a mut dyn Ask,
+    key: &'a Key,
+    guard: Guard,
+    /// The key's length after the last transaction, or why no other may follow.
+    held: Result<usize, Error>,
+    has_written: bool,
+}
+
+impl<'a> Pages<'a> {
+    /// For a key that has `held` elements. With [`Guard::Watch`], the caller has watched it since it counted them.
+    pub(super) fn new(target: &'a mut dyn Ask, key: &'a Key, guard: Guard, held: usize) -> Self {
+        Self { target, key, guard, held: Ok(held), has_written: false }
+    }
+
+    /// Whether a transaction has run.
+    pub(super) fn has_written(&self) -> bool {
+        self.has_written
+    }
+
+    fn transact(&mut self, commands: &[Cmd]) -> Result<Vec<Value>, Error> {
+        let mut held = self.held.clone()?;
+        let length = self.key.kind.length(self.key.target());
+        // A read after a write doubles a transaction's cost, so other types go by the replies of their writes.
+        let recount = (self.key.kind == Kind::Stream).then(|| length.clone());
+        let queued = [commands, recount.as_slice()].concat();
+        let mut all = [&[cmd("MULTI")], &queued[..], &[cmd("EXEC")]].concat();
+        let watch = (self.guard == Guard::Watch).then(|| command("WATCH", self.key.target()));
+        let watches = usize::from(watch.is_some());
+        all.extend(watch.into_iter().chain([length]));
+
+        let mut replies = self.target.pipeline(&all)?;
+        let executed = replies.take_transaction(queued.len()).and_then(|results| {
+            let mut results = results.ok_or(Error::Changed)?;
+            self.has_written = true;
+            held = queued.iter().zip(&results).fold(held, length_after);
+            results.truncate(commands.len());
+            Ok(results)
+        });
+        self.held = match (&executed, replies.check(watches).and_then(|()| replies.take())) {
+            _ if self.guard == Guard::None => Ok(held),
+            (Err(Error::Changed), _) => Err(Error::Changed),
+            (_, Ok(now)) if held == now => Ok(now),
+            (_, Err(error)) if !error.is_wrong_type() => Err(error),
+            _ => Err(Error::Changed),
+        };
+        executed
+    }
+}
+
+impl Ask for Pages<'_> {
+    fn pipeline(&mut self, commands: &[Cmd]) -> Result<Replies, Error> {
+        let (mut results, mut first, mut bytes) = (Vec::new(), 0, 0);
+        for (at, command) in commands.iter().enumerate() {
+            bytes += command.get_packed_command().len();
+            if bytes >= PAGE_BYTES || at + 1 == commands.len() {
+                results.extend(self.transact(&commands[first..=at])?);
+                (first, bytes) = (at + 1, 0);
+            }
+        }
+        Ok(Replies::new(Side::Target, results))
+    }
+}
+
+/// The length of a key after a command and its reply.
+fn length_after(before: usize, (command, reply): (&Cmd, &Value)) -> usize {
+    let (Some(Arg::Simple(name)), Value::Int(count)) = (command.args_iter().next(), reply) else {
+        return before;
+    };
+    match name {
+        b"RPUSH" | b"XLEN" => *count as usize,
+        b"HSET" | b"SADD" | b"ZADD" => before + *count as usize,
+        _ => before,
+    }
+}
