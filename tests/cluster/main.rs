@@ -6,5 +6,7 @@ mod embed;
 mod examples;
 mod keys;
 mod mistakes;
+#[cfg(unix)]
+mod released;
 mod waits;
 mod watch;

@@ -23,6 +23,9 @@ const WITH_FAULT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/co
 /// Written by release 0.5.0, in format 5.
 const WITH_VOTERS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/compare-0.5.0.json");
 
+/// Written by release 0.6.0, in format 6.
+const WITH_TREE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/compare-0.6.0.json");
+
 fn output(words: &str, more: &[&str]) -> String {
     let finished = run(&[&words.split_whitespace().collect::<Vec<_>>(), more].concat());
     assert!(finished.status.success(), "{words}: {}", finished.stderr);
@@ -92,7 +95,7 @@ fn a_released_report_is_drawn_and_compared() {
     let page = output("report --html -", &[RELEASED, RELEASED]);
     assert_eq!(page.matches("<figure>").count(), 3);
     assert!(page.contains("no plot data") && page.contains(">1.00</td>"));
-    for file in [WITH_PLOTS, WITH_CONDITION, WITH_FAULT, WITH_VOTERS] {
+    for file in [WITH_PLOTS, WITH_CONDITION, WITH_FAULT, WITH_VOTERS, WITH_TREE] {
         let page = output("report --html -", &[file, file]);
         assert!(page.matches("<figure>").count() > 3);
         assert!(!page.contains("no plot data") && page.contains(">1.00</td>"));
@@ -106,7 +109,7 @@ fn exported_tables_keep_their_released_columns() {
         --down 1@50ms --nodes 3 --writes 20 --runs 1 --export";
     output(flags, &[&folder.path().display().to_string()]);
     for (release, name) in
-        ["0.4.0", "0.5.0"].map(|it| [(it, "rows.csv"), (it, "writes.csv")]).concat()
+        ["0.4.0", "0.5.0", "0.6.0"].map(|it| [(it, "rows.csv"), (it, "writes.csv")]).concat()
     {
         let [released, current] = [&*fixture(release), folder.path()].map(|folder| {
             let text = fs::read_to_string(folder.join(name)).expect("a table");

@@ -1,4 +1,4 @@
-//! What absent members left in released directories: orphans and the backlog in 0.4.0, late writes and tickets in 0.5.0.
+//! What absent members left in released directories: orphans and the backlog in 0.4.0, late writes and tickets since 0.5.0.
 //! `absences` and `late` in `fixtures/write.sh` have their history.
 
 use tempfile::TempDir;
@@ -156,9 +156,11 @@ fn late_writes_survive(layout: Layout) {
 #[test]
 fn late_writes_and_tickets_survive() {
     late_writes_survive(("late", &[], "0.5.0"));
+    late_writes_survive(("late", &[], "0.6.0"));
 }
 
 #[test]
 fn late_writes_and_tickets_survive_with_shards() {
     late_writes_survive(("sharded-late", SHARDS, "0.5.0"));
+    late_writes_survive(("sharded-late", SHARDS, "0.6.0"));
 }
