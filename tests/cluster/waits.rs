@@ -8,6 +8,14 @@ fn doctor(node: &NodeProcess) -> Finished {
     finish(quorumor().args(arguments).current_dir(node.folder()))
 }
 
+/// The health of each finding of `doctor --json` that has this name.
+fn findings(node: &NodeProcess, check: &str) -> Vec<serde_json::Value> {
+    let report = command(node, &["doctor", "--json", "--discovery=off"]).stdout;
+    let report: serde_json::Value = serde_json::from_str(&report).expect("JSON");
+    let all = report["findings"].as_array().into_iter().flatten();
+    all.filter(|it| it["check"] == check).map(|it| it["health"].clone()).collect()
+}
+
 fn await_verdict(node: &NodeProcess, sentence: &str) {
     eventually(sentence, || (node.status()["verdict"]["text"] == sentence).then_some(()));
     assert_eq!(run(node, &["status"]).lines().next(), Some(sentence));
@@ -33,6 +41,8 @@ fn assert_refuses(node: &NodeProcess, code: &str, situation: &str, advice: &str)
 fn a_flag_on_one_healthy_node_asks_for_a_second_restart() {
     let mut fleet = Fleet::start(3, &[]);
     await_verdict(&fleet.nodes[0], "In sync with 2 peers, eventual mode.");
+    assert_eq!(findings(&fleet.nodes[0], "consistency"), ["ok"]);
+    assert!(findings(&fleet.nodes[0], "requests").is_empty());
     for mode in ["strong", "eventual"] {
         crate::common::fleet::switch(&fleet.nodes[0], &[mode]);
         await_verdict(&fleet.nodes[1], &format!("In sync with 2 peers, {mode} mode."));
@@ -53,6 +63,9 @@ fn a_flag_on_one_healthy_node_asks_for_a_second_restart() {
         "Restart n1 or n2 with `--consistency strong`, or run `quorumor mode strong`.",
     );
     assert_eq!(fleet.nodes[0].status()["holding"][0]["reason"], "strong-start");
+    for check in ["consistency", "requests"] {
+        assert_eq!(findings(&fleet.nodes[0], check), ["warn"], "{check}");
+    }
     fleet.nodes[2].end();
     fleet.nodes[2].start_again(&["--consistency=strong"]);
     await_verdict(&fleet.nodes[0], "In sync with 2 peers, strong mode.");

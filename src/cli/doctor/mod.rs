@@ -171,7 +171,8 @@ pub fn run(args: &DoctorArgs) -> Exit {
     findings.extend(machine::clock());
     findings.push(machine::open_files());
     findings.push(machine::buffers());
-    findings.extend(running.as_ref().and_then(Running::consistency));
+    findings.extend(running.iter().flat_map(Running::consistency));
+    findings.extend(running.iter().flat_map(Running::holding));
     findings.insert(0, service);
     let verdict = findings.iter().map(|finding| finding.health).max().unwrap_or(Health::Ok);
     let report = Report { verdict, findings };

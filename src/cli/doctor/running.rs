@@ -93,10 +93,25 @@ impl Running {
             .as_str()
     }
 
-    /// Reports a warning about the voters.
-    pub(super) fn consistency(&self) -> Option<Finding> {
-        let what = self.status["strong"]["warning"].as_str()?;
-        Some(Finding::warn("consistency", what, "`quorumor status` shows the members and voters"))
+    /// Reports a pending switch and a warning about the voters, or else the mode.
+    pub(super) fn consistency(&self) -> Vec<Finding> {
+        const CHECK: &str = "consistency";
+        let text = |name: &str| self.status["strong"][name].as_str();
+        let waits = text("waits").map(|what| format!("the running node waits for {what}"));
+        let warnings = waits.as_deref().into_iter().chain(text("warning"));
+        let fix = "`quorumor status` shows the members and voters";
+        let mut findings = Vec::from_iter(warnings.map(|what| Finding::warn(CHECK, what, fix)));
+        if let Some(mode) = text("mode").filter(|_| findings.is_empty()) {
+            findings.push(Finding::ok(CHECK, format!("the running node is in {mode} mode")));
+        }
+        findings
+    }
+
+    /// Reports why the node holds requests.
+    pub(super) fn holding(&self) -> impl Iterator<Item = Finding> {
+        let reasons = self.status["holding"].as_array().into_iter().flatten();
+        let texts = reasons.filter_map(|it| it["text"].as_str());
+        texts.map(|text| Finding::warn("requests", text, "`quorumor status` shows the progress"))
     }
 }
 
