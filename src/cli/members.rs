@@ -60,6 +60,7 @@ pub struct LeaveArgs {
 ///
 /// They no longer count towards majorities, and what is kept for them is limited by --backlog-size.
 /// A retired member can return with its writes. A partitioned cluster replaces its replicas.
+/// A minority that retires the others and then switches to strong mode becomes a separate cluster.
 #[derive(Debug, Args)]
 #[command(override_usage = "quorumor retire [OPTIONS] <NODE>... [ADDR]")]
 pub struct RetireArgs {
@@ -150,6 +151,10 @@ pub async fn retire(mut args: RetireArgs) -> Exit {
         true => retired.map(|answer| format!("{answer:#}\n")).collect(),
         false => {
             warn(&last);
+            // The node stops being a minority as the others are retired.
+            if let Some(caution) = answers.iter().find_map(|it| it["caution"].as_str()) {
+                eprintln!("quorumor: {caution}");
+            }
             retired.map(|answer| gone(answer, "is retired")).collect()
         }
     };

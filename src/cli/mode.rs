@@ -38,6 +38,7 @@ pub struct ModeArgs {
 
     /// Excludes an unreachable member (name, id or id prefix); may be repeated. The member is
     /// retired. Its unreplicated writes merge when it returns, and lose any conflict with a strong write.
+    /// A minority that excludes the others becomes a separate cluster.
     #[arg(long, value_name = "NODE", value_delimiter = ',', value_parser = super::members::member, requires = "to")]
     without: Vec<String>,
 

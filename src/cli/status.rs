@@ -280,7 +280,8 @@ fn collection_text(status: &Value) -> Vec<String> {
     });
     let lines: Vec<_> = lines.collect();
     let count = (tombstones > 0).then(|| format!("tombstones   {tombstones}"));
-    count.into_iter().chain(lines).collect()
+    let caution = status["caution"].as_str().filter(|_| !lines.is_empty());
+    count.into_iter().chain(lines).chain(caution.map(|it| format!("  {it}."))).collect()
 }
 
 /// `members` supplies the names.

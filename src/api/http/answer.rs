@@ -208,6 +208,8 @@ struct Retired {
     warning: Option<String>,
     /// Whether strong mode answers nobody without the votes of those who are gone.
     is_missed: bool,
+    /// Set if this node was in a minority, which can now become a separate cluster.
+    caution: Option<&'static str>,
 }
 
 /// Forgets the writes that do not count, as many as somebody has looked after.
@@ -228,10 +230,11 @@ fn dismiss(node: &Node, query: Option<&str>) -> Response<Body> {
 }
 
 fn retire(node: &Node, wanted: &str) -> Response<Body> {
+    let caution = node.admin().members.split_caution();
     match node.retire(wanted) {
         Ok(member) => {
             let (warning, is_missed) = (node.warning(), node.needs_who_is_gone());
-            json(StatusCode::OK, &Retired { member, warning, is_missed })
+            json(StatusCode::OK, &Retired { member, warning, is_missed, caution })
         }
         Err(error) => not_meant(&error),
     }

@@ -21,6 +21,8 @@ struct FullStatus {
     backlog: BacklogStatus,
     set_aside: Vec<SetAside>,
     holding: Vec<Holding>,
+    /// Set at a minority that would become a separate cluster by going on without the others.
+    caution: Option<&'static str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     layout: Option<Layout>,
     resp: Option<RespStatus>,
@@ -52,6 +54,7 @@ pub(super) fn answer(node: &Node) -> Response<Body> {
             backlog,
             set_aside,
             holding,
+            caution: node.admin().members.split_caution(),
             layout,
             resp,
         },

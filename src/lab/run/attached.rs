@@ -176,7 +176,7 @@ impl Attached<'_> {
         } else if self.switches(cluster) && 2 * count >= members {
             return Err(AttachError::Refused(format!(
                 "cannot reach {names} ({count} of {members} members), and switching modes needs a \
-                 majority: start or retire them, or leave out --consistency. Nothing was changed"
+                 majority: start them, or leave out --consistency. Nothing was changed"
             )));
         }
         self.announce(format!("Unreachable and not measured: {names}."), into);

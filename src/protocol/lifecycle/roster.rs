@@ -239,6 +239,12 @@ pub(crate) fn declared_level(cell: &CellWrite) -> Option<u8> {
     declaration::decode(value).map(|(.., levels)| levels.in_use)
 }
 
+/// The name in an entry that is not merged into the roster.
+pub(crate) fn entry_name(entry: &Write) -> Option<String> {
+    let (member, ..) = declaration::decode(entry.cells.first()?.content.value()?)?;
+    Some(member.name).filter(|name| name.len() <= NAME_BYTES_MAX)
+}
+
 /// The cell that writes a member's entry.
 pub(crate) fn entry_cell(
     state: &Replicated,

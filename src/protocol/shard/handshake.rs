@@ -101,9 +101,6 @@ impl Shard {
             return;
         }
         self.feed(now, StrongInput::PeerLedger(from, &handshake), output);
-        if self.gossip.is_quarantined(peer) {
-            return;
-        }
         if handshake.filling {
             // It will have other cells than those that were compared.
             self.gossip.forget_difference(peer);

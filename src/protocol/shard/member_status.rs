@@ -24,9 +24,19 @@ impl Shard {
         self.view().is_open_to(node)
     }
 
-    /// Whether a peer belongs to another generation.
+    /// Whether a peer belongs to another generation, or to a separate strong cluster.
     pub(crate) fn is_foreign(&self, peer: NodeId) -> bool {
         self.strong.generations().is_foreign(peer)
+    }
+
+    /// The linked peers that serve as another cluster, with their names.
+    pub(crate) fn separate_peers(&self) -> Vec<(NodeId, Option<String>)> {
+        self.strong.generations().separate(self.view())
+    }
+
+    /// What any advice to go on without the absent members must add, if that could split the cluster.
+    pub(crate) fn split_caution(&self) -> Option<&'static str> {
+        mode::split_caution(self.view())
     }
 
     /// Whether `is_in` holds for most of the members that count towards majorities.

@@ -4,7 +4,8 @@
 //! [`Generation`] with a random id; a cluster that was never forked is generation 0. Every handshake
 //! carries the sender's generation, and both sides compare them (`history`). A link between
 //! two generations stays up but carries only handshakes, so neither side overwrites, retires or
-//! resyncs the other.
+//! resyncs the other. So does a link between two clusters of one generation that have each been in strong mode.
+//! For as long as such a link is up, the verdict at both ends names the split.
 //!
 //! A node changes generation only where that loses nothing.
 //!
@@ -15,7 +16,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::protocol::lifecycle::roster::{Handshake, MEMBERS_MAX};
+use crate::protocol::lifecycle::roster::{Handshake, MEMBERS_MAX, entry_name};
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::replica_state::ServiceState;
 use crate::protocol::model::stamp::Epoch;
@@ -56,6 +57,8 @@ pub(crate) struct Generations {
 #[derive(Debug)]
 struct Seen {
     relation: Relation,
+    /// The roster may not have it.
+    name: Option<String>,
     is_superseded: bool,
     number: u32,
     epoch: Epoch,
@@ -89,14 +92,22 @@ impl BackupSource {
 }
 
 impl Generations {
-    /// Whether the last handshake of a peer showed the same generation.
+    /// Whether the last handshake of a peer showed the same history.
     pub(crate) fn is_same(&self, peer: NodeId) -> bool {
         self.peers.get(&peer).is_some_and(|it| it.relation == Relation::Same)
     }
 
-    /// Whether a peer belongs to another generation.
+    /// Whether a peer belongs to another generation, or to a separate strong cluster.
     pub(crate) fn is_foreign(&self, peer: NodeId) -> bool {
-        self.peers.get(&peer).is_some_and(|it| it.relation == Relation::Foreign)
+        let relation = self.peers.get(&peer).map(|it| it.relation);
+        matches!(relation, Some(Relation::Foreign | Relation::Split))
+    }
+
+    /// The linked peers that serve as another cluster, with their names.
+    pub(crate) fn separate(&self, view: View<'_>) -> Vec<(NodeId, Option<String>)> {
+        let foreign = view.gossip.peers().ids().filter(|peer| self.is_foreign(*peer));
+        let seen = foreign.filter_map(|peer| Some((peer, self.peers.get(&peer)?)));
+        seen.filter(|(_, it)| !it.is_superseded).map(|(peer, it)| (peer, it.name.clone())).collect()
     }
 
     /// What the operator has to do about nodes of different generations.
@@ -110,8 +121,8 @@ impl Generations {
                  {REJOIN}"
             ));
         }
-        let foreign = view.gossip.peers().ids().filter(|peer| self.is_foreign(*peer));
-        let foreign = foreign.filter_map(|peer| self.peers.get(&peer));
+        let linked = view.gossip.peers().ids().filter_map(|peer| self.peers.get(&peer));
+        let foreign = linked.filter(|it| it.relation == Relation::Foreign);
         let (theirs, is_superseded) = foreign.map(|it| (it.number, it.is_superseded)).max()?;
         if is_superseded && theirs >= ours {
             return Some("this node does not join peers that a recovery has left behind; it needs a link to a \
@@ -164,7 +175,7 @@ impl Generations {
         }
     }
 
-    /// The linked peers that belong to no other generation.
+    /// The linked peers that are not foreign.
     pub(super) fn peers(&self, view: View<'_>) -> impl Iterator<Item = NodeId> {
         view.gossip.peers().ids().filter(move |peer| !self.is_foreign(*peer))
     }
@@ -182,6 +193,7 @@ impl Generations {
         let is_same = relation == Relation::Same;
         let seen = Seen {
             relation,
+            name: handshake.entry.as_ref().filter(|_| !is_same).and_then(entry_name),
             is_superseded: knows.is_some_and(|knows| knows.lineage.superseded_by.is_some()),
             number: knows
                 .map_or(Generation::default().number, |knows| knows.lineage.generation.number),

@@ -30,7 +30,7 @@ pub(crate) struct History<'a> {
 /// A voter group by its id and ledger.
 type Side<'a> = ([u8; 16], &'a Ledger);
 
-/// How a peer's generation relates to this node's.
+/// How a peer's history relates to this node's.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Relation {
     Same,
@@ -38,7 +38,10 @@ pub(crate) enum Relation {
     Join,
     /// One side is about to move to the other's generation.
     Pending,
+    /// Another generation.
     Foreign,
+    /// The same generation, but another voter group, and both have been in use.
+    Split,
 }
 
 /// How a member reacts to a peer with a different voter group.
@@ -109,6 +112,11 @@ impl<'a> History<'a> {
             true => Verdict::Succeeded,
             false => judge((ours.id, ledger), (theirs.id, their_ledger)),
         })
+    }
+
+    /// The nodes that vote.
+    pub(crate) fn voters(&self) -> Vec<NodeId> {
+        self.ledger.iter().flat_map(|it| it.voter_set.values().copied()).collect()
     }
 
     fn generation(&self) -> &Generation {

@@ -23,7 +23,7 @@ use switch::{Drive, Fencing};
 
 pub(crate) use flag::{
     LEAVE_OUT_AFTER, Obstacle, cancel_requests, flag_declaration, inherit_flag, is_flag_pending,
-    is_switching,
+    is_switching, split_caution,
 };
 pub(crate) use requests::conclude;
 pub(crate) use switch::receive_fence;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::{Service, Step, is_or_are};
+use super::{Finding, Service, Step, is_or_are};
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::time::Time;
 use crate::protocol::shard::Shard;
@@ -25,6 +25,8 @@ pub(super) struct Members {
     pub(super) absent: Vec<NodeId>,
     /// The linked peers with which a handshake or a bulk transfer is under way.
     pub(super) syncing: Vec<NodeId>,
+    /// The linked peers that serve as another cluster.
+    separate: Vec<NodeId>,
 }
 
 impl Members {
@@ -41,8 +43,24 @@ impl Members {
         let syncing = peers()
             .filter(|it| !home.is_open_to(*it) || lags(*it) || source == Some(*it))
             .collect();
-        let names = home.members().map(|(node, member)| (node, member.name.clone())).collect();
-        Self { names, up, absent, syncing }
+        let mut names =
+            BTreeMap::from_iter(home.members().map(|(node, it)| (node, it.name.clone())));
+        let mut separate = Vec::new();
+        for (node, name) in home.separate_peers() {
+            names.extend(name.map(|name| (node, name)));
+            separate.push(node);
+        }
+        Self { names, up, absent, syncing, separate }
+    }
+
+    /// Names the peers of another cluster, if any are linked.
+    pub(super) fn split(&self) -> Option<Finding> {
+        let (who, verb) = (self.listed(&self.separate, "and"), is_or_are(self.separate.len()));
+        (!self.separate.is_empty()).then(|| Finding {
+            service: Service::Degraded,
+            what: format!("{who} {verb} in a separate cluster, which never merges with this one"),
+            step: Some(Step::Reunite),
+        })
     }
 
     pub(super) fn absent_among(&self, nodes: impl IntoIterator<Item = NodeId>) -> Vec<NodeId> {

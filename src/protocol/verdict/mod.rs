@@ -25,7 +25,7 @@ use crate::text::counted;
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Service {
     Normal,
-    /// The node serves, but a member is away or a switch is pending.
+    /// The node serves, but a member is away, a switch is pending or the cluster has split.
     Degraded,
     /// It holds requests for a reason that ends by itself.
     Waiting,
@@ -42,6 +42,8 @@ pub(crate) enum Step {
     Add(usize),
     /// Restart so many of these members with `--consistency`.
     Restart(usize, Vec<NodeId>, Mode),
+    /// Carry one side's keys over in a backup, and start its nodes empty.
+    Reunite,
     Other(&'static str),
 }
 
@@ -73,20 +75,24 @@ pub(crate) struct Judge {
     shards: usize,
     /// By shard; `None` concerns the whole node.
     findings: Vec<(Option<ShardId>, Finding)>,
+    /// Follows the advice, at a minority that waits for strong mode.
+    caution: Option<&'static str>,
 }
 
 impl Judge {
     /// Begins with the home replica, and the overview of a partitioned cluster.
     pub(crate) fn new(home: &Shard, overview: Option<&Overview>, now: Time) -> Self {
         let members = Members::of(home, now);
-        let (mode, shards, findings) = match overview {
+        let (mode, shards, mut findings) = match overview {
             Some(it) => (it.mode(), it.layout.shards(), shards::judge(it, home, &members)),
             None => {
                 let finding = replica::judge(home, &members).map(|it| (None, it));
                 (Some(home.ledger().mode()), 0, Vec::from_iter(finding))
             }
         };
-        Self { members, mode, shards, findings }
+        findings.splice(..0, members.split().map(|it| (None, it)));
+        let caution = home.split_caution().filter(|_| home.awaits_strong());
+        Self { members, mode, shards, findings, caution }
     }
 
     /// Adds a replica that serves a shard of a partitioned cluster. It knows its voters better than the table does.
@@ -108,7 +114,10 @@ impl Judge {
             (Some((_, it)), None) => (it.service, format!("Serving, {mode}: {}", it.what), it.step),
             (None, None) => self.members.summary(&mode),
         };
-        let advice = step.as_ref().map(|it| self.advice(it)).unwrap_or_default();
+        let advice = match (step.as_ref().map(|it| self.advice(it)), self.caution) {
+            (Some(advice), Some(caution)) => format!("{advice} {caution}."),
+            (advice, _) => advice.unwrap_or_default(),
+        };
         Verdict {
             service,
             situation: format!("{}.", situation.trim_end_matches('.')),
@@ -151,6 +160,9 @@ impl Judge {
                 "Restart {} with `--consistency {to}`, or run `quorumor mode {to}`.",
                 self.members.choice(*count, nodes)
             ),
+            Step::Reunite => "To reunite them, run `quorumor backup FILE` on the side that you give up, and stop its \
+                nodes. Start each with a new --data directory and `--join CODE`, then run `quorumor restore FILE --as-new`."
+                .to_owned(),
             Step::Other(advice) => format!("{advice}."),
         }
     }

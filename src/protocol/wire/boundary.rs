@@ -277,7 +277,7 @@ pub struct Counters {
     pub keys_expired: u64,
     /// How often this node has resynced, or joined a full copy.
     pub rebuilds: u64,
-    /// Peers quarantined.
+    /// Peers quarantined, or found to be in a separate strong cluster.
     pub quarantined: u64,
     /// Writes that the replicated log has made here.
     pub writes_log: u64,

@@ -205,7 +205,8 @@ pub enum ProtocolViolation {
         /// The name of the cell.
         dot: Dot,
     },
-    /// It belongs to another group of voters, and both have been in use.
+    /// It belongs to another group of voters, and both have been in use. No longer emitted: such a peer stays linked,
+    /// and exchanges only handshakes.
     #[error(
         "two clusters that have both been in strong mode cannot merge; give one of the two \
          another name, or empty data directories"

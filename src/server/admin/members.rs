@@ -222,6 +222,11 @@ impl Members {
         [this].into_iter().chain(members).collect()
     }
 
+    /// What any advice to go on without the absent members must add, if that could split the cluster.
+    pub(crate) fn split_caution(&self) -> Option<&'static str> {
+        self.home.enter().shard().split_caution()
+    }
+
     pub(crate) fn find(&self, wanted: &str) -> Result<MemberStatus, MemberError> {
         find(self.list(), wanted)
     }

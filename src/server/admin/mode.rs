@@ -9,7 +9,7 @@ use crate::protocol::operation::Mode;
 use crate::protocol::shard::Shard;
 use crate::protocol::strong::voters::fault_tolerance;
 use crate::protocol::strong::{Posture, SwitchOrder, Switched};
-use crate::server::replica::advice::{self, name_in, named};
+use crate::server::replica::advice::{self, name_in, named, with_caution};
 
 /// One voter, as a node sees it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
@@ -124,7 +124,8 @@ impl StrongStatus {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct SwitchOptions {
     /// Members to leave out, by name or id prefix. Strong mode retires them. Writes that only they hold merge
-    /// when they return, and lose any conflict with a strong write.
+    /// when they return, and lose any conflict with a strong write. A minority that leaves out the others becomes a
+    /// separate cluster, which never merges with theirs if they switch too.
     pub without: Vec<String>,
     /// How many members vote in strong mode from then on; none if as many as before.
     pub voters: Option<usize>,
@@ -194,6 +195,8 @@ pub(crate) async fn switch(
     }
     let voters = options.voters.map(|voters| u32::try_from(voters).unwrap_or(u32::MAX));
     let order = SwitchOrder { to, without: nodes, voters, dry_run: options.dry_run };
+    // Afterwards, those that were left out no longer count.
+    let caution = admin.members.split_caution().filter(|_| to == Mode::Strong);
     let mut report = admin.procedures.switch(&order).await;
     match (report.outcome, options.voters) {
         ("done" | "already", Some(voters)) => {
@@ -221,6 +224,9 @@ pub(crate) async fn switch(
     }
     if let ("done" | "already", Some(warning)) = (report.outcome, admin.procedures.warning()) {
         report.text += &format!(". But {warning}");
+    }
+    if matches!(report.outcome, "done" | "possible") {
+        report.text = with_caution(report.text, caution);
     }
     Ok(report)
 }
@@ -264,7 +270,7 @@ impl SwitchReport {
     }
 
     pub(crate) fn of(members: &Members, to: Mode, outcome: Switched) -> Self {
-        let members = members.list();
+        let (caution, members) = (members.split_caution(), members.list());
         let named = |nodes: &[NodeId]| -> Vec<String> {
             let name = |node: &NodeId| {
                 let id = node.to_string();
@@ -310,13 +316,19 @@ impl SwitchReport {
                     ),
                 )
             }
-            Switched::Unreachable { .. } => (
-                "unreachable",
-                format!(
-                    "cannot reach {who}; nothing was changed. Start them, or leave them out \
-                     with --without NODE: writes that only they hold merge when they return, and lose any conflict with a strong write"
-                ),
-            ),
+            Switched::Unreachable { .. } => {
+                let effect = match caution {
+                    Some(caution) => format!(" if they are lost for good. {caution}"),
+                    None => ": writes that only they hold merge when they return, and lose any \
+                             conflict with a strong write"
+                        .to_owned(),
+                };
+                let text = format!(
+                    "cannot reach {who}; nothing was changed. Start them, or leave them out with \
+                     --without NODE{effect}"
+                );
+                ("unreachable", text)
+            }
             Switched::CannotLeaveOut { .. } => (
                 "cannot-leave-out",
                 format!(

@@ -32,7 +32,13 @@ pub(crate) fn waits(shard: &Shard) -> Option<String> {
         false => "",
     };
     let switch = (!who.is_empty()).then(|| format!("{who}{begins}{retire}"));
-    if status.switching { switch } else { shard.flag_waits_for().or(switch) }
+    let waits = if status.switching { switch } else { shard.flag_waits_for().or(switch) }?;
+    Some(with_caution(waits, shard.split_caution()))
+}
+
+/// Appends [`Shard::split_caution`] to a text that has no final full stop.
+pub(crate) fn with_caution(text: String, caution: Option<&str>) -> String {
+    caution.into_iter().fold(text, |text, caution| format!("{text}. {caution}"))
 }
 
 /// A warning about the voters or the generation.

@@ -255,8 +255,8 @@ impl Replica {
             StrongEvent::Away { nodes } => say!(
                 self,
                 Warn,
-                "switch aborted: {nodes} went down; start them and try again, or leave them out \
-                 with --without",
+                "switch aborted: {nodes} went down; run `quorumor mode strong` again, which shows how to \
+                 leave them out",
                 nodes = names(nodes)
             ),
             StrongEvent::Joined { nodes } => {

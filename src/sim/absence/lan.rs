@@ -27,7 +27,9 @@ use crate::protocol::stamp::Epoch;
 use crate::protocol::store::Cursor;
 use crate::protocol::strong::{Posture, SwitchOrder};
 use crate::protocol::time::{Time, WallTime};
+use crate::protocol::verdict::{Judge, Service, Step};
 use crate::protocol::wire::outcome::Token;
+use crate::protocol::wire::strong_message::StrongEvent;
 use crate::sim::happening::{Happening, Incident};
 use crate::sim::plan::{Act, Plan, Settings, StrongSettings, Wires, id_of, wall_at};
 use crate::sim::records;
@@ -93,7 +95,7 @@ impl Default for Conditions {
     }
 }
 
-/// Time stops at the first fault, which the oracle keeps.
+/// Time stops at the first fault, which the oracle keeps, and when two separate clusters meet.
 pub(super) struct Lan {
     pub(super) world: World,
     conditions: Conditions,
@@ -109,6 +111,10 @@ pub(super) struct Lan {
     verdict: Verdict,
     /// The nodes that have held [`FIXED`] since the start.
     whole: usize,
+    /// Whether a node has warned of a split before it retired the others.
+    has_cautioned: bool,
+    /// Whether two clusters have met that cannot merge. Only [`Self::reunite`] goes on from there.
+    pub(super) is_split: bool,
 }
 
 impl Lan {
@@ -174,6 +180,8 @@ impl Lan {
             flags: vec![None; founders + 1],
             replies: Vec::new(),
             whole: 0,
+            has_cautioned: false,
+            is_split: false,
         };
         lan.oracle.may_forget = backlog.is_some();
         lan.note(&format!("{conditions:?}"));
@@ -210,6 +218,7 @@ impl Lan {
     fn pass_until(&mut self, time: Duration, is_done: impl Fn(&Self) -> bool) {
         let end = self.world.now() + time;
         while self.oracle.fault.is_none()
+            && !self.is_split
             && !is_done(self)
             && let Some(incident) = self.world.next_incident(end)
         {
@@ -244,6 +253,9 @@ impl Lan {
                 Event::Rebuilding { why } => {
                     oracle.note(world, None, format!("node {node} begins a join: {why:?}"));
                     oracle.observe_keys(world);
+                }
+                Event::Strong(event) if matches!(**event, StrongEvent::Strangers { .. }) => {
+                    self.is_split = true;
                 }
                 Event::Rebuilt { .. } => oracle.observe_keys(world),
                 Event::Collected { .. } | Event::Expired { .. } if oracle.may_forget => {
@@ -329,6 +341,7 @@ impl Lan {
 
     /// Has a node retire all that are elsewhere.
     pub(super) fn retire_others(&mut self, node: usize) {
+        self.has_cautioned |= self.world.shard(node).and_then(Shard::split_caution).is_some();
         for member in 0..self.places.len() {
             if self.places[member] != self.places[node] {
                 self.act(Act::Retire { node, member });
@@ -381,7 +394,7 @@ impl Lan {
             }
         }
         self.note("the switch has not finished");
-        if must_finish {
+        if must_finish && !self.is_split {
             self.oracle.stall(&self.world, None, "the office has a majority, but does not switch");
         }
         false
@@ -478,7 +491,7 @@ impl Lan {
         let mut calm = 0;
         for _ in 0..300 {
             self.pass(SECOND / 2);
-            if self.oracle.fault.is_some() {
+            if self.oracle.fault.is_some() || self.is_split {
                 return;
             }
             calm = if self.world.unrest().is_none() { calm + 1 } else { 0 };
@@ -488,6 +501,56 @@ impl Lan {
         }
         let what = format!("no rest: {}", self.world.unrest().unwrap_or_default());
         self.oracle.stall(&self.world, None, &what);
+    }
+
+    /// Ends a history that has split. A node must have warned of it, every verdict must name the other side, and
+    /// the split must end when that side starts empty. The oracle knows only one cluster, so it sees none of this.
+    pub(super) fn reunite(&mut self) {
+        if !self.is_split || self.oracle.fault.is_some() {
+            return;
+        }
+        self.note("two separate clusters have met");
+        if !self.has_cautioned {
+            return self.fail("the cluster has split without a warning");
+        }
+        self.carry(&Vec::from_iter(0..self.places.len()), OFFICE);
+        self.pass_unobserved(DAYS);
+        let group = |shard: &Shard| shard.standing().initial_config.as_ref().map(|it| it.id);
+        let verdict =
+            |world: &World, shard: &Shard| Judge::new(shard, None, world.now()).conclude(None);
+        let is_silent = |(_, shard): &(usize, &Shard)| {
+            let told = verdict(&self.world, shard);
+            let words = Vec::from_iter(told.situation.split([' ', ',']));
+            let is_right = |(_, other): (usize, &Shard)| {
+                words.contains(&&*other.config().name) == (group(other) != group(shard))
+            };
+            told.step != Some(Step::Reunite) || !self.world.shards().all(is_right)
+        };
+        let silent = self.world.shards().find(is_silent);
+        if let Some((node, told)) = silent.map(|(node, it)| (node, verdict(&self.world, it))) {
+            return self.fail(&format!("node {node} does not name the split: {told}"));
+        }
+        let kept = self.world.shard(0).and_then(group);
+        let given_up = self.world.shards().filter(|(_, it)| group(it) != kept);
+        let given_up = Vec::from_iter(given_up.map(|(node, _)| node));
+        for act in [Act::End, Act::Wipe, Act::Restart] {
+            given_up.iter().for_each(|node| self.world.perform(Happening::Act(act(*node))));
+        }
+        self.pass_unobserved(DAYS);
+        let mut told = self.world.shards().map(|(_, it)| verdict(&self.world, it));
+        let trouble = told.find(|it| it.service != Service::Normal).map(|it| it.to_string());
+        drop(told);
+        if let Some(trouble) = trouble.or_else(|| self.world.unrest()) {
+            self.oracle.stall(&self.world, None, &format!("the split has not ended: {trouble}"));
+        }
+    }
+
+    fn pass_unobserved(&mut self, time: Duration) {
+        let end = self.world.now() + time;
+        while let Some(incident) = self.world.next_incident(end) {
+            self.world.begin_step();
+            self.world.perform_incident(incident);
+        }
     }
 
     fn compare(&mut self) {

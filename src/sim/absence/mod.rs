@@ -11,6 +11,8 @@
 //! `losses` knows no merge rule. It compares the cluster with one `redis`, and demands a conflict or an orphan for what
 //! is lost. Histories with commands that the `model` lacks have only this check and `progress`.
 //!
+//! A history in which two strong clusters meet ends there, with a check of their verdicts (`Lan::reunite`).
+//!
 //! Left out: streams, scripts, two open requests on one key, and commands within seconds of their key's expiry.
 
 mod bounds;

@@ -97,11 +97,7 @@ pub(crate) fn run(
         lan: Lan::new(conditions),
         nodes: SERVERS + laptops,
         switches,
-        // With the flag, a laptop that has retired the others would found a second strong cluster. Those never merge.
-        splits: !is_default
-            && layout.is_none()
-            && rng.u8(..4) == 0
-            && !(switches && conditions.switches_by_flag),
+        splits: !is_default && layout.is_none() && rng.u8(..4) == 0,
         restores: !is_default && layout.is_none(),
         backup: None,
         copied: None,
@@ -109,6 +105,7 @@ pub(crate) fn run(
         rng,
     };
     driver.run();
+    driver.lan.reunite();
     if let Some(story) = story {
         driver.lan.oracle.trace.iter().for_each(|(at, _, line)| story.line(*at, line));
     }
@@ -123,7 +120,7 @@ struct Driver {
     rng: fastrand::Rng,
     nodes: usize,
     switches: bool,
-    /// Whether laptops retire the servers.
+    /// Whether laptops retire the servers. With the flag, they can then begin a second strong cluster.
     splits: bool,
     /// Whether backups and copies of directories come back.
     restores: bool,
@@ -144,6 +141,9 @@ impl Driver {
             }
             self.generation = step / GENERATION_STEPS;
             self.step();
+            if self.lan.is_split {
+                return;
+            }
         }
         self.come_back(&Vec::from_iter(SERVERS..self.nodes));
         self.lan.meet();

@@ -3,6 +3,7 @@
 #![allow(clippy::disallowed_macros, reason = "reports seeds")]
 
 use super::{Coverage, Scenario, run};
+use crate::sim::story::Story;
 
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
@@ -39,4 +40,18 @@ fn random_histories_lose_nothing_quietly() {
         assert_eq!(verdict.fault.as_ref().map(|it| &it.what), None, "{}", verdict.replay());
         assert!(coverage.keys_lossless > 0, "seed {seed}: {coverage}");
     }
+}
+
+/// A laptop retires the servers, and both sides restart with `--consistency strong`.
+#[test]
+#[ignore = "needs the optimised build of tests/run"]
+fn random_histories_that_split_say_so() {
+    let mut splits = 0;
+    for seed in [6_001_024, 7_002_100] {
+        let mut story = Story::default();
+        let (verdict, _) = run(Scenario::Losses, seed, None, Some(&mut story));
+        assert_eq!(verdict.fault.as_ref().map(|it| &it.what), None, "{}", verdict.replay());
+        splits += usize::from(story.text().contains("two separate clusters have met"));
+    }
+    assert!(splits > 0, "these seeds no longer split: choose others");
 }

@@ -6,6 +6,7 @@ use super::lan::{Conditions, DAYS, HOME, Lan, OFFICE, SECOND, WEEKS};
 use super::stories_tests::{LAPTOP, OTHER};
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::operation::Mode;
+use crate::protocol::strong::SwitchOrder;
 
 /// With deltas of 300 bytes, so many elements take over a dozen messages.
 const JOBS: usize = 60;
@@ -48,6 +49,28 @@ in_both_layouts!(
     a_merged_write_is_not_merged_again_after_restarts,
     a_transaction_that_drains_a_key_removes_its_ttl,
 );
+
+/// Without shards, the laptop begins a second strong cluster. With them, the control shard's majority prevents that.
+#[test]
+#[ignore = "needs the optimised build of tests/run"]
+fn a_laptop_retires_the_servers_and_both_sides_switch() {
+    for layout in [None, Layout::new(2, 5).ok()] {
+        let conditions = Conditions { layout, switches_by_flag: true, ..Conditions::default() };
+        let mut lan = Lan::new(conditions);
+        lan.leave(&[LAPTOP]);
+        lan.toggle(Mode::Strong);
+        lan.retire_others(LAPTOP);
+        lan.restart(LAPTOP);
+        lan.pass(5 * SECOND);
+        // The flag alone waits for three nodes.
+        lan.world.order_switch(LAPTOP, &SwitchOrder::to(Mode::Strong));
+        lan.pass(DAYS);
+        lan.meet();
+        assert_eq!(lan.is_split, layout.is_none());
+        lan.reunite();
+        lan.expect(&[]);
+    }
+}
 
 fn cluster(layout: Option<Layout>) -> Lan {
     Lan::new(Conditions { layout, chunk_bytes: 300, ..Conditions::default() })

@@ -11,6 +11,7 @@ use super::oracle::Oracle;
 use crate::protocol::cell::Key;
 use crate::protocol::event::Event;
 use crate::protocol::shard::Shard;
+use crate::protocol::wire::strong_message::StrongEvent;
 use crate::sim::world::World;
 
 /// How many cells are told in which two nodes differ.
@@ -62,6 +63,9 @@ pub(super) fn check_alarms(world: &World, node: usize, oracle: &Oracle) -> Resul
             Event::Quarantined { peer, why } => {
                 let text = format!("quarantines n{}: {why}", world.node(*peer) + 1);
                 return Err(Fault::at(node, "alarm", text));
+            }
+            Event::Strong(event) if matches!(**event, StrongEvent::Strangers { .. }) => {
+                return Err(Fault::at(node, "alarm", format!("meets another cluster: {event:?}")));
             }
             _ => {}
         }

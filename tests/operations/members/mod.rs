@@ -9,6 +9,7 @@ mod absent;
 mod late_writes;
 mod left_out;
 mod orphans;
+mod split;
 
 use std::net::SocketAddr;
 use std::process::Command;

@@ -264,6 +264,22 @@ fn may_leave_out(view: View<'_>, absent: &[NodeId]) -> bool {
     }
 }
 
+/// A warning if this side can be made to begin strong mode without the absent members, although they might do so too.
+/// A log that runs needs its majority, so strong mode and the control shard cannot split this way.
+pub(crate) fn split_caution(view: View<'_>) -> Option<&'static str> {
+    let (here, absent): (Vec<_>, Vec<_>) = (view.members_without(&[]).into_iter())
+        .partition(|node| view.gossip.is_linked(view.state, *node));
+    let is_minority = match absent.is_empty() {
+        // A few nodes may have retired the rest of their cluster. More are taken to have outlived visitors.
+        true => here.len() < STAYING_MIN && view.roster.backlogged().len() > here.len(),
+        false => !may_leave_out(view, &absent),
+    };
+    (is_minority && !view.standing.has_log()).then_some(
+        "Without a majority of the members, strong mode here makes a separate cluster: if the \
+         others switch too, or already have, the two never merge",
+    )
+}
+
 /// Compares a new node's flag with that of the member it replaces.
 pub(crate) fn inherit_flag(cx: &mut Context<'_>, predecessor: Option<NodeId>) {
     if flag_change(cx.view()) != FlagChange::Unknown {

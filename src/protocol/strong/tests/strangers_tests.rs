@@ -1,6 +1,7 @@
 //! Members that do not belong, or do not understand.
 
 use super::*;
+use crate::protocol::verdict::{Judge, Service, Step};
 
 /// Two halves of three nodes each that have never met.
 fn halves(change: fn(&mut Config)) -> Cluster {
@@ -44,10 +45,14 @@ fn two_strong_clusters_that_meet_stay_apart() {
             };
             assert!(cluster.events.iter().any(names), "at {at}");
         }
-        cluster.events.clear();
+        for at in 0..6 {
+            let verdict = Judge::new(cluster.shard(at), None, cluster.now).conclude(None);
+            assert_eq!((verdict.service, verdict.step), (Service::Degraded, Some(Step::Reunite)));
+        }
         // The links go and come: it is no different then.
         let all: Vec<_> = (0..3).flat_map(|one| (3..6).map(move |other| (one, other))).collect();
         all.iter().for_each(|(one, other)| cluster.set_cut(*one, *other, true));
+        assert_eq!(Judge::new(cluster.shard(0), None, cluster.now).conclude(None).step, None);
     }
     cluster.write(1, "k", "still of the first");
     assert_eq!(cluster.value(4, "k").as_deref(), Some("of the second"));

@@ -104,7 +104,7 @@ impl Turn<'_> {
         }
     }
 
-    /// Compares the peer's voter set and ledger with this member's. A peer of another cluster is quarantined.
+    /// Compares the peer's voter set and ledger with this member's.
     pub(super) fn meet_ledger(
         &mut self,
         Remote { peer, epoch, .. }: Remote,
@@ -112,18 +112,16 @@ impl Turn<'_> {
     ) {
         let (ours, theirs) = History::pair(self.view(), peer, handshake);
         let verdict = ours.relate_groups(&theirs, self.state.epoch());
-        let is_member = match handshake.knows.clone() {
+        match handshake.knows.clone() {
             Some(knows) => {
                 self.log.hear_clock(self.now, peer, knows.wall);
                 self.step(|it, cx| it.voters.receive_knows(cx, peer, epoch, *knows, verdict))
             }
             None => self.step(|_, cx| voters::reach_epoch(cx, epoch)),
-        };
-        if is_member {
-            if handshake.direct {
-                self.control.switch.confirm_mode();
-            }
-            self.step(|it, cx| it.switch.hear_of_start(cx, peer, handshake.start));
         }
+        if handshake.direct {
+            self.control.switch.confirm_mode();
+        }
+        self.step(|it, cx| it.switch.hear_of_start(cx, peer, handshake.start));
     }
 }

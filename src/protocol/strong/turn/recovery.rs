@@ -8,14 +8,15 @@ use crate::protocol::command::operation::Mode;
 use crate::protocol::model::stamp::Epoch;
 use crate::protocol::strong::control::Control;
 use crate::protocol::strong::event::{Effect, RecoveryStep, Remote};
-use crate::protocol::strong::history::{History, Relation};
+use crate::protocol::strong::history::{History, Relation, Verdict};
 use crate::protocol::strong::voters;
 use crate::protocol::wire::event::Distrust;
 use crate::protocol::wire::lineage::Lineage;
 use crate::protocol::wire::member::Handshake;
+use crate::protocol::wire::strong_message::StrongEvent;
 
 impl Turn<'_> {
-    /// Compares generations in a handshake.
+    /// Compares the histories in a handshake: the generations, and whether the voter groups can merge.
     pub(super) fn meet_generation(
         &mut self,
         Remote { peer, epoch, .. }: Remote,
@@ -31,6 +32,19 @@ impl Turn<'_> {
         } else if let Some(by) = superseded_by.filter(|_| !self.standing.is_superseded()) {
             self.standing.supersede(by);
             self.announce_standing();
+        }
+        let (ours, theirs) = History::pair(self.view(), peer, handshake);
+        if relation == Relation::Same
+            && ours.relate_groups(&theirs, self.state.epoch()) == Some(Verdict::Part)
+        {
+            relation = Relation::Split;
+            if !self.control.generations.is_foreign(peer) {
+                let (ours, theirs) = (ours.voters(), theirs.voters());
+                self.output.tell_strong(StrongEvent::Strangers { peer, ours, theirs });
+                self.state.counters_mut().quarantined += 1;
+                // The peer may have judged an earlier handshake, and both sides must know.
+                self.effects.push(Effect::Handshake(peer));
+            }
         }
         if relation == Relation::Same && knows.is_some_and(|knows| knows.ledger.is_some()) {
             self.step(Control::end_merging);

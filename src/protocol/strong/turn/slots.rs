@@ -150,7 +150,7 @@ impl Turn<'_> {
             let names = without.iter().map(|(node, _)| self.roster.describe_member(*node));
             self.state.notify(Notice::Warning(format!(
                 "strong mode began without {}. A member that was left out rejoins by itself, with \
-                 the writes that only it held",
+                 the writes that only it held, unless it has begun strong mode on its own",
                 names.collect::<Vec<_>>().join(", ")
             )));
         }

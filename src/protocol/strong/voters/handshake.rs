@@ -1,7 +1,7 @@
 //! The voter set and the mode in handshakes.
 //!
 //! Non-voters and returning members learn the cluster's epoch from handshakes. A voter that follows the log trusts
-//! only the log. Two groups that have both been in use cannot merge, so their members refuse each other.
+//! only the log. Two groups that have both been in use cannot merge, and their handshakes never get here (`generation`).
 
 use std::collections::BTreeSet;
 
@@ -15,7 +15,6 @@ use crate::protocol::state::clock::Clock;
 use crate::protocol::strong::context::{Context, Next, View};
 use crate::protocol::strong::group::Group;
 use crate::protocol::strong::history::Verdict;
-use crate::protocol::wire::event::ProtocolViolation;
 use crate::protocol::wire::ledger::{Ledger, Phase, Voter};
 use crate::protocol::wire::lineage::Lineage;
 use crate::protocol::wire::strong_message::{Knows, StrongEvent};
@@ -24,7 +23,7 @@ use crate::protocol::wire::strong_message::{Knows, StrongEvent};
 const CHANGE_SLOTS: u64 = 64;
 
 impl Voters {
-    /// Processes the group and ledger in a peer's handshake. Returns false if the peer belongs to another cluster.
+    /// Processes the group and ledger in a peer's handshake.
     pub(crate) fn receive_knows(
         &mut self,
         cx: &mut Context<'_>,
@@ -32,11 +31,11 @@ impl Voters {
         epoch: Epoch,
         knows: Knows,
         verdict: Option<Verdict>,
-    ) -> bool {
+    ) {
         let Knows { initial_config, ledger, heard, primary, votes, .. } = knows;
         let Some(initial_config) = initial_config else { return reach_epoch(cx, epoch) };
         recall(cx, heard);
-        let Some(theirs) = ledger else { return true };
+        let Some(theirs) = ledger else { return };
         let ours = cx.standing.initial_config.as_ref().map(|initial_config| initial_config.id);
         if ours == Some(initial_config.id) && cx.standing.ledger.voter_of(peer).is_some() {
             cx.log.note_hello(peer);
@@ -48,15 +47,8 @@ impl Voters {
                 }
                 cx.standing.ledger.voter_set.clear();
             }
-            Some(Verdict::Part) => {
-                let voters = |ledger: &Ledger| ledger.voter_set.values().copied().collect();
-                let (ours, theirs) = (voters(&cx.standing.ledger), voters(&theirs));
-                cx.output.tell_strong(StrongEvent::Strangers { peer, ours, theirs });
-                cx.gossip.quarantine(cx.state, peer, ProtocolViolation::Stranger, cx.output);
-                return false;
-            }
             // The peer learns of this group from the reply to its handshake.
-            Some(Verdict::Keep) => return true,
+            Some(Verdict::Keep | Verdict::Part) => return,
             Some(Verdict::Adopt) => self.leave_group(cx),
             None => {}
         }
@@ -99,7 +91,6 @@ impl Voters {
             self.voting = votes;
         }
         adopt(cx, theirs);
-        true
     }
 }
 
@@ -168,14 +159,13 @@ pub(crate) fn votes_alone(view: View<'_>) -> BTreeSet<Voter> {
 
 /// Adopts a peer's later epoch when neither node has a group. That happens if the peer's data was restored from a
 /// cluster that had switched modes.
-pub(crate) fn reach_epoch(cx: &mut Context<'_>, epoch: Epoch) -> bool {
+pub(crate) fn reach_epoch(cx: &mut Context<'_>, epoch: Epoch) {
     let is_eventual = !epoch.is_strong();
     if cx.standing.initial_config.is_none() && epoch > cx.state.epoch() && is_eventual {
         cx.state.begin_epoch(epoch);
         cx.standing.ledger.epoch = epoch;
         cx.record_standing();
     }
-    true
 }
 
 /// Adopts a newer ledger, unless this member gets the changes through the log.
