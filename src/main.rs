@@ -7,9 +7,21 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// How long freed memory stays resident. With mimalloc's 1 s, the buffers of a burst stay until the next one.
 const PURGE_DELAY_MILLISECONDS: std::ffi::c_long = 30;
 
+/// mimalloc returns freed memory only while the program allocates, so an idle node needs this reminder.
+const PURGE_INTERVAL: std::time::Duration = std::time::Duration::from_secs(5);
+
 fn main() -> std::process::ExitCode {
     if std::env::var_os("MIMALLOC_PURGE_DELAY").is_none() {
         mimalloc::option_set(mimalloc::sys::mi_option_purge_delay, PURGE_DELAY_MILLISECONDS);
     }
+    // Without the thread, memory only returns later.
+    let _ = std::thread::Builder::new().name("purge".to_owned()).spawn(keep_purging);
     quorumor::cli::main()
+}
+
+fn keep_purging() {
+    loop {
+        std::thread::sleep(PURGE_INTERVAL);
+        mimalloc::collect(true);
+    }
 }

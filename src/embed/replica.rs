@@ -130,7 +130,7 @@ impl Replica {
             return Err(Error::Unavailable(node.halted().await));
         }
         let perform = async {
-            if operation.is_write() {
+            if operation.may_grow() {
                 node.home().uncrowded().await;
             }
             let outcome =

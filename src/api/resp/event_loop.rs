@@ -64,9 +64,6 @@ const WAIT_LOOK: Duration = Duration::from_secs(1);
 /// so and not nothing: many round trips of a LAN.
 const LAST_LOOK: Duration = Duration::from_millis(100);
 
-/// How long the listener rests while the disk is too far behind.
-const CROWDED_PAUSE: Duration = Duration::from_millis(5);
-
 /// How many connections have to wait for a sync for the listener to wait as well.
 const REST_FROM: usize = 8;
 
@@ -115,13 +112,6 @@ pub(super) struct EventLoop {
     failover: Option<JoinHandle<()>>,
 }
 
-/// How the listener's thread waits between two turns.
-struct Sleep {
-    timeout: Option<Duration>,
-    /// Whether the disk is so far behind that nobody is served afterwards.
-    crowded: bool,
-}
-
 impl EventLoop {
     /// A listener that listens already.
     pub(super) fn new(
@@ -157,39 +147,33 @@ impl EventLoop {
     }
 
     /// Does what is to be done after a sleep; whether the listener is still open.
-    fn turn(&mut self, events: &Events, crowded: bool) -> bool {
+    fn turn(&mut self, events: &Events) -> bool {
         if self.look_at_completions() {
             return false;
         }
         self.look_at_sockets(events);
         self.look_at_timers();
         self.accept();
-        if !crowded {
-            self.serve();
-        }
+        self.serve();
         // The local replicas of a partitioned node have answered by now.
         !self.look_at_completions() && !self.is_closed()
     }
 
-    /// Gets ready to sleep, unless something is to be done already.
-    fn doze(&mut self) -> Sleep {
+    /// Gets ready to sleep, unless something is to be done already. Returns the timeout.
+    fn doze(&mut self) -> Option<Duration> {
         if self.mostly_writes && self.parked.len() >= REST_FROM {
             self.mostly_writes = self.shared.completions.await_sync(REST_MAX);
         }
-        let crowded = !self.line.is_empty() && self.shared.node().home().is_crowded();
         let speaks_at = self.shared.node().home().speak_if_due();
-        let busy = self.knocking || (!self.line.is_empty() && !crowded);
-        let for_sync = crowded || !self.parked.is_empty();
-        let timeout = if busy || !self.shared.completions.doze(for_sync) {
+        let busy = self.knocking || !self.line.is_empty();
+        if busy || !self.shared.completions.doze(!self.parked.is_empty()) {
             Some(Duration::ZERO)
         } else {
-            let pause = crowded.then(|| Instant::now() + CROWDED_PAUSE);
             let timer = self.timers.peek().map(|Reverse((at, ..))| *at);
-            let next = [timer, self.accept_at, self.closing, pause, speaks_at];
+            let next = [timer, self.accept_at, self.closing, speaks_at];
             let next = next.into_iter().flatten().min();
             next.map(|at| at.saturating_duration_since(Instant::now()))
-        };
-        Sleep { timeout, crowded }
+        }
     }
 
     // --- what has happened ----------------------------------------------------------------------

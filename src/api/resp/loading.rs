@@ -1,4 +1,5 @@
-//! Requests that arrive while the node catches up: held briefly, then refused with `-LOADING`.
+//! Requests that arrive while the node catches up: held briefly, then refused with `-LOADING`. Writes that add data are also
+//! held while the disk is far behind.
 //!
 //! A held request stays in the connection's input buffer and is tried again, so it keeps its order
 //! and takes no further memory. `ReplicaState::admit` decides; this module tells it what a command needs.
@@ -9,7 +10,7 @@ use super::clients::Card;
 use super::command::{Command, Flags, Verb};
 use crate::protocol::model::replica_state::Need;
 use crate::protocol::model::replica_state::{ServiceState, Wait};
-use crate::server::placement::Router;
+use crate::server::requests::batch::Batch;
 
 /// The error, with Redis' code, on which client libraries retry.
 pub(super) fn loading_error() -> String {
@@ -43,12 +44,16 @@ impl LoadingGate {
     #[inline]
     pub(super) fn admit(
         &mut self,
-        router: &dyn Router,
+        batch: &mut Batch<'_>,
         client: &Card,
         command: &Command,
         arguments: usize,
     ) -> Gate {
-        let state = router.state();
+        if may_grow(command) && batch.is_crowded() {
+            self.last = Gate::Hold;
+            return Gate::Hold;
+        }
+        let state = batch.requests.router.state();
         if state.is_current() {
             (self.held_since, self.last) = (None, Gate::Execute);
             return Gate::Execute;
@@ -81,4 +86,11 @@ impl LoadingGate {
             false => Gate::Refuse,
         }
     }
+}
+
+/// Whether a command may add data. A script or a transaction may hold any command.
+#[inline]
+fn may_grow(command: &Command) -> bool {
+    let is_script = || command.may_write() && !command.flags.has(Flags::WRITE);
+    command.flags.has(Flags::DENYOOM) || command.verb == Verb::Exec || is_script()
 }

@@ -306,7 +306,7 @@ impl Session {
         let tells = is_done && found.as_ref().is_ok_and(|command| command.verb.subscribes());
         let admission = match found {
             Ok(command) if self.authenticated => {
-                self.loading.admit(&*batch.requests.router, &self.card, command, arguments.len())
+                self.loading.admit(batch, &self.card, command, arguments.len())
             }
             _ => Gate::Execute,
         };

@@ -10,7 +10,7 @@ use std::ops::{Add, Sub};
 
 use super::eviction::{BATCH_BYTES_MAX, BATCH_KEYS_MAX, Eviction, EvictionPolicy, TARGET_PERCENT};
 use crate::protocol::model::cell::Key;
-use crate::protocol::state::Replicated;
+use crate::protocol::state::{OtherLogs, Replicated};
 pub(crate) use crate::protocol::store::last_use::LEASE_MILLISECONDS;
 
 /// How many keys are sampled for each victim.
@@ -36,6 +36,9 @@ pub(crate) struct Usage {
     pub(super) pinned_bytes: usize,
     /// How many keys are being evicted, or can be when their replica is ready.
     pub(super) deferred: usize,
+    /// The replicated logs and the bytes of their tails, which have a share of their own.
+    pub(super) logs: usize,
+    pub(super) log_bytes: usize,
 }
 
 /// A node's limit and policy, and the usage of all its data replicas.
@@ -139,7 +142,19 @@ impl Usage {
             candidates: with(self.candidates, other.candidates),
             pinned_bytes: with(self.pinned_bytes, other.pinned_bytes),
             deferred: with(self.deferred, other.deferred),
+            logs: with(self.logs, other.logs),
+            log_bytes: with(self.log_bytes, other.log_bytes),
         }
+    }
+
+    /// One replica's usage, with the tail of its log.
+    pub(crate) fn with_log(self, log_bytes: usize) -> Self {
+        Self { logs: 1, log_bytes, ..self }
+    }
+
+    /// The logs in this sum, without that of one of its terms.
+    pub(crate) fn other_logs(self, own: Self) -> OtherLogs {
+        OtherLogs { count: self.logs - own.logs, bytes: self.log_bytes - own.log_bytes }
     }
 
     /// This sum after one of its terms has changed.

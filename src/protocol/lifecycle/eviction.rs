@@ -139,6 +139,7 @@ impl Eviction {
                 candidates: candidates.saturating_sub(pending),
                 pinned_bytes: state.orphan_bytes(),
                 deferred: pending,
+                ..Usage::default()
             },
             false => Usage {
                 bytes,

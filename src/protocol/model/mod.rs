@@ -14,6 +14,7 @@ pub(crate) mod number;
 pub(crate) mod packed;
 pub(crate) mod replica_state;
 pub(crate) mod role;
+pub(crate) mod share;
 pub(crate) mod silence;
 pub(crate) mod slack;
 pub(crate) mod slot;

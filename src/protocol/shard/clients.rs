@@ -227,6 +227,7 @@ impl Shard {
     /// Takes the node's limit, policy and usage, of which `own` is this replica's part.
     pub(crate) fn follow_budget(&mut self, budget: &Budget, own: Usage) {
         self.state.follow_budget(budget.limit, budget.usage.bytes - own.bytes, budget.can_evict());
+        self.state.set_other_logs(budget.usage.other_logs(own));
         self.eviction.set_policy(budget.policy);
     }
 
@@ -234,7 +235,8 @@ impl Shard {
     #[inline]
     pub(crate) fn memory_usage(&mut self, is_serving: bool) -> Usage {
         self.eviction.forget_changed(&self.state);
-        self.eviction.usage(&self.state, || is_serving && self.may_evict())
+        let usage = self.eviction.usage(&self.state, || is_serving && self.may_evict());
+        usage.with_log(self.strong.log().tail_bytes())
     }
 
     /// Deletes keys that the node has chosen to evict.

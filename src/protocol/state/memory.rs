@@ -2,6 +2,14 @@
 
 use super::Replicated;
 
+/// The logs of a node's other data replicas.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct OtherLogs {
+    pub(crate) count: usize,
+    /// The bytes of their tails.
+    pub(crate) bytes: usize,
+}
+
 impl Replicated {
     /// Takes the node's limit together with what the other replicas use of it, so that both are of one moment.
     pub(crate) fn follow_budget(
@@ -12,6 +20,14 @@ impl Replicated {
     ) {
         self.limit_memory(limit);
         (self.other_bytes, self.can_evict) = (other_bytes, can_evict);
+    }
+
+    pub(crate) fn set_other_logs(&mut self, logs: OtherLogs) {
+        self.other_logs = logs;
+    }
+
+    pub(crate) fn other_logs(&self) -> OtherLogs {
+        self.other_logs
     }
 
     /// Changes the limit. Nothing is removed: only later client writes are refused.

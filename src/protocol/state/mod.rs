@@ -26,6 +26,7 @@ pub(crate) use careless::Careless;
 pub(crate) use durable::Recording;
 pub(crate) use writes::incarnation_after;
 
+pub(crate) use self::memory::OtherLogs;
 use crate::protocol::model::cell::{Key, Seen, Write};
 use crate::protocol::model::config::{Config, Durability, Tuning};
 use crate::protocol::model::digest::DigestHash;
@@ -69,6 +70,7 @@ pub(crate) struct Replicated {
     orphan_bytes: usize,
     /// The memory of the node's other replicas, which counts as well.
     other_bytes: usize,
+    other_logs: OtherLogs,
     /// Whether eviction can still free memory, in any of them.
     can_evict: bool,
     tells_changes: bool,
@@ -125,6 +127,7 @@ impl Replicated {
             forgot: false,
             orphan_bytes: 0,
             other_bytes: 0,
+            other_logs: OtherLogs::default(),
             can_evict: false,
             tells_changes: false,
             touched: None,

@@ -113,6 +113,12 @@ impl Reader {
         self.map.get(key).is_some_and(|entry| entry.is_live())
     }
 
+    /// Whether `key` has many fields, live or deleted.
+    pub(crate) fn is_large(&self, key: &[u8]) -> bool {
+        let entry = self.map.get(key);
+        entry.is_some_and(|it| it.fields.as_deref().is_some_and(super::footprint::is_large))
+    }
+
     /// What kind of value `key` shows.
     pub fn kind(&self, key: &[u8], now: WallTime) -> Option<Kind> {
         self.map.unflushed(key)?.kind(now)

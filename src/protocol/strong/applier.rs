@@ -40,11 +40,10 @@ impl Applier<'_> {
         calls: Vec<CallRef<'_>>,
         operations: &mut [Action<'_>],
     ) -> Vec<(Asker, Call)> {
-        let askers = match Some(by) == self.log.incarnation() {
-            true => self.requests.decided(number),
-            false => None,
-        };
+        let (is_own, count) = (Some(by) == self.log.incarnation(), calls.len());
+        let askers = if is_own { self.requests.decided(number) } else { None };
         let mut askers = askers.into_iter().flatten();
+        let mut outcomes = Vec::with_capacity(if is_own { 0 } else { count });
         let ledger = &self.standing.ledger;
         let is_late = ledger.epoch != epoch || ledger.mode() != Mode::Strong;
         let mut calls = calls.into_iter().zip(operations);
@@ -56,9 +55,14 @@ impl Applier<'_> {
                 Some(ticket) => self.apply_once(ticket, operation, call.moment),
                 None => self.apply_call(operation, call.moment, asker.is_some()),
             };
-            if let Some(asker) = asker {
-                self.requests.answer(asker, outcome, self.output);
+            match asker {
+                Some(asker) => self.requests.answer(asker, outcome, self.output),
+                None if is_own => {}
+                None => outcomes.push(outcome),
             }
+        }
+        if count > 0 && outcomes.len() == count {
+            self.log.outcomes.keep(by, number, outcomes);
         }
         askers.zip(calls.map(|(call, action)| action.alone(call))).collect()
     }
@@ -92,7 +96,7 @@ impl Applier<'_> {
                 );
                 self.log.execute(self.writer.state, task, origin, moment)
             }
-            Action::Operate(_) => (Outcome::answered(Answer::Nil), Cells::new()),
+            Action::Operate(_) => (Outcome::failed(Refusal::Unknown), Cells::new()),
         };
         outcome.with(self.write_log(cells))
     }

@@ -136,6 +136,7 @@ pub(crate) struct Group {
     /// The records since the last checkpoint.
     records: Vec<Bytes>,
     records_bytes: usize,
+    largest_record_bytes: usize,
     /// Slots since the last checkpoint.
     slots: u64,
     /// One past the highest slot that this voter has recorded.
@@ -202,6 +203,7 @@ impl Group {
             waiting: VecDeque::new(),
             number,
             durable: number,
+            largest_record_bytes: records.iter().map(Bytes::len).max().unwrap_or(0),
             records,
             records_bytes,
             slots: 0,
@@ -235,6 +237,10 @@ impl Group {
     /// How many bytes of records there are since the last checkpoint.
     pub(crate) fn records_bytes(&self) -> usize {
         self.records_bytes
+    }
+
+    pub(crate) fn largest_record_bytes(&self) -> usize {
+        self.largest_record_bytes
     }
 
     /// The number of decided slots that the library has delivered.
@@ -531,11 +537,13 @@ impl Group {
     fn keep(&mut self, records: &[Bytes], replace: bool) -> u64 {
         if replace {
             self.records.clear();
-            self.records_bytes = 0;
+            (self.records_bytes, self.largest_record_bytes) = (0, 0);
         }
         self.mark = self.mark.max(mark_of(records));
         records.iter().for_each(|record| self.note_size(record.len()));
         self.records_bytes += records.iter().map(Bytes::len).sum::<usize>();
+        self.largest_record_bytes =
+            records.iter().map(Bytes::len).fold(self.largest_record_bytes, usize::max);
         self.records.extend_from_slice(records);
         self.number += parts(records).len() as u64;
         self.number

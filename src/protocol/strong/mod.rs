@@ -15,6 +15,7 @@
 //! - `event`, `status`, `service`: inputs and effects, read-only queries, and the service state.
 //! - `turn`: routes one input between the parts below.
 //! - `requests`: proposing, forwarding and holding requests; reads.
+//! - `recall`: the replies to a voter's entries in slots that it skips.
 //! - `log`, `group`, `batching`: the log, the consensus library's wrapper, and how a busy primary sends fewer messages.
 //! - `applier`, `restoring`: turning decided calls and backups into writes.
 //! - `control`, `context`: the owner of `mode`, `voters`, `generation` and `late`, and their access to the replica.
@@ -44,6 +45,7 @@ pub(crate) mod late;
 pub(crate) mod log;
 pub(crate) mod mode;
 pub(crate) mod orphans;
+mod recall;
 pub(crate) mod requests;
 mod restoring;
 mod service;

@@ -27,6 +27,7 @@ mod slow_tests;
 mod start_tests;
 mod strangers_tests;
 mod switching_tests;
+mod tail_tests;
 mod verdict_tests;
 mod voter_recovery_tests;
 mod voters_tests;

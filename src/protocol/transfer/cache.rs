@@ -10,13 +10,18 @@ use smallvec::SmallVec;
 use twox_hash::XxHash3_64;
 
 use crate::protocol::model::id::NodeId;
+use crate::protocol::model::share::Share;
 use crate::protocol::model::time::Time;
 
 /// The most bytes of parts that no transfer uses: three entries of the largest size.
 const IDLE_BYTES_MAX: usize = 48 << 20;
 
-/// The bytes that may be added between two sweeps.
-const SWEEP_BYTES: usize = IDLE_BYTES_MAX / 4;
+/// The same under a memory limit, unless [`IDLE_PARTS_MIN`] parts of the largest present size take more.
+const IDLE_SHARE: Share = Share { divisor: 16, bytes_min: 4 << 20 };
+const IDLE_PARTS_MIN: usize = 3;
+
+/// A sweep is due when this fraction of the limit has been added.
+const SWEEP_DIVISOR: usize = 4;
 
 /// How long a message's parts stay per byte of it, so that the other voters can get them too: as at 2 Mbit/s.
 const TIME_PER_BYTE: Duration = Duration::from_micros(4);
@@ -57,6 +62,8 @@ pub(super) struct Cached {
 pub(super) struct Cache {
     parts: BTreeMap<Name, Cached>,
     added_bytes: usize,
+    /// The node's `--max-memory`.
+    pub(super) memory_limit: Option<usize>,
 }
 
 impl Name {
@@ -114,7 +121,7 @@ impl Cache {
 
     /// Adds a part, or keeps it longer.
     pub(super) fn keep(&mut self, now: Time, part: &Arc<Part>, lifetime: Duration) -> &mut Cached {
-        if self.added_bytes >= SWEEP_BYTES {
+        if self.added_bytes >= self.idle_bytes_max(0) / SWEEP_DIVISOR {
             self.sweep(now);
         }
         let cached = self.parts.entry(part.name).or_insert_with(|| {
@@ -143,15 +150,49 @@ impl Cache {
             now < it.expires
         });
         let mut bytes: usize = idle.iter().map(|(_, name)| name.bytes).sum();
-        if bytes > IDLE_BYTES_MAX {
+        let largest = idle.last().map_or(0, |(_, name)| name.bytes);
+        let bytes_max = self.idle_bytes_max(largest);
+        if bytes > bytes_max {
             idle.sort_unstable_by(|one, other| other.cmp(one));
         }
-        while bytes > IDLE_BYTES_MAX
+        while bytes > bytes_max
             && let Some((_, name)) = idle.pop()
         {
             self.parts.remove(&name);
             bytes -= name.bytes;
         }
         self.added_bytes = 0;
+    }
+
+    fn idle_bytes_max(&self, largest: usize) -> usize {
+        IDLE_SHARE.of(self.memory_limit).max(IDLE_PARTS_MIN * largest).min(IDLE_BYTES_MAX)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The most bytes that a cache holds while parts of one size pass through it, and the bytes after a last sweep.
+    fn fill(memory_limit: Option<usize>, bytes: usize) -> (usize, usize) {
+        let mut cache = Cache { memory_limit, ..Cache::default() };
+        let held = |cache: &Cache| cache.parts.keys().map(|name| name.bytes).sum::<usize>();
+        let mut most = 0;
+        for checksum in 0..500 {
+            let part = Part { name: Name { bytes, checksum, hash: [0; 32] }, bytes: Bytes::new() };
+            cache.keep(Time::START, &Arc::new(part), TIME_MAX);
+            most = most.max(held(&cache));
+        }
+        cache.sweep(Time::START);
+        (most, held(&cache))
+    }
+
+    #[test]
+    fn the_cache_follows_the_memory_limit_and_keeps_three_large_parts() {
+        const MIB: usize = 1 << 20;
+        assert_eq!(fill(None, MIB), (60 * MIB, 48 * MIB));
+        assert_eq!(fill(Some(128 * MIB), MIB), (10 * MIB, 8 * MIB));
+        assert_eq!(fill(Some(MIB), MIB), (5 * MIB, 4 * MIB));
+        assert_eq!(fill(Some(128 * MIB), 16 * MIB), (64 * MIB, 48 * MIB));
     }
 }

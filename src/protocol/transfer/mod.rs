@@ -105,6 +105,11 @@ impl Transfers {
         state.receiving.link_down(peer);
     }
 
+    /// Makes the cache and the offers to slow peers follow the node's `--max-memory`.
+    pub(crate) fn limit_memory(&self, limit: Option<usize>) {
+        self.0.lock().cache.memory_limit = limit;
+    }
+
     /// Names the parts of a message. Hashing happens outside the lock, and once for a part that is cached.
     pub(crate) fn outline(&self, cutter: Cutter<'_>) -> Outline {
         cutter.finish(|bytes, own| {

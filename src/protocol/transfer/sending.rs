@@ -16,6 +16,7 @@ use super::outline::{LARGE_BYTES, Outline, Subject};
 use super::window::Window;
 use crate::protocol::model::id::{NodeId, ShardId};
 use crate::protocol::model::level::LEVEL_0_7;
+use crate::protocol::model::share::Share;
 use crate::protocol::model::stamp::Dot;
 use crate::protocol::model::time::Time;
 
@@ -24,6 +25,9 @@ const CARRIED_BYTES_MIN: usize = 16 << 10;
 
 /// The most bytes that wait for a peer before messages are dropped that the protocol would repeat.
 const OFFERED_BYTES_MAX: usize = 128 << 20;
+
+/// The same under a memory limit. The largest offer and the entries that are being staged come on top.
+const OFFERED_SHARE: Share = Share { divisor: 8, bytes_min: 8 << 20 };
 
 /// The limit for clients' requests and replies, which nothing repeats: sixteen values of the largest size.
 pub(super) const CLIENT_BYTES_MAX: usize = 1 << 30;
@@ -71,6 +75,12 @@ struct Open {
     new: Vec<Name>,
     sent: Time,
     receipt: Receipt,
+}
+
+impl Open {
+    fn new_bytes(&self) -> usize {
+        self.new.iter().map(|it| it.bytes).sum()
+    }
 }
 
 impl Receipt {
@@ -121,6 +131,8 @@ impl Sending {
         let Outline { shard, kind, .. } = *outline;
         let bytes_max = if matches!(kind, Kind::Request | Kind::Reply) {
             CLIENT_BYTES_MAX
+        } else if self.is_backlogged(OFFERED_SHARE.of(cache.memory_limit)) {
+            return None;
         } else {
             OFFERED_BYTES_MAX
         };
@@ -155,14 +167,23 @@ impl Sending {
         let id =
             (is_stage || !new.is_empty() || outline.bytes - carried > LARGE_BYTES).then(|| {
                 self.last_id += 1;
-                self.offered_bytes += new.iter().map(|it| it.bytes).sum::<usize>();
                 let (subject, receipt) = (outline.subject.clone(), receipt.clone());
                 let open = Open { shard, kind, subject, _parts: named, new, sent: now, receipt };
+                self.offered_bytes += open.new_bytes();
                 self.offers.insert(self.last_id, open);
                 self.last_id
             });
         let mark = self.window.send(now, carried, self.window.bytes() / 2);
         Some((Frame::Offer(Offer { id, mark, shard, kind, segments }), receipt))
+    }
+
+    /// Whether the offers that no request waits for take `bytes_max`, without the largest of them.
+    fn is_backlogged(&self, bytes_max: usize) -> bool {
+        let is_awaited =
+            |it: &Open| it.receipt.is_open() || matches!(it.kind, Kind::Request | Kind::Reply);
+        let sizes = self.offers.values().filter(|it| !is_awaited(it)).map(Open::new_bytes);
+        self.offered_bytes >= bytes_max
+            && sizes.clone().sum::<usize>() - sizes.max().unwrap_or(0) >= bytes_max
     }
 
     /// The bytes of parts that may go along with an offer.
@@ -240,8 +261,8 @@ impl Sending {
 
     fn close(&mut self, id: u64) -> Option<Open> {
         let open = self.offers.remove(&id)?;
+        self.offered_bytes -= open.new_bytes();
         for name in &open.new {
-            self.offered_bytes -= name.bytes;
             self.untouched.remove(name);
         }
         Some(open)

@@ -85,6 +85,25 @@ fn a_value_arrives_once_whoever_names_it_also_if_its_source_freezes() {
 }
 
 #[test]
+fn offers_to_a_silent_peer_follow_the_memory_limit() {
+    let node = Transfers::default();
+    node.limit_memory(Some(64 << 20));
+    let mut number = 0;
+    let mut offer = |kind, mebibytes: usize| {
+        number += 1;
+        let message = message(0, &[vec![number; mebibytes << 20].into()]);
+        let mut cutter = Cutter::new(SHARD, kind, &message);
+        cutter.replies(&message);
+        node.offer(Time::START, NodeId(0), &node.outline(cutter.end().unwrap())).map(|it| it.1)
+    };
+    // Neither an entry that is being staged nor one large value displaces the others.
+    let staged = offer(Kind::Stage, 9).unwrap();
+    offer(Kind::Push, 9).unwrap();
+    assert_eq!((0..10).filter_map(|_| offer(Kind::Log, 1)).count(), 8);
+    assert!(staged.is_open() && offer(Kind::Reply, 1).is_some());
+}
+
+#[test]
 fn a_short_value_passes_a_long_one() {
     let mut mesh = Mesh::default();
     let [long, short] = [3_000_000, 100_000].map(|bytes| message(0, &[value(1, bytes)]));

@@ -2,9 +2,13 @@
 //!
 //! Replicas fill the queues under their shard's lock, so they never wait for a reader. A full queue drops changes and
 //! reports [`Event::Lost`]. A mirror's queue holds only keys, each once, so a busy key cannot fill it.
+//!
+//! A mirror reads a whole collection again after any change to it. So after a large one it pauses by the time that took,
+//! and its large keys wait while the others pass. The mirrors of a node share one budget of time.
 
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use async_std::channel::{self, Receiver, Sender};
 use parking_lot::RwLock;
@@ -33,6 +37,12 @@ const VALUE_BYTES_MAX: usize = 4096;
 /// What a key in a mirror's queue takes beside its bytes.
 const KEY_OVERHEAD_BYTES: usize = 4 * size_of::<Key>();
 
+/// Re-reads of large keys take 1 / this of a shard's time. Encoding, sending and printing a value cost several times more.
+const PAUSE_FACTOR: u32 = 32;
+
+/// How much pause a mirror may owe and still read, so that it needs no timer or poll for each moderate key.
+const PAUSE_CREDIT: Duration = Duration::from_millis(100);
+
 /// The queues of a node. Their locks are taken after a shard's, never before.
 #[derive(Default)]
 pub(crate) struct ChangeQueues(RwLock<Vec<Arc<ChangeQueue>>>);
@@ -48,9 +58,11 @@ pub(crate) struct ChangeQueue {
 #[derive(Default)]
 struct Unread {
     events: VecDeque<Event>,
-    /// A mirror's changed keys, oldest first, and the same as a set.
+    /// A mirror's changed keys, oldest first; the large ones that wait for the pause; and both as a set.
     keys: VecDeque<Key>,
+    deferred: VecDeque<Key>,
     queued: HashSet<Key>,
+    paused_until: Option<Instant>,
     bytes: usize,
     /// Whether changes after the queued ones were dropped.
     has_loss: bool,
@@ -89,6 +101,7 @@ impl ChangeQueues {
         let room = QUEUE_BYTES_MAX.min(SHARED_BYTES_MAX / all.len().max(1));
         for queue in all.iter().filter(|it| it.shards.contains(&shard.config().shard)) {
             let (query, mut unread) = (&queue.query, queue.unread.lock());
+            let bytes_before = unread.bytes;
             if query.is_mirror() {
                 let keys = touched.iter().chain(changes.iter().map(|(key, _)| key));
                 unread.add_keys(
@@ -99,10 +112,21 @@ impl ChangeQueues {
             } else {
                 unread.add_changes(query, shard.store().reader(), changes, room);
             }
-            if unread.bytes > 0 || unread.has_loss {
+            if unread.bytes > bytes_before || unread.has_loss {
                 queue.wake();
             }
         }
+    }
+
+    /// Pauses a mirror's large keys after one has taken `cost` to read.
+    pub(crate) fn pause(&self, queue: &ChangeQueue, cost: Duration, now: Instant) {
+        let is_paused = |it: &Unread| it.paused_until > Some(now) || !it.deferred.is_empty();
+        let others = (self.0.read().iter())
+            .filter(|it| !std::ptr::eq(&***it, queue) && is_paused(&it.unread.lock()))
+            .count();
+        let pause = cost * PAUSE_FACTOR * u32::try_from(1 + others).unwrap_or(u32::MAX);
+        let paused_until = &mut queue.unread.lock().paused_until;
+        *paused_until = Some(paused_until.map_or(now, |until| until.max(now)) + pause);
     }
 
     /// Reports that a replica has changed, or was deleted, without events.
@@ -145,12 +169,30 @@ impl ChangeQueue {
 
     /// Takes a mirror's oldest changed key, with the time at which to read it. A shard's clock can be a little
     /// ahead of the system's, and would not report an expiry a second time.
-    pub(crate) fn take_key(&self) -> Option<(Key, WallTime)> {
+    pub(crate) fn take_key(&self, now: Instant) -> Option<(Key, WallTime)> {
         let mut unread = self.unread.lock();
-        let key = unread.keys.pop_front()?;
+        let deferred = unread.pause_left(now).is_zero().then(|| unread.deferred.pop_front());
+        let key = deferred.flatten().or_else(|| unread.keys.pop_front())?;
         unread.queued.remove(&key);
         unread.bytes -= KEY_OVERHEAD_BYTES + key.len();
         Some((key, wall().max(unread.expired_until)))
+    }
+
+    /// Puts a large key back, if it has to wait for the pause. Returns whether it does.
+    pub(crate) fn defer(&self, key: &Key, now: Instant) -> bool {
+        let mut unread = self.unread.lock();
+        let is_paused = !unread.pause_left(now).is_zero();
+        if is_paused && unread.queued.insert(key.clone()) {
+            unread.bytes += KEY_OVERHEAD_BYTES + key.len();
+            unread.deferred.push_back(key.clone());
+        }
+        is_paused
+    }
+
+    /// The time until a deferred key can be taken.
+    pub(crate) fn next_deferred(&self, now: Instant) -> Option<Duration> {
+        let unread = self.unread.lock();
+        (!unread.deferred.is_empty()).then(|| unread.pause_left(now))
     }
 
     fn wake(&self) {
@@ -160,8 +202,13 @@ impl ChangeQueue {
 }
 
 impl Unread {
+    fn pause_left(&self, now: Instant) -> Duration {
+        self.paused_until
+            .map_or(Duration::ZERO, |it| it.saturating_duration_since(now + PAUSE_CREDIT))
+    }
+
     fn add_keys<'a>(&mut self, keys: impl Iterator<Item = &'a Key>, now: WallTime, room: usize) {
-        self.expired_until = if self.keys.is_empty() { now } else { now.max(self.expired_until) };
+        self.expired_until = if self.queued.is_empty() { now } else { now.max(self.expired_until) };
         for key in keys {
             if self.has_loss || self.bytes > room {
                 // The mirror starts over, and needs none of the keys.
@@ -198,5 +245,45 @@ impl Unread {
             self.bytes += event.bytes();
             self.events.push_back(event);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Runs mirrors of a large and a small key that both change every 50 ms, for 10 minutes. Returns each one's reads of both.
+    fn reads(mirrors: usize, cost: Duration) -> Vec<[u32; 2]> {
+        let (all, began) = (ChangeQueues::default(), Instant::now());
+        let add = || all.add(Query::new(b"", Detail::Mirror), Vec::new());
+        let (_idle, mut queues) = (add(), Vec::from_iter((0..mirrors).map(|_| (add(), [0; 2]))));
+        let keys = [&b"large"[..], b"small"].map(Key::from);
+        for now in (0..12_000).map(|step| began + step * Duration::from_millis(50)) {
+            for (queue, [large, small]) in &mut queues {
+                queue.unread.lock().add_keys(keys.iter(), WallTime(0), QUEUE_BYTES_MAX);
+                while let Some((key, _)) = queue.take_key(now) {
+                    if key == keys[1] {
+                        *small += 1;
+                    } else if !queue.defer(&key, now) {
+                        *large += 1;
+                        all.pause(queue, cost, now);
+                    }
+                }
+            }
+        }
+        queues.into_iter().map(|(_, reads)| reads).collect()
+    }
+
+    #[test]
+    fn mirrors_share_the_time_for_large_keys_evenly_and_small_keys_pass() {
+        let cost = Duration::from_millis(10);
+        for mirrors in [1, 8] {
+            let fair = (Duration::from_secs(600) / PAUSE_FACTOR / mirrors).div_duration_f64(cost);
+            for [large, small] in reads(mirrors as usize, cost) {
+                assert!((f64::from(large) - fair).abs() < 3.0, "{large} reads, not {fair}");
+                assert_eq!(small, 12_000);
+            }
+        }
+        assert_eq!(reads(1, cost / 100), [[12_000; 2]]);
     }
 }

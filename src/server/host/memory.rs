@@ -35,6 +35,10 @@ impl Memory {
         self.is_limited.load(Relaxed)
     }
 
+    pub(crate) fn limit(&self) -> Option<usize> {
+        self.is_limited().then(|| self.budget().limit)?
+    }
+
     /// Whether the node is over its target.
     #[inline]
     pub(crate) fn is_due(&self) -> bool {

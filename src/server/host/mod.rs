@@ -87,9 +87,8 @@ impl Host {
         levels: Levels,
         epoch: Instant,
     ) -> Result<Self, getrandom::Error> {
-        let (id, memory) = (config.identity.node_id(), Memory::default());
-        memory.change(|budget| budget.limit = config.memory_bytes_max);
-        Ok(Self {
+        let id = config.identity.node_id();
+        let host = Self {
             config,
             id,
             layout,
@@ -104,7 +103,7 @@ impl Host {
             listeners: Listeners::default(),
             change_queues: ChangeQueues::default(),
             pending: Pending::default(),
-            memory,
+            memory: Memory::default(),
             stopping: Stopping::default(),
             recorder: Mutex::default(),
             is_recording: AtomicBool::new(false),
@@ -113,7 +112,15 @@ impl Host {
             damaged: Damaged::default(),
             aside: Aside::default(),
             closed: AtomicBool::new(false),
-        })
+        };
+        host.limit_memory(host.config.memory_bytes_max);
+        Ok(host)
+    }
+
+    /// Sets `--max-memory`. The replicas learn it when they are entered.
+    pub(crate) fn limit_memory(&self, limit: Option<usize>) {
+        self.memory.change(|budget| budget.limit = limit);
+        self.transfers.limit_memory(limit);
     }
 
     /// The links. Only the start of a node runs before there are any.

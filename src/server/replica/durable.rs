@@ -42,9 +42,10 @@ use super::Replica;
 use crate::lock::Mutex;
 use crate::protocol::config::Durability;
 use crate::protocol::id::ShardId;
+use crate::protocol::model::share::Share;
 use crate::protocol::record::PIECE_BYTES_MAX;
 use crate::server::host::identity::Unkept;
-use crate::storage::{Journal, PAYLOAD_BYTES_MAX, Position, State, Stopped};
+use crate::storage::{Journal, PAYLOAD_BYTES_MAX, PENDING_BYTES_CROWDED, Position, State, Stopped};
 
 pub(crate) mod compact;
 mod lag;
@@ -57,6 +58,9 @@ pub(crate) mod unsynced;
 pub(crate) use open::rise;
 
 const _: () = assert!(PIECE_BYTES_MAX <= PAYLOAD_BYTES_MAX, "the journal takes every piece");
+
+/// What may wait for the disk under a memory limit. The minimum is a segment, as the next one may have to be made first.
+const QUEUE_SHARE: Share = Share { divisor: 16, bytes_min: 8 << 20 };
 
 /// The durable side of a node: one journal for all its replicas, so that one sync serves them all.
 pub(crate) struct Durable {
@@ -161,11 +165,6 @@ impl Durable {
         self.journal.is_open()
     }
 
-    /// Whether so much waits for the disk that clients and peers should wait as well.
-    pub(crate) fn is_crowded(&self) -> bool {
-        self.journal.is_crowded()
-    }
-
     /// Tells all that wait that the journal can do something else now.
     fn changed(&self) {
         self.wake();
@@ -244,18 +243,15 @@ impl Replica {
         told
     }
 
+    /// Whether so much waits for the disk that writes which add data should wait as well.
     pub(crate) fn is_crowded(&self) -> bool {
-        self.durable.as_ref().is_some_and(|it| it.is_crowded() && it.is_open())
+        let bytes_max = || QUEUE_SHARE.of(self.host.memory.limit()).min(PENDING_BYTES_CROWDED);
+        let is_crowded = |it: &Durable| it.journal.pending_bytes() >= bytes_max() && it.is_open();
+        self.durable.as_deref().is_some_and(is_crowded)
     }
 
     pub(crate) async fn uncrowded(&self) {
-        let Some(durable) = &self.durable else { return };
-        while durable.is_crowded() && durable.is_open() {
-            // Half of a crowd is gone by the time that its last is written.
-            if durable.journal.synced(durable.journal.appended()).await.is_err() {
-                return;
-            }
-        }
+        while self.is_crowded() && self.synced().await.is_ok() {}
     }
 
     /// Why clients' writes are refused now.

@@ -59,7 +59,7 @@ impl Evictor {
     }
 
     pub(crate) fn set_limit(&self, limit: Option<usize>) {
-        self.host.memory.change(|budget| budget.limit = limit);
+        self.host.limit_memory(limit);
         self.recount();
     }
 

@@ -11,7 +11,7 @@ impl Replica {
 
     /// Sets the node's limit from inside this replica. The others are counted with their next output.
     pub(in crate::server) fn limit_memory(&self, slot: &mut Slot, limit: Option<usize>) {
-        self.host.memory.change(|budget| budget.limit = limit);
+        self.host.limit_memory(limit);
         self.recount(slot);
     }
 

@@ -204,9 +204,7 @@ impl Replica {
     /// Takes in a peer's message for this shard.
     pub(crate) fn receive(&self, peer: NodeId, envelope: Envelope) {
         // Writes would queue up behind a slow disk; a gossip round brings them later.
-        if envelope.message.brings_writes()
-            && self.durable.as_ref().is_some_and(|it| it.is_crowded())
-        {
+        if envelope.message.brings_writes() && self.is_crowded() {
             return self.host.sent.count_dropped();
         }
         if self.recorder.is_on() {

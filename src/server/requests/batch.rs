@@ -59,6 +59,7 @@ pub(crate) struct Batch<'a> {
     commands: u64,
     /// The client of the last task that entered the shard.
     client: u64,
+    is_crowded: Option<bool>,
 }
 
 impl Submitted {
@@ -86,6 +87,7 @@ impl<'a> Batch<'a> {
             stays: 0,
             commands: 0,
             client: 0,
+            is_crowded: None,
         }
     }
 
@@ -97,6 +99,13 @@ impl<'a> Batch<'a> {
             None if is_stale_read || self.home().is_direct() => Path::Local,
             None => Path::Logged,
         }
+    }
+
+    /// Whether writes that add data should wait for the disk. The journal is asked once per batch.
+    #[inline]
+    pub(crate) fn is_crowded(&mut self) -> bool {
+        let home = self.home();
+        *self.is_crowded.get_or_insert_with(|| home.is_crowded())
     }
 
     /// Submits a task. `token` is called if the outcome may come later.

@@ -9,10 +9,12 @@ use std::time::{Duration, Instant};
 use async_std::future::timeout;
 use serde_bytes::ByteBuf;
 
+use crate::protocol::cell::Key;
 use crate::protocol::command::context::Context;
 use crate::protocol::command::task::{Step, Task};
 use crate::protocol::id::ShardId;
 use crate::protocol::operation::{Moment, Operation};
+use crate::protocol::store::Kind;
 use crate::protocol::time::WallTime;
 use crate::protocol::verdict::{Judge, Service};
 use crate::server::admin::Admin;
@@ -30,6 +32,9 @@ const SEARCH_TIME: Duration = Duration::from_millis(2);
 
 /// A batch of values ends after this size.
 const BATCH_BYTES: usize = 4 * PIECE_BYTES;
+
+/// The most that a read counts for, per byte of its value. If it takes longer, its thread was interrupted.
+const COST_PER_BYTE_MAX: Duration = Duration::from_nanos(100);
 
 /// Follows some shards until it is dropped.
 pub(super) struct Feed {
@@ -64,7 +69,10 @@ impl Feed {
             let (before, batch) = (self.status.clone(), self.take());
             match batch.status {
                 _ if batch.is_news(&before) => return batch,
-                Status::Live => self.queue.woken().await,
+                Status::Live => match self.queue.next_deferred(Instant::now()) {
+                    Some(pause) => _ = timeout(pause, self.queue.woken()).await,
+                    None => self.queue.woken().await,
+                },
                 _ => _ = timeout(CHECK_INTERVAL, self.queue.woken()).await,
             }
         }
@@ -120,17 +128,18 @@ impl Feed {
             {
                 self.list_page()?;
             }
-            let (listed, changed) = (self.listed.pop(), self.queue.take_key());
+            let (listed, changed) = (self.listed.pop(), self.queue.take_key(Instant::now()));
             if listed.is_none() && changed.is_none() {
                 break;
             }
-            let changed =
-                changed.as_ref().and_then(|(key, at)| Some((self.queue.query.name(key)?, *at)));
-            for (name, at) in listed.iter().map(|name| (&name[..], wall())).chain(changed) {
-                let event = self.read(name, at)?;
-                bytes += event.bytes();
-                events.push(event);
+            let first = events.len();
+            if let Some(name) = listed {
+                events.push(self.read(&name, wall())?.0);
             }
+            if let Some((key, at)) = changed {
+                self.read_again(&key, at, events)?;
+            }
+            bytes += events[first..].iter().map(Event::bytes).sum::<usize>();
         }
         Some(())
     }
@@ -149,15 +158,35 @@ impl Feed {
         Some(())
     }
 
-    fn read(&self, name: &[u8], wall: WallTime) -> Option<Event> {
+    /// Reads a changed key, unless it is a large collection that has to wait for the queue's pause.
+    fn read_again(&self, key: &Key, wall: WallTime, events: &mut Vec<Event>) -> Option<()> {
+        let name = self.queue.query.name(key)?;
+        let replica = self.admin.replicas.of_key(name)?;
+        let is_large = replica.reader.is_large(key)
+            && replica.reader.kind(key, wall).is_some_and(|kind| kind != Kind::Other);
+        if is_large && self.queue.defer(key, Instant::now()) {
+            return Some(());
+        }
+        let (event, took) = self.read(name, wall)?;
+        if is_large {
+            let cost_max = COST_PER_BYTE_MAX * u32::try_from(event.bytes()).unwrap_or(u32::MAX);
+            self.admin.host.change_queues.pause(&self.queue, took.min(cost_max), Instant::now());
+        }
+        events.push(event);
+        Some(())
+    }
+
+    /// Returns a key's value, and for how long that has held the shard.
+    fn read(&self, name: &[u8], wall: WallTime) -> Option<(Event, Duration)> {
         let replica = self.admin.replicas.of_key(name)?;
         // The lock keeps the type and the value together.
         let entered = replica.enter();
-        let store = entered.shard().store();
+        let (store, began) = (entered.shard().store(), Instant::now());
         let kind = store.reader().kind(&self.queue.query.database.stored(name), wall);
         let read =
             |kind| self.task(listing::read_whole(kind, name)).look(store, Moment { wall, dice: 0 });
-        Some(Event::Value(ByteBuf::from(name), kind.map(|kind| (kind, read(kind).answer))))
+        let value = kind.map(|kind| (kind, read(kind).answer));
+        Some((Event::Value(ByteBuf::from(name), value), began.elapsed()))
     }
 
     fn task<'a>(&self, operation: Operation<'a>) -> Task<'a> {
@@ -170,5 +199,51 @@ impl Drop for Feed {
     fn drop(&mut self) {
         self.admin.host.change_queues.remove(&self.queue);
         self.admin.replicas.tell_changes(false);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use async_std::task::block_on;
+
+    use super::*;
+    use crate::net::NodeIdentity;
+    use crate::protocol::operation::{Argument, Sets};
+    use crate::server::rpc::watch::Detail;
+    use crate::server::{Node, NodeConfig};
+
+    #[test]
+    fn a_large_key_waits_for_the_pause_while_a_small_one_passes() {
+        let config = NodeConfig::new("test", NodeIdentity::fresh().unwrap());
+        let node = block_on(Node::start(config)).unwrap();
+        let add = |key: &str, numbers: std::ops::Range<u32>| {
+            let members = Vec::from_iter(numbers.map(u32::to_le_bytes));
+            let add = Sets::Add(key.into(), members.iter().map(|it| Argument(it)).collect());
+            block_on(node.requests().execute(Operation::Sets(add))).checked().unwrap();
+        };
+        let names = |batch: Batch| {
+            Vec::from_iter(batch.events.into_iter().map(|event| match event {
+                Event::Value(name, _) => String::from_utf8(name.into_vec()).unwrap(),
+                other => panic!("{other:?}"),
+            }))
+        };
+        let mut feed = Feed::open(node.admin(), Query::new(b"", Detail::Mirror), vec![ShardId(0)]);
+        while block_on(feed.next()).status != Status::Live {}
+        let pause = |feed: &Feed, milliseconds| {
+            let cost = Duration::from_millis(milliseconds);
+            node.admin().host.change_queues.pause(&feed.queue, cost, Instant::now());
+        };
+
+        // No write wakes the feed when the pause ends.
+        pause(&feed, 10);
+        add("large", 0..100);
+        let batch = block_on(timeout(Duration::from_secs(20), feed.next())).unwrap();
+        assert_eq!(names(batch), ["large"]);
+
+        pause(&feed, 10_000);
+        add("large", 100..101);
+        add("small", 0..10);
+        assert_eq!(names(feed.take()), ["small"]);
+        block_on(node.close());
     }
 }

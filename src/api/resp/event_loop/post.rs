@@ -13,7 +13,7 @@ use std::task::Wake;
 
 use mio::{Events, Poll};
 
-use super::{EventLoop, Sleep};
+use super::EventLoop;
 use crate::api::resp::completions::Completions;
 use crate::lock::Mutex;
 
@@ -35,7 +35,7 @@ impl Post {
     pub(in crate::api::resp) fn hold(&self, mut event_loop: EventLoop, mut poll: Poll) {
         let mut events = Events::with_capacity(EVENTS_MAX);
         loop {
-            let Sleep { timeout, crowded } = event_loop.doze();
+            let timeout = event_loop.doze();
             *self.event_loop.lock() = Some(event_loop);
             let slept = poll.poll(&mut events, timeout);
             event_loop = self.event_loop.lock().take().expect("nobody else takes it away");
@@ -45,7 +45,7 @@ impl Post {
                 // Nothing that clients do brings this about.
                 return log::error!("the Redis listener is closing: {error}");
             }
-            if !event_loop.turn(&events, crowded) {
+            if !event_loop.turn(&events) {
                 return;
             }
         }

@@ -1,7 +1,7 @@
-//! Requests that meet the start of a resync.
+//! Requests that meet the start of a resync, or a stalled disk.
 
 use super::*;
-use crate::server::race_with_resync;
+use crate::server::{StorageConfig, race_with_resync};
 
 #[test]
 fn no_request_sees_a_partial_store() {
@@ -31,4 +31,40 @@ fn no_request_sees_a_partial_store() {
         }
     }
     assert_eq!(wrong, []);
+}
+
+#[test]
+fn a_stalled_disk_holds_writes_at_the_share_of_the_limit_but_no_reads_or_deletes() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut config = NodeConfig::new("test", NodeIdentity::fresh().unwrap());
+    config.storage = Some(StorageConfig::new(folder.path()));
+    config.memory_bytes_max = Some(100 << 20);
+    let node = task::block_on(Node::start(config)).unwrap();
+    let listener = open_at(&node, Settings::default());
+    let [mut writer, mut other] = [(); 2].map(|()| Client::to(&listener));
+
+    // The journal's thread blocks after its next sync.
+    let (resume, resumed) = async_std::channel::bounded::<()>(1);
+    let (stalled, stalls) = std::sync::mpsc::channel();
+    let _stall = node.when_journaled(move || {
+        if std::thread::current().name() == Some("journal-sync") {
+            let _ = (stalled.send(()), resumed.recv_blocking());
+        }
+    });
+    node.enter().set(b"k", b"1");
+    node.home().sync();
+    stalls.recv_timeout(PATIENCE).unwrap();
+    node.enter().set(b"large", &vec![0; 9 << 20]);
+    assert!(node.is_crowded());
+    writer.send("SET k 2\r\n");
+    for _ in 0..10 {
+        other.says("GET k", "$1\r\n1\r\n");
+    }
+    other.send("DEL large\r\n");
+    until("the delete", || node.get("large").is_none());
+    assert_eq!(node.get("k").as_deref(), Some(&b"1"[..]));
+    drop(resume);
+    writer.hears("+OK\r\n", "the held write");
+    other.hears(":1\r\n", "the delete").says("GET k", "$1\r\n2\r\n");
+    task::block_on(node.close());
 }

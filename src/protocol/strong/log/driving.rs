@@ -1,4 +1,4 @@
-//! Runs the consensus library's timers, persists its records and truncates the log.
+//! Runs the consensus library's timers and persists its records.
 //!
 //! Source: the guide of the crate `quepaxa` on driving a replica.
 
@@ -15,23 +15,8 @@ use crate::protocol::strong::LOOK_INTERVAL;
 use crate::protocol::strong::group::{Done, Group, RecordBatch, Timing};
 use crate::protocol::transfer::Kind;
 use crate::protocol::wire::boundary::Output;
-use crate::protocol::wire::ledger::Voter;
 use crate::protocol::wire::standing::Standing;
 use crate::protocol::wire::strong_message::StrongMessage;
-
-/// The slots between truncations, and so the most that a voter can miss without a state transfer.
-const CUT_SLOTS: u64 = 4_096;
-
-/// The bytes of records that trigger a truncation.
-pub(crate) const CUT_BYTES: usize = 16 << 20;
-
-/// The limits while a reachable voter has yet to apply the slots to truncate.
-const KEPT_SLOTS_MAX: u64 = 2 * CUT_SLOTS;
-const KEPT_BYTES_MAX: usize = 4 * CUT_BYTES;
-
-/// The most bytes of records at a voter that does not follow, and so cannot truncate. Beyond this, it stops
-/// participating until it follows again. Twice the limit of a following voter.
-pub(crate) const RECORDS_BYTES_MAX: usize = 2 * KEPT_BYTES_MAX;
 
 /// The records and messages that wait for a sync.
 #[derive(Debug, Default)]
@@ -97,28 +82,6 @@ impl Log {
             // The caller skips an output without records unless it asks for a durability notification.
             state.be_told(output);
         }
-    }
-
-    /// Truncates the log if that is due. Returns whether it did.
-    pub(crate) fn cut(&mut self, peers: &Peers, standing: &Standing, now: Time) -> bool {
-        let follows = self.follows(standing) && self.applier.pending.is_empty();
-        let slot = standing.ledger.slot;
-        let Some(group) = self.role.group_mut() else { return false };
-        if !follows || !group.is_long(CUT_SLOTS, CUT_BYTES) || group.decided() != slot {
-            return false;
-        }
-        // A state transfer would lose the replies to a voter's own writes, so the log waits for those that are up.
-        let end = group.plan_cut();
-        let lacks = |(voter, node): (&Voter, &NodeId)| {
-            peers.live(*node).is_some()
-                && self.progress.heard.get(voter).is_some_and(|(_, applied)| *applied < end)
-        };
-        let is_full = group.is_long(KEPT_SLOTS_MAX, KEPT_BYTES_MAX);
-        if !is_full && standing.ledger.voter_set.iter().any(lacks) {
-            return false;
-        }
-        group.cut(now, is_full);
-        true
     }
 
     /// Runs the consensus timers that are due.

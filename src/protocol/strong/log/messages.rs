@@ -3,7 +3,6 @@
 use bytes::Bytes;
 
 use super::Log;
-use super::driving::RECORDS_BYTES_MAX;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::level::LEVEL_0_7;
 use crate::protocol::model::time::Time;
@@ -89,6 +88,7 @@ impl Log {
     /// Passes a consensus message to the replica.
     pub(crate) fn receive(
         &mut self,
+        state: &Replicated,
         standing: &Standing,
         now: Time,
         peer: NodeId,
@@ -102,10 +102,10 @@ impl Log {
         {
             self.defer_takeover(now);
         }
-        let follows = self.follows(standing);
+        let is_overfull = !self.follows(standing) && self.is_overfull(state);
         match self.role.group_mut() {
             // Dropped, as if by the network: the others wait for this voter or continue without it.
-            Some(group) if !follows && group.records_bytes() > RECORDS_BYTES_MAX => {}
+            Some(_) if is_overfull => {}
             Some(group) if group.voter() == to => group.receive(now, bytes),
             _ => {}
         }

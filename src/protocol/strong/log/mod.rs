@@ -3,7 +3,7 @@
 //! [`Log`] owns the consensus replica and decides what each entry does. `strong::applier` merges the resulting writes.
 //!
 //! - `role`, `halt`: whether this member votes.
-//! - `driving`, `recording`: timers, syncs and compaction.
+//! - `driving`, `recording`, `tail`: timers, syncs and truncation.
 //! - `messages`, `progress`: messages between voters.
 //! - `takeover`: replacing a primary that is down.
 //! - `apply`, `catching_up`: applying slots, and state transfer.
@@ -22,6 +22,7 @@ mod replay;
 mod rewind;
 mod role;
 mod status;
+mod tail;
 mod takeover;
 #[cfg(test)]
 mod tests;
@@ -29,11 +30,11 @@ mod tests;
 pub(crate) use apply::{Action, Base};
 pub(crate) use catching_up::Installed;
 pub(crate) use clock::STEP_MILLISECONDS_MIN;
-#[cfg(test)]
-pub(super) use driving::{CUT_BYTES, RECORDS_BYTES_MAX};
 pub use recording::LogRecords;
 pub(super) use recording::parts;
 pub use status::{StrongStatus, VoterStatus};
+#[cfg(test)]
+pub(super) use tail::{CUT_BYTES, RECORDS_BYTES_MAX};
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -43,6 +44,7 @@ use bytes::Bytes;
 use super::LOOK_INTERVAL;
 use super::batching::Batching;
 use super::group::{Group, Refused};
+use super::recall::Outcomes;
 use crate::protocol::gossip::Peers;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::majority::majority_of;
@@ -74,6 +76,9 @@ pub(crate) struct Log {
     replay: Option<Replay>,
     syncs: Syncs,
     applier: Applier,
+    /// When the tail becomes long by its age.
+    ages_at: Option<Time>,
+    pub(super) outcomes: Outcomes,
 
     clocks: Clocks,
     log_time: LogTime,
@@ -328,6 +333,7 @@ impl Log {
             || self.is_behind(standing)
             || self.log_time.is_ahead()
             || self.syncs.unhurried
+            || self.is_aging(state.now())
             || self.group().is_some() && self.progress.told.0 != standing.ledger.slot
     }
 

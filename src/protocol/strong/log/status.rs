@@ -1,7 +1,6 @@
 //! Status queries about the log and the mode.
 
 use super::Log;
-use super::driving::RECORDS_BYTES_MAX;
 use crate::protocol::command::operation::Mode;
 use crate::protocol::gossip::Peers;
 use crate::protocol::model::id::NodeId;
@@ -98,8 +97,7 @@ impl Log {
         if count >= majority_of(voter_set.len()) {
             return true;
         }
-        let is_full = |group: &Group| group.records_bytes() > RECORDS_BYTES_MAX;
-        let is_full = self.group().is_some_and(is_full);
+        let is_full = self.is_overfull(state);
         let counts = |node: &&NodeId| !is_full || peers.live(**node).is_some();
         let others = voter_set.values().filter(|node| **node != state.config().node).filter(counts);
         standing.ledger.voter_of(state.config().node).is_some()

@@ -104,6 +104,11 @@ impl Requests {
         self.proposed.len() == self.staged.len()
     }
 
+    /// The numbers of this voter's undecided entries.
+    pub(crate) fn open_entries(&self) -> Vec<u64> {
+        self.proposed.keys().copied().collect()
+    }
+
     /// Removes a proposed entry, and returns its askers.
     pub(crate) fn decided(&mut self, number: u64) -> Option<Vec<Asker>> {
         self.proposed.remove(&number).map(|entry| entry.askers)

@@ -6,6 +6,7 @@ use crate::protocol::model::id::NodeId;
 use crate::protocol::strong::event::{Effect, Remote};
 use crate::protocol::strong::group::Bundle;
 use crate::protocol::strong::history::History;
+use crate::protocol::strong::recall::Recall;
 use crate::protocol::strong::requests::Asker;
 use crate::protocol::strong::voters;
 use crate::protocol::wire::member::Handshake;
@@ -30,7 +31,12 @@ impl Turn<'_> {
                     {
                         return;
                     }
-                    self.log.receive(self.standing, self.now, peer, to, bytes);
+                    match Recall::decode(&bytes) {
+                        Some(recall) => self.with_requests(|it, cx| recall.receive(it, cx, peer)),
+                        None => {
+                            self.log.receive(self.state, self.standing, self.now, peer, to, bytes)
+                        }
+                    }
                 }
                 if !self.standing.ledger.voter_set.contains_key(&from.0) {
                     // The sender may be a removed voter, which learns of its removal only by handshake.

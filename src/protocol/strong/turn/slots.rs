@@ -30,7 +30,7 @@ impl Turn<'_> {
             todo.extend(self.log.take_work());
             let Some(done) = todo.pop_front() else {
                 if !self.log.start_wave(self.now)
-                    && !self.log.cut(self.gossip.peers(), self.standing, self.now)
+                    && !self.log.cut(self.state, self.gossip.peers(), self.standing, self.now)
                     && !self.with_requests(|requests, cx| requests.hasten_reconfiguration(cx))
                     && !self.continue_takeover()
                 {

@@ -4,6 +4,7 @@ use super::Turn;
 #[cfg(test)]
 use crate::protocol::state::Careless;
 use crate::protocol::strong::event::Effect;
+use crate::protocol::strong::recall::Recall;
 use crate::protocol::strong::requests::{Asker, Shape};
 use crate::protocol::strong::{late, mode, status};
 use crate::protocol::wire::ledger::Call;
@@ -73,6 +74,8 @@ impl Turn<'_> {
         self.poll_switch();
         self.step(|it, cx| it.switch.look_at_fence(cx));
 
+        // Ahead of the request for a state transfer, so that the replies arrive before their slots are skipped.
+        self.with_requests(|requests, cx| Recall::ask(requests, cx));
         if self.log.poll_state(self.state, self.gossip, self.standing, self.now, self.output) {
             self.go_on_following();
         }

@@ -1,0 +1,115 @@
+//! Bounds the log's *tail*: the consensus records since the last truncation, which a voter keeps in memory.
+//!
+//! A tail is *long* when it is worth truncating, which waits for the live voters that lack its slots. It is *full* when
+//! they are awaited no longer, and need a state transfer. Under a memory limit, all tails of a node count together.
+
+use std::time::Duration;
+
+use super::Log;
+use crate::protocol::gossip::Peers;
+use crate::protocol::model::id::NodeId;
+use crate::protocol::model::share::Share;
+use crate::protocol::model::time::Time;
+use crate::protocol::state::Replicated;
+use crate::protocol::strong::group::Group;
+use crate::protocol::wire::ledger::Voter;
+use crate::protocol::wire::standing::Standing;
+
+/// The slots of a long tail, and so the most that a voter can miss without a state transfer.
+const CUT_SLOTS: u64 = 4_096;
+
+/// The bytes of records of a long tail.
+pub(crate) const CUT_BYTES: usize = 16 << 20;
+
+/// The same for a full tail.
+const KEPT_SLOTS_MAX: u64 = 2 * CUT_SLOTS;
+const KEPT_BYTES_MAX: usize = 4 * CUT_BYTES;
+
+/// The most bytes of records at a voter that does not follow, and so cannot truncate. Beyond this, it stops
+/// participating until it follows again. Twice the limit of a following voter.
+pub(crate) const RECORDS_BYTES_MAX: usize = 2 * KEPT_BYTES_MAX;
+
+/// Under a memory limit, the bytes of all tails when they are long, and when they are full. The consensus library holds
+/// about as much again.
+const CUT_SHARE: Share = Share { divisor: 32, bytes_min: 1 << 20 };
+const KEPT_SHARE: Share = Share { divisor: 8, bytes_min: 4 << 20 };
+
+/// One of many shards is not truncated below this size: each truncation costs a sync.
+const CUT_BYTES_MIN: usize = 16 << 10;
+
+/// The share makes room for this many records of the largest present size. A slot has two.
+const KEPT_RECORDS_MIN: usize = 8;
+
+/// A tail is also long once it has had [`AGED_BYTES_MIN`] for this time, so that the values of a burst do not stay.
+const AGE_MAX: Duration = Duration::from_secs(10);
+const AGED_BYTES_MIN: usize = 256 << 10;
+
+/// The same size while a voter is down. It replays a shorter tail faster than it gets a state transfer.
+const AGED_BYTES_MIN_FOR_ABSENT: usize = 2 << 20;
+
+impl Log {
+    pub(crate) fn tail_bytes(&self) -> usize {
+        self.group().map_or(0, Group::records_bytes)
+    }
+
+    /// Truncates the log if that is due. Returns whether it did.
+    pub(crate) fn cut(
+        &mut self,
+        state: &Replicated,
+        peers: &Peers,
+        standing: &Standing,
+        now: Time,
+    ) -> bool {
+        let follows = self.follows(standing) && self.applier.pending.is_empty();
+        let is_large = self.tail_bytes() >= AGED_BYTES_MIN;
+        self.ages_at = is_large.then(|| self.ages_at.unwrap_or(now + AGE_MAX));
+        let (slot, voter_set) = (standing.ledger.slot, &standing.ledger.voter_set);
+        let is_up = |node: &NodeId| *node == state.config().node || peers.live(*node).is_some();
+        let bytes_max = long_bytes(state).min(match self.ages_at {
+            Some(at) if at <= now && voter_set.values().all(is_up) => AGED_BYTES_MIN,
+            Some(at) if at <= now => AGED_BYTES_MIN_FOR_ABSENT,
+            _ => usize::MAX,
+        });
+        let Some(group) = self.role.group_mut() else { return false };
+        if !follows || !group.is_long(CUT_SLOTS, bytes_max) || group.decided() != slot {
+            return false;
+        }
+        let end = group.plan_cut();
+        let lacks = |(voter, node): (&Voter, &NodeId)| {
+            peers.live(*node).is_some()
+                && self.progress.heard.get(voter).is_some_and(|(_, applied)| *applied < end)
+        };
+        let is_full = group.is_long(KEPT_SLOTS_MAX, KEPT_BYTES_MAX) || shares(state, group) >= 1;
+        if !is_full && voter_set.iter().any(lacks) {
+            return false;
+        }
+        group.cut(now, is_full);
+        self.ages_at = None;
+        true
+    }
+
+    /// Whether the tail will become long by its age.
+    pub(super) fn is_aging(&self, now: Time) -> bool {
+        self.ages_at.is_some_and(|at| now < at)
+    }
+
+    /// Whether this voter, if it does not follow, must take no more records.
+    pub(super) fn is_overfull(&self, state: &Replicated) -> bool {
+        let is_beyond_share =
+            |group: &Group| group.records_bytes() >= long_bytes(state) && shares(state, group) >= 2;
+        self.tail_bytes() > RECORDS_BYTES_MAX || self.group().is_some_and(is_beyond_share)
+    }
+}
+
+/// The bytes from which this replica's tail is long.
+fn long_bytes(state: &Replicated) -> usize {
+    let Some(limit) = state.config().memory_bytes_max else { return CUT_BYTES };
+    (CUT_SHARE.of(Some(limit)) / (1 + state.other_logs().count)).clamp(CUT_BYTES_MIN, CUT_BYTES)
+}
+
+/// How many times the node's tails fill their share of the memory limit.
+fn shares(state: &Replicated, group: &Group) -> usize {
+    let share = KEPT_SHARE.of(state.config().memory_bytes_max);
+    (group.records_bytes() + state.other_logs().bytes)
+        / share.max(KEPT_RECORDS_MIN * group.largest_record_bytes())
+}

@@ -1,0 +1,179 @@
+//! Gets a voter the replies to its own entries when it will not apply them. Wire level 26.
+//!
+//! A slow voter stops following once the others have truncated the slots that it lacks, and its open entries may be
+//! among them. Every voter computes the same outcomes, so each keeps those of the others' latest entries, and the slow
+//! voter asks for them. An outcome that is no longer kept, or whose message is lost, stays unknown.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::requests::{RequestContext, Requests};
+use crate::msgpack;
+use crate::protocol::model::id::NodeId;
+use crate::protocol::model::level::LEVEL_0_7;
+use crate::protocol::wire::compat::Relayed;
+use crate::protocol::wire::outcome::Outcome;
+use crate::protocol::wire::strong_message::StrongMessage;
+
+/// Begins a [`Recall`] in the bytes of [`StrongMessage::Core`]. The consensus library's messages begin with `QP`.
+const PREFIX: &[u8] = b"QA\x01";
+
+/// The most entries that are kept per proposer: more than it can have open.
+const ENTRIES_MAX: usize = 72;
+
+/// The most bytes of outcomes per proposer: about 2,000 short replies.
+const BYTES_MAX: usize = 256 << 10;
+
+/// The most proposers: all other voters of the largest set.
+const PROPOSERS_MAX: usize = 8;
+
+/// A message about the entries of the proposer `by`, each named by its number.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Recall {
+    /// Sent to all voters at each poll of a voter that does not follow.
+    Ask { by: u64, numbers: Vec<u64> },
+    /// The outcomes of those that the sender has applied. It sends each once.
+    Answer { by: u64, entries: Vec<(u64, Vec<Relayed>)> },
+}
+
+/// The outcomes of other voters' entries, by proposer. The one that was applied last comes last.
+#[derive(Debug, Default)]
+pub(crate) struct Outcomes(Vec<Proposer>);
+
+#[derive(Debug, Default)]
+struct Proposer {
+    by: u64,
+    entries: VecDeque<(u64, Vec<Outcome>)>,
+    bytes: usize,
+}
+
+impl Outcomes {
+    /// Keeps the outcomes of all calls of an entry.
+    pub(super) fn keep(&mut self, by: u64, number: u64, outcomes: Vec<Outcome>) {
+        let bytes = size(&outcomes);
+        if bytes > BYTES_MAX {
+            return;
+        }
+        let known = self.0.iter().position(|it| it.by == by).map(|at| self.0.remove(at));
+        let mut proposer = known.unwrap_or_else(|| Proposer { by, ..Proposer::default() });
+        proposer.bytes += bytes;
+        while (proposer.entries.len() >= ENTRIES_MAX || proposer.bytes > BYTES_MAX)
+            && let Some((_, oldest)) = proposer.entries.pop_front()
+        {
+            proposer.bytes -= size(&oldest);
+        }
+        proposer.entries.push_back((number, outcomes));
+        if self.0.len() >= PROPOSERS_MAX {
+            self.0.remove(0);
+        }
+        self.0.push(proposer);
+    }
+
+    fn take(&mut self, by: u64, numbers: &[u64]) -> Vec<(u64, Vec<Relayed>)> {
+        let Some(proposer) = self.0.iter_mut().find(|it| it.by == by) else { return Vec::new() };
+        let (wanted, rest): (VecDeque<_>, _) =
+            proposer.entries.drain(..).partition(|(number, _)| numbers.contains(number));
+        proposer.entries = rest;
+        proposer.bytes -= wanted.iter().map(|(_, it)| size(it)).sum::<usize>();
+        let relayed = |outcomes: Vec<Outcome>| outcomes.into_iter().map(Relayed::from).collect();
+        wanted.into_iter().map(|(number, outcomes)| (number, relayed(outcomes))).collect()
+    }
+}
+
+impl Recall {
+    /// Returns `None` for the library's messages, and for malformed ones, which the library then rejects.
+    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
+        msgpack::decode(bytes.strip_prefix(PREFIX)?).ok()
+    }
+
+    /// Asks for the outcomes of this voter's open entries, if it does not follow.
+    pub(super) fn ask(requests: &Requests, cx: &mut RequestContext<'_>) {
+        let is_due = !cx.standing.following && !requests.is_answered();
+        let Some(by) = cx.log.incarnation().filter(|_| is_due) else { return };
+        if cx.state.level().get() >= LEVEL_0_7 {
+            let (ask, standing) = (Self::Ask { by, numbers: requests.open_entries() }, cx.standing);
+            standing.ledger.voter_set.values().for_each(|node| ask.send(cx, *node));
+        }
+    }
+
+    pub(super) fn receive(
+        self,
+        requests: &mut Requests,
+        cx: &mut RequestContext<'_>,
+        peer: NodeId,
+    ) {
+        match self {
+            Self::Ask { by, numbers } => {
+                let entries = cx.log.outcomes.take(by, &numbers);
+                if !entries.is_empty() {
+                    Self::Answer { by, entries }.send(cx, peer);
+                }
+            }
+            Self::Answer { by, entries } if Some(by) == cx.log.incarnation() => {
+                for (number, outcomes) in entries {
+                    for (asker, outcome) in
+                        requests.decided(number).into_iter().flatten().zip(outcomes)
+                    {
+                        let outcome = outcome.open(cx.state.config().shard);
+                        // The client's next write may run locally, and needs a later stamp.
+                        if let Some((stamp, _)) = outcome.last_write()
+                            && !cx.state.is_runaway(stamp.lamport)
+                        {
+                            cx.state.reach(stamp.lamport);
+                        }
+                        requests.answer(asker, outcome, cx.output);
+                    }
+                }
+            }
+            Self::Answer { .. } => {}
+        }
+    }
+
+    fn send(&self, cx: &mut RequestContext<'_>, node: NodeId) {
+        let to = cx.standing.ledger.voter_of(node).filter(|_| cx.peers.live(node).is_some());
+        let (Some(to), Some(group)) = (to, cx.log.group()) else { return };
+        let (from, bytes) = ((group.voter(), group.durable()), self.encode());
+        cx.log.say(cx.state, node, StrongMessage::Core { to, from, applied: 0, bytes }, cx.output);
+    }
+
+    fn encode(&self) -> Bytes {
+        let mut bytes = PREFIX.to_vec();
+        msgpack::append(&mut bytes, self);
+        bytes.into()
+    }
+}
+
+/// About the memory that outcomes take.
+fn size(outcomes: &[Outcome]) -> usize {
+    let one = |it: &Outcome| {
+        let published = it.effects.iter().flat_map(|effects| &effects.published);
+        let published = published.map(|(channel, message, _)| channel.len() + message.len());
+        size_of::<Outcome>()
+            + it.answer.as_ref().map_or(0, |it| it.bytes())
+            + published.sum::<usize>()
+    };
+    outcomes.iter().map(one).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::command::operation::Answer;
+
+    #[test]
+    fn a_busy_proposer_displaces_only_its_own_outcomes() {
+        let (mut kept, all) = (Outcomes::default(), Vec::from_iter(0..200));
+        let reply = |bytes| vec![Outcome::answered(Answer::Bulk(vec![0; bytes]))];
+        kept.keep(1, 0, reply(1));
+        for number in 0..200 {
+            kept.keep(2, number, reply(1));
+            kept.keep(3, number, reply(BYTES_MAX / 3));
+        }
+        kept.keep(1, 1, reply(BYTES_MAX));
+        assert_eq!([1, 2, 3, 3].map(|by| kept.take(by, &all).len()), [1, ENTRIES_MAX, 2, 0]);
+        (0..100).for_each(|by| kept.keep(by, 0, reply(1)));
+        assert_eq!(kept.0.len(), PROPOSERS_MAX);
+    }
+}

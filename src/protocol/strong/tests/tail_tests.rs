@@ -1,0 +1,102 @@
+//! The memory that the log's tail takes, and a voter that the log has given up on.
+
+use super::*;
+use crate::protocol::lifecycle::budget::{Budget, Usage};
+
+/// The share of full tails is 4 MiB then.
+const LIMIT: usize = 32 << 20;
+const SHARE: usize = LIMIT / 8;
+const VALUE_BYTES: usize = 100_000;
+
+/// Voters under [`LIMIT`], beside 15 other shards whose tails take `other_bytes` each. Returns a backup too.
+fn limited(other_bytes: usize) -> (Cluster, usize) {
+    let mut cluster = Cluster::new(3, strong);
+    cluster.write(0, "k", "1");
+    let other = Usage::default().with_log(other_bytes);
+    let usage = (0..15).fold(Usage::default(), |sum, _| sum.replace(Usage::default(), other));
+    let budget = Budget { limit: Some(LIMIT), usage, ..Budget::default() };
+    cluster.shards.iter_mut().flatten().for_each(|it| it.follow_budget(&budget, Usage::default()));
+    cluster.pass(Duration::from_secs(1));
+    let is_primary = |it: &Shard| it.strong().log.is_primary(it.standing());
+    let backup = (0..3).rfind(|at| !is_primary(cluster.shard(*at))).unwrap();
+    (cluster, backup)
+}
+
+fn tail_bytes(cluster: &Cluster, at: usize) -> usize {
+    cluster.shard(at).strong().log.tail_bytes()
+}
+
+/// Writes `count` large values at one voter. Returns the longest tail of any voter.
+fn burst(cluster: &mut Cluster, at: usize, count: usize) -> usize {
+    let value = "v".repeat(VALUE_BYTES);
+    let longest = (0..count).map(|_| {
+        cluster.write(at, "picture", &value);
+        (0..3).map(|at| tail_bytes(cluster, at)).max().unwrap()
+    });
+    longest.max().unwrap()
+}
+
+#[test]
+fn the_tails_of_a_node_wait_for_a_slow_voter_only_within_their_share() {
+    for other_bytes in [0, SHARE / 30] {
+        let ((mut cluster, slow), room) = (limited(other_bytes), SHARE - 15 * other_bytes);
+        cluster.lose(move |_, to, _| to == slow);
+        let longest = burst(&mut cluster, (slow + 1) % 3, 25);
+        assert!(longest.abs_diff(room) < 3 * VALUE_BYTES, "{longest} of {room} bytes");
+        cluster.let_go();
+        cluster.write(slow, "k", "2");
+        cluster.converge();
+    }
+}
+
+#[test]
+fn a_voter_that_does_not_follow_stops_at_twice_the_share() {
+    let (mut cluster, slow) = limited(SHARE / 10);
+    cluster.lose(move |_, to, word| to == slow && matches!(word, StrongMessage::Install(_)));
+    cluster.step(slow, |shard, now, output| shard.feed(now, StrongInput::StopFollowing, output));
+    let longest = burst(&mut cluster, (slow + 1) % 3, 20);
+    assert!(longest.abs_diff(SHARE / 2) < 3 * VALUE_BYTES, "{longest} bytes");
+    cluster.let_go();
+    cluster.until("it follows", |cluster| cluster.shard(slow).standing().following);
+    cluster.write(slow, "k", "2");
+    cluster.converge();
+}
+
+#[test]
+fn the_values_of_a_burst_leave_the_tail() {
+    for (is_one_down, count, stays) in [(false, 3, false), (true, 3, true), (true, 12, false)] {
+        let mut cluster = Cluster::new(3, strong);
+        cluster.write(0, "k", "1");
+        if is_one_down {
+            cluster.stop(2);
+        }
+        let value = "v".repeat(VALUE_BYTES);
+        (0..count).for_each(|_| cluster.write(0, "picture", &value));
+        cluster.pass(Duration::from_secs(5));
+        assert!(tail_bytes(&cluster, 0) > count * VALUE_BYTES);
+        cluster.pass(Duration::from_secs(6));
+        for at in 0..2 {
+            assert_eq!(tail_bytes(&cluster, at) > VALUE_BYTES, stays, "{count} values at {at}");
+        }
+    }
+}
+
+#[test]
+fn a_voter_gets_the_replies_to_its_writes_in_truncated_slots() {
+    let (mut cluster, slow) = limited(SHARE / 15);
+    let other = (slow + 1) % 3;
+    cluster.lose(move |_, to, _| to == slow);
+    let take = Operation::Text(Text::Take(Argument(b"k")));
+    let token = cluster.operate(slow, &take);
+    cluster.pass(Duration::from_millis(20));
+    assert_eq!(cluster.value(other, "k"), None);
+    cluster.write(other, "k", "2");
+    burst(&mut cluster, other, 6);
+    cluster.let_go();
+    let reply = cluster.answer(token);
+    let one = Answer::Bulk(b"1".to_vec());
+    assert!(matches!(&reply, Reply::Operated { answer, .. } if *answer == one), "{reply:?}");
+    assert!(cluster.events.contains(&(Cluster::id(slow), StrongEvent::Lagging)));
+    cluster.converge();
+    cluster.assert_all_show("k", "2");
+}
