@@ -2,8 +2,7 @@
 //!
 //! A seed draws the links, the size of a picture, and a few episodes. Every node has clients with small requests
 //! during an episode, and the cluster comes to rest after it. Some runs end with an outage beside a steady stream of
-//! pictures. At the previous release's wire level, values are small
-//! and there is no overload.
+//! pictures. Runs at the previous release's wire level do not, as a voter there loses the replies in skipped slots.
 
 use std::time::Duration;
 
@@ -13,7 +12,7 @@ use super::clients::Key;
 use super::cluster::{Cluster, Conditions, SMALL_BYTES};
 use super::links::Links;
 use crate::protocol::cluster::layout::Layout;
-use crate::protocol::model::level::LEVEL_0_6;
+use crate::protocol::model::level::LEVEL_0_7;
 use crate::protocol::operation::Mode;
 use crate::sim::check::Fault;
 use crate::sim::rig::DETECTION;
@@ -71,7 +70,7 @@ struct Script {
     nodes: usize,
     mode: Mode,
     bytes: usize,
-    overloads: bool,
+    has_stream: bool,
 }
 
 impl Scenario {
@@ -93,13 +92,12 @@ impl Scenario {
             true => conditions.layout = Layout::new(rng.usize(1..=4), voters).ok(),
             false => conditions.voters = voters,
         }
-        let sizes = if level >= LEVEL_0_6 { PICTURE_BYTES.len() } else { 1 };
         let mut script = Script {
             cluster: Cluster::new(conditions),
             nodes,
             mode: if rng.u8(..4) == 0 { Mode::Eventual } else { Mode::Strong },
-            bytes: PICTURE_BYTES[rng.usize(..sizes)],
-            overloads: level >= LEVEL_0_6,
+            bytes: PICTURE_BYTES[rng.usize(..PICTURE_BYTES.len())],
+            has_stream: level >= LEVEL_0_7,
             rng,
         };
         let fault = script.run().err();
@@ -125,13 +123,13 @@ impl Script {
                 0 | 1 => self.toggle()?,
                 2 | 3 => self.failover()?,
                 4 | 5 => self.late_writes()?,
-                6 if self.overloads => self.overload()?,
+                6 => self.overload()?,
                 _ => self.post_and_view()?,
             }
             self.cluster.await_replies()?;
             self.cluster.settle()?;
         }
-        if self.overloads && self.rng.u8(..3) == 0 {
+        if self.has_stream && self.rng.u8(..3) == 0 {
             self.outage_in_stream()?;
             self.cluster.settle()?;
         }
