@@ -60,15 +60,17 @@ fn a_laptop_retires_the_servers_and_both_sides_switch() {
         lan.leave(&[LAPTOP]);
         lan.toggle(Mode::Strong);
         lan.retire_others(LAPTOP);
+        // The crash of a restart would lose the unsynced entries.
+        lan.pass(2 * SECOND);
         lan.restart(LAPTOP);
         lan.pass(5 * SECOND);
         // The flag alone waits for three nodes.
         lan.world.order_switch(LAPTOP, &SwitchOrder::to(Mode::Strong));
         lan.pass(DAYS);
         lan.meet();
-        assert_eq!(lan.is_split, layout.is_none());
         lan.reunite();
         lan.expect(&[]);
+        assert_eq!(lan.is_split, layout.is_none());
     }
 }
 
