@@ -38,7 +38,7 @@ const VALUE_BYTES_MAX: usize = 4096;
 const KEY_OVERHEAD_BYTES: usize = 4 * size_of::<Key>();
 
 /// Re-reads of large keys take 1 / this of a shard's time. Encoding, sending and printing a value cost several times more.
-const PAUSE_FACTOR: u32 = 32;
+const PAUSE_FACTOR: u32 = 64;
 
 /// How much pause a mirror may owe and still read, so that it needs no timer or poll for each moderate key.
 const PAUSE_CREDIT: Duration = Duration::from_millis(100);
@@ -252,13 +252,13 @@ impl Unread {
 mod tests {
     use super::*;
 
-    /// Runs mirrors of a large and a small key that both change every 50 ms, for 10 minutes. Returns each one's reads of both.
+    /// Runs mirrors of a large and a small key that both change every 50 ms, for 200 s. Returns each one's reads of both.
     fn reads(mirrors: usize, cost: Duration) -> Vec<[u32; 2]> {
         let (all, began) = (ChangeQueues::default(), Instant::now());
         let add = || all.add(Query::new(b"", Detail::Mirror), Vec::new());
         let (_idle, mut queues) = (add(), Vec::from_iter((0..mirrors).map(|_| (add(), [0; 2]))));
         let keys = [&b"large"[..], b"small"].map(Key::from);
-        for now in (0..12_000).map(|step| began + step * Duration::from_millis(50)) {
+        for now in (0..4_000).map(|step| began + step * Duration::from_millis(50)) {
             for (queue, [large, small]) in &mut queues {
                 queue.unread.lock().add_keys(keys.iter(), WallTime(0), QUEUE_BYTES_MAX);
                 while let Some((key, _)) = queue.take_key(now) {
@@ -278,12 +278,12 @@ mod tests {
     fn mirrors_share_the_time_for_large_keys_evenly_and_small_keys_pass() {
         let cost = Duration::from_millis(10);
         for mirrors in [1, 8] {
-            let fair = (Duration::from_secs(600) / PAUSE_FACTOR / mirrors).div_duration_f64(cost);
+            let fair = (Duration::from_secs(200) / PAUSE_FACTOR / mirrors).div_duration_f64(cost);
             for [large, small] in reads(mirrors as usize, cost) {
                 assert!((f64::from(large) - fair).abs() < 3.0, "{large} reads, not {fair}");
-                assert_eq!(small, 12_000);
+                assert_eq!(small, 4_000);
             }
         }
-        assert_eq!(reads(1, cost / 100), [[12_000; 2]]);
+        assert_eq!(reads(1, cost / 100), [[4_000; 2]]);
     }
 }

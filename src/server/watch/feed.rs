@@ -34,7 +34,7 @@ const SEARCH_TIME: Duration = Duration::from_millis(2);
 const BATCH_BYTES: usize = 4 * PIECE_BYTES;
 
 /// The most that a read counts for, per byte of its value. If it takes longer, its thread was interrupted.
-const COST_PER_BYTE_MAX: Duration = Duration::from_nanos(100);
+const COST_PER_BYTE_MAX: Duration = Duration::from_nanos(20);
 
 /// Follows some shards until it is dropped.
 pub(super) struct Feed {
