@@ -7,6 +7,8 @@
 //!
 //! The library sees only a network that delays some messages.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 
 use crate::protocol::model::time::Time;
@@ -14,6 +16,9 @@ use crate::protocol::transfer::Cutter;
 
 /// The most messages that wait for the next wave: the entries that 9 voters may have in flight, with room to spare.
 const WAITING_MAX: usize = 256;
+
+/// The longest wait for a wave. A queued write has no deadline until it is proposed, so a stalled log must not keep it.
+const WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// Begins a bundle. The library's messages begin with `QP`.
 const MARK: &[u8] = b"QB";
@@ -36,13 +41,13 @@ pub(crate) struct Bundle;
 impl Waves {
     /// Whether new entries must wait. Those that come at the instant at which a wave begins join it.
     pub(super) fn is_open(&self, now: Time, committed: u64) -> bool {
-        self.began < now && committed < self.end
+        self.began < now && now < self.began + WAIT_MAX && committed < self.end
     }
 
-    /// Notes that the primary has started a slot.
+    /// Notes that the primary has started a slot, or repeats its request.
     pub(super) fn note_slot(&mut self, now: Time, committed: u64, slot: u64) {
-        if !self.is_open(now, committed) {
-            (self.began, self.end) = (now, self.end.max(slot + 1));
+        if slot >= self.end && !self.is_open(now, committed) {
+            (self.began, self.end) = (now, slot + 1);
         }
     }
 
@@ -93,6 +98,19 @@ impl Bundle {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_wave_ends_with_its_slots_or_in_time_however_often_they_are_repeated() {
+        let (mut waves, at) = (Waves::default(), |ms| Time::START + Duration::from_millis(ms));
+        (4..7).for_each(|slot| waves.note_slot(at(10), 4, slot));
+        waves.note_slot(at(11), 4, 7);
+        let open = [(10, 4), (11, 4), (11, 6), (11, 7)].map(|it| waves.is_open(at(it.0), it.1));
+        assert_eq!(open, [false, true, true, false]);
+        for now in (10..5_000).step_by(250).map(at) {
+            waves.note_slot(now, 4, 4);
+            assert_eq!(waves.is_open(now + Duration::from_millis(1), 4), now < at(1_010));
+        }
+    }
 
     #[test]
     fn a_bundle_returns_its_whole_messages_in_order() {
