@@ -495,7 +495,7 @@ impl Copier<'_> {
         let deleted = match &filled {
             Err(error @ Error::Unreachable { .. }) => return Err(error.clone()),
             Ok(Filled::Whole { .. }) => Ok(()),
-            _ => copier.target.execute(&[command("DEL", name)]),
+            _ => pages.take_back(),
         };
         match deleted {
             Err(Error::Changed)

@@ -125,6 +125,32 @@ impl<'a> Pages<'a> {
         self.has_written
     }
 
+    /// Deletes the key. Under [`Guard::Watch`] it removes the elements that the target holds, a page at a time, because
+    /// in eventual mode `DEL` would also remove what clients have written behind a cut.
+    pub(super) fn take_back(&mut self) -> Result<(), Error> {
+        let (name, kind, page) = (self.key.target(), self.key.kind, self.key.page_elements());
+        if self.guard != Guard::Watch {
+            return self.execute(&[command("DEL", name)]);
+        }
+        loop {
+            if self.held.clone()? == 0 && kind != Kind::Stream {
+                return Ok(());
+            }
+            let remove = match kind {
+                Kind::String | Kind::Stream => return self.execute(&[command("DEL", name)]),
+                Kind::List => command("LTRIM", (name, page, -1)),
+                Kind::Set => command("SPOP", (name, page)),
+                Kind::SortedSet => command("ZREMRANGEBYRANK", (name, 0, page - 1)),
+                Kind::Hash => {
+                    let pick = command("HRANDFIELD", (name, page));
+                    command("HDEL", (name, self.target.query::<Vec<Vec<u8>>>(&pick)?))
+                }
+            };
+            let results = self.transact(&[remove, kind.length(name)])?;
+            Replies::new(Side::Target, results).check(2)?;
+        }
+    }
+
     fn transact(&mut self, commands: &[Cmd]) -> Result<Vec<Value>, Error> {
         let mut held = self.held.clone()?;
         let length = self.key.kind.length(self.key.target());
@@ -175,7 +201,7 @@ fn length_after(before: usize, (command, reply): (&Cmd, &Value)) -> usize {
         return before;
     };
     match name {
-        b"RPUSH" | b"XLEN" => *count as usize,
+        b"RPUSH" | b"LLEN" | b"HLEN" | b"SCARD" | b"ZCARD" | b"XLEN" => *count as usize,
         b"HSET" | b"SADD" | b"ZADD" => before + *count as usize,
         _ => before,
     }

@@ -286,11 +286,12 @@ impl Cluster {
         Ok(())
     }
 
-    /// Waits for the replies to all requests so far.
+    /// Waits for the replies to all requests so far, at the nodes that are not cut off.
     pub fn await_replies(&mut self) -> Result<(), Fault> {
         let now = self.now();
         self.wait(REQUEST_TIME_MAX, |it| {
-            let oldest = it.requests.open().next().filter(|it| it.asked <= now);
+            let is_due = |request: &&Request| it.owed[request.node] > Owed::Reply;
+            let oldest = it.requests.open().find(is_due).filter(|it| it.asked <= now);
             Ok(oldest.map(|it| format!("{it} has no reply")))
         })
     }

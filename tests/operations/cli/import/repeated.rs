@@ -97,3 +97,38 @@ fn imports_on_both_sides_of_a_cut_merge_into_one() {
         }
     }
 }
+
+/// The source fails after the first page of each key.
+#[test]
+fn a_failed_copy_keeps_the_elements_that_were_written_behind_a_cut() {
+    let redis = RedisServer::start(&[]);
+    let fill = "for n = 1, 3000 do
+        redis.call('SADD', 'set', 'm' .. n) redis.call('HSET', 'hash', n, n)
+        redis.call('RPUSH', 'list', n) redis.call('ZADD', 'sorted', n, n) end";
+    eval::<()>(&mut connect(redis.address, 0), fill);
+    let failing = proxy::start(redis.address, |request| match request {
+        ["LRANGE" | "HSCAN" | "SSCAN" | "ZSCAN" | "ZRANGE", _, start, ..] if *start != "0" => {
+            Some(Value::Okay)
+        }
+        _ => None,
+    });
+    for is_partitioned in [false, true] {
+        let fleet = Setup { is_partitioned, is_strong: false }.start(2, &["--allow-faults"]);
+        let [one, other] = &fleet.nodes[..] else { unreachable!() };
+        fleet.nodes.iter().for_each(await_highest_level);
+        run(one, &["link", "cut", "n0", "n1"]);
+        fleet.await_serving();
+        let writes = ["SADD set own", "HSET hash own 1", "RPUSH list own", "ZADD sorted 1 own"];
+        send(&mut connect(one.resp, 0), &writes);
+        let (summary, _) = import(&format!("redis://{failing}"), other, &[], 1);
+        assert_eq!(summary["failed"], 4);
+        assert_eq!(ask::<u64>(&mut connect(other.resp, 0), "DBSIZE"), 0);
+        run(one, &["link", "heal"]);
+        for node in &fleet.nodes {
+            run(node, &["status", "--wait-converged", "60s"]);
+            for read in ["SMEMBERS set", "HKEYS hash", "LRANGE list 0 -1", "ZRANGE sorted 0 -1"] {
+                assert_eq!(ask::<Vec<String>>(&mut connect(node.resp, 0), read), ["own"], "{read}");
+            }
+        }
+    }
+}
