@@ -237,17 +237,16 @@ fn service_is_normal_after_an_overload(setup: Setup) -> Result<(), Broken> {
 }
 
 /// The stream fills 45 % of the medium. It starts at different times, so that some outages span a truncation of the log.
+/// The others then decide the primary's last writes, and its state transfer skips their slots.
 #[test]
 fn requests_of_a_primary_end_after_its_outage_beside_a_stream() -> Result<(), Broken> {
-    for (setup, lead) in
-        [Setup::STRONG, Setup::SHARDS].into_iter().flat_map(|it| (5..9).map(move |lead| (it, lead)))
-    {
+    let leads = |setup| [8_700, 9_400, 10_100].map(|lead| (setup, lead * MS));
+    for (setup, lead) in [Setup::STRONG, Setup::SHARDS].into_iter().flat_map(leads) {
         let mut cluster = setup.start(3, 3, Links::shared(20).profile())?;
         let primary = cluster.primary().unwrap();
-        start_small_clients(&mut cluster, 3, 100 * MS);
         cluster.start_writer((primary + 1) % 3, MB, SECOND);
-        cluster.pass(lead * (SECOND + cluster.transfer_time(MB)))?;
-        cluster.cut_off(primary);
+        cluster.pass(lead)?;
+        cluster.cut_off_while_writing(primary)?;
         cluster.pass(3 * SECOND)?;
         cluster.bring_back(primary)?;
         let returned = cluster.now();
@@ -255,7 +254,7 @@ fn requests_of_a_primary_end_after_its_outage_beside_a_stream() -> Result<(), Br
         let wait = cluster.now().since(returned);
         assert!(
             wait <= 5 * SECOND,
-            "after {lead} pictures, a request waited {wait:?} after the outage"
+            "after {lead:?} of pictures, a request waited {wait:?} after the outage"
         );
         cluster.settle()?;
     }

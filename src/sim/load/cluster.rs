@@ -222,6 +222,16 @@ impl Cluster {
         self.set_owed(node, Owed::Reply);
     }
 
+    /// The same in a burst of small writes, so that some have left the node and their votes never reach it.
+    pub fn cut_off_while_writing(&mut self, node: usize) -> Result<(), Fault> {
+        for _ in 0..16 {
+            self.set(node, SMALL_BYTES)?;
+            self.pass(Duration::from_micros(250))?;
+        }
+        self.cut_off(node);
+        Ok(())
+    }
+
     /// Kills a node.
     pub fn crash(&mut self, node: usize) {
         self.note(format!("node {node} crashes"));

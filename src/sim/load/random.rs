@@ -4,6 +4,7 @@
 //! during an episode, and the cluster comes to rest after it. Some runs end with an outage beside a steady stream of
 //! pictures. Runs at the previous release's wire level do not, as a voter there loses the replies in skipped slots.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use twox_hash::XxHash3_64;
@@ -35,9 +36,9 @@ const PICTURE_BYTES: [usize; 10] =
 const BURST_BYTES_MAX: usize = 6_000_000;
 const BURST_WRITES_MAX: usize = 1_000;
 
-/// The pictures of a steady stream, and the most of them before an outage: the log is truncated after about 8.
+/// The pictures of a steady stream, and its milliseconds before an outage: the log is truncated after about 10 s.
 const STREAM_BYTES: usize = 1_000_000;
-const STREAM_LEAD_MAX: u32 = 8;
+const STREAM_LEAD: Range<u32> = 5_000..12_000;
 
 /// Random loads on one layout.
 #[derive(Clone, Copy, Debug)]
@@ -143,12 +144,11 @@ impl Script {
         self.bytes = STREAM_BYTES;
         self.begin("an outage in a stream");
         let lost = self.cluster.primary().unwrap_or(0);
-        let transfer = self.cluster.transfer_time(self.bytes);
-        let pause = transfer.max(1_000 * MS);
+        let pause = self.cluster.transfer_time(self.bytes).max(1_000 * MS);
         let writer = (lost + self.rng.usize(1..self.nodes)) % self.nodes;
         self.cluster.start_writer(writer, self.bytes, pause);
-        self.cluster.pass((transfer + pause) * self.rng.u32(..=STREAM_LEAD_MAX))?;
-        self.cluster.cut_off(lost);
+        self.cluster.pass(MS * self.rng.u32(STREAM_LEAD))?;
+        self.cluster.cut_off_while_writing(lost)?;
         self.cluster.pass(MS * self.rng.u32(1_000..4_000))?;
         self.cluster.bring_back(lost)?;
         self.cluster.await_replies()
