@@ -129,15 +129,13 @@ impl<'a> Pages<'a> {
     /// in eventual mode `DEL` would also remove what clients have written behind a cut.
     pub(super) fn take_back(&mut self) -> Result<(), Error> {
         let (name, kind, page) = (self.key.target(), self.key.kind, self.key.page_elements());
+        let delete = |pages: &mut dyn Ask| pages.execute(&[command("DEL", name)]);
         if self.guard != Guard::Watch {
-            return self.execute(&[command("DEL", name)]);
+            return delete(self);
         }
-        loop {
-            if self.held.clone()? == 0 && kind != Kind::Stream {
-                return Ok(());
-            }
+        while self.held.clone()? > 0 || kind == Kind::Stream {
             let remove = match kind {
-                Kind::String | Kind::Stream => return self.execute(&[command("DEL", name)]),
+                Kind::String | Kind::Stream => return delete(self),
                 Kind::List => command("LTRIM", (name, page, -1)),
                 Kind::Set => command("SPOP", (name, page)),
                 Kind::SortedSet => command("ZREMRANGEBYRANK", (name, 0, page - 1)),
@@ -149,6 +147,7 @@ impl<'a> Pages<'a> {
             let results = self.transact(&[remove, kind.length(name)])?;
             Replies::new(Side::Target, results).check(2)?;
         }
+        Ok(())
     }
 
     fn transact(&mut self, commands: &[Cmd]) -> Result<Vec<Value>, Error> {
