@@ -253,11 +253,13 @@ impl Copier<'_> {
             (Ok(Some(mut replies)), _) => {
                 for write in group {
                     let written = replies.check(write.commands.len());
-                    // A transaction goes on after an error, and the next run would skip what it wrote.
+                    // A transaction goes on after an error, so it may have left a partial key.
                     if written.as_ref().is_err_and(|error| !error.is_wrong_type()) {
-                        self.target.execute(&[command("DEL", write.name)])?;
+                        partial::mark(self.target, &write.key.name)?;
+                        self.copy_paged(write.key, true)?;
+                    } else {
+                        self.record_write(write, written.map(|()| true))?;
                     }
-                    self.record_write(write, written.map(|()| true))?;
                 }
                 Ok(())
             }
@@ -274,7 +276,7 @@ impl Copier<'_> {
     /// Returns `None`, and writes nothing, if a client has created a key that the policy keeps.
     fn transact(&mut self, group: &[Write<'_>]) -> Result<Option<Replies>, Error> {
         if self.is_conditional() {
-            let names: Vec<_> = group.iter().map(|write| write.name).collect();
+            let names: Vec<_> = group.iter().map(|write| &write.key.name).collect();
             let checks = [command("WATCH", &names), command("EXISTS", &names)];
             let mut replies = self.target.pipeline(&checks)?;
             let existing = replies.check(1).and_then(|()| replies.take::<usize>());
@@ -295,9 +297,9 @@ impl Copier<'_> {
     ) -> Result<(), Error> {
         if matches!(written, Ok(true)) {
             self.summary.drop_field_ttls(write.expiring);
-            return self.record_held(write.name, Outcome::Copied, write.ttl);
+            return self.record_held(&write.key.name, Outcome::Copied, write.ttl);
         }
-        self.summary.record(write.name, written.map(|_| Outcome::Skipped));
+        self.summary.record(&write.key.name, written.map(|_| Outcome::Skipped));
         Ok(())
     }
 
@@ -325,7 +327,7 @@ impl Copier<'_> {
             }
             Ok(Some(ttl)) => {
                 let commands = transaction.finish();
-                writes.push(Write { name: &key.name, commands, ttl, expiring: 0 });
+                writes.push(Write { key, commands, ttl, expiring: 0 });
             }
             other => self.summary.record(&key.name, other.map(|_| Outcome::Vanished)),
         }
@@ -354,7 +356,7 @@ impl Copier<'_> {
                 Ok((Some(commands), expiring)) => {
                     let writes =
                         if key.kind == Kind::String { &mut strings } else { &mut collections };
-                    writes.push(Write { name: &key.name, commands, ttl, expiring });
+                    writes.push(Write { key, commands, ttl, expiring });
                 }
                 other => self.summary.record(&key.name, other.map(|_| Outcome::Vanished)),
             }

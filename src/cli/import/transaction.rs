@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use redis::{Cmd, Value};
 
 use super::connection::{Ask, Error, Replies, Side};
+use super::key::Key;
 use super::ttl::Ttl;
 use crate::protocol::model::slot::slot_of;
 use crate::protocol::operation::BATCH_MAX;
@@ -26,7 +27,7 @@ const COMBINED_BYTES_MAX: usize = 32 << 10;
 
 /// The commands that write one key with its TTL.
 pub(super) struct Write<'a> {
-    pub(super) name: &'a [u8],
+    pub(super) key: &'a Key,
     pub(super) commands: Vec<Cmd>,
     pub(super) ttl: Ttl,
     /// How many of its hash fields lose a TTL.
@@ -37,8 +38,8 @@ pub(super) struct Write<'a> {
 pub(super) fn combine<'a>(writes: Vec<Write<'a>>, shards: &[u16]) -> Vec<Vec<Write<'a>>> {
     let (mut groups, mut open) = (Vec::new(), BTreeMap::<_, (Vec<_>, usize)>::new());
     for write in writes {
-        let bytes: usize = write.commands.iter().map(|it| size(it, write.name.len())).sum();
-        let slot = slot_of(write.name);
+        let bytes: usize = write.commands.iter().map(|it| size(it, write.key.name.len())).sum();
+        let slot = slot_of(&write.key.name);
         let shard = shards.iter().filter(|first| **first <= slot).max();
         let (group, size) = open.entry(shard).or_default();
         if *size + bytes > COMBINED_BYTES_MAX && !group.is_empty() {

@@ -98,7 +98,7 @@ fn imports_on_both_sides_of_a_cut_merge_into_one() {
     }
 }
 
-/// The source fails after the first page of each key.
+/// The source fails after the first page of each large key. The target refuses the TTL of the small one.
 #[test]
 fn a_failed_copy_keeps_the_elements_that_were_written_behind_a_cut() {
     let redis = RedisServer::start(&[]);
@@ -106,10 +106,12 @@ fn a_failed_copy_keeps_the_elements_that_were_written_behind_a_cut() {
         redis.call('SADD', 'set', 'm' .. n) redis.call('HSET', 'hash', n, n)
         redis.call('RPUSH', 'list', n) redis.call('ZADD', 'sorted', n, n) end";
     eval::<()>(&mut connect(redis.address, 0), fill);
+    send(&mut connect(redis.address, 0), &["SADD small m", "EXPIRE small 1000"]);
     let failing = proxy::start(redis.address, |request| match request {
         ["LRANGE" | "HSCAN" | "SSCAN" | "ZSCAN" | "ZRANGE", _, start, ..] if *start != "0" => {
             Some(Value::Okay)
         }
+        ["PTTL", "small"] => Some(Value::Int(i64::MAX)),
         _ => None,
     });
     for is_partitioned in [false, true] {
@@ -118,15 +120,27 @@ fn a_failed_copy_keeps_the_elements_that_were_written_behind_a_cut() {
         fleet.nodes.iter().for_each(await_highest_level);
         run(one, &["link", "cut", "n0", "n1"]);
         fleet.await_serving();
-        let writes = ["SADD set own", "HSET hash own 1", "RPUSH list own", "ZADD sorted 1 own"];
+        let writes = [
+            "SADD set own",
+            "HSET hash own 1",
+            "RPUSH list own",
+            "ZADD sorted 1 own",
+            "SADD small own",
+        ];
         send(&mut connect(one.resp, 0), &writes);
         let (summary, _) = import(&format!("redis://{failing}"), other, &[], 1);
-        assert_eq!(summary["failed"], 4);
+        assert_eq!(summary["failed"], 5);
         assert_eq!(ask::<u64>(&mut connect(other.resp, 0), "DBSIZE"), 0);
         run(one, &["link", "heal"]);
         for node in &fleet.nodes {
             run(node, &["status", "--wait-converged", "60s"]);
-            for read in ["SMEMBERS set", "HKEYS hash", "LRANGE list 0 -1", "ZRANGE sorted 0 -1"] {
+            for read in [
+                "SMEMBERS set",
+                "HKEYS hash",
+                "LRANGE list 0 -1",
+                "ZRANGE sorted 0 -1",
+                "SMEMBERS small",
+            ] {
                 assert_eq!(ask::<Vec<String>>(&mut connect(node.resp, 0), read), ["own"], "{read}");
             }
         }
