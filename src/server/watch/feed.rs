@@ -134,7 +134,9 @@ impl Feed {
             }
             let first = events.len();
             if let Some(name) = listed {
-                events.push(self.read(&name, wall())?.0);
+                let (event, cost) = self.read(&name, wall())?;
+                self.admin.host.change_queues.pause_at_least(&self.queue, cost, Instant::now());
+                events.push(event);
             }
             if let Some((key, at)) = changed {
                 self.read_again(&key, at, events)?;
@@ -167,10 +169,9 @@ impl Feed {
         if is_large && self.queue.defer(key, Instant::now()) {
             return Some(());
         }
-        let (event, took) = self.read(name, wall)?;
+        let (event, cost) = self.read(name, wall)?;
         if is_large {
-            let cost_max = COST_PER_BYTE_MAX * u32::try_from(event.bytes()).unwrap_or(u32::MAX);
-            self.admin.host.change_queues.pause(&self.queue, took.min(cost_max), Instant::now());
+            self.admin.host.change_queues.pause(&self.queue, cost, Instant::now());
         }
         events.push(event);
         Some(())
@@ -186,7 +187,9 @@ impl Feed {
         let read =
             |kind| self.task(listing::read_whole(kind, name)).look(store, Moment { wall, dice: 0 });
         let value = kind.map(|kind| (kind, read(kind).answer));
-        Some((Event::Value(ByteBuf::from(name), value), began.elapsed()))
+        let event = Event::Value(ByteBuf::from(name), value);
+        let cost_max = COST_PER_BYTE_MAX * u32::try_from(event.bytes()).unwrap_or(u32::MAX);
+        Some((event, began.elapsed().min(cost_max)))
     }
 
     fn task<'a>(&self, operation: Operation<'a>) -> Task<'a> {
