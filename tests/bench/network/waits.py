@@ -145,6 +145,9 @@ def long_command(fill: str, command: str, count: int, store: Quorumor) -> Figure
         if (reply := client.ask(head + "".join(each.replace("#", str(it)) for it in range(first, first + 1000))))[0] == "-":
             raise ReplyError(reply)
     others = [Counting(store, host, "{k}other") for host in VOTERS]
+    for other in others:
+        # They wait for the command, however long it takes. That wait is a figure.
+        other.client.socket.settimeout(10 * HANG_SECONDS)
     with repeating(*others):
         time.sleep(1)
         began, reply = time.monotonic(), client.ask(command)
@@ -152,6 +155,7 @@ def long_command(fill: str, command: str, count: int, store: Quorumor) -> Figure
         time.sleep(4)
     logs = [Path(f"/proc/{it.pid}/cwd/output").read_text() for it in store.processes.values()]
     yield "Members declared down", str(sum(it.count(" is down") for it in logs))
+    yield "Others' longest wait, s", f"{max(end - began for it in others for began, end in it.times):.1f}"
     yield "Others' errors", errors(others)
 
 
