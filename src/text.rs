@@ -69,6 +69,25 @@ pub(crate) fn printable(text: &str) -> String {
     shown
 }
 
+/// The bytes as text, with invalid UTF-8 as `\xNN`.
+pub(crate) fn lossless(bytes: &[u8]) -> String {
+    bytes.utf8_chunks().map(|it| format!("{}{}", it.valid(), it.invalid().escape_ascii())).collect()
+}
+
+/// Up to `bytes_max` bytes of a key or value in quotes, escaped for a terminal.
+pub(crate) fn quoted_start(bytes: &[u8], bytes_max: usize) -> String {
+    let start = bytes.get(..bytes_max).unwrap_or(bytes);
+    let escaped = start.utf8_chunks().map(|chunk| {
+        let text = format!("{:?}", chunk.valid());
+        format!("{}{}", &text[1..text.len() - 1], chunk.invalid().escape_ascii())
+    });
+    format!(
+        "\"{}\"{}",
+        String::from_iter(escaped),
+        if start.len() < bytes.len() { "..." } else { "" }
+    )
+}
+
 /// Prefixes an apostrophe if a spreadsheet would evaluate the text as a formula.
 pub(crate) fn spreadsheet_cell(text: &str) -> String {
     let is_formula = text.trim_start().starts_with(['=', '+', '-', '@']);

@@ -383,7 +383,11 @@ impl Drop for Connection {
 
 /// A response's body, whole.
 pub(super) async fn whole(response: Response<Incoming>) -> Result<Bytes, FetchError> {
-    let body = Limited::new(response.into_body(), ANSWER_BYTES_MAX);
+    whole_up_to(response, ANSWER_BYTES_MAX).await
+}
+
+async fn whole_up_to(response: Response<Incoming>, bytes_max: usize) -> Result<Bytes, FetchError> {
+    let body = Limited::new(response.into_body(), bytes_max);
     Ok(body.collect().await.map_err(FetchError::Body)?.to_bytes())
 }
 
@@ -430,10 +434,21 @@ pub(super) async fn post(
     body: Bytes,
     within: Duration,
 ) -> Result<Bytes, FetchError> {
+    post_up_to(address, path, body, within, ANSWER_BYTES_MAX).await
+}
+
+/// The same for a response of up to `bytes_max`.
+pub(super) async fn post_up_to(
+    address: &Endpoint,
+    path: &str,
+    body: Bytes,
+    within: Duration,
+    bytes_max: usize,
+) -> Result<Bytes, FetchError> {
     let body = Full::new(body).map_err(|never| match never {}).boxed_unsync();
     let asked = async {
         let (_connection, response) = ask(address, Method::POST, path, Some(body)).await?;
-        whole(response).await
+        whole_up_to(response, bytes_max).await
     };
     timeout(within + PATIENCE, asked).await.unwrap_or(Err(FetchError::Silent))
 }

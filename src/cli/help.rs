@@ -28,7 +28,7 @@ const COMMANDS: [Group; 8] = [
     ("Compare convergence times", &["compare", "report", "link", "simulate"]),
     ("Toggle the consistency mode", &["mode"]),
     ("Read and write", &["set", "get", "del", "keys", "watch", "call"]),
-    ("Inspect", &["status", "members", "shards", "doctor"]),
+    ("Inspect", &["status", "members", "shards", "conflicts", "doctor"]),
     ("Change the members", &["leave", "retire", "recover"]),
     ("Move data", &["backup", "restore", "import", "orphans"]),
     ("Set up", &["keygen", "completions", "man"]),

@@ -7,6 +7,7 @@
 pub mod backup;
 pub mod client;
 pub mod compare;
+mod conflicts;
 mod defaults;
 pub mod dev;
 pub mod doctor;
@@ -116,6 +117,7 @@ enum Command {
     /// Needs `quorumor dev`, or nodes that were started with --allow-faults. A fault affects both
     /// directions of a link and lasts until it is healed or the node that enforces it restarts.
     Link(link::LinkArgs),
+    Conflicts(conflicts::ConflictsArgs),
     /// Lists, applies or discards writes that a returning member has set aside.
     Orphans(orphans::OrphansArgs),
     /// Removes a running node from the cluster and stops it.
@@ -215,7 +217,8 @@ pub fn main() -> ExitCode {
         }
         Command::Node(_) => "warn,quorumor=info,quinn=error,rustls=error",
         Command::Facetwit(ref args) if !args.is_class() => {
-            "warn,quinn=error,rustls=error,quorumor::server::admin::verdict=error"
+            "warn,quinn=error,rustls=error,quorumor::server::admin::verdict=error,\
+             quorumor::server::admin::conflicts=error"
         }
         // Nodes come and go by the dozen here, and the report says what matters.
         _ => "error",
@@ -242,6 +245,7 @@ pub fn main() -> ExitCode {
             Command::Shards(args) => shards::run(args).await,
             Command::Mode(args) => mode::run(args).await,
             Command::Link(args) => link::run(args).await,
+            Command::Conflicts(args) => conflicts::run(args).await,
             Command::Orphans(args) => orphans::run(args).await,
             Command::Leave(args) => members::leave(args).await,
             Command::Retire(args) => members::retire(args).await,

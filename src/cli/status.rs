@@ -119,7 +119,13 @@ fn status_text(status: &Value) -> String {
             text("writes_local"),
             text("writes_remote")
         ),
-        format!("conflicts    {}", text("conflicts")),
+        match status.get("conflict_records").and_then(Value::as_u64) {
+            Some(records) if records > 0 || text("conflicts") != "0" => format!(
+                "conflicts    {} since the start, {records} recorded here: see `quorumor conflicts`",
+                text("conflicts")
+            ),
+            _ => format!("conflicts    {}", text("conflicts")),
+        },
         format!("digest       {}", text("digest")),
         format!("fingerprint  {}", text("fingerprint")),
     ];

@@ -22,7 +22,8 @@ use crate::api::http::HttpListener;
 use crate::api::resp::listener::RespListener;
 use crate::protocol::operation::{Keys, Mode, Operation};
 use crate::server::admin::verdict;
-use crate::server::{Node, SwitchOptions};
+use crate::server::rpc::member::RecordsQuery;
+use crate::server::{Cluster, Conflicts, Node, SwitchOptions};
 use crate::task;
 
 /// How long a stopping node hands data over: less than the 30 s that Kubernetes allows by default.
@@ -117,6 +118,25 @@ impl Db {
     /// [`mirror`](Self::mirror) also has values, and reports a lost quorum or shard.
     pub fn watch(&self, prefix: impl AsRef<[u8]>) -> Watch {
         Watch::start(self.node(), &self.lifetime, prefix.as_ref())
+    }
+
+    /// Lists the writes that have recently lost to a concurrent write, with their values, from all members.
+    ///
+    /// ```no_run
+    /// # async fn run(db: quorumor::Db) -> Result<(), quorumor::Error> {
+    /// for conflict in db.conflicts().await?.list {
+    ///     println!("{:?} lost {:?}", conflict.key, conflict.loser.value);
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// [`Error::Closed`]. A member that does not answer is no error: see [`Conflicts::unanswered`].
+    pub async fn conflicts(&self) -> Result<Conflicts, Error> {
+        self.client.0.check_running()?;
+        let cluster = Cluster::of(self.node().clone());
+        self.lifetime.run(cluster.conflicts(&RecordsQuery::ALL)).await.ok_or(Error::Closed)
     }
 
     /// Returns a code with which so many `machines` can join, by [`Builder::join`] or `quorumor node --join`.

@@ -4,6 +4,7 @@
 //! [`Cluster::start_local`] runs them in this process and reaches each directly, also across a cut.
 //! Both send the same commands; only the delivery differs.
 
+mod conflicts;
 mod inspect;
 mod links;
 mod local;
@@ -25,6 +26,7 @@ use crate::protocol::operation::Operation;
 use crate::protocol::stamp::Dot;
 use crate::task;
 
+pub use conflicts::{Conflict, ConflictWrite, Conflicts};
 pub use links::Link;
 pub use local::LocalOptions;
 

@@ -34,6 +34,7 @@ pub(crate) mod watch;
 
 pub use crate::net::LinkFault;
 pub use crate::protocol::cluster::layout::{Layout, LayoutError};
+pub use crate::protocol::model::conflict::Omitted;
 pub use crate::protocol::restore::Restored;
 pub use crate::storage::Stopped;
 pub use admin::backup::{
@@ -50,7 +51,9 @@ pub use admin::partitioned::status::{
 pub use admin::status::{
     Blocker, Collection, PeerStatus, Security, Status, StorageStatus, SyncStatus,
 };
-pub use cluster::{Cluster, Link, LocalOptions, Peer, Presence};
+pub use cluster::{
+    Cluster, Conflict, ConflictWrite, Conflicts, Link, LocalOptions, Peer, Presence,
+};
 pub use config::error::StartError;
 pub use host::counters::MessageCount;
 pub use host::detect::Liveness;

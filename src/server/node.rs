@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use super::admin::cluster_file::{self, ClusterFile, ClusterRecord};
+use super::admin::conflicts::{self, ConflictFile};
 use super::admin::members::Members;
 use super::admin::partitioned::Partitioned;
 use super::admin::unpartitioned::SingleShard;
@@ -154,7 +155,11 @@ impl Node {
                 }
             };
         let evictor = Arc::new(Evictor::new(&replicas));
+        let stored_in = (Arc::clone(&replicas), directory.clone());
+        let conflict_file =
+            task::spawn_blocking(move || ConflictFile::open(stored_in.0, stored_in.1));
         let admin = Arc::new(Admin {
+            conflict_file: Arc::new(conflict_file.await),
             host,
             replicas,
             requests: Requests::new(router),
@@ -177,7 +182,11 @@ impl Node {
             // Unlock the directory now, so that the caller can retry.
             home.host.close();
             parts.cluster_file.close();
-            task::spawn_blocking(move || home.abandon()).await;
+            task::spawn_blocking(move || {
+                parts.admin.conflict_file.close();
+                home.abandon();
+            })
+            .await;
             return Err(error.into());
         }
         parts.evictor.start();
@@ -185,6 +194,7 @@ impl Node {
         partitioned.iter().for_each(Partitioned::start);
         stored.addresses().for_each(|(member, address)| home.host.net().recall(member, address));
         task::spawn(cluster_file::keep_recorded(Arc::downgrade(&parts.cluster_file)));
+        task::spawn(conflicts::keep_saved(Arc::downgrade(&parts.admin.conflict_file)));
         task::spawn(absence::keep_shared(Arc::downgrade(&parts.admin.replicas)));
         task::spawn(super::admin::verdict::keep_logged(Arc::downgrade(&parts.admin)));
         Ok(Self(parts))
@@ -206,6 +216,7 @@ impl Node {
         let node = self.clone();
         task::spawn_blocking(move || {
             node.0.cluster_file.close();
+            node.admin().conflict_file.close();
             node.replicas().placed().iter().for_each(|replica| replica.record_end());
             node.home().end();
         })

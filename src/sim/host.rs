@@ -32,6 +32,7 @@ use crate::protocol::recovery::Recovery;
 use crate::protocol::roster::Site;
 use crate::protocol::shard::Shard;
 use crate::protocol::stamp::Dot;
+use crate::protocol::store::Lost;
 use crate::protocol::strong::SwitchOrder;
 use crate::protocol::time::Time;
 use crate::protocol::wire::level::Levels;
@@ -81,6 +82,8 @@ pub(super) struct Effects {
     pub(super) released: Vec<Token>,
     pub(super) told: Vec<(Token, Told)>,
     pub(super) reports: Vec<Report>,
+    /// The records of conflicts.
+    pub(super) lost: Vec<Lost>,
 }
 
 struct Replica {
@@ -108,6 +111,7 @@ impl Effects {
         self.released.clear();
         self.told.clear();
         self.reports.clear();
+        self.lost.clear();
     }
 }
 
@@ -397,6 +401,7 @@ impl Running<'_> {
             }
         };
         shard.use_transfers(&self.host.transfers);
+        shard.record_losses();
         let mut agent = None;
         if let Some(partition) = self.host.partition.as_ref().filter(|_| id != CONTROL) {
             partition.template.launch(self.now, &mut shard, launch.entropy, &mut output);
@@ -477,6 +482,7 @@ impl Running<'_> {
             Vec::new()
         });
         replica.shard.take_notices();
+        self.effects.lost.extend(replica.shard.take_losses());
         self.effects.packets.extend(replica.shard.take_packets());
         let Output { append, send, reply, events, wake, .. } = &mut replica.output;
         replica.wake_at = wake.iter().copied().chain(replica.shard.speaks_at()).min();

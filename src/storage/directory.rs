@@ -134,7 +134,26 @@ impl Directory {
     /// When the name or the length is not acceptable, or when it cannot be written. The old one is
     /// still there then.
     pub fn write_blob(&self, name: &str, bytes: &[u8]) -> Result<(), StorageError> {
-        write_blob(&self.inner.path, name, bytes)
+        self.write_blob_up_to(name, bytes, BLOB_BYTES_MAX)
+    }
+
+    /// As [`Self::read_blob`], for a blob that may exceed [`BLOB_BYTES_MAX`].
+    pub(crate) fn read_blob_up_to(
+        &self,
+        name: &str,
+        bytes_max: usize,
+    ) -> Result<Option<Vec<u8>>, StorageError> {
+        read_blob_up_to(&self.inner.path, name, bytes_max)
+    }
+
+    /// As [`Self::write_blob`], for such a blob.
+    pub(crate) fn write_blob_up_to(
+        &self,
+        name: &str,
+        bytes: &[u8],
+        bytes_max: usize,
+    ) -> Result<(), StorageError> {
+        write_blob(&self.inner.path, name, bytes, bytes_max)
     }
 
     /// Writes a file for people to read, as durably and privately as a blob.
@@ -293,7 +312,7 @@ pub(super) fn read_mark(path: &Path) -> Result<Option<u64>, StorageError> {
 
 /// Writes down which segment has to be there from now on.
 pub(super) fn write_mark(path: &Path, number: u64) -> Result<(), StorageError> {
-    write_blob(path, MARK_BLOB, &number.to_le_bytes())
+    write_blob(path, MARK_BLOB, &number.to_le_bytes(), BLOB_BYTES_MAX)
 }
 
 /// Where the mark is.
@@ -420,6 +439,14 @@ pub fn blob_path(directory: &Path, name: &str) -> Result<PathBuf, StorageError> 
 /// # Errors
 /// When it is damaged or cannot be read; the error names the file.
 pub fn read_blob(directory: &Path, name: &str) -> Result<Option<Vec<u8>>, StorageError> {
+    read_blob_up_to(directory, name, BLOB_BYTES_MAX)
+}
+
+fn read_blob_up_to(
+    directory: &Path,
+    name: &str,
+    bytes_max: usize,
+) -> Result<Option<Vec<u8>>, StorageError> {
     let path = blob_path(directory, name)?;
     let file = match File::open(&path) {
         Ok(file) => file,
@@ -428,7 +455,7 @@ pub fn read_blob(directory: &Path, name: &str) -> Result<Option<Vec<u8>>, Storag
     };
     let mut bytes = Vec::new();
     // One byte more than there may be shows that there are too many.
-    file.take((BLOB_BYTES_MAX + BLOB_MAGIC.len() + 5) as u64)
+    file.take((bytes_max + BLOB_MAGIC.len() + 5) as u64)
         .read_to_end(&mut bytes)
         .map_err(|source| StorageError::io("read", &path, source))?;
     let content = bytes
@@ -440,11 +467,16 @@ pub fn read_blob(directory: &Path, name: &str) -> Result<Option<Vec<u8>>, Storag
     content.map(Some).ok_or(StorageError::Damaged { path, offset: 0, what })
 }
 
-fn write_blob(directory: &Path, name: &str, bytes: &[u8]) -> Result<(), StorageError> {
+fn write_blob(
+    directory: &Path,
+    name: &str,
+    bytes: &[u8],
+    bytes_max: usize,
+) -> Result<(), StorageError> {
     let path = blob_path(directory, name)?;
-    if bytes.len() > BLOB_BYTES_MAX {
+    if bytes.len() > bytes_max {
         let (name, bytes) = (name.to_owned(), bytes.len());
-        return Err(StorageError::BlobTooLarge { name, bytes, most: BLOB_BYTES_MAX });
+        return Err(StorageError::BlobTooLarge { name, bytes, most: bytes_max });
     }
     let crc = blob_crc(name, bytes).to_le_bytes();
     write_whole(&path, &[BLOB_MAGIC.as_slice(), &crc, bytes].concat())

@@ -135,7 +135,7 @@ test("a cut makes peers differ, and healing makes them agree on the conflict's w
   await expect(dashboard.panel("Lag")).toContainText("peak: 2 writes behind");
 
   const conflict = dashboard.panel("Conflicts").getByRole("listitem");
-  await expect(conflict).toHaveText([/^colour.*winner dev1.*loser dev3/]);
+  await expect(conflict).toHaveText([/^colour.*winner dev1.*red.*loser dev3.*green/]);
   await conflict.getByRole("button", { name: "colour" }).click();
   const answers = dashboard.panel("Inspect").getByRole("listitem");
   await expect(answers).toHaveText([/^dev1, dev2, dev3red.*winner dev1.*loser dev3/]);
@@ -429,6 +429,7 @@ test("markup in names, keys and values stays text, and long text fits", async ({
   await makeConflict(dashboard, quorumor, names, key);
   const conflict = dashboard.panel("Conflicts").getByRole("listitem");
   for (const text of [key, ...names]) await expect(conflict).toContainText(text);
+  await expect(conflict.locator(".value")).toHaveText([key, key]);
   await expect((await dashboard.inspect(key)).first().locator(".value")).toContainText(MARKUP);
   await dashboard.peer(names[0]).click();
   await expect(page.locator("#menu-title")).toHaveText(MARKUP);

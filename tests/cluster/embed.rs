@@ -172,3 +172,35 @@ fn a_code_brings_the_settings_to_programs_and_nodes_and_is_needed_once() {
         assert!(matches!(open.invite(1, PATIENCE).await, Err(Error::Invalid(_))));
     });
 }
+
+#[test]
+fn conflicts_have_the_value_that_lost() {
+    run(async {
+        let folder = tempfile::tempdir().unwrap();
+        let bob = || on_loopback("bob").data_dir(folder.path());
+        let ada = on_loopback("ada").start().await.unwrap();
+        let linked = bob().peer(ada.peer_address()).start().await.unwrap();
+        ada.wait_converged(PATIENCE).await.unwrap();
+        linked.close().await;
+        // Without its peer's address, bob writes alone.
+        std::fs::remove_file(folder.path().join("cluster.blob")).unwrap();
+        let alone = bob().start().await.unwrap();
+        alone.set("colour", "red").await.unwrap();
+        alone.close().await;
+        for _ in 0..50 {
+            ada.set("colour", "blue").await.unwrap();
+        }
+        assert_eq!(ada.conflicts().await.unwrap().unanswered[0].0, "bob");
+        let back = bob().peer(ada.peer_address()).start().await.unwrap();
+        ada.wait_converged(PATIENCE).await.unwrap();
+        let found = ada.conflicts().await.unwrap();
+        let [conflict] = &found.list[..] else { panic!("{found:?}") };
+        let sides = [&conflict.winner, &conflict.loser]
+            .map(|it| (&*it.version.writer, it.value.as_deref()));
+        assert_eq!(sides, [("ada", Some(&b"blue"[..])), ("bob", Some(&b"red"[..]))]);
+        assert!(conflict.key == b"colour" && found.unanswered.is_empty());
+        back.close().await;
+        ada.close().await;
+        assert!(matches!(ada.conflicts().await, Err(Error::Closed)));
+    });
+}

@@ -11,6 +11,7 @@ mod class;
 mod cli;
 #[path = "../common/mod.rs"]
 mod common;
+mod conflicts;
 mod convergence;
 mod dashboard;
 mod discovery;

@@ -169,6 +169,8 @@ mod tests {
         ] {
             let admin = [
                 "/backup",
+                "/conflicts",
+                "/conflicts/clear",
                 "/orphans",
                 "/orphans/apply",
                 "/restore",

@@ -39,6 +39,7 @@ const INDEX: &str = "quorumor\n\n/health      ok while the node runs\n\
     /shards      where the shards are; ?within=5s waits for moves to end\n\
     /agreement   whether all live peers hold the same data; ?within=5s waits for it\n\
     /orphans     writes that a switch of the mode has left out\n\
+    /conflicts   writes that lost to a concurrent write, with their values\n\
     /invitation  used by quorumor invite\n\
     /metrics     Prometheus metrics\n/backup      all data, as a stream; ?local: only this node's replicas\n\n\
     POST with the header X-Quorumor: 1\n/restore     restores a backup\n\
@@ -49,6 +50,7 @@ const INDEX: &str = "quorumor\n\n/health      ok while the node runs\n\
     /recover     continues with the survivors after the majority is lost; ?to=MODE, &dry-run, &accept-loss\n\
     /links       sets link faults, and lists them on GET; see `quorumor link --help`\n\
     /probe       used by quorumor compare --attach\n\
+    /conflicts/clear  drops the records in /conflicts; send {} or {\"key\": KEY}\n\
     /orphans/apply  applies the writes in /orphans; ?overwrite: also over newer writes\n\
     /dismiss     discards the writes in /orphans; ?count=N, their current number\n";
 
@@ -82,8 +84,8 @@ fn refused(node: &Node, caller: &Caller, request: &Request<Incoming>) -> Option<
     }
     let changes = match path {
         "/restore" | "/retire" | "/leave" | "/stay" | "/mode" | "/dismiss" | "/recover"
-        | "/probe" | "/orphans/apply" => true,
-        "/links" | "/invitation" => request.method() == Method::POST,
+        | "/probe" | "/orphans/apply" | "/conflicts/clear" => true,
+        "/links" | "/invitation" | "/conflicts" => request.method() == Method::POST,
         _ => faults::is_route(path) || dashboard::takes_post(path),
     };
     let is_right = match changes {
@@ -157,6 +159,9 @@ async fn page(node: &Node, caller: &Caller, request: Request<Incoming>) -> Respo
             Some(member) => json(StatusCode::OK, member),
             None => text(StatusCode::CONFLICT, NO_INVITATION),
         },
+        "/conflicts" | "/conflicts/clear" => {
+            super::conflicts::answer(node, caller, request).await.unwrap_or_else(Into::into)
+        }
         "/orphans" => bulk::orphans(node, caller),
         "/orphans/apply" => bulk::apply_orphans(node, caller, query),
         "/recover" => super::recover::answer(node, query).await,

@@ -29,7 +29,7 @@ use crate::server::{Node, RestoreError, Restored};
 const REST_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// The body of a response that is made piece by piece.
-struct Pieces {
+pub(super) struct Pieces {
     node: Node,
     pieces: stream::Boxed<io::Result<Vec<u8>>>,
     lease: Arc<Lease>,
@@ -38,7 +38,7 @@ struct Pieces {
 
 impl Pieces {
     /// The response that has this body.
-    fn respond(
+    pub(super) fn respond(
         node: &Node,
         caller: &Caller,
         place: Place,
@@ -142,7 +142,7 @@ fn json_lines(values: &[impl Serialize]) -> io::Result<Vec<u8>> {
     Ok(lines)
 }
 
-fn too_many() -> Response<Body> {
+pub(super) fn too_many() -> Response<Body> {
     let why = "too many concurrent bulk downloads: try again when one has ended\n";
     text(StatusCode::SERVICE_UNAVAILABLE, why)
 }

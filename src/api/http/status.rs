@@ -21,6 +21,7 @@ struct FullStatus {
     backlog: BacklogStatus,
     set_aside: Vec<SetAside>,
     holding: Vec<Holding>,
+    conflict_records: usize,
     /// Set at a minority that would become a separate cluster by going on without the others.
     caution: Option<&'static str>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -43,6 +44,7 @@ pub(super) fn answer(node: &Node) -> Response<Body> {
     let (holding, verdict) = (holding::of(node.admin()), verdict::of(node.admin()).into());
     let listener = node.redis().redis_listeners().pop();
     let resp = listener.map(|it| RespStatus { address: it.bound_address(), tls: it.has_tls() });
+    let conflict_records = node.host().conflicts.lock().records.count();
     json(
         StatusCode::OK,
         &FullStatus {
@@ -54,6 +56,7 @@ pub(super) fn answer(node: &Node) -> Response<Body> {
             backlog,
             set_aside,
             holding,
+            conflict_records,
             caution: node.admin().members.split_caution(),
             layout,
             resp,

@@ -2,6 +2,7 @@
 
 pub mod cell;
 pub mod config;
+pub(crate) mod conflict;
 pub(crate) mod database;
 pub mod digest;
 pub(crate) mod fold;

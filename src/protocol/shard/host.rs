@@ -11,6 +11,7 @@ use crate::protocol::model::id::NodeId;
 use crate::protocol::model::stamp::Dot;
 use crate::protocol::model::time::Time;
 use crate::protocol::state::Replicated;
+use crate::protocol::store::Lost;
 use crate::protocol::strong::event::StrongInput;
 use crate::protocol::transfer::{Packet, ShardTransfers, Transfers};
 use crate::protocol::wire::boundary::Output;
@@ -105,6 +106,16 @@ impl Shard {
 
     pub(crate) fn notify(&mut self, notice: Notice) {
         self.state.notify(notice);
+    }
+
+    /// Makes records of conflicts from now on. The caller then calls [`Self::take_losses`] with each output.
+    pub(crate) fn record_losses(&mut self) {
+        self.state.store_mut().record_losses();
+    }
+
+    #[inline]
+    pub(crate) fn take_losses(&mut self) -> Option<Lost> {
+        self.state.store_mut().take_losses()
     }
 
     pub(crate) fn take_notices(&mut self) -> Vec<Notice> {

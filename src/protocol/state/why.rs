@@ -115,11 +115,6 @@ fn is_named(field: &Field, name: Option<&[u8]>) -> bool {
 }
 
 impl Replicated {
-    /// The remembered conflicts with the time of each, newest first.
-    pub(crate) fn latest_conflicts(&self) -> impl Iterator<Item = (Time, &Conflict)> {
-        self.conflicts.0.iter().rev().map(|it| (it.at, &it.conflict))
-    }
-
     pub(crate) fn conflict(
         &mut self,
         key: Key,

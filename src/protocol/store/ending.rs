@@ -42,6 +42,10 @@ impl Before {
             newer: books.marks.newer(entry),
         }
     }
+
+    pub(super) fn deadline(&self) -> Option<u64> {
+        self.ending.as_ref().map(|it| it.deadline)
+    }
 }
 
 impl Entry {
@@ -234,7 +238,7 @@ impl Store {
         let Entry { whole, fields, .. } = &mut *entry;
         if let Some(all) = fields.take_if(|it| it.are_many_and(key, &self.books, |old| old <= last))
         {
-            self.books.displace_all(key, *all, whole.as_ref(), |_| ());
+            self.books.displace_all(key, *all, whole.as_ref(), |_, _, _| ());
         }
         let old = entry.cells().filter(|(_, cell)| cell.stamp() <= last);
         let old: Vec<Field> = old.map(|(field, _)| Field::new(field)).collect();

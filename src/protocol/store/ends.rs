@@ -141,7 +141,7 @@ impl Entry {
             let covered = covers(end, of_role, other, old);
             if covered && stays_as_deletion(of_role) {
                 if old.shows() {
-                    winner.beats(old);
+                    winner.beats(other, old);
                     emptied.push(Field::new(other));
                 }
                 return false;
@@ -163,7 +163,7 @@ impl Entry {
             && whole.shows()
             && covers(end, Role::Other, &whole_key, whole)
         {
-            winner.beats(whole);
+            winner.beats(&whole_key, whole);
             winner.books.strike(winner.key, &whole_key, whole);
             whole.content = Content::Tombstone;
             winner.books.keep(winner.key, &whole_key, whole, winner.slot.home(0));

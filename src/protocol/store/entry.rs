@@ -232,7 +232,7 @@ impl Entry {
         books: &mut Books,
     ) -> Merged {
         let of_role = role_of(key, field);
-        let won = Winner { key, slot: self.slot, of_role, new, books, lost: Vec::new() };
+        let won = Winner { key, field, slot: self.slot, of_role, new, books, lost: Vec::new() };
         match field.is_empty() {
             true => self.merge_whole(field, won),
             false => self.merge_field(field, won),
@@ -246,9 +246,8 @@ impl Entry {
         if let Some(whole) = &mut self.whole
             && whole.stamp() > new.floor(of_role)
         {
-            return Merged::Lost {
-                concurrent_with: whole.absorb_loser(new, &winner.books.witness),
-            };
+            let concurrent_with = whole.absorb_loser(new, &winner.books.witness);
+            return winner.loses(Merged::Lost { concurrent_with }, (&[], whole));
         }
         if self.has_ends()
             && let Some(end) = self.end_over(new.knows_ends(of_role, field), new.floor(of_role))
@@ -279,7 +278,7 @@ impl Entry {
             return Merged::Won { lost: winner.lost };
         };
         if let Some(stays) = own.stays(new, of_role, field, &winner.books.witness) {
-            return stays;
+            return winner.loses(stays, (field, own));
         }
         winner.replaces(field, own);
         winner.books.keep(winner.key, field, &winner.new, winner.slot.home(at.place()));
@@ -294,7 +293,7 @@ impl Entry {
             && let Some(stays) =
                 own.stays(&winner.new, winner.of_role, field, &winner.books.witness)
         {
-            return stays;
+            return winner.loses(stays, (field, own));
         }
         let stamp = winner.new.stamp();
         if let Some(fields) =
@@ -433,6 +432,7 @@ impl Entry {
 /// A version that takes its place, and what it replaces.
 pub(super) struct Winner<'a> {
     pub(super) key: &'a Key,
+    field: &'a [u8],
     pub(super) slot: Slot,
     of_role: Role,
     pub(super) new: Cell,
@@ -442,28 +442,42 @@ pub(super) struct Winner<'a> {
 
 impl Winner<'_> {
     pub(super) fn replaces(&mut self, field: &[u8], old: &Cell) {
-        self.beats(old);
+        self.beats(field, old);
         self.books.displace(self.key, field, old);
         self.new.absorb(old);
     }
 
     /// As [`Winner::replaces`] for each of many cells, without reading their names and values or freeing them.
     fn replaces_all(&mut self, fields: Fields, whole: Option<&Cell>) {
-        let Self { key, new, books, lost, .. } = self;
+        let Self { key, field, new, books, lost, .. } = self;
         let late = books.missed().cloned();
-        books.displace_all(key, fields, whole, |old| {
-            lost.extend(new.unseen(old, late.as_ref()));
+        books.displace_all(key, fields, whole, |losses, old_field, old| {
+            if let Some(loser) = new.unseen(old, late.as_ref()) {
+                lost.push(loser);
+                losses.note(key, (field, new), (old_field, old));
+            }
             new.absorb(old);
         });
     }
 
-    /// Tells what is lost with a version that no longer shows, if its writer had not seen it.
-    pub(super) fn beats(&mut self, old: &Cell) {
+    /// Passes on the result of a merge in which `kept` prevails, and records a conflict.
+    fn loses(self, merged: Merged, kept: (&[u8], &Cell)) -> Merged {
+        if matches!(merged, Merged::Lost { concurrent_with: Some(_) }) {
+            self.books.losses.note(self.key, kept, (self.field, &self.new));
+        }
+        merged
+    }
+
+    /// Reports a replaced version as a loser, unless the new one's writer had seen it.
+    pub(super) fn beats(&mut self, field: &[u8], old: &Cell) {
         // A removal that an add outlives took what it had seen: nothing is lost.
         if self.of_role != Role::Set {
             // Only a writer that has seen an element knows its position.
             let late = self.books.missed().filter(|_| self.of_role != Role::List);
-            self.lost.extend(self.new.unseen(old, late));
+            if let Some(loser) = self.new.unseen(old, late) {
+                self.lost.push(loser);
+                self.books.losses.note(self.key, (self.field, &self.new), (field, old));
+            }
         }
     }
 }

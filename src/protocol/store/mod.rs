@@ -33,6 +33,7 @@ mod footprint;
 pub(crate) mod index;
 pub(crate) mod last_use;
 mod loan;
+mod losses;
 mod map;
 mod named;
 mod names;
@@ -73,6 +74,7 @@ use ending::Before;
 use entry::Fields;
 use flushed::Marks;
 use index::{Home, Index, Slot};
+use losses::Losses;
 use map::{Guard, Map, Slots};
 use partition::Stored;
 use record::Plain;
@@ -81,6 +83,7 @@ use version::{Cell, Provenances};
 
 pub(super) use entry::Entry;
 pub(super) use loan::Loan;
+pub(crate) use losses::Lost;
 pub(super) use orders::{Edge, Order, Ordered, hash};
 pub(super) use reader::Several;
 pub use reader::{Reader, Version};
@@ -181,6 +184,7 @@ struct Books {
     /// The late dots that were left to gossip in this epoch. Its writes have seen them only if they say so.
     released: Option<VersionVector>,
     witness: Witness,
+    losses: Losses,
     /// By database.
     keys_live: [usize; DATABASES],
     tombstone_bytes: usize,
@@ -368,6 +372,7 @@ impl Store {
         reader.usage.advance(|| guard.last_use());
         let entry = &mut *guard;
         let before = Before::of(entry, books);
+        let (first_loss, deadline) = (books.losses.records.len(), before.deadline());
         let mut merged =
             entry.merge(key, field, provenances.cell(stamp, seq, content, seen), books);
         let is_quiet = matches!(&merged, Merged::Won { lost } if lost.is_empty());
@@ -391,8 +396,10 @@ impl Store {
             Search::AmongOwn => self.own_rival(key, field, stamp),
         };
         if let Some(rival) = rival {
+            self.note_rival(key, field, rival.dot);
             merged = Merged::Won { lost: vec![rival] };
         }
+        self.books.losses.set_ttl(first_loss, Dot { origin: stamp.origin, seq }, deadline);
         merged
     }
 
@@ -684,7 +691,7 @@ impl Books {
         key: &Key,
         fields: Fields,
         whole: Option<&Cell>,
-        mut meet: impl FnMut(&Cell),
+        mut meet: impl FnMut(&mut Losses, &[u8], &Cell),
     ) {
         self.fingerprint.remove(fields.sum.0);
         if let Some((whole, value)) = whole.and_then(|whole| Some((whole, whole.content.value()?)))
@@ -694,7 +701,7 @@ impl Books {
         let first = self.displaced.len();
         self.displaced.reserve(fields.cells.len());
         fields.cells.unordered().for_each(|(field, old)| {
-            meet(old);
+            meet(&mut self.losses, field, old);
             self.uncount(key, field, old);
             self.displaced.push(old.dot());
         });

@@ -177,7 +177,7 @@ impl Store {
     }
 
     /// The cells that are kept of a key, in the order of the fields.
-    pub(in crate::protocol) fn cells_of(&self, key: &[u8]) -> Vec<(Stamp, Dot, CellWrite)> {
+    pub(crate) fn cells_of(&self, key: &[u8]) -> Vec<(Stamp, Dot, CellWrite)> {
         let Some(entry) = self.map.get(key) else { return Vec::new() };
         let cells = entry.cells().map(|(field, cell)| {
             let (key, field) = (entry.key.clone(), Field::new(field));

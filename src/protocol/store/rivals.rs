@@ -48,7 +48,7 @@ pub(super) enum Search {
 }
 
 impl Witness {
-    fn wrote(&self, dot: Dot) -> bool {
+    pub(super) fn wrote(&self, dot: Dot) -> bool {
         self.own.iter().any(|last| last.origin == dot.origin && last.seq >= dot.seq)
     }
 
@@ -70,7 +70,7 @@ impl Books {
         Some(stamp) < self.newest || self.late.is_some()
     }
 
-    fn are_concurrent(&self, kept: &Cell, new: &Cell) -> bool {
+    pub(super) fn are_concurrent(&self, kept: &Cell, new: &Cell) -> bool {
         let (of_kept, of_new) = (kept.stamp(), new.stamp());
         let is_known = match of_kept > of_new {
             true => self.witness.has_missed(kept, new),

@@ -81,6 +81,7 @@ pub(crate) use generation::{BackupSource, RecoveryPlan, RecoveryRefused};
 pub(crate) use log::STEP_MILLISECONDS_MIN;
 
 pub use log::{LogRecords, StrongStatus, VoterStatus};
+pub(crate) use recall::is_consensus;
 pub(crate) use restoring::Batch;
 pub use service::Posture;
 

@@ -14,6 +14,7 @@ use crate::msgpack;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::level::LEVEL_0_7;
 use crate::protocol::wire::compat::Relayed;
+use crate::protocol::wire::message::Message;
 use crate::protocol::wire::outcome::Outcome;
 use crate::protocol::wire::strong_message::StrongMessage;
 
@@ -36,6 +37,11 @@ pub(super) enum Recall {
     Ask { by: u64, numbers: Vec<u64> },
     /// The outcomes of those that the sender has applied. It sends each once.
     Answer { by: u64, entries: Vec<(u64, Vec<Relayed>)> },
+}
+
+/// Whether a message is for the consensus library, which sends it again if it is lost.
+pub(crate) fn is_consensus(message: &Message) -> bool {
+    matches!(message, Message::Strong(it) if matches!(&**it, StrongMessage::Core { bytes, .. } if !bytes.starts_with(PREFIX)))
 }
 
 /// The outcomes of other voters' entries, by proposer. The one that was applied last comes last.

@@ -6,6 +6,7 @@
 pub(crate) mod absence;
 pub(crate) mod backup;
 pub(crate) mod cluster_file;
+pub(crate) mod conflicts;
 pub(super) mod drain;
 pub(crate) mod holding;
 pub(super) mod levels;
@@ -27,6 +28,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use self::conflicts::ConflictFile;
 use self::members::{LeaveError, Members};
 use self::mode::{StrongStatus, SwitchReport};
 use self::partitioned::Partitioned;
@@ -46,6 +48,7 @@ pub(crate) struct Admin {
     pub(crate) replicas: Arc<Replicas>,
     pub(crate) requests: Requests,
     pub(crate) members: Members,
+    pub(crate) conflict_file: Arc<ConflictFile>,
     pub(crate) procedures: Arc<dyn Procedures>,
     /// The last verdict, if it needs an operator.
     pub(crate) outage: Mutex<Option<String>>,

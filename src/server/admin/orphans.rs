@@ -6,7 +6,7 @@ use std::iter;
 use std::sync::Arc;
 
 use data_encoding::BASE64;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::protocol::change::Told;
 use crate::protocol::id::Origin;
@@ -19,7 +19,7 @@ use crate::server::replica::list::Replicas;
 const SLICE_ORPHANS: usize = 256;
 
 /// A client's bytes in JSON, without loss.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(untagged)]
 pub enum Exact {
     /// UTF-8 text.
@@ -50,13 +50,21 @@ pub struct OrphanStatus {
 
 impl Exact {
     /// Text with control characters counts as bytes, because JSON would take six bytes for each.
-    fn of(bytes: Vec<u8>) -> Self {
+    pub(crate) fn of(bytes: Vec<u8>) -> Self {
         let is_odd = |byte: &u8| byte.is_ascii_control() && !b"\t\r\n".contains(byte);
         let encoded = |bytes: &[u8]| Self::Bytes { base64: BASE64.encode(bytes) };
         match String::from_utf8(bytes) {
             Ok(text) if text.as_bytes().iter().any(is_odd) => encoded(text.as_bytes()),
             Ok(text) => Self::Text(text),
             Err(error) => encoded(error.as_bytes()),
+        }
+    }
+
+    /// Returns `None` for invalid base64.
+    pub(crate) fn into_bytes(self) -> Option<Vec<u8>> {
+        match self {
+            Self::Text(text) => Some(text.into_bytes()),
+            Self::Bytes { base64 } => BASE64.decode(base64.as_bytes()).ok(),
         }
     }
 }

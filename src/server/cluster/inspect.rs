@@ -1,6 +1,6 @@
-//! Asks the members for their state, what they hold of a key, their conflicts and their timelines.
+//! Asks the members for their state, what they hold of a key and their timelines.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use async_std::future::timeout;
@@ -10,8 +10,6 @@ use serde_bytes::ByteBuf;
 use super::Cluster;
 use crate::protocol::id::{NodeId, ShardId};
 use crate::protocol::model::level::LEVEL_0_3;
-use crate::server::measure::inspect::CONFLICTS_MAX;
-use crate::server::rpc::member::Conflict;
 use crate::server::rpc::member::{Command, Done, Inspection, PeerError, Snapshot};
 use crate::server::rpc::timeline::Timeline;
 use crate::task;
@@ -39,21 +37,6 @@ impl Cluster {
                 other => (peer.id, Err(other.err().unwrap_or(PeerError::Unreachable))),
             })
             .collect()
-    }
-
-    /// The latest conflicts at the reachable members, newest first and each once.
-    pub(crate) async fn conflicts(&self) -> Vec<Conflict> {
-        let mut all = Vec::new();
-        for (_, result) in self.call_each(Command::Conflicts).await {
-            if let Ok(Done::Conflicts(conflicts)) = result {
-                all.extend(conflicts);
-            }
-        }
-        all.sort_by_key(|conflict| conflict.age);
-        let mut known = BTreeSet::new();
-        all.retain(|it| known.insert((it.key.clone(), it.winner.stamp, it.loser.stamp)));
-        all.truncate(CONFLICTS_MAX);
-        all
     }
 
     /// The timelines after these cursors, each with the instant of its `now`. That is exact for a node in

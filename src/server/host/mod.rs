@@ -1,12 +1,13 @@
 //! The host: what a node has once, however many shards it holds.
 //!
 //! It owns the identity, the configuration, the memory budget, the clock, the links, failure detection, calls to
-//! other servers, pub/sub listeners, the queues of watches and the counters. It holds no replica and takes no shard's lock.
+//! other servers, pub/sub listeners, the queues of watches, the records of conflicts and the counters. It holds no replica and takes no shard's lock.
 
 pub(crate) mod addresses;
 pub(super) mod aside;
 pub(crate) mod calls;
 pub(crate) mod change_queues;
+mod conflicts;
 pub(crate) mod counters;
 pub(crate) mod detect;
 pub(crate) mod identity;
@@ -26,6 +27,7 @@ use self::addresses::Addresses;
 use self::aside::Aside;
 use self::calls::Calls;
 use self::change_queues::ChangeQueues;
+use self::conflicts::Conflicts;
 use self::counters::{Damaged, Sent};
 use self::detect::Detector;
 use self::listeners::Listeners;
@@ -64,6 +66,7 @@ pub(crate) struct Host {
     pub(crate) pending: Pending,
     pub(crate) listeners: Listeners,
     pub(crate) change_queues: ChangeQueues,
+    pub(crate) conflicts: Mutex<Conflicts>,
     pub(crate) memory: Memory,
     pub(crate) stopping: Stopping,
     pub(crate) sent: Sent,
@@ -102,6 +105,7 @@ impl Host {
             calls: Calls::default(),
             listeners: Listeners::default(),
             change_queues: ChangeQueues::default(),
+            conflicts: Mutex::default(),
             pending: Pending::default(),
             memory: Memory::default(),
             stopping: Stopping::default(),

@@ -1,15 +1,19 @@
 //! What a node holds for a key, and the conflicts that it has seen, as text.
 
+use std::time::Duration;
+
+use crate::protocol::model::conflict::Record;
 use crate::protocol::operation::{
     Answer, Argument, Hash, Lists, Operation, Part, Sets, Sorted, Text, look,
 };
 use crate::protocol::shard::Shard;
 use crate::protocol::stamp::Stamp;
+use crate::server::admin::conflicts;
 use crate::server::host::moment;
 use crate::server::replica::Replica;
 use crate::server::replica::list::Replicas;
 use crate::server::rpc::member::Conflict;
-use crate::server::rpc::member::{Inspection, Version};
+use crate::server::rpc::member::{Inspection, RecordsPage, RecordsQuery, Version};
 
 /// The most bytes of a value or key that are shown.
 const PREVIEW_BYTES_MAX: usize = 1024;
@@ -17,8 +21,8 @@ const PREVIEW_BYTES_MAX: usize = 1024;
 /// The most elements of a collection that are shown.
 const PREVIEW_ELEMENTS_MAX: u16 = 10;
 
-/// The most conflicts, or losers of one key, that are listed.
-pub(crate) const CONFLICTS_MAX: usize = 50;
+/// The most losers of one key that are listed.
+const CONFLICTS_MAX: usize = 50;
 
 /// A key, or one field of it, at a replica.
 pub(super) fn key(replica: &Replica, key: &[u8], field: Option<&[u8]>) -> Inspection {
@@ -43,29 +47,17 @@ fn version(shard: &Shard, stamp: Stamp) -> Version {
     Version { stamp, writer }
 }
 
-/// The latest conflicts in the data replicas of a node.
+/// A node's latest conflicts, for a member below wire level 26.
 pub(super) fn conflicts(replicas: &Replicas) -> Vec<Conflict> {
-    let mut latest = Vec::new();
-    for replica in replicas.data() {
-        latest.extend(replica_conflicts(&replica));
-        latest.sort_by_key(|conflict| conflict.age);
-        latest.truncate(CONFLICTS_MAX);
-    }
-    latest
-}
-
-fn replica_conflicts(replica: &Replica) -> Vec<Conflict> {
-    let (now, entered) = (replica.host.now(), replica.enter());
-    let shard = entered.shard();
-    let latest =
-        shard.state().latest_conflicts().take(CONFLICTS_MAX).map(|(at, conflict)| Conflict {
-            key: escaped(&conflict.key).0,
-            winner: version(shard, conflict.winner),
-            loser: version(shard, conflict.loser),
-            seen_at: replica.host.config.name.clone(),
-            age: now.since(at),
-        });
-    latest.collect()
+    let RecordsPage { records, now, .. } = conflicts::page(replicas, &RecordsQuery::LATEST);
+    let conflict = |Record { key, winner, loser, at, .. }| Conflict {
+        key: escaped(&key).0,
+        winner: Version::of(winner.stamp, winner.writer),
+        loser: Version::of(loser.stamp, loser.writer),
+        seen_at: replicas.home.host.config.name.clone(),
+        age: Duration::from_millis(now.0.saturating_sub(at.0)),
+    };
+    records.into_iter().map(conflict).collect()
 }
 
 /// The operation that reads the start of a key of this type.
@@ -115,7 +107,5 @@ fn preview(kind: &str, answer: Answer) -> (String, bool) {
 /// The start of `bytes` as text, and whether there were more.
 fn escaped(bytes: &[u8]) -> (String, bool) {
     let shown = bytes.get(..PREVIEW_BYTES_MAX).unwrap_or(bytes);
-    let chunks =
-        shown.utf8_chunks().map(|it| format!("{}{}", it.valid(), it.invalid().escape_ascii()));
-    (chunks.collect(), shown.len() < bytes.len())
+    (crate::text::lossless(shown), shown.len() < bytes.len())
 }

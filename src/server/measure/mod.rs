@@ -11,8 +11,8 @@ mod snapshot;
 
 use std::time::Instant;
 
-use super::admin::Admin;
 use super::admin::partitioned::report;
+use super::admin::{Admin, conflicts};
 use super::requests::Requests;
 use super::requests::copies::SURVEY_TIME;
 use super::rpc::member::{
@@ -44,6 +44,11 @@ pub(crate) async fn serve(
             Done::Inspected(inspect::key(&replica, &key, field.as_ref().map(|it| it.as_slice())))
         }
         Command::Conflicts => Done::Conflicts(inspect::conflicts(&admin.replicas)),
+        Command::Records(query) => Done::Records(conflicts::page(&admin.replicas, &query)),
+        Command::ClearRecords(key) => {
+            admin.conflict_file.clear(key.as_ref()).await.map_err(PeerError::Refused)?;
+            Done::Cleared
+        }
         Command::Survey { dot, enough, within } => {
             Done::Surveyed(replica.survey(dot, enough, within.min(SURVEY_TIME)).await)
         }

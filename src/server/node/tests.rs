@@ -148,6 +148,59 @@ fn a_node_stops_being_empty_with_its_first_write() {
 }
 
 #[test]
+#[ignore = "needs the optimised build of tests/run"]
+fn a_voter_with_a_stalled_disk_bounds_its_queue_and_catches_up() {
+    use crate::protocol::operation::{Argument, Expiry, Mode, Operation, Text, When};
+
+    async_std::task::block_on(async {
+        let (folder, secret) = (tempfile::tempdir().unwrap(), Secret::ephemeral().unwrap());
+        let mut nodes = Vec::<Node>::new();
+        for name in ["a", "b", "c"] {
+            let mut config = NodeConfig::new(name, NodeIdentity::fresh().unwrap());
+            (config.secret, config.consistency, config.voters) =
+                (Some(secret.clone()), Mode::Strong, 3);
+            config.storage = Some(StorageConfig::new(folder.path().join(name)));
+            config.memory_bytes_max = Some(100 << 20);
+            config.peers = nodes.iter().map(Node::address).collect();
+            nodes.push(Node::start(config).await.unwrap());
+        }
+        let set = async |node: &Node, value: &[u8]| {
+            let (key, value) = (Argument(b"k"), Argument(value));
+            let set =
+                Text::Set { key, value, expiry: Expiry::None, when: When::Always, get: false };
+            node.requests().execute(Operation::Text(set)).await.checked().is_ok()
+        };
+        let deadline = Instant::now() + Duration::from_secs(120);
+        for node in &nodes {
+            while !set(node, b"first").await {
+                assert!(Instant::now() < deadline, "strong mode has not begun");
+            }
+        }
+        let is_primary = |it: &Node| it.status().strong.primary == Some(it.id().to_string());
+        nodes.sort_by_key(is_primary);
+        let (resume, resumed) = async_std::channel::bounded::<()>(1);
+        let _stall = nodes[0].when_journaled(move || {
+            if std::thread::current().name() == Some("journal-sync") {
+                let _ = resumed.recv_blocking();
+            }
+        });
+        for number in 0..40 {
+            assert!(set(&nodes[2], &vec![number; 500_000]).await);
+        }
+        let pending = nodes[0].status().storage.unwrap().pending_bytes;
+        drop(resume);
+        assert!(pending < 20 << 20, "{pending} bytes wait for the disk");
+        while nodes[0].get("k").is_none_or(|it| it[0] != 39) {
+            assert!(Instant::now() < deadline, "the voter has not caught up");
+            async_std::task::sleep(Duration::from_millis(20)).await;
+        }
+        for node in nodes {
+            node.close().await;
+        }
+    });
+}
+
+#[test]
 fn peers_with_one_name_are_told_apart() {
     let (first, second) = pair();
     let (cluster, deadline) =

@@ -245,7 +245,13 @@ impl Replica {
 
     /// Whether so much waits for the disk that writes which add data should wait as well.
     pub(crate) fn is_crowded(&self) -> bool {
-        let bytes_max = || QUEUE_SHARE.of(self.host.memory.limit()).min(PENDING_BYTES_CROWDED);
+        self.fills_queue(1)
+    }
+
+    /// Whether what waits for the disk fills its share so many `times`.
+    pub(super) fn fills_queue(&self, times: usize) -> bool {
+        let bytes_max =
+            || times * QUEUE_SHARE.of(self.host.memory.limit()).min(PENDING_BYTES_CROWDED);
         let is_crowded = |it: &Durable| it.journal.pending_bytes() >= bytes_max() && it.is_open();
         self.durable.as_deref().is_some_and(is_crowded)
     }

@@ -51,6 +51,7 @@ use crate::protocol::model::replica_state::ServiceState;
 use crate::protocol::shard::Shard;
 use crate::protocol::store::Reader;
 use crate::protocol::strong::event::StrongInput;
+use crate::protocol::strong::is_consensus;
 use crate::protocol::time::Time;
 use crate::storage::Position;
 use crate::task;
@@ -113,6 +114,7 @@ impl Replica {
         let has_data = slot.shard.config().shard != CONTROL;
         if has_data {
             slot.shard.use_overlay(host.overlay.clone());
+            slot.shard.record_losses();
         }
         slot.shard.use_transfers(&host.transfers);
         let convergence = Convergence::new(&host, sampler, has_data);
@@ -203,8 +205,11 @@ impl Replica {
 
     /// Takes in a peer's message for this shard.
     pub(crate) fn receive(&self, peer: NodeId, envelope: Envelope) {
-        // Writes would queue up behind a slow disk; a gossip round brings them later.
-        if envelope.message.brings_writes() && self.is_crowded() {
+        // Writes and slots would queue up behind a slow disk. Rounds and the log's own repair bring them later.
+        // A voter that the majority needs never gets that far behind, because each slot waits for its sync.
+        if envelope.message.brings_writes() && self.is_crowded()
+            || is_consensus(&envelope.message) && self.fills_queue(2)
+        {
             return self.host.sent.count_dropped();
         }
         if self.recorder.is_on() {
@@ -327,6 +332,9 @@ impl Replica {
             self.send_routed(placed, shard, waits, routed);
         }
         self.tell_all(shard, now, output.events.drain(..));
+        if let Some(lost) = shard.take_losses() {
+            self.host.record_losses(lost);
+        }
         shard.take_notices().into_iter().for_each(|notice| self.log_notice(notice));
         let speaks_at = shard.speaks_at().map_or(NEVER, Time::as_nanos);
         self.speaks_at.store(speaks_at, Ordering::Release);

@@ -9,12 +9,15 @@ use serde_bytes::ByteBuf;
 
 use super::timeline::Timeline;
 use crate::net::LinkFault;
+use crate::protocol::cell::Key;
 use crate::protocol::cluster::report::NodeReport;
 use crate::protocol::digest::DigestHash;
 use crate::protocol::id::{NodeId, ShardId};
+use crate::protocol::model::conflict::Record;
 use crate::protocol::operation::{Answer, Mode, Operation};
 use crate::protocol::stamp::{Dot, Stamp};
 use crate::protocol::store::Fingerprint;
+use crate::protocol::time::WallTime;
 use crate::protocol::version::VersionVector;
 
 /// The largest encoded operation and the largest answer. One RPC frame holds either.
@@ -57,6 +60,10 @@ pub(crate) enum Command {
         cursor: Option<u64>,
         notes_max: usize,
     },
+    /// From wire level 26, in place of `Conflicts`.
+    Records(RecordsQuery),
+    /// Drops the records of one key or of all. From wire level 26.
+    ClearRecords(Option<Key>),
 }
 
 /// The result of a [`Command`].
@@ -73,6 +80,8 @@ pub(crate) enum Done {
     Timeline(Timeline),
     /// From wire level 25, in place of `Holds(true)`: how long ago the write arrived.
     Arrived(Duration),
+    Records(RecordsPage),
+    Cleared,
 }
 
 pub(crate) type CommandResult = Result<Done, PeerError>;
@@ -153,7 +162,47 @@ pub struct Version {
     pub writer: String,
 }
 
-/// Two concurrent writes of a key.
+impl Version {
+    /// For a write whose `writer` has this name, if that is known.
+    pub(crate) fn of(stamp: Stamp, writer: Option<String>) -> Self {
+        let writer = writer.unwrap_or_else(|| match stamp.epoch.is_strong() {
+            true => "the log".to_owned(),
+            false => format!("past writer {}", stamp.origin),
+        });
+        Self { stamp, writer }
+    }
+}
+
+/// Selects among a member's records of conflicts.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct RecordsQuery {
+    pub(crate) key: Option<Key>,
+    /// Only records with a lower number: those after the last page.
+    pub(crate) before: Option<u64>,
+    pub(crate) records_max: usize,
+    /// Whether the start of each value is enough.
+    pub(crate) shortens: bool,
+}
+
+impl RecordsQuery {
+    pub(crate) const ALL: Self =
+        Self { key: None, before: None, records_max: u32::MAX as usize, shortens: false };
+    /// What the dashboard shows.
+    pub(crate) const LATEST: Self =
+        Self { key: None, before: None, records_max: 50, shortens: true };
+}
+
+/// The records that a [`RecordsQuery`] selects, newest first.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct RecordsPage {
+    pub(crate) records: Vec<Record>,
+    pub(crate) has_more: bool,
+    pub(crate) dropped: u64,
+    /// The member's clock.
+    pub(crate) now: WallTime,
+}
+
+/// Two concurrent writes of a key, for a member below wire level 26.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Conflict {
     pub(crate) key: String,
@@ -222,7 +271,7 @@ impl Command {
     pub(crate) fn time_limit(&self) -> Duration {
         match self {
             Self::Replicas(within) => *within,
-            Self::Execute(_) => EXECUTION_MAX,
+            Self::Execute(_) | Self::Records(RecordsQuery { shortens: false, .. }) => EXECUTION_MAX,
             Self::Hold(_, within) => ROUND_TRIP_MAX.saturating_add(*within),
             _ => ROUND_TRIP_MAX,
         }

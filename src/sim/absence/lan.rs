@@ -115,6 +115,8 @@ pub(super) struct Lan {
     has_cautioned: bool,
     /// Whether two clusters have met that cannot merge. Only [`Self::reunite`] goes on from there.
     pub(super) is_split: bool,
+    #[cfg(test)]
+    pub(super) witness: super::conflicts_tests::Witness,
 }
 
 impl Lan {
@@ -182,6 +184,8 @@ impl Lan {
             whole: 0,
             has_cautioned: false,
             is_split: false,
+            #[cfg(test)]
+            witness: Default::default(),
         };
         lan.oracle.may_forget = backlog.is_some();
         lan.note(&format!("{conditions:?}"));
@@ -239,6 +243,8 @@ impl Lan {
         world.begin_step();
         perform(world);
         verdict.steps += 1;
+        #[cfg(test)]
+        self.witness.observe(world, node);
         if world.frames(node) > position {
             oracle.observe_writes(world, node, position);
             losses.observe_origins(world, node);

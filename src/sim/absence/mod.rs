@@ -18,6 +18,8 @@
 mod bounds;
 mod command;
 #[cfg(test)]
+mod conflicts_tests;
+#[cfg(test)]
 mod expiry_tests;
 mod history;
 #[cfg(test)]

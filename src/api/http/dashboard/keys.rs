@@ -17,7 +17,8 @@ use crate::protocol::id::{NodeId, ShardId};
 use crate::protocol::operation::{Answer, Expiry, Operation, Text, When};
 use crate::protocol::stamp::Dot;
 use crate::server::requests::listing::{self, Page};
-use crate::server::{Cluster, Version};
+use crate::server::rpc::member::RecordsQuery;
+use crate::server::{Cluster, ConflictWrite, Omitted, Version};
 use crate::task;
 
 /// How long a write is followed to a member that lacks it.
@@ -212,11 +213,24 @@ pub(super) async fn inspect(cluster: &Cluster, body: Incoming) -> ActionResult {
 }
 
 pub(super) async fn conflicts(cluster: &Cluster) -> Response<Body> {
-    let rows = cluster.conflicts().await.into_iter().map(|conflict| {
+    let text = |bytes: &[u8]| crate::text::lossless(bytes);
+    let write = |write: &ConflictWrite| {
+        let mut json = version(&write.version);
+        json["change"] = write.change.into();
+        json["field"] = write.field.as_deref().map(text).into();
+        json["value"] = write.value.as_deref().map(text).into();
+        json["omitted"] = write
+            .omitted
+            .map(|it| if it == Omitted::Expired { "expired" } else { "shortened" })
+            .into();
+        json
+    };
+    let rows = cluster.conflicts(&RecordsQuery::LATEST).await.list.into_iter().map(|conflict| {
         json!({
-            "key": conflict.key,
-            "winner": version(&conflict.winner),
-            "loser": version(&conflict.loser),
+            "key": text(&conflict.key),
+            "database": conflict.database,
+            "winner": write(&conflict.winner),
+            "loser": write(&conflict.loser),
             "seen_at": conflict.seen_at,
             "ago_ms": millis(conflict.age),
         })

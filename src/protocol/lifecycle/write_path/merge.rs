@@ -125,6 +125,8 @@ impl WritePath<'_> {
                         {
                             let (high, low) = (stamp.max(loser.stamp), stamp.min(loser.stamp));
                             self.state.conflict(key.clone(), field.clone(), high, low, output);
+                        } else {
+                            self.state.store_mut().withdraw_loss(loser.dot);
                         }
                     }
                     if let Some((change, was_there)) = change {

@@ -2,23 +2,27 @@
 
 import { Locked, ResultLine, hasPassword, request } from "./api.js";
 import { KeyedList, byId, fill, html, isolated } from "./dom.js";
-import { age, plural } from "./format.js";
+import { age } from "./format.js";
 import { versionLines } from "./inspect.js";
 
 /** @import { View } from "./feed.js" */
 /** @import { Version } from "./inspect.js" */
-/** @typedef {{key: string, winner: Version, loser: Version, seen_at: string, ago_ms: number}} Conflict */
+/** @typedef {Version & {change: string, field: string | null, value: string | null, omitted: string | null}} Write */
+/** @typedef {{key: string, database: number, winner: Write, loser: Write, seen_at: string, ago_ms: number}} Conflict */
 
 const SHOWN_MAX = 20;
 const REFRESH_MS = 1000;
 const RETRY_MS = 10_000;
+
+/** Records also change without a new conflict: they outlast restarts, expire and are cleared. */
+const STALE_MS = 5000;
 
 export class ConflictsPanel {
   #result = new ResultLine("conflicts");
   #unlock = byId("unlock");
   /** @type {Conflict[]} */
   #conflicts = [];
-  #fetchedAt = 0;
+  #fetchedAt = -Infinity;
   #fetchedCount = 0;
   #nextFetchAt = 0;
   #count = 0;
@@ -29,13 +33,16 @@ export class ConflictsPanel {
     this.#unlock.onclick = () => this.#fetch(false);
     this.#rows = new KeyedList(byId("conflict-list"), (identity) => {
       /** @type {Conflict} */
-      const { key, winner, loser } = JSON.parse(identity);
+      const { key, database, winner, loser } = JSON.parse(identity);
       const button = html("button", "key", isolated(key));
       button.title = "Inspect this key";
       button.onclick = () => onInspect(key);
+      button.disabled = database > 0;
+      if (database > 0) button.append(` in database ${database}`);
       const seen = html("span", "hint");
       const title = html("div", "title", button, seen);
-      return { element: html("li", "", title, ...versionLines(winner, [loser])), seen };
+      const [won, lost] = versionLines(winner, [loser]);
+      return { element: html("li", "", title, won, writeLine(winner), lost, writeLine(loser)), seen };
     });
   }
 
@@ -43,14 +50,14 @@ export class ConflictsPanel {
   show(view, now) {
     this.#count = view.conflicts;
     const isLocked = !this.#unlock.hidden && !hasPassword();
-    if (this.#count !== this.#fetchedCount && now >= this.#nextFetchAt && !isLocked) this.#fetch(true);
+    const isStale = this.#count !== this.#fetchedCount || now - this.#fetchedAt > STALE_MS;
+    if (isStale && now >= this.#nextFetchAt && !isLocked) this.#fetch(true);
 
-    const total = `${plural(this.#count, "conflict")} so far.`;
-    const rule = isLocked ? "The list needs the password." : "The higher stamp wins.";
-    fill(byId("conflict-count"), this.#count ? `${total} ${rule}` : "No concurrent writes to a key so far.");
-    // Several peers can report the same conflict.
     const distinct = new Map(this.#conflicts.map((it) => [JSON.stringify({ ...it, seen_at: "", ago_ms: 0 }), it]));
     const shown = [...distinct].slice(0, SHOWN_MAX);
+    const listed = `The ${distinct.size > SHOWN_MAX ? `latest ${SHOWN_MAX} conflicts` : "higher stamp wins"}.`;
+    const none = this.#count > 0 ? "No lost value is recorded." : "No concurrent writes to a key so far.";
+    fill(byId("conflict-count"), isLocked ? "The list needs the password." : shown.length > 0 ? listed : none);
     this.#rows.sync(shown.map(([identity]) => identity)).forEach((row, at) => {
       const [, { seen_at, ago_ms }] = shown[at];
       fill(row.seen, "at ", isolated(seen_at), `, ${age(ago_ms + now - this.#fetchedAt)} ago`);
@@ -77,4 +84,18 @@ export class ConflictsPanel {
     }
     this.#nextFetchAt = performance.now() + pause;
   }
+}
+
+/** What a write did: a string's value, or else the command with its field and value. @param {Write} write */
+function writeLine({ change, field, value, omitted }) {
+  const line = html("p", "written");
+  if (omitted === "expired") line.append(html("span", "hint", "No longer known: its TTL has ended"));
+  else if (change === "none" && value === null) line.append(html("span", "hint", "The key expired"));
+  else {
+    if (change !== "set") line.append(html("span", "hint", change.toUpperCase()), " ");
+    const shown = change === "expire" ? new Date(Number(value)).toLocaleString() : value;
+    for (const text of [field, shown]) if (text !== null) line.append(html("code", "value", isolated(text)), " ");
+    if (omitted) line.append(html("span", "hint", "shortened"));
+  }
+  return line;
 }

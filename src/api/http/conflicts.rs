@@ -1,0 +1,100 @@
+//! `/conflicts` and `/conflicts/clear`: the members' records of writes that lost.
+
+use std::iter;
+
+use futures_lite::stream;
+use hyper::body::Incoming;
+use hyper::{Method, Request, StatusCode};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::action::{self, ActionResult, Failure, millis};
+use super::bulk::{Pieces, too_many};
+use super::response;
+use super::shared::Caller;
+use crate::protocol::cell::Key;
+use crate::protocol::model::database::Database;
+use crate::server::rpc::member::RecordsQuery;
+use crate::server::{Conflict, ConflictWrite, Exact, Node, Omitted, PeerError};
+
+/// The body of a POST.
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct Selection {
+    key: Option<Exact>,
+    database: Database,
+    /// Whether the start of each value is enough.
+    shorten: bool,
+}
+
+pub(super) async fn answer(
+    node: &Node,
+    caller: &Caller,
+    request: Request<Incoming>,
+) -> ActionResult {
+    let (cluster, clears) =
+        (&caller.shared.dashboard.cluster, request.uri().path() == "/conflicts/clear");
+    let Selection { key, database, shorten } = match *request.method() {
+        Method::POST => action::read(request.into_body()).await?,
+        _ if request.uri().query().is_some() => {
+            let why = r#"/conflicts takes no query: to select a key, POST {"key": "KEY"}"#;
+            return Err(Failure::new(StatusCode::BAD_REQUEST, why));
+        }
+        _ => Selection::default(),
+    };
+    let invalid = || Failure::new(StatusCode::BAD_REQUEST, "the key is not valid base64");
+    let key = key.map(|it| it.into_bytes().ok_or_else(invalid)).transpose()?;
+    let key = key.map(|name| Key::from(&*database.stored(&name)));
+    if clears {
+        let unanswered = unanswered(cluster.clear_conflicts(key).await);
+        return Ok(response::json(StatusCode::OK, &json!({ "unanswered": unanswered })));
+    }
+    let Some(place) = caller.shared.transfer() else { return Ok(too_many()) };
+    let found =
+        cluster.conflicts(&RecordsQuery { key, shortens: shorten, ..RecordsQuery::ALL }).await;
+    let (dropped, unanswered) = (found.dropped, unanswered(found.unanswered));
+    let begin = format!(r#"{{"dropped":{dropped},"unanswered":{unanswered},"conflicts":["#);
+    let lines = found.list.into_iter().enumerate();
+    let lines =
+        lines.map(|(at, it)| format!("{}\n{}", if at == 0 { "" } else { "," }, conflict(it)));
+    let pieces = iter::once(begin).chain(lines).chain(["\n]}\n".to_owned()]);
+    let pieces = stream::iter(pieces.map(|it| Ok(it.into_bytes())));
+    Ok(Pieces::respond(node, caller, place, "application/json", pieces))
+}
+
+fn unanswered(members: Vec<(String, PeerError)>) -> Value {
+    members
+        .into_iter()
+        .map(|(name, error)| json!({ "name": name, "error": error.to_string() }))
+        .collect()
+}
+
+fn conflict(Conflict { database, key, winner, loser, seen_at, age }: Conflict) -> Value {
+    json!({
+        "database": database,
+        "key": Exact::of(key),
+        "winner": write(winner),
+        "loser": write(loser),
+        "seen_at": seen_at,
+        "ago_ms": millis(age),
+    })
+}
+
+fn write(ConflictWrite { version, change, field, value, omitted }: ConflictWrite) -> Value {
+    let (omitted, bytes) = match omitted {
+        Some(Omitted::Shortened(bytes)) => (Some("shortened"), Some(bytes)),
+        Some(Omitted::Expired) => (Some("expired"), None),
+        None => (None, value.as_ref().map(Vec::len)),
+    };
+    json!({
+        "change": change,
+        "field": field.map(Exact::of),
+        "value": value.map(Exact::of),
+        "value_bytes": bytes,
+        "omitted": omitted,
+        "writer": version.writer,
+        "lamport": version.stamp.lamport.0,
+        "epoch": version.stamp.epoch.0,
+        "stamp": version.stamp.to_string(),
+    })
+}

@@ -1,0 +1,199 @@
+//! `quorumor conflicts`: the writes that lost to a concurrent write, with their values.
+
+use std::ffi::OsString;
+use std::fmt::Write;
+use std::time::{Duration, UNIX_EPOCH};
+
+use clap::Args;
+use serde::Deserialize;
+use serde_json::json;
+
+use super::Exit;
+use super::client::{FetchError, HttpArgs, post_up_to};
+use super::exit::print;
+use crate::protocol::model::conflict::START_BYTES;
+use crate::server::Exact;
+use crate::text::{counted, printable, quoted_start};
+
+/// How much of a key, field or value is shown without `--json`.
+const SHOWN_BYTES_MAX: usize = START_BYTES;
+
+/// The whole values of many members on a slow link take this long, and this much room.
+const TIME_MAX: Duration = Duration::from_secs(600);
+const ANSWER_BYTES_MAX: usize = 1 << 30;
+
+/// Lists the writes that lost to a concurrent write, with their values.
+///
+/// In eventual mode, two nodes can write one key without having seen each other's write. The higher stamp wins, and the
+/// other value is discarded. Each node records what it sees lose: the latest 8 conflicts of about 1,000 keys, in 16 MiB.
+/// This command asks all members, and exits with 5 if one does not answer.
+#[derive(Debug, Args)]
+pub(super) struct ConflictsArgs {
+    /// Only the conflicts of this key.
+    key: Option<OsString>,
+
+    /// The database of KEY, 0 to 15.
+    #[arg(long, value_name = "N", requires = "key", value_parser = clap::value_parser!(u8).range(..16))]
+    database: Option<u8>,
+
+    /// Drops the records at all members. No data changes.
+    #[arg(long)]
+    clear: bool,
+
+    /// Prints JSON with whole values. Binary data is base64.
+    #[arg(long)]
+    json: bool,
+
+    #[command(flatten)]
+    peer: HttpArgs,
+}
+
+/// The node's answer. That to `--clear` has only the last field.
+#[derive(Deserialize)]
+struct Answer {
+    #[serde(default)]
+    conflicts: Vec<Conflict>,
+    #[serde(default)]
+    dropped: u64,
+    unanswered: Vec<Unanswered>,
+}
+
+#[derive(Deserialize)]
+struct Unanswered {
+    name: String,
+    error: String,
+}
+
+#[derive(Deserialize)]
+struct Conflict {
+    database: u8,
+    key: Exact,
+    winner: Side,
+    loser: Side,
+    ago_ms: f64,
+}
+
+#[derive(Deserialize)]
+struct Side {
+    change: String,
+    field: Option<Exact>,
+    value: Option<Exact>,
+    value_bytes: Option<usize>,
+    omitted: Option<String>,
+    writer: String,
+    lamport: u64,
+    epoch: u32,
+}
+
+pub(super) async fn run(args: ConflictsArgs) -> Exit {
+    let (json, answer) = match ask(&args).await {
+        Ok(answer) => answer,
+        Err(FetchError::Refused(hyper::StatusCode::NOT_FOUND, _)) => {
+            let why =
+                "the node runs an older release, which keeps no records of conflicts: upgrade it";
+            return Exit::Refused.because(format!("{}: {why}", args.peer.http));
+        }
+        Err(error) => return error.report(&args.peer.http),
+    };
+    let Answer { conflicts, dropped, unanswered } = answer;
+    let printed = match (args.json, args.clear, unanswered.is_empty()) {
+        (true, ..) => print(&String::from_utf8_lossy(&json)),
+        (_, true, true) => print("The records are dropped.\n"),
+        (_, true, false) => print("The records are dropped at the members that answer.\n"),
+        _ => print(&text(conflicts, dropped)),
+    };
+    let lines = unanswered.iter().map(|it| format!("\n  {}: {}", printable(&it.name), it.error));
+    let effect = if args.clear { "keep their records" } else { "may have other records" };
+    match String::from_iter(lines) {
+        lines if lines.is_empty() || printed != Exit::Ok => printed,
+        lines => Exit::NotConverged.because(format!("these members {effect}:{lines}")),
+    }
+}
+
+async fn ask(args: &ConflictsArgs) -> Result<(bytes::Bytes, Answer), FetchError> {
+    let key = args.key.clone().map(|key| Exact::of(key.into_encoded_bytes()));
+    let body = json!({ "key": key, "database": args.database.unwrap_or(0), "shorten": !args.json });
+    let path = if args.clear { "/conflicts/clear" } else { "/conflicts" };
+    let json =
+        post_up_to(&args.peer.http, path, body.to_string().into(), TIME_MAX, ANSWER_BYTES_MAX)
+            .await?;
+    let answer = serde_json::from_slice(&json)?;
+    Ok((json, answer))
+}
+
+/// The newest conflict comes last, above the prompt.
+fn text(conflicts: Vec<Conflict>, dropped: u64) -> String {
+    let (mut text, count) = (String::new(), conflicts.len());
+    for Conflict { database, key, winner, loser, ago_ms } in conflicts.into_iter().rev() {
+        let database =
+            if database == 0 { String::new() } else { format!(" in database {database}") };
+        let why = match (winner.epoch > loser.epoch, winner.lamport == loser.lamport) {
+            (true, _) => ", after a mode switch",
+            (_, true) => ", a tie that the higher id wins",
+            _ => "",
+        };
+        let [won, lost] = [&winner, &loser].map(Side::command);
+        let width = won.chars().count().max(lost.chars().count()).min(40);
+        let (key, ago) = (shown(key), age(ago_ms));
+        let [by_winner, by_loser] = [winner, loser]
+            .map(|it| format!("Lamport {} at {}", it.lamport, printable(&it.writer)));
+        let _ = writeln!(
+            text,
+            "{key}{database}, {ago} ago\n  won   {won:width$}  {by_winner}{why}\n  lost  {lost:width$}  {by_loser}"
+        );
+    }
+    match (count, dropped) {
+        (0, 0) => "No conflicts are recorded.\n".to_owned(),
+        (1, 0) => text,
+        (_, 0) => format!("{text}{count} conflicts\n"),
+        _ => format!(
+            "{text}{}. The members had no room for at least {}.\n",
+            counted(count, "conflict"),
+            counted(dropped, "older record")
+        ),
+    }
+}
+
+impl Side {
+    /// The write as a Redis command, without its key.
+    fn command(&self) -> String {
+        let deadline = |value: &Exact| {
+            let Exact::Text(milliseconds) = value else { return None };
+            // The formatter ends with the year 9999.
+            let milliseconds = milliseconds.parse().ok().filter(|it| *it < 250_000_000_000_000)?;
+            Some(humantime::format_rfc3339_seconds(
+                UNIX_EPOCH + Duration::from_millis(milliseconds),
+            ))
+        };
+        match (self.omitted.as_deref(), self.change.as_str(), self.value.as_ref()) {
+            (Some("expired"), ..) => return "(no longer known: its TTL has ended)".to_owned(),
+            (_, "none", None) => return "(the key expired)".to_owned(),
+            (_, "expire", Some(value)) if let Some(at) = deadline(value) => {
+                return format!("EXPIRE at {at}");
+            }
+            _ => {}
+        }
+        let arguments = [&self.field, &self.value]
+            .into_iter()
+            .flatten()
+            .map(|it| format!(" {}", shown(it.clone())));
+        let rest = self
+            .value_bytes
+            .filter(|_| self.omitted.is_some())
+            .map(|it| format!("... ({it} bytes)"));
+        String::from_iter([self.change.to_uppercase()].into_iter().chain(arguments).chain(rest))
+    }
+}
+
+fn shown(bytes: Exact) -> String {
+    quoted_start(&bytes.into_bytes().unwrap_or_default(), SHOWN_BYTES_MAX)
+}
+
+fn age(milliseconds: f64) -> String {
+    match (milliseconds / 1e3) as u64 {
+        seconds @ ..120 => format!("{seconds} s"),
+        seconds @ ..7_200 => format!("{} min", seconds / 60),
+        seconds @ ..172_800 => format!("{} h", seconds / 3_600),
+        seconds => format!("{} days", seconds / 86_400),
+    }
+}

@@ -1,0 +1,334 @@
+//! Records of writes that lost to a concurrent write, with their values.
+//!
+//! Each node keeps its own, and they are not replicated. A record changes no cell, so losing one loses no data.
+//! [`ConflictRecords`] bounds them per key first, so that a hot key displaces only its own.
+
+use std::collections::{BTreeMap, BinaryHeap, VecDeque};
+
+use serde::{Deserialize, Serialize};
+
+use super::cell::{Content, Field, Key};
+use super::role::{self, Role};
+use super::share::Share;
+use super::stamp::{Dot, Stamp};
+use super::time::WallTime;
+
+/// The most records of one key.
+pub(crate) const RECORDS_PER_KEY: usize = 8;
+
+/// The most keys. A full set drops the oldest down to [`KEYS_MIN`] at once, which keeps a record cheap.
+const KEYS_MAX: usize = 1_100;
+const KEYS_MIN: usize = 1_000;
+
+/// The most bytes of all records, and their share of a memory limit.
+pub(crate) const BYTES_MAX: usize = 16 << 20;
+const SHARE: Share = Share { divisor: 64, bytes_min: 1 << 20 };
+
+/// What stays of a value for which there is no room.
+pub(crate) const START_BYTES: usize = 256;
+
+/// Two concurrent writes to one key.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Record {
+    pub(crate) key: Key,
+    pub(crate) winner: Side,
+    pub(crate) loser: Side,
+    /// When this node found it.
+    pub(crate) at: WallTime,
+    /// Its position among this node's records. Later ones have higher numbers.
+    pub(crate) number: u64,
+}
+
+/// The cell of one of the two writes.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Side {
+    pub(crate) stamp: Stamp,
+    pub(crate) seq: u64,
+    pub(crate) field: Field,
+    pub(crate) content: Content,
+    pub(crate) omitted: Option<Omitted>,
+    /// The end of the value's TTL.
+    pub(crate) expires: Option<WallTime>,
+    /// The writer's name, once it has been looked up.
+    pub(crate) writer: Option<String>,
+}
+
+/// Why the record of a conflict lacks a value, or a part of it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum Omitted {
+    /// Only the start of the value is there. The whole value had this many bytes.
+    Shortened(usize),
+    /// The value's TTL has ended.
+    Expired,
+}
+
+/// The records of one node.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ConflictRecords {
+    /// Oldest first, and never empty.
+    by_key: BTreeMap<Key, VecDeque<Record>>,
+    bytes: usize,
+    next_number: u64,
+    /// No value expires before this.
+    next_expiry: Option<WallTime>,
+    /// How many records there was no room for.
+    pub(crate) dropped: u64,
+}
+
+impl Side {
+    pub(crate) fn dot(&self) -> Dot {
+        Dot { origin: self.stamp.origin, seq: self.seq }
+    }
+
+    /// The end of the TTL, if that is what it sets.
+    pub(crate) fn deadline(&self) -> Option<WallTime> {
+        let value = self.content.value().filter(|_| Role::of(&self.field) == Role::Deadline)?;
+        Some(WallTime(role::deadline(value)))
+    }
+
+    /// Keeps only the first `bytes_max` bytes of the value. Returns whether there were more.
+    pub(crate) fn shorten(&mut self, bytes_max: usize) -> bool {
+        let Some(value) = self.content.value().filter(|it| it.len() > bytes_max) else {
+            return false;
+        };
+        self.omitted = self.omitted.or(Some(Omitted::Shortened(value.len())));
+        self.content = Content::from(&value[..bytes_max]);
+        true
+    }
+
+    fn bytes(&self) -> usize {
+        self.field.len() + self.content.value().map_or(0, <[u8]>::len)
+    }
+}
+
+impl Record {
+    pub(crate) fn sides_mut(&mut self) -> [&mut Side; 2] {
+        [&mut self.winner, &mut self.loser]
+    }
+
+    /// About the memory that it takes.
+    pub(crate) fn bytes(&self) -> usize {
+        size_of::<Self>() + self.key.len() + self.winner.bytes() + self.loser.bytes()
+    }
+}
+
+impl ConflictRecords {
+    /// Adds a record as the newest, and stays within the bounds for this `memory_limit`.
+    pub(crate) fn add(&mut self, mut record: Record, memory_limit: Option<usize>) {
+        let records = self.by_key.entry(record.key.clone()).or_default();
+        if records.iter().any(|it| it.loser.dot() == record.loser.dot()) {
+            return;
+        }
+        // A TTL that lost belongs to its writer's earlier values, and needs no record beside that of its own write.
+        let (stamp, deadline) = (record.loser.stamp, record.loser.deadline());
+        for loser in records.iter_mut().map(|it| &mut it.loser) {
+            if loser.stamp.origin == stamp.origin && loser.stamp <= stamp {
+                loser.expires = earlier(loser.expires, deadline);
+            }
+        }
+        self.next_expiry = earlier(self.next_expiry, deadline);
+        let is_twin = |it: &Record| {
+            it.loser.stamp == stamp && it.loser.deadline().is_some() != deadline.is_some()
+        };
+        match records.iter().position(is_twin) {
+            Some(_) if deadline.is_some() => return,
+            Some(at) => {
+                if let Some(ttl) = records.remove(at) {
+                    self.bytes -= ttl.bytes();
+                    record.loser.expires = earlier(record.loser.expires, ttl.loser.deadline());
+                }
+            }
+            None if records.len() == RECORDS_PER_KEY => {
+                self.bytes -= records.pop_front().map_or(0, |it| it.bytes());
+                self.dropped += 1;
+            }
+            None => {}
+        }
+        self.next_expiry =
+            earlier(self.next_expiry, earlier(record.winner.expires, record.loser.expires));
+        (record.number, self.next_number) = (self.next_number, self.next_number + 1);
+        self.bytes += record.bytes();
+        records.push_back(record);
+        if self.by_key.len() > KEYS_MAX {
+            self.drop_oldest_keys();
+        }
+        let bytes_max = SHARE.of(memory_limit).min(BYTES_MAX);
+        if self.bytes > bytes_max {
+            self.shrink_largest_keys(bytes_max - bytes_max / 16);
+        }
+    }
+
+    /// The records of one key or of all, newest first.
+    pub(crate) fn newest_first(&self, key: Option<&Key>) -> Vec<&Record> {
+        let is_wanted = |(it, _): &(&Key, _)| key.is_none_or(|key| key == *it);
+        let mut all = Vec::from_iter(self.by_key.iter().filter(is_wanted).flat_map(|(_, it)| it));
+        all.sort_unstable_by_key(|it| std::cmp::Reverse(it.number));
+        all
+    }
+
+    pub(crate) fn count(&self) -> usize {
+        self.by_key.values().map(VecDeque::len).sum()
+    }
+
+    /// Removes the records of one key or of all, and returns them.
+    pub(crate) fn clear(&mut self, key: Option<&Key>) -> Vec<Record> {
+        let removed = match key {
+            Some(key) => Vec::from(self.by_key.remove(key).unwrap_or_default()),
+            None => {
+                self.dropped = 0;
+                std::mem::take(&mut self.by_key).into_values().flatten().collect()
+            }
+        };
+        self.bytes -= removed.iter().map(Record::bytes).sum::<usize>();
+        removed
+    }
+
+    /// The key and stamp of each side that lacks its writer's name, and the place for that name.
+    pub(crate) fn unnamed(&mut self) -> impl Iterator<Item = (&Key, Stamp, &mut Option<String>)> {
+        self.by_key.iter_mut().flat_map(|(key, records)| {
+            let sides = records.iter_mut().flat_map(Record::sides_mut);
+            sides.filter(|it| it.writer.is_none()).map(move |it| (key, it.stamp, &mut it.writer))
+        })
+    }
+
+    /// Removes the values whose TTL has ended. Returns whether any may have.
+    pub(crate) fn expire(&mut self, now: WallTime) -> bool {
+        if self.next_expiry.take_if(|at| *at <= now).is_none() {
+            return false;
+        }
+        for side in self.by_key.values_mut().flatten().flat_map(Record::sides_mut) {
+            let has_ended = side.expires.take_if(|at| *at <= now).is_some();
+            if has_ended && side.content.value().is_some() && side.deadline().is_none() {
+                self.bytes -= side.bytes();
+                // The name of a field can be the value, as in a set.
+                (side.field, side.content) = (Field::whole_key(), Content::Tombstone);
+                side.omitted = Some(Omitted::Expired);
+            }
+            self.next_expiry = earlier(self.next_expiry, side.expires);
+        }
+        true
+    }
+
+    fn drop_oldest_keys(&mut self) {
+        let newest = |(key, records): (&Key, &VecDeque<Record>)| {
+            (records.back().map(|it| it.number), key.clone())
+        };
+        let mut keys = Vec::from_iter(self.by_key.iter().map(newest));
+        keys.sort_unstable();
+        for (_, key) in keys.iter().take(keys.len() - KEYS_MIN) {
+            self.dropped += self.clear(Some(key)).len() as u64;
+        }
+    }
+
+    /// The key that takes the most gives way: first with the ends of its values, then with its oldest record.
+    fn shrink_largest_keys(&mut self, bytes_max: usize) {
+        let size = |records: &VecDeque<Record>| records.iter().map(Record::bytes).sum::<usize>();
+        let rank = |key: Key, records: &VecDeque<Record>| {
+            (size(records), std::cmp::Reverse(records.front().map(|it| it.number)), key)
+        };
+        let mut keys =
+            BinaryHeap::from_iter(self.by_key.iter().map(|(key, it)| rank(key.clone(), it)));
+        while self.bytes > bytes_max
+            && let Some((before, _, key)) = keys.pop()
+            && let Some(records) = self.by_key.get_mut(&key)
+        {
+            if !records.iter_mut().flat_map(Record::sides_mut).any(|it| it.shorten(START_BYTES)) {
+                records.pop_front();
+                self.dropped += 1;
+            }
+            self.bytes -= before - size(records);
+            match records.is_empty() {
+                true => drop(self.by_key.remove(&key)),
+                false => keys.push(rank(key, records)),
+            }
+        }
+    }
+}
+
+fn earlier(one: Option<WallTime>, other: Option<WallTime>) -> Option<WallTime> {
+    one.into_iter().chain(other).min()
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::protocol::model::id::Origin;
+    use crate::protocol::model::stamp::{Epoch, Lamport};
+
+    fn record(key: &str, seq: u64, bytes: usize) -> Record {
+        let side = |origin| Side {
+            stamp: Stamp { epoch: Epoch(0), lamport: Lamport(seq), origin: Origin(origin) },
+            seq,
+            field: Field::whole_key(),
+            content: Content::from(vec![origin as u8; bytes]),
+            omitted: None,
+            expires: None,
+            writer: None,
+        };
+        Record { key: key.into(), winner: side(2), loser: side(1), at: WallTime(0), number: 0 }
+    }
+
+    fn losers(records: &ConflictRecords, key: &str) -> Vec<(u64, Option<Omitted>)> {
+        let of_key = records.newest_first(Some(&key.into()));
+        of_key.iter().map(|it| (it.loser.seq, it.loser.omitted)).collect()
+    }
+
+    #[test]
+    fn a_hot_key_displaces_only_its_own_records_and_values() {
+        let mut records = ConflictRecords::default();
+        records.add(record("quiet", 1, 100_000), None);
+        (2..100).for_each(|seq| records.add(record("hot", seq, 2_000_000), None));
+        assert_eq!(losers(&records, "quiet"), [(1, None)]);
+        let hot = losers(&records, "hot");
+        assert_eq!((hot[0], hot[7]), ((99, None), (92, Some(Omitted::Shortened(2_000_000)))));
+        assert_eq!((hot.len(), records.dropped), (RECORDS_PER_KEY, 90));
+    }
+
+    #[test]
+    fn the_newest_keys_stay() {
+        let mut records = ConflictRecords::default();
+        (0..3_000).for_each(|seq| records.add(record(&seq.to_string(), seq, 1), None));
+        assert!((2_000..3_000).all(|seq| losers(&records, &seq.to_string()) == [(seq, None)]));
+        assert!(records.count() <= KEYS_MAX);
+        assert_eq!(records.count() as u64 + records.dropped, 3_000);
+    }
+
+    #[test]
+    fn a_value_goes_with_the_ttl_of_its_write() {
+        let string = record("k", 1, 3);
+        let mut ttl = string.clone();
+        (ttl.loser.seq, ttl.loser.field) = (2, role::deadline_field());
+        ttl.loser.content = Content::from(&role::deadline_value(50)[..]);
+        for order in [[&string, &ttl], [&ttl, &string]] {
+            let mut records = ConflictRecords::default();
+            order.into_iter().for_each(|it| records.add(it.clone(), None));
+            assert!(!records.expire(WallTime(49)));
+            assert_eq!(losers(&records, "k"), [(1, None)]);
+            assert!(records.expire(WallTime(50)));
+            let [Record { winner, loser, .. }] = &records.clear(None)[..] else { panic!() };
+            assert_eq!((loser.content.value(), loser.omitted), (None, Some(Omitted::Expired)));
+            assert_eq!((winner.content.value(), records.bytes), (Some(&[2; 3][..]), 0));
+        }
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(16))]
+
+        #[test]
+        fn every_record_is_kept_or_counted_within_the_share(
+            added in prop::collection::vec((0..30usize, 0..21u32), 1..120),
+        ) {
+            let mut records = ConflictRecords::default();
+            for (seq, (key, size)) in (1..).zip(&added) {
+                records.add(record(&"k".repeat(key * 2_000), seq, 1 << size), Some(64 << 20));
+                let all = records.newest_first(None);
+                prop_assert_eq!(records.bytes, all.iter().map(|it| it.bytes()).sum::<usize>());
+                prop_assert!(records.bytes <= 1 << 20);
+                prop_assert_eq!(all.len() as u64 + records.dropped, seq);
+            }
+        }
+    }
+}

@@ -1,0 +1,209 @@
+//! Looks after a node's records of conflicts: names their writers, reports them, saves them and serves them.
+//!
+//! All of that runs once a second or on request, off the write path. `conflicts.blob` is advisory: a node that cannot
+//! read it starts without records.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use serde::{Deserialize, Serialize};
+
+use crate::lock::Mutex;
+use crate::msgpack;
+use crate::net::tick;
+use crate::protocol::cell::Key;
+use crate::protocol::model::conflict::{BYTES_MAX, Record, START_BYTES};
+use crate::protocol::model::database::Database;
+use crate::server::host::{Host, wall};
+use crate::server::replica::list::Replicas;
+use crate::server::rpc::member::{RecordsPage, RecordsQuery};
+use crate::storage::Directory;
+use crate::task;
+use crate::text::{printable, quoted_start};
+
+const BLOB: &str = "conflicts";
+
+/// Leaves room for the writers' names and the names of the fields.
+const BLOB_BYTES_MAX: usize = 2 * BYTES_MAX;
+
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// The pause after a save grows with the file, so that steady conflicts write at most this much.
+const SAVED_BYTES_PER_SECOND: usize = 500_000;
+
+/// The pause between two log lines doubles up to this while conflicts go on.
+const REPORT_PAUSE_MAX: Duration = Duration::from_secs(300);
+
+/// A page ends with the record that exceeds this.
+const PAGE_BYTES: usize = 1 << 20;
+
+/// The contents of the file, as MessagePack with field names.
+#[derive(Serialize, Deserialize)]
+struct Saved {
+    /// Oldest first.
+    records: Vec<Record>,
+    dropped: u64,
+}
+
+/// The records' file.
+pub(crate) struct ConflictFile {
+    replicas: Arc<Replicas>,
+    /// `None` without a data directory, and once the node is closed.
+    directory: Mutex<Option<Directory>>,
+}
+
+impl ConflictFile {
+    /// Loads the records of earlier runs. Blocks.
+    pub(crate) fn open(replicas: Arc<Replicas>, directory: Option<Directory>) -> Self {
+        let host = &replicas.home.host;
+        match directory.as_ref().map(read) {
+            Some(Ok(Some(Saved { records, dropped }))) => {
+                let kept = &mut host.conflicts.lock().records;
+                records.into_iter().for_each(|it| kept.add(it, host.memory.limit()));
+                kept.dropped = kept.dropped.saturating_add(dropped);
+            }
+            Some(Err(error)) => {
+                log::warn!("the records of earlier conflicts are lost, but no data: {error}");
+                host.conflicts.lock().is_changed = true;
+            }
+            Some(Ok(None)) | None => {}
+        }
+        Self { replicas, directory: Mutex::new(directory) }
+    }
+
+    /// Saves the records and lets go of the directory. Blocks.
+    pub(crate) fn close(&self) {
+        self.save_or_warn();
+        self.directory.lock().take();
+    }
+
+    fn host(&self) -> &Host {
+        &self.replicas.home.host
+    }
+
+    /// Writes the file if the records have changed, and returns its size. Blocks.
+    fn save(&self) -> Result<usize, String> {
+        let directory = self.directory.lock();
+        if !std::mem::take(&mut self.host().conflicts.lock().is_changed) {
+            return Ok(0);
+        }
+        name_writers(&self.replicas);
+        let Some(directory) = &*directory else { return Ok(0) };
+        let saved = {
+            let kept = &self.host().conflicts.lock().records;
+            let records = kept.newest_first(None).into_iter().rev().cloned().collect();
+            Saved { records, dropped: kept.dropped }
+        };
+        let bytes = rmp_serde::to_vec_named(&saved).expect("numbers and bytes can be encoded");
+        directory.write_blob_up_to(BLOB, &bytes, BLOB_BYTES_MAX).map(|()| bytes.len()).map_err(
+            |error| {
+                self.host().conflicts.lock().is_changed = true;
+                format!("cannot save the records of conflicts: {error}")
+            },
+        )
+    }
+
+    /// Returns the pause before the next save.
+    fn save_or_warn(&self) -> Duration {
+        match self.save() {
+            Ok(bytes) => Duration::from_secs((bytes / SAVED_BYTES_PER_SECOND) as u64),
+            Err(error) => {
+                log::warn!("{error}");
+                Duration::from_secs(60)
+            }
+        }
+    }
+
+    /// Drops the records of one key or of all, also from the file.
+    pub(crate) async fn clear(self: &Arc<Self>, key: Option<&Key>) -> Result<(), String> {
+        {
+            let conflicts = &mut *self.host().conflicts.lock();
+            let dropped = conflicts.records.dropped;
+            conflicts.is_changed |= !conflicts.records.clear(key).is_empty() || dropped > 0;
+        }
+        let file = Arc::clone(self);
+        task::spawn_blocking(move || file.save().map(drop)).await
+    }
+}
+
+fn read(directory: &Directory) -> Result<Option<Saved>, String> {
+    let bytes = directory.read_blob_up_to(BLOB, BLOB_BYTES_MAX).map_err(|it| it.to_string())?;
+    let decode =
+        |bytes: Vec<u8>| msgpack::decode_named(&bytes).map_err(|it| format!("{BLOB}.blob: {it}"));
+    bytes.map(decode).transpose()
+}
+
+/// Stores each writer's name in its records, which may outlast the roster's memory of it, and this node's replica.
+fn name_writers(replicas: &Replicas) {
+    let conflicts = &replicas.home.host.conflicts;
+    let unnamed = BTreeMap::from_iter(
+        conflicts.lock().records.unnamed().map(|(key, stamp, _)| (stamp.origin, key.clone())),
+    );
+    let name = |(origin, key): (_, Key)| {
+        let (_, name) = replicas.of_key(&key)?.enter().shard().writer_of(origin).node?;
+        Some((origin, name))
+    };
+    let names = BTreeMap::from_iter(unnamed.into_iter().filter_map(name));
+    for (_, stamp, writer) in conflicts.lock().records.unnamed() {
+        *writer = names.get(&stamp.origin).cloned();
+    }
+}
+
+/// A page of this node's records, newest first.
+pub(crate) fn page(replicas: &Replicas, query: &RecordsQuery) -> RecordsPage {
+    name_writers(replicas);
+    let (now, conflicts) = (wall(), &mut *replicas.home.host.conflicts.lock());
+    conflicts.is_changed |= conflicts.records.expire(now);
+    let all = conflicts.records.newest_first(query.key.as_ref()).into_iter();
+    let mut rest = all.filter(|it| query.before.is_none_or(|before| it.number < before));
+    let (mut records, mut bytes) = (Vec::new(), 0);
+    while records.len() < query.records_max
+        && bytes < PAGE_BYTES
+        && let Some(mut record) = rest.next().cloned()
+    {
+        if query.shortens {
+            record.sides_mut().into_iter().for_each(|side| _ = side.shorten(START_BYTES));
+        }
+        bytes += record.bytes();
+        records.push(record);
+    }
+    let has_more = rest.next().is_some();
+    RecordsPage { records, has_more, dropped: conflicts.records.dropped, now }
+}
+
+/// Expires, reports and saves the records until the node closes.
+pub(crate) async fn keep_saved(file: Weak<ConflictFile>) {
+    let (mut saves_at, mut reports_at, mut pause) = (Instant::now(), Instant::now(), INTERVAL);
+    loop {
+        tick(INTERVAL).await;
+        let Some(file) = file.upgrade().filter(|it| !it.host().is_closed()) else { return };
+        let now = Instant::now();
+        let (is_changed, lost) = {
+            let conflicts = &mut *file.host().conflicts.lock();
+            conflicts.is_changed |= conflicts.records.expire(wall());
+            (conflicts.is_changed, (now >= reports_at).then(|| conflicts.unreported.take()))
+        };
+        match lost {
+            Some(Some((count, key))) => {
+                log::warn!("{}", report(&file.host().config.name, count, &key));
+                (reports_at, pause) = (now + pause, REPORT_PAUSE_MAX.min(2 * pause));
+            }
+            Some(None) => pause = INTERVAL,
+            None => {}
+        }
+        if is_changed && now >= saves_at {
+            saves_at = now + task::spawn_blocking(move || file.save_or_warn()).await;
+        }
+    }
+}
+
+/// The log line for this node's writes that have lost. It has no value, which needs a password.
+fn report(node: &str, count: u64, key: &Key) -> String {
+    let (node, key) = (printable(node), quoted_start(Database::split(key).1, 60));
+    let what = match count {
+        1 => format!("{node}'s write to {key} lost to a concurrent write"),
+        _ => format!("{count} writes at {node} lost to concurrent writes, the latest to {key}"),
+    };
+    format!("{what}: `quorumor conflicts` shows the values")
+}

@@ -1,0 +1,164 @@
+//! Collects the members' records of conflicts into one list.
+//!
+//! Often only the loser's own node has a record, and sometimes several do. The loser's dot tells records apart.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+
+use super::{Cluster, Peer};
+use crate::lock::Mutex;
+use crate::protocol::cell::Key;
+use crate::protocol::change::Told;
+use crate::protocol::model::conflict::{Omitted, Record, Side};
+use crate::protocol::model::database::Database;
+use crate::protocol::model::level::LEVEL_0_7;
+use crate::protocol::stamp::Dot;
+use crate::server::rpc::member::{Command, Done, PeerError, RecordsQuery, Version};
+
+/// The recent conflicts of a cluster.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Conflicts {
+    /// Each conflict once, newest first.
+    pub list: Vec<Conflict>,
+    /// The most older records that one member had no room for, on any key.
+    pub dropped: u64,
+    /// The members that did not answer, by name. The list may lack their records.
+    pub unanswered: Vec<(String, PeerError)>,
+}
+
+/// Two writes to one key, of which neither had seen the other.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Conflict {
+    /// The key's Redis database.
+    pub database: usize,
+    /// The key.
+    pub key: Vec<u8>,
+    /// The write that prevailed. It may have been overwritten since.
+    pub winner: ConflictWrite,
+    /// The write that it replaced or hides.
+    pub loser: ConflictWrite,
+    /// The name of a member that recorded the conflict.
+    pub seen_at: String,
+    /// The time since then.
+    pub age: Duration,
+}
+
+/// One of the two writes of a [`Conflict`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ConflictWrite {
+    /// Its stamp and its writer.
+    pub version: Version,
+    /// What it did, as Redis' keyspace notifications name it: `set`, `del`, `hset` and so on. Otherwise `none`.
+    pub change: &'static str,
+    /// The field of a hash, or the member of a set or sorted set.
+    pub field: Option<Vec<u8>>,
+    /// The value, if it has one. A score, a count and the end of a TTL (in Unix milliseconds) are decimal.
+    pub value: Option<Vec<u8>>,
+    /// Why the value is missing or incomplete.
+    pub omitted: Option<Omitted>,
+}
+
+impl ConflictWrite {
+    fn of(Side { stamp, field, content, omitted, writer, .. }: Side) -> Self {
+        let Told { change, name, value } = Told::of(&field, &content);
+        let change = if omitted == Some(Omitted::Expired) { "none" } else { change };
+        Self { version: Version::of(stamp, writer), change, field: name, value, omitted }
+    }
+}
+
+/// The records so far, each with its member and its age.
+type Found = BTreeMap<(Key, Dot), (Record, String, Duration)>;
+
+impl Cluster {
+    /// The conflicts that the members have recorded. `query.records_max` also limits the list.
+    pub(crate) async fn conflicts(&self, query: &RecordsQuery) -> Conflicts {
+        let (found, peers) = (Mutex::<Found>::default(), self.peers());
+        let results =
+            join_all(peers.iter().map(|peer| self.collect(peer, query.clone(), &found))).await;
+        let mut conflicts = Conflicts::default();
+        for (peer, result) in peers.into_iter().zip(results) {
+            match result {
+                Ok(dropped) => conflicts.dropped = conflicts.dropped.max(dropped),
+                Err(error) => conflicts.unanswered.push((peer.name, error)),
+            }
+        }
+        let mut found = Vec::from_iter(std::mem::take(&mut *found.lock()).into_values());
+        found.sort_by_key(|(record, _, age)| (*age, std::cmp::Reverse(record.number)));
+        for (Record { key, winner, loser, .. }, seen_at, age) in
+            found.into_iter().take(query.records_max)
+        {
+            let ((database, key), [winner, loser]) =
+                (Database::split(&key), [winner, loser].map(ConflictWrite::of));
+            let (database, key) = (database.index(), key.to_vec());
+            conflicts.list.push(Conflict { database, key, winner, loser, seen_at, age });
+        }
+        conflicts
+    }
+
+    /// Drops the records of one key or of all at every member. Returns the members that have not done so.
+    pub(crate) async fn clear_conflicts(&self, key: Option<Key>) -> Vec<(String, PeerError)> {
+        let clear = async |peer: Peer| {
+            let result = self.call_for_records(&peer, Command::ClearRecords(key.clone())).await;
+            result.err().map(|error| (peer.name, error))
+        };
+        join_all(self.peers().into_iter().map(clear)).await.into_iter().flatten().collect()
+    }
+
+    /// Adds a member's records to `found`, and returns how many it has dropped.
+    async fn collect(
+        &self,
+        peer: &Peer,
+        mut query: RecordsQuery,
+        found: &Mutex<Found>,
+    ) -> Result<u64, PeerError> {
+        loop {
+            let Done::Records(page) =
+                self.call_for_records(peer, Command::Records(query.clone())).await?
+            else {
+                return Err(PeerError::Unreachable);
+            };
+            query.records_max = query.records_max.saturating_sub(page.records.len());
+            query.before = page.records.last().map(|it| it.number);
+            for record in page.records {
+                let age = Duration::from_millis(page.now.0.saturating_sub(record.at.0));
+                match found.lock().entry((record.key.clone(), record.loser.dot())) {
+                    Entry::Vacant(entry) => _ = entry.insert((record, peer.name.clone(), age)),
+                    Entry::Occupied(mut entry) if rank(&record) > rank(&entry.get().0) => {
+                        entry.insert((record, peer.name.clone(), age));
+                    }
+                    Entry::Occupied(_) => {}
+                }
+            }
+            if !page.has_more || query.records_max == 0 || query.before.is_none() {
+                return Ok(page.dropped);
+            }
+        }
+    }
+
+    async fn call_for_records(&self, peer: &Peer, command: Command) -> Result<Done, PeerError> {
+        match self.observer().and_then(|node| node.net().level(peer.id)) {
+            Some(level) if level < LEVEL_0_7 => Err(PeerError::Invalid(
+                "it runs an older release, which keeps no records: upgrade it".to_owned(),
+            )),
+            _ => self.call(peer.id, command).await,
+        }
+    }
+}
+
+/// Orders two members' records of one loser. One of them may not have known its TTL, or had no room for its value.
+fn rank(Record { winner, loser, .. }: &Record) -> impl Ord + use<> {
+    let is_expired = loser.omitted == Some(Omitted::Expired);
+    (
+        is_expired,
+        loser.omitted.is_none(),
+        winner.stamp,
+        winner.omitted.is_none(),
+        loser.writer.is_some(),
+    )
+}

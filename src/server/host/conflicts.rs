@@ -1,0 +1,35 @@
+//! A node's records of conflicts in all of its shards. `admin::conflicts` saves, reports and serves them.
+
+use super::{Host, wall};
+use crate::protocol::cell::Key;
+use crate::protocol::model::conflict::ConflictRecords;
+use crate::protocol::store::Lost;
+
+/// Its lock is taken after a shard's, never before.
+#[derive(Default)]
+pub(crate) struct Conflicts {
+    pub(crate) records: ConflictRecords,
+    /// Whether the records differ from their file.
+    pub(crate) is_changed: bool,
+    /// How many values that this node wrote have lost since it last said so, and the key of the latest.
+    pub(crate) unreported: Option<(u64, Key)>,
+}
+
+impl Host {
+    /// Keeps what a replica has just seen lose.
+    pub(crate) fn record_losses(&self, Lost { records, skipped }: Lost) {
+        let (now, limit) = (wall(), self.memory.limit());
+        let conflicts = &mut *self.conflicts.lock();
+        for (mut record, is_own) in records {
+            record.at = now;
+            if is_own && record.loser.content.value().is_some() && record.loser.deadline().is_none()
+            {
+                let count = conflicts.unreported.as_ref().map_or(0, |(count, _)| *count);
+                conflicts.unreported = Some((count + 1, record.key.clone()));
+            }
+            conflicts.records.add(record, limit);
+        }
+        conflicts.records.dropped += skipped;
+        conflicts.is_changed = true;
+    }
+}

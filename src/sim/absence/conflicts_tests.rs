@@ -1,0 +1,187 @@
+//! The records of conflicts, against explicit sets of what each writer had seen.
+//!
+//! A value must be recorded where a write replaces it that nothing connects with it. It must not be recorded as lost to
+//! a write whose node had held it, or had held a successor of it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use super::lan::{Conditions, DAYS, HOME, Lan, OFFICE, SECOND, SERVERS};
+use crate::protocol::cell::{Content, Field};
+use crate::protocol::cluster::layout::Layout;
+use crate::protocol::operation::Mode;
+use crate::protocol::shard::Shard;
+use crate::protocol::stamp::{Dot, Stamp};
+use crate::sim::world::World;
+
+const NODES: usize = SERVERS + 2;
+
+/// A cell is named by its write and its field.
+type Name = (Stamp, Field);
+
+struct Written {
+    dot: Dot,
+    content: Content,
+    /// What its node had held in its place, and what those had seen.
+    seen: BTreeSet<Name>,
+    /// All of its key that happened before it.
+    past: BTreeSet<Name>,
+}
+
+#[derive(Default)]
+struct History {
+    cells: BTreeMap<Name, Written>,
+    /// By node: its cells after the last step, and all that it has held since its start.
+    held: BTreeMap<usize, (BTreeSet<Name>, BTreeSet<Name>)>,
+    has_collected: bool,
+}
+
+/// Watches every step of a [`Lan`].
+#[derive(Default)]
+pub(super) struct Witness {
+    keys: BTreeMap<String, History>,
+    layout: Option<Layout>,
+    /// How many replaced values had to be recorded, and how many of those were late.
+    demanded: (usize, usize),
+}
+
+fn covers((_, field): &Name, (_, other): &Name) -> bool {
+    field.is_whole_key() || field == other
+}
+
+impl History {
+    /// A cell shows first at the node that writes it.
+    fn observe(&mut self, node: usize, shard: &Shard, key: &str) -> BTreeSet<Name> {
+        let (_, ever) = self.held.entry(node).or_default();
+        let mut now = BTreeSet::new();
+        for (stamp, dot, cell) in shard.store().cells_of(key.as_bytes()) {
+            let name = (stamp, cell.field);
+            if !self.cells.contains_key(&name) {
+                let (mut seen, mut past) = (BTreeSet::new(), BTreeSet::new());
+                for (other, written) in &self.cells {
+                    if ever.contains(other) && covers(&name, other) {
+                        seen.extend(
+                            written
+                                .seen
+                                .iter()
+                                .chain([other])
+                                .filter(|it| covers(&name, it))
+                                .cloned(),
+                        );
+                    }
+                    if shard.state().context().contains(written.dot) {
+                        past.extend(written.past.iter().chain([other]).cloned());
+                    }
+                }
+                self.cells.insert(name.clone(), Written { dot, content: cell.content, seen, past });
+            }
+            now.insert(name);
+        }
+        ever.extend(now.iter().cloned());
+        let is_collected =
+            |it: &Written| it.content == Content::Tombstone && shard.horizon().contains(it.dot);
+        self.has_collected |= self.cells.values().any(is_collected);
+        now
+    }
+}
+
+impl Witness {
+    pub(super) fn observe(&mut self, world: &World, node: usize) {
+        let records = Vec::from_iter(world.effects.lost.iter().flat_map(|it| &it.records));
+        for (key, history) in &mut self.keys {
+            let id = self.layout.unwrap_or(Layout::ONE).shard_of(key.as_bytes());
+            let Some((.., shard)) = world.replicas().find(|it| (it.0, it.1) == (node, id)) else {
+                history.held.remove(&node);
+                continue;
+            };
+            let now = history.observe(node, shard, key);
+            let before =
+                std::mem::replace(&mut history.held.entry(node).or_default().0, now.clone());
+            if history.has_collected {
+                continue;
+            }
+            let mut recorded = BTreeSet::new();
+            for (record, _) in records.iter().filter(|(it, _)| *it.key == *key.as_bytes()) {
+                let [winner, loser] =
+                    [&record.winner, &record.loser].map(|it| (it.stamp, it.field.clone()));
+                let is_seen = history.cells.get(&winner).is_some_and(|it| it.seen.contains(&loser));
+                assert!(!is_seen, "node {node}: the winner had seen the loser in {record:?}");
+                if history.cells.get(&loser).is_some_and(|it| it.content == record.loser.content) {
+                    recorded.insert(loser);
+                }
+            }
+            for gone in
+                before.difference(&now).filter(|it| history.cells[it].content.value().is_some())
+            {
+                let is_successor = |(name, it): (&Name, &Written)| {
+                    covers(name, gone)
+                        && it.past.contains(gone)
+                        && shard.state().context().contains(it.dot)
+                };
+                if !history.cells.iter().any(is_successor) {
+                    assert!(
+                        recorded.contains(gone),
+                        "node {node} has no record of {gone:?} of {key}: {now:?}"
+                    );
+                    self.demanded.0 += 1;
+                    self.demanded.1 += usize::from(now.iter().any(|it| it.0.epoch > gone.0.epoch));
+                }
+            }
+        }
+    }
+}
+
+fn run(seed: u64) -> (usize, usize) {
+    let mut rng = fastrand::Rng::with_seed(seed);
+    let layout = Layout::new(2, 5).ok().filter(|_| seed.is_multiple_of(2));
+    let chunk_bytes = [200, Conditions::default().chunk_bytes][rng.usize(..2)];
+    let mut lan = Lan::new(Conditions { seed, layout, chunk_bytes, ..Conditions::default() });
+    lan.witness.layout = layout;
+    for step in 0..200 {
+        let (node, laptop) = (rng.usize(..NODES), rng.usize(SERVERS..NODES));
+        match rng.u8(..40) {
+            0..30 => {
+                let (kind, number) = (["s", "h"][rng.usize(..2)], step / 50 * 2 + rng.usize(..2));
+                let (key, field) = (format!("{kind}{number}"), rng.u8(..3));
+                let line = match (kind, rng.u8(..20)) {
+                    (_, 0) => format!("DEL {key}"),
+                    ("h", 1) => format!("HDEL {key} f{field}"),
+                    ("s", _) | (_, 2) => format!("SET {key} v{step}"),
+                    _ => format!("HSET {key} f{field} v{step}"),
+                };
+                lan.witness.keys.entry(key).or_default();
+                lan.unmodelled(if rng.bool() { node } else { laptop }, &[&line]);
+                lan.pass(Duration::from_millis(rng.u64(..4)));
+            }
+            30..33 => lan.carry(&[laptop], HOME + rng.u8(..2)),
+            33 | 34 => lan.carry(&[laptop], OFFICE),
+            35 => {
+                lan.witness.keys.values_mut().for_each(|it| drop(it.held.remove(&node)));
+                lan.restart(node);
+            }
+            36 | 37 => lan.pass(SECOND * rng.u32(..4)),
+            38 => lan.pass(DAYS / 4),
+            _ => {
+                _ = lan.switch(if lan.mode == Mode::Strong { Mode::Eventual } else { Mode::Strong })
+            }
+        }
+    }
+    lan.meet();
+    assert_eq!(lan.verdict().fault.map(|it| it.what), None);
+    lan.witness.demanded
+}
+
+#[test]
+#[ignore = "needs the optimised build of tests/run"]
+#[allow(clippy::disallowed_macros, clippy::disallowed_methods, reason = "reports seeds")]
+fn a_replaced_value_is_recorded_unless_its_winner_had_seen_it() {
+    let mut demanded = [(0, 0); 2];
+    for seed in 0..SEEDS {
+        eprintln!("seed {seed}");
+        let ((all, late), sum) = (run(seed), &mut demanded[seed as usize % 2]);
+        *sum = (sum.0 + all, sum.1 + late);
+    }
+    assert!(demanded.iter().all(|(all, late)| *all > 100 && *late > 5), "{demanded:?}");
+}
+
+const SEEDS: u64 = 24;

@@ -1,0 +1,128 @@
+//! `quorumor conflicts`: the values that lost, in both layouts and for late writes.
+
+#![allow(clippy::unwrap_used, reason = "the helpers of a test fail it")]
+
+use serde_json::{Value, json};
+
+use crate::common::fleet::{Fleet, await_highest_level, command, run, switch};
+use crate::common::{NodeProcess, eventually};
+use crate::harness::Setup;
+
+everywhere!(a_lost_value_is_listed_until_it_is_cleared);
+
+fn listed(node: &NodeProcess, arguments: &[&str]) -> Vec<Value> {
+    let text = command(node, &[&["conflicts", "--json"], arguments].concat()).stdout;
+    serde_json::from_str::<Value>(&text).unwrap()["conflicts"].as_array().unwrap().clone()
+}
+
+/// Cuts `n2` off, and lets it write first. The others then write with higher stamps, in strong mode if asked.
+fn conflict(setup: Setup, lost: &[&[&str]], won: &[&[&str]]) -> Fleet {
+    let fleet = Setup { is_strong: false, ..setup }.start(3, &["--allow-faults"]);
+    let (office, laptop) = (&fleet.nodes[0], &fleet.nodes[2]);
+    fleet.nodes.iter().for_each(await_highest_level);
+    run(office, &["link", "cut", "n2"]);
+    eventually("the links to end", || (laptop.status()["peers"] == json!([])).then_some(()));
+    fleet.await_serving();
+    for request in lost {
+        laptop.ask(request).text();
+    }
+    if setup.is_strong {
+        switch(office, &["strong", "--without", "n2"]);
+    }
+    for request in won.iter().cycle().take(20 * won.len()) {
+        office.ask(request).text();
+    }
+    run(office, &["link", "heal"]);
+    fleet
+}
+
+fn a_lost_value_is_listed_until_it_is_cleared(setup: Setup) {
+    let picture = "p".repeat(1_000_000);
+    let lost: [&[&str]; 4] = [
+        &["SET", "{a}colour", "red\x1b[2J"],
+        &["HSET", "{a}user", "name", "ada"],
+        &["SET", "{a}picture", &picture],
+        &["SET", "{a}session", "secret", "EX", "25"],
+    ];
+    let won: [&[&str]; 4] = [
+        &["SET", "{a}colour", "blue"],
+        &["HSET", "{a}user", "name", "bob"],
+        &["SET", "{a}picture", "none"],
+        &["SET", "{a}session", "none"],
+    ];
+    let mut fleet = conflict(setup, &lost, &won);
+    eventually("the loser's terminal", || {
+        fleet.nodes[2].output().contains("`quorumor conflicts` shows").then_some(())
+    });
+    eventually("all four", || (listed(&fleet.nodes[1], &[]).len() == 4).then_some(()));
+    assert!(!fleet.nodes[2].output().contains("secret\""));
+
+    for node in &mut fleet.nodes {
+        node.end();
+    }
+    for node in &mut fleet.nodes {
+        node.start_again(&[]);
+    }
+    let asked = &fleet.nodes[1];
+    let text = eventually("all members to answer", || {
+        Some(command(asked, &["conflicts"])).filter(|it| it.status.success())
+    });
+    let (text, winner) = (text.stdout, if setup.is_strong { "the log" } else { "n0" });
+    let line =
+        |part: &str| text.lines().find(|it| it.contains(part)).unwrap_or_else(|| panic!("{text}"));
+    assert!(line(r#"lost  SET "red\u{1b}[2J""#).ends_with(" at n2"), "{text}");
+    assert!(line(r#"won   SET "blue""#).contains(&format!(" at {winner}")), "{text}");
+    assert!(line(r#"lost  HSET "name" "ada""#).contains("Lamport "), "{text}");
+    assert!(
+        line("ppp").contains("... (1000000 bytes)") && text.ends_with("4 conflicts\n"),
+        "{text}"
+    );
+    assert!(listed(asked, &["{a}picture"])[0]["loser"]["value"] == picture);
+    assert_eq!(listed(asked, &["{a}picture", "--database=1"]).len(), 0);
+    assert!(
+        run(&fleet.nodes[2], &["status"]).contains("4 recorded here: see `quorumor conflicts`")
+    );
+
+    let file = fleet.nodes[2].status()["storage"]["directory"].as_str().unwrap().to_owned();
+    let file = fleet.nodes[2].folder().join(file).join("conflicts.blob");
+    let is_stored =
+        |value: &[u8]| std::fs::read(&file).unwrap().windows(value.len()).any(|it| it == value);
+    run(asked, &["conflicts", "--clear", "{a}picture"]);
+    assert!(listed(asked, &[]).len() == 3 && !is_stored(b"pppp") && is_stored(b"ada"));
+    eventually("the TTL to end", || (!is_stored(b"secret")).then_some(()));
+    assert!(run(asked, &["conflicts", "{a}session"]).contains("no longer known"));
+    run(asked, &["conflicts", "--clear"]);
+    assert_eq!(run(asked, &["conflicts"]), "No conflicts are recorded.\n");
+
+    // The file is advisory, and a member that is off makes the list partial.
+    fleet.nodes[2].end();
+    let partial = command(&fleet.nodes[1], &["conflicts"]);
+    assert!(
+        partial.status.code() == Some(5) && partial.stderr.contains("n2: "),
+        "{}",
+        partial.stderr
+    );
+    std::fs::write(&file, "damaged").unwrap();
+    fleet.nodes[2].start_again(&[]);
+    assert!(fleet.nodes[2].output().contains("conflicts are lost, but no data"));
+}
+
+/// Both cells stay in each of these keys.
+#[test]
+fn a_write_that_a_type_or_a_ttl_hides_is_listed() {
+    let lost: [&[&str]; 3] =
+        [&["SET", "type", "text"], &["SADD", "ttl", "l"], &["SET", "number", "1"]];
+    let won: [&[&str]; 4] = [
+        &["HSET", "type", "f", "v"],
+        &["SADD", "ttl", "o"],
+        &["EXPIRE", "ttl", "9000"],
+        &["INCR", "number"],
+    ];
+    let fleet = conflict(Setup { is_partitioned: false, is_strong: false }, &lost, &won);
+    run(&fleet.nodes[0], &["status", "--wait-converged", "60s"]);
+    let summary =
+        |it: &Value| format!("{} {} {}", it["key"], it["winner"]["change"], it["loser"]["change"]);
+    let mut found = Vec::from_iter(listed(&fleet.nodes[0], &[]).iter().map(summary));
+    found.sort();
+    assert_eq!(found, [r#""ttl" "expire" "sadd""#, r#""type" "hset" "set""#]);
+}
