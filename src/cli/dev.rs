@@ -12,7 +12,7 @@ use super::Exit;
 use super::defaults::http_flag;
 use super::exit::print;
 use super::invite::reachable;
-use super::settings::{parse, tls};
+use super::settings::{OnOff, parse, tls};
 use super::shutdown::Shutdown;
 use crate::api::http::{HttpAccess, HttpListener};
 use crate::api::resp::listener::{OpenError, RespListener};
@@ -82,6 +82,10 @@ pub struct DevArgs {
     /// Anti-entropy strategy: push, pull or push-pull.
     #[arg(long, default_value = "push-pull")]
     strategy: Strategy,
+
+    /// Whether eventual mode pushes each write at once. With off, only anti-entropy rounds carry it.
+    #[arg(long, value_enum, ignore_case = true, value_name = "on|off", default_value = "on")]
+    eager: OnOff,
 
     /// Time between anti-entropy rounds.
     #[arg(long, value_name = "TIME", default_value = "1s")]
@@ -257,6 +261,7 @@ async fn open(args: &DevArgs) -> Result<(Cluster, Vec<Peer>), Exit> {
         consistency: args.consistency,
         clock: args.clock,
         strategy: args.strategy,
+        eager: args.eager == OnOff::On,
         interval: args.interval.0,
         layout: args.layout().map_err(|error| Exit::Usage.because(error))?,
         ..LocalOptions::default()
@@ -347,9 +352,16 @@ fn banner(peers: &[Peer], redis_cli: &str, has_address: bool) -> String {
     if let (Some(first), Some(last)) = (peers.first(), peers.last()) {
         let [at_first, at_last] = [first, last].map(|peer| http_flag(peer.http.address()));
         lines.push(format!("\ndashboard: http://{}/", reachable(first.http.address())));
-        lines.push("\nwrite at one, read at another:".to_owned());
-        lines.push(format!("  quorumor set note hello --wait{at_first}"));
-        lines.push(format!("  quorumor get note{at_last}"));
+        lines.push(match first.node.config().eager {
+            true => format!(
+                "\nwrite at one, read at another:\n  quorumor set note hello --wait{at_first}\n  \
+                 quorumor get note{at_last}"
+            ),
+            false => format!(
+                "\nwrite at one, and read at all until the rounds have carried it:\n  \
+                 quorumor set note hello{at_first}\n  quorumor get note --all{at_first}"
+            ),
+        });
         lines.extend(
             first.node.layout().map(|it| shard_hints(it, peers.len(), first.http.address())),
         );

@@ -37,7 +37,10 @@ const COMMANDS: [Group; 8] = [
 /// The flags of `node` and `doctor`.
 const NODE_FLAGS: [Group; 8] = [
     ("Start peers", &["create", "join", "instance", "name", "peer", "data", "config"]),
-    ("Compare convergence times", &["strategy", "interval", "fanout", "profile", "allow-faults"]),
+    (
+        "Compare convergence times",
+        &["strategy", "eager", "interval", "fanout", "profile", "allow-faults"],
+    ),
     ("Toggle the consistency mode", &["consistency", "voters", "clock", "conditional-writes"]),
     ("Partition", &["shards", "replicas"]),
     (

@@ -22,7 +22,7 @@ use super::client::read_password;
 use super::defaults::DATA_DIRECTORY;
 use super::exit::{print, with_sources};
 use super::join::Guest;
-use super::settings::{HttpAuth, Settings, YesNo, parse, tls};
+use super::settings::{HttpAuth, OnOff, Settings, YesNo, parse, tls};
 use super::shutdown::Shutdown;
 use super::stored::{self, Stored};
 use super::{Exit, invite, join};
@@ -329,6 +329,7 @@ fn node_config(settings: &Settings) -> Result<NodeConfig, Exit> {
     config.consistency = settings.consistency.unwrap_or_default();
     config.voters = settings.voters.map_or(VOTERS_DEFAULT, |voters| voters.0);
     config.strategy = settings.strategy.unwrap_or_default();
+    config.eager = settings.eager != Some(OnOff::Off);
     config.interval = settings.interval.map_or(INTERVAL_DEFAULT, |interval| interval.0);
     config.fanout = settings.fanout.map_or(FANOUT_DEFAULT, |fanout| fanout.0);
     config.storage = storage_config(settings)?;

@@ -43,6 +43,7 @@ pub struct Builder {
     secret_file: Option<PathBuf>,
     entrance: Option<Entrance>,
     clock: Option<Clock>,
+    is_eager: bool,
     /// Only an inviter sets it.
     conditional_writes: Option<ConditionalWrites>,
     memory_bytes_max: Option<usize>,
@@ -69,6 +70,7 @@ impl Builder {
             secret_file: None,
             entrance: None,
             clock: None,
+            is_eager: true,
             conditional_writes: None,
             memory_bytes_max: None,
             peers: Vec::new(),
@@ -119,6 +121,12 @@ impl Builder {
     /// Sets the clock that stamps writes in eventual mode. All members should have the same.
     pub fn clock(self, clock: Clock) -> Self {
         Self { clock: Some(clock), ..self }
+    }
+
+    /// Turns the immediate push of this node's writes in eventual mode on (the default) or off. Without it, the
+    /// anti-entropy rounds carry them, one round per second.
+    pub fn eager(self, enabled: bool) -> Self {
+        Self { is_eager: enabled, ..self }
     }
 
     /// Refuses writes that add data while keys and values take more than `bytes`. The default, 0, is no limit.
@@ -302,6 +310,7 @@ impl Builder {
             config.cluster.clone_from(cluster);
         }
         config.secret = secret;
+        config.eager = self.is_eager;
         config.memory_bytes_max = self.memory_bytes_max;
         config.listen = self.listen_address();
         config.discovery = self.has_discovery();

@@ -53,7 +53,7 @@ pub struct NodeConfig {
     pub voters: usize,
     /// The direction of rounds.
     pub strategy: Strategy,
-    /// Whether writes are pushed at once.
+    /// Whether clients' writes in eventual mode are pushed at once. Otherwise only rounds carry them.
     pub eager: bool,
     /// The time between two rounds.
     pub interval: Duration,

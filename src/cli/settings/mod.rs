@@ -213,6 +213,11 @@ pub struct Settings {
     #[serde(deserialize_with = "file::value")]
     pub(super) strategy: Option<Strategy>,
 
+    /// Whether eventual mode pushes each write at once. With off, only anti-entropy rounds carry it [default: on].
+    #[arg(long, value_enum, ignore_case = true, value_name = "on|off", env = "QUORUMOR_EAGER")]
+    #[serde(deserialize_with = "file::choice")]
+    pub(super) eager: Option<OnOff>,
+
     /// Time between anti-entropy rounds, such as 100ms [default: 1s].
     #[arg(long, value_name = "TIME", env = "QUORUMOR_INTERVAL")]
     #[serde(deserialize_with = "file::value")]
@@ -308,6 +313,15 @@ pub enum YesNo {
     /// No.
     #[value(aliases = ["off", "false"])]
     No,
+}
+
+/// On or off.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(super) enum OnOff {
+    #[value(aliases = ["yes", "true"])]
+    On,
+    #[value(aliases = ["no", "false"])]
+    Off,
 }
 
 /// A host, or an address, with or without a port.
@@ -550,6 +564,7 @@ impl Settings {
             clock: self.clock.or(file.clock),
             wire_level: self.wire_level.or(file.wire_level),
             strategy: self.strategy.or(file.strategy),
+            eager: self.eager.or(file.eager),
             interval: self.interval.or(file.interval),
             fanout: self.fanout.or(file.fanout),
             requirepass_file: self.requirepass_file.or(file.requirepass_file),
@@ -592,12 +607,12 @@ mod tests {
 
     #[test]
     fn a_file_says_what_flags_do_not_and_unknown_names_are_refused() {
-        let file = "name = 'ada'\npeer = ['10.0.0.1', 'b:1']\ninterval = '50ms'\nfanout = 3";
+        let file = "name = 'ada'\npeer = ['10.0.0.1', 'b:1']\ninterval = '50ms'\nfanout = 3\neager = false";
         let file: Settings = toml::from_str(file).unwrap();
         let flags = Settings { name: Some("eve".to_owned()), ..Settings::default() };
         let both = flags.or(file);
         assert_eq!((both.name.as_deref(), both.peer.len()), (Some("eve"), 2));
-        assert_eq!(both.fanout, Some(Fanout(3)));
+        assert_eq!((both.fanout, both.eager), (Some(Fanout(3)), Some(OnOff::Off)));
         assert_eq!(both.interval, Some(Interval(Duration::from_millis(50))));
         for wrong in [
             "names = 'ada'",
@@ -606,6 +621,7 @@ mod tests {
             "fanout = 0",
             "voters = 10",
             "strategy = 'shove'",
+            "eager = 'later'",
         ] {
             assert!(toml::from_str::<Settings>(wrong).is_err(), "{wrong}");
         }

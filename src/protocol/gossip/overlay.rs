@@ -158,8 +158,11 @@ impl Gossip {
     ) -> Incoming {
         let overlay = &self.overlay;
         let is_rumor_over = overlay.rumor.is_some() && carrier == Carrier::Round;
-        let passes_on =
-            may_pass_on && state.config().eager && !overlay.is_plain() && !is_rumor_over;
+        let is_eager = match carrier {
+            Carrier::Push => self.pushes_upkeep(state.config()),
+            Carrier::Round => state.config().eager,
+        };
+        let passes_on = may_pass_on && is_eager && !overlay.is_plain() && !is_rumor_over;
         let stamps =
             writes.iter().take_while(|_| overlay.keeps_arrivals).map(|it| it.stamp).collect();
         let to_pass_on = if passes_on { writes.to_vec() } else { Vec::new() };

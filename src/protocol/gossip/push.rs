@@ -58,6 +58,8 @@ pub(crate) struct Pushes {
     pause_until: Time,
     /// When waiting pushes are checked next, and when the last large one left.
     review: Option<(Time, Time)>,
+    /// Whether [`Config::eager`] concerns only clients' writes.
+    always_pushes_upkeep: bool,
 }
 
 impl Pushes {
@@ -167,6 +169,15 @@ impl Gossip {
     /// When pushes that wait for others are to leave: by [`Shard::finish`].
     pub(crate) fn speaks_at(&self) -> Option<Time> {
         (!self.pushes.held.is_empty()).then_some(self.pushes.pause_until)
+    }
+
+    pub(crate) fn always_push_upkeep(&mut self) {
+        self.pushes.always_pushes_upkeep = true;
+    }
+
+    /// Whether the writes of the log, the roster and other upkeep are pushed.
+    pub(crate) fn pushes_upkeep(&self, config: &Config) -> bool {
+        config.eager || self.pushes.always_pushes_upkeep
     }
 
     /// Sends a write of this node on its way to everybody.

@@ -82,7 +82,7 @@ impl WritePath<'_> {
         if !write.is_well_formed() || !self.state.takes(&write) {
             return Err(Failure::TooLarge { value_bytes_max: self.state.config().value_bytes_max });
         }
-        let (stamp, dot) = self.make(now, write, output);
+        let (stamp, dot) = self.make(now, write, self.state.config().eager, output);
         Ok(Some(self.state.name(stamp, dot)))
     }
 
@@ -100,14 +100,20 @@ impl WritePath<'_> {
     ) -> Option<(Stamp, Dot)> {
         let write = self.state.stamped(cells.into())?;
         assert!(write.is_well_formed(), "a write of this node's own is not well formed");
-        Some(self.make(now, write, output))
+        Some(self.make(now, write, self.gossip.pushes_upkeep(self.state.config()), output))
     }
 
-    /// Applies a write of this node, records and pushes it.
-    fn make(&mut self, now: Time, write: Write, output: &mut Output) -> (Stamp, Dot) {
+    /// Applies and records a write of this node. Unless it `is_pushed`, only rounds carry it.
+    fn make(
+        &mut self,
+        now: Time,
+        write: Write,
+        is_pushed: bool,
+        output: &mut Output,
+    ) -> (Stamp, Dot) {
         let (stamp, dot) = (write.stamp, write.last_dot());
         self.state.issue(&write, output);
-        if self.state.config().eager {
+        if is_pushed {
             self.gossip.push(self.state, now, &write, output);
         }
         self.merge(write, output);

@@ -50,6 +50,12 @@ impl Shard {
         &self.eviction
     }
 
+    /// Pushes the log's and the roster's writes even without `eager`, as a server does. The simulator leaves those to
+    /// rounds too, to show that no push is needed.
+    pub(crate) fn always_push_upkeep(&mut self) {
+        self.gossip.always_push_upkeep();
+    }
+
     pub(crate) fn use_overlay(&mut self, overlay: Overlay) {
         self.gossip.use_overlay(overlay);
     }

@@ -184,7 +184,8 @@ impl Applier<'_> {
 
     /// Pushes a write of the log to the non-voters, if this voter is the primary.
     fn push_log(&mut self, write: &Write) {
-        if !self.writer.state.config().eager || !self.log.is_primary(self.standing) {
+        let is_pushed = self.writer.gossip.pushes_upkeep(self.writer.state.config());
+        if !is_pushed || !self.log.is_primary(self.standing) {
             return;
         }
         let to = Log::learners(self.writer.gossip.peers(), self.standing);

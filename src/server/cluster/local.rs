@@ -41,6 +41,8 @@ pub struct LocalOptions {
     pub clock: Clock,
     /// The direction of anti-entropy rounds.
     pub strategy: Strategy,
+    /// Whether clients' writes in eventual mode are pushed at once. Otherwise only rounds carry them.
+    pub eager: bool,
     /// The time between rounds.
     pub interval: Duration,
     /// Partitions the keys; `None`: every node holds everything. The shards open about a second after
@@ -59,6 +61,7 @@ impl Default for LocalOptions {
             consistency: Mode::default(),
             clock: Clock::default(),
             strategy: Strategy::default(),
+            eager: true,
             interval: INTERVAL_DEFAULT,
             layout: None,
             topology: None,
@@ -150,6 +153,7 @@ fn node_config(
     config.consistency = options.consistency;
     config.voters = options.names.len().min(VOTERS_DEFAULT);
     config.strategy = options.strategy;
+    config.eager = options.eager;
     config.interval = options.interval;
     config.peers = earlier.iter().map(Node::address).collect();
     config.emulation = options.profile.clone().map(|profile| {

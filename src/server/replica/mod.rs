@@ -116,6 +116,7 @@ impl Replica {
             slot.shard.use_overlay(host.overlay.clone());
             slot.shard.record_losses();
         }
+        slot.shard.always_push_upkeep();
         slot.shard.use_transfers(&host.transfers);
         let convergence = Convergence::new(&host, sampler, has_data);
         let replica = Arc::new_cyclic(|this| Self {
