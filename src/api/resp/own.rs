@@ -196,7 +196,7 @@ fn reply_writer(writer: &Writer, replies: &mut Replies) {
     replies.bulk("node");
     match &writer.node {
         Some((node, _)) => replies.bulk(node.to_string()),
-        // A former incarnation of somebody, or of nobody who is known here.
+        // The log, or a writer whose name is not known here.
         None => replies.null(),
     }
     replies.bulk("name");

@@ -35,6 +35,7 @@ mod gate;
 mod majority;
 mod past;
 mod replacement;
+mod writers;
 
 pub(crate) use crate::protocol::wire::declaration::{Declaration, Site};
 use crate::protocol::wire::level::DeclaredLevels;
@@ -92,6 +93,10 @@ pub(crate) struct Roster {
     fixes_voters: bool,
     /// See [`Declaration::orphans`].
     orphans: Option<NonZeroUsize>,
+    /// See [`Declaration::past_origins`].
+    past_origins: Vec<Origin>,
+    /// This node's earlier incarnations, the oldest first.
+    ended: Vec<u64>,
     /// The active members that give up their votes, as the placement table says.
     pub(crate) abstaining: BTreeSet<NodeId>,
     /// Since when members are away.
@@ -215,6 +220,7 @@ impl Roster {
         if let Some(own) = roster.declarations.get(&config.node) {
             roster.rest = if own.is_resting { Rest::Returned } else { Rest::Counts };
             (roster.fixes_voters, roster.orphans) = (own.fixes_voters, own.orphans);
+            roster.past_origins.clone_from(&own.past_origins);
         }
         roster
     }
@@ -430,6 +436,7 @@ impl Roster {
             is_resting,
             fixes_voters: self.fixes_voters,
             orphans: self.orphans,
+            past_origins: self.past_origins.clone(),
             ..declaration
         }
     }

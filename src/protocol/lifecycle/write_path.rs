@@ -185,6 +185,7 @@ impl WritePath<'_> {
     /// Takes the next origin, of an incarnation with a greater number than `after`, and one that no other copy
     /// of this node's directory begins: the number of the present incarnation is part of its random seed.
     pub(crate) fn begin_incarnation(&mut self, after: u64, output: &mut Output) {
+        self.roster.note_ended(self.state, [self.state.config().incarnation]);
         self.state.begin_incarnation(after, output);
         self.roster.forget_own_entry();
         self.gossip.forget_reports();

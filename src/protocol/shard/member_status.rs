@@ -58,14 +58,10 @@ impl Shard {
         members.filter(move |it| self.roster.rests(*it) && !self.gossip.is_linked(&self.state, *it))
     }
 
-    /// The node that writes under an origin.
+    /// The node that writes or wrote under an origin.
     pub(crate) fn writer_of(&self, origin: Origin) -> Writer {
-        let config = self.state.config();
-        if origin == config.origin {
-            return Writer { origin, node: Some((config.node, config.name.clone())) };
-        }
-        let member = self.roster.members().find(|(_, member)| member.origin == origin);
-        Writer { origin, node: member.map(|(node, member)| (node, member.name.clone())) }
+        let writer = self.roster.writer(&self.state, origin);
+        Writer { origin, node: writer.map(|(node, name)| (node, name.to_owned())) }
     }
 
     /// The cluster's wire level. Use a message or log operation of level N only if this is at least N.

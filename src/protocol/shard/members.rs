@@ -96,6 +96,7 @@ impl Shard {
 
     /// Writes this node's own entry.
     pub(crate) fn enroll_self(&mut self, now: Time, output: &mut Output) -> Reply {
+        self.roster.update_past_origins(&self.state);
         let member = self.roster.own_entry(&self.state);
         self.enroll(now, self.state.config().node, member, false, output)
     }

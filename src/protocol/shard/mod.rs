@@ -544,6 +544,7 @@ impl Shard {
 
     /// Records who this node is as a writer, for a snapshot of its own.
     pub fn export_life(&self, append: &mut Append) {
+        self.roster.export_ended(append);
         self.state.export_life(append)
     }
 

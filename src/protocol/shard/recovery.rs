@@ -402,6 +402,7 @@ impl Recovery {
         let strong = Strong::new(&mut state, standing, self.group, self.orphans);
         let (mut shard, mut output) = (Shard::recovered(state, need, strong), Output::default());
         output.append = append;
+        shard.roster.note_ended(&shard.state, self.incarnations);
         // The first start of a restored directory retires the members of the backed-up cluster.
         if shard.standing().lineage.has_old_roster {
             for node in shard.view().members_without(&[shard.config().node]) {

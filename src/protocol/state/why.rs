@@ -57,7 +57,7 @@ impl Conflicts {
 pub struct Writer {
     /// The origin.
     pub origin: Origin,
-    /// The node whose present origin that is.
+    /// The node that writes or wrote under it, with its name.
     pub node: Option<(NodeId, String)>,
 }
 

@@ -35,6 +35,10 @@ impl Store {
         dots
     }
 
+    pub(in crate::protocol) fn has_cells_by(&self, origin: Origin) -> bool {
+        self.next_seq(origin, 1).is_some()
+    }
+
     /// The kept cells among `dots`.
     pub(in crate::protocol) fn cells_among<'a>(
         &'a self,

@@ -13,6 +13,7 @@ use super::level::DeclaredLevels;
 use super::member::Member;
 use crate::msgpack::{self, DEPTH_MAX};
 use crate::protocol::command::operation::Mode;
+use crate::protocol::model::id::Origin;
 use crate::protocol::model::stamp::Epoch;
 use crate::protocol::model::time::WallTime;
 
@@ -62,6 +63,9 @@ pub(crate) struct Declaration {
     /// When the process started that first entered it in the roster. `None` if it joined before 0.5.0.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) since: Option<WallTime>,
+    /// Origins that it wrote under and that [`Member::former`] lacks, the oldest first. From wire level 26.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) past_origins: Vec<Origin>,
 }
 
 /// Encodes the value of a roster cell.

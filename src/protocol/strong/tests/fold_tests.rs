@@ -517,3 +517,46 @@ fn a_year_of_churn_for_minutes() {
         );
     }
 }
+
+impl Fleet {
+    /// What each machine calls the writer of `key`.
+    fn writers(&self, key: &str) -> Vec<Option<String>> {
+        let name = |machine| {
+            let why = self.shard(machine).why(self.cluster.now, WallTime(0), key.as_bytes(), None);
+            why.winner.unwrap().writer.node.map(|(_, name)| name)
+        };
+        (0..self.nodes.len()).map(name).collect()
+    }
+}
+
+#[test]
+fn a_writer_keeps_its_name_through_restarts_and_folds() {
+    let mut fleet = Fleet::forgetful(2);
+    fleet.run(1, "set|old|v");
+    let origin = fleet.shard(1).config().origin;
+    for _ in 0..36 {
+        fleet.restart(1, None, false);
+    }
+    fleet.settle();
+    assert!(fleet.shard(0).state().has_dropped(origin));
+    fleet.add(None);
+    assert_eq!(fleet.writers("old"), vec![Some("node-2".to_owned()); 3]);
+}
+
+#[test]
+fn a_start_without_peers_gets_its_name_also_after_a_snapshot() {
+    let mut fleet = Fleet::new(2, None, false);
+    fleet.cluster.pass(SECOND);
+    fleet.cluster.set_cut(0, 1, true);
+    for key in ["a", "b", "c"] {
+        fleet.stop(1, false);
+        fleet.start(1);
+        fleet.run(1, &format!("set|{key}|v"));
+        fleet.compact(1);
+    }
+    fleet.cluster.set_cut(0, 1, false);
+    fleet.cluster.pass(3 * SECOND);
+    for key in ["a", "b", "c"] {
+        assert_eq!(fleet.writers(key), vec![Some("node-2".to_owned()); 2], "{key}");
+    }
+}

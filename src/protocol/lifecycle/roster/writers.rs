@@ -1,0 +1,110 @@
+//! Which member wrote under an origin, also after restarts and folds.
+//!
+//! Every start takes a new origin. A member's entry names its latest 8 in `former`, but only those under which it met a
+//! peer. So a node also keeps its incarnations in its records, and declares their origins in its next entry. Nothing
+//! but the names that people read depends on this.
+
+use super::Roster;
+use crate::protocol::model::id::{NodeId, Origin};
+use crate::protocol::model::level::LEVEL_0_7;
+use crate::protocol::state::Replicated;
+use crate::protocol::wire::record::{Append, Begin};
+
+/// So many past origins are kept in any case, because their writes may be among the recent conflicts.
+const RECENT_ORIGINS: usize = 24;
+
+/// Older ones are kept while the store has a cell of theirs, up to this many in all. Each takes 9 bytes of a handshake.
+const PAST_ORIGINS_MAX: usize = 128;
+
+impl Roster {
+    /// The member that writes or wrote under `origin`, with its name.
+    pub(crate) fn writer<'a>(
+        &'a self,
+        state: &'a Replicated,
+        origin: Origin,
+    ) -> Option<(NodeId, &'a str)> {
+        let config = state.config();
+        if origin == config.origin || self.own_origins(config.node).any(|it| it == origin) {
+            return Some((config.node, &config.name));
+        }
+        let writer = self.members().find(|(node, _)| self.listed(*node).any(|it| it == origin));
+        writer.map(|(node, member)| (node, member.name.as_str()))
+    }
+
+    /// Notes incarnations of this node that are over.
+    pub(crate) fn note_ended(&mut self, state: &Replicated, ended: impl IntoIterator<Item = u64>) {
+        self.ended.extend(ended);
+        self.ended.sort_unstable();
+        self.ended.dedup();
+        prune(&mut self.ended, state, |it| Origin::of(state.config().node, it));
+    }
+
+    /// Records those incarnations for a snapshot, which replaces the records of their starts.
+    pub(crate) fn export_ended(&self, append: &mut Append) {
+        self.ended.iter().for_each(|&incarnation| append.begin(Begin { incarnation }));
+    }
+
+    /// Chooses the past origins that this node's next entry declares.
+    pub(crate) fn update_past_origins(&mut self, state: &Replicated) {
+        if state.level().get() < LEVEL_0_7 {
+            return;
+        }
+        let (config, former) = (state.config(), self.former_origins(state));
+        let mut past = Vec::new();
+        for origin in self.listed(config.node).chain(self.own_origins(config.node)) {
+            past.retain(|it| *it != origin);
+            past.push(origin);
+        }
+        past.retain(|origin| {
+            *origin != config.origin && former.iter().all(|it| it.origin != *origin)
+        });
+        prune(&mut past, state, |origin| origin);
+        self.past_origins = past;
+    }
+
+    /// The origins in a member's entry, the oldest first.
+    fn listed(&self, node: NodeId) -> impl Iterator<Item = Origin> {
+        let past = self.declaration(node).into_iter().flat_map(|it| &it.past_origins).copied();
+        let latest = self.member(node).into_iter();
+        past.chain(latest.flat_map(|it| it.former.iter().map(|it| it.origin).chain([it.origin])))
+    }
+
+    fn own_origins(&self, node: NodeId) -> impl Iterator<Item = Origin> {
+        self.ended.iter().map(move |incarnation| Origin::of(node, *incarnation))
+    }
+}
+
+/// Applies the bounds to a list that has the oldest first.
+fn prune<T: Copy>(past: &mut Vec<T>, state: &Replicated, origin: impl Fn(T) -> Origin) {
+    let recent = past.split_off(past.len().saturating_sub(RECENT_ORIGINS));
+    past.retain(|it| state.store().has_cells_by(origin(*it)));
+    past.extend(recent);
+    past.drain(..past.len().saturating_sub(PAST_ORIGINS_MAX));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::model::config::Config;
+    use crate::protocol::shard::Shard;
+    use crate::protocol::wire::boundary::Output;
+
+    #[test]
+    fn past_origins_are_bounded_and_those_without_data_go_first() {
+        let mut shard = Shard::new(Config::new(NodeId(1), Origin::of(NodeId(1), 1), 1));
+        let live = |shard: &mut Shard, key: Option<usize>| {
+            let (origin, output) = (shard.config().origin, &mut Output::default());
+            key.inspect(|key| shard.take_set(key.to_string().as_bytes(), b"v", output));
+            shard.writer().begin_incarnation(0, output);
+            origin
+        };
+        let named = |shard: &Shard, origins: &[Origin]| {
+            origins.iter().filter(|it| shard.writer_of(**it).node.is_some()).count()
+        };
+        let first = [live(&mut shard, Some(0))];
+        let idle: Vec<_> = (0..200).map(|_| live(&mut shard, None)).collect();
+        assert_eq!((named(&shard, &first), named(&shard, &idle)), (1, RECENT_ORIGINS));
+        let busy: Vec<_> = (1..200).map(|key| live(&mut shard, Some(key))).collect();
+        assert_eq!((named(&shard, &first), named(&shard, &busy)), (0, PAST_ORIGINS_MAX));
+    }
+}
