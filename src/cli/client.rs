@@ -354,7 +354,7 @@ impl Connection {
         path: &str,
         body: Option<Body>,
     ) -> Result<Response<Incoming>, FetchError> {
-        let is_change = method == Method::POST && !path.ends_with("dry-run");
+        let is_change = method == Method::POST && !path.ends_with("dry-run") && path != "/inspect";
         let request = Request::builder().method(method).uri(path);
         let mut request = request.header(HOST, self.address.to_string()).header(HEADER, "1");
         if let Some(password) = &self.password {

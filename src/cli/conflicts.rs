@@ -11,12 +11,11 @@ use serde_json::json;
 use super::Exit;
 use super::client::{FetchError, HttpArgs, post_up_to};
 use super::exit::print;
-use crate::protocol::model::conflict::START_BYTES;
 use crate::server::Exact;
 use crate::text::{counted, printable, quoted_start};
 
 /// How much of a key, field or value is shown without `--json`.
-const SHOWN_BYTES_MAX: usize = START_BYTES;
+const SHOWN_BYTES_MAX: usize = 100;
 
 /// The whole values of many members on a slow link take this long, and this much room.
 const TIME_MAX: Duration = Duration::from_secs(600);
@@ -80,7 +79,7 @@ struct Side {
     value: Option<Exact>,
     value_bytes: Option<usize>,
     omitted: Option<String>,
-    writer: String,
+    stamp_text: String,
     lamport: u64,
     epoch: u32,
 }
@@ -135,8 +134,7 @@ fn text(conflicts: Vec<Conflict>, dropped: u64) -> String {
         let [won, lost] = [&winner, &loser].map(Side::command);
         let width = won.chars().count().max(lost.chars().count()).min(40);
         let (key, ago) = (shown(key), age(ago_ms));
-        let [by_winner, by_loser] = [winner, loser]
-            .map(|it| format!("Lamport {} at {}", it.lamport, printable(&it.writer)));
+        let [by_winner, by_loser] = [winner, loser].map(|it| printable(&it.stamp_text));
         let _ = writeln!(
             text,
             "{key}{database}, {ago} ago\n  won   {won:width$}  {by_winner}{why}\n  lost  {lost:width$}  {by_loser}"
@@ -173,15 +171,9 @@ impl Side {
             }
             _ => {}
         }
-        let arguments = [&self.field, &self.value]
-            .into_iter()
-            .flatten()
-            .map(|it| format!(" {}", shown(it.clone())));
-        let rest = self
-            .value_bytes
-            .filter(|_| self.omitted.is_some())
-            .map(|it| format!("... ({it} bytes)"));
-        String::from_iter([self.change.to_uppercase()].into_iter().chain(arguments).chain(rest))
+        let arguments = [&self.field, &self.value].into_iter().flatten().map(|it| format!(" {}", shown(it.clone())));
+        let size = self.value_bytes.filter(|it| *it > SHOWN_BYTES_MAX).map(|it| format!(" ({it} bytes)"));
+        String::from_iter([self.change.to_uppercase()].into_iter().chain(arguments).chain(size))
     }
 }
 

@@ -183,7 +183,9 @@ fn line(json: &[u8]) -> Result<Option<String>, serde_json::Error> {
         ["key", "field", "value"].map(|name| quoted(name).unwrap_or_default());
     let adopted = orphan.get("adopted").and_then(Value::as_bool) == Some(true);
     let state = if adopted { "reapplied" } else { "not applied" };
-    let (stamp, change) = (text("stamp"), text("change"));
+    // A node of 0.6.0 sends only the exact stamp.
+    let stamp = orphan.get("stamp_text").and_then(Value::as_str).unwrap_or(text("stamp"));
+    let change = text("change");
     Ok(Some(format!("{stamp}  {state:<14}  {change}{key}{field}{value}\n")))
 }
 
@@ -214,10 +216,11 @@ mod tests {
         let orphan = |key: Value, value: Value| {
             let orphan = serde_json::json!({
                 "key": key, "change": "set", "field": null, "value": value, "stamp": "0.1@aa", "adopted": false,
+                "stamp_text": "Lamport 1 at bob",
             });
             line(format!("{orphan},\n").as_bytes()).unwrap().unwrap()
         };
-        let begins = "0.1@aa  not applied     set";
+        let begins = "Lamport 1 at bob  not applied     set";
         assert_eq!(
             orphan("k".into(), "a \"b\"".into()),
             format!("{begins} \"k\" \"a \\\"b\\\"\"\n")

@@ -88,9 +88,8 @@ impl Viewer {
     async fn follow_sequences(self: Arc<Self>) {
         while !self.events.is_closed() {
             let stamps = store::stamps(&self.app.cluster, &self.profile).await.into_iter();
-            // As strings: a hybrid clock's counter does not fit a JavaScript number.
             let sequences: BTreeMap<_, _> =
-                stamps.map(|(id, stamp)| (id, stamp.lamport.0.to_string())).collect();
+                stamps.map(|(id, stamp)| (id, stamp.to_string())).collect();
             self.send("sequences", json!(sequences)).await;
             task::sleep(INTERVAL).await;
         }

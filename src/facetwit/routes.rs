@@ -158,7 +158,8 @@ async fn execute(app: &Arc<App>, body: &[u8]) -> Result<String, Error> {
     let command = serde_json::from_slice(line)
         .map_err(|error| Error::Invalid(format!("The command is not valid: {error}.")))?;
     let (cluster, started) = (&app.cluster, Instant::now());
-    let stored = |stamp: Stamp| format!("seq {} in {}", stamp.lamport.0, script::since(started));
+    let stored =
+        |stamp: Stamp| format!("Lamport {} in {}", stamp.lamport.0, script::since(started));
     let busy = || Error::Unavailable("A step or a change is still running. Wait for it.".into());
     let control = || app.control.try_acquire().ok_or_else(busy);
     let _permit = match command {

@@ -188,7 +188,7 @@ impl Script {
         let stamp = store::comment(self.cluster(), at.id, &self.profile, "Visitor", text).await?;
         let took = started.elapsed();
         let detail = match self.step {
-            Step::Concurrent | Step::Heal => format!("as seq\u{a0}{}", stamp.lamport.0),
+            Step::Concurrent | Step::Heal => format!("as Lamport\u{a0}{}", stamp.lamport.0),
             _ => format!("in {}", duration(took)),
         };
         self.say(Line::Observation(format!("{} accepts “{text}” {detail}.", at.name)));

@@ -156,7 +156,7 @@ async fn concurrent(script: &Script) -> Result<(), Error> {
     script.must_show(&a, &majority).await?;
     script.must_show(&c, &minority).await?;
     let conclusion = format!(
-        "Both sides stayed available, and now they differ: seq {} against seq {}.",
+        "Both sides stayed available, and now they differ: Lamport {} against Lamport {}.",
         majority.stamp.lamport.0, minority.stamp.lamport.0
     );
     script.conclude(prediction, Some(0), &conclusion);
@@ -173,7 +173,7 @@ async fn heal(script: &Script) -> Result<(), Error> {
         }
     }
     let choices =
-        ["The one written last", "The one with the higher seq", "Each side keeps its own"];
+        ["The one written last", "The one with the higher number", "Each side keeps its own"];
     let prediction = script.predict("Which comment remains after healing?", &choices).await?;
     script.next("Heal all links. Watch the gaps in the version vectors.".to_owned()).await?;
     let mut stamps = store::stamps(cluster, &script.profile).await;
@@ -194,19 +194,18 @@ async fn heal(script: &Script) -> Result<(), Error> {
     stamps.extend(store::stamps(cluster, &script.profile).await);
     let winner = comment.and_then(|comment| stamps.remove(&comment.id));
     let mut observed = None;
-    let reason = match (winner, stamps.into_values().max()) {
-        (Some(won), Some(lost)) if won.epoch != lost.epoch || won.epoch.0 % 2 == 1 => {
+    let reason = match (winner, stamps.into_values().max_by_key(|it| it.stamp)) {
+        (Some(won), Some(lost))
+            if won.stamp.epoch != lost.stamp.epoch || won.stamp.epoch.0 % 2 == 1 =>
+        {
             "The replica that was cut off received the writes that it had missed.".to_owned()
         }
-        (Some(won), Some(lost)) if won.lamport == lost.lamport => {
-            format!("Both comments had seq {}, so the writer's id broke the tie.", won.lamport.0)
+        (Some(won), Some(lost)) if won.stamp.lamport == lost.stamp.lamport => {
+            format!("{won} replaced {lost}: the writer's id broke the tie.")
         }
         (Some(won), Some(lost)) => {
             observed = Some(1);
-            format!(
-                "Seq {} replaced seq {}: the higher number wins, whichever was written later.",
-                won.lamport.0, lost.lamport.0
-            )
+            format!("{won} replaced {lost}: the higher number wins, whichever was written later.")
         }
         _ => "No competing comment was seen from here.".to_owned(),
     };

@@ -15,7 +15,7 @@ use quorumor::Client;
 use quorumor::protocol::id::NodeId;
 use quorumor::protocol::operation::{Answer, Argument, Operation, Text};
 use quorumor::protocol::stamp::Stamp;
-use quorumor::server::Cluster;
+use quorumor::server::{Cluster, Version};
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 
@@ -130,13 +130,13 @@ pub(crate) async fn read_picture(
 
 /// The stamps of the comments that the replicas hold, by comment id. A read returns no stamp, and the
 /// comment may change before the inspection, so the id says which comment a stamp belongs to.
-pub(crate) async fn stamps(cluster: &Cluster, profile: &str) -> BTreeMap<u32, Stamp> {
+pub(crate) async fn stamps(cluster: &Cluster, profile: &str) -> BTreeMap<u32, Version> {
     let Ok(key) = key("comment", profile) else { return BTreeMap::new() };
     let inspections = cluster.inspect(&key, None).await.into_iter();
     let stamps = inspections.filter_map(|(_, inspection)| {
         let inspection = inspection.ok()?;
         let (id, _) = inspection.preview.strip_prefix(r#"{"id":"#)?.split_once(',')?;
-        Some((id.parse().ok()?, inspection.winner?.stamp))
+        Some((id.parse().ok()?, inspection.winner?))
     });
     stamps.collect()
 }

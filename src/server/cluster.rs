@@ -5,6 +5,7 @@
 //! Both send the same commands; only the delivery differs.
 
 mod conflicts;
+mod copies;
 mod inspect;
 mod links;
 mod local;
@@ -27,6 +28,7 @@ use crate::protocol::stamp::Dot;
 use crate::task;
 
 pub use conflicts::{Conflict, ConflictWrite, Conflicts};
+pub(crate) use copies::{KeyCopy, Likeness};
 pub use links::Link;
 pub use local::LocalOptions;
 

@@ -54,6 +54,7 @@ pub use admin::status::{
 pub use cluster::{
     Cluster, Conflict, ConflictWrite, Conflicts, Link, LocalOptions, Peer, Presence,
 };
+pub(crate) use cluster::{KeyCopy, Likeness};
 pub use config::error::StartError;
 pub use host::counters::MessageCount;
 pub use host::detect::Liveness;

@@ -109,7 +109,7 @@ impl Story {
     fn stamp(&self, stamp: Stamp) -> String {
         let unknown = stamp.origin.to_string();
         let name = self.names.get(&stamp.origin).unwrap_or(&unknown);
-        format!("{}@{name}", stamp.lamport.0)
+        stamp.written_at(name)
     }
 
     /// What happens, before it does. Of a partitioned cluster only faults are told here; its judge adds the rest.

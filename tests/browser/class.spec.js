@@ -76,10 +76,11 @@ async function wholeLab(page, device) {
   };
 
   expect(await next("1. A stale read")).toMatch(/returns no comment[^]*Not as you predicted. That read was stale/);
-  const [, high, low] = (await next("2. Across a cut")).match(/As you predicted.*seq (\d+) against seq (\d+)/);
-  await expect(page.locator(".stamp")).toHaveText([high, high, low].map((seq) => `seq ${seq}`));
+  const [, high, low] = (await next("2. Across a cut")).match(/As you predicted.*Lamport (\d+) against Lamport (\d+)/);
+  const [winner, loser] = [`Lamport ${high} at A`, `Lamport ${low} at C`];
+  await expect(page.locator(".stamp")).toHaveText([winner, winner, loser]);
   await expect(frame.locator("#logs .gap")).not.toHaveCount(0);
-  expect(await next("3. Healing")).toContain(`Seq ${high} replaced seq ${low}`);
+  expect(await next("3. Healing")).toContain(`${winner} replaced ${loser}`);
   await expect(frame.locator("#logs .gap")).toHaveCount(0);
   const refusing = async (text) => {
     const cut = text.match(/^Reconnect (\w)/)?.[1];

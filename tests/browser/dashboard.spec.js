@@ -113,7 +113,7 @@ test("a cut makes peers differ, and healing makes them agree on the conflict's w
   await expect(dashboard.link("dev1", "dev3")).toHaveAccessibleName(/cut$/);
   await expect(dashboard.alerts).toContainText(/Partition: dev3.*Heal the links/);
 
-  // The second write gives the majority's side the higher Lamport time.
+  // The second write gives the majority's side the higher Lamport counter.
   await dashboard.write("dev1", "other", "1");
   await dashboard.write("dev1", "colour", "red");
   await expect(dashboard.spread).toContainText("From dev1 to 2 of 3 peers");
@@ -135,10 +135,10 @@ test("a cut makes peers differ, and healing makes them agree on the conflict's w
   await expect(dashboard.panel("Lag")).toContainText("peak: 2 writes behind");
 
   const conflict = dashboard.panel("Conflicts").getByRole("listitem");
-  await expect(conflict).toHaveText([/^colour.*winner dev1.*red.*loser dev3.*green/]);
+  await expect(conflict).toHaveText([/^colour.*winner Lamport \d+ at dev1.*red.*loser Lamport \d+ at dev3.*green/]);
   await conflict.getByRole("button", { name: "colour" }).click();
   const answers = dashboard.panel("Inspect").getByRole("listitem");
-  await expect(answers).toHaveText([/^dev1, dev2, dev3red.*winner dev1.*loser dev3/]);
+  await expect(answers).toHaveText([/^dev1, dev2, dev3red.*winner Lamport \d+ at dev1.*loser Lamport \d+ at dev3/]);
 });
 
 for (const flags of [[], ["--shards", "4", "--consistency", "strong"]]) {

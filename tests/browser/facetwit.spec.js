@@ -44,15 +44,16 @@ test("posts and comments differ across a cut and agree after healing", async ({ 
   await page.getByRole("radio", { name: "City" }).check();
   await write(page, "post", "C", "In the city");
   await write(page, "comment", "C", "first");
-  const [seq] = (await (await write(page, "comment", "C", "second")).innerText()).match(/seq \d+/);
-  await expect(replica(page, "C").locator(".stamp")).toHaveText(seq);
+  const [counter] = (await (await write(page, "comment", "C", "second")).innerText()).match(/Lamport \d+/);
+  const stamp = `${counter} at C`;
+  await expect(replica(page, "C").locator(".stamp")).toHaveText(stamp);
   await expect(page.locator(".note")).toHaveText(["At the sea", "At the sea", "In the city"]);
   await expect(page.locator(".text")).toHaveText(["No comment yet.", "No comment yet.", "second"]);
   await expect(verdict(page)).toHaveText(/replicas differ/);
   await expect(page.locator(".standing")).toHaveText(Array(3).fill("in conflict"));
 
   await press(replica(page, "C"), "Reconnect");
-  await expect(page.locator(".stamp")).toHaveText([seq, seq, seq]);
+  await expect(page.locator(".stamp")).toHaveText([stamp, stamp, stamp]);
   await expect(verdict(page)).toHaveText(/All 3 replicas agree/);
   expect(pictures).toEqual([...new Set(pictures)]);
 
@@ -97,7 +98,7 @@ test("in strong mode a replica never shows a comment that has been replaced", as
   await press(replica(page, "C"), "Cut off");
   await expect(replica(page, "C")).toContainText("cut off");
   await write(page, "comment", "A", "new");
-  await expect(replica(page, "A").locator(".comment")).toContainText(/seq \d+\s*new/);
+  await expect(replica(page, "A").locator(".comment")).toContainText(/Lamport \d+ at the log\s*new/);
   expect(await page.locator(".text:visible").allTextContents()).not.toContain("old");
 });
 

@@ -204,3 +204,16 @@ fn conflicts_have_the_value_that_lost() {
         assert!(matches!(ada.conflicts().await, Err(Error::Closed)));
     });
 }
+
+#[test]
+fn a_builder_turns_the_eager_push_off() {
+    run(async {
+        for (builder, is_eager) in
+            [(on_loopback("a"), true), (on_loopback("b").eager(false), false)]
+        {
+            let db = builder.start().await.unwrap();
+            assert_eq!(db.node().status().eager, is_eager);
+            db.close().await;
+        }
+    });
+}

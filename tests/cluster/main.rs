@@ -8,5 +8,9 @@ mod keys;
 mod mistakes;
 #[cfg(unix)]
 mod released;
+mod replicas;
 mod waits;
 mod watch;
+#[path = "../common/web.rs"]
+#[allow(dead_code, reason = "only its server is used here")]
+mod web;

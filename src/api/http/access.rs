@@ -171,6 +171,7 @@ mod tests {
                 "/backup",
                 "/conflicts",
                 "/conflicts/clear",
+                "/inspect",
                 "/orphans",
                 "/orphans/apply",
                 "/restore",

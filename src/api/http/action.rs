@@ -10,7 +10,7 @@ use hyper::{Response, StatusCode};
 use serde::de::DeserializeOwned;
 
 use super::response::{Body, text};
-use crate::server::PeerError;
+use crate::server::{Exact, PeerError};
 
 /// Enough for what a person types or pastes into a form.
 const BODY_BYTES_MAX: usize = 1 << 20;
@@ -59,6 +59,11 @@ pub(super) async fn read<T: DeserializeOwned>(body: Incoming) -> Result<T, Failu
     serde_json::from_slice(&body.to_bytes()).map_err(|error| {
         Failure::new(StatusCode::BAD_REQUEST, format!("cannot read the JSON request: {error}"))
     })
+}
+
+/// The bytes of a key in a request.
+pub(super) fn key(key: Exact) -> Result<Vec<u8>, Failure> {
+    key.into_bytes().ok_or_else(|| Failure::new(StatusCode::BAD_REQUEST, "the key is not base64"))
 }
 
 /// A duration in milliseconds, to the microsecond.

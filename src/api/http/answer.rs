@@ -49,6 +49,7 @@ const INDEX: &str = "quorumor\n\n/health      ok while the node runs\n\
     /mode        switches the consistency mode; ?to=strong, with &without=ID, &dry-run\n\
     /recover     continues with the survivors after the majority is lost; ?to=MODE, &dry-run, &accept-loss\n\
     /links       sets link faults, and lists them on GET; see `quorumor link --help`\n\
+    /inspect     what each replica holds of a key; used by quorumor get --all\n\
     /probe       used by quorumor compare --attach\n\
     /conflicts/clear  drops the records in /conflicts; send {} or {\"key\": KEY}\n\
     /orphans/apply  applies the writes in /orphans; ?overwrite: also over newer writes\n\
@@ -84,7 +85,7 @@ fn refused(node: &Node, caller: &Caller, request: &Request<Incoming>) -> Option<
     }
     let changes = match path {
         "/restore" | "/retire" | "/leave" | "/stay" | "/mode" | "/dismiss" | "/recover"
-        | "/probe" | "/orphans/apply" | "/conflicts/clear" => true,
+        | "/probe" | "/orphans/apply" | "/inspect" | "/conflicts/clear" => true,
         "/links" | "/invitation" | "/conflicts" => request.method() == Method::POST,
         _ => faults::is_route(path) || dashboard::takes_post(path),
     };
@@ -111,7 +112,7 @@ fn refused(node: &Node, caller: &Caller, request: &Request<Incoming>) -> Option<
 /// Whether a stopped `dev` peer still serves a route: those that show the cluster and start the peer.
 fn outlives_stop(path: &str) -> bool {
     let is_dashboard = path == "/" || path.starts_with("/dashboard/");
-    (is_dashboard && path != "/dashboard/compare") || faults::is_route(path)
+    (is_dashboard && path != "/dashboard/compare") || faults::is_route(path) || path == "/inspect"
 }
 
 fn denied(denial: Denial, request: &Request<Incoming>) -> Response<Body> {
@@ -161,6 +162,10 @@ async fn page(node: &Node, caller: &Caller, request: Request<Incoming>) -> Respo
         },
         "/conflicts" | "/conflicts/clear" => {
             super::conflicts::answer(node, caller, request).await.unwrap_or_else(Into::into)
+        }
+        "/inspect" => {
+            let result = dashboard::inspect(&caller.shared.dashboard.cluster, request.into_body());
+            result.await.unwrap_or_else(Into::into)
         }
         "/orphans" => bulk::orphans(node, caller),
         "/orphans/apply" => bulk::apply_orphans(node, caller, query),

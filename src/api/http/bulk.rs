@@ -22,8 +22,8 @@ use serde::Serialize;
 use super::response::{Body, json, text, with_kind};
 use super::shared::{Caller, Lease, Place};
 use crate::server::admin::backup::NotBegun;
-use crate::server::admin::orphans::apply::Apply;
-use crate::server::{Node, RestoreError, Restored};
+use crate::server::admin::orphans::{self, apply::Apply};
+use crate::server::{Node, OrphanStatus, RestoreError, Restored};
 
 /// How long the rest of a request is read that will not be used, so that its sender gets the answer.
 const REST_TIME_MAX: Duration = Duration::from_secs(10);
@@ -96,8 +96,15 @@ pub(super) fn backup(node: &Node, caller: &Caller, query: Option<&str>) -> Respo
 /// Hands out the writes that do not count as a list in JSON, with one on each line so that it can be read line by
 /// line.
 pub(super) fn orphans(node: &Node, caller: &Caller) -> Response<Body> {
+    #[derive(Serialize)]
+    struct Line {
+        #[serde(flatten)]
+        orphan: OrphanStatus,
+        stamp_text: String,
+    }
     let Some(place) = caller.shared.transfer() else { return too_many() };
-    let lines = node.orphans().enumerate().map(|(at, orphan)| {
+    let lines = orphans::list(node.replicas()).enumerate().map(|(at, (orphan, version))| {
+        let orphan = Line { orphan, stamp_text: version.to_string() };
         let mut line = if at == 0 { b"\n".to_vec() } else { b",\n".to_vec() };
         serde_json::to_writer(&mut line, &orphan).expect("texts can be encoded in memory");
         line

@@ -42,8 +42,7 @@ pub(super) async fn answer(
         }
         _ => Selection::default(),
     };
-    let invalid = || Failure::new(StatusCode::BAD_REQUEST, "the key is not valid base64");
-    let key = key.map(|it| it.into_bytes().ok_or_else(invalid)).transpose()?;
+    let key = key.map(action::key).transpose()?;
     let key = key.map(|name| Key::from(&*database.stored(&name)));
     if clears {
         let unanswered = unanswered(cluster.clear_conflicts(key).await);
@@ -96,5 +95,6 @@ fn write(ConflictWrite { version, change, field, value, omitted }: ConflictWrite
         "lamport": version.stamp.lamport.0,
         "epoch": version.stamp.epoch.0,
         "stamp": version.stamp.to_string(),
+        "stamp_text": version.to_string(),
     })
 }

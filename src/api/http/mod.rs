@@ -16,6 +16,7 @@
 //! | `/agreement?within=5s` | whether all live peers hold the same, waiting up to the given time |
 //! | `/metrics` | Prometheus text or OpenMetrics, by `Accept` |
 //! | `/backup` | all that the node holds, as a stream |
+//! | POST `/inspect` | what each replica holds of a key |
 //! | POST `/restore` | takes such a stream |
 //! | POST `/retire?node=…` | retires a member that is away |
 //! | POST `/leave` | the node leaves the cluster and ends |

@@ -129,6 +129,21 @@ impl Target {
         Ok(connection)
     }
 
+    /// The HTTP API, for `get --all`. Refuses flags that it cannot honour.
+    pub(super) fn http(&self) -> Result<&Endpoint, Failure> {
+        let host = self.endpoint.address.host();
+        let is_local = host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
+        let why = if self.resp.is_some() {
+            "--all asks the node's HTTP API: pass its address with --http in place of --resp"
+        } else if !is_local && (self.ca_file.is_some() || self.cert_file.is_some()) {
+            "--all asks the node's HTTP API, which has no TLS: run this on the node's machine, or \
+             leave out --ca-file and --cert-file"
+        } else {
+            return Ok(&self.endpoint);
+        };
+        Err(Failure::new(Exit::Usage, why))
+    }
+
     fn find(&self) -> Result<Listener, Failure> {
         let http = self.endpoint.without_password();
         let fail = |why: &str| Failure::new(Exit::Unreachable, format!("{http}: {why}"));

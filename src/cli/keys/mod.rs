@@ -2,7 +2,9 @@
 //!
 //! `connection` finds the listener and turns failures into exit codes, and `output` formats bytes and replies.
 //! `wait` follows a write to its replicas, `list` prints keys, and `watch` prints the events of a `subscription`.
+//! `all` is `get --all`, which alone asks the HTTP API.
 
+mod all;
 mod connection;
 mod list;
 mod output;
@@ -60,6 +62,9 @@ pub(super) enum KeyCommand {
     Get {
         /// The key.
         key: OsString,
+        /// Prints each replica's own copy, of any type, with its writer. Exits with code 5 unless all agree.
+        #[arg(long)]
+        all: bool,
         #[command(flatten)]
         options: Options,
     },
@@ -142,7 +147,8 @@ pub(super) fn run(command: KeyCommand) -> Exit {
         KeyCommand::Set { key, value, wait, options } => {
             set(key.as_encoded_bytes(), value, wait, &options)
         }
-        KeyCommand::Get { key, options } => get(key.as_encoded_bytes(), &options),
+        KeyCommand::Get { key, all: true, options } => all::run(key.as_encoded_bytes(), &options),
+        KeyCommand::Get { key, all: false, options } => get(key.as_encoded_bytes(), &options),
         KeyCommand::Del { keys, options } => del(&keys, &options),
         KeyCommand::Keys { selection, values, options } => list::run(&selection, values, &options),
         KeyCommand::Watch(args) => Err(watch::run(args)),

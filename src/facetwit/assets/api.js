@@ -42,7 +42,7 @@
 
 /** @typedef {{node: string, name: string}} Absent A member that a switch to strong mode can leave out. */
 
-/** @typedef {Record<string, string | undefined>} Sequences Sequence numbers by comment id. */
+/** @typedef {Record<string, string | undefined>} Sequences Stamps as text, by comment id. */
 
 /**
  * Encodes a profile name for a URL path.

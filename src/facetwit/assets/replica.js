@@ -98,7 +98,7 @@ export class Replica {
       const known = this.#sequence.id === comment.id ? this.#sequence.text : "…";
       this.#sequence = { id: comment.id, text: sequences[comment.id] ?? known };
     }
-    this.#text(".stamp", comment ? `seq ${this.#sequence.text}` : "");
+    this.#text(".stamp", comment ? this.#sequence.text : "");
     this.#text(".text", comment?.text ?? "No comment yet.");
   }
 

@@ -71,6 +71,13 @@ pub struct Dot {
     pub seq: u64,
 }
 
+impl Stamp {
+    /// The stamp as all text for people has it: `Lamport 5 at bob`. Its `Display` is the exact form, for programs.
+    pub(crate) fn written_at(self, writer: &str) -> String {
+        format!("Lamport {} at {writer}", self.lamport.0)
+    }
+}
+
 impl fmt::Display for Stamp {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}.{}@{}", self.epoch.0, self.lamport.0, self.origin)

@@ -56,6 +56,15 @@ impl Shard {
         self.gossip.always_push_upkeep();
     }
 
+    /// Opens a round at once if only rounds carry clients' writes, for a node that cannot wait for the next.
+    pub(crate) fn hasten_round(&mut self, now: Time, output: &mut Output) {
+        let peer = self.peers().find(|peer| self.is_open_to(*peer));
+        if let Some(peer) = peer.filter(|_| !self.config().eager && self.exchanges().0 == 0) {
+            self.state.set_now(now);
+            self.gossip.open_round(&mut self.state, now, peer, output);
+        }
+    }
+
     pub(crate) fn use_overlay(&mut self, overlay: Overlay) {
         self.gossip.use_overlay(overlay);
     }

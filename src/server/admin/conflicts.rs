@@ -17,7 +17,7 @@ use crate::protocol::model::conflict::{BYTES_MAX, Record, START_BYTES};
 use crate::protocol::model::database::Database;
 use crate::server::host::{Host, wall};
 use crate::server::replica::list::Replicas;
-use crate::server::rpc::member::{RecordsPage, RecordsQuery};
+use crate::server::rpc::member::{RecordsPage, RecordsQuery, Version};
 use crate::storage::Directory;
 use crate::task;
 use crate::text::{printable, quoted_start};
@@ -141,7 +141,7 @@ fn name_writers(replicas: &Replicas) {
         conflicts.lock().records.unnamed().map(|(key, stamp, _)| (stamp.origin, key.clone())),
     );
     let name = |(origin, key): (_, Key)| {
-        let (_, name) = replicas.of_key(&key)?.enter().shard().writer_of(origin).node?;
+        let name = Version::name(replicas.of_key(&key)?.enter().shard(), origin)?;
         Some((origin, name))
     };
     let names = BTreeMap::from_iter(unnamed.into_iter().filter_map(name));

@@ -14,13 +14,14 @@ use crate::protocol::stamp::Dot;
 use crate::protocol::strong::Orphan;
 use crate::server::replica::Replica;
 use crate::server::replica::list::Replicas;
+use crate::server::rpc::member::Version;
 
 /// How many orphans are read at a time. Their bytes are shared, so this takes microseconds.
 const SLICE_ORPHANS: usize = 256;
 
 /// A client's bytes in JSON, without loss.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[serde(untagged)]
+#[serde(untagged, expecting = r#"expected a string or {"base64": "…"}"#)]
 pub enum Exact {
     /// UTF-8 text.
     Text(String),
@@ -84,22 +85,25 @@ impl OrphanStatus {
     }
 }
 
-/// The orphans of all data replicas, a slice at a time as they are asked for.
-pub(crate) fn list(replicas: &Replicas) -> impl Iterator<Item = OrphanStatus> + Send + use<> {
+/// The orphans of all data replicas with their writers, a slice at a time as they are asked for.
+pub(crate) fn list(
+    replicas: &Replicas,
+) -> impl Iterator<Item = (OrphanStatus, Version)> + Send + use<> {
     replicas.data().into_iter().flat_map(of_replica)
 }
 
-fn of_replica(replica: Arc<Replica>) -> impl Iterator<Item = OrphanStatus> + Send {
+fn of_replica(replica: Arc<Replica>) -> impl Iterator<Item = (OrphanStatus, Version)> + Send {
     let mut next = Some(Dot { origin: Origin(0), seq: 0 });
     let slices = iter::from_fn(move || {
         let from = next.take()?;
         let entered = replica.enter();
         let mut orphans = entered.shard().orphans_from(from);
-        let slice: Vec<Orphan> = orphans.by_ref().take(SLICE_ORPHANS).cloned().collect();
+        let named = |it: &Orphan| (it.clone(), Version::of(entered.shard(), it.stamp));
+        let slice: Vec<_> = orphans.by_ref().take(SLICE_ORPHANS).map(named).collect();
         next = orphans.next().map(|orphan| orphan.dot);
         Some(slice)
     });
-    slices.flatten().map(|orphan| OrphanStatus::of(&orphan))
+    slices.flatten().map(|(orphan, version)| (OrphanStatus::of(&orphan), version))
 }
 
 /// Forgets all orphans if there are exactly `count`. Returns whether it did.

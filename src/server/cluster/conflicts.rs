@@ -68,7 +68,7 @@ impl ConflictWrite {
     fn of(Side { stamp, field, content, omitted, writer, .. }: Side) -> Self {
         let Told { change, name, value } = Told::of(&field, &content);
         let change = if omitted == Some(Omitted::Expired) { "none" } else { change };
-        Self { version: Version::of(stamp, writer), change, field: name, value, omitted }
+        Self { version: Version::named(stamp, writer), change, field: name, value, omitted }
     }
 }
 

@@ -7,7 +7,7 @@ use async_std::future::timeout;
 use futures_util::future::join_all;
 use serde_bytes::ByteBuf;
 
-use super::Cluster;
+use super::{Cluster, Peer};
 use crate::protocol::id::{NodeId, ShardId};
 use crate::protocol::model::level::LEVEL_0_3;
 use crate::server::rpc::member::{Command, Done, Inspection, PeerError, Snapshot};
@@ -28,13 +28,22 @@ impl Cluster {
         key: &[u8],
         field: Option<&[u8]>,
     ) -> Vec<(NodeId, Result<Inspection, PeerError>)> {
+        let results = self.inspect_peers(key, field).await.into_iter();
+        results.map(|(peer, result)| (peer.id, result)).collect()
+    }
+
+    pub(super) async fn inspect_peers(
+        &self,
+        key: &[u8],
+        field: Option<&[u8]>,
+    ) -> Vec<(Peer, Result<Inspection, PeerError>)> {
         let command = Command::Inspect(ByteBuf::from(key), field.map(ByteBuf::from));
         let (shard, holders) = self.holders(key);
         let results = self.call_these(holders, shard, command).await.into_iter();
         results
             .map(|(peer, result)| match result {
-                Ok(Done::Inspected(inspection)) => (peer.id, Ok(inspection)),
-                other => (peer.id, Err(other.err().unwrap_or(PeerError::Unreachable))),
+                Ok(Done::Inspected(inspection)) => (peer, Ok(inspection)),
+                other => (peer, Err(other.err().unwrap_or(PeerError::Unreachable))),
             })
             .collect()
     }

@@ -3,11 +3,10 @@
 use std::time::Duration;
 
 use crate::protocol::model::conflict::Record;
+use crate::protocol::model::level::LEVEL_0_7;
 use crate::protocol::operation::{
     Answer, Argument, Hash, Lists, Operation, Part, Sets, Sorted, Text, look,
 };
-use crate::protocol::shard::Shard;
-use crate::protocol::stamp::Stamp;
 use crate::server::admin::conflicts;
 use crate::server::host::moment;
 use crate::server::replica::Replica;
@@ -30,21 +29,14 @@ pub(super) fn key(replica: &Replica, key: &[u8], field: Option<&[u8]>) -> Inspec
     let shard = entered.shard();
     let why = shard.why(now, moment.wall, key, field);
     let answer = preview_read(why.kind, key, field).map(|read| look(shard.store(), &read, moment));
-    let winner = why.winner.map(|winner| version(shard, winner.stamp));
+    let winner = why.winner.map(|winner| Version::of(shard, winner.stamp));
     let losers = why.losers.iter().take(CONFLICTS_MAX);
-    let losers = losers.map(|loser| version(shard, loser.stamp)).collect();
+    let losers = losers.map(|loser| Version::of(shard, loser.stamp)).collect();
+    let fingerprint =
+        (shard.wire_level() >= LEVEL_0_7).then(|| shard.reader().version(key, moment.wall).0);
     drop(entered);
     let (preview, truncated) = answer.map(|it| preview(why.kind, it)).unwrap_or_default();
-    Inspection { kind: why.kind.to_owned(), preview, truncated, winner, losers }
-}
-
-fn version(shard: &Shard, stamp: Stamp) -> Version {
-    let writer = match shard.writer_of(stamp.origin).node {
-        Some((_, name)) => name,
-        None if stamp.epoch.is_strong() => "the log".to_owned(),
-        None => format!("past writer {}", stamp.origin),
-    };
-    Version { stamp, writer }
+    Inspection { kind: why.kind.to_owned(), preview, truncated, winner, losers, fingerprint }
 }
 
 /// A node's latest conflicts, for a member below wire level 26.
@@ -52,8 +44,8 @@ pub(super) fn conflicts(replicas: &Replicas) -> Vec<Conflict> {
     let RecordsPage { records, now, .. } = conflicts::page(replicas, &RecordsQuery::LATEST);
     let conflict = |Record { key, winner, loser, at, .. }| Conflict {
         key: escaped(&key).0,
-        winner: Version::of(winner.stamp, winner.writer),
-        loser: Version::of(loser.stamp, loser.writer),
+        winner: Version::named(winner.stamp, winner.writer),
+        loser: Version::named(loser.stamp, loser.writer),
         seen_at: replicas.home.host.config.name.clone(),
         age: Duration::from_millis(now.0.saturating_sub(at.0)),
     };

@@ -260,7 +260,7 @@ impl Node {
 
     /// The orphans of all its replicas, read lazily: writes that it has set aside.
     pub fn orphans(&self) -> impl Iterator<Item = OrphanStatus> + Send + use<> {
-        orphans::list(self.replicas())
+        orphans::list(self.replicas()).map(|(orphan, _)| orphan)
     }
 
     /// Forgets all orphans if there are exactly `count`, so that none goes unseen. Returns whether it did.

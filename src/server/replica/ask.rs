@@ -156,12 +156,13 @@ impl Replica {
         }
     }
 
-    /// Whether some peer confirms each origin's writes in `vector` by the deadline.
+    /// Whether some peer confirms each origin's writes in `vector` by the deadline, before this node stops or leaves.
     pub(crate) async fn is_copied(
         &self,
         vector: &VersionVector,
         deadline: impl Fn() -> Instant,
     ) -> bool {
+        self.enter().change(|shard, now, output| shard.hasten_round(now, output));
         for (origin, held) in vector.iter() {
             let last = Dot { origin, seq: held.dense() };
             if last.seq > 0 && self.wait(last, 1, Some(deadline())).await == 0 {

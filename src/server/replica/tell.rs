@@ -15,6 +15,7 @@ use crate::protocol::shard::Shard;
 use crate::protocol::strong::StrongEvent;
 use crate::protocol::time::Time;
 use crate::protocol::wire::notice::Notice;
+use crate::server::rpc::member::Version;
 use crate::text::printable;
 
 /// How long a peer that misbehaved is kept out.
@@ -79,8 +80,8 @@ impl Replica {
                 Debug,
                 "{}: {} lost to {}, written without knowledge of it",
                 conflict.key,
-                conflict.loser,
-                conflict.winner
+                Version::of(shard, conflict.loser),
+                Version::of(shard, conflict.winner)
             ),
             Event::Filling(progress) => {
                 if let Some(words) = self.sync_log.part(now, progress, || name(&progress.from)) {

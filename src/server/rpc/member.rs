@@ -1,6 +1,7 @@
 //! What one member is asked for the dashboard, for FaceTwit and about its replicas, and what it answers.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
@@ -12,13 +13,16 @@ use crate::net::LinkFault;
 use crate::protocol::cell::Key;
 use crate::protocol::cluster::report::NodeReport;
 use crate::protocol::digest::DigestHash;
-use crate::protocol::id::{NodeId, ShardId};
+use crate::protocol::id::{NodeId, Origin, ShardId};
 use crate::protocol::model::conflict::Record;
 use crate::protocol::operation::{Answer, Mode, Operation};
+use crate::protocol::roster::State;
+use crate::protocol::shard::Shard;
 use crate::protocol::stamp::{Dot, Stamp};
 use crate::protocol::store::Fingerprint;
 use crate::protocol::time::WallTime;
 use crate::protocol::version::VersionVector;
+use crate::text::{printable, short_id, with_id};
 
 /// The largest encoded operation and the largest answer. One RPC frame holds either.
 const PAYLOAD_BYTES_MAX: usize = 16 << 20;
@@ -150,9 +154,12 @@ pub struct Inspection {
     pub winner: Option<Version>,
     /// Versions that lost a conflict at this member, the latest first.
     pub losers: Vec<Version>,
+    /// A hash of the writes that make up the whole key and its TTL. From wire level 26; older peers refuse the field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) fingerprint: Option<u64>,
 }
 
-/// One version of a key.
+/// One version of a key. It is displayed as `Lamport 5 at bob`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Version {
@@ -160,17 +167,6 @@ pub struct Version {
     pub stamp: Stamp,
     /// The name of the member that wrote it, or a description.
     pub writer: String,
-}
-
-impl Version {
-    /// For a write whose `writer` has this name, if that is known.
-    pub(crate) fn of(stamp: Stamp, writer: Option<String>) -> Self {
-        let writer = writer.unwrap_or_else(|| match stamp.epoch.is_strong() {
-            true => "the log".to_owned(),
-            false => format!("past writer {}", stamp.origin),
-        });
-        Self { stamp, writer }
-    }
 }
 
 /// Selects among a member's records of conflicts.
@@ -280,6 +276,35 @@ impl Command {
     /// Whether a stopped local peer refuses it. Its links and its last state stay accessible.
     pub(crate) fn needs_running(&self) -> bool {
         matches!(self, Self::Execute(_) | Self::Inspect(..) | Self::Hold(..))
+    }
+}
+
+impl Version {
+    /// A stamp with its writer, as far as `shard` knows the name.
+    pub(crate) fn of(shard: &Shard, stamp: Stamp) -> Self {
+        Self::named(stamp, Self::name(shard, stamp.origin))
+    }
+
+    pub(crate) fn named(stamp: Stamp, name: Option<String>) -> Self {
+        let writer = name.unwrap_or_else(|| match stamp.epoch.is_strong() {
+            true => "the log".to_owned(),
+            false => format!("an unknown writer ({})", short_id(stamp.origin)),
+        });
+        Self { stamp, writer }
+    }
+
+    /// The name of the member that wrote under `origin`. One that several active members have gets the id.
+    pub(crate) fn name(shard: &Shard, origin: Origin) -> Option<String> {
+        let (node, name) = shard.writer_of(origin).node?;
+        let mut others = shard.members().filter(|(other, _)| *other != node);
+        let is_shared = others.any(|(_, it)| it.state == State::Active && it.name == name);
+        Some(if is_shared { with_id(&name, node) } else { name })
+    }
+}
+
+impl fmt::Display for Version {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(&self.stamp.written_at(&printable(&self.writer)))
     }
 }
 

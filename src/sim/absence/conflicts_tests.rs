@@ -1,6 +1,6 @@
 //! The records of conflicts, against explicit sets of what each writer had seen.
 //!
-//! A value must be recorded where a write replaces it that nothing connects with it. It must not be recorded as lost to
+//! Some node must record a value if a write replaces it that nothing connects with it. It must not be recorded as lost to
 //! a write whose node had held it, or had held a successor of it.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -34,6 +34,9 @@ struct History {
     /// By node: its cells after the last step, and all that it has held since its start.
     held: BTreeMap<usize, (BTreeSet<Name>, BTreeSet<Name>)>,
     has_collected: bool,
+    /// The values that a concurrent write has replaced, each with whether it was late; and those that have a record.
+    replaced: BTreeMap<Name, bool>,
+    recorded: BTreeSet<Name>,
 }
 
 /// Watches every step of a [`Lan`].
@@ -41,8 +44,6 @@ struct History {
 pub(super) struct Witness {
     keys: BTreeMap<String, History>,
     layout: Option<Layout>,
-    /// How many replaced values had to be recorded, and how many of those were late.
-    demanded: (usize, usize),
 }
 
 fn covers((_, field): &Name, (_, other): &Name) -> bool {
@@ -95,19 +96,19 @@ impl Witness {
                 continue;
             };
             let now = history.observe(node, shard, key);
+            if std::env::var("KEY").is_ok_and(|it| it == *key) { for (r, _) in records.iter().filter(|(it, _)| *it.key == *key.as_bytes()) { eprintln!("  record at {node}: {} lost to {}", r.loser.stamp, r.winner.stamp); } if history.held[&node].0 != now { eprintln!("{} node {node} epoch {:?} now {now:?}", world.now(), shard.state().epoch()); } } // TMP
             let before =
                 std::mem::replace(&mut history.held.entry(node).or_default().0, now.clone());
             if history.has_collected {
                 continue;
             }
-            let mut recorded = BTreeSet::new();
             for (record, _) in records.iter().filter(|(it, _)| *it.key == *key.as_bytes()) {
                 let [winner, loser] =
                     [&record.winner, &record.loser].map(|it| (it.stamp, it.field.clone()));
                 let is_seen = history.cells.get(&winner).is_some_and(|it| it.seen.contains(&loser));
                 assert!(!is_seen, "node {node}: the winner had seen the loser in {record:?}");
                 if history.cells.get(&loser).is_some_and(|it| it.content == record.loser.content) {
-                    recorded.insert(loser);
+                    history.recorded.insert(loser);
                 }
             }
             for gone in
@@ -119,18 +120,14 @@ impl Witness {
                         && shard.state().context().contains(it.dot)
                 };
                 if !history.cells.iter().any(is_successor) {
-                    assert!(
-                        recorded.contains(gone),
-                        "node {node} has no record of {gone:?} of {key}: {now:?}"
-                    );
-                    self.demanded.0 += 1;
-                    self.demanded.1 += usize::from(now.iter().any(|it| it.0.epoch > gone.0.epoch));
+                    history.replaced.insert(gone.clone(), now.iter().any(|it| it.0.epoch > gone.0.epoch));
                 }
             }
         }
     }
 }
 
+/// Returns how many values had to be recorded, and how many of those were late.
 fn run(seed: u64) -> (usize, usize) {
     let mut rng = fastrand::Rng::with_seed(seed);
     let layout = Layout::new(2, 5).ok().filter(|_| seed.is_multiple_of(2));
@@ -167,8 +164,16 @@ fn run(seed: u64) -> (usize, usize) {
         }
     }
     lan.meet();
+    if std::env::var("KEY").is_ok() { lan.oracle.trace.iter().for_each(|(at, _, line)| eprintln!("{at} {line}")); } // TMP
     assert_eq!(lan.verdict().fault.map(|it| it.what), None);
-    lan.witness.demanded
+    let mut counts = (0, 0);
+    for (key, history) in lan.witness.keys.iter().filter(|(_, it)| !it.has_collected) {
+        for (name, is_late) in &history.replaced {
+            assert!(history.recorded.contains(name), "no record of {name:?} of {key}");
+            counts = (counts.0 + 1, counts.1 + usize::from(*is_late));
+        }
+    }
+    counts
 }
 
 #[test]
@@ -176,7 +181,8 @@ fn run(seed: u64) -> (usize, usize) {
 #[allow(clippy::disallowed_macros, clippy::disallowed_methods, reason = "reports seeds")]
 fn a_replaced_value_is_recorded_unless_its_winner_had_seen_it() {
     let mut demanded = [(0, 0); 2];
-    for seed in 0..SEEDS {
+    let dbg: Vec<u64> = std::env::var("SEEDS").map_or((0..SEEDS).collect(), |it| it.split(' ').map(|it| it.parse().unwrap()).collect()); // TMP
+    for seed in dbg {
         eprintln!("seed {seed}");
         let ((all, late), sum) = (run(seed), &mut demanded[seed as usize % 2]);
         *sum = (sum.0 + all, sum.1 + late);

@@ -18,7 +18,7 @@ use crate::protocol::operation::{Answer, Expiry, Operation, Text, When};
 use crate::protocol::stamp::Dot;
 use crate::server::requests::listing::{self, Page};
 use crate::server::rpc::member::RecordsQuery;
-use crate::server::{Cluster, ConflictWrite, Omitted, Version};
+use crate::server::{Cluster, ConflictWrite, Exact, KeyCopy, Likeness, Omitted, Version};
 use crate::task;
 
 /// How long a write is followed to a member that lacks it.
@@ -158,8 +158,13 @@ pub(super) async fn write(dashboard: &Dashboard, body: Incoming) -> ActionResult
     };
     let (spread, acknowledged) =
         (begin(served.start, Some(dot)), millis(served.end - served.start));
-    let body =
-        json!({ "spread": spread, "stamp": stamp.to_string(), "acknowledged_ms": acknowledged });
+    let body = json!({
+        "spread": spread,
+        "stamp": stamp.to_string(),
+        "lamport": stamp.lamport.0.to_string(),
+        "writer": cluster.version(key.as_bytes(), stamp).map(|it| it.writer),
+        "acknowledged_ms": acknowledged,
+    });
     Ok(json(StatusCode::OK, &body))
 }
 
@@ -187,19 +192,22 @@ pub(super) async fn list(cluster: &Cluster, body: Incoming) -> ActionResult {
     Ok(json(StatusCode::OK, &json!({ "keys": keys.collect::<Value>(), "next": next })))
 }
 
-pub(super) async fn inspect(cluster: &Cluster, body: Incoming) -> ActionResult {
+/// What each replica holds of a key, for the page and for `quorumor get --all`.
+pub(in crate::api::http) async fn inspect(cluster: &Cluster, body: Incoming) -> ActionResult {
     #[derive(Deserialize)]
     #[serde(deny_unknown_fields)]
     struct Inspect {
-        key: String,
+        key: Exact,
     }
-    let Inspect { key } = action::read(body).await?;
-    let (results, peers) = (cluster.inspect(key.as_bytes(), None).await, cluster.peers());
-    let rows = results.iter().map(|(id, result)| {
+    let key = action::key(action::read::<Inspect>(body).await?.key)?;
+    let copies = cluster.copies(&key).await;
+    let rows = copies.iter().map(|KeyCopy { peer, result, group, likeness }| {
         let found = result.as_ref().ok();
         json!({
-            "id": id.to_string(),
-            "name": peers.iter().find(|peer| peer.id == *id).map_or("", |peer| &peer.name),
+            "id": peer.id.to_string(),
+            "name": peer.name,
+            "state": likeness,
+            "group": group,
             "error": result.as_ref().err().map(ToString::to_string),
             "kind": found.map_or("none", |it| &it.kind),
             "preview": found.map_or("", |it| &it.preview),
@@ -208,8 +216,9 @@ pub(super) async fn inspect(cluster: &Cluster, body: Incoming) -> ActionResult {
             "losers": found.iter().flat_map(|it| &it.losers).map(version).collect::<Value>(),
         })
     });
-    let shard = cluster.shard_of(key.as_bytes()).map(|shard| shard.0);
-    Ok(json(StatusCode::OK, &json!({ "shard": shard, "peers": rows.collect::<Value>() })))
+    let agree = !copies.is_empty() && copies.iter().all(|it| it.likeness == Likeness::Same);
+    let (shard, peers) = (cluster.shard_of(&key).map(|shard| shard.0), rows.collect::<Value>());
+    Ok(json(StatusCode::OK, &json!({ "agree": agree, "shard": shard, "peers": peers })))
 }
 
 pub(super) async fn conflicts(cluster: &Cluster) -> Response<Body> {
@@ -239,6 +248,11 @@ pub(super) async fn conflicts(cluster: &Cluster) -> Response<Body> {
 }
 
 /// The counter is a string, because a hybrid one does not fit a JavaScript number.
-fn version(Version { stamp, writer }: &Version) -> Value {
-    json!({ "stamp": stamp.to_string(), "lamport": stamp.lamport.0.to_string(), "writer": writer })
+fn version(version @ Version { stamp, writer }: &Version) -> Value {
+    json!({
+        "stamp": stamp.to_string(),
+        "stamp_text": version.to_string(),
+        "lamport": stamp.lamport.0.to_string(),
+        "writer": writer,
+    })
 }

@@ -27,6 +27,7 @@ use super::response::{Body, respond, text};
 use super::shared::Caller;
 use crate::server::{Cluster, Node};
 pub(crate) use comparison::{Comparer, Progress};
+pub(super) use keys::inspect;
 
 const PAGE_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; \
     img-src 'self'; connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'self'";

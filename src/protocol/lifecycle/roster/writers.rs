@@ -84,18 +84,23 @@ fn prune<T: Copy>(past: &mut Vec<T>, state: &Replicated, origin: impl Fn(T) -> O
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
     use crate::protocol::model::config::Config;
+    use crate::protocol::model::time::Time;
     use crate::protocol::shard::Shard;
     use crate::protocol::wire::boundary::Output;
 
     #[test]
     fn past_origins_are_bounded_and_those_without_data_go_first() {
         let mut shard = Shard::new(Config::new(NodeId(1), Origin::of(NodeId(1), 1), 1));
-        let live = |shard: &mut Shard, key: Option<usize>| {
+        let mut starts = 0;
+        let mut live = |shard: &mut Shard, key: Option<usize>| {
+            starts += 1;
             let (origin, output) = (shard.config().origin, &mut Output::default());
             key.inspect(|key| shard.take_set(key.to_string().as_bytes(), b"v", output));
-            shard.writer().begin_incarnation(0, output);
+            assert!(shard.renew(Time::START + Duration::from_secs(3600) * starts, 0, output));
             origin
         };
         let named = |shard: &Shard, origins: &[Origin]| {

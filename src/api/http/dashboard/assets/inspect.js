@@ -9,6 +9,7 @@ import { plural } from "./format.js";
  * @typedef {object} Inspection
  * @property {string} name
  * @property {string | null} error
+ * @property {number | null} group The same for peers that hold the same.
  * @property {string} kind
  * @property {string} preview
  * @property {boolean} truncated
@@ -43,8 +44,7 @@ export class InspectPanel {
       /** @type {Map<string, Inspection[]>} */
       const answers = new Map();
       for (const peer of peers) {
-        // Only the peers that saw a conflict know its loser, so losers do not make answers differ.
-        const answer = JSON.stringify([peer.error, peer.kind, peer.preview, peer.winner?.stamp]);
+        const answer = peer.error ?? String(peer.group);
         answers.set(answer, [...(answers.get(answer) ?? []), peer]);
       }
       fill(byId("inspection"), ...[...answers.values()].map(entry));
@@ -60,13 +60,19 @@ export class InspectPanel {
   }
 }
 
+/** A stamp as people read it: "Lamport 5 at bob".
+ * @param {{lamport: string, writer: string | null}} version */
+export function stampText({ lamport, writer }) {
+  return [`Lamport ${lamport}`, ...(writer === null ? [] : [" at ", isolated(writer)])];
+}
+
 /** One line for the version that a key has, and one for each that it beat.
  * @param {Version} winner @param {Version[]} losers */
 export function versionLines(winner, losers) {
   return [winner, ...losers].map(({ stamp, lamport, writer }, at) => {
     const role = at > 0 ? "loser" : losers.length > 0 ? "winner" : "writer";
-    const tie = at > 0 && lamport === winner.lamport ? " (tie, lower origin id)" : "";
-    const line = html("p", role, html("b", "", role), " ", isolated(writer), `, Lamport time ${lamport}${tie}`);
+    const tie = at > 0 && lamport === winner.lamport ? " (tie, lower id)" : "";
+    const line = html("p", role, html("b", "", role), " ", ...stampText({ lamport, writer }), tie);
     line.title = `Stamp ${stamp}`;
     return line;
   });

@@ -4,6 +4,7 @@ import { ResultLine, post } from "./api.js";
 import { KeyedList, byId, fill, html, isolated, offerPeers } from "./dom.js";
 import { nameOf } from "./feed.js";
 import { duration, plural } from "./format.js";
+import { stampText } from "./inspect.js";
 
 /** @import { View } from "./feed.js" */
 
@@ -22,8 +23,7 @@ export class WritePanel {
       const key = byId("write-key", HTMLInputElement).value;
       result.run(async () => {
         const reply = await post("dashboard/write", { peer: this.#peer.value, key, value: this.#value.value });
-        const stamp = reply.stamp ? [", stamp ", html("code", "", reply.stamp)] : [];
-        return [`Acknowledged in ${duration(reply.acknowledged_ms)}`, ...stamp];
+        return [`Acknowledged in ${duration(reply.acknowledged_ms)} as `, ...stampText(reply)];
       });
     };
   }

@@ -1,0 +1,134 @@
+//! `quorumor get --all`: prints what each replica holds of a key. The node asks the replicas and compares them.
+
+use std::time::Duration;
+
+use futures_lite::future;
+use hyper::StatusCode;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::{Options, output};
+use crate::cli::Exit;
+use crate::cli::client::{self, FetchError};
+use crate::text::{counted, printable};
+
+/// As long as a node waits for a member that has a link and does not answer.
+const PATIENCE: Duration = Duration::from_secs(10);
+
+/// A longer entry does not widen its column for the other lines.
+const COLUMN_CHARS_MAX: usize = 40;
+
+/// The response of `/inspect`.
+#[derive(Deserialize)]
+struct Comparison {
+    agree: bool,
+    peers: Vec<Replica>,
+}
+
+#[derive(Deserialize)]
+struct Replica {
+    name: String,
+    state: String,
+    error: Option<String>,
+    kind: String,
+    preview: String,
+    truncated: bool,
+    winner: Option<Winner>,
+}
+
+#[derive(Deserialize)]
+struct Winner {
+    stamp_text: String,
+}
+
+pub(super) fn run(key: &[u8], options: &Options) -> Result<(), Exit> {
+    let (node, key) = (options.target.http()?, output::json_bytes(key));
+    let ask = async {
+        let request = json!({ "key": key }).to_string();
+        let body = client::post(node, "/inspect", request.into(), PATIENCE).await?;
+        let response: Value = serde_json::from_slice(&body)?;
+        Ok((Comparison::deserialize(&response)?, response))
+    };
+    let (comparison, mut response) = future::block_on(ask).map_err(|error| match error {
+        FetchError::Refused(StatusCode::METHOD_NOT_ALLOWED, _) => {
+            Exit::Failed.because(format!("{node}: --all needs a node of release 0.7.0 or later"))
+        }
+        error => error.report(node),
+    })?;
+    let printed = if options.json {
+        response["key"] = key;
+        output::json_line(&response)
+    } else {
+        lines(&comparison.peers).iter().try_for_each(|line| output::line(line))
+    };
+    if !comparison.agree {
+        Err(Exit::NotConverged.because(disagreement(&comparison.peers)))
+    } else if comparison.peers.iter().all(|it| it.kind == "none") {
+        Err(Exit::NotFound.because("no such key at any replica"))
+    } else {
+        printed
+    }
+}
+
+/// One line per replica, in columns.
+fn lines(replicas: &[Replica]) -> Vec<String> {
+    let looks_same = |replica: &Replica| {
+        let mut leading = replicas.iter().filter(|it| it.state == "same");
+        leading.any(|it| it.value() == replica.value() && it.stamp() == replica.stamp())
+    };
+    let row = |replica: &Replica| {
+        let mark = match replica.state.as_str() {
+            "differs" if looks_same(replica) => "differs in its TTL or in what is not shown",
+            "differs" => "differs",
+            "unsure" => "may differ in what is not shown",
+            _ => replica.error.as_deref().unwrap_or_default(),
+        };
+        [replica.name.as_str(), &replica.value(), replica.stamp(), mark].map(printable)
+    };
+    let rows: Vec<_> = replicas.iter().map(row).collect();
+    let [names, values, stamps] = [0, 1, 2].map(|column: usize| {
+        let widths = rows.iter().map(|row| row[column].chars().count());
+        widths.filter(|width| *width <= COLUMN_CHARS_MAX).max().unwrap_or_default()
+    });
+    let line = |[name, value, stamp, mark]: &[String; 4]| {
+        format!("{name:names$}  {value:values$}  {stamp:stamps$}  {mark}").trim_end().to_owned()
+    };
+    rows.iter().map(line).collect()
+}
+
+fn disagreement(replicas: &[Replica]) -> String {
+    if replicas.is_empty() {
+        return "no node serves the key's shard yet: see `quorumor shards`".to_owned();
+    }
+    let parts = [
+        ("differs", "differs", "differ"),
+        ("silent", "does not answer", "do not answer"),
+        ("unsure", "needs wire level 26 to be compared", "need wire level 26 to be compared"),
+    ];
+    let parts = parts.into_iter().filter_map(|(state, one, several)| {
+        let count = replicas.iter().filter(|it| it.state == state).count();
+        (count > 0).then(|| format!("{count} {}", if count == 1 { one } else { several }))
+    });
+    format!(
+        "of {}, {}",
+        counted(replicas.len(), "replica"),
+        parts.collect::<Vec<_>>().join(" and ")
+    )
+}
+
+impl Replica {
+    fn value(&self) -> String {
+        let (preview, more) = (&self.preview, if self.truncated { "…" } else { "" });
+        match self.kind.as_str() {
+            _ if self.error.is_some() => "(no answer)".to_owned(),
+            "none" => "(no such key)".to_owned(),
+            "string" => format!("\"{preview}\"{more}"),
+            kind if preview.is_empty() => format!("({kind})"),
+            kind => format!("({kind}) {preview}{more}"),
+        }
+    }
+
+    fn stamp(&self) -> &str {
+        self.winner.as_ref().map_or("", |it| &it.stamp_text)
+    }
+}

@@ -1,0 +1,131 @@
+//! Compares what the replicas hold of one key.
+//!
+//! Two replicas agree if the same writes make up what they show. Equal values from different writes do not: one of
+//! those writes has yet to arrive. A missing key is the same everywhere, whether or not its deletion is remembered.
+
+use serde::Serialize;
+
+use super::{Cluster, Peer};
+use crate::protocol::stamp::Stamp;
+use crate::server::rpc::member::{Inspection, PeerError, Version};
+
+/// A key at one replica.
+#[derive(Debug)]
+pub(crate) struct KeyCopy {
+    pub(crate) peer: Peer,
+    pub(crate) result: Result<Inspection, PeerError>,
+    /// The same for all copies that are not known to differ; `None` without an answer.
+    pub(crate) group: Option<usize>,
+    pub(crate) likeness: Likeness,
+}
+
+/// How a copy compares with the one that has the highest stamp.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Likeness {
+    Same,
+    Differs,
+    /// The previews are equal but incomplete, and the wire level has no fingerprints.
+    Unsure,
+    Silent,
+}
+
+impl Cluster {
+    /// The copies of `key`, in the order of [`Cluster::inspect`].
+    pub(crate) async fn copies(&self, key: &[u8]) -> Vec<KeyCopy> {
+        compared(self.inspect_peers(key, None).await)
+    }
+
+    /// A stamp of `key` with its writer, if a node in this process holds the key's shard.
+    pub(crate) fn version(&self, key: &[u8], stamp: Stamp) -> Option<Version> {
+        let replica = self
+            .nodes()
+            .iter()
+            .find_map(|node| node.router().serving_replica(node.host().shards().shard_of(key)))?;
+        let version = Version::of(replica.enter().shard(), stamp);
+        Some(version)
+    }
+}
+
+fn compared(results: Vec<(Peer, Result<Inspection, PeerError>)>) -> Vec<KeyCopy> {
+    let found: Vec<_> = results.iter().map(|(_, result)| result.as_ref().ok()).collect();
+    let answers = || found.iter().enumerate().filter_map(|(at, it)| Some((at, (*it)?)));
+    // The first of several with the highest stamp.
+    let newest = answers().rev().max_by_key(|(_, it)| stamp(it));
+    let judge = |(at, copy): (usize, &Option<&Inspection>)| {
+        let Some((copy, (newest_at, newest))) = copy.zip(newest) else {
+            return (None, Likeness::Silent);
+        };
+        let group = answers().find(|(_, it)| compare(copy, it) != Likeness::Differs);
+        let likeness = if at == newest_at { Likeness::Same } else { compare(copy, newest) };
+        (group.map(|(at, _)| at), likeness)
+    };
+    let verdicts: Vec<_> = found.iter().enumerate().map(judge).collect();
+    let copy = |((peer, result), (group, likeness))| KeyCopy { peer, result, group, likeness };
+    results.into_iter().zip(verdicts).map(copy).collect()
+}
+
+fn compare(one: &Inspection, other: &Inspection) -> Likeness {
+    let same_if = |is_same| if is_same { Likeness::Same } else { Likeness::Differs };
+    match (one.kind.as_str(), one.fingerprint.zip(other.fingerprint)) {
+        (kind, _) if kind != other.kind => Likeness::Differs,
+        ("none", _) => Likeness::Same,
+        (_, Some((one, other))) => same_if(one == other),
+        _ if one.preview != other.preview || stamp(one) != stamp(other) => Likeness::Differs,
+        // One write makes a long string, so its stamp names all of it.
+        ("string", _) => Likeness::Same,
+        (kind, _) if kind == "stream" || one.truncated || other.truncated => Likeness::Unsure,
+        _ => Likeness::Same,
+    }
+}
+
+fn stamp(copy: &Inspection) -> Option<Stamp> {
+    copy.winner.as_ref().map(|it| it.stamp)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Likeness::{Differs, Same, Silent, Unsure};
+    use super::*;
+    use crate::protocol::id::{NodeId, Origin};
+    use crate::protocol::stamp::{Epoch, Lamport};
+    use crate::server::cluster::Presence;
+
+    /// A key whose preview is shortened.
+    fn held(kind: &str, lamport: u64, fingerprint: Option<u64>) -> Option<Inspection> {
+        let stamp = Stamp { epoch: Epoch(0), lamport: Lamport(lamport), origin: Origin(1) };
+        let winner = (lamport > 0).then(|| Version { stamp, writer: "bob".to_owned() });
+        let (kind, preview) = (kind.to_owned(), "v".to_owned());
+        Some(Inspection { kind, preview, truncated: true, winner, losers: Vec::new(), fingerprint })
+    }
+
+    #[test]
+    fn copies_are_compared_with_the_newest() {
+        for (copies, expected) in [
+            ([held("hash", 5, Some(1)), held("hash", 5, Some(2))], [Same, Differs]),
+            // Only one still has the tombstone of a field.
+            ([held("hash", 5, Some(1)), held("hash", 6, Some(1))], [Same, Same]),
+            ([held("none", 0, Some(0)), held("none", 6, Some(0))], [Same, Same]),
+            ([held("none", 0, Some(0)), held("string", 6, Some(1))], [Differs, Same]),
+            ([held("hash", 5, None), held("hash", 5, Some(1))], [Same, Unsure]),
+            ([held("hash", 5, None), held("hash", 6, None)], [Differs, Same]),
+            ([held("string", 5, None), held("string", 5, None)], [Same, Same]),
+            ([None, held("hash", 5, None)], [Silent, Same]),
+        ] {
+            let peer = Peer { id: NodeId(1), name: String::new(), presence: Presence::Up };
+            let results = copies.map(|it| (peer.clone(), it.ok_or(PeerError::Unreachable)));
+            let copies = compared(results.into());
+            assert!(copies.iter().map(|it| it.likeness).eq(expected), "{copies:?}");
+            let is_one_group = !expected.iter().any(|it| matches!(it, Differs | Silent));
+            assert_eq!(copies[0].group == copies[1].group, is_one_group, "{copies:?}");
+        }
+    }
+
+    /// The encoding is positional, and a peer of 0.6.0 takes exactly 5 fields.
+    #[test]
+    fn an_inspection_without_a_fingerprint_keeps_its_encoding() {
+        let bytes = rmp_serde::to_vec(&held("hash", 5, None)).unwrap();
+        assert_eq!(rmp_serde::from_slice::<Vec<serde::de::IgnoredAny>>(&bytes).unwrap().len(), 5);
+        assert_eq!(rmp_serde::from_slice(&bytes).ok(), held("hash", 5, None));
+    }
+}
