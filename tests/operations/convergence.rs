@@ -9,7 +9,7 @@ use std::time::Instant;
 
 use serde_json::{Value, json};
 
-use crate::common::fleet::{Fleet, await_highest_level, command};
+use crate::common::fleet::{Fleet, await_highest_level, await_mode, command, switch};
 use crate::common::{NodeProcess, eventually, finish, quorumor, succeed};
 use crate::dashboard::{linked, post, response, view};
 use crate::harness::Setup;
@@ -171,6 +171,25 @@ fn every_view_agrees_with_the_delay_with_and_without_a_cut() {
     let run =
         finish(quorumor().args(WORKLOAD.split(' ')).args(["--attach", &first.http.to_string()]));
     assert!(run.stderr.contains("not measured: n2"), "{}", run.stderr);
+}
+
+#[test]
+fn the_header_starts_over_after_a_switch() {
+    for is_partitioned in [false, true] {
+        let fleet = Setup { is_partitioned, is_strong: false }.start(3, &[]);
+        let first = &fleet.nodes[0];
+        for mode in ["strong", "eventual"] {
+            set(first, "key", "50s");
+            header(first, 0.0);
+            switch(first, &[mode]);
+            fleet.nodes.iter().for_each(|node| await_mode(node, mode));
+            let view = view(first, "the new mode", |it| {
+                let peers = it["peers"].as_array().unwrap();
+                it["mode"] == mode && it["switching"] == false && peers.len() == 3
+            });
+            assert!(view["convergence"].is_null(), "{}", view["convergence"]);
+        }
+    }
 }
 
 #[test]

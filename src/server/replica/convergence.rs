@@ -27,6 +27,7 @@ use crate::protocol::cluster::message::{Batch, CallKind, Message as Routed, Outg
 use crate::protocol::cluster::reply::Reply;
 use crate::protocol::id::NodeId;
 use crate::protocol::model::level::LEVEL_0_6;
+use crate::protocol::operation::Mode;
 use crate::protocol::roster::State;
 use crate::protocol::shard::Shard;
 use crate::protocol::stamp::Dot;
@@ -65,7 +66,7 @@ impl Sampler {
         Self { is_on, results: Arc::default() }
     }
 
-    /// The convergence times of the last minute, with [`NOT_ARRIVED`] for each overdue sample of `replicas`.
+    /// The convergence times of the last minute in the present mode, with [`NOT_ARRIVED`] for each overdue sample of `replicas`.
     pub(crate) fn recent(
         &self,
         now: Time,
@@ -97,6 +98,8 @@ pub(in crate::server) struct Convergence {
     /// These two spare the shard's hot path the locks.
     has_pending: AtomicBool,
     has_watches: AtomicBool,
+    /// The shard's mode after its last input.
+    is_strong: AtomicBool,
     samples: Mutex<Samples>,
     watches: Mutex<Watches>,
     arrivals: Mutex<Arrivals>,
@@ -110,6 +113,7 @@ impl Convergence {
             shards: host.shards().shards() as u32,
             has_pending: AtomicBool::new(false),
             has_watches: AtomicBool::new(false),
+            is_strong: AtomicBool::new(false),
             samples: Mutex::new(Samples::new(Arc::clone(&sampler.results))),
             watches: Mutex::default(),
             arrivals: Mutex::default(),
@@ -210,6 +214,11 @@ impl Replica {
     /// Records arrivals, starts the samples whose proposals are answered, and answers the watches that are met.
     #[inline]
     pub(in crate::server) fn advance_samples(&self, shard: &mut Shard) {
+        let is_strong = shard.mode() == Mode::Strong;
+        if self.convergence.is_strong.load(Ordering::Relaxed) != is_strong {
+            self.convergence.is_strong.store(is_strong, Ordering::Relaxed);
+            self.convergence.samples.lock().switched(self.host.now());
+        }
         self.convergence.arrivals.lock().note(shard.vector(), || self.host.now());
         if self.convergence.has_pending.load(Ordering::Relaxed) {
             self.start_committed(shard);

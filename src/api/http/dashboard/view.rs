@@ -179,7 +179,14 @@ impl View {
             peers: peers(&all, best, &diverged),
             links: links(&all, &faults, &node.host().overlay),
             shards: None,
-            convergence: Percentiles::of(live().flat_map(|it| &it.convergence).copied().collect()),
+            convergence: Percentiles::of(
+                // A peer that has missed a switch still has the times of the other mode.
+                live()
+                    .filter(|it| it.mode == best.mode)
+                    .flat_map(|it| &it.convergence)
+                    .copied()
+                    .collect(),
+            ),
             conflicts: all.iter().filter_map(|it| it.last.as_ref()).map(|it| it.conflicts).sum(),
             alerts,
             spread: dashboard.spreads.view(),

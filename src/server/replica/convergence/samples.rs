@@ -46,6 +46,8 @@ pub(crate) struct ConvergenceMetrics {
 /// The results of a node's samples. They outlive its replicas, so the counters never decrease.
 pub(crate) struct Results {
     recent: VecDeque<(Time, Duration)>,
+    /// When a replica last switched modes. Earlier writes are not recent.
+    switched: Time,
     metrics: ConvergenceMetrics,
 }
 
@@ -90,7 +92,7 @@ impl Default for Results {
     fn default() -> Self {
         let (all, linked) = (Histogram::new(BUCKETS), Histogram::new(BUCKETS));
         let metrics = ConvergenceMetrics { all, linked, peer_lost: 0, timed_out: 0 };
-        Self { recent: VecDeque::new(), metrics }
+        Self { recent: VecDeque::new(), switched: Time::START, metrics }
     }
 }
 
@@ -104,8 +106,11 @@ impl Results {
         self.metrics.clone()
     }
 
-    fn add(&mut self, now: Time, result: Duration) {
+    fn add(&mut self, issued: Time, now: Time, result: Duration) {
         self.metrics.all.observe(result.as_secs_f64().min(NOT_ARRIVED_SECONDS));
+        if issued < self.switched {
+            return;
+        }
         if self.recent.len() == RECENT_MAX {
             self.recent.pop_front();
         }
@@ -144,7 +149,14 @@ impl Samples {
     }
 
     pub(super) fn refused(&mut self, now: Time) {
-        self.results.lock().add(now, NOT_ARRIVED);
+        self.results.lock().add(now, now, NOT_ARRIVED);
+    }
+
+    /// Notes a switch of the mode: the recent results start over, and only the metrics count earlier writes.
+    pub(super) fn switched(&mut self, now: Time) {
+        let mut results = self.results.lock();
+        results.recent.clear();
+        results.switched = now;
     }
 
     /// Opens a sample that waits for `members`, of which `linked` can be asked now. Returns its id, which
@@ -175,7 +187,7 @@ impl Samples {
             results.metrics.linked.observe(sample.slowest.as_secs_f64());
         }
         if sample.awaited.is_empty() {
-            results.add(now, sample.slowest);
+            results.add(sample.issued, now, sample.slowest);
             self.open.remove(&id);
         }
     }
@@ -208,29 +220,31 @@ impl Samples {
             if sample.awaited.is_empty() {
                 let mut results = self.results.lock();
                 results.metrics.peer_lost += u64::from(!sample.linked.is_empty());
-                results.add(now, sample.slowest);
+                results.add(sample.issued, now, sample.slowest);
             }
             !sample.awaited.is_empty()
         });
     }
 
-    /// Counts the samples that wait for a member without a link, or are older than `usual`.
+    /// Counts the samples of the present mode that wait for a member without a link, or are older than `usual`.
     pub(super) fn overdue(&self, now: Time, usual: Duration) -> usize {
         let is_old = |issued: &Time| now.since(*issued) > usual;
         let is_overdue =
             |it: &&Sample| is_old(&it.issued) || it.awaited.values().any(Option::is_none);
-        self.open.values().filter(is_overdue).count()
-            + self.pending.values().filter(|it| is_old(it)).count()
+        let switched = self.results.lock().switched;
+        let open = self.open.values().filter(is_overdue).map(|it| it.issued);
+        let overdue = open.chain(self.pending.values().copied().filter(is_old));
+        overdue.filter(|issued| *issued >= switched).count()
     }
 
     pub(super) fn expire(&mut self, now: Time) {
         let open = self.open.extract_if(.., |_, sample| now.since(sample.issued) > TIMEOUT);
         let pending = self.pending.extract_if(.., |_, issued| now.since(*issued) > TIMEOUT);
-        let open = open.map(|(_, sample)| !sample.linked.is_empty());
-        for awaits_linked_peer in open.chain(pending.map(|_| true)) {
+        let open = open.map(|(_, sample)| (sample.issued, !sample.linked.is_empty()));
+        for (issued, awaits_linked_peer) in open.chain(pending.map(|(_, issued)| (issued, true))) {
             let mut results = self.results.lock();
             results.metrics.timed_out += u64::from(awaits_linked_peer);
-            results.add(now, NOT_ARRIVED);
+            results.add(issued, now, NOT_ARRIVED);
         }
     }
 }
@@ -284,6 +298,20 @@ mod tests {
         samples.held(id, FAR, &held(0, 0, 100), at(110));
         assert_eq!(samples.results.lock().recent(at(110)), [ms(85)]);
         assert!(samples.results.lock().recent(at(111) + RECENT).is_empty());
+    }
+
+    #[test]
+    fn writes_from_before_a_switch_are_not_recent() {
+        let mut samples = Samples::new(Arc::default());
+        let [done, open] = [(); 2].map(|()| start(&mut samples, &[NEAR], &[NEAR]));
+        samples.held(done, NEAR, &held(0, 0, 10), at(20));
+        samples.add_pending(Pending::Proposed(Token(1)), at(25));
+        samples.switched(at(30));
+        assert_eq!(samples.overdue(at(4_000), ms(1_000)), 0);
+        samples.held(open, NEAR, &held(0, 0, 10), at(4_500));
+        assert!(results(&samples).is_empty());
+        samples.refused(at(4_600));
+        assert_eq!(results(&samples), [NOT_ARRIVED]);
     }
 
     #[test]
