@@ -24,7 +24,7 @@ impl KeyCount {
     /// Adds one piece; no key spans two. Returns `None` if this version cannot read it.
     pub(super) fn with(mut self, records: &[u8]) -> Option<Self> {
         let (mut cells, now) = (restore::cells(records).ok()?, moment().wall);
-        cells.retain(|it| !it.0.cell.key.is_reserved());
+        cells.retain(|it| !it.0.cell.key.is_internal());
         for key in cells.chunk_by(|a, b| a.0.cell.key == b.0.cell.key) {
             let (mut has_value, mut has_expired) = (false, false);
             for BackedUp(kept) in key {

@@ -103,6 +103,7 @@ impl Row {
         let median = f64::midpoint(runs[(runs.len() - 1) / 2], runs[runs.len() / 2]);
         match title {
             "Stale reads" => 100.0 * sum("/stale_reads/stale") / sum("/stale_reads/reads"),
+            "Conflicts" => 100.0 * sum("/conflicts") / sum("/writes"),
             "Older won" => 100.0 * sum("/inversions/older_won") / sum("/inversions/overwrites"),
             "p99 from issue to all" => {
                 rank(&sorted(self.runs.iter().flat_map(|it| &it.1).map(|it| it.to_all)), 99)
@@ -151,7 +152,7 @@ fn of_run(title: &str, run: &Value, writes: &[Write]) -> f64 {
         }
         "Time to agree" => run["catch_up_ms"].as_f64().unwrap_or(NEVER),
         "Nodes missed" => run["rumor_missed_percent"].as_f64().unwrap(),
-        "Stale reads" | "Older won" | "p99 from issue to all" => 0.0,
+        "Stale reads" | "Conflicts" | "Older won" | "p99 from issue to all" => 0.0,
         _ => panic!("no model for {title:?}"),
     }
 }

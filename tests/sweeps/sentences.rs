@@ -90,9 +90,18 @@ pub(crate) fn check_answer(screen: &str, rows: &[Row], flags: &str) {
     let text = paragraphs.map(|it| between(screen, it, "</p>").concat()).join(" ");
     let context = format!("{flags}: {text}");
     let (mut compared, mut title, mut undone) = (Vec::new(), "", 0);
+    let conflicts = rows.iter().map(|row| row.value("Conflicts")).fold(0.0, f64::max);
+    assert_eq!(text.contains("Conflicts discarded"), conflicts > 0.0, "{context}");
     for sentence in text.trim().trim_end_matches('.').split(". ") {
         if let Some(rest) = sentence.strip_prefix("At worst") {
             undone = check_outage(rest, rows, &context);
+            continue;
+        }
+        if let Some(rest) = sentence.strip_prefix("Conflicts discarded ") {
+            let held = between(rest, "(", ")").concat();
+            let row = rows.iter().find(|row| is_at(&held, "", row, rows)).expect(&context);
+            let figure = rest.trim_start_matches("up to ");
+            assert!(shows(figure, conflicts) && shows(figure, row.value("Conflicts")), "{context}");
             continue;
         }
         let (head, ends) = sentence.split_once(" was ").unwrap();

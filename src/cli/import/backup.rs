@@ -142,7 +142,7 @@ fn names(cells: &[BackedUp], prefix: &[u8]) -> BTreeMap<Database, Vec<Vec<u8>>> 
     let mut names = BTreeMap::<_, Vec<Vec<u8>>>::new();
     for cell in cells.iter().filter(|it| !it.is_deletion()).map(|it| &it.0.cell) {
         let (database, name) = Database::split(&cell.key);
-        let is_value = !cell.key.is_reserved() && Role::of(&cell.field) != Role::Deadline;
+        let is_value = !cell.key.is_internal() && Role::of(&cell.field) != Role::Deadline;
         if is_value && name.starts_with(prefix) {
             let names = names.entry(database).or_default();
             if names.last().is_none_or(|last| last != name) {
@@ -169,7 +169,7 @@ struct Piece {
 impl Piece {
     fn new(cells: &[BackedUp], now: WallTime) -> Self {
         let mut store = Store::new(fastrand::u64(..));
-        for BackedUp(kept) in cells.iter().filter(|it| !it.0.cell.key.is_reserved()) {
+        for BackedUp(kept) in cells.iter().filter(|it| !it.0.cell.key.is_internal()) {
             store.merge(kept.stamp, kept.seq, kept.cell.clone());
         }
         Self { store, database: Database::DEFAULT, now }

@@ -7,7 +7,7 @@ use crate::lab::output::layouts;
 use crate::lab::output::report::write_wrapped;
 use crate::lab::output::table;
 use crate::lab::summary::method;
-use crate::lab::summary::question::{Question, Topic};
+use crate::lab::summary::question::{CONFLICTS_NOTE, Question, Topic};
 use crate::lab::summary::row::{Row, all_caveats, split_by};
 use crate::lab::summary::sentence;
 use crate::text::printable;
@@ -16,7 +16,7 @@ const LEGEND: &str = "Times in ms. Writer waits: from issue to acknowledgement. 
     the last node has the write; a refused one is slowest. Stale: reads at another peer that miss a write just acknowledged. \
     A dash: not reached, or not measured.";
 
-/// The table and its legend. It takes 80 columns, and under 100 when clocks are compared.
+/// The table and its legend. It takes 80 columns, and under 100 with conflicts or clocks.
 pub(crate) fn table(rows: &[Row]) -> String {
     if let Some(tables) = layouts::tables(rows) {
         return tables;
@@ -26,16 +26,26 @@ pub(crate) fn table(rows: &[Row]) -> String {
     let name = |row: &Row| row.variant() + &row.voters_suffix();
     let width = rows.iter().map(|row| name(row).len()).max().unwrap_or(0);
     let has_clocks = rows.iter().any(|row| row.names_clock);
-    let line = |name: &str, cells: [&str; 7], older: &str| {
-        let cells = cells.map(|cell| format!(" {cell:>6}")).concat();
-        let older = if has_clocks { format!(" {older:>11}") } else { String::new() };
-        format!("  {name:width$}{cells}{older}")
+    let has_conflicts = rows.iter().any(Row::has_conflicts);
+    // Clocks do not change the traffic, so its column makes room.
+    let is_crowded = has_clocks && has_conflicts;
+    let line = |name: &str, cells: &str, [conflicts, messages, older]: [&str; 3]| {
+        let optional =
+            [(has_conflicts, conflicts, 9), (!is_crowded, messages, 6), (has_clocks, older, 11)];
+        let shown = optional.into_iter().filter(|it| it.0);
+        shown.fold(format!("  {name:width$}{cells}"), |line, (_, cell, width)| {
+            format!("{line} {cell:>width$}")
+        })
     };
+    let join = |cells: [&str; 6]| cells.map(|cell| format!(" {cell:>6}")).concat();
     let mut text = format!(
-        "  {:width$}  writer waits  issue to all  stale  acked  msgs/{}\n{}\n",
-        "",
-        if has_clocks { "  older won/" } else { "" },
-        line("", ["p50", "p99", "p50", "p99", "reads", "in 1s", "write"], "overwrites")
+        "{}\n{}\n",
+        line("", "  writer waits  issue to all  stale  acked", ["", "msgs/", "older won/"]),
+        line(
+            "",
+            &join(["p50", "p99", "p50", "p99", "reads", "in 1s"]),
+            ["conflicts", "write", "overwrites"]
+        )
     );
     let percent = |cell: String| if cell == "-" { cell } else { cell + "%" };
     for (setting, rows) in split_by(rows, |row| row.setting()) {
@@ -49,22 +59,21 @@ pub(crate) fn table(rows: &[Row]) -> String {
                 median(row.totals.issue_to_all_ms.p99),
                 percent(row.stale()),
                 percent(row.available()),
-                median(row.costs()[0]),
             ];
-            text += &line(&name(row), cells.each_ref().map(String::as_str), &row.older_won());
+            let more = [percent(row.conflicts_share()), median(row.costs()[0]), row.older_won()];
+            let cells = join(cells.each_ref().map(String::as_str));
+            text += &line(&name(row), &cells, more.each_ref().map(String::as_str));
             let _ = match row.totals.complete {
+                true if is_crowded => writeln!(text),
                 true => writeln!(text, "  ok"),
                 false => writeln!(text, "\n    ^ {}", row.outcome()),
             };
         }
     }
     text.push('\n');
-    write_wrapped(
-        &mut text,
-        "",
-        &format!("{LEGEND} {}", method::method(rows).unwrap_or_default()),
-        "",
-    );
+    let conflicts = if has_conflicts { CONFLICTS_NOTE } else { "" };
+    let method = method::method(rows).unwrap_or_default();
+    write_wrapped(&mut text, "", &format!("{LEGEND} {conflicts} {method}"), "");
     text
 }
 
@@ -91,7 +100,7 @@ pub(in crate::lab) fn answers(rows: &[Row], columns: Option<usize>) -> String {
         let lines: Vec<_> = question.rows.iter().map(line).collect();
         let _ =
             writeln!(text, "{}\n{}", question.title(), table::fitted(&names, &lines, 1, columns));
-        write_wrapped(&mut text, "", question.note(), "");
+        write_wrapped(&mut text, "", &question.note(), "");
         text.push('\n');
     }
     text

@@ -18,12 +18,13 @@ use crate::lab::output::table;
 use crate::lab::plan::config::CompareConfig;
 use crate::lab::plan::point::Conditions;
 use crate::lab::plan::sweep::Swept;
+use crate::lab::run::record::ReachedBy;
 use crate::lab::summary::baseline::{Baseline, Match, RUNS_CLEAR, SAMPLES_MIN};
 use crate::lab::summary::criteria::{CATCH_UP, CATCH_UP_BYTES, TO_ALL};
 use crate::lab::summary::finished::{Detail, Measurements, Run};
 use crate::lab::summary::layouts;
 use crate::lab::summary::method;
-use crate::lab::summary::ratios::{self, change};
+use crate::lab::summary::ratios::{self, Pair, change};
 use crate::lab::summary::result::{RunResult, Summarised, Verdict};
 use crate::lab::summary::row::{Row, Totals};
 use crate::lab::summary::saved::{Comparison, FORMAT_VERSION, failure};
@@ -36,8 +37,8 @@ use crate::text::printable;
 pub const DEFINITIONS: &[(&str, &str)] = &[
     (
         "to all",
-        "ack to all is from the acknowledgement of a write until the last live node holds its stamp or a \
-         greater one for its key (0 if all did before the writer heard of the acknowledgement). It leaves \
+        "ack to all is from the acknowledgement of a write until the last live node's version vector \
+         contains its dot (0 if all did before the writer heard of the acknowledgement). It leaves \
          out the writer's wait, so compare modes by issue to all",
     ),
     ("ack", "from the issue of a write to its acknowledgement"),
@@ -67,7 +68,8 @@ pub const DEFINITIONS: &[(&str, &str)] = &[
     ),
     (
         "conflicts",
-        "writes dropped for a concurrent write to the same key, whose writer had not seen them",
+        "writes that were discarded for a concurrent write to the same key, whose writer had not seen \
+         them. A share is of the writes of all runs, and a count is that of the worst run",
     ),
     (
         "verdict",
@@ -78,14 +80,14 @@ pub const DEFINITIONS: &[(&str, &str)] = &[
     ),
     (
         "issue to all",
-        "from the issue of a write until the last live node holds it, or a write to its key \
-         with a higher stamp. A refused write counts as slower than all others, and p99 is that of \
+        "from the issue of a write until the version vector of the last live node contains its \
+         dot, whether the write wins or loses. A refused write counts as slower than all others, and p99 is that of \
          the writes of all runs together",
     ),
     (
         "stale reads",
         "the share of reads at another peer that miss an acknowledged write (t-visibility). \
-         Eventual mode: at the acknowledgement, computed from when each peer applied each write. \
+         Eventual mode: at the acknowledgement, computed from when each write reached each peer. \
          Strong mode: linearizable reads of extra writes, outside the workload and its costs",
     ),
     (
@@ -128,8 +130,8 @@ pub struct Report {
     pub definitions: Vec<(&'static str, &'static str)>,
     config: CompareConfig,
     baseline: Option<Vec<Option<Match>>>,
-    /// The baseline's row for each of `rows`.
-    earlier: Vec<Option<Row>>,
+    /// Each of `rows` with the baseline's row.
+    pairs: Vec<Option<Pair>>,
     unknown: Vec<String>,
     /// Parallel to `runs`.
     details: Vec<Detail>,
@@ -216,14 +218,18 @@ impl Report {
         let (runs, details): (Vec<_>, _) =
             runs.into_iter().map(|run| (run.result, run.detail)).unzip();
         let configurations = rows.iter().map(|row| row.summary.clone()).collect();
-        let matches: Option<Vec<_>> = baseline.map(|baseline| {
-            rows.iter()
-                .flat_map(|row| baseline.matches_with(&row.results(), &row.runs[0].detail))
-                .collect()
-        });
-        let earlier = |row: &Row| {
-            Row::group(&baseline?.like(&row.runs[0].result, &row.runs[0].detail)).into_iter().next()
+        let pair = |row: &Row| {
+            let earlier = Row::group(&baseline?.like(&row.runs[0].result, &row.runs[0].detail));
+            Some(Pair::new(row, earlier.first()?))
         };
+        let pairs: Vec<_> = rows.iter().map(pair).collect();
+        if pairs.iter().flatten().any(|pair| pair.is_by_stamp) {
+            notes.push(ratios::BY_STAMP.to_owned());
+        }
+        let matched =
+            |it: &Pair| Match { now: it.now.summary.clone(), before: it.before.summary.clone() };
+        let matches: Option<Vec<_>> =
+            baseline.map(|_| pairs.iter().map(|it| it.as_ref().map(matched)).collect());
         let (crossed, unknown) = check_all(thresholds, &rows, matches.as_deref());
         let worst = runs.iter().map(|run| run.verdict).max().unwrap_or_default();
         let crossing = if crossed.is_empty() { Verdict::Ok } else { Verdict::Threshold };
@@ -238,7 +244,7 @@ impl Report {
             definitions: definitions(&rows),
             config: config.clone(),
             baseline: matches,
-            earlier: rows.iter().map(earlier).collect(),
+            pairs,
             unknown,
             details,
             rows,
@@ -310,10 +316,12 @@ impl Report {
         crate::lab::output::csv::write(&self.runs, &self.details, self.format_version(), to)
     }
 
-    /// An earlier reader would take runs that differ only in their conditions for repetitions.
+    /// An earlier reader would take runs that differ only in their conditions for repetitions, and times by dots for
+    /// times by stamps.
     fn format_version(&self) -> u32 {
         let needs = |detail: &Detail| match &detail.conditions {
-            it if matches!(it.topology, Topology::Tree3 | Topology::Tree4) => FORMAT_VERSION,
+            _ if detail.reached_by == ReachedBy::Dot => FORMAT_VERSION,
+            it if matches!(it.topology, Topology::Tree3 | Topology::Tree4) => 6,
             it if it.program.is_some() || it.voters_wanted.is_some() => 5,
             it if it.classic || it.faults.is_some() || it.store.is_some() => 4,
             it if *it != Conditions::default() => 3,
@@ -428,7 +436,7 @@ impl Report {
         ];
         let later = &later[..if has_joiners { 3 } else { 1 }];
         names.extend(later.iter().map(|it| it.0));
-        for ((found, now), before) in matches.iter().zip(&self.rows).zip(&self.earlier) {
+        for ((found, now), pair) in matches.iter().zip(&self.rows).zip(&self.pairs) {
             let summary = &now.summary;
             let mut row = vec![
                 printable(&summary.profile),
@@ -443,7 +451,7 @@ impl Report {
                 },
             ];
             match found {
-                Some(_) if before.iter().chain([now]).any(|it| !it.totals.complete) => {
+                Some(_) if pair.iter().any(|it| !it.is_complete()) => {
                     row.push("incomplete".to_owned())
                 }
                 Some(found) => row.extend([
@@ -455,11 +463,7 @@ impl Report {
                 ]),
                 None => row.push("not in the baseline".to_owned()),
             }
-            row.extend(
-                later
-                    .iter()
-                    .filter_map(|(_, metric)| Some(ratios::cell(metric, now, before.as_ref()?))),
-            );
+            row.extend(later.iter().filter_map(|(_, metric)| Some(pair.as_ref()?.cell(metric))));
             rows.push(row);
         }
         let _ = writeln!(
@@ -574,7 +578,9 @@ fn check_all(
         for (index, found) in threshold::judged(configurations) {
             let matched = matches.and_then(|matches| matches[index].as_ref());
             let enough = !threshold.needs_baseline() || matched.is_some_and(Match::enough);
-            match threshold.check(&found.summary, matched.map(|matched| &matched.before)) {
+            let now =
+                matched.filter(|_| threshold.needs_baseline()).map_or(&found.summary, |it| &it.now);
+            match threshold.check(now, matched.map(|matched| &matched.before)) {
                 Finding::Crossed if enough => crossed.push(Crossed {
                     condition: threshold.to_string(),
                     configuration: found.name(),

@@ -32,6 +32,9 @@ use slowest::Delays;
 /// The most writes and keys of a run. A node's limit leaves room for late writes of the previous run.
 const WRITES_MAX: usize = OPERATIONS_MAX / 2;
 
+const NOT_UPGRADED: &str = "The cluster is below wire level 26, so clients can see the probe keys, and writes are \
+    timed by their stamps. Finish the upgrade to change that.";
+
 /// Reaches `Node::call_all` of the coordinator.
 pub(crate) trait Relay {
     async fn call_all(&self, requests: Vec<(NodeId, Request)>) -> Result<Responses, AttachError>;
@@ -150,6 +153,9 @@ impl Attached<'_> {
             ));
         }
         self.announce_absent(&session, &cluster, into)?;
+        if !session.is_current {
+            self.announce(NOT_UPGRADED.to_owned(), into);
+        }
         let (names, gossip) =
             (session.names(), |it: &Description| (it.spreading, it.interval, it.fanout));
         others.retain(|_, other| gossip(other) != gossip(&cluster));
@@ -202,8 +208,12 @@ impl Attached<'_> {
         let absent = session.absent().iter().filter(|_| restore.is_some()).map(|it| it.0).collect();
         let terms = Terms { coordinator: self.coordinator, keys, restore, absent };
         // The coordinator goes first: it refuses terms that a peer of an older release cannot decode.
+        let open = match session.is_current {
+            true => Command::OpenHidden(terms),
+            false => Command::Open(terms),
+        };
         for peers in [&[0], &session.live()[1..]] {
-            session.ask(peers, |_| Command::Open(terms.clone())).await?;
+            session.ask(peers, |_| open.clone()).await?;
         }
 
         let (mut mode, mut epoch) = (cluster.mode, cluster.epoch);

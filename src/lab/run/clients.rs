@@ -117,6 +117,7 @@ impl<B: Testbed> Clients<'_, B> {
         }
         let acked = notes.elapsed(bed.now());
         notes.recorder.acked(write.index, written.stamp, acked);
+        notes.recorder.amend(write.index, |it| it.dot = Some((written.shard, written.dot)));
         if !point.conditions.reads_back {
             return None;
         }

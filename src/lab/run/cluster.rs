@@ -28,12 +28,15 @@ use crate::lock::Mutex;
 use crate::net::{Emulation, NodeIdentity, Secret};
 use crate::protocol::cluster::table::Stored;
 use crate::protocol::config::FANOUT_DEFAULT;
+use crate::protocol::event::Event;
 use crate::protocol::id::{NodeId, ShardId};
 use crate::protocol::operation::{Answer, Argument, Mode, Operation, Text};
 use crate::protocol::overlay::Overlay;
 use crate::protocol::shard::Shard;
 use crate::protocol::time::Time;
+use crate::protocol::version::VersionVector;
 use crate::protocol::wire::outcome::Written;
+use crate::server::host::Recording;
 use crate::server::{Node, NodeConfig, StartOptions, StorageConfig};
 
 pub use crate::lab::error::MeasureError;
@@ -91,6 +94,22 @@ pub(crate) async fn measure_point(
     let measured = future::or(stopped, measured).await;
     bed.close().await;
     measured
+}
+
+/// Passes on what happens at one node.
+struct Observer {
+    number: usize,
+    notes: Arc<Notes>,
+}
+
+impl Recording for Observer {
+    fn event(&self, now: Time, event: &Event) {
+        self.notes.observe(self.number, now, event);
+    }
+
+    fn vector(&self, now: Time, shard: ShardId, vector: &VersionVector) {
+        self.notes.observe_vector(self.number, now, shard, vector);
+    }
 }
 
 struct Real<'a> {
@@ -162,8 +181,6 @@ impl<'a> Real<'a> {
         );
         node.storage =
             self.folder.as_ref().map(|it| StorageConfig::new(it.path().join(&node.name)));
-        let notes = Arc::clone(&self.notes);
-        node.observer = Some(Arc::new(move |now, event| notes.observe(number, now, event)));
         let options = StartOptions {
             epoch: Some(self.epoch),
             clock: *clock,
@@ -175,6 +192,8 @@ impl<'a> Real<'a> {
         };
         let _changing = self.changing.lock().await;
         let node = Node::start_with(node, options).await?;
+        node.host()
+            .record_with(Some(Arc::new(Observer { number, notes: Arc::clone(&self.notes) })));
         *self.nodes[number].lock() = Some(node.clone());
         Ok(node)
     }

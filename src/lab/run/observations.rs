@@ -5,11 +5,13 @@ use std::time::Duration;
 
 use crate::lab::plan::point::Point;
 use crate::lab::plan::workload::{PlannedWrite, Workload, key_number};
-use crate::lab::run::record::Recorder;
+use crate::lab::run::record::{ReachedBy, Recorder};
 use crate::lock::Mutex;
 use crate::protocol::event::Event;
+use crate::protocol::id::ShardId;
 use crate::protocol::stamp::Stamp;
 use crate::protocol::time::Time;
+use crate::protocol::version::VersionVector;
 
 pub(in crate::lab) struct Notes {
     pub(in crate::lab) run: usize,
@@ -41,7 +43,7 @@ impl Notes {
                 (write.key, workload.keys) = (write.index, workload.writes);
             }
         }
-        let recorder = Recorder::new(nodes, &plan);
+        let recorder = Recorder::with(ReachedBy::Dot, nodes, &plan);
         Self {
             run,
             workload,
@@ -63,6 +65,16 @@ impl Notes {
 
     pub(in crate::lab) fn elapsed(&self, now: Time) -> Duration {
         now.since(*self.start.lock())
+    }
+
+    pub(in crate::lab) fn observe_vector(
+        &self,
+        node: usize,
+        now: Time,
+        shard: ShardId,
+        vector: &VersionVector,
+    ) {
+        self.recorder.holds(node, shard, vector, self.elapsed(now));
     }
 
     pub(in crate::lab) fn observe(&self, node: usize, now: Time, event: &Event) {

@@ -1,16 +1,15 @@
 //! What happened in a run, write by write, and what follows from it.
 //!
-//! **Definitions** (printed under every table): *visible(w, p)* is the first instant at which node p
-//! holds a stamp at or above w's for w's key. The *convergence time* of w runs from its
-//! acknowledgement (and, separately, from its issue) until it is visible at the last live node. An
-//! acknowledged write that does not become visible everywhere before the deadline is *unfinished*:
-//! its time is censored, not dropped.
+//! A write has *reached* a node when the node's version vector contains its dot. Its *convergence time* runs from its
+//! acknowledgement (and, separately, from its issue) until it has reached the last live node. An acknowledged write
+//! that does not reach all of them before the deadline is *unfinished*: its time is censored, not dropped.
 //!
-//! "At or above" is what makes the definition fit a store where the last writer wins: a node that
-//! never held w because a later write to the key reached it first is not waiting for w. So nodes
-//! report every stamp that they apply ([`Recorder::seen`]) without knowing which write it is, and
-//! matching happens after the run, when all stamps are known: the stamp of a write is known to its
-//! issuer only with the acknowledgement, which other nodes may well be ahead of.
+//! A recorder from [`Recorder::new`] knows no dots. There a write has reached a node that holds its stamp or a higher
+//! one for its key. That is exact if each write has its own key. Otherwise a write that loses a conflict counts as
+//! present wherever the winner is, as in reports before version 7.
+//!
+//! Nodes report what they apply without knowing which write it is, because other nodes may have a write before its
+//! issuer learns its dot. Matching happens after the run.
 //!
 //! A run is judged at its end by what the nodes hold then, not by what they once held:
 //! - *lost* is an acknowledged write of which no live node holds its stamp or a greater one;
@@ -27,22 +26,39 @@
 
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 use crate::lab::plan::workload::PlannedWrite;
 use crate::lab::summary::result::Costs;
 use crate::lab::summary::staleness::Read;
 use crate::lab::summary::statistics::Samples;
 use crate::lock::Mutex;
 use crate::protocol::digest::DigestHash;
-use crate::protocol::model::id::NodeId;
+use crate::protocol::model::id::{NodeId, ShardId};
+use crate::protocol::model::receipts::Receipts;
 use crate::protocol::overlay::{Arrival, Carrier};
-use crate::protocol::stamp::Stamp;
+use crate::protocol::stamp::{Dot, Stamp};
 use crate::protocol::store::Fingerprint;
+use crate::protocol::version::VersionVector;
+
+/// What shows that a write has reached a node.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum ReachedBy {
+    /// The node holds the write's stamp, or a higher one for its key.
+    Stamp,
+    /// The node's version vector contains the write's dot.
+    #[default]
+    Dot,
+}
 
 /// Takes down what happens while a run is measured.
 #[derive(Debug)]
 pub struct Recorder {
     writes: Box<[Mutex<Trace>]>,
     sightings: Box<[Mutex<Vec<Sighting>>]>,
+    receipts: Box<[Mutex<Receipts>]>,
+    pub(in crate::lab) reached_by: ReachedBy,
 }
 
 /// One write's story, as far as its issuer knows it.
@@ -51,8 +67,11 @@ pub(in crate::lab) struct Trace {
     pub(in crate::lab) planned: PlannedWrite,
     pub(in crate::lab) issued: Option<Duration>,
     pub(in crate::lab) acked: Option<(Duration, Stamp)>,
+    pub(in crate::lab) dot: Option<(ShardId, Dot)>,
     /// When the last live replica had it; known once the run is judged.
     pub(in crate::lab) everywhere: Option<Duration>,
+    /// The same by [`ReachedBy::Stamp`].
+    pub(in crate::lab) everywhere_by_stamp: Option<Duration>,
     /// How long its client then waited for a read at another peer.
     pub(in crate::lab) read: Option<Duration>,
 }
@@ -149,18 +168,27 @@ impl Recorder {
     ///
     /// Memory is reserved for each node to see each write once; more only costs time.
     pub fn new(nodes: usize, plan: &[PlannedWrite]) -> Self {
+        Self::with(ReachedBy::Stamp, nodes, plan)
+    }
+
+    pub(in crate::lab) fn with(reached_by: ReachedBy, nodes: usize, plan: &[PlannedWrite]) -> Self {
         let trace = |planned: &PlannedWrite| {
             Mutex::new(Trace {
                 planned: *planned,
                 issued: None,
                 acked: None,
+                dot: None,
                 everywhere: None,
+                everywhere_by_stamp: None,
                 read: None,
             })
         };
         Self {
             writes: plan.iter().map(trace).collect(),
             sightings: (0..nodes).map(|_| Mutex::new(Vec::with_capacity(plan.len()))).collect(),
+            // The plan bounds them.
+            receipts: (0..nodes).map(|_| Mutex::new(Receipts::new(usize::MAX))).collect(),
+            reached_by,
         }
     }
 
@@ -178,6 +206,25 @@ impl Recorder {
     /// Node `node` holds the stamp `stamp` for key number `key` from now on.
     pub fn seen(&self, node: usize, key: usize, stamp: Stamp, at: Duration) {
         self.sightings[node].lock().push(Sighting { key, stamp, at });
+    }
+
+    /// Node `node` has this version vector of a shard from now on.
+    pub(in crate::lab) fn holds(
+        &self,
+        node: usize,
+        shard: ShardId,
+        vector: &VersionVector,
+        at: Duration,
+    ) {
+        self.receipts[node].lock().note(shard, vector, at);
+    }
+
+    /// Node `node` has the dot of write `write` from now on.
+    pub(in crate::lab) fn received(&self, node: usize, write: usize, at: Duration) {
+        let dot = self.writes.get(write).and_then(|trace| trace.lock().dot);
+        if let Some((shard, dot)) = dot {
+            self.receipts[node].lock().add(shard, dot, at);
+        }
     }
 
     pub(in crate::lab) fn amend(&self, write: usize, change: impl FnOnce(&mut Trace)) {
@@ -204,18 +251,23 @@ impl Recorder {
         let traces = self.writes.iter().map(|trace| *trace.lock());
         let traces: Vec<Trace> = traces.filter(|trace| is_in_shard(trace.planned.key)).collect();
         let live: Vec<usize> = (0..ends.len()).filter(|node| ends[*node].is_some()).collect();
-        let mut visible_everywhere = vec![Some(Duration::ZERO); traces.len()];
-        for node in &live {
-            let visible = self.first_visible(*node, &traces);
-            for (everywhere, here) in visible_everywhere.iter_mut().zip(visible) {
-                *everywhere = everywhere.zip(here).map(|(one, other)| one.max(other));
+        let last_arrivals = |reached_by| {
+            let mut last = vec![Some(Duration::ZERO); traces.len()];
+            for node in &live {
+                for (last, here) in last.iter_mut().zip(self.arrivals(reached_by, *node, &traces)) {
+                    *last = last.zip(here).map(|(one, other)| one.max(other));
+                }
             }
-        }
+            last
+        };
+        let (visible_everywhere, by_stamp) =
+            (last_arrivals(self.reached_by), last_arrivals(ReachedBy::Stamp));
         let judged = self.writes.iter().filter(|it| is_in_shard(it.lock().planned.key));
-        for (trace, at) in judged.zip(&visible_everywhere) {
+        for ((trace, at), by_stamp) in judged.zip(&visible_everywhere).zip(by_stamp) {
             let mut trace = trace.lock();
-            trace.everywhere = at
-                .filter(|_| !live.is_empty() && ends.iter().flatten().all(|end| end.holds(&trace)));
+            let is_kept = !live.is_empty() && ends.iter().flatten().all(|end| end.holds(&trace));
+            trace.everywhere = at.filter(|_| is_kept);
+            trace.everywhere_by_stamp = by_stamp.filter(|_| is_kept);
         }
         let ends: Vec<&NodeEnd> = ends.iter().flatten().collect();
         judge(&traces, &visible_everywhere, &ends)
@@ -246,10 +298,33 @@ impl Recorder {
 
     /// Matches writes with sightings at the nodes that are alive at the end.
     pub(in crate::lab) fn history(&self, ends: &[Option<NodeEnd>]) -> History {
+        self.history_at((0..ends.len()).filter(|node| ends[*node].is_some()))
+    }
+
+    /// Matches writes with their arrivals at `nodes`.
+    pub(in crate::lab) fn history_at(&self, nodes: impl Iterator<Item = usize>) -> History {
         let writes: Vec<Trace> = self.writes.iter().map(|trace| *trace.lock()).collect();
-        let live = (0..ends.len()).filter(|node| ends[*node].is_some());
-        let visible = live.map(|node| (node, self.first_visible(node, &writes))).collect();
+        let visible =
+            nodes.map(|node| (node, self.arrivals(self.reached_by, node, &writes))).collect();
         History { writes, visible }
+    }
+
+    /// When each acknowledged write reached `node`.
+    fn arrivals(
+        &self,
+        reached_by: ReachedBy,
+        node: usize,
+        traces: &[Trace],
+    ) -> Vec<Option<Duration>> {
+        if reached_by == ReachedBy::Stamp {
+            return self.first_visible(node, traces);
+        }
+        let mut receipts = self.receipts[node].lock();
+        let time = receipts.times();
+        traces
+            .iter()
+            .map(|it| it.acked.and(it.dot).and_then(|(shard, dot)| time(shard, dot)))
+            .collect()
     }
 
     /// When each write became visible at `node`: the earliest sighting of its key with its stamp or
@@ -353,7 +428,9 @@ pub(in crate::lab) mod tests {
             planned: plan(&[key])[0],
             issued: Some(ms(issued)),
             acked,
+            dot: None,
             everywhere: None,
+            everywhere_by_stamp: None,
             read: None,
         }
     }
@@ -439,6 +516,27 @@ pub(in crate::lab) mod tests {
         let measured = recorder.finish(&[end(&[Some(2)]), end(&[Some(2)])]);
         assert_eq!(measured.converged, 2);
         assert_eq!(measured.converge, Samples::new(vec![ms(4), ms(4)], 0));
+    }
+
+    /// Node 1 has held a higher stamp for the key since 2 ms, and learns of the write at 3,000 ms. Node 2 holds the
+    /// higher stamp too, and never learns of it.
+    #[test]
+    fn a_write_that_loses_arrives_with_its_dot() {
+        let recorder = Recorder::with(ReachedBy::Dot, 3, &plan(&[0]));
+        let (shard, dot) = (ShardId(0), Dot { origin: Origin(1), seq: 1 });
+        recorder.issued(0, ms(5));
+        recorder.acked(0, stamp(1), ms(5));
+        recorder.amend(0, |it| it.dot = Some((shard, dot)));
+        recorder.seen(0, 0, stamp(1), ms(5));
+        recorder.received(0, 0, ms(5));
+        recorder.seen(1, 0, stamp(9), ms(2));
+        recorder.received(1, 0, ms(3_000));
+        recorder.seen(2, 0, stamp(9), ms(2));
+        let ends = [end(&[Some(9)]), end(&[Some(9)]), None];
+        assert_eq!(recorder.finish(&ends).converge, Samples::new(vec![ms(2_995)], 0));
+        assert_eq!(recorder.history(&ends).writes[0].everywhere_by_stamp, Some(ms(5)));
+        let measured = recorder.finish(&[(); 3].map(|()| end(&[Some(9)])));
+        assert_eq!((measured.converged, measured.unfinished, measured.lost), (0, 1, 0));
     }
 
     /// An earlier write does not stand for a later one, nor does a write to another key.

@@ -46,6 +46,7 @@ pub(crate) fn measure_point(point: &Point, run: usize) -> Result<Run, RunError> 
     let notes = Notes::new(point, run);
     let state = State {
         rig: rig(point, notes.workload.seed),
+        layout: point.layout().unwrap_or(Layout::ONE),
         numbers: 0,
         waiting: BTreeMap::new(),
         replies: BTreeMap::new(),
@@ -117,6 +118,7 @@ type Reply = Option<(Answer, Option<(Stamp, Dot)>)>;
 
 struct State {
     rig: Rig,
+    layout: Layout,
     /// The last number given to a request or a wait.
     numbers: u64,
     waiting: BTreeMap<(Awaited, u64), Waker>,
@@ -140,6 +142,11 @@ impl State {
     /// Takes in what has just happened at a node.
     fn hear(&mut self, notes: &Notes, node: usize) {
         let now = self.rig.now();
+        for id in self.layout.ids() {
+            if let Some(shard) = self.rig.shard(node, id) {
+                notes.observe_vector(node, now, id, shard.vector());
+            }
+        }
         self.rig.hear(|heard| match heard {
             Heard::Event(node, event) => notes.observe(node, now, event),
             Heard::Reply(token, reply) => {

@@ -110,15 +110,7 @@ impl Baseline {
     /// What the baseline measured for each configuration of `runs`, in their order; `None` where
     /// it has none.
     pub fn matches(&self, runs: &[RunResult]) -> Vec<Option<Match>> {
-        self.matches_with(runs, &Detail::default())
-    }
-
-    /// Like [`Baseline::matches`], for runs whose clock, layout and conditions are those of `detail`.
-    pub(in crate::lab) fn matches_with(
-        &self,
-        runs: &[RunResult],
-        detail: &Detail,
-    ) -> Vec<Option<Match>> {
+        let detail = &Detail::default();
         let pair = |(group, now): (Vec<&RunResult>, _)| {
             let same: Vec<_> =
                 self.like(group[0], detail).into_iter().map(|old| old.result).collect();

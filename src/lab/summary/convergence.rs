@@ -3,12 +3,14 @@
 //! A write that was refused, or has not arrived, is slower than all others. The released key `converge_from_issue_ms`
 //! leaves refused writes out, so no output but JSON and CSV reads it.
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 
-use crate::lab::run::record::Measured;
+use crate::lab::run::record::{Measured, Trace};
 use crate::lab::summary::finished::Run;
 use crate::lab::summary::result::Percentiles;
-use crate::lab::summary::statistics::{Summary, milliseconds};
+use crate::lab::summary::statistics::{Samples, Summary, milliseconds};
 
 /// So many of a run's slowest times are all kept. Beyond them, a rank is off by at most this fraction of itself.
 const EXACT_RANKS: usize = 64;
@@ -29,6 +31,33 @@ impl Convergence {
         let needed = ranks().take_while(|rank| *rank <= samples.len() * runs / 100);
         let slowest = needed.map_while(|rank| samples.slowest(rank)).map(milliseconds).collect();
         Self { times: samples.summary(), slowest }
+    }
+}
+
+/// A run's times as reports before version 7 define them, for ratios to such a report.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(in crate::lab) struct ByStamp {
+    pub(in crate::lab) converge_ms: Summary,
+    pub(in crate::lab) converge_from_issue_ms: Summary,
+    pub(in crate::lab) issue_to_all_ms: Convergence,
+}
+
+impl ByStamp {
+    /// For one of so many `runs`, with its judged `writes`.
+    pub(in crate::lab) fn new(measured: &Measured, writes: &[Trace], runs: usize) -> Self {
+        let since = |start: fn(&Trace) -> Option<Duration>| {
+            let time = |it: &Trace| Some(it.everywhere_by_stamp?.saturating_sub(start(it)?));
+            let times: Vec<_> = writes.iter().filter_map(time).collect();
+            let censored = measured.acked.saturating_sub(times.len());
+            Samples::new(times, censored)
+        };
+        let converge_from_issue = since(|it| it.issued);
+        let then = Measured { writes: measured.writes, converge_from_issue, ..Measured::default() };
+        Self {
+            converge_ms: since(|it| it.issued.and(Some(it.acked?.0))).summary(),
+            converge_from_issue_ms: then.converge_from_issue.summary(),
+            issue_to_all_ms: Convergence::new(&then, runs),
+        }
     }
 }
 
@@ -82,10 +111,7 @@ fn step(rank: usize) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
-    use crate::lab::summary::statistics::Samples;
 
     /// One of 3 runs, whose writes took `times` in ms, and which refused some more.
     fn run(times: impl Iterator<Item = u64>, refused: usize) -> Convergence {

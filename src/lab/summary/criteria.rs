@@ -80,6 +80,7 @@ pub(in crate::lab) const OLDER_WON: Metric = metric("Older won", "%", |row| {
     let counts = row.totals.inversions.filter(|it| it.overwrites > 0);
     Spread::of(&[counts.map(|it| 100.0 * it.older_won as f64 / it.overwrites as f64)])
 });
+pub(in crate::lab) const CONFLICTS: Metric = metric("Conflicts", "%", Row::conflicts);
 pub(in crate::lab) const MESSAGES: Metric = metric("Messages per write", "", |row| row.costs()[0]);
 pub(in crate::lab) const BYTES: Metric = metric("Bytes per write", "B", |row| row.costs()[1]);
 pub(in crate::lab) const MISSED: Metric = Metric {

@@ -5,8 +5,8 @@
 use serde::{Deserialize, Serialize};
 
 use crate::lab::plan::point::{Conditions, Point};
-use crate::lab::run::record::{Observed, Recorder, Trace};
-use crate::lab::summary::convergence::Convergence;
+use crate::lab::run::record::{Observed, ReachedBy, Recorder, Trace};
+use crate::lab::summary::convergence::{ByStamp, Convergence};
 use crate::lab::summary::extras::Measures;
 use crate::lab::summary::inversions::Inversions;
 use crate::lab::summary::layouts::footprint::PLOTTED_RUNS_MAX;
@@ -57,6 +57,12 @@ pub(crate) struct Detail {
     pub(in crate::lab) inversions: Option<Inversions>,
     pub(in crate::lab) plots: Option<Plots>,
     pub(in crate::lab) issue_to_all_ms: Option<Convergence>,
+    /// What the times and the computed stale reads go by. Reports before version 7 have no such field.
+    #[serde(default = "before_version_7")]
+    pub(in crate::lab) reached_by: ReachedBy,
+    /// Present if they go by dots.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(in crate::lab) by_stamp: Option<ByStamp>,
     /// Present only if layouts are compared.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(in crate::lab) layout: Option<Footprint>,
@@ -67,6 +73,10 @@ pub(crate) struct Detail {
     pub(in crate::lab) conditions: Conditions,
     #[serde(flatten)]
     pub(in crate::lab) measures: Measures,
+}
+
+fn before_version_7() -> ReachedBy {
+    ReachedBy::Stamp
 }
 
 impl Detail {
@@ -129,6 +139,9 @@ impl Run {
                 }
             }),
             issue_to_all_ms: Some(Convergence::new(&measured, config.runs)),
+            reached_by: recorder.reached_by,
+            by_stamp: (recorder.reached_by == ReachedBy::Dot)
+                .then(|| ByStamp::new(&measured, &history.writes, config.runs)),
             layout: None,
             findings: Vec::new(),
             conditions: conditions.clone(),
@@ -137,6 +150,17 @@ impl Run {
         let mut run = Self { result, detail, traces: history.writes };
         run.result.rounds_expected = run.model().map(|model| model.expected(config.seed));
         run
+    }
+
+    /// The run with its times by [`ReachedBy::Stamp`], if it has both kinds.
+    pub(in crate::lab) fn by_stamp(&self) -> Option<Self> {
+        let mut run = self.clone();
+        let times = run.detail.by_stamp.take()?;
+        run.result.converge_ms = times.converge_ms;
+        run.result.converge_from_issue_ms = times.converge_from_issue_ms;
+        run.detail.issue_to_all_ms = Some(times.issue_to_all_ms);
+        run.detail.reached_by = ReachedBy::Stamp;
+        Some(run)
     }
 
     /// The epidemic model, if rounds alone carry the writes and every node meets every other over like links.

@@ -5,13 +5,16 @@ use std::collections::BTreeSet;
 use crate::lab::plan::sweep::Swept;
 use crate::lab::summary::criteria::EVERYWHERE;
 use crate::lab::summary::criteria::{
-    AVAILABLE, BYTES, CATCH_UP, CATCH_UP_BYTES, LONGEST_WAIT, MESSAGES, MISSED, Metric, OLDER_WON,
-    READER, REPAIRED, RESOLUTION, ROUNDS, STALE, TAIL, TO_ALL, WORST, WRITER,
+    AVAILABLE, BYTES, CATCH_UP, CATCH_UP_BYTES, CONFLICTS, LONGEST_WAIT, MESSAGES, MISSED, Metric,
+    OLDER_WON, READER, REPAIRED, RESOLUTION, ROUNDS, STALE, TAIL, TO_ALL, WORST, WRITER,
 };
 use crate::lab::summary::lists::List;
 use crate::lab::summary::row::{Row, split_by};
 
 const SIZE: List = List::Number(Swept::Nodes);
+
+pub(in crate::lab) const CONFLICTS_NOTE: &str =
+    "Conflicts are writes that were discarded for a concurrent write to their key.";
 
 /// From this many sizes on, they are a sweep.
 const SIZES_MIN: usize = 3;
@@ -196,11 +199,23 @@ impl<'a> Question<'a> {
             .flatten()
             .collect();
         all.dedup_by_key(|it| it.title);
+        all.extend(self.has_conflicts().then_some(CONFLICTS));
         all
     }
 
     /// How to read the answer.
-    pub(in crate::lab) fn note(&self) -> &'static str {
+    pub(in crate::lab) fn note(&self) -> String {
+        match self.has_conflicts() {
+            true => format!("{} {CONFLICTS_NOTE}", self.topic_note()),
+            false => self.topic_note().to_owned(),
+        }
+    }
+
+    fn has_conflicts(&self) -> bool {
+        self.rows.iter().any(|row| row.has_conflicts())
+    }
+
+    fn topic_note(&self) -> &'static str {
         match self.topic {
             Topic::Stores => {
                 "Each store is written at its first server and polled with GET at the others. An \

@@ -10,11 +10,50 @@ use crate::lab::summary::criteria::{
 };
 use crate::lab::summary::row::Row;
 
+/// The note on ratios of which only one side is timed by dots.
+pub(in crate::lab) const BY_STAMP: &str = "The ratios use the definition of reports before version 7 on both sides: a \
+    write counts as present wherever its key has a higher stamp. Save a new report to compare the corrected times.";
+
+/// Two rows of one configuration, whose times have the same definition.
+#[derive(Debug, Clone)]
+pub(in crate::lab) struct Pair {
+    pub(in crate::lab) now: Row,
+    pub(in crate::lab) before: Row,
+    /// Whether one of them has fallen back to its times by stamps.
+    pub(in crate::lab) is_by_stamp: bool,
+}
+
+impl Pair {
+    pub(in crate::lab) fn new(now: &Row, before: &Row) -> Self {
+        let differ = now.runs[0].detail.reached_by != before.runs[0].detail.reached_by;
+        let [now_then, before_then] =
+            [now, before].map(|it| differ.then(|| it.by_stamp()).flatten());
+        Self {
+            is_by_stamp: now_then.is_some() || before_then.is_some(),
+            now: now_then.unwrap_or_else(|| now.clone()),
+            before: before_then.unwrap_or_else(|| before.clone()),
+        }
+    }
+
+    /// A row that left work undone would look faster and cheaper, so it has no ratio.
+    pub(in crate::lab) fn cell(&self, metric: &Metric) -> String {
+        match self.is_complete() {
+            true => change(Change::between((metric.of)(&self.now), (metric.of)(&self.before))),
+            false => "-".to_owned(),
+        }
+    }
+
+    pub(in crate::lab) fn is_complete(&self) -> bool {
+        self.now.totals.complete && self.before.totals.complete
+    }
+}
+
 /// The ratios of B to A, for rows with the same setting and variant.
 pub(crate) struct Ratios {
     pub(in crate::lab) columns: &'static [Metric],
     /// A row's name, and a cell for each column.
     pub(in crate::lab) lines: Vec<Vec<String>>,
+    is_by_stamp: bool,
 }
 
 impl Ratios {
@@ -40,24 +79,26 @@ impl Ratios {
                     == terms(other, spelled(&other.totals.conditions))
                 && axes.iter().all(|axis| one.value(**axis) == other.value(**axis))
         };
+        let mut is_by_stamp = false;
         let line = |row: &Row| {
             let find = |spelled| a.iter().find(|it| is_like(it, row, spelled));
             let earlier = find(Conditions::clone).or_else(|| find(Conditions::as_of_0_4))?;
             let name =
                 format!("{}: {}{}", row.setting(), row.variant(), row.mark().max(earlier.mark()));
-            Some(
-                [name].into_iter().chain(columns.iter().map(|it| cell(it, row, earlier))).collect(),
-            )
+            let pair = Pair::new(row, earlier);
+            is_by_stamp |= pair.is_by_stamp;
+            Some([name].into_iter().chain(columns.iter().map(|it| pair.cell(it))).collect())
         };
-        Self { columns, lines: b.iter().filter_map(line).collect() }
+        let lines = b.iter().filter_map(line).collect();
+        Self { columns, lines, is_by_stamp }
     }
 
-    pub(in crate::lab) fn note(&self) -> &'static str {
+    pub(in crate::lab) fn note(&self) -> String {
+        let legend = "Below 1, B is faster or cheaper. A ! marks ranges of at least 3 runs that do not overlap.";
         match self.lines.is_empty() {
-            true => "The two files have no configuration in common.",
-            false => {
-                "Below 1, B is faster or cheaper. A ! marks ranges of at least 3 runs that do not overlap."
-            }
+            true => "The two files have no configuration in common.".to_owned(),
+            false if self.is_by_stamp => format!("{legend}\n{BY_STAMP}"),
+            false => legend.to_owned(),
         }
     }
 
@@ -73,14 +114,6 @@ impl Ratios {
             },
             self.note()
         )
-    }
-}
-
-/// A row that left work undone would look faster and cheaper, so it has no ratio.
-pub(in crate::lab) fn cell(metric: &Metric, now: &Row, before: &Row) -> String {
-    match now.totals.complete && before.totals.complete {
-        true => change(Change::between((metric.of)(now), (metric.of)(before))),
-        false => "-".to_owned(),
     }
 }
 

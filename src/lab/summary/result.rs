@@ -2,7 +2,7 @@
 //!
 //! One [`RunResult`] per run is the raw truth; a [`Summarised`] per configuration puts the repeated
 //! runs side by side and is what tables, thresholds and baselines look at. The first fields of both
-//! JSON objects, up to `seconds`, are a stable format: they keep their names, order and meaning.
+//! JSON objects, up to `seconds`, are a stable format: they keep their names and order, and their meaning within a version.
 //! More may follow them, and a reader must accept that. A time that was not reached is `null`.
 //!
 //! What must stay true: everything in a [`Summarised`] follows from the runs, so a baseline needs

@@ -120,8 +120,10 @@ impl Row {
         Self { summary, totals, runs, names_clock, names_topology, swept: swept.to_vec() }
     }
 
-    pub(in crate::lab) fn results(&self) -> Vec<RunResult> {
-        self.runs.iter().map(|run| run.result.clone()).collect()
+    /// The row with its times by stamps, if it has both kinds.
+    pub(in crate::lab) fn by_stamp(&self) -> Option<Self> {
+        let runs = self.runs.iter().map(Run::by_stamp).collect::<Option<_>>()?;
+        Some(Self::new(runs, self.names_clock, self.names_topology, &self.swept))
     }
 
     pub(in crate::lab) fn is_strong(&self) -> bool {
@@ -233,6 +235,26 @@ impl Row {
     /// The percentage of writes acknowledged within a second, as a table cell.
     pub(in crate::lab) fn available(&self) -> String {
         self.totals.served_percent.map_or("-".to_owned(), share)
+    }
+
+    /// The percentage of writes that lost a conflict, which cannot be counted from outside.
+    pub(in crate::lab) fn conflicts(&self) -> Spread {
+        let percent = |Run { result, .. }: &Run| {
+            Some(100.0 * result.conflicts as f64 / result.writes.max(1) as f64)
+        };
+        match self.totals.conditions.outsider() {
+            Some(_) => Spread::default(),
+            None => pooled(&self.runs, percent),
+        }
+    }
+
+    /// The same as a table cell.
+    pub(in crate::lab) fn conflicts_share(&self) -> String {
+        self.conflicts().median.map_or("-".to_owned(), share)
+    }
+
+    pub(in crate::lab) fn has_conflicts(&self) -> bool {
+        self.summary.conflicts > 0
     }
 
     /// A count over all runs.

@@ -5,8 +5,8 @@
 use crate::lab::format::short;
 use crate::lab::plan::sweep::Swept;
 use crate::lab::summary::criteria::{
-    AVAILABLE, CATCH_UP, EVERYWHERE, LONGEST_WAIT, MESSAGES, MISSED, Metric, OLDER_WON, ROUNDS,
-    STALE, TAIL, TO_ALL,
+    AVAILABLE, CATCH_UP, CONFLICTS, EVERYWHERE, LONGEST_WAIT, MESSAGES, MISSED, Metric, OLDER_WON,
+    ROUNDS, STALE, TAIL, TO_ALL,
 };
 use crate::lab::summary::lists::List;
 use crate::lab::summary::row::{Row, split_by};
@@ -39,6 +39,7 @@ pub(in crate::lab) fn answer(all: &[Row]) -> [String; 2] {
         previous[paragraph] = words;
     }
     paragraphs[0].extend(outage(all, &lists));
+    paragraphs[0].extend(conflicts(all, &lists));
     paragraphs.map(|sentences| sentences.join(" "))
 }
 
@@ -168,9 +169,29 @@ fn outage(rows: &[Row], lists: &[List]) -> Option<String> {
     } else if parts.is_empty() && AVAILABLE.value(row) < Some(100.0) {
         parts.push(format!("only {} of clients were served within 1 s", AVAILABLE.text(row)));
     }
-    let name: Vec<_> = lists.iter().filter_map(|list| label(*list, row, lists)).collect();
-    let name = if name.is_empty() { String::new() } else { format!(" ({})", name.join(", ")) };
-    (!parts.is_empty()).then(|| format!("At worst{name}, {}.", parts.join(", and ")))
+    (!parts.is_empty()).then(|| format!("At worst{}, {}.", place(row, lists), parts.join(", and ")))
+}
+
+/// A sentence on the row in which most writes lost a conflict.
+fn conflicts(rows: &[Row], lists: &[List]) -> Option<String> {
+    let affected = || rows.iter().filter(|row| row.has_conflicts());
+    let row = affected().reduce(|most, next| {
+        if CONFLICTS.value(next) > CONFLICTS.value(most) { next } else { most }
+    })?;
+    let strong_has_none = rows.iter().any(Row::is_strong) && !affected().any(Row::is_strong);
+    Some(format!(
+        "Conflicts discarded {}{} of the writes{}{}.",
+        if affected().count() > 1 { "up to " } else { "" },
+        CONFLICTS.figure(row),
+        place(row, lists),
+        if strong_has_none { ", and none in strong mode" } else { "" }
+    ))
+}
+
+/// A row's values in all lists, in parentheses after a space.
+fn place(row: &Row, lists: &[List]) -> String {
+    let values: Vec<_> = lists.iter().filter_map(|list| label(*list, row, lists)).collect();
+    if values.is_empty() { String::new() } else { format!(" ({})", values.join(", ")) }
 }
 
 fn either(mut names: Vec<String>) -> String {

@@ -1,8 +1,8 @@
 //! Stale reads: the share of reads at another peer, t after an acknowledgement, that miss the write.
 //!
 //! This is the t-visibility of Bailis et al. 2012, "Probabilistically Bounded Staleness for Practical
-//! Partial Quorums". An eventual-mode read returns the local replica, so the curve follows exactly from
-//! when each peer applied each write. A strong-mode read may wait for the log, so it has to be issued;
+//! Partial Quorums". An eventual-mode read returns the local replica, so the curve follows from
+//! when each write reached each peer. A strong-mode read may wait for the log, so it has to be issued;
 //! see [`crate::lab::run::clients`].
 
 use std::collections::BTreeMap;
@@ -50,7 +50,7 @@ impl StaleReads {
 }
 
 impl Staleness {
-    /// What a local read would return, for every acknowledged write at every other live peer.
+    /// Whether a local read would miss the write, for every acknowledged write at every other live peer.
     pub(in crate::lab) fn of_replicas(history: &History) -> Self {
         let lags = history.delays(|write| Some(write.acked?.0));
         let at = |t| StaleReads { reads: lags.len() as u64, stale: lags.above(t) as u64 };

@@ -6,6 +6,7 @@ use crate::lab::format::short;
 use crate::lab::plan::config::CompareConfig;
 use crate::lab::plan::sweep::Swept;
 use crate::lab::run::outside::WRITERS_MIN;
+use crate::lab::run::record::ReachedBy;
 use crate::lab::summary::baseline::SAMPLES_MIN;
 use crate::lab::summary::extras::Measures;
 use crate::lab::summary::finished::Run;
@@ -85,7 +86,14 @@ pub(in crate::lab) fn of_method(
     swept: &[Swept],
 ) -> impl Iterator<Item = String> {
     let has_few = summary.writes < SAMPLES_MIN && run.detail.conditions.joiner.is_none();
+    let is_by_stamp =
+        run.detail.reached_by == ReachedBy::Stamp && run.detail.conditions.outsider().is_none();
     let all = [
+        (is_by_stamp && summary.conflicts > 0).then(|| {
+            "a write that lost a conflict counts as present wherever the winner is, as in all reports before \
+             version 7, so times and stale reads can be too low"
+                .to_owned()
+        }),
         has_few.then(|| {
             format!("with fewer than {SAMPLES_MIN} writes in a run, p99 is only its slowest write")
         }),

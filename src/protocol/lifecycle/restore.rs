@@ -201,8 +201,8 @@ pub(crate) fn missing(
         && !is_same_key(state, wall, &live);
     let mut missing = Vec::new();
     for BackedUp(kept) in cells {
-        // Who belonged to the cluster then is not for a restore to say.
-        if kept.cell.key.is_reserved() {
+        // A restore brings back neither the member list nor probes.
+        if kept.cell.key.is_internal() {
             continue;
         }
         if kept.cell.content == Content::Tombstone {
@@ -297,7 +297,7 @@ pub(crate) fn skip_known(
         // The log knows its base and its own writes, but not the late writes that it has merged.
         let is_held =
             state.fold_holds(dot) || state.epoch().is_strong() && state.vector().contains(dot);
-        let is_known = !it.is_deletion() && !it.0.cell.key.is_reserved() && is_held;
+        let is_known = !it.is_deletion() && !it.0.cell.key.is_internal() && is_held;
         counts.known += u64::from(is_known);
         !is_known
     });

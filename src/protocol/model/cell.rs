@@ -282,6 +282,13 @@ impl Key {
     pub fn is_reserved(&self) -> bool {
         is_reserved(self)
     }
+
+    /// Whether no client has written it: it is reserved, or a probe of `compare --attach`.
+    #[inline]
+    pub(crate) fn is_internal(&self) -> bool {
+        self.starts_with(RESERVED_PREFIX)
+            && matches!(Database::of(self), Database::DEFAULT | Database::PROBES)
+    }
 }
 
 impl Field {

@@ -3,6 +3,9 @@
 //! A key of database 0 is stored under its own name. A key of another database is stored under the reserved
 //! prefix, the database's number as one byte, and its name. No client could ever write a key that begins with
 //! the reserved prefix, so every key from before databases existed stays in database 0.
+//!
+//! One more database, [`Database::PROBES`], holds the keys of `compare --attach`. No client can select it, and
+//! [`Database::all`] leaves it out, so commands, watches and key counts never cover it.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -11,13 +14,27 @@ use serde::{Deserialize, Serialize};
 
 use super::cell::RESERVED_PREFIX;
 
-/// How many databases there are.
+/// How many databases clients have.
 pub(crate) const DATABASES: usize = 16;
 
-/// The number of a database, below [`DATABASES`].
+/// The length of a table by [`Database::index`].
+pub(crate) const DATABASE_INDEXES: usize = DATABASES + 1;
+
+/// Whether a stored key is a probe of `compare --attach`.
+#[inline]
+pub(crate) fn is_probe(stored: &[u8]) -> bool {
+    Database::of(stored) == Database::PROBES
+}
+
+/// The number of a database, below [`DATABASE_INDEXES`].
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
-#[serde(try_from = "i64", into = "i64")]
+#[serde(try_from = "Encoded", into = "i64")]
 pub(crate) struct Database(u8);
+
+/// A database's number from another node, which may be that of the probes.
+#[derive(Deserialize)]
+#[serde(transparent)]
+struct Encoded(i64);
 
 /// A number that names no database.
 #[derive(Debug, thiserror::Error)]
@@ -28,6 +45,10 @@ impl Database {
     /// The database that a connection begins with.
     pub(crate) const DEFAULT: Self = Self(0);
 
+    /// The database of probe keys. Needs wire level 26.
+    pub(crate) const PROBES: Self = Self(DATABASES as u8);
+
+    /// The databases of clients.
     pub(crate) fn all() -> impl Iterator<Item = Self> {
         (0..DATABASES as u8).map(Self)
     }
@@ -49,7 +70,7 @@ impl Database {
     #[inline]
     pub(crate) fn split(stored: &[u8]) -> (Self, &[u8]) {
         match stored.strip_prefix(RESERVED_PREFIX) {
-            Some([number @ 1..16, name @ ..]) => (Self(*number), name),
+            Some([number @ 1..=16, name @ ..]) => (Self(*number), name),
             _ => (Self::DEFAULT, stored),
         }
     }
@@ -70,6 +91,14 @@ impl TryFrom<i64> for Database {
             .filter(|it| usize::from(*it) < DATABASES)
             .map(Self)
             .ok_or(NoDatabase)
+    }
+}
+
+impl TryFrom<Encoded> for Database {
+    type Error = NoDatabase;
+
+    fn try_from(Encoded(number): Encoded) -> Result<Self, NoDatabase> {
+        if number == i64::from(Self::PROBES) { Ok(Self::PROBES) } else { number.try_into() }
     }
 }
 
@@ -103,8 +132,17 @@ mod tests {
     }
 
     #[test]
+    fn peers_can_name_the_database_of_probes_and_clients_cannot() {
+        let decode = |number: i64| crate::msgpack::decode(&crate::msgpack::encode(&number)).ok();
+        assert_eq!([16, 17, -1].map(decode), [Some(Database::PROBES), None, None]);
+        assert!(Database::try_from(16).is_err());
+        assert!(is_probe(&Database::PROBES.stored(b"k")));
+        assert!(Database::all().all(|it| !is_probe(&it.stored(b"__probe:k"))));
+    }
+
+    #[test]
     fn the_stores_own_keys_are_in_no_other_database() {
-        for key in [&b"\0quorumor"[..], b"\0quorumor/passed", b"\0quorumor\0x", b"\0quorumor\x10x"]
+        for key in [&b"\0quorumor"[..], b"\0quorumor/passed", b"\0quorumor\0x", b"\0quorumor\x11x"]
         {
             assert!(is_reserved(key) && Database::of(key) == Database::DEFAULT);
         }

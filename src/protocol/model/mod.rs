@@ -13,6 +13,7 @@ pub(crate) mod level;
 pub(crate) mod majority;
 pub(crate) mod number;
 pub(crate) mod packed;
+pub(crate) mod receipts;
 pub(crate) mod replica_state;
 pub(crate) mod role;
 pub(crate) mod share;

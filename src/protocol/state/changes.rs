@@ -3,6 +3,7 @@
 use super::Replicated;
 use crate::protocol::command::change::Change;
 use crate::protocol::model::cell::Key;
+use crate::protocol::model::database::is_probe;
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::event::Event;
 
@@ -46,6 +47,7 @@ impl Replicated {
         if self.integrity.is_resyncing()
             || change == Some(Change::SILENT)
             || !was_there && !is_there
+            || is_probe(key)
         {
             return;
         }

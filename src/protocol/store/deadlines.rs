@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use super::Fingerprint;
 use super::index::Slot;
-use crate::protocol::model::database::{DATABASES, Database};
+use crate::protocol::model::database::{DATABASE_INDEXES, Database};
 use crate::protocol::model::time::WallTime;
 
 /// How far apart the bounds are up to which deadlines have passed: small beside the grace of `expiry`,
@@ -41,7 +41,7 @@ pub(super) struct Ending {
 struct Step {
     keys: usize,
     /// By database.
-    live: [u32; DATABASES],
+    live: [u32; DATABASE_INDEXES],
     sum: Fingerprint,
 }
 
@@ -52,7 +52,7 @@ pub(super) struct Deadlines {
     keys: BTreeMap<(u64, Slot), Option<Database>>,
     steps: BTreeMap<u64, Step>,
     /// How many would show something before their deadlines.
-    live: [usize; DATABASES],
+    live: [usize; DATABASE_INDEXES],
     /// The number of the last step that has passed for everybody.
     passed: u64,
     /// What the steps up to there add up to.

@@ -15,7 +15,7 @@ use super::map::{Guard, Map};
 use super::version::Cell;
 use super::{Books, Store};
 use crate::protocol::model::cell::{Field, Key};
-use crate::protocol::model::database::{DATABASES, Database};
+use crate::protocol::model::database::{DATABASE_INDEXES, Database};
 use crate::protocol::model::stamp::Stamp;
 use crate::protocol::model::time::WallTime;
 
@@ -36,7 +36,7 @@ pub(in crate::protocol) fn is_mark(key: &[u8]) -> bool {
 #[derive(Default)]
 pub(super) struct Marks {
     /// `None` without any.
-    all: Option<Box<[Option<Mark>; DATABASES]>>,
+    all: Option<Box<[Option<Mark>; DATABASE_INDEXES]>>,
 }
 
 /// A mark, and the live keys that are newer than it.

@@ -62,7 +62,7 @@ use serde::{Deserialize, Serialize};
 use twox_hash::{XxHash3_64, XxHash3_128};
 
 use crate::protocol::model::cell::{CellWrite, Content, Field, KeptCell, Key, Seen};
-use crate::protocol::model::database::DATABASES;
+use crate::protocol::model::database::{DATABASE_INDEXES, DATABASES};
 use crate::protocol::model::id::Origin;
 use crate::protocol::model::stamp::{Dot, Stamp};
 use crate::protocol::model::time::WallTime;
@@ -186,7 +186,7 @@ struct Books {
     witness: Witness,
     losses: Losses,
     /// By database.
-    keys_live: [usize; DATABASES],
+    keys_live: [usize; DATABASE_INDEXES],
     tombstone_bytes: usize,
     /// The sum of [`footprint::content`].
     content_bytes: usize,
@@ -283,7 +283,7 @@ impl Store {
 
     /// How many keys show something, be it past its deadline.
     pub fn keys_live(&self) -> usize {
-        self.books.keys_live.iter().sum()
+        self.books.keys_live[..DATABASES].iter().sum()
     }
 
     /// How many cells are kept, tombstones included.
@@ -603,7 +603,7 @@ impl Store {
 
     /// What an entry shows to clients at `now`.
     fn kind_of(&self, entry: &Entry, now: WallTime) -> Option<Kind> {
-        entry.kind(now).filter(|_| !entry.key.is_reserved() && !self.books.marks.hide(entry))
+        entry.kind(now).filter(|_| !entry.key.is_internal() && !self.books.marks.hide(entry))
     }
 
     /// Hands the stored names of keys that show something at `now` to `found`, from `cursor` on: `count` of them, or fewer if many

@@ -57,7 +57,7 @@ impl Batch {
                 break;
             }
             taken += of_key.clone().count();
-            for BackedUp(kept) in of_key.filter(|_| !key.is_reserved()) {
+            for BackedUp(kept) in of_key.filter(|_| !key.is_internal()) {
                 let mut cell = CellWrite { seen: Seen::default(), ..kept.cell.clone() };
                 role::count_from_now(&mut cell);
                 match cell.content.value() {

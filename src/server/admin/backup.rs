@@ -578,7 +578,7 @@ fn read<E: From<MakeError>>(
         bytes += count as u64;
         reader.push(portion.get(..count).unwrap_or_default());
         while let Some((records, cells)) = reader.next_part().map_err(MakeError::from)? {
-            for cell in cells.iter().filter(|it| !it.0.cell.key.is_reserved()) {
+            for cell in cells.iter().filter(|it| !it.0.cell.key.is_internal()) {
                 *(if cell.is_deletion() { &mut deleted } else { &mut live }) += 1;
             }
             take(&reader.provenance, &records, &cells)?;

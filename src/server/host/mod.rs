@@ -19,8 +19,8 @@ mod send;
 pub(crate) mod stopping;
 pub(crate) mod wakeup;
 
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use self::addresses::Addresses;
@@ -35,17 +35,27 @@ use self::memory::Memory;
 use self::pending::Pending;
 use self::stopping::Stopping;
 use self::wakeup::NEVER;
-use super::config::{NodeConfig, Observer};
+use super::config::NodeConfig;
 use crate::lock::Mutex;
 use crate::net::Net;
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::event::Event;
-use crate::protocol::id::NodeId;
+use crate::protocol::id::{NodeId, ShardId};
+use crate::protocol::model::database::is_probe;
 use crate::protocol::operation::Moment;
 use crate::protocol::overlay::Overlay;
 use crate::protocol::time::{Time, WallTime};
 use crate::protocol::transfer::Transfers;
+use crate::protocol::version::VersionVector;
 use crate::protocol::wire::level::Levels;
+
+/// A comparison's view of a node's data replicas. It is called with the shard locked.
+pub(crate) trait Recording: Send + Sync {
+    fn event(&self, now: Time, event: &Event);
+
+    /// Takes a shard's version vector after each input.
+    fn vector(&self, now: Time, shard: ShardId, vector: &VersionVector);
+}
 
 /// The state that all replicas of a node share.
 pub(crate) struct Host {
@@ -74,7 +84,7 @@ pub(crate) struct Host {
     pub(crate) transfers: Transfers,
     calls: Calls,
     /// Is told the events while an attached comparison measures.
-    recorder: Mutex<Option<Observer>>,
+    recorder: Mutex<Option<Arc<dyn Recording>>>,
     is_recording: AtomicBool,
     damaged: Damaged,
     aside: Aside,
@@ -171,7 +181,7 @@ impl Host {
     }
 
     /// Starts or stops passing events to an attached comparison.
-    pub(crate) fn record_with(&self, recorder: Option<Observer>) {
+    pub(crate) fn record_with(&self, recorder: Option<Arc<dyn Recording>>) {
         self.is_recording.store(recorder.is_some(), Ordering::Relaxed);
         *self.recorder.lock() = recorder;
     }
@@ -181,15 +191,24 @@ impl Host {
         self.is_recording.load(Ordering::Relaxed)
     }
 
-    /// Hands a replica's event to an attached comparison and to the observer.
+    /// Hands a replica's version vector to a comparison.
+    #[inline]
+    pub(crate) fn observe_vector(&self, now: Time, shard: ShardId, vector: &VersionVector) {
+        if self.is_recording() {
+            self.recorder.lock().iter().for_each(|recorder| recorder.vector(now, shard, vector));
+        }
+    }
+
+    /// Hands a replica's event to a comparison and to the observer.
     pub(crate) fn observe(&self, now: Time, event: &Event) {
         if self.is_recording() {
-            self.recorder.lock().iter().for_each(|recorder| recorder(now, event));
+            self.recorder.lock().iter().for_each(|recorder| recorder.event(now, event));
         }
         // Without `trace`, these are emitted for an attached comparison only.
         let is_trace = matches!(event, Event::Visible { .. } | Event::RoundOpened { .. });
         if let Some(observer) = &self.config.observer
             && (self.config.trace || !is_trace)
+            && !matches!(event, Event::Conflict(conflict) if is_probe(&conflict.key))
         {
             observer(now, event);
         }

@@ -7,15 +7,23 @@ use std::time::{Duration, Instant};
 use twox_hash::XxHash3_64;
 
 use crate::lock::Mutex;
+use crate::protocol::command::context::Context;
+use crate::protocol::command::task::{self as tasks, Task};
 use crate::protocol::event::Event;
-use crate::protocol::operation::{Answer, Argument, Operation, Text};
+use crate::protocol::id::ShardId;
+use crate::protocol::model::database::Database;
+use crate::protocol::model::receipts::Receipts;
+use crate::protocol::operation::{Answer, Argument, Expiry, Operation, Text};
 use crate::protocol::stamp::Stamp;
+use crate::protocol::time::Time;
+use crate::protocol::version::VersionVector;
+use crate::protocol::wire::outcome::Outcome;
 use crate::server::admin::Admin;
-use crate::server::host::Host;
+use crate::server::host::{Host, Recording};
 use crate::server::replica::Replica;
 use crate::server::rpc::probe::{
-    OPERATIONS_MAX, Plan, Progress, Records, Refusal, ShardRecords, Step, VALUES_BYTES_MAX,
-    key_name, key_prefix,
+    Named, OPERATIONS_MAX, Plan, Progress, Records, Refusal, ShardRecords, Step, VALUES_BYTES_MAX,
+    Writes, key_name, key_prefix,
 };
 use crate::task;
 
@@ -28,16 +36,31 @@ const COPIES_TIME: Duration = Duration::from_secs(5);
 /// How soon a waiting schedule notices that it was cancelled.
 const SLEEP_MAX: Duration = Duration::from_millis(100);
 
+/// Bounds the record of arrivals to 12 MB. Only other clients' writes can fill it.
+const RECEIPTS_MAX: usize = 1 << 18;
+
+/// Executes an operation in a session's database.
+pub(super) async fn execute(
+    admin: &Admin,
+    database: Database,
+    operation: Operation<'_>,
+) -> Outcome {
+    let task =
+        Task::new(Context { database, ..Context::default() }, tasks::Step::Operation(operation));
+    admin.requests.submit(Default::default(), &task).await
+}
+
 /// The keys of a session.
 #[derive(Clone)]
 pub(super) struct ProbeKeys {
+    database: Database,
     prefix: String,
     count: usize,
 }
 
 impl ProbeKeys {
-    pub(super) fn new(session: u64, count: usize) -> Self {
-        Self { prefix: key_prefix(session), count }
+    pub(super) fn new(database: Database, session: u64, count: usize) -> Self {
+        Self { database, prefix: key_prefix(session), count }
     }
 
     pub(super) fn all(&self) -> impl Iterator<Item = Vec<u8>> {
@@ -48,8 +71,11 @@ impl ProbeKeys {
         key_name(&self.prefix, number)
     }
 
-    fn number(&self, name: &[u8]) -> Option<usize> {
-        str::from_utf8(name.strip_prefix(self.prefix.as_bytes())?).ok()?.parse().ok()
+    fn number(&self, stored: &[u8]) -> Option<usize> {
+        let (database, name) = Database::split(stored);
+        let digits =
+            name.strip_prefix(self.prefix.as_bytes()).filter(|_| database == self.database);
+        str::from_utf8(digits?).ok()?.parse().ok()
     }
 }
 
@@ -79,6 +105,8 @@ pub(super) struct Phase {
     cancelled: AtomicBool,
     sent_before: Mutex<(u64, u64)>,
     records: Mutex<Records>,
+    writes: Mutex<Writes>,
+    receipts: Mutex<Receipts>,
 }
 
 impl Phase {
@@ -104,6 +132,8 @@ impl Phase {
             cancelled: AtomicBool::new(false),
             sent_before: Mutex::default(),
             records: Mutex::default(),
+            writes: Mutex::default(),
+            receipts: Mutex::new(Receipts::new(RECEIPTS_MAX)),
         })
     }
 
@@ -154,21 +184,23 @@ impl Phase {
     async fn write(&self, admin: &Admin, step: Step) {
         let key = self.keys.name(step.key);
         self.records.lock().issued.push((step.write, admin.host.uptime()));
-        let (outcome, copies) =
-            (admin.requests.set(&key, &self.value).await, self.copies.unwrap_or(0));
-        let deadline = Some(Instant::now() + COPIES_TIME);
-        if let Some((stamp, _)) = outcome.last_write()
+        let set = Operation::set(&key[..], &self.value[..], Expiry::None);
+        let outcome = execute(admin, self.keys.database, set).await;
+        let (copies, deadline) = (self.copies.unwrap_or(0), Some(Instant::now() + COPIES_TIME));
+        if let Some(written) = outcome.written.last().copied()
             && (copies == 0
                 || admin.requests.wait_copies(&outcome.written, copies, deadline).await >= copies)
         {
-            self.records.lock().acked.push((step.write, stamp, admin.host.uptime()));
+            self.records.lock().acked.push((step.write, written.stamp, admin.host.uptime()));
+            let named = Named { write: step.write, shard: written.shard, dot: written.dot };
+            self.writes.lock().own.push(named);
         }
     }
 
     async fn read(&self, admin: &Admin, step: Step) {
         let (key, began) = (self.keys.name(step.key), admin.host.uptime());
         let get = Operation::Text(Text::Get(Argument(&key)));
-        let value = match admin.requests.execute(get).await.answer {
+        let value = match execute(admin, self.keys.database, get).await.answer {
             Ok(Answer::Bulk(value)) => Some(value),
             Ok(Answer::Nil) => None,
             _ => return,
@@ -176,17 +208,21 @@ impl Phase {
         self.records.lock().reads.push((step.write, began, value.as_ref() != Some(&self.value)));
     }
 
-    pub(super) fn observe(&self, now: Duration, event: &Event) {
-        let mut records = self.records.lock();
-        match event {
-            Event::Visible { key, stamp, .. } if records.seen.len() < OPERATIONS_MAX => {
-                records.seen.extend(self.keys.number(key).map(|key| (key, *stamp, now)));
-            }
-            Event::Conflict(conflict) if records.losers.len() < OPERATIONS_MAX => {
-                records.losers.extend(self.keys.number(&conflict.key).map(|_| conflict.loser));
-            }
-            _ => {}
-        }
+    pub(super) fn writes(&self) -> Writes {
+        self.writes.lock().clone()
+    }
+
+    /// When each of `writes` arrived, for those whose shard this node serves.
+    pub(super) fn received(
+        &self,
+        admin: &Admin,
+        writes: &[Named],
+    ) -> Vec<(usize, Option<Duration>)> {
+        let shards: Vec<_> = admin.requests.router.serving().iter().map(|it| it.id).collect();
+        let mut receipts = self.receipts.lock();
+        let time = receipts.times();
+        let served = writes.iter().filter(|it| shards.contains(&it.shard));
+        served.map(|it| (it.write, time(it.shard, it.dot))).collect()
     }
 
     pub(super) fn progress(&self, admin: &Admin) -> Progress {
@@ -222,13 +258,38 @@ impl Phase {
         let shards =
             replicas.filter(|it| it.is_placed || self.copies.is_some()).map(of_shard).collect();
         let (stamps, summary) = (self.stamps(admin), admin.replicas.home.enter().shard().summary());
-        Records { stamps, summary, shards, ..std::mem::take(&mut *self.records.lock()) }
+        let losers = self.writes.lock().losers.iter().map(|(_, stamp)| *stamp).collect();
+        Records { stamps, summary, shards, losers, ..std::mem::take(&mut *self.records.lock()) }
     }
 
     fn stamps(&self, admin: &Admin) -> Vec<Option<Stamp>> {
-        let stamp =
-            |key: Vec<u8>| admin.replicas.of_key(&key)?.read(|reader| Some(reader.stamp(&key)?.0));
+        let stamp = |name: Vec<u8>| {
+            let key = self.keys.database.stored(&name);
+            admin.replicas.of_key(&name)?.read(|reader| Some(reader.stamp(&key)?.0))
+        };
         self.keys.all().map(stamp).collect()
+    }
+}
+
+impl Recording for Phase {
+    fn event(&self, now: Time, event: &Event) {
+        match event {
+            Event::Visible { key, stamp, .. } => {
+                let seen = &mut self.records.lock().seen;
+                let key = self.keys.number(key).filter(|_| seen.len() < OPERATIONS_MAX);
+                seen.extend(key.map(|key| (key, *stamp, now.since(Time::START))));
+            }
+            Event::Conflict(conflict) => {
+                let losers = &mut self.writes.lock().losers;
+                let key = self.keys.number(&conflict.key).filter(|_| losers.len() < OPERATIONS_MAX);
+                losers.extend(key.map(|key| (key, conflict.loser)));
+            }
+            _ => {}
+        }
+    }
+
+    fn vector(&self, now: Time, shard: ShardId, vector: &VersionVector) {
+        self.receipts.lock().note(shard, vector, now.since(Time::START));
     }
 }
 
@@ -248,7 +309,7 @@ mod tests {
         let accepts = |count, key, value_bytes| {
             let steps = vec![Step { write: 0, at: Duration::ZERO, key, is_read: false }; count];
             let plan = Plan { spreading: None, seed: 1, value_bytes, steps, variation: None };
-            Phase::new(ProbeKeys::new(1, 10), plan).is_ok()
+            Phase::new(ProbeKeys::new(Database::PROBES, 1, 10), plan).is_ok()
         };
         assert!(accepts(OPERATIONS_MAX, 9, 100));
         assert!(!accepts(OPERATIONS_MAX + 1, 9, 100));

@@ -3,24 +3,26 @@
 //! Every node cleans up by itself, so no single process has to survive. Before its first probe a node
 //! writes the session's terms to a marker key, and resumes the lease if it finds that key after a restart.
 //! A TTL on the probe keys would change the measured write and depend on the wall clocks.
+//!
+//! The probe keys and the marker are in [`Database::PROBES`], which clients never see. Below wire level 26 they are in
+//! database 0.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use super::phase::{InFlight, Phase, ProbeKeys};
+use super::phase::{InFlight, Phase, ProbeKeys, execute};
 use crate::lock::Mutex;
 use crate::msgpack;
 use crate::protocol::cluster::switching::last_epoch;
 use crate::protocol::config::{Strategy, Tuning};
+use crate::protocol::model::database::Database;
 use crate::protocol::model::level::LEVEL_0_3;
-use crate::protocol::operation::{Answer, Argument, Keys, Mode, Operation, Text};
-use crate::protocol::time::Time;
+use crate::protocol::operation::{Answer, Argument, Expiry, Keys, Mode, Operation, Text};
 use crate::server::admin::members::MemberState;
 use crate::server::admin::mode::{self, SwitchOptions};
 use crate::server::admin::{Admin, ready};
-use crate::server::config::Observer;
-use crate::server::host::wall;
+use crate::server::host::{Recording, wall};
 use crate::server::replica::Replica;
 use crate::server::rpc::probe::{
     Command, Description, LEASE, OPERATIONS_MAX, Outcome, Refusal, Structure, Terms, Variation,
@@ -52,6 +54,7 @@ pub(crate) struct Probes {
 
 struct Session {
     id: u64,
+    database: Database,
     terms: Terms,
     /// When the lease ends; `None` once it has ended, which is final.
     expires: Mutex<Option<Instant>>,
@@ -66,13 +69,13 @@ impl Probes {
         let (session, phase) = Default::default();
         let (probes, home) =
             (Arc::new(Self { admin: Arc::clone(admin), session, phase }), &admin.replicas.home);
-        if let Some((id, mut terms)) =
+        if let Some((database, (id, mut terms))) =
             admin.replicas.of_key(MARKER).and_then(|it| stored_marker(&it))
         {
             // A backup can carry the marker into another cluster, whose mode is not this session's to change.
             let is_ours = home.enter().shard().members().any(|(node, _)| node == terms.coordinator);
             terms.restore = terms.restore.filter(|_| is_ours);
-            if let Err(error) = probes.begin(id, terms) {
+            if let Err(error) = probes.begin(id, database, terms) {
                 log::warn!("cannot clean up after an interrupted comparison: {error}");
             }
         }
@@ -93,13 +96,13 @@ impl Probes {
             Command::Describe => return Ok(Outcome::Described(describe(admin).await)),
             Command::Poll => return Ok(Outcome::Progress(phase()?.progress(admin))),
             Command::Collect => return Ok(Outcome::Records(Box::new(phase()?.collect(admin)))),
-            Command::Open(terms) => {
-                if !terms.absent.is_empty() && home.enter().shard().wire_level() < LEVEL_0_3 {
-                    return Err(Refusal::Failed(UPGRADING.to_owned()));
-                }
-                let _running = self.begin(id, terms.clone())?.renew()?;
-                write_marker(admin, id, terms).await.map_err(Refusal::Failed)?;
+            Command::Level => return Ok(Outcome::Level(home.enter().shard().wire_level())),
+            Command::Writes => return Ok(Outcome::Writes(phase()?.writes())),
+            Command::Received(writes) => {
+                return Ok(Outcome::Received(phase()?.received(admin, &writes)));
             }
+            Command::Open(terms) => self.open(id, Database::DEFAULT, terms).await?,
+            Command::OpenHidden(terms) => self.open(id, Database::PROBES, terms).await?,
             Command::Renew => drop(session()?.renew()?),
             Command::KeepMode => session()?.keeps_mode.store(true, Ordering::SeqCst),
             Command::Switch => {
@@ -127,7 +130,27 @@ impl Probes {
         Ok(Outcome::Done)
     }
 
-    fn begin(self: &Arc<Self>, id: u64, terms: Terms) -> Result<Arc<Session>, Refusal> {
+    async fn open(
+        self: &Arc<Self>,
+        id: u64,
+        database: Database,
+        terms: Terms,
+    ) -> Result<(), Refusal> {
+        let level = self.admin.replicas.home.enter().shard().wire_level();
+        if !terms.absent.is_empty() && level < LEVEL_0_3 {
+            return Err(Refusal::Failed(UPGRADING.to_owned()));
+        }
+        let session = self.begin(id, database, terms)?;
+        let _running = session.renew()?;
+        session.write_marker(&self.admin).await.map_err(Refusal::Failed)
+    }
+
+    fn begin(
+        self: &Arc<Self>,
+        id: u64,
+        database: Database,
+        terms: Terms,
+    ) -> Result<Arc<Session>, Refusal> {
         let mut current = self.session.lock();
         if current.is_some() {
             return Err(Refusal::Busy);
@@ -137,6 +160,7 @@ impl Probes {
         let (expires, coordinator) = (Mutex::new(Some(Instant::now() + LEASE)), terms.coordinator);
         let session = Arc::new(Session {
             id,
+            database,
             terms,
             expires,
             in_flight: Arc::default(),
@@ -151,11 +175,8 @@ impl Probes {
     }
 
     fn replace_phase(&self, next: Option<Arc<Phase>>) {
-        let recorder = |phase: Arc<Phase>| -> Observer {
-            Arc::new(move |now, event| phase.observe(now.since(Time::START), event))
-        };
         let mut phase = self.phase.lock();
-        self.admin.host.record_with(next.clone().map(recorder));
+        self.admin.host.record_with(next.clone().map(|it| it as Arc<dyn Recording>));
         std::mem::replace(&mut *phase, next).inspect(|previous| previous.cancel());
     }
 }
@@ -178,7 +199,7 @@ impl Session {
     }
 
     fn keys(&self) -> ProbeKeys {
-        ProbeKeys::new(self.id, self.terms.keys)
+        ProbeKeys::new(self.database, self.id, self.terms.keys)
     }
 
     /// Extends the lease. Cleanup waits until the result is dropped.
@@ -232,7 +253,7 @@ impl Session {
         }
         let is_marked = || async {
             Ok::<_, String>(
-                marker(admin)
+                self.marker(admin)
                     .await?
                     .and_then(|it| decode(&it))
                     .is_some_and(|(id, _)| id == self.id),
@@ -259,7 +280,7 @@ impl Session {
             }
         }
         if is_marked().await? {
-            delete(admin, vec![Argument(MARKER)]).await?;
+            self.delete(admin, vec![Argument(MARKER)]).await?;
         }
         Ok(())
     }
@@ -267,9 +288,35 @@ impl Session {
     async fn delete_keys(&self, admin: &Admin) -> Result<(), String> {
         let keys: Vec<_> = self.keys().all().collect();
         for batch in keys.chunks(DELETE_BATCH) {
-            delete(admin, batch.iter().map(|key| Argument(key)).collect()).await?;
+            self.delete(admin, batch.iter().map(|key| Argument(key)).collect()).await?;
         }
         Ok(())
+    }
+
+    async fn delete(&self, admin: &Admin, keys: Vec<Argument<'_>>) -> Result<(), String> {
+        let outcome = execute(admin, self.database, Operation::Keys(Keys::Delete(keys))).await;
+        outcome.checked().map(drop).map_err(|why| format!("cannot delete the probe keys: {why}"))
+    }
+
+    /// The marker's value, which is empty if the key has another type.
+    async fn marker(&self, admin: &Admin) -> Result<Option<Vec<u8>>, String> {
+        let get = Operation::Text(Text::Get(Argument(MARKER)));
+        match execute(admin, self.database, get).await.answer {
+            Ok(Answer::Nil) => Ok(None),
+            Ok(Answer::Bulk(value)) => Ok(Some(value)),
+            Ok(_) => Ok(Some(Vec::new())),
+            Err(failure) => Err(format!("cannot read {}: {failure}", MARKER.escape_ascii())),
+        }
+    }
+
+    async fn write_marker(&self, admin: &Admin) -> Result<(), String> {
+        if self.marker(admin).await?.is_some_and(|value| decode(&value).is_none()) {
+            return Err(format!("the key {} holds user data: rename it", MARKER.escape_ascii()));
+        }
+        let value = msgpack::encode(&(self.id, &self.terms));
+        let set = Operation::set(MARKER, &value[..], Expiry::None);
+        let outcome = execute(admin, self.database, set).await;
+        outcome.checked().map(drop).map_err(|error| error.to_string())
     }
 }
 
@@ -290,31 +337,11 @@ fn decode(marker: &[u8]) -> Option<(u64, Terms)> {
     msgpack::decode(marker).ok()
 }
 
-fn stored_marker(replica: &Replica) -> Option<(u64, Terms)> {
-    replica.read(|reader| reader.string(MARKER, wall(), |value| decode(value?)))
-}
-
-/// The marker's value, which is empty if the key has another type.
-async fn marker(admin: &Admin) -> Result<Option<Vec<u8>>, String> {
-    match admin.requests.execute(Operation::Text(Text::Get(Argument(MARKER)))).await.answer {
-        Ok(Answer::Nil) => Ok(None),
-        Ok(Answer::Bulk(value)) => Ok(Some(value)),
-        Ok(_) => Ok(Some(Vec::new())),
-        Err(failure) => Err(format!("cannot read {}: {failure}", MARKER.escape_ascii())),
-    }
-}
-
-async fn write_marker(admin: &Admin, id: u64, terms: Terms) -> Result<(), String> {
-    if marker(admin).await?.is_some_and(|value| decode(&value).is_none()) {
-        return Err(format!("the key {} holds user data: rename it", MARKER.escape_ascii()));
-    }
-    let value = msgpack::encode(&(id, terms));
-    admin.requests.set(MARKER, &value).await.checked().map(drop).map_err(|error| error.to_string())
-}
-
-async fn delete(admin: &Admin, keys: Vec<Argument<'_>>) -> Result<(), String> {
-    let outcome = admin.requests.execute(Operation::Keys(Keys::Delete(keys))).await;
-    outcome.checked().map(drop).map_err(|why| format!("cannot delete the probe keys: {why}"))
+fn stored_marker(replica: &Replica) -> Option<(Database, (u64, Terms))> {
+    [Database::PROBES, Database::DEFAULT].into_iter().find_map(|database| {
+        let key = database.stored(MARKER);
+        Some((database, replica.read(|reader| reader.string(&key, wall(), |it| decode(it?)))?))
+    })
 }
 
 async fn describe(admin: &Admin) -> Description {

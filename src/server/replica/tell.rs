@@ -55,6 +55,9 @@ impl Replica {
         now: Time,
         events: impl Iterator<Item = Event>,
     ) {
+        if self.id != CONTROL {
+            self.host.observe_vector(now, self.id, shard.vector());
+        }
         let mut changes = Vec::new();
         for event in events {
             self.tell(shard, now, &event);

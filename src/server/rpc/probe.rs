@@ -14,7 +14,7 @@ use crate::protocol::id::{NodeId, ShardId};
 use crate::protocol::operation::Mode;
 use crate::protocol::overlay::{Arrival, Overlay};
 use crate::protocol::profile::topology::Topology;
-use crate::protocol::stamp::Stamp;
+use crate::protocol::stamp::{Dot, Stamp};
 use crate::protocol::store::Fingerprint;
 
 /// A session ends this long after its last command: twice the wait for a silent peer.
@@ -56,13 +56,39 @@ pub(crate) enum Command {
     Collect,
     /// Ends the lease. Refused with [`Refusal::NoSession`] once everything is undone.
     Close,
+    /// Returns [`Outcome::Level`]; needs no session. A node below wire level 26 may not know this command, and the
+    /// following ones need that level.
+    Level,
+    /// Like [`Command::Open`], with the keys in the database of probes.
+    OpenHidden(Terms),
+    /// Returns [`Outcome::Writes`].
+    Writes,
+    /// Returns [`Outcome::Received`] for these writes.
+    Received(Vec<Named>),
+}
+
+/// A write of a phase, with its name in the version vectors.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub(crate) struct Named {
+    pub(crate) write: usize,
+    pub(crate) shard: ShardId,
+    pub(crate) dot: Dot,
+}
+
+/// The writes that a node knows of in a phase.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Writes {
+    /// Those that it has issued.
+    pub(crate) own: Vec<Named>,
+    /// The key number and stamp of those that it saw lose a conflict. Stamps repeat across shards.
+    pub(crate) losers: Vec<(usize, Stamp)>,
 }
 
 impl Command {
     pub(super) fn time_limit(&self) -> Duration {
         match self {
             Self::Switch => Duration::from_secs(65),
-            Self::Open(_) | Self::Collect => 2 * LEASE,
+            Self::Open(_) | Self::OpenHidden(_) | Self::Collect => 2 * LEASE,
             _ => LEASE / 2,
         }
     }
@@ -125,6 +151,11 @@ pub(crate) enum Outcome {
     Described(Description),
     Progress(Progress),
     Records(Box<Records>),
+    /// The cluster's wire level.
+    Level(u8),
+    Writes(Writes),
+    /// The number of each write in a shard that the node serves, and when its dot arrived.
+    Received(Vec<(usize, Option<Duration>)>),
 }
 
 /// Why a [`Command`] was not carried out.

@@ -26,6 +26,14 @@ const WITH_VOTERS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/c
 /// Written by release 0.6.0, in format 6.
 const WITH_TREE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/compare-0.6.0.json");
 
+/// Written by release 0.6.0, in format 6, with [`CUT`].
+const WITH_CUT: &str =
+    concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/compare-0.6.0-split.json");
+
+/// Most writes are issued during the cut, from 1 s to 4 s, and many lose a conflict.
+const CUT: &str = "compare --simulate --consistency eventual --strategies eager+push-pull --profiles split \
+    --topology tree3 --keys 2 --writes 100 --rate 25 --runs 1";
+
 fn output(words: &str, more: &[&str]) -> String {
     let finished = run(&[&words.split_whitespace().collect::<Vec<_>>(), more].concat());
     assert!(finished.status.success(), "{words}: {}", finished.stderr);
@@ -53,6 +61,68 @@ fn older_writes_win_after_a_partition_only_with_lamport_clocks() {
 }
 
 #[test]
+fn no_write_behind_a_cut_reaches_all_nodes_before_the_heal() {
+    let flags = "compare --consistency eventual --strategies eager+push-pull --profiles split --nodes 4 --keys 2 \
+        --writes 80 --rate 20 --runs 1";
+    for kind in ["--simulate", "--simulate --shards 2 --replicas 4", ""] {
+        let folder = tempfile::tempdir().expect("a folder");
+        output(&format!("{flags} {kind} --export"), &[&folder.path().display().to_string()]);
+        let mut writes = csv::Reader::from_path(folder.path().join("writes.csv")).expect("a table");
+        let mut behind = 0;
+        for write in writes.records().map(|it| it.expect("a line")) {
+            // The second row has one replica of each shard.
+            let [issued, to_all] = [5, 7].map(|at| write[at].parse().unwrap_or(f64::INFINITY));
+            if &write[0] != "1" && (1_100.0..3_900.0).contains(&issued) {
+                assert!((3_900.0..20_000.0).contains(&(issued + to_all)), "{kind}: {write:?}");
+                behind += 1;
+            }
+        }
+        assert!(behind > 30, "{kind}: {behind}");
+    }
+}
+
+#[test]
+fn the_share_of_conflicts_is_shown_where_writes_lost() {
+    let flags = "--simulate --profiles split --nodes 3 --keys 2 --writes 100 --rate 25";
+    let share = format!("{:.2}", compare(flags)["runs"][0]["conflicts"].as_f64().expect("a count"));
+    let words = format!("compare --runs 1 --strategies eager+push-pull {flags}");
+    let sentence =
+        format!("Conflicts discarded {share} % of the writes (eventual), and none in strong mode.");
+    let text = output(&words, &["--short"]);
+    assert!(text.contains("in 1s conflicts") && text.contains(&format!(" {share}% ")), "{text}");
+    assert!(text.replace('\n', " ").contains(&sentence), "{text}");
+    let page = output(&words, &["--html=-"]).replace('\u{a0}', " ");
+    let screen = page.split("<details").next().expect("a first screen");
+    assert!(screen.contains("<th>Conflicts") && screen.contains(&sentence), "{screen}");
+    let clocks = output(&words, &["--short", "--clock=lamport,hybrid"]);
+    assert!(clocks.contains("conflicts") && clocks.lines().all(|it| it.len() <= 100), "{clocks}");
+    let calm =
+        output("compare --simulate --profiles lan --nodes 3 --writes 5 --runs 1 --short", &[]);
+    assert!(!calm.to_lowercase().contains("conflicts"), "{calm}");
+}
+
+#[test]
+fn ratios_to_an_older_report_use_its_definition() {
+    const NOTE: &str = "The ratios use the definition of reports before version 7";
+    let folder = tempfile::tempdir().expect("a folder");
+    let json = file(&folder, "new.json", "", 0o600);
+    let text = output(CUT, &["--baseline", WITH_CUT, "--fail-if", "p50>1.5x", "--json", &json]);
+    assert!(text.contains(NOTE), "{text}");
+    let [before, now] = [WITH_CUT, &json].map(|path| {
+        let report: Value = serde_json::from_slice(&fs::read(path).expect("a file")).expect("JSON");
+        report["runs"][0]["issue_to_all_ms"]["p50"].as_f64().expect("a time")
+    });
+    assert!(now > 2.0 * before, "{now} ms, and {before} ms before");
+    for files in [[WITH_CUT, &json], [&json, WITH_CUT]] {
+        let page = output("report --html -", &files);
+        assert!(page.contains(NOTE) && page.contains("counts as present wherever the winner is"));
+        let ratio = page.split("data-title=\"Time from issue to all\">").nth(1).expect("a ratio");
+        assert!((0.7..1.5).contains(&ratio[..4].parse::<f64>().expect("a number")), "{files:?}");
+    }
+    assert!(!output(CUT, &["--baseline", &json]).contains(NOTE));
+}
+
+#[test]
 fn stale_reads_are_measured_in_both_modes() {
     for kind in ["--simulate", ""] {
         let report = compare(&format!("--profiles wan --nodes 3 --writes 20 {kind}"));
@@ -66,7 +136,7 @@ fn stale_reads_are_measured_in_both_modes() {
 fn plot_data_is_bounded() {
     let report =
         compare("--simulate --consistency eventual --profiles lan --nodes 30 --writes 1000");
-    assert_eq!(report["format_version"], 2);
+    assert_eq!(report["format_version"], 7);
     let bytes = report["runs"][0]["plots"].to_string().len();
     assert!((1_000..12_000).contains(&bytes), "{bytes}");
 }

@@ -59,7 +59,14 @@ fn begin(world: &mut World, flags: &str) {
     let mut command = compare(world, "ada", &format!("7402 {flags}"));
     command.stdout(output.try_clone().expect("an open file")).stderr(output);
     world.nodes.push(("compare".to_owned(), command.spawn().expect("ip is installed")));
-    eventually("probe keys", || (number(&world.status("cyd")["keys"]) > 10.0).then_some(()));
+    eventually("probe keys", || (data_cells(&world.status("cyd")) > 10.0).then_some(()));
+}
+
+/// The live cells apart from the member list. Unlike `keys`, this counts probes.
+fn data_cells(status: &Value) -> f64 {
+    let others = ["liveness", "gone"].map(|list| status[list].as_array().expect("a list").len());
+    let members = 1 + others[0] + others[1];
+    number(&status["cells"]) - number(&status["collection"]["tombstones"]) - members as f64
 }
 
 fn take(world: &mut World, name: &str) -> Child {
@@ -88,9 +95,9 @@ fn assert_restored(world: &World, names: &[&str], mode: &str) {
         eventually(&format!("{name} to be restored"), || {
             let status = world.status(name);
             let gossips = status["strategy"] == "push-pull" && status["eager"] == true;
-            (gossips && status["consistency"] == mode && status["keys"] == 1).then_some(())
+            (gossips && status["consistency"] == mode && data_cells(&status) == 1.0).then_some(())
         });
-        assert_eq!(world.ask(name, &format!("INCRBY {USER_KEY} 0")), ":42");
+        assert_eq!(succeed(world.quorumor(name).args(["get", USER_KEY])).trim_end(), "42");
     }
 }
 

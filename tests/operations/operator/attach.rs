@@ -1,9 +1,13 @@
-//! `compare --attach` while members are switched off.
+//! `compare --attach`: what it leaves behind, and members that are switched off.
+
+use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::common::fleet::{Fleet, assert_loaded, load};
+use crate::common::fleet::{Fleet, assert_loaded, await_highest_level, load, run};
+use crate::common::watch::Watch;
 use crate::common::{Finished, NodeProcess, Reply, eventually, finish, quorumor, succeed};
+use crate::harness::Setup;
 
 /// A short comparison of both modes. The node's address follows.
 pub(crate) const COMPARE: &str =
@@ -62,10 +66,74 @@ fn a_partitioned_cluster_is_measured_in_both_modes_and_restored() {
         await_links(&fleet.nodes[..3]);
         assert_measured(&compare(&fleet.nodes[1]), 3);
         assert_eq!(fleet.nodes[0].status()["consistency"], mode);
-        eventually("the probes to be gone", || {
-            (fleet.nodes[0].ask(&["DBSIZE"]) == Reply::Integer(10)).then_some(())
-        });
+        assert_loaded(&fleet.nodes[0], 0..10);
     }
+}
+
+everywhere!(probes_are_timed_by_their_dots_and_leave_no_traces);
+
+/// Rounds alone carry the writes, so most of them lose a conflict in eventual mode.
+fn probes_are_timed_by_their_dots_and_leave_no_traces(setup: Setup) {
+    let fleet = setup.start(3, &[]);
+    fleet.nodes.iter().for_each(await_highest_level);
+    let node = &fleet.nodes[0];
+    let live_cells = || {
+        let status = node.status();
+        Some(status["cells"].as_u64()? - status["collection"]["tombstones"].as_u64()?)
+    };
+    let timeline = || node.get("/dashboard/timeline");
+    let (watch, cells_before, _) = (Watch::start(node, &[]), live_cells(), timeline());
+    let mut subscriber = node.client();
+    subscriber.ask(&["CONFIG", "SET", "notify-keyspace-events", "KA"]);
+    subscriber.ask(&["PSUBSCRIBE", "__keyspace@*"]);
+    let backup = |name: &str| {
+        let file = node.folder().join(name).display().to_string();
+        run(node, &["backup", &file]);
+        file
+    };
+    let restore = |file: &str| run(node, &["restore", file]);
+
+    let flags = "--strategies push-pull --interval 500ms --keys 2 --writes 100 --rate 50 --runs 1";
+    let words = format!("compare {flags} --json - --attach {}", node.http);
+    let comparison = std::thread::spawn(move || succeed(quorumor().args(words.split(' '))));
+    eventually("probes", || (live_cells() > cells_before).then_some(()));
+    let during = backup("during");
+    while !comparison.is_finished() {
+        assert_eq!(node.ask(&["KEYS", "*"]), Reply::List(Vec::new()));
+        assert!(node.ask(&["DBSIZE"]) == Reply::Integer(0) && node.status()["keys"] == 0);
+        assert!(!timeline().contains("__probe"));
+        std::thread::sleep(Duration::from_millis(300));
+    }
+    let report: Value = serde_json::from_str(&comparison.join().unwrap()).expect("JSON");
+    let measured = &report["runs"][0];
+    assert!(measured["reached_by"] == "dot" && measured["converged"] == 100, "{measured}");
+    if !setup.is_strong {
+        let median = |run: &Value| run["issue_to_all_ms"]["p50"].as_f64().expect("a time");
+        assert!(median(measured) >= median(&measured["by_stamp"]), "{measured}");
+        assert!(measured["conflicts"].as_u64() > Some(0), "{measured}");
+    }
+
+    eventually("the probes to be gone", || (live_cells() == cells_before).then_some(()));
+    for summary in [restore(&during), restore(&backup("after"))] {
+        // The set-up has deleted one key for each node.
+        let deletions = summary.split(' ').filter_map(|word| word.parse::<usize>().ok()).max();
+        assert!(summary.starts_with("restored 0 keys") && deletions <= Some(3), "{summary}");
+    }
+    node.ask(&["SET", "last", "1"]);
+    assert_eq!(watch.read_until("out", "last", 1).lines().count(), 1);
+    assert!(format!("{:?}", subscriber.reply()).contains("@0__:last"));
+}
+
+#[test]
+fn a_cluster_that_is_not_upgraded_is_measured_by_stamps() {
+    let fleet = Fleet::start(2, &["--wire-level", "25"]);
+    await_links(&fleet.nodes);
+    let done = compare(&fleet.nodes[0]);
+    assert!(assert_measured(&done, 2).contains("below wire level 26"));
+    assert!(done.stdout.contains(r#""reached_by": "stamp""#), "{}", done.stdout);
+    eventually("the probes to be gone", || {
+        (fleet.nodes[0].ask(&["DBSIZE"]) == Reply::Integer(0)).then_some(())
+    });
 }
 
 #[test]

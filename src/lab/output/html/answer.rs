@@ -14,7 +14,7 @@ pub(super) struct Answer {
     pub(super) title: String,
     /// The paragraphs of the answer; empty in all but the first question of a comparison.
     pub(super) text: [String; 2],
-    pub(super) note: &'static str,
+    pub(super) note: String,
     /// The columns and rows of a bar chart, and curves with their key.
     pub(super) columns: Vec<Column>,
     pub(super) bars: Vec<BarRow>,

@@ -85,11 +85,8 @@ fn with_page<T>(comparisons: &[Comparison], use_page: impl FnOnce(&Page<'_>) -> 
 const NO_PLOTS: &str = "This file has no plot data, so its distributions show only p50, p90, p99 and \
     the maximum. Repeat the command for all charts.";
 
-const LOSERS_ARRIVE_EARLY: &str = "A write that loses counts as present wherever the winner is. A clock \
-    that lets older writes win can therefore look faster and less stale.";
-
 /// Terms that only the wide table uses.
-const NOT_SHOWN: [&str; 4] = ["to all", "acked/s", "available, gap", "conflicts"];
+const NOT_SHOWN: [&str; 3] = ["to all", "acked/s", "available, gap"];
 
 #[derive(Template)]
 #[template(path = "report.html", config = "src/lab/output/html/askama.toml")]
@@ -145,9 +142,6 @@ impl<'a> Source<'a> {
         notes.extend(method::clock_error(rows));
         if rows.iter().all(|row| row.runs[0].detail.plots.is_none()) {
             notes.push(NO_PLOTS.to_owned());
-        }
-        if rows.iter().any(|row| row.names_clock) {
-            notes.push(LOSERS_ARRIVE_EARLY.to_owned());
         }
         Self { comparison, tag, method: method::method(rows).unwrap_or_default(), findings, notes }
     }

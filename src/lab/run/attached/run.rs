@@ -10,12 +10,12 @@ use super::session::{ByPeer, POLL_INTERVAL, Session};
 use super::slowest::Delays;
 use super::{AttachError, Relay};
 use crate::lab::plan::config::{CompareConfig, Spreading};
-use crate::lab::run::record::{Measured, NodeEnd, Observed, Recorder, Route};
+use crate::lab::run::record::{Measured, NodeEnd, Observed, ReachedBy, Recorder, Route};
 use crate::lab::summary::result::Costs;
 use crate::lab::summary::staleness::Read;
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::id::ShardId;
-use crate::server::rpc::probe::{Command, Outcome, Plan, Records, Step, Variation};
+use crate::server::rpc::probe::{Command, Named, Outcome, Plan, Records, Step, Variation, Writes};
 
 /// The most writes of the read phase. Each has its own key, so a read either finds it or is stale.
 pub(super) const READ_KEYS: usize = 100;
@@ -40,9 +40,20 @@ pub(super) struct Runner<'a, R> {
 /// A finished phase. All times count from its start, on the coordinator's clock.
 struct Phase {
     records: ByPeer<Records>,
+    arrivals: Arrivals,
     costs: Costs,
     /// Bounds the error of a time difference between any two peers.
     clock_error: Duration,
+}
+
+/// The dots of a phase's writes, and when they reached each peer. Empty below wire level 26.
+#[derive(Default)]
+struct Arrivals {
+    writes: Vec<Named>,
+    /// Write numbers and times.
+    received: ByPeer<Vec<(usize, Duration)>>,
+    /// How many writes lost a conflict.
+    conflicts: Option<usize>,
 }
 
 impl<R: Relay> Runner<'_, R> {
@@ -61,9 +72,12 @@ impl<R: Relay> Runner<'_, R> {
             steps.push((write.node, step));
         }
         let load = self.phase(&steps, self.config.value_bytes, &mut offsets).await?;
-        delays.add(&load.records);
 
-        let recorder = Recorder::new(peers.len(), &plan);
+        let reached_by = if self.session.is_current { ReachedBy::Dot } else { ReachedBy::Stamp };
+        let recorder = Recorder::with(reached_by, peers.len(), &plan);
+        for named in load.arrivals.writes.iter().filter(|it| it.write < plan.len()) {
+            recorder.amend(named.write, |it| it.dot = Some((named.shard, named.dot)));
+        }
         let (mut ends, mut routes, ids) = (vec![None; peers.len()], Vec::new(), self.session.ids());
         for (peer, records) in &load.records {
             for (write, at) in records.issued.iter().filter(|it| it.0 < plan.len()) {
@@ -75,6 +89,9 @@ impl<R: Relay> Runner<'_, R> {
             for (key, stamp, at) in records.seen.iter().filter(|it| it.0 < self.config.keys) {
                 recorder.seen(*peer, *key, *stamp, *at);
             }
+            for (write, at) in load.arrivals.received.get(peer).into_iter().flatten() {
+                recorder.received(*peer, *write, *at);
+            }
             let (digest_hash, fingerprint) = records.summary;
             ends[*peer] =
                 Some(NodeEnd { stamps: records.stamps.clone(), digest_hash, fingerprint });
@@ -84,6 +101,7 @@ impl<R: Relay> Runner<'_, R> {
                 }));
             }
         }
+        delays.add(&recorder.history_at(load.records.keys().copied()));
         let by_shard = self.layout.map(|layout| self.judge_shards(layout, &recorder, &load));
         ends.retain(|_| by_shard.is_none());
 
@@ -180,7 +198,13 @@ impl<R: Relay> Runner<'_, R> {
         session.ask_all(|peer| Command::Start(offsets[&peer].to_peer(start))).await?;
         let end = start + steps.last().map(|it| it.1.at).unwrap_or_default();
         Timer::after(end.saturating_sub(session.now())).await;
-        let (messages, bytes) = self.converge().await?;
+        let deadline = Instant::now() + self.config.deadline;
+        let (mut sent, mut arrivals) = (self.converge(deadline).await?, Arrivals::default());
+        if session.is_current && steps.iter().all(|(_, step)| !step.is_read) {
+            arrivals = self.await_dots(deadline).await?;
+            sent = self.converge(deadline).await?;
+        }
+        let (messages, bytes) = sent;
         let seconds = session.now().saturating_sub(start).as_secs_f64();
 
         let mut records = self.collect(steps.len()).await?;
@@ -192,19 +216,21 @@ impl<R: Relay> Runner<'_, R> {
             errors.push(before.error().max(after.error()));
             let times = issued.iter_mut().map(|it| &mut it.1);
             let times = times.chain(acked.iter_mut().chain(seen).map(|it| &mut it.2));
+            let received = arrivals.received.get_mut(peer).into_iter().flatten();
+            let times = times.chain(received.map(|it| &mut it.1));
             for time in times.chain(reads.iter_mut().map(|it| &mut it.1)) {
                 *time = before.to_coordinator(after, *time).saturating_sub(start);
             }
         }
         errors.sort_unstable();
         let losers: BTreeSet<_> = records.values().flat_map(|it| &it.losers).collect();
-        let costs = Costs { messages, bytes, conflicts: losers.len() as u64, seconds };
-        Ok(Phase { records, costs, clock_error: errors.iter().rev().take(2).sum() })
+        let conflicts = arrivals.conflicts.unwrap_or(losers.len()) as u64;
+        let costs = Costs { messages, bytes, conflicts, seconds };
+        Ok(Phase { records, arrivals, costs, clock_error: errors.iter().rev().take(2).sum() })
     }
 
     /// Waits until the peers agree on the probe keys or the deadline passes; returns their traffic.
-    async fn converge(&self) -> Result<(u64, u64), AttachError> {
-        let deadline = Instant::now() + self.config.deadline;
+    async fn converge(&self, deadline: Instant) -> Result<(u64, u64), AttachError> {
         loop {
             let (mut pending, mut states, mut sent) = (0, BTreeSet::new(), (0, 0));
             for (outcome, _) in self.session.ask_all(|_| Command::Poll).await?.into_values() {
@@ -225,20 +251,70 @@ impl<R: Relay> Runner<'_, R> {
         }
     }
 
-    /// Fetches the records, from as many peers at a time as fit one response.
-    async fn collect(&self, steps: usize) -> Result<ByPeer<Records>, AttachError> {
-        // Routes double a peer's records.
-        let weight = 1 + usize::from(self.variation.is_some());
-        let batch = super::WRITES_MAX / (weight * steps.max(self.config.keys + READ_KEYS));
-        let mut all = ByPeer::new();
-        for peers in self.session.live().chunks(batch.max(1)) {
-            for (peer, (outcome, _)) in self.session.ask(peers, |_| Command::Collect).await? {
-                if let Outcome::Records(records) = outcome {
-                    all.insert(peer, *records);
+    /// Waits until every replica has the dots of all acknowledged writes, or the deadline passes. Peers can agree on
+    /// the keys before that, because a write that loses changes nothing.
+    async fn await_dots(&self, deadline: Instant) -> Result<Arrivals, AttachError> {
+        let writes = self.writes().await?.own;
+        let mut received = ByPeer::new();
+        while self.session.live().iter().any(|peer| !received.contains_key(peer)) {
+            let is_last = Instant::now() > deadline;
+            let mut open = self.session.live();
+            open.retain(|peer| !received.contains_key(peer));
+            let ask = |_| Command::Received(writes.clone());
+            for (peer, outcome) in self.ask_in_batches(&open, writes.len(), ask).await? {
+                let times = if let Outcome::Received(times) = outcome { times } else { Vec::new() };
+                if is_last || times.iter().all(|(_, at)| at.is_some()) {
+                    let arrived = times.into_iter().filter_map(|(write, at)| Some((write, at?)));
+                    received.insert(peer, arrived.collect::<Vec<_>>());
                 }
+            }
+            if open.iter().any(|peer| !received.contains_key(peer)) {
+                Timer::after(POLL_INTERVAL).await;
+            }
+        }
+        let losers: BTreeSet<_> = self.writes().await?.losers.into_iter().collect();
+        Ok(Arrivals { writes, received, conflicts: Some(losers.len()) })
+    }
+
+    /// What all peers know of the phase's writes.
+    async fn writes(&self) -> Result<Writes, AttachError> {
+        let (mut all, peers) = (Writes::default(), self.session.live());
+        let outcomes = self.ask_in_batches(&peers, self.config.writes, |_| Command::Writes).await?;
+        for outcome in outcomes.into_values() {
+            if let Outcome::Writes(Writes { own, losers }) = outcome {
+                all.own.extend(own);
+                all.losers.extend(losers);
             }
         }
         Ok(all)
+    }
+
+    /// Asks as many peers at a time as fit one request and response, with so many `items` for each.
+    async fn ask_in_batches(
+        &self,
+        peers: &[usize],
+        items: usize,
+        command: impl Fn(usize) -> Command,
+    ) -> Result<ByPeer<Outcome>, AttachError> {
+        let mut all = ByPeer::new();
+        for batch in peers.chunks((super::WRITES_MAX / items.max(1)).max(1)) {
+            let outcomes = self.session.ask(batch, &command).await?;
+            all.extend(outcomes.into_iter().map(|(peer, (outcome, _))| (peer, outcome)));
+        }
+        Ok(all)
+    }
+
+    async fn collect(&self, steps: usize) -> Result<ByPeer<Records>, AttachError> {
+        // Routes double a peer's records.
+        let weight = 1 + usize::from(self.variation.is_some());
+        let (peers, items) =
+            (self.session.live(), weight * steps.max(self.config.keys + READ_KEYS));
+        let outcomes = self.ask_in_batches(&peers, items, |_| Command::Collect).await?;
+        let records = outcomes.into_iter().filter_map(|(peer, outcome)| match outcome {
+            Outcome::Records(records) => Some((peer, *records)),
+            _ => None,
+        });
+        Ok(records.collect())
     }
 }
 

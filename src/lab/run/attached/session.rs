@@ -9,6 +9,7 @@ use super::clock::Offset;
 use super::{AttachError, Relay};
 use crate::lock::Mutex;
 use crate::protocol::id::NodeId;
+use crate::protocol::model::level::LEVEL_0_7;
 use crate::server::rpc::probe::{
     Command, Description, LEASE, Outcome, Refusal, key_name, key_prefix,
 };
@@ -37,6 +38,8 @@ pub(super) struct Session<'a, R> {
     absent: Vec<(NodeId, String)>,
     /// Peers that no longer take part, and why.
     lost: Mutex<ByPeer<String>>,
+    /// Whether the cluster has wire level 26, at which nodes hide the probe keys and tell when dots arrive.
+    pub(super) is_current: bool,
     /// The coordinator's clock at its last response.
     now: Mutex<Duration>,
 }
@@ -46,7 +49,7 @@ impl<'a, R: Relay> Session<'a, R> {
     pub(super) async fn discover(relay: &'a R, coordinator: NodeId) -> Result<Self, AttachError> {
         let (id, peers) = (fastrand::u64(..), vec![(coordinator, "the attached node".to_owned())]);
         let (absent, lost, now) = Default::default();
-        let mut session = Self { relay, id, peers, absent, lost, now };
+        let mut session = Self { relay, id, peers, absent, lost, is_current: false, now };
         let members = session.ready().await?.into_values().flat_map(|it| it.members);
         session.peers = members.map(|(id, name)| (id, printable(&name))).collect();
         crate::text::distinguish(session.peers.iter_mut().map(|(id, name)| (*id, name)));
@@ -55,6 +58,9 @@ impl<'a, R: Relay> Session<'a, R> {
         let absent = std::mem::take(&mut *session.lost.lock());
         session.absent = absent.keys().rev().map(|peer| session.peers.remove(*peer)).collect();
         session.absent.reverse();
+        // A coordinator of release 0.6.0 refuses the request.
+        let level = session.send(&[0], |_| Command::Level).await.unwrap_or_default().remove(&0);
+        session.is_current = matches!(level, Some(Some((Ok(Outcome::Level(LEVEL_0_7..)), _))));
         Ok(session)
     }
 

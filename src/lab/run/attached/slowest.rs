@@ -1,10 +1,10 @@
-//! Finds the peer and the link with the longest median time from a write's issue to its visibility.
+//! Finds the peer and the link with the longest median time from a write's issue to its arrival.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::session::ByPeer;
-use crate::server::rpc::probe::Records;
+use crate::lab::run::record::History;
 
 /// Enough for a steady median.
 const SAMPLES_PER_LINK_MAX: usize = 1_000;
@@ -14,19 +14,13 @@ const SAMPLES_PER_LINK_MAX: usize = 1_000;
 pub(super) struct Delays(BTreeMap<(usize, usize), Vec<Duration>>);
 
 impl Delays {
-    pub(super) fn add(&mut self, records: &ByPeer<Records>) {
-        let mut writes = BTreeMap::new();
-        for (writer, records) in records {
-            let issued: BTreeMap<_, _> = records.issued.iter().copied().collect();
-            for (write, stamp, _) in &records.acked {
-                writes.extend(issued.get(write).map(|at| (*stamp, (*writer, *at))));
-            }
-        }
-        for (peer, records) in records {
-            for (_, stamp, at) in &records.seen {
-                if let Some((writer, issued)) = writes.get(stamp).filter(|it| it.0 != *peer) {
-                    let samples = self.0.entry((*writer, *peer)).or_default();
-                    samples.push(at.saturating_sub(*issued));
+    pub(super) fn add(&mut self, history: &History) {
+        for (peer, arrivals) in &history.visible {
+            for (write, arrived) in history.writes.iter().zip(arrivals) {
+                let writer = write.planned.node;
+                if let Some((issued, at)) = write.issued.zip(*arrived).filter(|_| writer != *peer) {
+                    let samples = self.0.entry((writer, *peer)).or_default();
+                    samples.push(at.saturating_sub(issued));
                     samples.truncate(SAMPLES_PER_LINK_MAX);
                 }
             }

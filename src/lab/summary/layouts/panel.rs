@@ -63,9 +63,12 @@ impl<'a> Panel<'a> {
             self.line("On all copies, p50 / p99 (ms)", |row, _| times(row.totals.issue_to_all_ms)),
             self.line("Acknowledged within 1 s (%)", |row, _| row.available()),
             self.line("Stale reads (%)", |row, _| row.stale()),
-            self.line("Verdict", |row, _| row.outcome().to_owned()),
-            self.line("Keys available, mean / worst (%)", |_, _| String::new()),
         ];
+        if self.columns.iter().any(|(row, _)| row.has_conflicts()) {
+            lines.push(self.line("Conflicts (% of writes)", |row, _| row.conflicts_share()));
+        }
+        lines.push(self.line("Verdict", |row, _| row.outcome().to_owned()));
+        lines.push(self.line("Keys available, mean / worst (%)", |_, _| String::new()));
         for failures in (1..self.columns[0].0.summary.nodes).take(FAILURES_SHOWN_MAX) {
             let cell = |it: &Availability| format!("{} / {}", percent(it.mean_percent), worst(it));
             lines.push(part(self.line(&format!("{} down", nodes(failures)), |_, it| {

@@ -1,4 +1,4 @@
-//! Writes and log entries as short commands.
+//! Writes and log entries as short commands. The probes of a comparison are left out.
 
 use std::fmt::{self, Write as _};
 
@@ -7,7 +7,7 @@ use crate::protocol::command::operation::{
 };
 use crate::protocol::command::task::{Step, Task};
 use crate::protocol::model::cell::{CellWrite, Write};
-use crate::protocol::model::database::Database;
+use crate::protocol::model::database::{Database, is_probe};
 use crate::protocol::model::role::{self, Role};
 use crate::protocol::strong::late::LateBatch;
 use crate::protocol::wire::ledger::Entry;
@@ -21,9 +21,8 @@ const EDGE_BYTES: usize = 48;
 
 /// What the cells of these writes do.
 pub(super) fn of_writes(writes: &[Write]) -> Vec<String> {
-    first_few(
-        writes.iter().flat_map(|write| &write.cells).filter(|it| !role::is_filler(it)).map(of_cell),
-    )
+    let cells = writes.iter().flat_map(|write| &write.cells);
+    first_few(cells.filter(|it| !role::is_filler(it) && !is_probe(&it.key)).map(of_cell))
 }
 
 /// A summary of a slot that names no key, and its commands.
@@ -43,6 +42,9 @@ pub(super) fn of_entries(entries: &[&[u8]]) -> (String, Vec<String>) {
             Entry::Rewind(_) => summary = "set the clock back",
         }
     }
+    calls.retain(|call| {
+        !Task::decode(call.operation).is_ok_and(|it| it.context.database == Database::PROBES)
+    });
     let commands = first_few(calls.iter().map(|call| match Task::decode(call.operation) {
         Ok(task) => of_step(&task.step) + &database(task.context.database),
         Err(_) if LateBatch::decode(call.operation).is_some() => {

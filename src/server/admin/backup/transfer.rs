@@ -74,7 +74,7 @@ pub(super) fn slice(replica: &Replica, store: StoreId, cursor: &Cursor) -> Resul
     let (mut cells, next) = entered.shard().back_up(cursor, SLICE_BYTES);
     drop(entered);
     // Every shard has its own roster under the same keys.
-    cells.retain(|it| !it.0.cell.key.is_reserved());
+    cells.retain(|it| !it.0.cell.key.is_internal());
     Slice::of(cells, next)
 }
 

@@ -1,0 +1,148 @@
+//! When each dot entered a node's version vectors, for measurements.
+//!
+//! A write has reached a node when the node's vector contains its dot. The write's cell need not have arrived: a delta
+//! carries only surviving cells. Comparing vectors covers every way in which a dot can arrive.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::id::{Origin, ShardId};
+use super::stamp::Dot;
+use super::version::VersionVector;
+
+/// The range of resolutions to which a full record is reduced.
+const RESOLUTION_MIN: Duration = Duration::from_micros(100);
+const RESOLUTION_MAX: Duration = Duration::from_secs(1);
+
+/// One node's record. Times are on any one clock.
+#[derive(Debug)]
+pub(crate) struct Receipts {
+    /// The dots of each shard that have an entry.
+    known: BTreeMap<ShardId, VersionVector>,
+    entries: Vec<Entry>,
+    entries_max: usize,
+    /// By how much an arrival may be timed late, once the record has been full.
+    resolution: Duration,
+}
+
+/// The dots of a writer from `first` to `last` arrived `at` this time.
+#[derive(Debug)]
+struct Entry {
+    shard: ShardId,
+    origin: Origin,
+    first: u64,
+    last: u64,
+    at: Duration,
+}
+
+impl Receipts {
+    /// A record that lowers its resolution to stay within `entries_max`. If that fails, further dots get no time.
+    pub(crate) fn new(entries_max: usize) -> Self {
+        let (known, entries) = Default::default();
+        Self { known, entries, entries_max, resolution: RESOLUTION_MIN }
+    }
+
+    /// Records the dots that a shard's vector has gained since the last call.
+    pub(crate) fn note(&mut self, shard: ShardId, vector: &VersionVector, at: Duration) {
+        for (origin, ranges) in vector.minus(self.known.entry(shard).or_default()) {
+            for (first, last) in ranges {
+                self.push(Entry { shard, origin, first, last, at });
+            }
+        }
+    }
+
+    /// Records a single dot, unless it has arrived before.
+    #[cfg(any(test, feature = "cli"))]
+    pub(crate) fn add(&mut self, shard: ShardId, dot: Dot, at: Duration) {
+        if !self.known.entry(shard).or_default().contains(dot) {
+            self.push(Entry { shard, origin: dot.origin, first: dot.seq, last: dot.seq, at });
+        }
+    }
+
+    /// Returns a function that tells when a dot arrived, or `None` if it has not.
+    pub(crate) fn times(&mut self) -> impl Fn(ShardId, Dot) -> Option<Duration> + '_ {
+        self.sort();
+        let entries = &self.entries;
+        move |shard, Dot { origin, seq }| {
+            let next =
+                entries.partition_point(|it| (it.shard, it.origin, it.last) < (shard, origin, seq));
+            let has_dot = |it: &&Entry| (it.shard, it.origin) == (shard, origin) && it.first <= seq;
+            entries.get(next).filter(has_dot).map(|it| it.at)
+        }
+    }
+
+    fn push(&mut self, entry: Entry) {
+        let known = self.known.entry(entry.shard).or_default();
+        known.insert_all(entry.origin, entry.first, entry.last);
+        if self.entries.len() == self.entries_max {
+            while self.resolution < RESOLUTION_MAX {
+                self.join();
+                if self.entries.len() <= self.entries_max / 2 {
+                    break;
+                }
+                self.resolution *= 2;
+            }
+        }
+        if self.entries.len() < self.entries_max {
+            self.entries.push(entry);
+        }
+    }
+
+    /// Joins adjacent ranges that arrived in the same interval of the resolution.
+    fn join(&mut self) {
+        self.sort();
+        let resolution = self.resolution.as_nanos();
+        let group = |it: &Entry| (it.shard, it.origin, it.at.as_nanos() / resolution);
+        self.entries.dedup_by(|next, kept| {
+            let joins = group(next) == group(kept) && next.first - 1 == kept.last;
+            if joins {
+                (kept.last, kept.at) = (next.last, kept.at.max(next.at));
+            }
+            joins
+        });
+    }
+
+    fn sort(&mut self) {
+        self.entries.sort_unstable_by_key(|it| (it.shard, it.origin, it.first));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SHARD: ShardId = ShardId(0);
+
+    fn dot(seq: u64) -> Dot {
+        Dot { origin: Origin(1), seq }
+    }
+
+    /// A dot after a gap counts at once, and one that leaves the vector and returns keeps its first time.
+    #[test]
+    fn a_dot_has_the_time_at_which_the_vector_first_contained_it() {
+        let (mut receipts, mut vector) = (Receipts::new(100), VersionVector::default());
+        vector.insert(dot(3));
+        receipts.note(SHARD, &vector, Duration::from_secs(1));
+        receipts.note(SHARD, &VersionVector::default(), Duration::from_secs(2));
+        vector.insert_all(Origin(1), 1, 4);
+        receipts.note(SHARD, &vector, Duration::from_secs(3));
+        receipts.add(ShardId(1), dot(2), Duration::from_secs(4));
+        receipts.add(ShardId(1), dot(2), Duration::from_secs(5));
+        let time = receipts.times();
+        let seconds = |shard| [1, 2, 3, 4, 5].map(|seq| Some(time(shard, dot(seq))?.as_secs()));
+        assert_eq!(seconds(SHARD), [Some(3), Some(3), Some(1), Some(3), None]);
+        assert_eq!(seconds(ShardId(1)), [None, Some(4), None, None, None]);
+    }
+
+    #[test]
+    fn a_full_record_times_dots_late_by_at_most_its_resolution() {
+        let (mut receipts, arrival) = (Receipts::new(64), |seq| Duration::from_micros(10 * seq));
+        (1..=1_000).for_each(|seq| receipts.add(SHARD, dot(seq), arrival(seq)));
+        assert!(receipts.entries.len() <= 64);
+        let time = receipts.times();
+        for seq in 1..=1_000 {
+            let late = time(SHARD, dot(seq)).unwrap().checked_sub(arrival(seq)).unwrap();
+            assert!(late < Duration::from_micros(400), "{seq}: {late:?}");
+        }
+    }
+}
