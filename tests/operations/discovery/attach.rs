@@ -95,7 +95,13 @@ fn assert_restored(world: &World, names: &[&str], mode: &str) {
         eventually(&format!("{name} to be restored"), || {
             let status = world.status(name);
             let gossips = status["strategy"] == "push-pull" && status["eager"] == true;
-            (gossips && status["consistency"] == mode && data_cells(&status) == 1.0).then_some(())
+            // The user's key, and the record of a fold if a writer has ended.
+            let is_clean = (1.0..=2.0).contains(&data_cells(&status));
+            let log = fs::read_to_string(world.output(name)).ok()?;
+            let sessions = log.lines().filter(|line| line.contains("comparison"));
+            let last = sessions.rev().find(|it| it.ends_with("attached") || it.ends_with("ended"));
+            let has_ended = last.is_none_or(|line| line.ends_with("ended"));
+            (gossips && status["consistency"] == mode && is_clean && has_ended).then_some(())
         });
         assert_eq!(succeed(world.quorumor(name).args(["get", USER_KEY])).trim_end(), "42");
     }
