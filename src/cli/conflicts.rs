@@ -171,8 +171,12 @@ impl Side {
             }
             _ => {}
         }
-        let arguments = [&self.field, &self.value].into_iter().flatten().map(|it| format!(" {}", shown(it.clone())));
-        let size = self.value_bytes.filter(|it| *it > SHOWN_BYTES_MAX).map(|it| format!(" ({it} bytes)"));
+        let arguments = [&self.field, &self.value]
+            .into_iter()
+            .flatten()
+            .map(|it| format!(" {}", shown(it.clone())));
+        let size =
+            self.value_bytes.filter(|it| *it > SHOWN_BYTES_MAX).map(|it| format!(" ({it} bytes)"));
         String::from_iter([self.change.to_uppercase()].into_iter().chain(arguments).chain(size))
     }
 }

@@ -124,8 +124,11 @@ impl Replicated {
         output: &mut Output,
     ) {
         let conflict = Conflict { key, winner, loser };
-        self.counters.conflicts += 1;
-        self.conflicts.remember(self.now, field, conflict.clone());
+        // Only their comparison counts the conflicts of probes.
+        if !conflict.key.is_internal() {
+            self.counters.conflicts += 1;
+            self.conflicts.remember(self.now, field, conflict.clone());
+        }
         output.events.push(Event::Conflict(conflict));
     }
 

@@ -43,7 +43,7 @@ impl Losses {
         if !self.is_on
             || may_be_seen
             || !has_value
-            || key.is_reserved()
+            || key.is_internal()
             || Role::of(loser.0) == Role::End
         {
             return;

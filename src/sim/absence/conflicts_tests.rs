@@ -96,7 +96,18 @@ impl Witness {
                 continue;
             };
             let now = history.observe(node, shard, key);
-            if std::env::var("KEY").is_ok_and(|it| it == *key) { for (r, _) in records.iter().filter(|(it, _)| *it.key == *key.as_bytes()) { eprintln!("  record at {node}: {} lost to {}", r.loser.stamp, r.winner.stamp); } if history.held[&node].0 != now { eprintln!("{} node {node} epoch {:?} now {now:?}", world.now(), shard.state().epoch()); } } // TMP
+            if std::env::var("KEY").is_ok_and(|it| it == *key) {
+                for (r, _) in records.iter().filter(|(it, _)| *it.key == *key.as_bytes()) {
+                    eprintln!("  record at {node}: {} lost to {}", r.loser.stamp, r.winner.stamp);
+                }
+                if history.held[&node].0 != now {
+                    eprintln!(
+                        "{} node {node} epoch {:?} now {now:?}",
+                        world.now(),
+                        shard.state().epoch()
+                    );
+                }
+            } // TMP
             let before =
                 std::mem::replace(&mut history.held.entry(node).or_default().0, now.clone());
             if history.has_collected {
@@ -120,7 +131,9 @@ impl Witness {
                         && shard.state().context().contains(it.dot)
                 };
                 if !history.cells.iter().any(is_successor) {
-                    history.replaced.insert(gone.clone(), now.iter().any(|it| it.0.epoch > gone.0.epoch));
+                    history
+                        .replaced
+                        .insert(gone.clone(), now.iter().any(|it| it.0.epoch > gone.0.epoch));
                 }
             }
         }
@@ -164,7 +177,9 @@ fn run(seed: u64) -> (usize, usize) {
         }
     }
     lan.meet();
-    if std::env::var("KEY").is_ok() { lan.oracle.trace.iter().for_each(|(at, _, line)| eprintln!("{at} {line}")); } // TMP
+    if std::env::var("KEY").is_ok() {
+        lan.oracle.trace.iter().for_each(|(at, _, line)| eprintln!("{at} {line}"));
+    } // TMP
     assert_eq!(lan.verdict().fault.map(|it| it.what), None);
     let mut counts = (0, 0);
     for (key, history) in lan.witness.keys.iter().filter(|(_, it)| !it.has_collected) {
@@ -181,7 +196,8 @@ fn run(seed: u64) -> (usize, usize) {
 #[allow(clippy::disallowed_macros, clippy::disallowed_methods, reason = "reports seeds")]
 fn a_replaced_value_is_recorded_unless_its_winner_had_seen_it() {
     let mut demanded = [(0, 0); 2];
-    let dbg: Vec<u64> = std::env::var("SEEDS").map_or((0..SEEDS).collect(), |it| it.split(' ').map(|it| it.parse().unwrap()).collect()); // TMP
+    let dbg: Vec<u64> = std::env::var("SEEDS")
+        .map_or((0..SEEDS).collect(), |it| it.split(' ').map(|it| it.parse().unwrap()).collect()); // TMP
     for seed in dbg {
         eprintln!("seed {seed}");
         let ((all, late), sum) = (run(seed), &mut demanded[seed as usize % 2]);

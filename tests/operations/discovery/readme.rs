@@ -103,6 +103,36 @@ fn the_readme_works_with_client_isolation() {
     follow_all(world, 1);
 }
 
+/// The commands print the lines that the README shows, apart from counters and times.
+#[test]
+fn the_readme_shows_a_lost_write() {
+    let section = include_str!("../../../README.md").split_once("## See a lost write").unwrap().1;
+    let (dev, transcript) =
+        (section.split('`').nth(1).unwrap(), section.split("```").nth(1).unwrap());
+    let mut world = World::new(&[]);
+    world.machine("laptop", &[]);
+    world.spawn("dev", world.quorumor("laptop").args(dev.split(' ').skip(1)));
+    let run = |line: &str| finish(world.quorumor("laptop").args(line.split(' ')));
+    eventually("both peers", || run("status --wait-converged 30s").status.success().then_some(()));
+    let words = |text: &str| {
+        let words = text.split_whitespace().filter(|it| it.parse::<u64>().is_err());
+        Vec::from_iter(words.map(str::to_owned))
+    };
+    let steps = Vec::from_iter(
+        transcript.split("$ quorumor ").skip(1).map(|it| it.split_once('\n').unwrap()),
+    );
+    for (line, shown) in &steps {
+        match shown.is_empty() {
+            true => assert!(run(line).status.success(), "{line}"),
+            false => eventually(shown, || (words(&run(line).stdout) == words(shown)).then_some(())),
+        }
+    }
+    assert!(steps.last().unwrap().1.contains("lost"));
+    eventually("the warning", || {
+        world.said("dev").contains(r#"dev2's write to "colour" lost"#).then_some(())
+    });
+}
+
 /// The README's three terminals, on a machine with only loopback.
 #[test]
 fn the_readme_works_on_one_machine() {
