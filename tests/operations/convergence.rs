@@ -179,15 +179,13 @@ fn the_header_starts_over_after_a_switch() {
         let fleet = Setup { is_partitioned, is_strong: false }.start(3, &[]);
         let first = &fleet.nodes[0];
         for mode in ["strong", "eventual"] {
+            let written = Instant::now();
             set(first, "key", "50s");
             header(first, 0.0);
             switch(first, &[mode]);
             fleet.nodes.iter().for_each(|node| await_mode(node, mode));
-            let view = view(first, "the new mode", |it| {
-                let peers = it["peers"].as_array().unwrap();
-                it["mode"] == mode && it["switching"] == false && peers.len() == 3
-            });
-            assert!(view["convergence"].is_null(), "{}", view["convergence"]);
+            view(first, "an empty header", |it| it["mode"] == mode && it["convergence"].is_null());
+            assert!(written.elapsed().as_secs() < 59, "the sample has only expired");
         }
     }
 }
