@@ -113,6 +113,12 @@ fn probes_are_timed_by_their_dots_and_leave_no_traces(setup: Setup) {
         assert!(measured["conflicts"].as_u64() > Some(0), "{measured}");
     }
 
+    assert!(
+        fleet
+            .nodes
+            .iter()
+            .all(|it| it.status()["conflicts"] == 0 && it.status()["conflict_records"] == 0)
+    );
     eventually("the probes to be gone", || (live_cells() == cells_before).then_some(()));
     for summary in [restore(&during), restore(&backup("after"))] {
         // The set-up has deleted one key for each node.
@@ -131,6 +137,12 @@ fn a_cluster_that_is_not_upgraded_is_measured_by_stamps() {
     let done = compare(&fleet.nodes[0]);
     assert!(assert_measured(&done, 2).contains("below wire level 26"));
     assert!(done.stdout.contains(r#""reached_by": "stamp""#), "{}", done.stdout);
+    assert!(
+        fleet
+            .nodes
+            .iter()
+            .all(|it| it.status()["conflicts"] == 0 && it.status()["conflict_records"] == 0)
+    );
     eventually("the probes to be gone", || {
         (fleet.nodes[0].ask(&["DBSIZE"]) == Reply::Integer(0)).then_some(())
     });
