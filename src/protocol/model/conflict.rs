@@ -33,6 +33,8 @@ pub(crate) struct Record {
     pub(crate) key: Key,
     pub(crate) winner: Side,
     pub(crate) loser: Side,
+    /// Whether this node held the loser. Otherwise that lost as it arrived.
+    pub(crate) was_held: bool,
     /// When this node found it.
     pub(crate) at: WallTime,
     /// Its position among this node's records. Later ones have higher numbers.
@@ -107,6 +109,19 @@ impl Record {
         [&mut self.winner, &mut self.loser]
     }
 
+    /// Whether `other` shows that the loser, which only passed here, was overwritten by its own writer before it could lose.
+    fn is_outdated_by(&self, other: &Self) -> bool {
+        let is_successor = |own: &Side, rival: &Side| {
+            rival.dot() == self.winner.dot()
+                && own.stamp.origin == self.loser.stamp.origin
+                && own.stamp > self.loser.stamp
+                && (own.field.is_whole_key() || own.field == self.loser.field)
+        };
+        !self.was_held
+            && (is_successor(&other.winner, &other.loser)
+                || is_successor(&other.loser, &other.winner))
+    }
+
     /// About the memory that it takes.
     pub(crate) fn bytes(&self) -> usize {
         size_of::<Self>() + self.key.len() + self.winner.bytes() + self.loser.bytes()
@@ -117,9 +132,17 @@ impl ConflictRecords {
     /// Adds a record as the newest, and stays within the bounds for this `memory_limit`.
     pub(crate) fn add(&mut self, mut record: Record, memory_limit: Option<usize>) {
         let records = self.by_key.entry(record.key.clone()).or_default();
-        if records.iter().any(|it| it.loser.dot() == record.loser.dot()) {
+        if records
+            .iter()
+            .any(|it| it.loser.dot() == record.loser.dot() || record.is_outdated_by(it))
+        {
             return;
         }
+        records.retain(|it| {
+            let is_outdated = it.is_outdated_by(&record);
+            self.bytes -= if is_outdated { it.bytes() } else { 0 };
+            !is_outdated
+        });
         // A TTL that lost belongs to its writer's earlier values, and needs no record beside that of its own write.
         let (stamp, deadline) = (record.loser.stamp, record.loser.deadline());
         for loser in records.iter_mut().map(|it| &mut it.loser) {
@@ -268,7 +291,14 @@ mod tests {
             expires: None,
             writer: None,
         };
-        Record { key: key.into(), winner: side(2), loser: side(1), at: WallTime(0), number: 0 }
+        Record {
+            key: key.into(),
+            winner: side(2),
+            loser: side(1),
+            was_held: true,
+            at: WallTime(0),
+            number: 0,
+        }
     }
 
     fn losers(records: &ConflictRecords, key: &str) -> Vec<(u64, Option<Omitted>)> {
@@ -285,6 +315,21 @@ mod tests {
         let hot = losers(&records, "hot");
         assert_eq!((hot[0], hot[7]), ((99, None), (92, Some(Omitted::Shortened(2_000_000)))));
         assert_eq!((hot.len(), records.dropped), (RECORDS_PER_KEY, 90));
+    }
+
+    #[test]
+    fn a_write_that_its_own_writer_had_overwritten_has_not_lost() {
+        let rival = record("k", 2, 1).winner;
+        let first = Record { winner: rival.clone(), was_held: false, ..record("k", 1, 1) };
+        let second = Record { winner: record("k", 3, 1).loser, loser: rival, ..record("k", 0, 1) };
+        let held = Record { was_held: true, ..first.clone() };
+        for (added, count) in
+            [([&first, &second], 1), ([&second, &first], 1), ([&held, &second], 2)]
+        {
+            let mut records = ConflictRecords::default();
+            added.into_iter().for_each(|it| records.add(it.clone(), None));
+            assert_eq!((records.count(), records.bytes), (count, count * second.bytes()));
+        }
     }
 
     #[test]

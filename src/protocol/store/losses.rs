@@ -54,14 +54,27 @@ impl Losses {
             return;
         }
         let (winner, loser) = (side(winner), side(loser));
-        self.records.push(Record { key: key.clone(), winner, loser, at: WallTime(0), number: 0 });
+        self.records.push(Record {
+            key: key.clone(),
+            winner,
+            loser,
+            was_held: true,
+            at: WallTime(0),
+            number: 0,
+        });
     }
 
-    /// Gives the records from `first` on the TTL that their key had before the cell `new` came. A new string has its own.
-    pub(super) fn set_ttl(&mut self, first: usize, new: Dot, deadline: Option<u64>) {
-        let sides = self.records.iter_mut().skip(first).flat_map(Record::sides_mut);
-        for side in sides.filter(|it| it.dot() != new || !it.field.is_whole_key()) {
-            side.expires = deadline.map(WallTime);
+    /// Completes the records from `first` on, which the cell `new` has caused. Their key had this `deadline` before.
+    #[inline]
+    pub(super) fn end_merge(&mut self, first: usize, new: Dot, deadline: Option<u64>) {
+        for record in self.records.iter_mut().skip(first) {
+            record.was_held = record.loser.dot() != new;
+            // A new string has its own TTL.
+            for side in record.sides_mut() {
+                if side.dot() != new || !side.field.is_whole_key() {
+                    side.expires = deadline.map(WallTime);
+                }
+            }
         }
     }
 }

@@ -399,7 +399,7 @@ impl Store {
             self.note_rival(key, field, rival.dot);
             merged = Merged::Won { lost: vec![rival] };
         }
-        self.books.losses.set_ttl(first_loss, Dot { origin: stamp.origin, seq }, deadline);
+        self.books.losses.end_merge(first_loss, Dot { origin: stamp.origin, seq }, deadline);
         merged
     }
 

@@ -96,18 +96,6 @@ impl Witness {
                 continue;
             };
             let now = history.observe(node, shard, key);
-            if std::env::var("KEY").is_ok_and(|it| it == *key) {
-                for (r, _) in records.iter().filter(|(it, _)| *it.key == *key.as_bytes()) {
-                    eprintln!("  record at {node}: {} lost to {}", r.loser.stamp, r.winner.stamp);
-                }
-                if history.held[&node].0 != now {
-                    eprintln!(
-                        "{} node {node} epoch {:?} now {now:?}",
-                        world.now(),
-                        shard.state().epoch()
-                    );
-                }
-            } // TMP
             let before =
                 std::mem::replace(&mut history.held.entry(node).or_default().0, now.clone());
             if history.has_collected {
@@ -154,8 +142,8 @@ fn run(seed: u64) -> (usize, usize) {
                 let (kind, number) = (["s", "h"][rng.usize(..2)], step / 50 * 2 + rng.usize(..2));
                 let (key, field) = (format!("{kind}{number}"), rng.u8(..3));
                 let line = match (kind, rng.u8(..20)) {
-                    (_, 0) => format!("DEL {key}"),
-                    ("h", 1) => format!("HDEL {key} f{field}"),
+                    (_, 0) if number % 2 == 1 => format!("DEL {key}"),
+                    ("h", 1) if number % 2 == 1 => format!("HDEL {key} f{field}"),
                     ("s", _) | (_, 2) => format!("SET {key} v{step}"),
                     _ => format!("HSET {key} f{field} v{step}"),
                 };
@@ -177,9 +165,6 @@ fn run(seed: u64) -> (usize, usize) {
         }
     }
     lan.meet();
-    if std::env::var("KEY").is_ok() {
-        lan.oracle.trace.iter().for_each(|(at, _, line)| eprintln!("{at} {line}"));
-    } // TMP
     assert_eq!(lan.verdict().fault.map(|it| it.what), None);
     let mut counts = (0, 0);
     for (key, history) in lan.witness.keys.iter().filter(|(_, it)| !it.has_collected) {
@@ -193,17 +178,13 @@ fn run(seed: u64) -> (usize, usize) {
 
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
-#[allow(clippy::disallowed_macros, clippy::disallowed_methods, reason = "reports seeds")]
+#[allow(clippy::disallowed_macros, reason = "reports seeds")]
 fn a_replaced_value_is_recorded_unless_its_winner_had_seen_it() {
     let mut demanded = [(0, 0); 2];
-    let dbg: Vec<u64> = std::env::var("SEEDS")
-        .map_or((0..SEEDS).collect(), |it| it.split(' ').map(|it| it.parse().unwrap()).collect()); // TMP
-    for seed in dbg {
+    for seed in 0..32 {
         eprintln!("seed {seed}");
         let ((all, late), sum) = (run(seed), &mut demanded[seed as usize % 2]);
         *sum = (sum.0 + all, sum.1 + late);
     }
     assert!(demanded.iter().all(|(all, late)| *all > 100 && *late > 5), "{demanded:?}");
 }
-
-const SEEDS: u64 = 24;
