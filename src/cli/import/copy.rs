@@ -253,13 +253,11 @@ impl Copier<'_> {
             (Ok(Some(mut replies)), _) => {
                 for write in group {
                     let written = replies.check(write.commands.len());
-                    // A transaction goes on after an error, so it may have left a partial key.
+                    // A transaction goes on after an error, and the next run would skip what it wrote.
                     if written.as_ref().is_err_and(|error| !error.is_wrong_type()) {
-                        partial::mark(self.target, &write.key.name)?;
-                        self.copy_paged(write.key, true)?;
-                    } else {
-                        self.record_write(write, written.map(|()| true))?;
+                        self.take_back(write.key)?;
                     }
+                    self.record_write(write, written.map(|()| true))?;
                 }
                 Ok(())
             }
@@ -424,13 +422,36 @@ impl Copier<'_> {
         Ok(Page { items, expiring })
     }
 
-    /// `is_marked`: whether an earlier run has left the key unfinished.
-    fn copy_paged(&mut self, key: &Key, is_marked: bool) -> Result<(), Error> {
-        let guard = match self.existing {
+    fn guard(&self, key: &Key) -> Guard {
+        match self.existing {
             Existing::Skip if !key.is_draft() && self.has_conditions => Guard::Watch,
             Existing::Skip if !key.is_draft() => Guard::Length,
             _ => Guard::None,
-        };
+        }
+    }
+
+    /// Removes what a failed transaction has left of a key. If a client has written it since, it stays and is marked.
+    fn take_back(&mut self, key: &Key) -> Result<(), Error> {
+        let (name, guard) = (&key.name, self.guard(key));
+        self.target.execute((guard == Guard::Watch).then(|| command("WATCH", name)).as_slice())?;
+        let taken = self.target.query(&key.kind.length(name)).and_then(|held| {
+            match guard == Guard::None || partial::is_part(key, held, self.source, self.target)? {
+                true => Pages::new(&mut *self.target, key, guard, held).take_back(),
+                false => Err(Error::Changed),
+            }
+        });
+        self.target.execute(&[cmd("UNWATCH")])?;
+        match taken {
+            Err(error) if matches!(error, Error::Changed) || error.is_wrong_type() => {
+                partial::mark(self.target, name)
+            }
+            other => other,
+        }
+    }
+
+    /// `is_marked`: whether an earlier run has left the key unfinished.
+    fn copy_paged(&mut self, key: &Key, is_marked: bool) -> Result<(), Error> {
+        let guard = self.guard(key);
         let ended = match self.claim(key, guard, is_marked) {
             Ok(Some(held)) => self.fill(key, guard, held)?,
             Ok(None) if is_marked => {
