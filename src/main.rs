@@ -7,8 +7,8 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// How long freed memory stays resident. With mimalloc's 1 s, the buffers of a burst stay until the next one.
 const PURGE_DELAY_MILLISECONDS: std::ffi::c_long = 30;
 
-/// mimalloc returns freed memory only while the program allocates, so an idle node needs this reminder.
-const PURGE_INTERVAL: std::time::Duration = std::time::Duration::from_secs(5);
+/// mimalloc acts on that delay late, and never in an idle node. Beside large values, 5 s here cost 40 MB at the peak.
+const PURGE_INTERVAL: std::time::Duration = std::time::Duration::from_millis(500);
 
 fn main() -> std::process::ExitCode {
     if std::env::var_os("MIMALLOC_PURGE_DELAY").is_none() {
