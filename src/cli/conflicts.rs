@@ -11,6 +11,7 @@ use serde_json::json;
 use super::Exit;
 use super::client::{FetchError, HttpArgs, post_up_to};
 use super::exit::print;
+use crate::protocol::model::conflict::RECORDS_PER_KEY;
 use crate::server::Exact;
 use crate::text::{counted, printable, quoted_start};
 
@@ -87,10 +88,11 @@ struct Side {
 pub(super) async fn run(args: ConflictsArgs) -> Exit {
     let (json, answer) = match ask(&args).await {
         Ok(answer) => answer,
-        Err(FetchError::Refused(hyper::StatusCode::NOT_FOUND, _)) => {
-            let why =
-                "the node runs an older release, which keeps no records of conflicts: upgrade it";
-            return Exit::Refused.because(format!("{}: {why}", args.peer.http));
+        Err(FetchError::Refused(hyper::StatusCode::METHOD_NOT_ALLOWED, _)) => {
+            return Exit::Failed.because(format!(
+                "{}: this needs a node of release 0.7.0 or later",
+                args.peer.http
+            ));
         }
         Err(error) => return error.report(&args.peer.http),
     };
@@ -112,7 +114,7 @@ pub(super) async fn run(args: ConflictsArgs) -> Exit {
 async fn ask(args: &ConflictsArgs) -> Result<(bytes::Bytes, Answer), FetchError> {
     let key = args.key.clone().map(|key| Exact::of(key.into_encoded_bytes()));
     let body = json!({ "key": key, "database": args.database.unwrap_or(0), "shorten": !args.json });
-    let path = if args.clear { "/conflicts/clear" } else { "/conflicts" };
+    let path = if args.clear { "/conflicts/clear" } else { "/conflicts/list" };
     let json =
         post_up_to(&args.peer.http, path, body.to_string().into(), TIME_MAX, ANSWER_BYTES_MAX)
             .await?;
@@ -145,9 +147,8 @@ fn text(conflicts: Vec<Conflict>, dropped: u64) -> String {
         (1, 0) => text,
         (_, 0) => format!("{text}{count} conflicts\n"),
         _ => format!(
-            "{text}{}. The members had no room for at least {}.\n",
-            counted(count, "conflict"),
-            counted(dropped, "older record")
+            "{text}{}. At least {dropped} more, of any key, found no room: a node keeps {RECORDS_PER_KEY} per key.\n",
+            counted(count, "conflict")
         ),
     }
 }

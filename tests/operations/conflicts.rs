@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 
 use crate::common::fleet::{Fleet, await_highest_level, command, run, switch};
 use crate::common::{NodeProcess, eventually};
+use crate::dashboard::response;
 use crate::harness::Setup;
 
 everywhere!(a_lost_value_is_listed_until_it_is_cleared);
@@ -107,22 +108,46 @@ fn a_lost_value_is_listed_until_it_is_cleared(setup: Setup) {
     assert!(fleet.nodes[2].output().contains("conflicts are lost, but no data"));
 }
 
-/// Both cells stay in each of these keys.
+/// Both cells stay in the first three keys. Only another type hides a value at once.
 #[test]
-fn a_write_that_a_type_or_a_ttl_hides_is_listed() {
-    let lost: [&[&str]; 3] =
-        [&["SET", "type", "text"], &["SADD", "ttl", "l"], &["SET", "number", "1"]];
-    let won: [&[&str]; 4] = [
+fn hidden_large_and_expiring_values() {
+    let picture = "p".repeat(1_500_000);
+    let lost: [&[&str]; 7] = [
+        &["SET", "type", "text"],
+        &["SADD", "ttl", "l"],
+        &["SET", "number", "1"],
+        &["HSET", "session", "f", "secret"],
+        &["SET", "a", &picture],
+        &["SET", "b", &picture],
+        &["SET", "c", &picture],
+    ];
+    let won: [&[&str]; 6] = [
         &["HSET", "type", "f", "v"],
         &["SADD", "ttl", "o"],
         &["EXPIRE", "ttl", "9000"],
         &["INCR", "number"],
+        &["HSET", "session", "f", "secret too"],
+        &["MSET", "a", "1", "b", "1", "c", "1"],
     ];
     let fleet = conflict(Setup { is_partitioned: false, is_strong: false }, &lost, &won);
-    run(&fleet.nodes[0], &["status", "--wait-converged", "60s"]);
-    let summary =
-        |it: &Value| format!("{} {} {}", it["key"], it["winner"]["change"], it["loser"]["change"]);
-    let mut found = Vec::from_iter(listed(&fleet.nodes[0], &[]).iter().map(summary));
+    let node = &fleet.nodes[0];
+    run(node, &["status", "--wait-converged", "60s"]);
+    let summary = |it: &Value| {
+        [&it["key"], &it["winner"]["change"], &it["loser"]["change"]]
+            .map(|it| it.as_str().unwrap())
+            .join(" ")
+    };
+    let mut found = Vec::from_iter(listed(node, &[]).iter().map(summary));
     found.sort();
-    assert_eq!(found, [r#""ttl" "expire" "sadd""#, r#""type" "hset" "set""#]);
+    assert_eq!(
+        found,
+        ["a set set", "b set set", "c set set", "session hset hset", "type hset set"]
+    );
+    assert!(run(node, &["conflicts", "session"]).contains("secret"));
+    node.ask(&["PEXPIRE", "session", "1"]);
+    eventually("the values to go", || {
+        (!run(node, &["conflicts"]).contains("secret")).then_some(())
+    });
+    let clear = |body| response(node, "POST /conflicts/clear", "X-Quorumor: 1\r\n", body).0;
+    assert_eq!([r#"{"database":3}"#, r#"{"key":"a","database":16}"#].map(clear), [400; 2]);
 }

@@ -170,6 +170,7 @@ mod tests {
             let admin = [
                 "/backup",
                 "/conflicts",
+                "/conflicts/list",
                 "/conflicts/clear",
                 "/inspect",
                 "/orphans",

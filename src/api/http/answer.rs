@@ -51,7 +51,7 @@ const INDEX: &str = "quorumor\n\n/health      ok while the node runs\n\
     /links       sets link faults, and lists them on GET; see `quorumor link --help`\n\
     /inspect     what each replica holds of a key; used by quorumor get --all\n\
     /probe       used by quorumor compare --attach\n\
-    /conflicts/clear  drops the records in /conflicts; send {} or {\"key\": KEY}\n\
+    /conflicts/list, /conflicts/clear  list or drop records of conflicts; send {} or {\"key\": KEY}\n\
     /orphans/apply  applies the writes in /orphans; ?overwrite: also over newer writes\n\
     /dismiss     discards the writes in /orphans; ?count=N, their current number\n";
 
@@ -85,8 +85,8 @@ fn refused(node: &Node, caller: &Caller, request: &Request<Incoming>) -> Option<
     }
     let changes = match path {
         "/restore" | "/retire" | "/leave" | "/stay" | "/mode" | "/dismiss" | "/recover"
-        | "/probe" | "/orphans/apply" | "/inspect" | "/conflicts/clear" => true,
-        "/links" | "/invitation" | "/conflicts" => request.method() == Method::POST,
+        | "/probe" | "/orphans/apply" | "/inspect" | "/conflicts/list" | "/conflicts/clear" => true,
+        "/links" | "/invitation" => request.method() == Method::POST,
         _ => faults::is_route(path) || dashboard::takes_post(path),
     };
     let is_right = match changes {
@@ -160,7 +160,7 @@ async fn page(node: &Node, caller: &Caller, request: Request<Incoming>) -> Respo
             Some(member) => json(StatusCode::OK, member),
             None => text(StatusCode::CONFLICT, NO_INVITATION),
         },
-        "/conflicts" | "/conflicts/clear" => {
+        "/conflicts" | "/conflicts/list" | "/conflicts/clear" => {
             super::conflicts::answer(node, caller, request).await.unwrap_or_else(Into::into)
         }
         "/inspect" => {

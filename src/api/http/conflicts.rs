@@ -1,4 +1,4 @@
-//! `/conflicts` and `/conflicts/clear`: the members' records of writes that lost.
+//! `/conflicts`, `/conflicts/list` and `/conflicts/clear`: the members' records of writes that lost.
 
 use std::iter;
 
@@ -22,7 +22,7 @@ use crate::server::{Conflict, ConflictWrite, Exact, Node, Omitted, PeerError};
 #[serde(default, deny_unknown_fields)]
 struct Selection {
     key: Option<Exact>,
-    database: Database,
+    database: i64,
     /// Whether the start of each value is enough.
     shorten: bool,
 }
@@ -37,11 +37,14 @@ pub(super) async fn answer(
     let Selection { key, database, shorten } = match *request.method() {
         Method::POST => action::read(request.into_body()).await?,
         _ if request.uri().query().is_some() => {
-            let why = r#"/conflicts takes no query: to select a key, POST {"key": "KEY"}"#;
+            let why = r#"/conflicts takes no query: to select a key, POST {"key": "KEY"} to /conflicts/list"#;
             return Err(Failure::new(StatusCode::BAD_REQUEST, why));
         }
         _ => Selection::default(),
     };
+    let why = "database must be 0 to 15, and needs a key";
+    let database = Database::try_from(database).ok().filter(|_| database == 0 || key.is_some());
+    let database = database.ok_or_else(|| Failure::new(StatusCode::BAD_REQUEST, why))?;
     let key = key.map(action::key).transpose()?;
     let key = key.map(|name| Key::from(&*database.stored(&name)));
     if clears {

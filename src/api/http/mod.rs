@@ -12,7 +12,7 @@
 //! | `/members` | who belongs to the cluster |
 //! | `/shards?within=5s` | where the shards are, waiting up to the given time for moves to end |
 //! | `/orphans` | writes that a switch of the mode has left out |
-//! | `/conflicts`, POST `/conflicts`, `/conflicts/clear` | the members' records of writes that lost |
+//! | `/conflicts`, POST `/conflicts/list`, `/conflicts/clear` | the members' records of writes that lost |
 //! | `/agreement?within=5s` | whether all live peers hold the same, waiting up to the given time |
 //! | `/metrics` | Prometheus text or OpenMetrics, by `Accept` |
 //! | `/backup` | all that the node holds, as a stream |

@@ -99,6 +99,11 @@ impl Side {
         true
     }
 
+    /// Whether it has a client's value.
+    pub(crate) fn has_value(&self) -> bool {
+        self.content.value().is_some() && self.deadline().is_none()
+    }
+
     fn bytes(&self) -> usize {
         self.field.len() + self.content.value().map_or(0, <[u8]>::len)
     }
@@ -215,6 +220,26 @@ impl ConflictRecords {
         })
     }
 
+    /// Takes over the TTLs that the keys have now. A string that has lost had its own. Returns whether any is new.
+    pub(crate) fn follow_ttls(&mut self, deadline: impl Fn(&Key) -> Option<WallTime>) -> bool {
+        let mut is_changed = false;
+        for (key, records) in &mut self.by_key {
+            let Some(end) = deadline(key) else { continue };
+            for Record { winner, loser, .. } in records {
+                let sides = [Some(winner), Some(loser).filter(|it| !it.field.is_whole_key())];
+                for side in sides
+                    .into_iter()
+                    .flatten()
+                    .filter(|it| it.has_value() && it.expires.is_none_or(|at| at > end))
+                {
+                    (side.expires, is_changed) = (Some(end), true);
+                    self.next_expiry = earlier(self.next_expiry, side.expires);
+                }
+            }
+        }
+        is_changed
+    }
+
     /// Removes the values whose TTL has ended. Returns whether any may have.
     pub(crate) fn expire(&mut self, now: WallTime) -> bool {
         if self.next_expiry.take_if(|at| *at <= now).is_none() {
@@ -222,7 +247,7 @@ impl ConflictRecords {
         }
         for side in self.by_key.values_mut().flatten().flat_map(Record::sides_mut) {
             let has_ended = side.expires.take_if(|at| *at <= now).is_some();
-            if has_ended && side.content.value().is_some() && side.deadline().is_none() {
+            if has_ended && side.has_value() {
                 self.bytes -= side.bytes();
                 // The name of a field can be the value, as in a set.
                 (side.field, side.content) = (Field::whole_key(), Content::Tombstone);

@@ -113,6 +113,11 @@ impl Reader {
         self.map.get(key).is_some_and(|entry| entry.is_live())
     }
 
+    /// The end of a key's TTL, even if it has passed.
+    pub(crate) fn deadline(&self, key: &[u8]) -> Option<WallTime> {
+        self.map.get(key)?.deadline().map(WallTime)
+    }
+
     /// Whether `key` has many fields, live or deleted.
     pub(crate) fn is_large(&self, key: &[u8]) -> bool {
         let entry = self.map.get(key);

@@ -150,11 +150,19 @@ fn name_writers(replicas: &Replicas) {
     }
 }
 
+/// Removes the values whose TTL has ended. A key can get its TTL after the conflict.
+fn expire(replicas: &Replicas) {
+    let conflicts = &mut *replicas.home.host.conflicts.lock();
+    let has_new_ttls =
+        conflicts.records.follow_ttls(|key| replicas.of_key(key)?.reader.deadline(key));
+    conflicts.is_changed |= conflicts.records.expire(wall()) || has_new_ttls;
+}
+
 /// A page of this node's records, newest first.
 pub(crate) fn page(replicas: &Replicas, query: &RecordsQuery) -> RecordsPage {
     name_writers(replicas);
-    let (now, conflicts) = (wall(), &mut *replicas.home.host.conflicts.lock());
-    conflicts.is_changed |= conflicts.records.expire(now);
+    expire(replicas);
+    let (now, conflicts) = (wall(), replicas.home.host.conflicts.lock());
     let all = conflicts.records.newest_first(query.key.as_ref()).into_iter();
     let mut rest = all.filter(|it| query.before.is_none_or(|before| it.number < before));
     let (mut records, mut bytes) = (Vec::new(), 0);
@@ -179,9 +187,9 @@ pub(crate) async fn keep_saved(file: Weak<ConflictFile>) {
         tick(INTERVAL).await;
         let Some(file) = file.upgrade().filter(|it| !it.host().is_closed()) else { return };
         let now = Instant::now();
+        expire(&file.replicas);
         let (is_changed, lost) = {
             let conflicts = &mut *file.host().conflicts.lock();
-            conflicts.is_changed |= conflicts.records.expire(wall());
             (conflicts.is_changed, (now >= reports_at).then(|| conflicts.unreported.take()))
         };
         match lost {

@@ -65,9 +65,15 @@ pub struct ConflictWrite {
 }
 
 impl ConflictWrite {
-    fn of(Side { stamp, field, content, omitted, writer, .. }: Side) -> Self {
+    /// `is_same_cell`: whether the other write is to the same field.
+    fn of(Side { stamp, field, content, omitted, writer, .. }: Side, is_same_cell: bool) -> Self {
         let Told { change, name, value } = Told::of(&field, &content);
-        let change = if omitted == Some(Omitted::Expired) { "none" } else { change };
+        let change = match change {
+            _ if omitted == Some(Omitted::Expired) => "none",
+            // Two pushes never write the same element.
+            "lpush" | "rpush" if is_same_cell => "lset",
+            change => change,
+        };
         Self { version: Version::named(stamp, writer), change, field: name, value, omitted }
     }
 }
@@ -93,8 +99,11 @@ impl Cluster {
         for (Record { key, winner, loser, .. }, seen_at, age) in
             found.into_iter().take(query.records_max)
         {
-            let ((database, key), [winner, loser]) =
-                (Database::split(&key), [winner, loser].map(ConflictWrite::of));
+            let is_same_cell = winner.field == loser.field;
+            let ((database, key), [winner, loser]) = (
+                Database::split(&key),
+                [winner, loser].map(|it| ConflictWrite::of(it, is_same_cell)),
+            );
             let (database, key) = (database.index(), key.to_vec());
             conflicts.list.push(Conflict { database, key, winner, loser, seen_at, age });
         }

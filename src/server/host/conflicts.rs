@@ -22,8 +22,11 @@ impl Host {
         let conflicts = &mut *self.conflicts.lock();
         for (mut record, is_own) in records {
             record.at = now;
-            if is_own && record.loser.content.value().is_some() && record.loser.deadline().is_none()
-            {
+            // Until a TTL ends, the write that it applies to has lost nothing.
+            if record.winner.deadline() > Some(now) && record.loser.has_value() {
+                continue;
+            }
+            if is_own && record.loser.has_value() {
                 let count = conflicts.unreported.as_ref().map_or(0, |(count, _)| *count);
                 conflicts.unreported = Some((count + 1, record.key.clone()));
             }
