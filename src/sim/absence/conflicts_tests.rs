@@ -2,6 +2,9 @@
 //!
 //! Some node must record a value if a write replaces it that nothing connects with it. It must not be recorded as lost to
 //! a write whose node had held it, or had held a successor of it.
+//!
+//! Left out: a stale copy of a late value that was overwritten knowingly elsewhere. The log's writes do not say what they
+//! had seen, so the copy's node cannot tell that case from [`a_late_value_that_the_log_has_overwritten_has_not_lost`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -168,7 +171,10 @@ fn run(seed: u64) -> (usize, usize) {
     assert_eq!(lan.verdict().fault.map(|it| it.what), None);
     let mut counts = (0, 0);
     for (key, history) in lan.witness.keys.iter().filter(|(_, it)| !it.has_collected) {
-        for (name, is_late) in &history.replaced {
+        let is_overwritten = |name| history.cells.values().any(|it| it.seen.contains(name));
+        for (name, is_late) in
+            history.replaced.iter().filter(|(name, is_late)| !(**is_late && is_overwritten(*name)))
+        {
             assert!(history.recorded.contains(name), "no record of {name:?} of {key}");
             counts = (counts.0 + 1, counts.1 + usize::from(*is_late));
         }
@@ -187,4 +193,20 @@ fn a_replaced_value_is_recorded_unless_its_winner_had_seen_it() {
         *sum = (sum.0 + all, sum.1 + late);
     }
     assert!(demanded.iter().all(|(all, late)| *all > 100 && *late > 5), "{demanded:?}");
+}
+
+#[test]
+#[ignore = "needs the optimised build of tests/run"]
+fn a_late_value_that_the_log_has_overwritten_has_not_lost() {
+    let (mut lan, laptops) = (Lan::new(Conditions::default()), [SERVERS, SERVERS + 1]);
+    lan.witness.keys.entry("k".to_owned()).or_default();
+    lan.leave(&laptops);
+    lan.unmodelled(laptops[0], &["SET k late"]);
+    assert!(lan.switch(Mode::Strong));
+    lan.carry(&laptops[..1], OFFICE);
+    lan.pass(DAYS / 2);
+    lan.unmodelled(0, &["SET k strong"]);
+    lan.meet();
+    let history = &lan.witness.keys["k"];
+    assert_eq!((history.held[&laptops[1]].1.len(), history.recorded.len()), (2, 0));
 }
