@@ -104,7 +104,7 @@ fn probes_are_timed_by_their_dots_and_leave_no_traces(setup: Setup) {
         assert!(!timeline().contains("__probe"));
         std::thread::sleep(Duration::from_millis(300));
     }
-    let report: Value = serde_json::from_str(&comparison.join().unwrap()).expect("JSON");
+    let report: Value = serde_json::from_str(&comparison.join().expect("a report")).expect("JSON");
     let measured = &report["runs"][0];
     assert!(measured["reached_by"] == "dot" && measured["converged"] == 100, "{measured}");
     if !setup.is_strong {
