@@ -120,26 +120,13 @@ impl ChangeQueues {
 
     /// Pauses a mirror's large keys after one has taken `cost` to read.
     pub(crate) fn pause(&self, queue: &ChangeQueue, cost: Duration, now: Instant) {
-        let pause = self.pause_for(queue, cost, now);
-        let paused_until = &mut queue.unread.lock().paused_until;
-        *paused_until = Some(paused_until.map_or(now, |until| until.max(now)) + pause);
-    }
-
-    /// The same after a key of the first listing. Those pauses overlap, or a long listing would delay changes for minutes.
-    pub(crate) fn pause_at_least(&self, queue: &ChangeQueue, cost: Duration, now: Instant) {
-        if cost * PAUSE_FACTOR > PAUSE_CREDIT {
-            let until = now + self.pause_for(queue, cost, now);
-            let paused_until = &mut queue.unread.lock().paused_until;
-            *paused_until = Some(until).max(*paused_until);
-        }
-    }
-
-    fn pause_for(&self, queue: &ChangeQueue, cost: Duration, now: Instant) -> Duration {
         let is_paused = |it: &Unread| it.paused_until > Some(now) || !it.deferred.is_empty();
         let others = (self.0.read().iter())
             .filter(|it| !std::ptr::eq(&***it, queue) && is_paused(&it.unread.lock()))
             .count();
-        cost * PAUSE_FACTOR * u32::try_from(1 + others).unwrap_or(u32::MAX)
+        let pause = cost * PAUSE_FACTOR * u32::try_from(1 + others).unwrap_or(u32::MAX);
+        let paused_until = &mut queue.unread.lock().paused_until;
+        *paused_until = Some(paused_until.map_or(now, |until| until.max(now)) + pause);
     }
 
     /// Reports that a replica has changed, or was deleted, without events.

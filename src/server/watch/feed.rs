@@ -134,9 +134,7 @@ impl Feed {
             }
             let first = events.len();
             if let Some(name) = listed {
-                let (event, cost) = self.read(&name, wall())?;
-                self.admin.host.change_queues.pause_at_least(&self.queue, cost, Instant::now());
-                events.push(event);
+                events.push(self.read(&name, wall())?.0);
             }
             if let Some((key, at)) = changed {
                 self.read_again(&key, at, events)?;
