@@ -20,6 +20,7 @@ mod linking_tests;
 mod operator_tests;
 mod orphans_tests;
 mod recover_tests;
+mod released_tests;
 mod requests_tests;
 mod resync_tests;
 mod service_tests;
