@@ -237,7 +237,7 @@ impl Entered<'_> {
         self.ask_at_once(Request::Operate { operation, moment })
     }
 
-    /// Pushes elements to a list that were asked for one by one; see [`Request::Push`].
+    /// Pushes elements to an existing list; see [`Request::Push`].
     pub fn push(
         &mut self,
         key: Argument<'_>,

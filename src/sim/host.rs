@@ -450,7 +450,9 @@ impl Running<'_> {
                 // Some reads are sent as if they followed writes of the same client.
                 let in_order = !task.step.is_write() && token.0.is_multiple_of(4);
                 let moment = Moment { wall, dice: token.0 };
-                let outcome = shard.submit(self.now, token, &task, moment, in_order, output);
+                let outcome = (prepared.as_ref().and_then(Prepared::plain_set))
+                    .and_then(|(key, value)| shard.set(self.now, key, value, output))
+                    .or_else(|| shard.submit(self.now, token, &task, moment, in_order, output));
                 shard.answered().extend(outcome.map(|outcome| (token, outcome)));
             }
         }

@@ -186,6 +186,14 @@ impl Command {
 }
 
 impl Prepared {
+    /// The key and value, if the Redis listener would try its shortcut for a plain `SET`.
+    pub(super) fn plain_set(&self) -> Option<(&[u8], &[u8])> {
+        let [call] = &self.calls[..] else { return None };
+        let words = call.arguments();
+        let is_set = words.len() == 3 && words.at(0).eq_ignore_ascii_case(b"SET");
+        (is_set && self.context.database == Database::DEFAULT).then(|| (words.at(1), words.at(2)))
+    }
+
     /// `None` if an argument is invalid.
     pub(super) fn task(&self, wall: WallTime) -> Option<Task<'_>> {
         let steps = self

@@ -9,9 +9,7 @@ mod restore;
 use smallvec::smallvec;
 
 use crate::protocol::command::flush;
-use crate::protocol::command::operation::{
-    Answer, Argument, End, Executed, Mode, Moment, push_elements,
-};
+use crate::protocol::command::operation::{Answer, Mode, Moment};
 use crate::protocol::command::task::{Performed, Task};
 use crate::protocol::gossip::Gossip;
 use crate::protocol::lifecycle::expiry::{Expiry, claim_cell};
@@ -23,7 +21,7 @@ use crate::protocol::model::time::Time;
 use crate::protocol::state::Replicated;
 use crate::protocol::state::waiters::Waiters;
 use crate::protocol::store::claim::Claim;
-use crate::protocol::wire::boundary::{Output, Reply};
+use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::event::Event;
 use crate::protocol::wire::outcome::{Failure, Outcome, Written};
 
@@ -57,7 +55,7 @@ impl WritePath<'_> {
     /// Makes one write of a client, unless it asks too much.
     pub(crate) fn write(&mut self, now: Time, cells: Cells, output: &mut Output) -> Writing {
         self.check_memory(&cells)?;
-        self.write_though_full(now, cells, false, output)
+        self.write_though_full(now, cells, output)
     }
 
     fn check_memory(&self, cells: &Cells) -> Result<(), Failure> {
@@ -67,17 +65,11 @@ impl WritePath<'_> {
 
     /// The same for a write that takes no more memory than there was, or hardly any. `apart`: whether its cells
     /// were asked for one by one.
-    fn write_though_full(
-        &mut self,
-        now: Time,
-        cells: Cells,
-        apart: bool,
-        output: &mut Output,
-    ) -> Writing {
+    fn write_though_full(&mut self, now: Time, cells: Cells, output: &mut Output) -> Writing {
         if cells.is_empty() {
             return Ok(None);
         }
-        let write = Write { apart, ..self.state.stamped(cells).ok_or(Failure::Exhausted)? };
+        let write = self.state.stamped(cells).ok_or(Failure::Exhausted)?;
         // Whatever is wrong with it, peers would not take it from us.
         if !write.is_well_formed() || !self.state.takes(&write) {
             return Err(Failure::TooLarge { value_bytes_max: self.state.config().value_bytes_max });
@@ -137,40 +129,14 @@ impl WritePath<'_> {
             // One write has a size limit, and a flush has none.
             false if cells.len() > flush::AT_ONCE_MAX && task.flush().is_some() => {
                 cells.chunks(flush::AT_ONCE_MAX).try_fold(None, |last, slice| {
-                    let written = self.write_though_full(now, slice.into(), false, output);
+                    let written = self.write_though_full(now, slice.into(), output);
                     written.map_err(|why| last.map_or(why, |_| Failure::FlushInterrupted))
                 })
             }
-            false => self.write_though_full(now, cells, false, output),
+            false => self.write_though_full(now, cells, output),
         };
         let effects = effects.filter(|_| written.is_ok());
         Outcome { effects, ..answered(written, answer) }
-    }
-
-    /// Pushes elements to a list that were asked for one by one; see
-    /// [`Request::Push`](crate::protocol::wire::boundary::Request::Push).
-    pub(crate) fn push_elements(
-        &mut self,
-        now: Time,
-        key: Argument<'_>,
-        elements: &[Argument<'_>],
-        end: End,
-        moment: Moment,
-        output: &mut Output,
-    ) -> Reply {
-        let moment = Moment { wall: self.expiry.judged_at(self.state, moment.wall), ..moment };
-        let executed = push_elements(
-            self.state.store(),
-            key,
-            elements,
-            end,
-            moment,
-            self.state.config().origin,
-        );
-        let Some(Executed { cells, answer, .. }) = executed else { return Reply::Nothing };
-        let room = self.check_memory(&cells);
-        answered(room.and_then(|()| self.write_though_full(now, cells, true, output)), answer)
-            .into()
     }
 
     /// Writes what this node claims from now on.

@@ -1,20 +1,18 @@
-//! What clients ask of a shard, and the writes that come of it.
+//! Where clients' tasks enter a shard.
 //!
-//! In eventual mode a request is answered at once: its write is stamped above everything seen here,
-//! recorded, pushed and applied. In strong mode `strong` takes requests about keys in first.
+//! [`Shard::submit`] is the fork between the modes. In eventual mode it executes the task at once (`protocol::write`).
+//! Otherwise it hands the task to `strong`, which sends a write through the primary.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use super::Shard;
 use crate::protocol::command::context::Context;
-use crate::protocol::command::operation::{Answer, Argument, Moment};
+use crate::protocol::command::operation::{Argument, Moment};
 use crate::protocol::command::task::{Step, Task};
-use crate::protocol::gossip::questions;
 use crate::protocol::lifecycle::budget::{Budget, Usage};
 use crate::protocol::lifecycle::restore::{BackedUp, RestoreRefused, Restored, skip_known};
 use crate::protocol::lifecycle::sweep::Sweep;
-use crate::protocol::lifecycle::write_path::answered;
-use crate::protocol::model::cell::{Cells, Content, Key, RESERVED_PREFIX};
+use crate::protocol::model::cell::{Key, RESERVED_PREFIX};
 use crate::protocol::model::replica_state::ServiceState;
 use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::state::why::Why;
@@ -23,111 +21,19 @@ use crate::protocol::store::flushed::is_mark;
 use crate::protocol::strong::event::StrongInput;
 use crate::protocol::strong::event::Submission;
 use crate::protocol::strong::requests::Asker;
-use crate::protocol::wire::boundary::{Output, Reply, Request};
-use crate::protocol::wire::event::Distrust;
+use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::ledger::Call;
 use crate::protocol::wire::outcome::{Answered, Failure, Outcome, Refusal, Token};
 
 impl Shard {
-    /// Answers a request, or takes it in to be answered later; says whether it did the latter.
-    pub(crate) fn request(
-        &mut self,
-        now: Time,
-        token: Token,
-        request: Request<'_>,
-        output: &mut Output,
-    ) -> bool {
-        let reserved = match request {
-            Request::Set { key, .. } => key.starts_with(RESERVED_PREFIX),
-            Request::SetAll(pairs) => pairs.iter().any(|(key, _)| key.starts_with(RESERVED_PREFIX)),
-            Request::Delete(keys) => keys.iter().any(|key| key.starts_with(RESERVED_PREFIX)),
-            _ => false,
-        };
-        if reserved {
-            output.reply.push((token, Reply::Reserved));
-            return false;
-        }
-        if let Request::Operate { moment, .. } = request {
-            self.check_time(now, moment.wall, output);
-        }
-        if request.is_about_keys() {
-            if !self.is_local() {
-                self.feed(now, StrongInput::Request(token, &request), output);
-                return true;
-            }
-            self.state.tick(now);
-        }
-        let reply = match request {
-            Request::Operate { operation, moment }
-            | Request::OperateInOrder { operation, moment } => {
-                self.writer().operate(now, &operation.clone().into(), moment, output).into()
-            }
-            Request::Push { key, elements, end, moment } => {
-                self.writer().push_elements(now, key, elements, end, moment, output)
-            }
-            Request::Set { key, value } => {
-                Reply::of_write(self.writer().write_string(now, key, value, output))
-            }
-            Request::SetAll(pairs) => {
-                let (last, writer) =
-                    (pairs.iter().copied().collect::<BTreeMap<_, _>>(), self.writer());
-                let cells = last
-                    .into_iter()
-                    .map(|(key, value)| writer.cell_write(key, value.into()))
-                    .collect();
-                Reply::of_write(answered(self.writer().write(now, cells, output), Answer::Ok))
-            }
-            Request::Delete(keys) => {
-                let (reader, wall) = (
-                    self.state.store().reader(),
-                    self.expiry.judged_at(&self.state, self.state.wall()),
-                );
-                let mut found: Vec<_> =
-                    keys.iter().copied().filter(|key| reader.contains(key, wall)).collect();
-                found.sort_unstable();
-                found.dedup();
-                let writer = self.writer();
-                let tombstone = |key: &&[u8]| writer.cell_write(key, Content::Tombstone);
-                let cells: Cells = found.iter().map(tombstone).collect();
-                let changed = Answer::count(cells.len());
-                Reply::of_write(answered(self.writer().write(now, cells, output), changed))
-            }
-            Request::Retire { node } => self.retire(now, node, true, output),
-            Request::Leave => {
-                self.roster.leave();
-                self.enroll_self(now, output)
-            }
-            Request::Stay if !self.roster.stay() => Reply::Nothing,
-            Request::Stay if self.renew(now, 0, output) => Reply::Begun,
-            // A peer that knows that it had left says so in a handshake, and by then it may renew.
-            Request::Stay => self.enroll_self(now, output),
-            Request::Rebuild => {
-                self.begin_resync(now, Distrust::Asked, None, output);
-                if self.state.integrity().is_resyncing() { Reply::Begun } else { Reply::Nothing }
-            }
-            Request::Ask { peer, dot } => {
-                self.feed(now, StrongInput::SendDecisions, output);
-                let asker = questions::Asker { token, awaits_yes: false };
-                self.gossip.questions.ask(&mut self.state, asker, peer, dot, output);
-                return false;
-            }
-            Request::Switch(order) => {
-                self.feed(now, StrongInput::Switch(token, order), output);
-                return false;
-            }
-        };
-        output.reply.push((token, reply));
-        false
-    }
-
     /// Whether requests are answered at once, as of the last input.
     #[inline]
     pub(crate) fn is_local(&self) -> bool {
         self.replica_state().service == ServiceState::Local
     }
 
-    /// Takes a task. Returns its outcome, or `None` if that comes later, with `token`, in [`Self::answered`].
-    /// `in_order`: whether a read goes behind the writes before it.
+    /// Submits a task. Returns its outcome, or `None` if that will appear under `token` in [`Self::answered`].
+    /// With `in_order`, a read waits for the writes that were submitted before it.
     #[inline]
     pub(crate) fn submit(
         &mut self,
@@ -179,7 +85,7 @@ impl Shard {
         Some(self.advised(outcome))
     }
 
-    /// A plain `SET`, without the cost of a task. `None` unless the shard answers at once.
+    /// A shortcut for a plain `SET` in eventual mode, which skips building a task. On `None`, call [`Self::submit`].
     #[inline]
     pub(crate) fn set(
         &mut self,

@@ -16,6 +16,7 @@ impl Shard {
         for effect in strong.handle(Env { now, writer, startup: startup.as_ref(), output }, input) {
             self.carry_out(now, effect, output);
         }
+        self.reply_to_pending(output);
     }
 
     fn carry_out(&mut self, now: Time, effect: Effect, output: &mut Output) {

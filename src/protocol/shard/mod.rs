@@ -27,7 +27,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use crate::protocol::gossip::{Gossip, Opening, PeerRound};
+use crate::protocol::gossip::{Gossip, Opening, PeerRound, questions};
 use crate::protocol::lifecycle::backlog::Backlog;
 use crate::protocol::lifecycle::eviction::Eviction;
 use crate::protocol::lifecycle::expiry::Expiry;
@@ -55,11 +55,11 @@ use crate::protocol::strong::context::View;
 use crate::protocol::strong::event::{Remote, StrongInput};
 use crate::protocol::strong::log::Log;
 use crate::protocol::strong::orphans::Orphans;
-use crate::protocol::wire::boundary::{Counters, Input, Output, Reply};
+use crate::protocol::wire::boundary::{Counters, Input, Output, Reply, Request};
 use crate::protocol::wire::chunk::Progress;
 use crate::protocol::wire::event::{Conflict, Distrust};
 use crate::protocol::wire::message::{Envelope, Message, Scope};
-use crate::protocol::wire::outcome::Refusal;
+use crate::protocol::wire::outcome::{Refusal, Token};
 use crate::protocol::wire::record::Append;
 use crate::protocol::wire::standing::Standing;
 
@@ -67,6 +67,7 @@ use crate::protocol::wire::standing::Standing;
 pub(crate) use crate::protocol::state::Careless;
 
 mod clients;
+mod compat;
 pub(crate) mod copies;
 pub(crate) mod cutting;
 mod effects;
@@ -97,6 +98,7 @@ pub struct Shard {
     sweep: Sweep,
     waiters: Waiters,
     startup: Option<Startup>,
+    pending: compat::PendingRequests,
     /// Whether something is to be seen to by [`Shard::settle`].
     is_unsettled: bool,
 }
@@ -125,6 +127,7 @@ impl Shard {
             sweep: Sweep::default(),
             waiters: Waiters::default(),
             startup: None,
+            pending: compat::PendingRequests::new(),
             is_unsettled: false,
         };
 
@@ -225,14 +228,10 @@ impl Shard {
         }
         match input {
             Input::Request(token, request) => {
-                let is_about_keys = request.is_about_keys();
-                if self.request(now, token, request, output) {
-                    // It has gathered with others, and `finish` sees to them.
-                    return;
-                }
-                if is_about_keys {
-                    // Many come at once; what follows from them is seen to once.
-                    self.is_unsettled = true;
+                let reply = self.request(now, token, request, output);
+                output.reply.extend(reply.map(|reply| (token, reply)));
+                if request.is_about_keys() {
+                    // `finish` settles a whole batch of these at once.
                     return;
                 }
             }
@@ -251,6 +250,42 @@ impl Shard {
             }
         }
         self.settle(now, output);
+    }
+
+    /// Handles a request. Returns its reply, unless that comes later.
+    fn request(
+        &mut self,
+        now: Time,
+        token: Token,
+        request: Request<'_>,
+        output: &mut Output,
+    ) -> Option<Reply> {
+        Some(match request {
+            Request::Retire { node } => self.retire(now, node, true, output),
+            Request::Leave => {
+                self.roster.leave();
+                self.enroll_self(now, output)
+            }
+            Request::Stay if !self.roster.stay() => Reply::Nothing,
+            Request::Stay if self.renew(now, 0, output) => Reply::Begun,
+            // The node takes its new origin later, when a peer's handshake says that it had left.
+            Request::Stay => self.enroll_self(now, output),
+            Request::Rebuild => {
+                self.begin_resync(now, Distrust::Asked, None, output);
+                if self.state.integrity().is_resyncing() { Reply::Begun } else { Reply::Nothing }
+            }
+            Request::Ask { peer, dot } => {
+                self.feed(now, StrongInput::SendDecisions, output);
+                let asker = questions::Asker { token, awaits_yes: false };
+                self.gossip.questions.ask(&mut self.state, asker, peer, dot, output);
+                return None;
+            }
+            Request::Switch(order) => {
+                self.feed(now, StrongInput::Switch(token, order), output);
+                return None;
+            }
+            on_keys => return self.submit_request(now, token, on_keys, output),
+        })
     }
 
     /// Sees to what follows from all that was taken in.

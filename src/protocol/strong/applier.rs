@@ -56,7 +56,7 @@ impl Applier<'_> {
                 None => self.apply_call(operation, call.moment, asker.is_some()),
             };
             match asker {
-                Some(asker) => self.requests.answer(asker, outcome, self.output),
+                Some(asker) => self.requests.answer(asker, outcome),
                 None if is_own => {}
                 None => outcomes.push(outcome),
             }

@@ -10,7 +10,7 @@ use crate::protocol::model::id::{NodeId, Origin};
 use crate::protocol::model::stamp::{Dot, Epoch};
 use crate::protocol::model::time::Time;
 use crate::protocol::strong::requests::Asker;
-use crate::protocol::wire::boundary::{Output, Request};
+use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::event::Distrust;
 use crate::protocol::wire::ledger::Call;
 use crate::protocol::wire::member::Handshake;
@@ -39,8 +39,6 @@ pub(crate) struct Remote {
 pub(crate) enum StrongInput<'a> {
     /// A task that the shard does not answer locally.
     Task(Submission<'a>),
-    /// Like `Task`, for a request of the released API.
-    Request(Token, &'a Request<'a>),
     /// An encoded operation.
     Call(Asker, Call),
     /// An operator asks for a mode.

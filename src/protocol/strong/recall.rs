@@ -129,7 +129,7 @@ impl Recall {
                         {
                             cx.state.reach(stamp.lamport);
                         }
-                        requests.answer(asker, outcome, cx.output);
+                        requests.answer(asker, outcome);
                     }
                 }
             }

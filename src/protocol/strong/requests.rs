@@ -20,7 +20,7 @@ use super::log::Log;
 use super::restoring::Batch;
 #[cfg(test)]
 use crate::protocol::command::operation;
-use crate::protocol::command::operation::{Argument, Expiry, Keys, Moment, Operation, Text};
+use crate::protocol::command::operation::Argument;
 use crate::protocol::command::task::Task;
 use crate::protocol::gossip::Peers;
 use crate::protocol::model::id::{NodeId, Origin};
@@ -31,7 +31,7 @@ use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::model::version::Intervals;
 use crate::protocol::state::Replicated;
 use crate::protocol::strong::late::LateBatch;
-use crate::protocol::wire::boundary::{Output, Reply, Request};
+use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::compat::Relayed;
 use crate::protocol::wire::ledger::{CALL_BYTES_MAX, Call, Phase};
 use crate::protocol::wire::outcome::Failure;
@@ -77,24 +77,13 @@ const GAPS_MAX: usize = 1_024;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Asker {
     /// A client here.
-    Client(Token, Shape),
+    Client(Token),
+    /// This member's late writes: see [`Requests::take_late`].
+    Late,
     /// The member that forwarded the request, and its request number.
     Peer(NodeId, u64),
     /// An internal request, such as a clock tick or an eviction.
     Nobody,
-}
-
-/// The form of a client's reply.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Shape {
-    /// An outcome, for [`Requests::answered`].
-    Task,
-    /// The reply to an operation.
-    Operated,
-    /// The reply to a plain write.
-    Written,
-    /// The outcome of this member's late writes, for [`Requests::take_late`].
-    Late,
 }
 
 /// The components that `Requests` borrows.
@@ -227,84 +216,13 @@ impl Requests {
         self.reads.extend(self.question.take().into_iter().flat_map(|it| it.reads));
     }
 
-    /// Turns a client's request into a call.
-    pub(crate) fn intake(
-        &mut self,
-        state: &Replicated,
-        token: Token,
-        request: &Request<'_>,
-        output: &mut Output,
-    ) -> Option<(Asker, Call)> {
-        let written = |operation| (operation, Moment::default(), Shape::Written);
-        let made;
-        let in_order = matches!(request, Request::OperateInOrder { .. });
-        let (operation, moment, shape) = match request {
-            Request::Operate { operation, moment }
-            | Request::OperateInOrder { operation, moment } => {
-                (*operation, *moment, Shape::Operated)
-            }
-            Request::Push { .. } => {
-                output.reply.push((token, Reply::Refused(Refusal::Later)));
-                return None;
-            }
-            Request::Set { key, value } => {
-                made = written(Operation::set(Argument(key), Argument(value), Expiry::None));
-                (&made.0, made.1, made.2)
-            }
-            Request::SetAll(pairs) => {
-                let pairs = pairs.iter().map(|(key, value)| (Argument(key), Argument(value)));
-                made = written(Operation::Text(Text::SetMany(pairs.collect())));
-                (&made.0, made.1, made.2)
-            }
-            Request::Delete(keys) => {
-                let keys = keys.iter().map(|key| Argument(key)).collect();
-                made = (Operation::Keys(Keys::Delete(keys)), Moment::default(), Shape::Written);
-                (&made.0, made.1, made.2)
-            }
-            _ => return None,
-        };
-        let asker = Asker::Client(token, shape);
-        let call =
-            self.call_of(state, asker, &Task::from(operation.clone()), moment, in_order, output);
-        Some((asker, call?))
-    }
-
-    /// Turns a task into a call, unless it is refused for lack of memory.
-    pub(crate) fn call_of(
-        &mut self,
-        state: &Replicated,
-        asker: Asker,
-        task: &Task<'_>,
-        moment: Moment,
-        in_order: bool,
-        output: &mut Output,
-    ) -> Option<Call> {
-        let is_full = state.is_full();
-        if is_full && task.step.may_grow() {
-            self.answer(asker, Outcome::failed(Refusal::OutOfMemory), output);
-            return None;
-        }
-        Some(Call {
-            operation: task.encode_at(state.level().get(), is_full),
-            moment,
-            in_order,
-            ticket: None,
-        })
-    }
-
     /// While set, forwarded writes are returned, so that a voter with a working disk takes them.
     pub(crate) fn set_unwritable(&mut self, is_unwritable: bool) {
         self.is_unwritable = is_unwritable;
     }
 
     /// Counts a call as waiting. Returns `None` if it is refused or sent back.
-    pub(crate) fn admit(
-        &mut self,
-        now: Time,
-        asker: Asker,
-        call: Call,
-        output: &mut Output,
-    ) -> Option<Call> {
+    pub(crate) fn admit(&mut self, now: Time, asker: Asker, call: Call) -> Option<Call> {
         if let Asker::Peer(peer, _) = asker
             && (self.returns(peer) || self.is_unwritable && writes(&call))
         {
@@ -313,7 +231,7 @@ impl Requests {
         }
         let (most, most_bytes) = (WAITING_MAX, WAITING_BYTES_MAX);
         if call.operation.len() > CALL_BYTES_MAX {
-            self.answer(asker, Outcome::failed(Refusal::TooLarge), output);
+            self.answer(asker, Outcome::failed(Refusal::TooLarge));
             return None;
         }
         if self.waiting >= most || self.waiting_bytes >= most_bytes {
@@ -322,7 +240,7 @@ impl Requests {
                 self.count_waiting(now);
             }
             if self.waiting >= most || self.waiting_bytes >= most_bytes {
-                self.answer(asker, Outcome::failed(Refusal::Busy), output);
+                self.answer(asker, Outcome::failed(Refusal::Busy));
                 return None;
             }
         }
@@ -349,19 +267,12 @@ impl Requests {
             }
             ServiceState::Local => return Some(call),
             ServiceState::Wait(wait @ Wait::Superseded) => {
-                self.answer(
-                    asker,
-                    Outcome::failed(Failure::Waited(Refusal::NoQuorum, wait)),
-                    cx.output,
-                );
+                self.answer(asker, Outcome::failed(Failure::Waited(Refusal::NoQuorum, wait)));
             }
-            ServiceState::Halted => {
-                self.answer(asker, Outcome::failed(Refusal::NoQuorum), cx.output)
-            }
+            ServiceState::Halted => self.answer(asker, Outcome::failed(Refusal::NoQuorum)),
             // Only this member's own clients wait for its late writes.
             ServiceState::Wait(Wait::LateWrites)
-                if cx.standing.has_log()
-                    && matches!(asker, Asker::Peer(..) | Asker::Client(_, Shape::Late)) =>
+                if cx.standing.has_log() && matches!(asker, Asker::Peer(..) | Asker::Late) =>
             {
                 self.send_elsewhere(asker, call)
             }
@@ -371,18 +282,20 @@ impl Requests {
             {
                 self.writes.push((asker, call))
             }
-            ServiceState::Wait(_) if matches!(asker, Asker::Client(_, Shape::Late)) => {
-                self.answer(asker, Outcome::failed(Refusal::Switching), cx.output)
+            ServiceState::Wait(_) if matches!(asker, Asker::Late) => {
+                self.answer(asker, Outcome::failed(Refusal::Switching))
             }
             ServiceState::Wait(_) => {
                 self.held.push_back((cx.now, asker, call));
             }
-            _ if matches!(asker, Asker::Client(..)) && cx.awaits_handshakes(service) => {
+            _ if matches!(asker, Asker::Client(_) | Asker::Late)
+                && cx.awaits_handshakes(service) =>
+            {
                 self.held.push_back((cx.now, asker, call));
             }
             ServiceState::Forward => self.send_elsewhere(asker, call),
             ServiceState::Propose if !cx.log.has_quorum(cx.state, cx.peers, cx.standing) => {
-                self.answer(asker, Outcome::failed(Refusal::NoQuorum), cx.output);
+                self.answer(asker, Outcome::failed(Refusal::NoQuorum));
             }
             ServiceState::Propose if goes_through_the_log(cx.state, &call) => {
                 self.writes.push((asker, call));
@@ -415,14 +328,10 @@ impl Requests {
     }
 
     /// Delivers an outcome to its asker.
-    pub(crate) fn answer(&mut self, asker: Asker, outcome: Outcome, output: &mut Output) {
+    pub(crate) fn answer(&mut self, asker: Asker, outcome: Outcome) {
         match asker {
-            Asker::Client(token, Shape::Task) => self.answered.push((token, outcome)),
-            Asker::Client(token, Shape::Operated) => output.reply.push((token, outcome.into())),
-            Asker::Client(token, Shape::Written) => {
-                output.reply.push((token, Reply::of_write(outcome)));
-            }
-            Asker::Client(_, Shape::Late) => self.late = Some(outcome),
+            Asker::Client(token) => self.answered.push((token, outcome)),
+            Asker::Late => self.late = Some(outcome),
             Asker::Peer(peer, number) => {
                 self.outcomes.entry(peer).or_default().push((number, outcome.into()));
             }
@@ -446,7 +355,6 @@ impl Requests {
         state: &Replicated,
         askers: Vec<Asker>,
         calls: &[Call],
-        output: &mut Output,
     ) -> Vec<Asker> {
         for (asker, call) in askers.into_iter().zip(calls) {
             let task = Task::decode(&call.operation).expect("it was encoded here");
@@ -456,14 +364,14 @@ impl Requests {
             let (epoch, lamport) = (state.epoch(), state.lamport());
             let written = state.name(Stamp { epoch, lamport, origin }, Dot { origin, seq: 1 });
             let written = (!executed.cells.is_empty()).then_some(written);
-            self.answer(asker, Outcome::answered(executed.answer).with(written), output);
+            self.answer(asker, Outcome::answered(executed.answer).with(written));
         }
         Vec::new()
     }
 
-    fn refuse_all(&mut self, calls: Waiting, refusal: Refusal, output: &mut Output) {
+    fn refuse_all(&mut self, calls: Waiting, refusal: Refusal) {
         for (asker, _) in calls {
-            self.answer(asker, Outcome::failed(refusal), output);
+            self.answer(asker, Outcome::failed(refusal));
         }
     }
 
@@ -505,7 +413,7 @@ impl Requests {
             _ => refusal.into(),
         };
         for (_, asker, _) in Vec::from_iter(self.held.drain(..late)) {
-            self.answer(asker, Outcome::failed(failure.clone()), cx.output);
+            self.answer(asker, Outcome::failed(failure.clone()));
         }
         let delay = LogDelay::of(cx);
         self.give_up_entries(cx, &delay, &mut refused);
@@ -513,7 +421,7 @@ impl Requests {
         let reads = question.into_iter().flat_map(|question| question.reads);
         refused.extend(reads.map(|(asker, _)| (asker, Refusal::NoQuorum)));
         for (asker, refusal) in refused {
-            self.answer(asker, Outcome::failed(refusal), cx.output);
+            self.answer(asker, Outcome::failed(refusal));
         }
         self.fail_over(cx);
         self.report_pending(cx);

@@ -24,9 +24,10 @@ use crate::protocol::strong::event::Submission;
 use crate::protocol::strong::event::{Effect, Env, RecoveryStep, StrongInput};
 use crate::protocol::strong::log::Log;
 use crate::protocol::strong::orphans::Orphans;
-use crate::protocol::strong::requests::{Asker, RequestContext, Requests, Shape};
+use crate::protocol::strong::requests::{Asker, RequestContext, Requests};
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::ledger::Call;
+use crate::protocol::wire::outcome::{Outcome, Refusal};
 use crate::protocol::wire::standing::Standing;
 use crate::protocol::wire::switch::Switched;
 
@@ -89,19 +90,12 @@ impl Turn<'_> {
         use StrongInput as In;
         match input {
             In::Task(Submission { token, task, moment, in_order, ticket }) => {
-                let asker = Asker::Client(token, Shape::Task);
-                if let Some(call) =
-                    self.requests.call_of(self.state, asker, task, moment, in_order, self.output)
-                {
-                    self.dispatch(asker, Call { ticket, ..call });
+                let (asker, is_full) = (Asker::Client(token), self.state.is_full());
+                if is_full && task.step.may_grow() {
+                    return self.requests.answer(asker, Outcome::failed(Refusal::OutOfMemory));
                 }
-            }
-            In::Request(token, request) => {
-                if let Some((asker, call)) =
-                    self.requests.intake(self.state, token, request, self.output)
-                {
-                    self.dispatch(asker, call);
-                }
+                let operation = task.encode_at(self.state.level().get(), is_full);
+                self.dispatch(asker, Call { operation, moment, in_order, ticket });
             }
             In::Call(asker, call) => self.dispatch(asker, call),
             In::Switch(token, order) => {

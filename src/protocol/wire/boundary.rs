@@ -64,9 +64,8 @@ pub enum Request<'a> {
         /// When, and with which random seed.
         moment: Moment,
     },
-    /// Pushes elements to a list that were asked for one by one, and is answered by the length after the last. To be done
-    /// by operations instead where there is no list yet, which is answered by [`Reply::Nothing`], where one element is too
-    /// long, and while requests are not answered at once.
+    /// Pushes elements to an existing list, and replies with its length, or with [`Reply::Nothing`] if there is none.
+    /// Only in eventual mode.
     Push {
         /// The key of the list.
         key: Argument<'a>,

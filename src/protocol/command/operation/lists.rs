@@ -321,27 +321,6 @@ fn first_index(cx: &Execution<'_>) -> u32 {
     })
 }
 
-/// Adds elements as so many pushes do, one after the other; how many there are then, if there were any before.
-pub(super) fn push_to_present(
-    cx: &mut Execution<'_>,
-    key: &[u8],
-    elements: &[Argument<'_>],
-    end: End,
-) -> Result<Option<usize>, Refused> {
-    let (mut number, before) =
-        cx.look_for(key, Kind::List, |shown| (beyond(shown, end), length(shown)))?;
-    if before == 0 {
-        return Ok(None);
-    }
-    let (origin, index) = (cx.origin(), first_index(cx));
-    for element in elements {
-        let field = role::list_field(Place { number, origin, index });
-        cx.put(key, field, Content::from(&**element));
-        number = further(number, end);
-    }
-    Ok(Some(before + elements.len()))
-}
-
 /// Takes elements out of a list of `all`.
 fn take(cx: &mut Execution<'_>, key: &[u8], places: &[Place], all: usize) {
     for place in places {

@@ -384,25 +384,6 @@ pub fn execute(
 ) -> Executed {
     let mut cx = Execution::new(store.reader(), Some(store), moment, mode, writer);
     let answer = perform(&mut cx, operation);
-    executed(cx, answer)
-}
-
-/// Pushes elements to a list as so many operations would in eventual mode: the cells of all, and the answer to the
-/// last. [`None`] if there is no list yet.
-pub(crate) fn push_elements(
-    store: &Store,
-    key: Argument<'_>,
-    elements: &[Argument<'_>],
-    end: End,
-    moment: Moment,
-    origin: Origin,
-) -> Option<Executed> {
-    let mut cx = Execution::new(store.reader(), Some(store), moment, Mode::Eventual, origin.into());
-    let length = lists::push_to_present(&mut cx, &key, elements, end).transpose()?;
-    Some(executed(cx, length.map_or_else(Answer::Refused, Answer::count)))
-}
-
-fn executed(cx: Execution<'_>, answer: Answer) -> Executed {
     let (cells, answer) = cx.finish(answer);
     Executed { cells, answer, stands: None, renews: false }
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use smallvec::{SmallVec, smallvec};
 
 use super::queue::size;
-use super::{Asker, PATIENCE, RequestContext, Shape, writes};
+use super::{Asker, PATIENCE, RequestContext, writes};
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::level::LEVEL_0_5;
 use crate::protocol::model::silence::{SILENCE_MIN, Silence};
@@ -159,9 +159,8 @@ impl InFlight {
         let numbered = (message..).zip(requests).map(|(number, (asker, mut call))| {
             let writes = writes(&call);
             // A read between two writes must not run again after the second.
-            let needs_ticket = has_tickets
-                && (writes || call.in_order)
-                && !matches!(asker, Asker::Client(_, Shape::Late));
+            let needs_ticket =
+                has_tickets && (writes || call.in_order) && !matches!(asker, Asker::Late);
             call.ticket = needs_ticket.then(&mut ticket);
             self.last_number = number;
             self.bytes += call.operation.len();
@@ -291,7 +290,7 @@ impl InFlight {
 
     /// When this member's late writes were last known to be on their way into the log.
     pub(super) fn late_pending_at(&self, cx: &RequestContext<'_>) -> Option<Time> {
-        let is_late = |it: &Forwarded| matches!(it.asker, Asker::Client(_, Shape::Late));
+        let is_late = |it: &Forwarded| matches!(it.asker, Asker::Late);
         let (number, late) = self.requests.iter().find(|(_, it)| is_late(it))?;
         late.pending_at(cx, *number)
     }

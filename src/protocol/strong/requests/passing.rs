@@ -29,10 +29,10 @@ impl Requests {
     pub(super) fn send_elsewhere(&mut self, asker: Asker, call: Call) {
         match asker {
             // The ticket is a router's. It retries without one, unless a lost replica may have applied the write.
-            Asker::Client(token, _) if call.ticket.is_some() => {
+            Asker::Client(token) if call.ticket.is_some() => {
                 self.answered.push((token, Outcome::failed(Failure::TicketUnused)))
             }
-            Asker::Client(..) => self.passing.push((asker, call)),
+            Asker::Client(_) | Asker::Late => self.passing.push((asker, call)),
             Asker::Peer(peer, number) => {
                 if let Some((_, taken)) = self.taken.get_mut(&peer) {
                     taken.returns = true;
@@ -68,10 +68,10 @@ impl Requests {
         };
         match asker {
             _ if !ended.extension.sessions.is_unused(ticket) => {
-                self.answer(asker, self.replies.recall(ticket), cx.output)
+                self.answer(asker, self.replies.recall(ticket))
             }
             Asker::Peer(..) => self.send_elsewhere(asker, Call { ticket: None, ..call }),
-            _ => self.answer(asker, Outcome::failed(Failure::TicketExpired), cx.output),
+            _ => self.answer(asker, Outcome::failed(Failure::TicketExpired)),
         }
         None
     }
@@ -151,7 +151,7 @@ impl Requests {
         let Some(to) = self.ranked_voters(cx.state, cx.peers, cx.standing, cx.log).first().copied()
         else {
             let passing = self.passing.take_all();
-            self.refuse_all(passing, Refusal::NoQuorum, cx.output);
+            self.refuse_all(passing, Refusal::NoQuorum);
             return Vec::new();
         };
         let number = self.passed.next_number(cx.state);
@@ -207,7 +207,7 @@ impl Requests {
             {
                 self.returned.insert(number, (sent, (asker, Call { ticket: None, ..call })));
             }
-            outcome => self.answer(asker, outcome.open(cx.state.config().shard), cx.output),
+            outcome => self.answer(asker, outcome.open(cx.state.config().shard)),
         }
         is_first
     }
@@ -288,12 +288,12 @@ impl Requests {
             let returned = self.returned.extract_if(.., |_, (at, _)| *at == sent);
             let mut behind: Waiting = returned.map(|(_, (_, request))| request).collect();
             behind.extend(self.passing.take_overflow(message));
-            self.refuse_all(behind, Refusal::Busy, cx.output);
+            self.refuse_all(behind, Refusal::Busy);
         }
         for request in hopeless {
             let refusal =
                 if request.may_have_written() { Refusal::Unknown } else { Refusal::NoQuorum };
-            self.answer(request.asker, Outcome::failed(refusal), cx.output);
+            self.answer(request.asker, Outcome::failed(refusal));
         }
     }
 

@@ -171,7 +171,7 @@ impl Requests {
         let (askers, calls): (Vec<_>, Vec<_>) = batch.into_iter().unzip();
         #[cfg(test)]
         let askers = match cx.state.is_careless(Careless::AnswersEarly) {
-            true => self.answer_early(cx.state, askers, &calls, cx.output),
+            true => self.answer_early(cx.state, askers, &calls),
             false => askers,
         };
         let number = self.next_entry;
@@ -218,13 +218,11 @@ impl Requests {
             return requests.for_each(|(asker, call)| self.send_elsewhere(asker, call));
         }
         let refusal = if why == Refused::Busy { Refusal::Busy } else { Refusal::TooLarge };
-        askers
-            .into_iter()
-            .for_each(|asker| self.answer(asker, Outcome::failed(refusal), cx.output));
+        askers.into_iter().for_each(|asker| self.answer(asker, Outcome::failed(refusal)));
         // Another voter may still propose the refused calls, and their overflow must not overtake them.
         if calls.iter().any(|call| call.ticket.is_some()) {
             let overflow = self.writes.take_overflow(number);
-            self.refuse_all(overflow, Refusal::Busy, cx.output);
+            self.refuse_all(overflow, Refusal::Busy);
         }
     }
 }

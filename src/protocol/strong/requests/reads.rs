@@ -145,7 +145,7 @@ impl Requests {
                 Ok(task) => task.look(cx.state.store(), moment).into(),
                 Err(_) => Outcome::answered(Declined::Syntax.into()),
             };
-            self.answer(asker, outcome, cx.output);
+            self.answer(asker, outcome);
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Waiting requests, without a shard.
 
 use super::*;
+use crate::protocol::command::operation::Moment;
 use crate::protocol::model::config::Config;
 use crate::protocol::wire::ledger::Voter;
 
@@ -16,28 +17,29 @@ fn held_requests_time_out_in_order() {
     let cx =
         &mut RequestContext { state, peers, standing, log, now: Time::START, output: &mut output };
     let service = ServiceState::Wait(Wait::StrongStart);
-    let askers = [0, 1].map(|token| Asker::Client(Token(token), Shape::Operated));
+    let askers = [0, 1].map(|token| Asker::Client(Token(token)));
     let late = Time::START + PATIENCE;
     for (asker, at) in askers.into_iter().zip([Time::START, late]) {
         cx.now = at;
         assert!(requests.enqueue(cx, service, asker, call(1)).is_none());
     }
     requests.give_up(cx, service, true);
-    assert_eq!(output.reply, [(Token(0), Reply::Refused(Refusal::NotBegun))]);
+    let failure = Failure::Waited(Refusal::NotBegun, Wait::StrongStart);
+    assert_eq!(requests.answered, [(Token(0), Outcome::failed(failure))]);
     assert!(requests.release_held(late).iter().map(|(_, asker, _)| asker).eq(&askers[1..]));
     assert!(!requests.waits());
 }
 
 #[test]
 fn a_peers_requests_are_given_back_until_it_has_heard_of_that() {
-    let (mut requests, mut output, peer) = (Requests::default(), Output::default(), NodeId(2));
+    let (mut requests, peer) = (Requests::default(), NodeId(2));
     assert!(requests.takes(peer, Origin(1), 1));
     assert!(!requests.takes(peer, Origin(1), 1), "a duplicate");
     requests.send_elsewhere(Asker::Peer(peer, 1), call(1));
-    assert!(requests.admit(Time::START, Asker::Peer(peer, 2), call(1), &mut output).is_none());
+    assert!(requests.admit(Time::START, Asker::Peer(peer, 2), call(1)).is_none());
     assert_eq!(requests.outcomes[&peer], [1, 2].map(|number| (number, Relayed::Returned(call(1)))));
     requests.stop_returning(peer);
-    assert!(requests.admit(Time::START, Asker::Peer(peer, 3), call(1), &mut output).is_some());
+    assert!(requests.admit(Time::START, Asker::Peer(peer, 3), call(1)).is_some());
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use super::*;
 use crate::protocol::command::operation::Mode;
 use crate::protocol::model::replica_state::{Need, ServiceState, Wait};
-use crate::protocol::strong::requests::{Asker, Shape};
+use crate::protocol::strong::requests::Asker;
 use crate::protocol::verdict::{Judge, Service};
 use crate::protocol::wire::ledger::Call;
 
@@ -122,8 +122,7 @@ fn every_wait_is_reached_and_explained() {
 
 /// The error that a client gets in the end.
 fn refusal(cluster: &mut Cluster, at: usize) -> String {
-    let call =
-        StrongInput::Call(Asker::Client(Token(1 << 40), Shape::Task), Call::tick(WallTime(0)));
+    let call = StrongInput::Call(Asker::Client(Token(1 << 40)), Call::tick(WallTime(0)));
     let (now, shard, output) =
         (cluster.now, cluster.shards[at].as_mut().unwrap(), &mut Output::default());
     shard.feed(now, call, output);

@@ -14,7 +14,7 @@ impl Turn<'_> {
         let Some(call) = self.with_requests(|it, cx| it.settle_expired(cx, asker, call)) else {
             return;
         };
-        let Some(call) = self.requests.admit(self.now, asker, call, self.output) else { return };
+        let Some(call) = self.requests.admit(self.now, asker, call) else { return };
         let service = self.service();
         if let Some(call) =
             self.with_requests(|requests, cx| requests.enqueue(cx, service, asker, call))
@@ -27,7 +27,7 @@ impl Turn<'_> {
                 }
                 Err(_) => Outcome::answered(Refused::Syntax.into()),
             };
-            self.requests.answer(asker, outcome, self.output);
+            self.requests.answer(asker, outcome);
         }
         self.log.poll_later(self.now);
     }

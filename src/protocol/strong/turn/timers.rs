@@ -5,10 +5,9 @@ use super::Turn;
 use crate::protocol::state::Careless;
 use crate::protocol::strong::event::Effect;
 use crate::protocol::strong::recall::Recall;
-use crate::protocol::strong::requests::{Asker, Shape};
+use crate::protocol::strong::requests::Asker;
 use crate::protocol::strong::{late, mode, status};
 use crate::protocol::wire::ledger::Call;
-use crate::protocol::wire::outcome::Token;
 
 impl Turn<'_> {
     pub(super) fn settle(&mut self) {
@@ -34,7 +33,7 @@ impl Turn<'_> {
         if self.standing.has_late_writes
             && let Some(batch) = self.step(|it, cx| it.late.advance(cx))
         {
-            self.dispatch(Asker::Client(Token::default(), Shape::Late), batch);
+            self.dispatch(Asker::Late, batch);
         }
         self.release_held();
         self.log.note_gossiped(self.standing, self.output);

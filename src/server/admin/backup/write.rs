@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use super::RestoreError;
 use crate::protocol::restore::{BackedUp, RestoreRefused, Restored};
 use crate::protocol::strong::event::StrongInput;
-use crate::protocol::strong::requests::{Asker, Shape};
+use crate::protocol::strong::requests::Asker;
 use crate::protocol::strong::{Batch, Refusal};
 use crate::protocol::wire::outcome::{Failure, Outcome};
 use crate::server::host::moment;
@@ -67,7 +67,7 @@ async fn push_through_log(
             entered.change(|shard, now, out| {
                 shard.feed(
                     now,
-                    StrongInput::Call(Asker::Client(token, Shape::Task), part.call(moment)),
+                    StrongInput::Call(Asker::Client(token), part.call(moment)),
                     out,
                 )
             });

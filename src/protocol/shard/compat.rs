@@ -1,0 +1,91 @@
+//! The released requests on keys, as an adapter: each becomes a task, and its outcome a [`Reply`].
+//!
+//! Programs send these to [`Shard::handle`] or through `Node::enter`. The listeners, `Db` and the simulator submit tasks.
+
+use std::collections::BTreeMap;
+
+use super::Shard;
+use crate::protocol::command::operation::{
+    Answer, Argument, Expiry, Keys, Lists, Moment, Operation, Text,
+};
+use crate::protocol::command::task::Task;
+use crate::protocol::model::cell::RESERVED_PREFIX;
+use crate::protocol::model::time::Time;
+use crate::protocol::wire::boundary::{Output, Reply, Request};
+use crate::protocol::wire::outcome::{Outcome, Refusal, Token};
+
+/// The first token of the adapter's tasks. It has its own, because a caller may use one token for several requests.
+const FIRST_TOKEN: u64 = 1 << 62;
+
+type ToReply = fn(Outcome) -> Reply;
+
+/// The requests that wait for the log, by their task's token, each with its caller's token.
+pub(super) type PendingRequests = BTreeMap<Token, (Token, ToReply)>;
+
+impl Shard {
+    /// Submits the task for a request on keys. Returns the reply, unless that comes later.
+    pub(super) fn submit_request(
+        &mut self,
+        now: Time,
+        token: Token,
+        request: Request<'_>,
+        output: &mut Output,
+    ) -> Option<Reply> {
+        let (operation, moment, to_reply): (_, _, ToReply) = match request {
+            Request::Operate { operation, moment }
+            | Request::OperateInOrder { operation, moment } => {
+                (operation.clone(), Some(moment), Reply::from)
+            }
+            Request::Push { .. } if !self.is_local() => {
+                return Some(Reply::Refused(Refusal::Later));
+            }
+            Request::Push { key, elements, end, moment } => {
+                let push = Lists::Push { key, elements: elements.to_vec(), end, present: true };
+                (Operation::Lists(push), Some(moment), |outcome| match outcome.answer {
+                    Ok(Answer::Integer(0)) => Reply::Nothing,
+                    _ => outcome.into(),
+                })
+            }
+            Request::Set { key, value } => {
+                (Operation::set(key, value, Expiry::None), None, Reply::of_write)
+            }
+            Request::SetAll(pairs) => {
+                let pairs = pairs.iter().map(|(key, value)| (Argument(key), Argument(value)));
+                (Operation::Text(Text::SetMany(pairs.collect())), None, Reply::of_write)
+            }
+            Request::Delete(keys) => {
+                let keys = keys.iter().map(|key| Argument(key)).collect();
+                (Operation::Keys(Keys::Delete(keys)), None, Reply::of_write)
+            }
+            _ => return None,
+        };
+        // Only plain writes lack a moment. They refuse a reserved key even where they would not change it.
+        if moment.is_none() && operation.keys().iter().any(|key| key.starts_with(RESERVED_PREFIX)) {
+            return Some(Reply::Reserved);
+        }
+        let moment = moment.unwrap_or(Moment { wall: self.state.wall(), dice: 0 });
+        let in_order = matches!(request, Request::OperateInOrder { .. });
+        let own = Token(self.pending.last_key_value().map_or(FIRST_TOKEN, |(last, _)| last.0 + 1));
+        let mut task = Task::from(operation);
+        task.context.decides_locally = matches!(request, Request::Push { .. });
+        let outcome = self.submit(now, own, &task, moment, in_order, output);
+        if outcome.is_none() {
+            self.pending.insert(own, (token, to_reply));
+        }
+        outcome.map(to_reply)
+    }
+
+    /// Moves the outcomes of pending requests into the output's replies.
+    #[inline]
+    pub(super) fn reply_to_pending(&mut self, output: &mut Output) {
+        if self.pending.is_empty() {
+            return;
+        }
+        for (own, outcome) in std::mem::take(self.strong.answered()) {
+            match self.pending.remove(&own) {
+                Some((token, to_reply)) => output.reply.push((token, to_reply(outcome))),
+                None => self.strong.answered().push((own, outcome)),
+            }
+        }
+    }
+}
