@@ -1,7 +1,7 @@
-//! The replication protocol as a deterministic state machine: see [`shard::Shard`].
+//! The replication protocol as a deterministic state machine: see [`shard::Shard`]. `docs/tour.md` follows a write through it.
 //!
-//! Its parts, lowest first, are `model`, `store`, `command`, `wire`, `transfer`, `state`, `gossip`, `lifecycle`, `strong`,
-//! `shard`, `cluster` and `verdict`. A part imports only parts before it. The modules that programs use are re-exported here.
+//! Its parts, lowest first, are `model`, `store`, `command`, `wire`, `transfer`, `state`, `gossip`, `lifecycle`, `write`,
+//! `strong`, `shard`, `cluster` and `verdict`. A part imports only parts before it. The modules that programs use are re-exported here.
 
 #![deny(clippy::disallowed_macros, clippy::disallowed_methods, clippy::disallowed_types)]
 
@@ -19,6 +19,7 @@ pub mod strong;
 pub(crate) mod transfer;
 pub(crate) mod verdict;
 pub(crate) mod wire;
+mod write;
 
 pub use command::{change, operation};
 pub use gossip::delta;

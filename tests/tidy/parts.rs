@@ -15,6 +15,7 @@ const PROTOCOL: &[&str] = &[
     "state",
     "gossip",
     "lifecycle",
+    "write",
     "strong",
     "shard",
     "cluster",

@@ -13,4 +13,3 @@ pub mod roster;
 pub mod stability;
 pub(crate) mod startup;
 pub(crate) mod sweep;
-pub(crate) mod write_path;

@@ -68,7 +68,7 @@ impl Shard {
         } else if self.is_local() && ticket.is_none() {
             self.state.tick(now);
             self.is_unsettled = true;
-            let outcome = self.writer().operate(now, task, moment, output);
+            let outcome = self.writer().execute(now, task, moment, output);
             return Some(self.advised(outcome));
         } else if task.step.has_script()
             && task.step.is_write()
@@ -101,7 +101,7 @@ impl Shard {
         self.gossip.take_up_pushes(output);
         self.state.tick(now);
         self.is_unsettled = true;
-        let outcome = self.writer().write_string(now, key, value, output);
+        let outcome = self.writer().set(now, key, value, output);
         Some(self.advised(outcome))
     }
 

@@ -1,13 +1,13 @@
 //! Passes inputs to strong mode, and carries out the effects that it returns.
 
 use super::Shard;
-use crate::protocol::lifecycle::write_path::WritePath;
 use crate::protocol::model::replica_state::ServiceState;
 use crate::protocol::model::time::Time;
 use crate::protocol::strong::event::{Effect, Env, StrongInput};
 use crate::protocol::strong::generation::RecoveryPlan;
 use crate::protocol::strong::voters;
 use crate::protocol::wire::boundary::Output;
+use crate::protocol::write::WritePath;
 
 impl Shard {
     pub(crate) fn feed(&mut self, now: Time, input: StrongInput<'_>, output: &mut Output) {

@@ -37,7 +37,6 @@ use crate::protocol::lifecycle::roster::Roster;
 use crate::protocol::lifecycle::stability::{Collection, Report};
 use crate::protocol::lifecycle::startup::Startup;
 use crate::protocol::lifecycle::sweep::Sweep;
-use crate::protocol::lifecycle::write_path::WritePath;
 use crate::protocol::model::config::{Config, Tuning};
 use crate::protocol::model::digest::DigestHash;
 use crate::protocol::model::id::NodeId;
@@ -62,6 +61,7 @@ use crate::protocol::wire::message::{Envelope, Message, Scope};
 use crate::protocol::wire::outcome::{Refusal, Token};
 use crate::protocol::wire::record::Append;
 use crate::protocol::wire::standing::Standing;
+use crate::protocol::write::WritePath;
 
 #[cfg(test)]
 pub(crate) use crate::protocol::state::Careless;

@@ -39,7 +39,7 @@ impl Shard {
         let has_log = self.has_log();
         let has_forgotten = self.writer().forget_deletes(peer, round, &chunk, &writes, output);
         let is_short = chunk.is_only() && !has_log;
-        let Some(merged) = self.writer().take_in(peer, Carrier::Round, writes, is_short, output)
+        let Some(merged) = self.writer().receive(peer, Carrier::Round, writes, is_short, output)
         else {
             return;
         };
@@ -95,7 +95,7 @@ impl Shard {
         };
         let streamed = copy.add(&self.state, writes);
         self.publish_state();
-        self.writer().take_in(peer, Carrier::Round, streamed, false, output);
+        self.writer().receive(peer, Carrier::Round, streamed, false, output);
         let with = PeerRound { peer, round };
         let complete = self.gossip.follow_chunk(&self.state, with, chunk, load, count, output);
         let Some((captured, delta)) = complete else { return };

@@ -232,7 +232,7 @@ fn a_runaway_stamp_is_refused_and_its_sender_quarantined() {
     let mut cluster = Cluster::new(2, |_| ());
     let mut output = Output::default();
     let stamp = Stamp { epoch: Epoch(0), lamport: Lamport(u64::MAX), origin: Origin(2) };
-    let cells = vec![cluster.shards[1].writer().cell_write(b"k", Content::Tombstone)];
+    let cells = vec![cluster.shards[1].state.cell_write(b"k", Content::Tombstone, WallTime(0))];
     let to: std::sync::Arc<[_]> = [NodeId(1)].into();
     let sender = cluster.shards[1].state.sender();
     sender.push(&to, None, Write::new(stamp, 1, cells), &mut output);

@@ -1,10 +1,10 @@
 //! The replicated state: the store, its version vector and the clocks.
 //!
-//! [`Replicated`] is what the components above work on. It stamps and validates writes, and knows which of them
+//! [`Replicated`] is what the components above work on. It validates writes, and knows which of them
 //! are durable. It knows nothing of peers.
 //!
-//! Its fields are private. Each transition is a method that states the invariant it keeps: `writes` has this
-//! node's stamps, dots and incarnations, `resync` the horizon and the steps of a resync, `folded` the latest fold, and `memory` the limit.
+//! Its fields are private. Each transition is a method that states the invariant it keeps: `origin` has this
+//! node's counters and incarnations, `resync` the horizon and the steps of a resync, `folded` the latest fold, and `memory` the limit.
 //! The store, the counters and the random source are lent out.
 
 mod arrivals;
@@ -15,16 +15,16 @@ pub mod clock;
 mod durable;
 mod folded;
 mod memory;
+mod origin;
 mod resync;
 mod validation;
 pub(crate) mod waiters;
 pub mod why;
-mod writes;
 
 #[cfg(test)]
 pub(crate) use careless::Careless;
 pub(crate) use durable::Recording;
-pub(crate) use writes::incarnation_after;
+pub(crate) use origin::incarnation_after;
 
 pub(crate) use self::memory::OtherLogs;
 use crate::protocol::model::cell::{Key, Seen, Write};
@@ -336,12 +336,12 @@ impl Replicated {
         Sender { shard: self.config.shard, epoch: self.epoch, origin: self.config.origin }
     }
 
-    /// Brings the counter to at least this, so that the next write has a greater one.
+    /// Lamport's rule for a received write: raises this node's counter to at least the write's.
     pub(crate) fn reach(&mut self, lamport: Lamport) {
         self.lamport = self.lamport.max(lamport);
     }
 
-    /// The time as people count it; zero as long as nobody has told it.
+    /// The wall-clock time, or zero before the first reading.
     pub(crate) fn wall(&self) -> WallTime {
         let since = self.now().since(self.heard);
         let since = u64::try_from(since.as_millis()).unwrap_or(u64::MAX);

@@ -94,7 +94,7 @@ impl Reader {
         }
     }
 
-    /// As [`Reader::text`], for whom another kind is as good as nothing.
+    /// Like [`Reader::text`], but a key of another type reads as `None`.
     #[inline]
     pub fn string<T>(&self, key: &[u8], now: WallTime, read: impl FnOnce(Option<&[u8]>) -> T) -> T {
         self.text(key, now, |text| match text {

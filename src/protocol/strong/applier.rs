@@ -4,7 +4,6 @@ use super::Batch;
 use crate::protocol::command::flush;
 use crate::protocol::command::operation::{Answer, Mode, Moment, Refused};
 use crate::protocol::lifecycle::restore::Restored;
-use crate::protocol::lifecycle::write_path::WritePath;
 use crate::protocol::model::cell::{CellWrite, Cells, Content, Write};
 use crate::protocol::model::role;
 use crate::protocol::model::stamp::Epoch;
@@ -19,6 +18,7 @@ use crate::protocol::wire::outcome::Refusal;
 use crate::protocol::wire::outcome::{Outcome, Written};
 use crate::protocol::wire::standing::Standing;
 use crate::protocol::wire::ticket::Ticket;
+use crate::protocol::write::WritePath;
 
 /// The components that a decided entry touches.
 pub(crate) struct Applier<'a> {

@@ -4,7 +4,6 @@ use super::generation::RecoveryPlan;
 use crate::protocol::command::operation::{Mode, Moment};
 use crate::protocol::command::task::Task;
 use crate::protocol::lifecycle::startup::Startup;
-use crate::protocol::lifecycle::write_path::WritePath;
 use crate::protocol::model::cell::Stamped;
 use crate::protocol::model::id::{NodeId, Origin};
 use crate::protocol::model::stamp::{Dot, Epoch};
@@ -18,6 +17,7 @@ use crate::protocol::wire::outcome::Token;
 use crate::protocol::wire::strong_message::StrongMessage;
 use crate::protocol::wire::switch::SwitchOrder;
 use crate::protocol::wire::ticket::Ticket;
+use crate::protocol::write::WritePath;
 
 /// The replica's other components, borrowed for one input.
 pub(crate) struct Env<'a> {

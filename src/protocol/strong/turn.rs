@@ -12,7 +12,6 @@ use crate::protocol::lifecycle::expiry::Expiry;
 use crate::protocol::lifecycle::roster::Roster;
 use crate::protocol::lifecycle::stability::Collection;
 use crate::protocol::lifecycle::startup::Startup;
-use crate::protocol::lifecycle::write_path::WritePath;
 use crate::protocol::model::replica_state::ServiceState;
 use crate::protocol::model::time::Time;
 use crate::protocol::state::Replicated;
@@ -30,6 +29,7 @@ use crate::protocol::wire::ledger::Call;
 use crate::protocol::wire::outcome::{Outcome, Refusal};
 use crate::protocol::wire::standing::Standing;
 use crate::protocol::wire::switch::Switched;
+use crate::protocol::write::WritePath;
 
 /// The parts of [`Strong`] and of its [`Env`], borrowed for one input.
 struct Turn<'a> {

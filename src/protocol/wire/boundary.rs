@@ -28,7 +28,7 @@ pub use super::outcome::Token;
 /// The most bytes of a push on the stream of pushes; a larger write travels on a stream of its own.
 pub const PUSH_BYTES_MAX: usize = 64 * 1024;
 
-/// What happened.
+/// An event for a shard to handle.
 #[derive(Debug)]
 pub enum Input<'a> {
     /// A client asks for a change.
@@ -39,11 +39,9 @@ pub enum Input<'a> {
     PeerUp(NodeId, Duration),
     /// A peer can no longer be reached.
     PeerDown(NodeId),
-    /// The records of an output, and all before them, are durable: those that came with this number
-    /// in `Append::tell`.
+    /// The journal is synced up to the records that had this number in `Append::tell`.
     Durable(u64),
-    /// The time that an output named for waking has come; and what time it is as people count it, by
-    /// which deadlines are judged.
+    /// The timer that [`Output::wake`] asked for has fired. Carries the wall-clock time, which TTLs use.
     Wake(WallTime),
 }
 
@@ -57,7 +55,7 @@ pub enum Request<'a> {
         /// When, and with which random seed.
         moment: Moment,
     },
-    /// Like [`Request::Operate`], behind all writes that were asked for before it while the shard was not left.
+    /// Like [`Request::Operate`], but ordered after the writes that share its output.
     OperateInOrder {
         /// What is asked for: something that only reads.
         operation: &'a Operation<'a>,
@@ -224,8 +222,7 @@ impl Send {
     }
 }
 
-/// What is to be done, in this order. What has gathered in the shard meanwhile is added by
-/// `Shard::finish`, right before.
+/// The work that a shard leaves to its caller, in this order. `Shard::finish` completes it.
 #[derive(Debug, Default)]
 pub struct Output {
     /// Records to be made durable.
@@ -240,8 +237,8 @@ pub struct Output {
     pub wake: Option<Time>,
     /// Unused; kept for programs written against 0.1.0.
     pub unsaid: Option<u64>,
-    /// Whether whoever carries this out looks after [`Shard::speaks_at`](crate::protocol::shard::Shard::speaks_at), so that
-    /// pushes may wait for others.
+    /// Allows batching of pushes. The caller then calls `Shard::finish` again at
+    /// [`Shard::speaks_at`](crate::protocol::shard::Shard::speaks_at).
     pub comes_back: bool,
 }
 

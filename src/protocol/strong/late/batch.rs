@@ -11,7 +11,6 @@ use serde::{Deserialize, Serialize};
 use super::beyond_base;
 use crate::msgpack;
 use crate::protocol::command::operation::{Answer, Moment};
-use crate::protocol::lifecycle::write_path::WritePath;
 use crate::protocol::model::cell::{CellWrite, Stamped, Write};
 use crate::protocol::model::level::LEVEL_0_6;
 use crate::protocol::model::role;
@@ -23,6 +22,7 @@ use crate::protocol::store::Store;
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::chunk::Captured;
 use crate::protocol::wire::ledger::{Call, Ledger};
+use crate::protocol::write::WritePath;
 
 /// Starts an encoded batch: MessagePack's `true`, which starts no other call.
 const TAG: u8 = 0xc3;

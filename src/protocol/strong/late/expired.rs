@@ -2,7 +2,6 @@
 //! write. Otherwise its content and its TTL would merge with a key that others have created under the same name.
 
 use crate::protocol::lifecycle::backdate::backdate;
-use crate::protocol::lifecycle::write_path::WritePath;
 use crate::protocol::model::cell::{CellWrite, Content, Key, Write};
 use crate::protocol::model::fold::Context;
 use crate::protocol::model::id::Origin;
@@ -13,6 +12,7 @@ use crate::protocol::state::Replicated;
 use crate::protocol::store::index::Slot;
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::ledger::Ledger;
+use crate::protocol::write::WritePath;
 
 /// Writes an end for each such key, as one more late write. It must run before any cell of a peer is merged.
 ///

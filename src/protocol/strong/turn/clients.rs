@@ -23,7 +23,7 @@ impl Turn<'_> {
                 Ok(task) => {
                     self.state.tick(self.now);
                     let now = self.now;
-                    self.write(|writer, output| writer.operate(now, &task, call.moment, output))
+                    self.write(|writer, output| writer.execute(now, &task, call.moment, output))
                 }
                 Err(_) => Outcome::answered(Refused::Syntax.into()),
             };

@@ -1,4 +1,7 @@
-//! Merging writes into the store.
+//! Merges writes into the store, wherever they come from.
+//!
+//! For each cell, a merge adds its dot to the version vector, journals it and hands it to the store, which keeps the
+//! version with the higher stamp. A cell whose dot is already known is skipped, so a write may arrive any number of times.
 
 use super::WritePath;
 use crate::protocol::command::change::Change;
@@ -21,12 +24,11 @@ use crate::protocol::wire::message::{RoundId, Span};
 /// How many writes of a message are prefetched at a time: few enough to stay in the cache.
 const PREFETCHED_WRITES: usize = 64;
 
-/// The most cells of a write that readers see all of or nothing: merging them takes about a millisecond, for which they
-/// may have to wait.
+/// Readers see a write of up to this many cells atomically. They may wait for its merge, which takes about 1 ms.
 const WHOLE_CELLS_MAX: usize = 1_000;
 
 impl WritePath<'_> {
-    /// Marks and merges the cells of a write that are missing.
+    /// Merges the cells of a write that this replica has not seen.
     #[inline]
     pub(crate) fn merge(&mut self, write: Write, output: &mut Output) -> Merge {
         match self.state.is_folded_or_reopens(&write) {
@@ -35,7 +37,7 @@ impl WritePath<'_> {
         }
     }
 
-    /// A `join` merges cells whatever the vector says, and keeps readers out by itself.
+    /// With `is_join`, known dots are merged too, and the caller keeps readers out.
     pub(crate) fn merge_cells(
         &mut self,
         write: Write,
@@ -73,7 +75,7 @@ impl WritePath<'_> {
             let saw_nothing = cell.seen.is_empty();
             let lost = keeps_records.then(|| cell.seen.clone());
             if keeps_records {
-                // Before it goes away into the store.
+                // Journal it now, because the store takes the cell. The record is corrected below if it loses.
                 append.cell(stamp, dot.seq, covers, &cell);
             }
             let CellWrite { key, field, content, seen } = cell;
@@ -95,7 +97,7 @@ impl WritePath<'_> {
             match (lost, &merged) {
                 (Some(seen), Merged::Ended { .. }) => {
                     append.take_back(mark);
-                    // The end may be collected before this is read again.
+                    // An expiry covers the cell, and may be collected before the journal is replayed.
                     let (key, field) = (key.clone(), field.clone());
                     let cell = CellWrite { key, field, content: Content::Tombstone, seen };
                     append.cell(stamp, dot.seq, covers, &cell);
@@ -157,14 +159,14 @@ impl WritePath<'_> {
         }
     }
 
-    /// Applies a peer's writes; says what became of each, or `None` if the peer is quarantined.
+    /// Validates and merges a peer's writes. Returns the result of each, or `None` if the message is refused.
     fn apply(
         &mut self,
         peer: NodeId,
         writes: Vec<Write>,
         output: &mut Output,
     ) -> Option<Vec<Merge>> {
-        // All are judged before any is applied: a message counts as a whole or not at all.
+        // One invalid write refuses the whole message.
         let violation = writes.iter().find_map(|write| self.state.judge(write).err());
         if let Some(why) = violation.or_else(|| self.state.judge_origins(&writes).err()) {
             self.gossip.distrust(self.state, peer, why, output);
@@ -192,8 +194,8 @@ impl WritePath<'_> {
         Some(merged)
     }
 
-    /// Applies a peer's writes, and lets the overlay follow them.
-    pub(crate) fn take_in(
+    /// Like [`Self::apply`], and forwards the writes if an experiment's topology asks for that.
+    pub(crate) fn receive(
         &mut self,
         peer: NodeId,
         carrier: Carrier,
@@ -207,7 +209,7 @@ impl WritePath<'_> {
         Some(merged)
     }
 
-    /// Takes a peer's own entry out of its handshake.
+    /// Merges the roster entry in a peer's handshake.
     pub(crate) fn take_entry(
         &mut self,
         peer: NodeId,
@@ -240,7 +242,7 @@ impl WritePath<'_> {
         self.state.forget_deletes(writes, seen, output)
     }
 
-    /// Applies a peer's push and passes it on where it asks for that.
+    /// Merges a peer's push, and relays it to the nodes in `relay`.
     pub(crate) fn receive_push(
         &mut self,
         now: Time,
@@ -251,11 +253,10 @@ impl WritePath<'_> {
         output: &mut Output,
     ) {
         self.gossip.drop_crowding(self.state, &mut writes);
-        // The span shrinks with every step, so nothing goes in circles, even where it reaches back to
-        // the writer.
+        // The span shrinks with every hop, so a write cannot circulate.
         let passed_on = relay.map(|span| (span, writes.clone()));
         let Some(merged) =
-            self.take_in(peer, Carrier::Push, writes, relay.is_none() && !has_log, output)
+            self.receive(peer, Carrier::Push, writes, relay.is_none() && !has_log, output)
         else {
             return;
         };

@@ -10,8 +10,8 @@ use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::outcome::Failure;
 
 impl WritePath<'_> {
-    /// Restores the cells of one key. All are judged by what stands now, before any is written: a
-    /// whole key that is written again is above fields that were above it.
+    /// Restores the cells of one key. All are compared with the store before any is written, because a rewritten
+    /// whole-key cell would hide fields that were newer than it.
     pub(crate) fn restore_key(
         &mut self,
         now: Time,
@@ -25,7 +25,7 @@ impl WritePath<'_> {
             cells,
             counts,
         );
-        // Together, so that whoever has the whole key has the fields as well, unless there are many.
+        // A key goes into one write if it fits, so that no peer shows a part of it.
         while !missing.is_empty() {
             let together = next_write(&mut missing);
             let beginning = std::mem::take(&mut beginning);
@@ -34,7 +34,7 @@ impl WritePath<'_> {
         Ok(())
     }
 
-    /// Writes cells of one key, after what it begins with, as a write of this node; answers how many.
+    /// Writes `beginning` and then `cells` under a new stamp. Returns the number of `cells`.
     fn write_again(
         &mut self,
         now: Time,
@@ -56,7 +56,7 @@ impl WritePath<'_> {
             CellWrite { key, field, content, seen }
         });
         let anew = beginning.into_iter().chain(anew).collect();
-        match self.write(now, anew, output) {
+        match self.write_if_room(now, anew, output) {
             Ok(Some(_)) => Ok(count),
             Err(Failure::OutOfMemory) => Err(RestoreRefused::OutOfMemory),
             Err(Failure::Exhausted) => Err(RestoreRefused::Exhausted),

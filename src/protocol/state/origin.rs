@@ -1,7 +1,7 @@
-//! Making this node's own writes: their cells, stamps and dots.
+//! This node as a writer: its origin, and the counters that its writes use up.
 
 use super::Replicated;
-use crate::protocol::model::cell::{CellWrite, Cells, Content, Field, Write};
+use crate::protocol::model::cell::{CellWrite, Content, Field, Write};
 use crate::protocol::model::id::Origin;
 use crate::protocol::model::stamp::{Dot, Stamp};
 use crate::protocol::model::time::WallTime;
@@ -15,6 +15,7 @@ impl Replicated {
         Written { shard: self.config.shard, stamp, dot }
     }
 
+    /// A cell that replaces a whole key, with the versions that its writer has seen.
     pub(crate) fn cell_write(&self, key: &[u8], content: Content, wall: WallTime) -> CellWrite {
         let field = Field::whole_key();
         let reader = self.store.reader();
@@ -23,7 +24,7 @@ impl Replicated {
         CellWrite { key, field, content, seen }
     }
 
-    /// Counts a stamped write as made: its numbers are used up, durably before anybody learns of them.
+    /// Advances the counters past a new write of this node. The journal reserves counters ahead, so a crash reuses none.
     pub(crate) fn issue(&mut self, write: &Write, output: &mut Output) {
         (self.lamport, self.seq) = (write.stamp.lamport, write.last_dot().seq);
         if self.keeps_records() {
@@ -50,52 +51,9 @@ impl Replicated {
         }
         self.seq = 0;
     }
-
-    /// The next write of this node; `None` if the counters are exhausted.
-    pub(crate) fn stamped(&self, cells: Cells) -> Option<Write> {
-        let count = cells.len() as u64;
-        let lamport = self.lamport.after(count)?;
-        self.seq.checked_add(count)?;
-        let stamp = Stamp { epoch: self.epoch, lamport, origin: self.config.origin };
-        Some(Write::new(stamp, self.seq + 1, cells))
-    }
-
-    pub(crate) fn takes(&self, write: &Write) -> bool {
-        let values = write.cells.iter().filter_map(|cell| cell.content.value());
-        values
-            .max_by_key(|value| value.len())
-            .is_none_or(|it| it.len() <= self.config.value_bytes_max)
-    }
 }
 
 /// The number of an incarnation that follows another one and that nobody else begins.
 pub(crate) fn incarnation_after(incarnation: u64, random: u32) -> u64 {
     (((incarnation >> 32) + 1) << 32) | u64::from(random)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::protocol::model::config::Config;
-    use crate::protocol::model::id::NodeId;
-    use crate::protocol::model::stamp::Lamport;
-
-    #[test]
-    fn dots_start_over_with_an_incarnation_and_stamps_do_not() {
-        let (mut state, mut output) =
-            (Replicated::empty(Config::new(NodeId(1), Origin(1), 1)), Output::default());
-        let write = |state: &mut Replicated| {
-            let cells =
-                [b"a", b"b"].map(|key| state.cell_write(key, Content::Tombstone, WallTime(0)));
-            let write = state.stamped(cells.into_iter().collect()).unwrap();
-            state.issue(&write, &mut Output::default());
-            (write.stamp.lamport, write.seq, write.stamp.origin)
-        };
-        assert_eq!(write(&mut state), (Lamport(2), 1, Origin(1)));
-        state.reach(Lamport(10));
-        assert_eq!(write(&mut state), (Lamport(12), 3, Origin(1)));
-        state.begin_incarnation(0, &mut output);
-        let (lamport, seq, origin) = write(&mut state);
-        assert!((lamport, seq) == (Lamport(14), 1) && origin != Origin(1));
-    }
 }

@@ -1,0 +1,200 @@
+//! The write path: how a write gets its stamp, and how it enters the store.
+//!
+//! In eventual mode a client's command becomes cells ([`WritePath::execute`]). They get one Lamport [`stamp`], and
+//! [`WritePath::commit`] pushes the write to the peers and merges it here.
+//!
+//! `merge` applies every write: this node's, its peers' and the log's. `restore` rewrites the keys of a backup.
+
+mod merge;
+mod restore;
+
+use smallvec::smallvec;
+
+use crate::protocol::command::flush;
+use crate::protocol::command::operation::{Answer, Mode, Moment};
+use crate::protocol::command::task::{Performed, Task};
+use crate::protocol::gossip::Gossip;
+use crate::protocol::lifecycle::expiry::{Expiry, claim_cell};
+use crate::protocol::lifecycle::roster::Roster;
+use crate::protocol::lifecycle::stability::Collection;
+use crate::protocol::model::cell::{Cells, Content, Write};
+use crate::protocol::model::stamp::{Dot, Stamp};
+use crate::protocol::model::time::Time;
+use crate::protocol::state::Replicated;
+use crate::protocol::state::waiters::Waiters;
+use crate::protocol::store::claim::Claim;
+use crate::protocol::wire::boundary::Output;
+use crate::protocol::wire::event::Event;
+use crate::protocol::wire::outcome::{Failure, Outcome, Written};
+
+/// The components that a write touches.
+pub(crate) struct WritePath<'a> {
+    pub(crate) state: &'a mut Replicated,
+    pub(crate) gossip: &'a mut Gossip,
+    pub(crate) roster: &'a mut Roster,
+    pub(crate) expiry: &'a mut Expiry,
+    pub(crate) collection: &'a Collection,
+    pub(crate) waiters: &'a mut Waiters,
+}
+
+impl WritePath<'_> {
+    /// Executes a client's task in eventual mode, and writes the cells that it produces.
+    pub(crate) fn execute(
+        &mut self,
+        now: Time,
+        task: &Task<'_>,
+        moment: Moment,
+        output: &mut Output,
+    ) -> Outcome {
+        let origin = self.state.config().origin;
+        let moment = Moment { wall: self.expiry.judged_at(self.state, moment.wall), ..moment };
+        let Performed { cells, answer, effects, .. } =
+            task.execute(self.state.store(), moment, Mode::Eventual, origin, self.state.is_full());
+        let written = match task.step.may_grow() {
+            true => self.write_if_room(now, cells, output),
+            // One write has a size limit, and a flush has none.
+            false if cells.len() > flush::AT_ONCE_MAX && task.flush().is_some() => {
+                cells.chunks(flush::AT_ONCE_MAX).try_fold(None, |last, slice| {
+                    let written = self.write(now, slice.into(), output);
+                    written.map_err(|why| last.map_or(why, |_| Failure::FlushInterrupted))
+                })
+            }
+            false => self.write(now, cells, output),
+        };
+        let effects = effects.filter(|_| written.is_ok());
+        Outcome { effects, ..outcome(written, answer) }
+    }
+
+    /// Like [`Self::execute`] for a plain `SET`, which is always one cell.
+    #[inline]
+    pub(crate) fn set(
+        &mut self,
+        now: Time,
+        key: &[u8],
+        value: &[u8],
+        output: &mut Output,
+    ) -> Outcome {
+        let wall = self.expiry.judged_at(self.state, self.state.wall());
+        let cell = self.state.cell_write(key, Content::from(value), wall);
+        outcome(self.write_if_room(now, smallvec![cell], output), Answer::Ok)
+    }
+
+    /// Like [`Self::write`], but at the memory limit it accepts only deletes.
+    fn write_if_room(&mut self, now: Time, cells: Cells, output: &mut Output) -> WriteResult {
+        if self.state.is_full() && cells.iter().any(|cell| cell.content != Content::Tombstone) {
+            return Err(Failure::OutOfMemory);
+        }
+        self.write(now, cells, output)
+    }
+
+    /// Stamps and commits a client's cells, unless they exceed a size limit.
+    pub(crate) fn write(&mut self, now: Time, cells: Cells, output: &mut Output) -> WriteResult {
+        if cells.is_empty() {
+            return Ok(None);
+        }
+        let write = stamp(self.state, cells).ok_or(Failure::Exhausted)?;
+        let value_bytes_max = self.state.config().value_bytes_max;
+        let mut values = write.cells.iter().filter_map(|cell| cell.content.value());
+        if !write.is_well_formed() || values.any(|value| value.len() > value_bytes_max) {
+            return Err(Failure::TooLarge { value_bytes_max });
+        }
+        let (stamp, dot) = self.commit(now, write, self.state.config().eager, output);
+        Ok(Some(self.state.name(stamp, dot)))
+    }
+
+    /// Stamps and commits an internal write, such as a roster entry. Clients' limits do not apply. Returns `None` if the
+    /// counters are exhausted.
+    ///
+    /// # Panics
+    /// If the write is malformed, so that peers would refuse it.
+    pub(crate) fn write_own(
+        &mut self,
+        now: Time,
+        cells: impl Into<Cells>,
+        output: &mut Output,
+    ) -> Option<(Stamp, Dot)> {
+        let write = stamp(self.state, cells.into())?;
+        assert!(write.is_well_formed(), "an internal write is malformed");
+        Some(self.commit(now, write, self.gossip.pushes_upkeep(self.state.config()), output))
+    }
+
+    /// Advances the counters, pushes the write and merges it here. Unless it `is_pushed`, only rounds carry it.
+    /// Returns its stamp and its last dot.
+    fn commit(
+        &mut self,
+        now: Time,
+        write: Write,
+        is_pushed: bool,
+        output: &mut Output,
+    ) -> (Stamp, Dot) {
+        let (stamp, dot) = (write.stamp, write.last_dot());
+        self.state.issue(&write, output);
+        if is_pushed {
+            self.gossip.push(self.state, now, &write, output);
+        }
+        self.merge(write, output);
+        (stamp, dot)
+    }
+
+    /// Writes this node's claim on which TTLs have ended (`lifecycle::expiry`).
+    pub(crate) fn make_claim(&mut self, now: Time, claim: Claim, output: &mut Output) {
+        let Some((claim, cell)) = claim_cell(self.state, claim, output) else { return };
+        if let Some((stamp, dot)) = self.write_own(now, [cell], output) {
+            output.events.push(Event::Claimed { dot });
+            self.expiry.note_claim(self.state, now, claim, stamp);
+        }
+    }
+
+    /// Continues under a new origin, with an incarnation number above `after`.
+    pub(crate) fn begin_incarnation(&mut self, after: u64, output: &mut Output) {
+        self.roster.note_ended(self.state, [self.state.config().incarnation]);
+        self.state.begin_incarnation(after, output);
+        self.roster.forget_own_entry();
+        self.gossip.forget_reports();
+    }
+}
+
+/// Gives cells a Lamport stamp above every stamp that this node has seen, and its next dots, one per cell. Returns `None`
+/// if a counter would overflow.
+fn stamp(state: &Replicated, cells: Cells) -> Option<Write> {
+    let (count, Dot { origin, seq }) = (cells.len() as u64, state.last_dot());
+    let lamport = state.lamport().after(count)?;
+    seq.checked_add(count)?;
+    Some(Write::new(Stamp { epoch: state.epoch(), lamport, origin }, seq + 1, cells))
+}
+
+/// The result of a client's write; `None` if it had no cells.
+type WriteResult = Result<Option<Written>, Failure>;
+
+#[inline]
+fn outcome(written: WriteResult, answer: Answer) -> Outcome {
+    written.map_or_else(Outcome::failed, |written| Outcome::answered(answer).with(written))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::model::config::Config;
+    use crate::protocol::model::id::{NodeId, Origin};
+    use crate::protocol::model::stamp::Lamport;
+    use crate::protocol::model::time::WallTime;
+
+    #[test]
+    fn dots_start_over_with_an_incarnation_and_stamps_do_not() {
+        let (mut state, mut output) =
+            (Replicated::empty(Config::new(NodeId(1), Origin(1), 1)), Output::default());
+        let write = |state: &mut Replicated| {
+            let cells =
+                [b"a", b"b"].map(|key| state.cell_write(key, Content::Tombstone, WallTime(0)));
+            let write = stamp(state, cells.into_iter().collect()).unwrap();
+            state.issue(&write, &mut Output::default());
+            (write.stamp.lamport, write.seq, write.stamp.origin)
+        };
+        assert_eq!(write(&mut state), (Lamport(2), 1, Origin(1)));
+        state.reach(Lamport(10));
+        assert_eq!(write(&mut state), (Lamport(12), 3, Origin(1)));
+        state.begin_incarnation(0, &mut output);
+        let (lamport, seq, origin) = write(&mut state);
+        assert!((lamport, seq) == (Lamport(14), 1) && origin != Origin(1));
+    }
+}
