@@ -5,6 +5,7 @@
 //! - `peers`, `link`: who is up, and which directions of each link are open.
 //! - `push`: eager pushes, their batching and relays.
 //! - `overlay`: topologies and rumors, for experiments.
+//! - `schedule`: when a round starts, and with whom.
 //! - `round`, `delta`: digests and the deltas that answer them.
 //! - `repair`: a full comparison when equal vectors hide different cells.
 //! - `questions`: whether a peer holds a write.
@@ -19,9 +20,11 @@ mod push;
 pub(crate) mod questions;
 mod repair;
 mod round;
+mod schedule;
 
 pub(crate) use peers::Peers;
 pub(crate) use round::{INLINE_RANGES_MAX, Opening, PeerRound, load_of};
+pub(crate) use schedule::Partner;
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -71,21 +74,6 @@ impl Gossip {
     pub(crate) fn deadline(&self, now: Time) -> Option<Time> {
         let stalls = self.exchanges.deadline().map(|deadline| deadline + self.exchange_slack(now));
         [stalls, self.pushes.deadline(), self.next_round].into_iter().flatten().min()
-    }
-
-    pub(crate) fn is_round_due(&self, now: Time) -> bool {
-        self.next_round.is_some_and(|at| at <= now)
-    }
-
-    /// The partner for the round that is due.
-    pub(crate) fn next_partner(&mut self, state: &mut Replicated) -> Option<NodeId> {
-        self.peers.next_partner(state.rng())
-    }
-
-    /// Schedules the round after the one that was due.
-    pub(crate) fn end_round(&mut self, state: &Replicated, now: Time) {
-        let interval = state.config().interval;
-        self.next_round = Some(self.overlay.next_step(now, interval).unwrap_or(now + interval));
     }
 
     /// Puts pushes that were held back where those that follow can join them.
@@ -169,25 +157,6 @@ impl Gossip {
     /// Whether this node lacks too much to serve reads.
     pub(crate) fn is_far_behind(&self) -> bool {
         self.lag.is_far_behind()
-    }
-}
-
-impl Gossip {
-    /// Follows a new interval and fan-out.
-    pub(crate) fn retune(&mut self, state: &mut Replicated) {
-        self.pushes.reroute();
-        if self.next_round.take().is_some() {
-            self.start_rounds(state, state.now());
-        }
-    }
-
-    /// Schedules the first round. A random phase keeps nodes that started together apart.
-    pub(crate) fn start_rounds(&mut self, state: &mut Replicated, now: Time) {
-        if self.next_round.is_none() {
-            let interval = state.config().interval;
-            let own = now + interval.mul_f64(state.rng().f64());
-            self.next_round = Some(self.overlay.next_step(now, interval).unwrap_or(own));
-        }
     }
 }
 

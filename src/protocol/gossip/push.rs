@@ -1,7 +1,7 @@
 //! Eager pushes: a write is sent the moment it is made, and passed on where peers are many.
 //!
-//! See `gossip` for who sends to whom. Here is what waits in between: at a hub, writes that are to
-//! be passed on are gathered per leg until the relay window closes, and then travel as one message.
+//! `peers` decides who sends to whom. A *leg* is one message's receivers: in a small cluster, all peers. In a large one, a
+//! *hub* relays to others, and batches writes per leg until the relay window closes.
 //!
 //! A write is pushed at once, unless pushes already leave at their highest sustained rate. It then waits for the next
 //! one, or until 256 KiB are waiting.
@@ -166,7 +166,7 @@ impl Gossip {
         route.clone()
     }
 
-    /// When pushes that wait for others are to leave: by [`Shard::finish`].
+    /// When the batched pushes are due.
     pub(crate) fn speaks_at(&self) -> Option<Time> {
         (!self.pushes.held.is_empty()).then_some(self.pushes.pause_until)
     }
@@ -180,7 +180,7 @@ impl Gossip {
         config.eager || self.pushes.always_pushes_upkeep
     }
 
-    /// Sends a write of this node on its way to everybody.
+    /// Queues a new write of this node for all peers. Nothing repeats a push that is lost.
     pub(crate) fn push(
         &mut self,
         state: &mut Replicated,

@@ -1,4 +1,4 @@
-//! Rounds of anti-entropy: the promise behind the pushes.
+//! Anti-entropy rounds, which deliver every write that a push did not.
 //!
 //! Every interval a node opens a round with one peer. It sends the hash of its version vector, and
 //! the vector itself if that is short. An equal hash ends the round in silence. Otherwise the round
@@ -77,7 +77,7 @@ fn would_repeat(state: &Replicated, now: Time) -> bool {
 }
 
 impl Gossip {
-    /// Opens a round with `peer`.
+    /// Sends `peer` the hash of this node's version vector, and the vector itself if it is short.
     pub(crate) fn open_round(
         &mut self,
         state: &mut Replicated,
@@ -115,7 +115,7 @@ impl Gossip {
         self.exchanges.progress()
     }
 
-    /// Answers the opening of a round. Returns whether the peer holds the same writes but other cells.
+    /// Compares the opener's hash with ours. Returns true on damage: the peer has the same dots but other cells.
     pub(crate) fn receive_open(
         &mut self,
         state: &mut Replicated,
@@ -125,7 +125,7 @@ impl Gossip {
         output: &mut Output,
     ) -> bool {
         let ours = state.summary();
-        // Who resyncs waits for the end of a delta, even of an empty one.
+        // A resyncing peer needs a delta even if it is empty.
         let filling = self.peers.live(peer).is_some_and(|it| it.filling);
         if ours.0 == hash && !filling {
             self.note_lag(now, peer, 0);
@@ -138,7 +138,7 @@ impl Gossip {
         match digest {
             Some(digest) => self.receive_digest(state, now, with, digest, interest, output),
             None => {
-                // The opener's wishes, seen from here.
+                // The opener's directions, reversed.
                 let asks = self.may_ask(state, peer, now);
                 let interest = Interest { take: interest.give && asks, give: interest.take };
                 if interest.take || interest.give {
@@ -161,7 +161,7 @@ impl Gossip {
         self.peers.live(peer)?.lacked
     }
 
-    /// What this node holds, for `peer` to answer with a delta.
+    /// This node's digest, which `peer` may answer with a delta.
     pub(crate) fn tell(&mut self, state: &Replicated, peer: NodeId, round: RoundId) -> Digest {
         let vector = state.vector().to_send();
         self.exchanges.tell(peer, round, DigestHash::of(&vector));
@@ -181,7 +181,8 @@ impl Gossip {
         state.sender().send(peer, Lane::Exchange { round, last: true }, message, output);
     }
 
-    /// Goes on with a round, knowing what the peer holds and wishes.
+    /// Compares the peer's digest with our version vector. Sends a delta if the peer lacks writes and wants to `take`
+    /// them, and our digest if it can `give` us some.
     pub(crate) fn receive_digest(
         &mut self,
         state: &mut Replicated,
@@ -194,11 +195,11 @@ impl Gossip {
         if let Err(why) = state.judge_claim(&theirs) {
             return self.distrust(state, peer, why, output);
         }
-        // Who claims nothing at all compares everything: it may lack nothing.
+        // An empty digest may ask for a full comparison, so it says nothing about the peer's lag.
         if !theirs.is_empty() {
             self.note_lag(now, peer, state.vector().without(&theirs).dots());
         }
-        // "Give" needs our digest, and only where the peer has something that we lack.
+        // If the peer offers writes that we lack, it needs our digest to select them.
         let lacks = !state.vector().covers(&theirs) && self.may_ask(state, peer, now);
         let tells = interest.give && lacks;
         if interest.take && self.send_delta(state, now, with, &theirs, tells, output) {
@@ -209,8 +210,8 @@ impl Gossip {
         }
     }
 
-    /// Begins to send a peer, which holds `theirs`, what it lacks; says whether there was anything,
-    /// and room to send it.
+    /// Starts sending the cells whose dots are not in `theirs`, with our digest if it `tells`. Returns false if there are
+    /// none, or too many deltas are under way.
     fn send_delta(
         &mut self,
         state: &mut Replicated,

@@ -1,25 +1,12 @@
-//! A shard: the protocol as a value with one verb.
+//! A shard: the whole protocol as one state machine without I/O.
 //!
-//! [`Shard::handle`] takes what happened and when, changes the shard, and writes what is to be done
-//! into an [`Output`]. It owns no clock, socket, task, logger or random source that was not handed to it, so
-//! the real server and the simulator are two callers of the same code, and a run is decided by its
-//! inputs.
+//! `Shard::submit` takes a client's task, and [`Shard::handle`] any other input. Both add the work for the caller to an
+//! [`Output`], and [`Shard::finish`] completes that. Many inputs may share one output, and so one push and one sync.
+//! Time and randomness are passed in, so the server and the simulator run the same code, and a run can be replayed.
 //!
-//! An output is carried out in the order of its fields: `append` (make durable), `send` (try, never
-//! wait), `reply`, `events`, `wake`. Many inputs may share one output: pushes then travel together,
-//! and one sync serves them all.
-//!
-//! # Components
-//! The shard owns the replicated state and one value of each component, and routes between them: a component
-//! decides, and the shard does what involves several. `clients` takes requests, `replication` deltas and copies, `handshake`
-//! new links and joins, and `members` the roster. `upkeep` runs collection, expiry and folding; `effects` serves strong mode.
-//! `mode_status` and `member_status` answer questions, and `host` has what the server and the simulator set.
-//!
-//! # Eventual mode
-//! A request is applied at once, stamped above everything seen, and pushed to the peers (`gossip`).
-//! A push is an optimisation that may be dropped anywhere. The periodic round is the promise: with
-//! one partner at a time, the hash of the version vector, and where it differs, digests and deltas
-//! in the direction that the strategy asks for.
+//! The shard owns the replicated state and the components, and routes between them. `clients` takes tasks, and `compat`
+//! the released requests on keys. `replication` takes deltas and full copies, `handshake` new links, and `members` the
+//! roster. `upkeep` runs collection, expiry and folding, and `effects` serves strong mode.
 //!
 //! Sources: Demers et al. 1987 for rounds; van Renesse et al. 2008, "Efficient Reconciliation and
 //! Flow Control for Anti-Entropy Protocols", for budgets; Lamport 1978 for stamps.
@@ -99,7 +86,7 @@ pub struct Shard {
     waiters: Waiters,
     startup: Option<Startup>,
     pending: compat::PendingRequests,
-    /// Whether something is to be seen to by [`Shard::settle`].
+    /// Whether tasks have run since the last [`Shard::settle`].
     is_unsettled: bool,
 }
 
@@ -210,9 +197,9 @@ impl Shard {
         self.state.conflicts()
     }
 
-    /// Takes in what happened at `now` and says what is to be done.
+    /// Handles one input at time `now`, and adds the resulting work to `output`.
     ///
-    /// Never fails: what a peer or client does wrong is refused, counted and told.
+    /// Never fails: invalid input from a peer or client is refused and counted.
     pub fn handle(&mut self, now: Time, input: Input<'_>, output: &mut Output) {
         self.state.set_now(now);
         self.gossip.take_up_pushes(output);
@@ -288,7 +275,7 @@ impl Shard {
         })
     }
 
-    /// Sees to what follows from all that was taken in.
+    /// Lets each component react to the inputs so far.
     pub(super) fn settle(&mut self, now: Time, output: &mut Output) {
         self.is_unsettled = false;
         self.state.note_arrivals(now);
@@ -318,8 +305,8 @@ impl Shard {
         output.wake = self.next_wake();
     }
 
-    /// Sees to what follows from the requests that have shared the output, proposes what has gathered, and
-    /// answers peers. To be called before an output is carried out.
+    /// Completes an output: settles its tasks, proposes the queued strong writes and answers peers. Call it before you
+    /// process the output.
     pub fn finish(&mut self, now: Time, output: &mut Output) {
         if self.is_unsettled {
             self.settle(now, output);
@@ -387,6 +374,7 @@ impl Shard {
         self.gossip.start_rounds(&mut self.state, now);
     }
 
+    /// Checks a peer's message, and passes it to its component.
     fn receive(&mut self, now: Time, peer: NodeId, envelope: Envelope, output: &mut Output) {
         let ours = (self.state.config().shard, Scope::default());
         let theirs = (envelope.shard, envelope.scope);
@@ -475,6 +463,7 @@ impl Shard {
         }
     }
 
+    /// Runs the timers that are due.
     fn wake(&mut self, now: Time, output: &mut Output) {
         self.gossip.wake_pushes(&mut self.state, now, output);
         self.collect(now, output);
@@ -489,40 +478,17 @@ impl Shard {
         }
         if self.gossip.is_round_due(now) {
             self.resync.fetch(&mut self.state, &mut self.gossip, now, output);
-            if self.state.integrity().is_resyncing() {
+            if let Some(partner) = self.gossip.run_round(&mut self.state, now, output) {
+                self.tend_links(now, partner, output);
+            } else if self.state.integrity().is_resyncing() {
                 self.seek_source(now, output);
-            } else if let Some(partner) = self.gossip.next_partner(&mut self.state) {
-                let link = self.gossip.peers().live(partner).map(|link| (link.takes, link.gives));
-                if link != Some((false, false)) {
-                    self.gossip.open_timed_rounds(&mut self.state, now, partner, output);
-                    let expiry_waits = self.expiry.awaits_reports(&self.state);
-                    self.collection.exchange_reports(
-                        &mut self.state,
-                        &mut self.gossip,
-                        &self.roster,
-                        partner,
-                        expiry_waits,
-                        output,
-                    );
-                }
-                // A skewed clock may only look so by old readings, which a handshake renews.
-                if link != Some((true, true)) || self.state.is_clock_skewed() {
-                    self.handshake(now, partner, true, output);
-                }
-                if self.state.config().roster {
-                    // A handshake was lost.
-                    for peer in self.gossip.uncleared(&self.state, now) {
-                        self.handshake(now, peer, true, output);
-                    }
-                }
             }
-            self.gossip.end_round(&self.state, now);
             self.feed(now, StrongInput::PollSoon, output);
         }
         self.gossip.give_up_stalled(&mut self.state, now, output);
     }
 
-    /// What was there when this number was given out is durable now.
+    /// The journal is synced up to `token`.
     pub(crate) fn made_durable(&mut self, now: Time, token: u64, output: &mut Output) {
         self.state.note_durable(token);
         self.feed(now, StrongInput::Durable(token), output);
@@ -607,7 +573,7 @@ impl Shard {
         self.state.clock()
     }
 
-    /// When pushes that wait for others are to leave: by [`Shard::finish`].
+    /// When batched pushes are due. [`Shard::finish`] then sends them.
     pub fn speaks_at(&self) -> Option<Time> {
         self.gossip.speaks_at()
     }

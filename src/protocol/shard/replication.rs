@@ -20,6 +20,8 @@ use crate::protocol::wire::event::Distrust;
 use crate::protocol::wire::message::{Interest, RoundId};
 
 impl Shard {
+    /// Merges one chunk of a delta. After the last one, the sender's whole version vector counts as held, which covers the
+    /// writes that it had overwritten.
     pub(crate) fn receive_delta(
         &mut self,
         now: Time,

@@ -1,6 +1,7 @@
 //! Background work: clocks, tombstone collection, expiry, folding and the backlog.
 
 use super::Shard;
+use crate::protocol::gossip::Partner;
 use crate::protocol::lifecycle::expiry::ClusterView;
 use crate::protocol::lifecycle::folding::Needed;
 use crate::protocol::lifecycle::folding::Step;
@@ -60,6 +61,24 @@ impl Shard {
         let others =
             others.map(|read| own.clamp(read, WallTime(read.0.saturating_add(delay)))).collect();
         self.state.update_hybrid(now, others);
+    }
+
+    /// Beside each round: exchanges reports for tombstone collection, and repeats handshakes that were lost.
+    pub(super) fn tend_links(&mut self, now: Time, partner: Partner, output: &mut Output) {
+        let Self { collection, state, gossip, roster, expiry, .. } = self;
+        if partner.has_round {
+            let expiry_waits = expiry.awaits_reports(state);
+            collection.exchange_reports(state, gossip, roster, partner.peer, expiry_waits, output);
+        }
+        // A clock may look skewed only because its readings are old, and a handshake renews them.
+        if partner.needs_handshake || state.is_clock_skewed() {
+            self.handshake(now, partner.peer, true, output);
+        }
+        if self.state.config().roster {
+            for peer in self.gossip.uncleared(&self.state, now) {
+                self.handshake(now, peer, true, output);
+            }
+        }
     }
 
     /// Up to where tombstones were collected.

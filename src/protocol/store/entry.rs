@@ -239,8 +239,8 @@ impl Entry {
         }
     }
 
-    /// A cell with a field is up against its own earlier version, the whole key's, and ends of the key of which
-    /// its writer did not know.
+    /// Merges a field. It competes with its stored version, with the whole key's cell, and with expiries that its writer had
+    /// not seen.
     fn merge_field(&mut self, field: &Field, mut winner: Winner<'_>) -> Merged {
         let Winner { of_role, ref new, .. } = winner;
         if let Some(whole) = &mut self.whole
@@ -287,7 +287,7 @@ impl Entry {
         Merged::Won { lost }
     }
 
-    /// A whole key is up against its own earlier version; then it covers what is older.
+    /// Merges a string or the delete of a key. It competes with the stored version, and if it wins, replaces older fields.
     fn merge_whole(&mut self, field: &[u8], mut winner: Winner<'_>) -> Merged {
         if let Some(own) = &mut self.whole
             && let Some(stays) =

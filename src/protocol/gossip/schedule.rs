@@ -1,0 +1,60 @@
+//! The timer of anti-entropy: once per interval, a node picks a peer and opens a round with it.
+
+use super::Gossip;
+use crate::protocol::model::id::NodeId;
+use crate::protocol::model::time::Time;
+use crate::protocol::state::Replicated;
+use crate::protocol::wire::boundary::Output;
+
+/// The peer that was picked for a round.
+pub(crate) struct Partner {
+    pub(crate) peer: NodeId,
+    /// Whether a round was opened, which needs a link that carries data in some direction.
+    pub(crate) has_round: bool,
+    /// Whether a direction of the link is closed.
+    pub(crate) needs_handshake: bool,
+}
+
+impl Gossip {
+    /// Schedules the first round. A random phase keeps nodes that started together apart.
+    pub(crate) fn start_rounds(&mut self, state: &mut Replicated, now: Time) {
+        if self.next_round.is_none() {
+            let interval = state.config().interval;
+            let own = now + interval.mul_f64(state.rng().f64());
+            self.next_round = Some(self.overlay.next_step(now, interval).unwrap_or(own));
+        }
+    }
+
+    pub(crate) fn is_round_due(&self, now: Time) -> bool {
+        self.next_round.is_some_and(|at| at <= now)
+    }
+
+    /// Opens the round that is due, and schedules the next. A node that is alone or resyncing has no partner.
+    pub(crate) fn run_round(
+        &mut self,
+        state: &mut Replicated,
+        now: Time,
+        output: &mut Output,
+    ) -> Option<Partner> {
+        let interval = state.config().interval;
+        self.next_round = Some(self.overlay.next_step(now, interval).unwrap_or(now + interval));
+        if state.integrity().is_resyncing() {
+            return None;
+        }
+        let peer = self.peers.next_partner(state.rng())?;
+        let directions = self.peers.live(peer).map(|link| (link.takes, link.gives));
+        let has_round = directions != Some((false, false));
+        if has_round {
+            self.open_timed_rounds(state, now, peer, output);
+        }
+        Some(Partner { peer, has_round, needs_handshake: directions != Some((true, true)) })
+    }
+
+    /// Applies a new interval and fan-out.
+    pub(crate) fn retune(&mut self, state: &mut Replicated) {
+        self.pushes.reroute();
+        if self.next_round.take().is_some() {
+            self.start_rounds(state, state.now());
+        }
+    }
+}
