@@ -1,7 +1,7 @@
 //! Wraps the consensus library `quepaxa`.
 //!
 //! Like the shard, the library does no I/O. It outputs records to persist, messages to send, and decided entries in log
-//! order. Only this module uses it. Other code calls a [`Group`] and carries out the resulting [`Done`] values.
+//! order. It calls the primary its *leader*. Other code calls a [`Group`] and carries out the resulting [`Done`] values.
 //!
 //! Invariants:
 //! - The library's records and messages pass through unchanged, and only the library counts votes.

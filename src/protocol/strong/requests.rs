@@ -1,5 +1,8 @@
 //! Client requests that wait for the log, for a voter, or for the replica to serve again.
 //!
+//! A write reaches the primary in up to two hops. A non-voter forwards it to any voter ([`Requests::send_elsewhere`]).
+//! The voter proposes it (`proposing`), and unless it is the primary itself, the consensus library forwards it there.
+//!
 //! Requests that share an output are batched. One log entry carries the writes, and one query to a majority serves the
 //! reads, except reads that follow a write of the same client. A non-voter forwards requests to a voter (`passing`,
 //! `in_flight`, `replies`). The queues are bounded in count, bytes and time.

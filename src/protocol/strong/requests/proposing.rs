@@ -1,4 +1,7 @@
 //! Turns a voter's queued writes into log entries, and tracks them until they are decided.
+//!
+//! This is where writes are routed through the primary: [`Requests::send_to_primary`]. Every voter calls it for its own
+//! clients, and replies to them when it applies the decided entry.
 
 use bytes::Bytes;
 
@@ -95,7 +98,7 @@ impl Requests {
         let ready =
             self.staged.extract_if(.., |_, (staging, _)| staging.advance(cx, &mut self.stragglers));
         for (number, (_, draft)) in Vec::from_iter(ready) {
-            self.submit(cx, number, draft);
+            self.send_to_primary(cx, number, draft);
         }
     }
 
@@ -189,13 +192,14 @@ impl Requests {
             watched: None,
         };
         self.proposed.insert(number, proposed);
-        let Some(staging) = staging else { return self.submit(cx, number, draft) };
+        let Some(staging) = staging else { return self.send_to_primary(cx, number, draft) };
         self.staged.insert(number, (staging, draft));
         self.propose_staged(cx);
     }
 
-    /// Gives an entry to the log.
-    fn submit(
+    /// Gives an entry to the consensus library. At the primary it gets the next slot. At a backup the library forwards
+    /// it to the primary, and proposes it from here only if the primary does not commit it in time.
+    fn send_to_primary(
         &mut self,
         cx: &mut RequestContext<'_>,
         number: u64,
