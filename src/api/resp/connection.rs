@@ -27,7 +27,6 @@ use super::tls::TlsSession;
 use crate::protocol::message::Published;
 use crate::protocol::wire::outcome::{Outcome, Token};
 use crate::server::Position;
-use crate::server::admin::verdict;
 use crate::server::requests::batch::Batch;
 use crate::system::ClientFile;
 use crate::task;
@@ -261,8 +260,7 @@ impl Connection {
     /// The shard has answered a request.
     pub(super) fn answer(&mut self, shared: &Shared, token: Token, outcome: Outcome) {
         self.session.writes.note(&outcome);
-        let outcome = verdict::explain(shared.node().admin(), outcome);
-        let bytes = self.outgoing.answer(token, shared.node().redis().for_cluster_clients(outcome));
+        let bytes = self.outgoing.answer(token, shared.node().redis().explain(outcome));
         self.session.ahead.note(bytes.len());
         self.session.recorder.answered(shared, &self.card, token, bytes);
     }

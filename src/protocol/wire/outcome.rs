@@ -158,6 +158,17 @@ impl Refusal {
 }
 
 impl Failure {
+    /// Whether the task may have taken effect. Its code is then `UNKNOWN`.
+    pub(crate) fn is_in_doubt(&self) -> bool {
+        matches!(self, Self::Refused(Refusal::Unknown) | Self::PartlyApplied)
+    }
+
+    /// Whether its code is `NOQUORUM`.
+    pub(crate) fn lacks_quorum(&self) -> bool {
+        matches!(self, Self::Refused(why) | Self::Waited(why, _) | Self::ShardWaited(why, ..)
+            if matches!(why, Refusal::NoQuorum | Refusal::NotBegun))
+    }
+
     /// The start of the error, if the cause is the state of the cluster and not the request.
     pub(crate) fn outage(&self) -> Option<String> {
         let opening = |code: &str| format!("{code} nothing was changed.");

@@ -22,6 +22,7 @@ use crate::protocol::id::NodeId;
 use crate::protocol::operation::Mode;
 use crate::protocol::roster::State;
 use crate::protocol::wire::outcome::{Failure, Outcome};
+use crate::server::admin::verdict;
 use crate::server::rpc::redis::{Request, Response};
 use crate::task;
 
@@ -106,11 +107,14 @@ impl Redis {
         self.known.sends_clients_away.load(Ordering::Relaxed)
     }
 
-    /// Gives a lack of quorum at such a node the only code on which all cluster clients reload their map.
+    /// Adds the verdict to a refusal. At such a node, a lack of quorum also gets the only code on which all cluster clients
+    /// reload their map.
     #[inline]
-    pub(crate) fn for_cluster_clients(&self, outcome: Outcome) -> Outcome {
+    pub(crate) fn explain(&self, outcome: Outcome) -> Outcome {
+        let lacks_quorum = outcome.answer.as_ref().is_err_and(Failure::lacks_quorum);
+        let outcome = verdict::explain(&self.admin, outcome);
         match &outcome.answer {
-            Err(why) if self.sends_clients_away() && why.to_string().starts_with("NOQUORUM ") => {
+            Err(why) if lacks_quorum && self.sends_clients_away() => {
                 Outcome::failed(Failure::Reported(format!("CLUSTERDOWN {why}")))
             }
             _ => outcome,

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::protocol::id::ShardId;
-use crate::protocol::wire::outcome::{Outcome, Written};
+use crate::protocol::wire::outcome::{Failure, Outcome, Written};
 
 /// How many origins are remembered per shard. Each move, restart or switch adds one.
 const ORIGINS_MAX: usize = 4;
@@ -22,7 +22,7 @@ impl Writes {
     pub(crate) fn note(&mut self, outcome: &Outcome) {
         self.has_effect |= !outcome.written.is_empty()
             || outcome.effects.as_ref().is_some_and(|it| !it.published.is_empty())
-            || outcome.answer.as_ref().is_err_and(|why| why.to_string().starts_with("UNKNOWN "));
+            || outcome.answer.as_ref().is_err_and(Failure::is_in_doubt);
         for new in &outcome.written {
             match self.last.replace(*new) {
                 Some(old) if (old.shard, old.dot.origin) != (new.shard, new.dot.origin) => {
