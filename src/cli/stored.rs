@@ -159,8 +159,8 @@ pub(super) async fn finish_merge(node: &Node, settings: &Settings) {
     let is_merging = |data: &&Path| settings.secret_file == Some(Stored::MERGING.secret_file(data));
     let Some(data) = settings.data_directory().filter(is_merging) else { return };
     let has_met = || {
-        let entered = node.home().enter();
-        let shard = entered.shard();
+        let guard = node.home().lock();
+        let shard = guard.shard();
         shard.peers().any(|peer| shard.is_open_to(peer))
     };
     while !has_met() {

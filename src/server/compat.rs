@@ -14,7 +14,7 @@ use super::host::{moment, wall};
 use super::node::Node;
 use super::replica::ask::time_left;
 use super::replica::durable::Journaled;
-use super::replica::entered::Entered;
+use super::replica::guard::ShardGuard;
 use super::rpc::member::Holder;
 use crate::protocol::boundary::{Reply, Request};
 use crate::protocol::operation::{self, Answer, Argument, End, Keys, Moment, Operation, Refused};
@@ -102,11 +102,11 @@ impl Node {
         self.home().read(read)
     }
 
-    /// Enters the shard for a batch of requests.
+    /// Locks the shard for a batch of requests.
     ///
-    /// A partitioned node enters its control shard, which has no user keys: use [`Node::execute`] there.
-    pub fn enter(&self) -> Entered<'_> {
-        self.home().enter()
+    /// A partitioned node locks its control shard, which has no user keys: use [`Node::execute`] there.
+    pub fn enter(&self) -> ShardGuard<'_> {
+        self.home().lock()
     }
 
     /// Takes answers that the shard gives later, for as long as the value is kept.
@@ -179,7 +179,7 @@ impl Node {
         self.home().survey(dot, usize::MAX, time_left(deadline.or(Some(Instant::now())))).await
     }
 
-    /// Waits until the journal is durable up to a position from [`Entered::finish`].
+    /// Waits until the journal is durable up to a position from [`ShardGuard::finish`].
     ///
     /// # Errors
     /// As [`Node::synced`].
@@ -216,7 +216,7 @@ impl Node {
     }
 }
 
-impl Entered<'_> {
+impl ShardGuard<'_> {
     /// Sets a string.
     pub fn set(&mut self, key: &[u8], value: &[u8]) -> Reply {
         self.ask_at_once(Request::Set { key, value })
@@ -259,7 +259,7 @@ impl Entered<'_> {
         self.submit(token, &operation.clone().into(), moment, false).map(Reply::from)
     }
 
-    /// The same for one that only reads, behind all that was asked for since the shard was entered.
+    /// The same for one that only reads, behind all that was asked for since the shard was locked.
     pub fn operate_in_order(
         &mut self,
         token: Token,

@@ -1,8 +1,7 @@
 //! One real node: carries out what the protocol asks for, with real clocks, links and random numbers.
 //!
-//! Everything that happens (a client's batch, a frame from a peer, a link that comes or goes, a deadline) enters a
-//! shard once, and the output is carried out before the lock is released. Frames go to bounded queues that never
-//! wait, so the lock is held for microseconds and never across an await.
+//! Each input (a client's batch, a peer's frame, a link change, a timer) is handled under its shard's lock, and the output
+//! is flushed before the lock is released. `replica/guard.rs` has the rules.
 //!
 //! A [`Node`] is a facade over these parts, lowest first. Each owns its state and imports only parts before it.
 //!
@@ -77,7 +76,7 @@ pub use {
     host::listeners::Listener,
     host::pending::Answers,
     replica::durable::Journaled,
-    replica::entered::Entered,
+    replica::guard::{ShardGuard, ShardGuard as Entered},
     rpc::member::Holder,
 };
 

@@ -26,7 +26,7 @@ use super::replica::convergence::Sampler;
 use super::replica::durable::open::Risen;
 use super::replica::eviction::Evictor;
 use super::replica::list::Replicas;
-use super::replica::{Replica, Slot, durable};
+use super::replica::{Guarded, Replica, durable};
 use super::requests::Requests;
 use super::watch::leases::Leases;
 use crate::net::{Membership, Net};
@@ -130,7 +130,7 @@ impl Node {
         let host = Arc::new(host.map_err(StartError::Random)?);
         let mut output = Output::default();
         shard.launch(host.now(), launch, &mut output);
-        let home = Slot { shard, output, placed: None };
+        let home = Guarded { shard, output, placed: None };
         let sampler = Sampler::new(!options.skips_sampling);
         let replicas = Arc::new(Replicas::new(Arc::clone(&host), home, durable, sampler));
         let (home, members) =

@@ -164,13 +164,13 @@ impl EventLoop {
         if self.mostly_writes && self.parked.len() >= REST_FROM {
             self.mostly_writes = self.shared.completions.await_sync(REST_MAX);
         }
-        let speaks_at = self.shared.node().home().speak_if_due();
+        let pushes_due = self.shared.node().home().flush_pushes_if_due();
         let busy = self.knocking || !self.line.is_empty();
         if busy || !self.shared.completions.doze(!self.parked.is_empty()) {
             Some(Duration::ZERO)
         } else {
             let timer = self.timers.peek().map(|Reverse((at, ..))| *at);
-            let next = [timer, self.accept_at, self.closing, speaks_at];
+            let next = [timer, self.accept_at, self.closing, pushes_due];
             let next = next.into_iter().flatten().min();
             next.map(|at| at.saturating_duration_since(Instant::now()))
         }
@@ -374,7 +374,7 @@ impl EventLoop {
             connection.execute(&shared, &mut batch, &mut self.outputs, &mut published, |token| {
                 awaited.insert(token, key);
             });
-            batch.breathe();
+            batch.unlock_if_slow();
         }
         let position = batch.finish();
         for place in failed {

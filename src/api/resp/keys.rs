@@ -51,7 +51,7 @@ pub(super) fn keys(
     let (mut found, mut count, mut cursor) = (Replies::default(), 0, 0);
     loop {
         let now = batch.now;
-        cursor = batch.enter().scan(cursor, SCANNED_MAX, now, |key, _| {
+        cursor = batch.lock().scan(cursor, SCANNED_MAX, now, |key, _| {
             let (of, key) = Database::split(key);
             // A pattern that matches everything need not be tried.
             if of == database && (pattern == b"*" || glob::matches(pattern, key)) {
@@ -59,7 +59,7 @@ pub(super) fn keys(
                 count += 1;
             }
         });
-        batch.leave();
+        batch.unlock();
         if found.len() > ANSWER_BYTES_MAX {
             return replies.error(Refused::TooMuch.to_string());
         }

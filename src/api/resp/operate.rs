@@ -37,7 +37,7 @@ impl Session {
         let kind = Kind::of(call.command);
         let accepts_stale = kind == Kind::Read && self.card.reads_locally();
         let path = batch.path(accepts_stale);
-        let Some(gathered) = self.gathered.admit(kind, path, batch.stay()) else {
+        let Some(gathered) = self.gathered.admit(kind, path, batch.lock_number()) else {
             return Next::NotYet;
         };
         let database = self.card.database();
@@ -135,8 +135,7 @@ impl Session {
             Verb::Get => keys::get(batch, arguments, replies),
             Verb::Mget => keys::mget(batch, arguments, replies),
             Verb::Set if arguments.len() == 3 => {
-                let Some(outcome) = batch.enter().set_plain(arguments.at(1), arguments.at(2))
-                else {
+                let Some(outcome) = batch.lock().set_plain(arguments.at(1), arguments.at(2)) else {
                     return false;
                 };
                 self.writes.note(&outcome);

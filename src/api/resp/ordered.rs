@@ -1,8 +1,8 @@
 //! Keeps the order of a pipeline whose outcomes come later. Each reply keeps its place among the connection's
 //! replies, and a command that must not overtake those under way waits until they are answered.
 //!
-//! - *Logged* tasks of one stay in the shard become one entry of the log, and reads share one question to a
-//!   majority. So only reads are under way together, or writes and the reads behind them, all of one stay. A
+//! - *Logged* tasks of one hold of the shard's lock become one entry of the log, and reads share one question to a
+//!   majority. So only reads are under way together, or writes and the reads behind them, all of one hold. A
 //!   transaction is under way alone.
 //! - *Routed* tasks of one turn are executed in order by each shard, while different shards work at the same time.
 //!   Only `EXEC` has to wait, for the versions that `WATCH` reads.
@@ -29,7 +29,7 @@ pub(super) enum Kind {
 /// What of a connection is under way.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Gathered {
-    /// The kind of the first task, and the [stay](crate::server::requests::batch::Batch::stay) that it came in.
+    /// The kind of the first task, and the [hold of the lock](crate::server::requests::batch::Batch::lock_number) that it came in.
     first: Option<(Kind, u64)>,
     has_watch: bool,
     /// Whether a transaction has selected a database, which it takes back if it aborts.
@@ -51,14 +51,14 @@ impl Kind {
 impl Gathered {
     /// What is under way once a task has joined; `None` if it has to wait.
     #[inline]
-    pub(super) fn admit(self, kind: Kind, path: Path, stay: u64) -> Option<Self> {
+    pub(super) fn admit(self, kind: Kind, path: Path, hold: u64) -> Option<Self> {
         let may_join = self.first.is_none_or(|(first, since)| match (path, first, kind) {
             (Path::Routed, ..) => !(self.has_select || self.has_watch && kind == Kind::Transaction),
             (Path::Local, ..) | (_, Kind::Transaction, _) | (.., Kind::Transaction) => false,
-            (Path::Logged, ..) => since == stay && (kind != Kind::Write || first == Kind::Write),
+            (Path::Logged, ..) => since == hold && (kind != Kind::Write || first == Kind::Write),
         });
         let has_watch = self.has_watch || kind == Kind::Watch;
-        may_join.then_some(Self { first: self.first.or(Some((kind, stay))), has_watch, ..self })
+        may_join.then_some(Self { first: self.first.or(Some((kind, hold))), has_watch, ..self })
     }
 
     pub(super) fn selecting(self, has_select: bool) -> Self {
@@ -125,7 +125,7 @@ mod tests {
         assert_eq!(ahead.most(), LATER_BYTES_MAX / LATER_BYTES_EXTRA);
     }
 
-    /// Which of the kinds may follow the first in the same stay.
+    /// Which of the kinds may follow the first in the same hold.
     fn followers(path: Path, first: Kind) -> [bool; 4] {
         let gathered = Gathered::default().admit(first, path, 0).unwrap();
         [Kind::Read, Kind::Write, Kind::Watch, Kind::Transaction]
@@ -138,7 +138,7 @@ mod tests {
         assert_eq!(followers(Path::Logged, Kind::Write), [true, true, true, false]);
         assert_eq!(followers(Path::Logged, Kind::Transaction), [false; 4]);
         let writing = Gathered::default().admit(Kind::Write, Path::Logged, 0).unwrap();
-        assert_eq!(writing.admit(Kind::Write, Path::Logged, 1), None, "of a later stay");
+        assert_eq!(writing.admit(Kind::Write, Path::Logged, 1), None, "of a later hold");
         assert_eq!(writing.admit(Kind::Read, Path::Local, 0), None, "a stale read");
     }
 

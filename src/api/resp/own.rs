@@ -27,8 +27,8 @@ const TRACE_PATIENCE: Duration = Duration::from_secs(1);
 impl Session {
     /// `QUORUMOR.STAMP`: the mark of this connection's last write.
     pub(super) fn stamp(&self, shared: &Shared, batch: &mut Batch<'_>, replies: &mut Replies) {
-        batch.enter().speak();
-        batch.leave();
+        batch.lock().send_pushes();
+        batch.unlock();
         let mark = self.writes.last().map(|write| Marks::of(shared.node()).format(write));
         replies.bulk_or_null(mark.as_ref().map(String::as_bytes));
     }
@@ -127,7 +127,7 @@ pub(super) fn why(
     let (key, name, wall) = (arguments.at(1), arguments.get(2), batch.now);
     let stored = card.database().stored(key);
     let (node, shard) = (shared.node(), shared.node().host().shards().shard_of(key));
-    batch.leave();
+    batch.unlock();
     let Some(replica) = node.router().serving_replica(shard) else {
         let topology = node.redis().topology(card.local_address());
         let holder =
@@ -140,7 +140,7 @@ pub(super) fn why(
             "ERR the key is in shard {shard}, which this node does not hold: {advice}"
         ));
     };
-    let why = replica.enter().shard().why(node.now(), wall, &stored, name);
+    let why = replica.lock().shard().why(node.now(), wall, &stored, name);
     reply_why(key, shard, Marks::of(node), &why, replies);
 }
 
@@ -238,17 +238,17 @@ pub(super) fn members(shared: &Shared, replies: &mut Replies) {
 pub(super) fn digest(shared: &Shared, batch: &mut Batch<'_>, replies: &mut Replies) {
     if !is_cluster(shared) {
         replies.map(4);
-        return reply_digest(batch.enter().shard(), replies);
+        return reply_digest(batch.lock().shard(), replies);
     }
-    batch.leave();
+    batch.unlock();
     let replicas = shared.node().replicas().data();
     replies.array(replicas.len());
     for replica in replicas {
-        let entered = replica.enter();
+        let guard = replica.lock();
         replies.map(5);
         replies.bulk("shard");
-        replies.integer(entered.shard().config().shard.0.into());
-        reply_digest(entered.shard(), replies);
+        replies.integer(guard.shard().config().shard.0.into());
+        reply_digest(guard.shard(), replies);
     }
 }
 

@@ -449,7 +449,7 @@ impl Session {
             }
             // What these ask the node or the other clients must not wait for this batch.
             _ => {
-                batch.leave();
+                batch.unlock();
                 return self.administer(shared, command, arguments, replies);
             }
         }

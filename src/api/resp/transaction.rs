@@ -363,11 +363,11 @@ impl Session {
                         asides.published.push(published);
                     }
                     _ if matches!(command.run, Some(Run::Script)) => {
-                        batch.leave();
+                        batch.unlock();
                         scripts::answer(shared, Call { command, arguments }, true, &mut own);
                     }
                     _ => {
-                        batch.leave();
+                        batch.unlock();
                         self.administer(shared, command, arguments, &mut own);
                     }
                 }

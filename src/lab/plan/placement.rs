@@ -179,7 +179,7 @@ impl Hosts for [Node] {
         look: impl FnOnce(&Shard, Time) -> T,
     ) -> Option<T> {
         let replica = self.get(node)?.replicas().get(shard)?;
-        let entered = replica.enter();
-        Some(look(entered.shard(), replica.host.now()))
+        let guard = replica.lock();
+        Some(look(guard.shard(), replica.host.now()))
     }
 }

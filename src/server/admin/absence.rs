@@ -47,8 +47,8 @@ pub(crate) fn backlog(replicas: &Replicas) -> BacklogStatus {
     let (mut status, mut retired) = (BacklogStatus::default(), BTreeMap::<NodeId, Absent>::new());
     // The home replica comes last, and knows which members are absent from the whole cluster.
     for replica in replicas.all() {
-        let entered = replica.enter();
-        let shard = entered.shard();
+        let guard = replica.lock();
+        let shard = guard.shard();
         let (bytes, size) = (backlog_bytes(shard), shard.backlog_size());
         (status.bytes, status.size_bytes) = (status.bytes + bytes, size);
         for (node, member) in shard.members() {
@@ -66,11 +66,11 @@ pub(crate) fn backlog(replicas: &Replicas) -> BacklogStatus {
 
 pub(crate) fn set_aside(replicas: &Replicas) -> Vec<SetAside> {
     let (host, own) = (&replicas.home.host, own_orphans(replicas));
-    let entered = replicas.home.enter();
-    let others = entered.shard().orphans_by_member().filter(|(node, _)| *node != host.id);
+    let guard = replicas.home.lock();
+    let others = guard.shard().orphans_by_member().filter(|(node, _)| *node != host.id);
     let others = others.map(|(node, count)| SetAside {
         node: node.to_string(),
-        name: name_in(entered.shard(), node).unwrap_or_default().to_owned(),
+        name: name_in(guard.shard(), node).unwrap_or_default().to_owned(),
         count,
     });
     let own = SetAside { node: host.id.to_string(), name: host.config.name.clone(), count: own };
@@ -78,7 +78,7 @@ pub(crate) fn set_aside(replicas: &Replicas) -> Vec<SetAside> {
 }
 
 fn own_orphans(replicas: &Replicas) -> usize {
-    replicas.data().iter().map(|it| it.inside().shard.orphan_store().unapplied()).sum()
+    replicas.data().iter().map(|it| it.lock().shard().orphan_store().unapplied()).sum()
 }
 
 /// Until the node closes: tells each replica how much backlog the others have, and the members how many orphans this
@@ -92,14 +92,14 @@ pub(crate) async fn keep_shared(replicas: Weak<Replicas>) {
 
 fn share(replicas: &Replicas) {
     let all = replicas.all();
-    let bytes: Vec<_> = all.iter().map(|it| backlog_bytes(&it.inside().shard)).collect();
+    let bytes: Vec<_> = all.iter().map(|it| backlog_bytes(it.lock().shard())).collect();
     let total: usize = bytes.iter().sum();
     for (replica, own) in all.iter().zip(bytes) {
-        replica.inside().shard.share_backlog(total - own);
+        replica.lock().data.shard.share_backlog(total - own);
     }
     let (home, count) = (&replicas.home, own_orphans(replicas));
     if home.takes_writes() {
-        home.enter().change(|shard, now, output| shard.declare_orphans(now, count, output));
+        home.lock().change(|shard, now, output| shard.declare_orphans(now, count, output));
     }
 }
 

@@ -298,7 +298,7 @@ impl Backup {
         warning.iter().for_each(|warning| log::warn!("{warning}"));
         let source = match collector {
             Some(_) => BackupSource::default(),
-            None => admin.replicas.home.enter().shard().backup_source(),
+            None => admin.replicas.home.lock().shard().backup_source(),
         };
         let about = About {
             version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -361,20 +361,20 @@ impl Backup {
     }
 
     fn head(&mut self) -> Slice {
-        let (entered, mut append) = (self.admin.replicas.home.enter(), Append::default());
-        entered.shard().export_head(&mut append);
-        self.rebuilds = entered.shard().counters().rebuilds;
+        let (guard, mut append) = (self.admin.replicas.home.lock(), Append::default());
+        guard.shard().export_head(&mut append);
+        self.rebuilds = guard.shard().counters().rebuilds;
         Slice { records: append.records.into(), cells: 0, next: Some(Cursor::default()) }
     }
 
     fn cells(&self, from: &Cursor) -> Result<Slice, BackupAborted> {
-        let entered = self.admin.replicas.home.enter();
-        if entered.shard().counters().rebuilds != self.rebuilds {
+        let guard = self.admin.replicas.home.lock();
+        if guard.shard().counters().rebuilds != self.rebuilds {
             // What the head claims is not here any more.
             return Err(BackupAborted("this node started a resync".to_owned()));
         }
-        let (cells, next) = entered.shard().back_up(from, SLICE_BYTES);
-        drop(entered);
+        let (cells, next) = guard.shard().back_up(from, SLICE_BYTES);
+        drop(guard);
         Slice::of(cells, next).map_err(BackupAborted)
     }
 }

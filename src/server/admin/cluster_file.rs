@@ -86,12 +86,12 @@ impl ClusterFile {
 
     /// Brings the links and the file up to date. The future does not keep the node running.
     pub(crate) fn record(self: &Arc<Self>) -> impl Future<Output = ()> + use<> {
-        let (host, entered) = (&self.home.host, self.home.enter());
-        let shard = entered.shard();
+        let (host, guard) = (&self.home.host, self.home.lock());
+        let shard = guard.shard();
         let (members, has_data) = (other_members(shard), has_data(shard));
         let active = shard.members().filter(|(id, it)| *id != host.id && it.state == State::Active);
         let active: Vec<_> = active.map(|(id, _)| id).collect();
-        drop(entered);
+        drop(guard);
         let membership = host.net().update_membership(members, has_data);
         let write = host.config.storage.as_ref().and_then(|_| {
             let mut known = host.addresses.of_peers(host.net());

@@ -141,7 +141,7 @@ fn name_writers(replicas: &Replicas) {
         conflicts.lock().records.unnamed().map(|(key, stamp, _)| (stamp.origin, key.clone())),
     );
     let name = |(origin, key): (_, Key)| {
-        let name = Version::name(replicas.of_key(&key)?.enter().shard(), origin)?;
+        let name = Version::name(replicas.of_key(&key)?.lock().shard(), origin)?;
         Some((origin, name))
     };
     let names = BTreeMap::from_iter(unnamed.into_iter().filter_map(name));

@@ -33,7 +33,7 @@ pub(super) async fn home(members: &Members, deadline: Instant) {
     }
     // Afterwards the others have a quorum without this node.
     let limit = deadline.min(Instant::now() + SHRINK_TIME);
-    while home.enter().shard().is_changing_voters(home.host.now()) && Instant::now() < limit {
+    while home.lock().shard().is_changing_voters(home.host.now()) && Instant::now() < limit {
         task::sleep(CONFIRM_TIME / 10).await;
     }
     rest(home).await;
@@ -48,30 +48,30 @@ pub(super) fn patience(deadline: Instant) -> Duration {
 pub(super) async fn rest(replica: &Replica) {
     for is_told in [false, true] {
         let (vector, has_peer) = {
-            let entered = replica.enter();
-            (entered.shard().vector().clone(), entered.shard().peers().next().is_some())
+            let guard = replica.lock();
+            (guard.shard().vector().clone(), guard.shard().peers().next().is_some())
         };
         let deadline = Instant::now() + 2 * CONFIRM_TIME;
         if !has_peer || !replica.is_copied(&vector, || deadline).await || is_told {
             return;
         }
-        replica.enter().change(|shard, now, output| shard.rest(now, output));
+        replica.lock().change(|shard, now, output| shard.rest(now, output));
     }
 }
 
 /// Waits until peers have what this replica holds. Returns false if it gave up.
 pub(super) async fn copy_out(replica: &Replica, deadline: Instant) -> bool {
     let is_volatile = replica.durable.is_none();
-    let vector = replica.enter().shard().vector().clone();
+    let vector = replica.lock().shard().vector().clone();
     let mut idle_until = Instant::now() + if is_volatile { IDLE_TIME } else { Duration::ZERO };
     let (mut has_waited, mut sent) = (false, bytes_sent(replica));
-    while replica.enter().shard().peers().next().is_some() {
+    while replica.lock().shard().peers().next().is_some() {
         // An exchange ends when its last chunk is queued, which on a slow link is long before it arrives.
         let sent_now = bytes_sent(replica);
         let is_transferring = sent_now.iter().any(|(peer, bytes)| {
             bytes.saturating_sub(sent.get(peer).copied().unwrap_or(0)) >= TRANSFER_BYTES_MIN
         });
-        if is_transferring || replica.enter().shard().exchanges().0 > 0 {
+        if is_transferring || replica.lock().shard().exchanges().0 > 0 {
             (idle_until, sent) = (Instant::now() + IDLE_TIME, sent_now);
         }
         if Instant::now() >= idle_until.min(deadline) {
@@ -95,8 +95,8 @@ pub(super) async fn copy_out(replica: &Replica, deadline: Instant) -> bool {
 
 /// Whether this node is one of fewer than three voters and has a peer to take over.
 pub(super) fn is_needed_for_quorum(replica: &Replica) -> bool {
-    let entered = replica.enter();
-    let shard = entered.shard();
+    let guard = replica.lock();
+    let shard = guard.shard();
     shard.has_vote() && shard.strong_status().voters.len() < 3 && shard.peers().next().is_some()
 }
 

@@ -52,10 +52,10 @@ impl WireStatus {
         let shards = replicas
             .placed()
             .iter()
-            .map(|it| ShardLevel { shard: it.id.0, level: it.inside().shard.wire_level() })
+            .map(|it| ShardLevel { shard: it.id.0, level: it.lock().shard().wire_level() })
             .collect();
-        let (Levels { min, max }, entered) = (replicas.home.host.levels, replicas.home.enter());
-        let shard = entered.shard();
+        let (Levels { min, max }, guard) = (replicas.home.host.levels, replicas.home.lock());
+        let shard = guard.shard();
         let members = shard.member_levels().map(|(node, max)| {
             let (name, link) = (
                 name_in(shard, node).unwrap_or_default().to_owned(),

@@ -163,7 +163,7 @@ struct Stays<'a>(Option<&'a Replica>);
 impl Drop for Stays<'_> {
     fn drop(&mut self) {
         if let Some(home) = self.0 {
-            home.enter().request(Request::Stay);
+            home.lock().request(Request::Stay);
             home.host.stopping.cancel_leave();
         }
     }
@@ -182,7 +182,7 @@ impl Members {
             round_trip_ms: None,
         };
         let peers = self.home.host.net().peers().into_iter();
-        let peers = peers.filter(|peer| !self.home.enter().shard().is_foreign(peer.id));
+        let peers = peers.filter(|peer| !self.home.lock().shard().is_foreign(peer.id));
         let peers = peers.map(|peer| MemberStatus {
             node: peer.id.to_string(),
             name: peer.name,
@@ -194,9 +194,8 @@ impl Members {
         });
         let mut members: Vec<MemberStatus> = peers.collect();
         let now = self.home.host.now();
-        let entered = self.home.enter();
-        for (node, member) in
-            entered.shard().members().filter(|(node, _)| *node != self.home.host.id)
+        let guard = self.home.lock();
+        for (node, member) in guard.shard().members().filter(|(node, _)| *node != self.home.host.id)
         {
             let state = match member.state {
                 State::Active => MemberState::Down,
@@ -205,7 +204,7 @@ impl Members {
             };
             let id = node.to_string();
             if members.iter().all(|known| known.node != id) {
-                let since = entered.shard().away_since(node).map(|since| now.since(since));
+                let since = guard.shard().away_since(node).map(|since| now.since(since));
                 members.push(MemberStatus {
                     node: id,
                     name: member.name.clone(),
@@ -217,14 +216,14 @@ impl Members {
                 });
             }
         }
-        drop(entered);
+        drop(guard);
         members.sort_by(|one, other| one.node.cmp(&other.node));
         [this].into_iter().chain(members).collect()
     }
 
     /// What any advice to go on without the absent members must add, if that could split the cluster.
     pub(crate) fn split_caution(&self) -> Option<&'static str> {
-        self.home.enter().shard().split_caution()
+        self.home.lock().shard().split_caution()
     }
 
     pub(crate) fn find(&self, wanted: &str) -> Result<MemberStatus, MemberError> {
@@ -269,7 +268,7 @@ impl Members {
     /// Writes into the roster that a member is retired, in either mode: the roster does not go through the log.
     pub(crate) fn retire_id(&self, node: NodeId) -> Reply {
         match self.home.takes_writes() {
-            true => self.home.enter().request(Request::Retire { node }),
+            true => self.home.lock().request(Request::Retire { node }),
             false => Reply::Unwritable,
         }
     }
@@ -279,35 +278,35 @@ impl Members {
     /// This relies on an eager push, which closing drains; nothing waits for a confirmation.
     pub(crate) fn leave_for_good(&self) {
         if self.home.durable.is_none() && self.home.takes_writes() {
-            let mut entered = self.home.enter();
-            if !entered.shard().has_vote() && entered.shard().peers().next().is_some() {
-                entered.request(Request::Leave);
+            let mut guard = self.home.lock();
+            if !guard.shard().has_vote() && guard.shard().peers().next().is_some() {
+                guard.request(Request::Leave);
             }
         }
     }
 
     async fn hand_over(&self, within: Duration) -> Result<(), LeaveError> {
         let deadline = Instant::now() + within;
-        if self.home.enter().shard().peers().count() == 0 {
+        if self.home.lock().shard().peers().count() == 0 {
             return Err(LeaveError::Alone);
         }
-        let missed = self.home.enter().shard().voters_missed();
+        let missed = self.home.lock().shard().voters_missed();
         if !missed.is_empty() {
             return Err(LeaveError::Needed { missed });
         }
         // Its writes must be copied before it leaves the roster.
         for says_so in [false, true] {
             if says_so {
-                self.home.enter().request(Request::Leave);
+                self.home.lock().request(Request::Leave);
             }
             // This includes earlier incarnations, and writes of others that only this node holds.
-            let vector = self.home.enter().shard().vector().clone();
+            let vector = self.home.lock().shard().vector().clone();
             if !self.home.is_copied(&vector, || deadline).await {
                 return Err(LeaveError::NotCovered { within });
             }
         }
         // It votes until the others have removed it and learned every decision that it took part in.
-        while self.home.enter().shard().has_vote() {
+        while self.home.lock().shard().has_vote() {
             if Instant::now() >= deadline {
                 return Err(LeaveError::StillVotes { within });
             }

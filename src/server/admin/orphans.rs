@@ -96,9 +96,9 @@ fn of_replica(replica: Arc<Replica>) -> impl Iterator<Item = (OrphanStatus, Vers
     let mut next = Some(Dot { origin: Origin(0), seq: 0 });
     let slices = iter::from_fn(move || {
         let from = next.take()?;
-        let entered = replica.enter();
-        let mut orphans = entered.shard().orphans_from(from);
-        let named = |it: &Orphan| (it.clone(), Version::of(entered.shard(), it.stamp));
+        let guard = replica.lock();
+        let mut orphans = guard.shard().orphans_from(from);
+        let named = |it: &Orphan| (it.clone(), Version::of(guard.shard(), it.stamp));
         let slice: Vec<_> = orphans.by_ref().take(SLICE_ORPHANS).map(named).collect();
         next = orphans.next().map(|orphan| orphan.dot);
         Some(slice)
@@ -109,9 +109,9 @@ fn of_replica(replica: Arc<Replica>) -> impl Iterator<Item = (OrphanStatus, Vers
 /// Forgets all orphans if there are exactly `count`. Returns whether it did.
 pub(crate) fn dismiss(replicas: &Replicas, count: usize) -> bool {
     let replicas = replicas.data();
-    let counts: Vec<_> = replicas.iter().map(|it| it.enter().shard().orphans().count()).collect();
+    let counts: Vec<_> = replicas.iter().map(|it| it.lock().shard().orphans().count()).collect();
     let dismiss = |(replica, own): (&Arc<Replica>, usize)| {
-        replica.enter().change(|shard, _, output| shard.dismiss_orphans(own, output))
+        replica.lock().change(|shard, _, output| shard.dismiss_orphans(own, output))
     };
     counts.iter().sum::<usize>() == count && replicas.iter().zip(counts).all(dismiss)
 }

@@ -55,7 +55,7 @@ pub(crate) async fn unready(admin: &Admin) -> Option<String> {
 /// Judges a node without `--shards`. One that only waits for more nodes to start is ready.
 pub(super) fn startup(admin: &Admin) -> Readiness {
     let home = &admin.replicas.home;
-    let starting = || Some(home.enter().shard().unready(home.host.now())?.to_string());
+    let starting = || Some(home.lock().shard().unready(home.host.now())?.to_string());
     match status::of(admin).unready().or_else(starting) {
         Some(why) => Readiness::Unready(why),
         None if admin.procedures.waits_to_begin().is_some() => Readiness::Ready,
@@ -96,7 +96,7 @@ impl Partitioned {
         if let Some(why) = self.replicas.home.refuses_writes() {
             return Readiness::Unready(format!("refuses writes: {why}"));
         }
-        let node = readiness::node(&overview, self.replicas.home.enter().shard(), self.host.now());
+        let node = readiness::node(&overview, self.replicas.home.lock().shard(), self.host.now());
         if node == Readiness::Undecided && !self.has_been_ready.load(Ordering::Relaxed) {
             if let Some(why) = self.starting(&overview).await {
                 return Readiness::Unready(format!("starting: {why}"));
@@ -109,13 +109,13 @@ impl Partitioned {
     /// What is left of start-up.
     async fn starting(&self, overview: &Overview) -> Option<String> {
         let starting = |it: &Arc<Replica>| {
-            readiness::replica_starting(overview, it.enter().shard(), self.host.now())
+            readiness::replica_starting(overview, it.lock().shard(), self.host.now())
         };
         let why = self.partition.serving().iter().find_map(starting);
         if why.is_some() || !readiness::expects_quorum(overview) {
             return why;
         }
-        let why = readiness::cluster_starting(overview, self.replicas.home.enter().shard());
+        let why = readiness::cluster_starting(overview, self.replicas.home.lock().shard());
         match why {
             None => readiness::voters_starting(
                 overview,
@@ -128,7 +128,7 @@ impl Partitioned {
 
 /// Why a serving replica cannot answer requests now.
 async fn not_serving(replica: Arc<Replica>) -> Option<String> {
-    let readiness = readiness::replica(replica.enter().shard());
+    let readiness = readiness::replica(replica.lock().shard());
     let why = match readiness {
         Readiness::Ready => return None,
         Readiness::Unready(why) => why,
@@ -153,7 +153,7 @@ pub(crate) async fn halted(replicas: &Replicas) -> String {
     loop {
         let is_halted = |it: &Arc<Replica>| it.state().service == ServiceState::Halted;
         if let Some(halted) = replicas.all().into_iter().find(is_halted) {
-            return halted.enter().shard().halted().unwrap_or_default().to_owned();
+            return halted.lock().shard().halted().unwrap_or_default().to_owned();
         }
         tick(HALT_POLL_INTERVAL).await;
     }
@@ -162,8 +162,8 @@ pub(crate) async fn halted(replicas: &Replicas) -> String {
 /// Whether a shard in strong mode answers nobody, because too few voters are up to remove one that is gone.
 pub(crate) fn needs_who_is_gone(admin: &Admin) -> bool {
     admin.requests.router.serving().iter().chain([&admin.replicas.home]).any(|replica| {
-        let entered = replica.enter();
-        entered.shard().mode() == Mode::Strong && !entered.shard().votes_of_gone().is_empty()
+        let guard = replica.lock();
+        guard.shard().mode() == Mode::Strong && !guard.shard().votes_of_gone().is_empty()
     })
 }
 
@@ -173,8 +173,8 @@ fn blocked(home: &Replica) -> Option<String> {
     let is_refused = [RefusedReason::Version, RefusedReason::WrongSecret]
         .iter()
         .any(|it| refused.contains_key(it));
-    let entered = home.enter();
-    let shard = entered.shard();
+    let guard = home.lock();
+    let shard = guard.shard();
     let is_empty_and_alone =
         shard.store().keys_live() == 0 && shard.members().all(|(node, _)| node == home.host.id);
     if let Some(reason) = shard.halted() {

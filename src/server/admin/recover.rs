@@ -87,7 +87,7 @@ pub(super) async fn single_shard(
     replicas: &Replicas,
     options: RecoverOptions,
 ) -> Result<RecoveryReport, RecoverError> {
-    let plan = || replicas.home.enter().shard().plan_recovery(options.to);
+    let plan = || replicas.home.lock().shard().plan_recovery(options.to);
     wait_until(DETECTION_TIME, || plan().is_ok()).await;
     let plan = match options.dry_run {
         true => plan()?,
@@ -119,8 +119,8 @@ async fn run(
     if let Some(reason) = replica.refuses_writes() {
         return Err(RecoverError::Unwritable(reason));
     }
-    let mut plan = replica.enter().change(begin)?;
-    if !wait_until(MERGE_TIME, || !replica.enter().shard().is_recovering()).await {
+    let mut plan = replica.lock().change(begin)?;
+    if !wait_until(MERGE_TIME, || !replica.lock().shard().is_recovering()).await {
         return Err(RecoverError::Unfinished);
     }
     replica.synced().await.map_err(|stopped| RecoverError::Unwritable(stopped.to_string()))?;
@@ -136,11 +136,11 @@ pub(super) fn report(
     dry_run: bool,
 ) -> RecoveryReport {
     let wall = wall();
-    let keys: usize = replicas.data().iter().map(|it| it.enter().keys_shown(wall)).sum();
+    let keys: usize = replicas.data().iter().map(|it| it.lock().keys_shown(wall)).sum();
     let lines: String = shards.iter().flatten().map(|shard| shard.line(dry_run)).collect();
-    let entered = replicas.home.enter();
+    let guard = replicas.home.lock();
     let names = |nodes: &[NodeId]| -> Vec<_> {
-        nodes.iter().map(|node| called(entered.shard(), *node)).collect()
+        nodes.iter().map(|node| called(guard.shard(), *node)).collect()
     };
     let (survivors, lost) = (names(&plan.survivors), names(&plan.lost));
     let (generation, mode) = (plan.generation, plan.mode);
@@ -169,7 +169,7 @@ pub(super) fn report(
         survivors.join(", "),
         if lost.is_empty() { "none".to_owned() } else { lost.join(", ") },
     );
-    if let Some(warning) = entered.shard().generation_warning().filter(|_| dry_run) {
+    if let Some(warning) = guard.shard().generation_warning().filter(|_| dry_run) {
         text += &format!("\nWarning: {warning}.");
     }
     RecoveryReport { outcome, generation, mode, survivors, lost, keys, shards, text }

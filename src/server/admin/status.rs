@@ -308,7 +308,7 @@ fn without_data(admin: &Admin) -> Status {
     let (strong, uptime_seconds) = (admin.procedures.mode_status(), host.uptime().as_secs_f64());
     let liveness = host.detector.liveness(host.now());
     let mut peers = host.net().peers();
-    peers.retain(|peer| !home.enter().shard().is_foreign(peer.id));
+    peers.retain(|peer| !home.lock().shard().is_foreign(peer.id));
     let peers = peers.into_iter().map(|peer| {
         let known = liveness.iter().find(|(node, _)| *node == peer.id);
         let (state, state_seconds) =
@@ -350,8 +350,8 @@ fn without_data(admin: &Admin) -> Status {
     let (storage, writes_refused) =
         (home.durable.as_deref().map(StorageStatus::of), home.refuses_writes());
     let (refused, detector) = (host.net().stats().refused.values().sum(), host.detector.counters());
-    let (discovery, entered) = (host.net().discovery(), home.enter());
-    let shard = entered.shard();
+    let (discovery, guard) = (host.net().discovery(), home.lock());
+    let shard = guard.shard();
     let has_others = !config.peers.is_empty()
         || shard.members().any(|(node, member)| node != host.id && member.state == State::Active);
     Status {

@@ -25,16 +25,16 @@ pub(crate) struct SingleShard {
 
 impl Procedures for SingleShard {
     fn mode_status(&self) -> StrongStatus {
-        StrongStatus::of(self.replicas.home.enter().shard())
+        StrongStatus::of(self.replicas.home.lock().shard())
     }
 
     fn warning(&self) -> Option<String> {
-        advice::warning(self.replicas.home.enter().shard())
+        advice::warning(self.replicas.home.lock().shard())
     }
 
     fn waits_to_begin(&self) -> Option<String> {
-        let entered = self.replicas.home.enter();
-        entered.shard().awaits_strong().then(|| advice::waits(entered.shard())).flatten()
+        let guard = self.replicas.home.lock();
+        guard.shard().awaits_strong().then(|| advice::waits(guard.shard())).flatten()
     }
 
     fn shard_counts(&self) -> ShardCounts {
@@ -54,7 +54,7 @@ impl Procedures for SingleShard {
             let outcome = self.replicas.home.switch(order).await;
             let report = SwitchReport::of(&self.members, order.to, outcome);
             match order.to {
-                Mode::Strong => report.with_voters(self.replicas.home.enter().shard()),
+                Mode::Strong => report.with_voters(self.replicas.home.lock().shard()),
                 Mode::Eventual => report,
             }
         })

@@ -33,9 +33,9 @@ impl From<Verdict> for VerdictStatus {
 /// The verdict as of now. Takes the locks of the replicas, one at a time.
 pub(crate) fn of(admin: &Admin) -> Verdict {
     let (home, overview) = (&admin.replicas.home, admin.procedures.overview());
-    let mut judge = Judge::new(home.enter().shard(), overview.as_ref(), admin.host.now());
+    let mut judge = Judge::new(home.lock().shard(), overview.as_ref(), admin.host.now());
     for replica in admin.requests.router.serving().iter().filter(|it| it.is_placed) {
-        judge.add_replica(replica.enter().shard());
+        judge.add_replica(replica.lock().shard());
     }
     let verdict = judge.conclude(home.refuses_writes().as_deref());
     *admin.outage.lock() = (verdict.service == Service::Blocked).then(|| verdict.to_string());

@@ -42,7 +42,7 @@ impl Cluster {
             .nodes()
             .iter()
             .find_map(|node| node.router().serving_replica(node.host().shards().shard_of(key)))?;
-        let version = Version::of(replica.enter().shard(), stamp);
+        let version = Version::of(replica.lock().shard(), stamp);
         Some(version)
     }
 }

@@ -44,7 +44,7 @@ pub(super) fn set_link(home: &Replica, peer: NodeId, fault: LinkFault) -> Result
     // A peer that has a fault stays known, so that it can be healed after it has left the cluster.
     let is_known = net.addresses().contains_key(&peer)
         || net.faults().iter().any(|(faulty, _)| *faulty == peer)
-        || home.enter().shard().members().any(|(member, _)| member == peer);
+        || home.lock().shard().members().any(|(member, _)| member == peer);
     if peer == host.id || !is_known {
         return Err(FaultError::UnknownPeer(peer));
     }
@@ -52,8 +52,7 @@ pub(super) fn set_link(home: &Replica, peer: NodeId, fault: LinkFault) -> Result
     net.set_fault(peer, fault);
     if former.map(|(_, former)| former).unwrap_or_default() != fault {
         let linked = net.peers().into_iter().find(|it| it.id == peer).map(|it| it.name);
-        let member =
-            || Some(home.enter().shard().members().find(|it| it.0 == peer)?.1.name.clone());
+        let member = || Some(home.lock().shard().members().find(|it| it.0 == peer)?.1.name.clone());
         let name = linked.or_else(member);
         let name = name.map_or_else(|| format!("{peer:?}"), |name| printable(&name));
         // Either end may enforce the fault; the link has the same name at both.

@@ -25,8 +25,8 @@ const CONFLICTS_MAX: usize = 50;
 
 /// A key, or one field of it, at a replica.
 pub(super) fn key(replica: &Replica, key: &[u8], field: Option<&[u8]>) -> Inspection {
-    let (now, moment, entered) = (replica.host.now(), moment(), replica.enter());
-    let shard = entered.shard();
+    let (now, moment, guard) = (replica.host.now(), moment(), replica.lock());
+    let shard = guard.shard();
     let why = shard.why(now, moment.wall, key, field);
     let answer = preview_read(why.kind, key, field).map(|read| look(shard.store(), &read, moment));
     let winner = why.winner.map(|winner| Version::of(shard, winner.stamp));
@@ -34,7 +34,7 @@ pub(super) fn key(replica: &Replica, key: &[u8], field: Option<&[u8]>) -> Inspec
     let losers = losers.map(|loser| Version::of(shard, loser.stamp)).collect();
     let fingerprint =
         (shard.wire_level() >= LEVEL_0_7).then(|| shard.reader().version(key, moment.wall).0);
-    drop(entered);
+    drop(guard);
     let (preview, truncated) = answer.map(|it| preview(why.kind, it)).unwrap_or_default();
     Inspection { kind: why.kind.to_owned(), preview, truncated, winner, losers, fingerprint }
 }

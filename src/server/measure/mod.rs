@@ -54,7 +54,7 @@ pub(crate) async fn serve(
         }
         Command::Hold(dot, within) => {
             let holds = replica.hold(dot, Some(Instant::now() + within.min(EXECUTION_MAX))).await;
-            match holds && replica.enter().shard().wire_level() >= LEVEL_0_6 {
+            match holds && replica.lock().shard().wire_level() >= LEVEL_0_6 {
                 true => Done::Arrived(replica.arrived_ago(dot)),
                 false => Done::Holds(holds),
             }

@@ -249,15 +249,15 @@ impl Phase {
     pub(super) fn collect(&self, admin: &Admin) -> Records {
         self.cancel();
         let of_shard = |replica: Arc<Replica>| {
-            let entered = replica.enter();
+            let guard = replica.lock();
             let (summary, arrivals) =
-                (entered.shard().summary(), entered.shard().gossip().arrivals().to_vec());
+                (guard.shard().summary(), guard.shard().gossip().arrivals().to_vec());
             ShardRecords { shard: replica.id, summary, arrivals }
         };
         let replicas = admin.requests.router.serving().into_iter();
         let shards =
             replicas.filter(|it| it.is_placed || self.copies.is_some()).map(of_shard).collect();
-        let (stamps, summary) = (self.stamps(admin), admin.replicas.home.enter().shard().summary());
+        let (stamps, summary) = (self.stamps(admin), admin.replicas.home.lock().shard().summary());
         let losers = self.writes.lock().losers.iter().map(|(_, stamp)| *stamp).collect();
         Records { stamps, summary, shards, losers, ..std::mem::take(&mut *self.records.lock()) }
     }

@@ -73,7 +73,7 @@ impl Probes {
             admin.replicas.of_key(MARKER).and_then(|it| stored_marker(&it))
         {
             // A backup can carry the marker into another cluster, whose mode is not this session's to change.
-            let is_ours = home.enter().shard().members().any(|(node, _)| node == terms.coordinator);
+            let is_ours = home.lock().shard().members().any(|(node, _)| node == terms.coordinator);
             terms.restore = terms.restore.filter(|_| is_ours);
             if let Err(error) = probes.begin(id, database, terms) {
                 log::warn!("cannot clean up after an interrupted comparison: {error}");
@@ -96,7 +96,7 @@ impl Probes {
             Command::Describe => return Ok(Outcome::Described(describe(admin).await)),
             Command::Poll => return Ok(Outcome::Progress(phase()?.progress(admin))),
             Command::Collect => return Ok(Outcome::Records(Box::new(phase()?.collect(admin)))),
-            Command::Level => return Ok(Outcome::Level(home.enter().shard().wire_level())),
+            Command::Level => return Ok(Outcome::Level(home.lock().shard().wire_level())),
             Command::Writes => return Ok(Outcome::Writes(phase()?.writes())),
             Command::Received(writes) => {
                 return Ok(Outcome::Received(phase()?.received(admin, &writes)));
@@ -115,7 +115,7 @@ impl Probes {
             }
             Command::Prepare(plan) => {
                 let _running = session()?.renew()?;
-                if plan.variation.is_some() && home.enter().shard().wire_level() < LEVEL_0_3 {
+                if plan.variation.is_some() && home.lock().shard().wire_level() < LEVEL_0_3 {
                     return Err(Refusal::Failed(UPGRADING_VARIATION.to_owned()));
                 }
                 let (spreading, variation) = (plan.spreading, plan.variation.clone());
@@ -136,7 +136,7 @@ impl Probes {
         database: Database,
         terms: Terms,
     ) -> Result<(), Refusal> {
-        let level = self.admin.replicas.home.enter().shard().wire_level();
+        let level = self.admin.replicas.home.lock().shard().wire_level();
         if !terms.absent.is_empty() && level < LEVEL_0_3 {
             return Err(Refusal::Failed(UPGRADING.to_owned()));
         }
@@ -264,8 +264,7 @@ impl Session {
             now.unready.map_or(Ok(()), Err)?;
             // Otherwise the mode was restored, or an operator has chosen one since. An aborted switch
             // to strong mode uses up epochs, so that case goes by the last strong one.
-            let last_strong =
-                admin.replicas.home.enter().shard().last_strong_epoch().map(|it| it.0);
+            let last_strong = admin.replicas.home.lock().shard().last_strong_epoch().map(|it| it.0);
             let is_switched = match mode {
                 // One shard's aborted attempt uses up epochs. The marker stays until the mode is restored.
                 _ if now.structure.is_some_and(|it| it.layout.is_some()) => {
@@ -327,9 +326,9 @@ fn retune(admin: &Admin, spreading: Option<(Strategy, bool)>, variation: &Variat
     let (interval, fanout) =
         (variation.interval.unwrap_or(config.interval), variation.fanout.unwrap_or(config.fanout));
     for replica in admin.replicas.data() {
-        let mut slot = replica.inside();
-        slot.shard.retune(Tuning { strategy, eager, interval, fanout, trace });
-        slot.shard.use_overlay(variation.overlay.as_ref().unwrap_or(&admin.host.overlay).clone());
+        let shard = &mut replica.lock().data.shard;
+        shard.retune(Tuning { strategy, eager, interval, fanout, trace });
+        shard.use_overlay(variation.overlay.as_ref().unwrap_or(&admin.host.overlay).clone());
     }
 }
 
@@ -354,8 +353,8 @@ async fn describe(admin: &Admin) -> Description {
     let (router, layout) = (&admin.requests.router, admin.host.layout);
     let (stored, is_mixed) = (router.table(), router.common_mode().is_none());
     let fewest_replicas = layout.map(|_| router.fewest_replicas());
-    let (config, entered) = (&admin.host.config, admin.replicas.home.enter());
-    let status = entered.shard().strong_status();
+    let (config, guard) = (&admin.host.config, admin.replicas.home.lock());
+    let status = guard.shard().strong_status();
     let (mode, epoch, is_switching) = match layout {
         Some(_) => (stored.table.mode, last_epoch(&stored.table).0, is_mixed),
         None => (status.mode, status.epoch, status.switching),
@@ -369,7 +368,7 @@ async fn describe(admin: &Admin) -> Description {
         spreading: (config.strategy, config.eager),
         interval: config.interval,
         fanout: config.fanout,
-        clock: entered.shard().clock(),
+        clock: guard.shard().clock(),
         members,
         structure: Some(structure).filter(|it| *it != Structure::default()),
     }

@@ -13,7 +13,7 @@ pub(super) fn of(admin: &Admin) -> Snapshot {
     let replicas = &admin.replicas;
     let (home, host) = (&replicas.home, &replicas.home.host);
     let sent = host.net().peers().into_iter().map(|it| (it.id, it.sent.bytes)).collect();
-    let (faults, level) = (host.net().faults(), home.enter().shard().wire_level());
+    let (faults, level) = (host.net().faults(), home.lock().shard().wire_level());
     let mut convergence = replicas.sampler.recent(host.now(), replicas.data());
     convergence.retain(|time| *time != NOT_ARRIVED || level >= LEVEL_0_6);
     let data = if host.layout.is_some() { of_partition(replicas) } else { of_replica(home) };
@@ -25,7 +25,7 @@ pub(super) fn of(admin: &Admin) -> Snapshot {
 }
 
 fn of_partition(replicas: &Replicas) -> Snapshot {
-    let has_quorum = replicas.home.enter().shard().has_working_majority();
+    let has_quorum = replicas.home.lock().shard().has_working_majority();
     let mut total = Snapshot { has_quorum, ..Snapshot::default() };
     for replica in replicas.data() {
         let part = of_replica(&replica);
@@ -35,7 +35,7 @@ fn of_partition(replicas: &Replicas) -> Snapshot {
         total.waits = total.waits.or(part.waits);
         total.blockers.extend(part.blockers);
         let Snapshot { vector, summary, keys, mode, epoch, primary, has_quorum, .. } = part;
-        let copied_percent = replica.enter().shard().progress().map(|progress| progress.percent());
+        let copied_percent = replica.lock().shard().progress().map(|progress| progress.percent());
         total.replicas.insert(
             replica.id,
             ReplicaSnapshot {
@@ -56,8 +56,8 @@ fn of_partition(replicas: &Replicas) -> Snapshot {
 }
 
 fn of_replica(replica: &Replica) -> Snapshot {
-    let entered = replica.enter();
-    let shard = entered.shard();
+    let guard = replica.lock();
+    let shard = guard.shard();
     let strong = shard.strong_status();
     let blockers = shard.collection().blocked_by.into_iter();
     Snapshot {

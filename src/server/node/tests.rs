@@ -41,8 +41,8 @@ pub(crate) fn race_with_resync<T: Send, F: FnOnce() -> T + Send>(
     }
     let request = prepare(&node);
     let result = std::thread::scope(|scope| {
-        let mut entered = node.enter();
-        let mut resync = || assert_eq!(entered.request(Request::Rebuild), Reply::Begun);
+        let mut guard = node.enter();
+        let mut resync = || assert_eq!(guard.request(Request::Rebuild), Reply::Begun);
         if !is_request_first {
             resync();
         }
@@ -51,7 +51,7 @@ pub(crate) fn race_with_resync<T: Send, F: FnOnce() -> T + Send>(
         if is_request_first {
             resync();
         }
-        drop(entered);
+        drop(guard);
         request.join().unwrap()
     });
     async_std::task::block_on(futures_lite::future::zip(donor.close(), node.close()));
@@ -74,7 +74,7 @@ fn an_answer_that_comes_later_waits_for_the_disk() {
         let answers = node.answers(take, std::task::Waker::noop().clone());
         for _ in 0..100 {
             let before = home.durable.as_ref().unwrap().journal.appended();
-            home.enter().change(|shard, now, output| {
+            home.lock().change(|shard, now, output| {
                 let outcome = shard.set(now, b"key", b"value", output).unwrap();
                 shard.answered().push((answers.token(), outcome));
             });
@@ -102,11 +102,11 @@ fn who_looks_does_not_stop_the_clock() {
     }
     // Nor does who only sends what was held back.
     for key in [b"l", b"m"] {
-        let mut entered = first.enter();
-        entered.comes_back();
-        entered.set(key, b"v");
+        let mut guard = first.enter();
+        guard.batch_pushes();
+        guard.set(key, b"v");
     }
-    while first.home().speak_if_due().is_some() {}
+    while first.home().flush_pushes_if_due().is_some() {}
     let before = rounds(&first);
     while rounds(&first) < before + 5 || second.get("m").is_none() {
         assert!(Instant::now() < deadline, "no rounds after a push");
@@ -132,10 +132,10 @@ fn agreement_takes_somebody_to_agree_with() {
 fn loading_and_resyncing_are_read_without_the_lock() {
     let (node, _peer) = pair();
     let (answers, answered) = mpsc::channel();
-    let (entered, asker) = (node.enter(), node.clone());
+    let (guard, asker) = (node.enter(), node.clone());
     std::thread::spawn(move || answers.send((asker.is_loading(), asker.is_filling())));
     assert!(answered.recv_timeout(Duration::from_secs(10)).is_ok(), "they wait for the shard");
-    drop(entered);
+    drop(guard);
 }
 
 #[test]

@@ -86,7 +86,7 @@ impl Partition {
     /// What this node knows about the cluster.
     pub(crate) fn overview(&self) -> Overview {
         let (stored, flag) = (self.table(), self.host.config.consistency);
-        Overview::of(self.replicas.home.enter().shard(), stored, self.layout, flag)
+        Overview::of(self.replicas.home.lock().shard(), stored, self.layout, flag)
     }
 
     /// Sends tasks. Local replicas execute their batches before this returns, unless they are busy.

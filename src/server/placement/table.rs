@@ -26,7 +26,7 @@ use crate::server::config::error::StartError;
 use crate::server::config::setup::{entropy, random, shard_config};
 use crate::server::replica::advice::called;
 use crate::server::replica::placed::Placed;
-use crate::server::replica::{Replica, Slot};
+use crate::server::replica::{Guarded, Replica};
 
 /// How long an operator's edit competes with those of the nodes.
 const EDIT_TIME: Duration = Duration::from_secs(10);
@@ -55,9 +55,9 @@ impl Partition {
     pub(crate) fn start(&self) {
         self.replicas.data().iter().for_each(|replica| replica.start());
         // Status and `leave` must not take a restarted node for one of a new cluster.
-        let control = self.replicas.home.inside();
+        let control = self.replicas.home.lock();
         let mut agent = self.agent.lock();
-        agent.observe(self.host.now(), &control.shard);
+        agent.observe(self.host.now(), control.shard());
         let stored = Arc::clone(agent.stored());
         drop((agent, control));
         self.publish(stored);
@@ -74,7 +74,7 @@ impl Partition {
         // An attempt whose voter failed before it answered. A compare-and-set is safe to repeat.
         let mut in_doubt = None;
         while Instant::now() < deadline {
-            let stored = Stored::read(control.enter().shard());
+            let stored = Stored::read(control.lock().shard());
             if let Some(stored) = stored {
                 if let Some((result, _)) = in_doubt.take_if(|(_, it)| stored.is_result_of(it)) {
                     return Ok((result, stored.table.version));
@@ -107,13 +107,13 @@ impl Partition {
         self.template.launch(self.host.now(), &mut shard, entropy()?, &mut output);
         let links = self.links.lock();
         let placed = Placed::new(self.template.agent(&links, random()?), self.this.clone());
-        Ok(self.replicas.insert(Slot { shard, output, placed: Some(placed) }))
+        Ok(self.replicas.insert(Guarded { shard, output, placed: Some(placed) }))
     }
 
     /// One pass over the table.
     fn pass(&self) -> Option<Proposal> {
-        let (now, control) = (self.host.now(), self.replicas.home.inside());
-        let pass = self.agent.lock().begin(now, &control.shard);
+        let (now, control) = (self.host.now(), self.replicas.home.lock());
+        let pass = self.agent.lock().begin(now, control.shard());
         drop(control);
         let draft = host::follow_table(&mut Driven(self), pass);
         self.agent.lock().propose(now, draft, &Driven(self).held())
@@ -185,7 +185,7 @@ impl Partition {
             log::warn!(
                 "strong mode begins without {}. It rejoins by itself, and the writes that only it \
                  holds are applied then, unless they conflict",
-                called(&self.replicas.home.inside().shard, node)
+                called(self.replicas.home.lock().shard(), node)
             );
         }
     }

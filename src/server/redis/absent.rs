@@ -75,13 +75,13 @@ impl Redis {
     pub(crate) async fn is_cut_off(&self) -> bool {
         let is_strong = self.admin.requests.router.mode() == Mode::Strong;
         if is_strong && self.host.layout.is_none() {
-            return !self.admin.replicas.home.enter().shard().reaches_voters();
+            return !self.admin.replicas.home.lock().shard().reaches_voters();
         }
         let links = self.host.net().addresses();
         let mut absent = self.active_members();
         absent.retain(|node| *node != self.host.id && !links.contains_key(node));
         let is_majority = |nodes: &BTreeSet<NodeId>| {
-            self.admin.replicas.home.enter().shard().is_majority(|it| nodes.contains(&it))
+            self.admin.replicas.home.lock().shard().is_majority(|it| nodes.contains(&it))
         };
         let is_minority = is_majority(&absent);
         if !is_minority || is_strong {
@@ -177,8 +177,8 @@ impl Redis {
     }
 
     fn active_members(&self) -> BTreeSet<NodeId> {
-        let entered = self.admin.replicas.home.enter();
-        let members = entered.shard().members();
+        let guard = self.admin.replicas.home.lock();
+        let members = guard.shard().members();
         members.filter(|(_, member)| member.state == State::Active).map(|(node, _)| node).collect()
     }
 }

@@ -203,7 +203,7 @@ impl Scripts {
     /// Whether the node has just started, and not all members are linked yet.
     fn expects_links(&self) -> bool {
         self.is_starting() && {
-            let members = self.home.enter().shard().member_levels().count();
+            let members = self.home.lock().shard().member_levels().count();
             self.home.state().service == ServiceState::Wait(Wait::UnknownMode)
                 || self.home.host.net().addresses().len() < members
         }

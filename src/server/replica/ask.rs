@@ -9,7 +9,7 @@ use async_std::future::timeout;
 use serde::Serialize;
 
 use super::Replica;
-use super::entered::Entered;
+use super::guard::ShardGuard;
 use crate::protocol::boundary::{Input, Reply, Request};
 use crate::protocol::command::task::Task;
 use crate::protocol::digest::DigestHash;
@@ -96,18 +96,18 @@ impl Replica {
     /// Executes an operation at this replica, in either mode.
     pub(crate) async fn execute(&self, operation: Operation<'_>) -> Outcome {
         let task = Task::from(operation);
-        self.submit_with(|entered, token| entered.submit(token, &task, moment(), false)).await
+        self.submit_with(|guard, token| guard.submit(token, &task, moment(), false)).await
     }
 
     /// Has `submit` hand something to the shard, and waits for its outcome.
     pub(crate) async fn submit_with(
         &self,
-        submit: impl FnOnce(&mut Entered<'_>, Token) -> Option<Outcome>,
+        submit: impl FnOnce(&mut ShardGuard<'_>, Token) -> Option<Outcome>,
     ) -> Outcome {
         let mailbox = self.host.pending.open();
         let (outcome, position) = {
-            let mut entered = self.enter();
-            (submit(&mut entered, mailbox.token), entered.finish())
+            let mut guard = self.lock();
+            (submit(&mut guard, mailbox.token), guard.finish())
         };
         self.complete(outcome, position, Some(mailbox)).await
     }
@@ -135,7 +135,7 @@ impl Replica {
     pub(crate) async fn switch(&self, order: &SwitchOrder) -> Switched {
         let mailbox = self.replies.open(1);
         let request = Input::Request(mailbox.token, Request::Switch(order));
-        self.enter().change(|shard, now, output| shard.handle(now, request, output));
+        self.lock().change(|shard, now, output| shard.handle(now, request, output));
         match mailbox.receive(mailbox.opened + INQUIRY_PATIENCE).await {
             Some(Reply::Switched(outcome)) => outcome,
             _ => Switched::Unknown,
@@ -147,7 +147,7 @@ impl Replica {
         loop {
             // Before looking: nothing that comes in between is missed.
             let heard = self.heard.listen();
-            if self.enter().shard().holds(dot) {
+            if self.lock().shard().holds(dot) {
                 return true;
             } else if time_left(deadline).is_zero() {
                 return false;
@@ -162,7 +162,7 @@ impl Replica {
         vector: &VersionVector,
         deadline: impl Fn() -> Instant,
     ) -> bool {
-        self.enter().change(|shard, now, output| shard.hasten_round(now, output));
+        self.lock().change(|shard, now, output| shard.hasten_round(now, output));
         for (origin, held) in vector.iter() {
             let last = Dot { origin, seq: held.dense() };
             if last.seq > 0 && self.wait(last, 1, Some(deadline())).await == 0 {
@@ -179,7 +179,7 @@ impl Replica {
         // Who waits for nobody is told how many hold it once all say so, or have had their time.
         let wanted = if count == 0 { self.peers().count() } else { count };
         loop {
-            self.enter().change(|shard, now, output| copies.ask(shard, now, output));
+            self.lock().change(|shard, now, output| copies.ask(shard, now, output));
             let until = Instant::now() + time_left(deadline).min(PATIENCE_FIRST);
             while copies.confirmed() < wanted {
                 let Some(reply) = question.receive(until).await else { break };
@@ -201,7 +201,7 @@ impl Replica {
         let asked = Instant::now();
         let until = asked + within;
         let peers: BTreeSet<NodeId> = self.peers().collect();
-        let mut copies = usize::from(self.enter().shard().holds(dot));
+        let mut copies = usize::from(self.lock().shard().holds(dot));
         if copies < enough {
             self.ask(&question, peers.iter().copied().collect(), Some(dot));
         }
@@ -213,8 +213,8 @@ impl Replica {
                 copies += usize::from(covers);
             }
         }
-        let entered = self.enter();
-        let shard = entered.shard();
+        let guard = self.lock();
+        let shard = guard.shard();
         let own = Holder {
             node: self.host.id,
             name: self.host.config.name.clone(),
@@ -260,13 +260,13 @@ impl Replica {
 
     /// Whether everybody who is up now holds what this node holds, by their last answers.
     fn judge(&self, holds: &BTreeMap<NodeId, (DigestHash, Fingerprint)>) -> Agreement {
-        let ours = self.enter().shard().summary();
+        let ours = self.lock().shard().summary();
         let opinion = |node| Opinion { node, holds: holds.get(&node).copied() };
         Agreement { ours, theirs: self.peers().map(opinion).collect() }
     }
 
     pub(crate) fn peers(&self) -> impl Iterator<Item = NodeId> + use<> {
-        let peers: Vec<_> = self.enter().shard().peers().collect();
+        let peers: Vec<_> = self.lock().shard().peers().collect();
         peers.into_iter()
     }
 
@@ -276,10 +276,10 @@ impl Replica {
     }
 
     fn ask(&self, question: &Mailbox<'_, Reply>, peers: Vec<NodeId>, dot: Option<Dot>) {
-        let mut entered = self.enter();
+        let mut guard = self.lock();
         for peer in peers {
             let ask = Input::Request(question.token, Request::Ask { peer, dot });
-            entered.change(|shard, now, output| shard.handle(now, ask, output));
+            guard.change(|shard, now, output| shard.handle(now, ask, output));
         }
     }
 }

@@ -234,9 +234,9 @@ impl Replica {
         samples.lock().expire(now);
         self.convergence.watches.lock().expire(now);
         let has_open = samples.lock().has_open();
-        if has_open && let Some(slot) = self.inside_if_free() {
-            let linked: BTreeSet<_> = slot.shard.peers().collect();
-            let mut members = self.other_members(&slot.shard);
+        if has_open && let Some(guard) = self.try_lock() {
+            let linked: BTreeSet<_> = guard.shard().peers().collect();
+            let mut members = self.other_members(guard.shard());
             members.insert(self.host.id);
             samples.lock().follow(now, &members, |peer, id, dot| {
                 linked.contains(&peer)
@@ -259,16 +259,16 @@ impl Replica {
             Sampling::Arrived { id, waited, ago } => self.confirm(id, peer, waited, ago),
             Sampling::Watch { id, dot } => {
                 self.convergence.watch(Watch { peer, id, dot, arrived: now });
-                if let Some(slot) = self.inside_if_free() {
-                    self.answer_watches(&slot.shard);
+                if let Some(guard) = self.try_lock() {
+                    self.answer_watches(guard.shard());
                 } else if self.convergence.watches.lock().schedule_check()
                     && let Some(replica) = self.this.upgrade()
                 {
                     // The thread in the shard may be past its own check.
                     task::spawn_blocking(move || {
-                        let slot = replica.inside();
+                        let guard = replica.lock();
                         replica.convergence.watches.lock().begin_check();
-                        replica.answer_watches(&slot.shard);
+                        replica.answer_watches(guard.shard());
                     });
                 }
             }

@@ -13,7 +13,6 @@ use std::time::Duration;
 use async_io::Timer;
 use event_listener::Event as Signal;
 
-use super::Slot;
 use super::list::Replicas;
 use super::reads::Reads;
 use crate::lock::Mutex;
@@ -83,7 +82,7 @@ impl Evictor {
     }
 
     fn recount(&self) {
-        self.replicas.data().iter().for_each(|replica| replica.recount(&mut replica.inside()));
+        self.replicas.data().iter().for_each(|replica| replica.recount(&mut replica.lock().data));
     }
 
     fn relieve(&self) {
@@ -103,35 +102,33 @@ impl Evictor {
             return false;
         }
         let (replicas, is_urgent) = (self.replicas.data(), budget.exceeds(100));
-        let mut entered = Vec::new();
+        let mut locked = Vec::new();
         for replica in &replicas {
-            match if is_urgent { replica.inside_briefly() } else { replica.inside_if_free() } {
-                Some(mut slot) => {
-                    replica.recount(&mut slot);
-                    entered.push((replica, slot));
+            match if is_urgent { replica.try_lock_briefly() } else { replica.try_lock() } {
+                Some(mut guard) => {
+                    replica.recount(&mut guard.data);
+                    locked.push((replica, guard));
                 }
                 None if is_urgent => {}
                 // It may hold the oldest keys, and the thread that is in it will try again.
                 None => return false,
             }
         }
-        let contenders: Vec<_> = entered
+        let contenders: Vec<_> = locked
             .iter()
-            .map(|(it, slot)| Contender {
-                eviction: slot.shard.eviction(),
-                state: slot.shard.state(),
+            .map(|(it, guard)| Contender {
+                eviction: guard.shard().eviction(),
+                state: guard.shard().state(),
                 usage: it.memory_usage(),
             })
             .collect();
         let victims = memory.budget().choose(&contenders, rng);
         let count: usize = victims.iter().map(Vec::len).sum();
         self.evicted.fetch_add(count as u64, Relaxed);
-        let chosen = entered.into_iter().zip(victims).filter(|(_, keys)| !keys.is_empty());
+        let chosen = locked.into_iter().zip(victims).filter(|(_, keys)| !keys.is_empty());
         // Collected first, which releases the replicas that lose nothing.
-        for ((replica, mut slot), keys) in chosen.collect::<Vec<_>>() {
-            let (Slot { shard, output, .. }, now) = (&mut *slot, self.host.now());
-            shard.evict(now, &keys, output);
-            replica.carry_out(&mut slot, now);
+        for ((_, mut guard), keys) in chosen.collect::<Vec<_>>() {
+            guard.change(|shard, _, output| shard.evict(self.host.now(), &keys, output));
         }
         count > 0
     }

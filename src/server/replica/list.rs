@@ -10,7 +10,7 @@ use parking_lot::RwLock;
 
 use super::convergence::Sampler;
 use super::durable::Durable;
-use super::{Replica, Slot};
+use super::{Guarded, Replica};
 use crate::lock::Mutex;
 use crate::protocol::boundary::{Counters, Input};
 use crate::protocol::id::ShardId;
@@ -37,7 +37,7 @@ pub(crate) struct Replicas {
 impl Replicas {
     pub(crate) fn new(
         host: Arc<Host>,
-        home: Slot,
+        home: Guarded,
         durable: Option<Arc<Durable>>,
         sampler: Sampler,
     ) -> Self {
@@ -76,9 +76,9 @@ impl Replicas {
     }
 
     /// Adds the replica of a launched data shard.
-    pub(crate) fn insert(&self, slot: Slot) -> Arc<Replica> {
+    pub(crate) fn insert(&self, data: Guarded) -> Arc<Replica> {
         let (host, durable) = (Arc::clone(&self.home.host), self.home.durable.clone());
-        let replica = Replica::new(host, slot, durable, &self.sampler);
+        let replica = Replica::new(host, data, durable, &self.sampler);
         *self.data[usize::from(replica.id.0)].write() = Some(Arc::clone(&replica));
         report_as_wanted(&replica);
         replica
@@ -87,7 +87,7 @@ impl Replicas {
     pub(crate) fn remove(&self, shard: ShardId) {
         let Some(replica) = self.get(shard) else { return };
         let mut deleted = self.deleted.lock();
-        *deleted = add_counters(&deleted, replica.inside().shard.counters());
+        *deleted = add_counters(&deleted, replica.lock().shard().counters());
         *self.data[usize::from(shard.0)].write() = None;
         replica.host.change_queues.lose(shard);
         // Freeing a large store takes a while.
@@ -130,9 +130,9 @@ impl Replicas {
         // Held to the end, so that a replica that is being deleted counts exactly once.
         let deleted = self.deleted.lock();
         self.data().iter().fold(*deleted, |sum, replica| {
-            let entered = replica.enter();
-            visit(entered.shard());
-            add_counters(&sum, entered.shard().counters())
+            let guard = replica.lock();
+            visit(guard.shard());
+            add_counters(&sum, guard.shard().counters())
         })
     }
 
@@ -140,9 +140,9 @@ impl Replicas {
     pub(crate) fn keys_by_database(&self) -> [(usize, usize); DATABASES] {
         let (mut counts, wall) = ([(0, 0); DATABASES], wall());
         for replica in self.data() {
-            let entered = replica.enter();
+            let guard = replica.lock();
             for (database, (keys, expiring)) in Database::all().zip(&mut counts) {
-                let own = entered.shard().store().keys_in(database, wall);
+                let own = guard.shard().store().keys_in(database, wall);
                 (*keys, *expiring) = (*keys + own.0, *expiring + own.1);
             }
         }
@@ -152,7 +152,7 @@ impl Replicas {
 
 /// Asks under the shard's lock, so that a watch that ends cannot turn off the reports for one that starts.
 fn report_as_wanted(replica: &Replica) {
-    let (shard, host) = (&mut replica.inside().shard, &replica.host);
+    let (shard, host) = (&mut replica.lock().data.shard, &replica.host);
     shard.tell_changes(host.listeners.hear_changes() || host.change_queues.any(|_| true));
     shard.track_touched(host.change_queues.any(Query::is_mirror));
 }

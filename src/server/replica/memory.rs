@@ -1,6 +1,6 @@
 //! A data replica's account in the node's memory budget. The control shard has none.
 
-use super::{Replica, Slot};
+use super::{Guarded, Replica};
 use crate::protocol::lifecycle::budget::Usage;
 
 impl Replica {
@@ -9,25 +9,25 @@ impl Replica {
         self.account.as_ref().map(|account| *account.lock()).unwrap_or_default()
     }
 
-    /// Sets the node's limit from inside this replica. The others are counted with their next output.
-    pub(in crate::server) fn limit_memory(&self, slot: &mut Slot, limit: Option<usize>) {
+    /// Sets the node's limit under this replica's lock. The others are counted with their next output.
+    pub(in crate::server) fn limit_memory(&self, data: &mut Guarded, limit: Option<usize>) {
         self.host.limit_memory(limit);
-        self.recount(slot);
+        self.recount(data);
     }
 
-    /// Publishes the usage as of now, when there is no output to carry out.
-    pub(in crate::server) fn recount(&self, slot: &mut Slot) {
-        self.read_budget(slot);
-        slot.shard.set_now(self.host.now());
-        self.publish_memory(slot);
+    /// Publishes the usage as of now, when there is no output to flush.
+    pub(in crate::server) fn recount(&self, data: &mut Guarded) {
+        self.read_budget(data);
+        data.shard.set_now(self.host.now());
+        self.publish_memory(data);
     }
 
     /// Tells the shard the limit, the policy, what the other replicas use, and the time for recency.
     #[inline]
-    pub(super) fn read_budget(&self, slot: &mut Slot) {
+    pub(super) fn read_budget(&self, data: &mut Guarded) {
         let (memory, Some(account)) = (&self.host.memory, &self.account) else { return };
-        if memory.is_limited() || slot.shard.config().memory_bytes_max.is_some() {
-            slot.shard.follow_budget(&memory.budget(), *account.lock());
+        if memory.is_limited() || data.shard.config().memory_bytes_max.is_some() {
+            data.shard.follow_budget(&memory.budget(), *account.lock());
         }
         if self.reader.tracks_usage() {
             self.reader.track_usage(Some(self.host.now()));
@@ -36,12 +36,12 @@ impl Replica {
 
     /// Brings this replica's part of the node's usage up to date. Without a limit nothing is counted.
     #[inline]
-    pub(super) fn publish_memory(&self, slot: &mut Slot) {
+    pub(super) fn publish_memory(&self, data: &mut Guarded) {
         let (memory, Some(account)) = (&self.host.memory, &self.account) else { return };
-        let new = match &slot.placed {
+        let new = match &data.placed {
             Some(placed) if placed.is_deleted() => Usage::default(),
             _ if !memory.is_limited() => return,
-            placed => slot.shard.memory_usage(placed.as_ref().is_none_or(|it| it.is_serving())),
+            placed => data.shard.memory_usage(placed.as_ref().is_none_or(|it| it.is_serving())),
         };
         let old = std::mem::replace(&mut *account.lock(), new);
         if old != new {
@@ -49,7 +49,7 @@ impl Replica {
         }
     }
 
-    /// Evicts if the node is over its target. Call it after leaving the shard.
+    /// Evicts if the node is over its target. Call it after unlocking the shard.
     #[inline]
     pub(super) fn relieve_memory(&self) {
         if self.account.is_some() {

@@ -1,16 +1,15 @@
 //! A replica: one node's copy of one shard, with its lock, journal and timer. `list` has all replicas of a node.
 //!
-//! Every input enters the shard once, and its output is carried out before the lock is released. The
-//! replica uses its host for the clock, for sending to peers and listeners, and to learn that the node
-//! is stopping.
+//! Start with `guard`, which has the rules of the lock, and then read `inbox` and `flush`.
 
 pub(crate) mod advice;
 pub(crate) mod ask;
 pub(crate) mod convergence;
 pub(crate) mod durable;
-pub(crate) mod entered;
 pub(crate) mod eviction;
-pub(crate) mod line;
+mod flush;
+pub(crate) mod guard;
+mod inbox;
 pub(crate) mod list;
 mod memory;
 pub(crate) mod placed;
@@ -22,16 +21,15 @@ mod timers;
 
 use std::collections::BTreeSet;
 use std::fmt;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Weak};
-use std::time::{Duration, Instant};
 
 use event_listener::Event as Signal;
 
 use self::convergence::{Convergence, Sampler};
 use self::durable::Durable;
 use self::durable::unsynced::Unsynced;
-use self::line::Line;
+use self::inbox::Inbox;
 use self::placed::Placed;
 use self::progress::SyncLog;
 use self::recorder::Recorder;
@@ -50,17 +48,11 @@ use crate::protocol::model::replica_state::ReplicaState;
 use crate::protocol::model::replica_state::ServiceState;
 use crate::protocol::shard::Shard;
 use crate::protocol::store::Reader;
-use crate::protocol::strong::event::StrongInput;
 use crate::protocol::strong::is_consensus;
-use crate::protocol::time::Time;
-use crate::storage::Position;
 use crate::task;
 
 /// How often a read is tried past the shard while writes of several cells are merged.
 const READ_ATTEMPTS: usize = 8;
-
-/// When pushes that wait are tried again if somebody is in the shard.
-const SPEAK_PAUSE: Duration = Duration::from_millis(1);
 
 /// The state that a node has for each shard that it holds.
 pub(crate) struct Replica {
@@ -75,15 +67,15 @@ pub(crate) struct Replica {
     heard: Signal,
     /// Whether it is a data shard of a partitioned cluster.
     pub(crate) is_placed: bool,
-    /// To be entered by [`Replica::inside`] or [`Replica::handle`].
-    shard: Mutex<Slot>,
-    line: Line,
+    /// Use [`Replica::lock`] or [`Replica::handle`].
+    shard: Mutex<Guarded>,
+    inbox: Inbox,
     /// Its part of the node's memory budget; `None` in the control shard.
     account: Option<Mutex<Usage>>,
     /// When the shard wants to be woken, in nanoseconds of the host's clock.
     wake_at: AtomicU64,
     /// When its batched pushes are due.
-    speaks_at: AtomicU64,
+    pushes_due: AtomicU64,
     wakeup: Wakeup,
 
     sync_log: SyncLog,
@@ -95,8 +87,8 @@ pub(crate) struct Replica {
     this: Weak<Self>,
 }
 
-/// The shard and the output that its inputs share.
-pub(crate) struct Slot {
+/// What a replica's lock protects: the shard, and the output that its inputs share.
+pub(crate) struct Guarded {
     pub(crate) shard: Shard,
     pub(crate) output: Output,
     /// Present in a data shard of a partitioned cluster.
@@ -104,41 +96,41 @@ pub(crate) struct Slot {
 }
 
 impl Replica {
-    /// Wraps a launched shard. The output in `slot` is carried out with the first input.
+    /// Wraps a launched shard. The output in `data` is flushed with the first input.
     pub(crate) fn new(
         host: Arc<Host>,
-        mut slot: Slot,
+        mut data: Guarded,
         durable: Option<Arc<Durable>>,
         sampler: &Sampler,
     ) -> Arc<Self> {
-        let has_data = slot.shard.config().shard != CONTROL;
+        let has_data = data.shard.config().shard != CONTROL;
         if has_data {
-            slot.shard.use_overlay(host.overlay.clone());
-            slot.shard.record_losses();
+            data.shard.use_overlay(host.overlay.clone());
+            data.shard.record_losses();
         }
-        slot.shard.always_push_upkeep();
-        slot.shard.use_transfers(&host.transfers);
+        data.shard.always_push_upkeep();
+        data.shard.use_transfers(&host.transfers);
         let convergence = Convergence::new(&host, sampler, has_data);
         let replica = Arc::new_cyclic(|this| Self {
-            id: slot.shard.config().shard,
-            reader: slot.shard.reader(),
+            id: data.shard.config().shard,
+            reader: data.shard.reader(),
             durable,
             unsynced: Unsynced::default(),
             replies: Mailboxes::default(),
-            is_placed: slot.placed.is_some(),
+            is_placed: data.placed.is_some(),
             heard: Signal::new(),
             host,
-            line: Line::default(),
+            inbox: Inbox::default(),
             account: has_data.then(Mutex::default),
             wake_at: AtomicU64::new(NEVER),
-            speaks_at: AtomicU64::new(NEVER),
+            pushes_due: AtomicU64::new(NEVER),
             wakeup: Wakeup::new(),
 
             sync_log: SyncLog::default(),
             logged_members: Mutex::default(),
             convergence,
             recorder: Recorder::default(),
-            shard: Mutex::new(slot),
+            shard: Mutex::new(data),
             this: this.clone(),
         });
         if let Some(durable) = &replica.durable {
@@ -171,16 +163,13 @@ impl Replica {
     /// Ends the timer and sends what is still batched, once the host is closed.
     pub(crate) fn stop(&self) {
         self.wakeup.interrupt();
-        self.speak();
+        self.flush_pushes();
     }
 
     /// Records that this replica ends in order.
     pub(crate) fn record_end(&self) {
         if self.durable.is_some() {
-            let mut slot = self.inside_after_all();
-            let Slot { shard, output, .. } = &mut *slot;
-            shard.end(output);
-            self.carry_out(&mut slot, self.host.now());
+            self.lock_after_inbox().change(|shard, _, output| shard.end(output));
         }
     }
 
@@ -207,7 +196,7 @@ impl Replica {
     /// Takes in a peer's message for this shard.
     pub(crate) fn receive(&self, peer: NodeId, envelope: Envelope) {
         // Writes and slots would queue up behind a slow disk. Rounds and the log's own repair bring them later.
-        // A voter that the majority needs never gets that far behind, because each slot waits for its sync.
+        // A voter that the majority needs never gets that far behind, because each data waits for its sync.
         if envelope.message.brings_writes() && self.is_crowded()
             || is_consensus(&envelope.message) && self.fills_queue(2)
         {
@@ -221,8 +210,8 @@ impl Replica {
 
     /// Keeps recording for a while, and returns the latest notes after `cursor`.
     pub(crate) fn timeline(&self, cursor: Option<u64>, notes_max: usize) -> Timeline {
-        let entered = self.enter();
-        self.recorder.read(self.host.now(), entered.shard(), cursor, notes_max)
+        let guard = self.lock();
+        self.recorder.read(self.host.now(), guard.shard(), cursor, notes_max)
     }
 
     pub(crate) fn peer_down(&self, peer: NodeId) {
@@ -253,7 +242,7 @@ impl Replica {
             // Whoever merges may need this processor.
             std::thread::yield_now();
         }
-        let _inside = self.inside();
+        let _guard = self.lock();
         read(&self.reader)
     }
 
@@ -270,81 +259,6 @@ impl Replica {
     #[inline]
     pub(crate) fn is_direct(&self) -> bool {
         self.state().service == ServiceState::Local
-    }
-
-    /// Sends the batched pushes if they are due; otherwise returns when they are.
-    pub(crate) fn speak_if_due(&self) -> Option<Instant> {
-        let speaks_at = self.speaks_at.load(Ordering::Acquire);
-        if speaks_at == NEVER {
-            return None;
-        }
-        if speaks_at > self.host.now().as_nanos() {
-            return self.host.instant(speaks_at);
-        }
-        let Some(mut inside) = self.inside_if_free() else {
-            // Whoever is in the shard sends them as well, if it has anything to be carried out.
-            return Some(Instant::now() + SPEAK_PAUSE);
-        };
-        self.carry_out(&mut inside, self.host.now());
-        None
-    }
-
-    /// Sends the pushes and decisions that wait for others now.
-    pub(crate) fn speak(&self) {
-        let (mut slot, now) = (self.inside(), self.host.now());
-        let Slot { shard, output, .. } = &mut *slot;
-        shard.feed(now, StrongInput::SendDecisions, output);
-        self.carry_out(&mut slot, now);
-    }
-
-    /// Whether pushes wait for others.
-    pub(crate) fn holds_back(&self) -> bool {
-        self.speaks_at.load(Ordering::Acquire) != NEVER
-    }
-
-    /// Carries out what a shard has put into its output, in the order of its fields, and empties it.
-    ///
-    /// Answers the place in the journal that answers to clients wait for, if they do.
-    pub(crate) fn carry_out(&self, slot: &mut Slot, now: Time) -> Option<Position> {
-        let routed = self.finish(slot, now);
-        self.publish_memory(slot);
-        let Slot { shard, output, placed } = slot;
-
-        let waits = self.append(&mut output.append);
-        let is_unwritable = self.durable.as_ref().is_some_and(|it| !it.is_open());
-        shard.feed(now, StrongInput::Unwritable(is_unwritable), output);
-        if placed.is_none() {
-            self.host.require_level(shard.wire_level());
-            // Before a client or peer hears of the first write.
-            if let Some(net) = self.host.net.get() {
-                net.note_data(|| has_data(shard));
-            }
-        }
-        if self.recorder.is_on() {
-            // A stopped `dev` peer still runs, and its packets are dropped.
-            let sends = if self.host.net().is_offline() { &[][..] } else { &output.send };
-            self.recorder.handled(now, shard, sends);
-        }
-        output.send.drain(..).for_each(|send| self.host.send_aside(send));
-        self.host.send_packets(shard.take_packets());
-        self.advance_samples(shard);
-        self.answer(waits, &mut output.reply, shard.answered());
-        if let Some(placed) = placed {
-            self.send_routed(placed, shard, waits, routed);
-        }
-        self.tell_all(shard, now, output.events.drain(..));
-        if let Some(lost) = shard.take_losses() {
-            self.host.record_losses(lost);
-        }
-        shard.take_notices().into_iter().for_each(|notice| self.log_notice(notice));
-        let speaks_at = shard.speaks_at().map_or(NEVER, Time::as_nanos);
-        self.speaks_at.store(speaks_at, Ordering::Release);
-        let wake_at = output.wake.take().map_or(NEVER, Time::as_nanos);
-        // No listener looks after the batched pushes of a data shard.
-        let wake_at = if placed.is_some() { wake_at.min(speaks_at) } else { wake_at };
-        self.wake_at.store(wake_at, Ordering::SeqCst);
-        self.wakeup.request(wake_at);
-        waits
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::sync::Weak;
 
-use super::{Replica, Slot};
+use super::{Guarded, Replica};
 use crate::protocol::cluster::agent::Draft;
 use crate::protocol::cluster::message::{Message, Outgoing};
 use crate::protocol::cluster::replica::{Event, Fate, ReplicaAgent, Step};
@@ -42,41 +42,42 @@ impl Placed {
 impl Replica {
     /// Lets the agent follow the table. Returns the replica's fate, or `None` if it is busy.
     pub(crate) fn tend(&self, draft: &mut Draft) -> Option<Fate> {
-        let (mut slot, now) = (self.inside_briefly()?, self.host.now());
-        let fate = self.with_agent(&mut slot, now, |agent, step| agent.tend(step, draft))?;
-        self.carry_out(&mut slot, now);
-        if let Some(placed) = slot.placed.as_mut().filter(|_| fate == Fate::Delete) {
+        let mut guard = self.try_lock_briefly()?;
+        let (data, now) = (&mut *guard.data, self.host.now());
+        let fate = self.with_agent(data, now, |agent, step| agent.tend(step, draft))?;
+        self.flush(data, now);
+        if let Some(placed) = data.placed.as_mut().filter(|_| fate == Fate::Delete) {
             placed.is_deleted = true;
             self.durable.iter().for_each(|durable| durable.detach(self.id));
-            self.publish_memory(&mut slot);
+            self.publish_memory(data);
         }
         Some(fate)
     }
 
-    pub(crate) fn take_event(&self, slot: &mut Slot, now: Time, event: Event) {
+    pub(crate) fn take_event(&self, data: &mut Guarded, now: Time, event: Event) {
         // The replica's timer sends the pushes that wait for others.
-        slot.output.comes_back = matches!(event, Event::Message(_, Message::Batch(_)));
+        data.output.comes_back = matches!(event, Event::Message(_, Message::Batch(_)));
         match &event {
             Event::LinkDown(peer) => self.convergence.peer_lost(*peer),
             Event::Message(router, Message::Batch(batch)) => {
-                self.sample_batch(&slot.shard, now, *router, batch);
+                self.sample_batch(&data.shard, now, *router, batch);
             }
             _ => {}
         }
-        self.with_agent(slot, now, |agent, step| agent.handle(step, event));
-        self.carry_out(slot, now);
+        self.with_agent(data, now, |agent, step| agent.handle(step, event));
+        self.flush(data, now);
     }
 
     /// Completes the shard's output, and returns what its agent has to send.
-    pub(crate) fn finish(&self, slot: &mut Slot, now: Time) -> Vec<Outgoing> {
-        let Some(routed) = self.with_agent(slot, now, ReplicaAgent::finish) else {
-            slot.shard.finish(now, &mut slot.output);
+    pub(crate) fn finish(&self, data: &mut Guarded, now: Time) -> Vec<Outgoing> {
+        let Some(routed) = self.with_agent(data, now, ReplicaAgent::finish) else {
+            data.shard.finish(now, &mut data.output);
             return Vec::new();
         };
-        slot.output.comes_back = false;
-        if slot.placed.as_ref().is_some_and(|placed| placed.is_deleted) {
-            slot.output.clear();
-            slot.shard.answered().clear();
+        data.output.comes_back = false;
+        if data.placed.as_ref().is_some_and(|placed| placed.is_deleted) {
+            data.output.clear();
+            data.shard.answered().clear();
             return routed.into_iter().filter(|it| !it.message.needs_sync()).collect();
         }
         routed
@@ -112,11 +113,11 @@ impl Replica {
     #[inline]
     fn with_agent<T>(
         &self,
-        slot: &mut Slot,
+        data: &mut Guarded,
         now: Time,
         run: impl FnOnce(&mut ReplicaAgent, &mut Step<'_>) -> T,
     ) -> Option<T> {
-        let Slot { shard, output, placed } = slot;
+        let Guarded { shard, output, placed } = data;
         let agent = &mut placed.as_mut()?.agent;
         let refusal = self.unwritable();
         let is_stopping = refusal.is_some() && !self.host.is_serving();

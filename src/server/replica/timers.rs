@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use async_io::Timer;
 use futures_lite::future;
 
-use super::{Replica, Slot};
+use super::Replica;
 use crate::net::{Alarm, Net, tick};
 use crate::protocol::boundary::Input;
 use crate::protocol::id::NodeId;
@@ -50,7 +50,7 @@ pub(super) async fn keep_time(replica: Weak<Replica>) {
         let deadline = replica.host.instant(wake_at);
         let may_be_late = deadline > Some(Instant::now() + FINE_WAIT_MAX)
             || replica.state().service == ServiceState::Propose
-            || replica.speaks_at.load(Ordering::Acquire) == wake_at;
+            || replica.pushes_due.load(Ordering::Acquire) == wake_at;
         drop(replica);
         let woken = async {
             match deadline {
@@ -71,7 +71,7 @@ pub(super) async fn keep_transfers(replica: Weak<Replica>) {
         tick(transfer::TICK).await;
         let Some(replica) = replica.upgrade().filter(|it| !it.host.is_closed()) else { return };
         let host = &replica.host;
-        if replica.line.is_held_up(&mut queued) {
+        if replica.inbox.is_held_up(&mut queued) {
             host.send_packets(host.transfers.report_busy(host.now()));
         }
         if !replica.is_placed
@@ -102,12 +102,11 @@ impl Replica {
     /// Tells the shard the latest round trip to a peer, unless its link has gone down meanwhile.
     /// Returns false if the shard was busy.
     fn retime(&self, peer: NodeId, round_trip: Duration) -> bool {
-        let now = self.host.now();
-        let Some(mut slot) = self.inside_if_free() else { return false };
-        let Slot { shard, output, .. } = &mut *slot;
-        if shard.peers().any(|live| live == peer) {
-            shard.handle(now, Input::PeerUp(peer, round_trip), output);
-            self.carry_out(&mut slot, now);
+        let Some(mut guard) = self.try_lock() else { return false };
+        if guard.shard().peers().any(|live| live == peer) {
+            guard.change(|shard, now, output| {
+                shard.handle(now, Input::PeerUp(peer, round_trip), output)
+            });
         }
         true
     }

@@ -1,7 +1,7 @@
 //! The tasks of one turn, of any number of clients, and the decision where each is executed.
 //!
-//! A local read needs no lock. The first task that does need it enters the shard, and the others use the same
-//! stay, so their pushes leave together and one sync serves all. Routed tasks leave when the batch ends.
+//! A local read needs no lock. The first task that does need it locks the shard, and the others use the same
+//! guard, so their pushes leave together and one sync serves all. Routed tasks leave when the batch ends.
 
 use std::time::{Duration, Instant};
 
@@ -15,13 +15,13 @@ use crate::protocol::wire::outcome::{Outcome, Token};
 use crate::server::host::wall;
 use crate::server::placement::partition::Partition;
 use crate::server::replica::Replica;
-use crate::server::replica::entered::Entered;
+use crate::server::replica::guard::ShardGuard;
 use crate::storage::Position;
 
-/// After this many commands a batch leaves the shard for a moment: some tenths of a millisecond.
+/// After this many commands a batch unlocks the shard for a moment: some tenths of a millisecond.
 const BATCH_COMMANDS_MAX: u64 = 512;
 
-/// After this time a batch leaves the shard for a moment, so that gossip gets in.
+/// After this time a batch unlocks the shard for a moment, so that gossip gets in.
 const BATCH_TIME_MAX: Duration = Duration::from_micros(500);
 
 /// Where a task is executed.
@@ -48,16 +48,16 @@ pub(crate) struct Batch<'a> {
     /// The time of the batch, by which TTLs are judged.
     pub(crate) now: WallTime,
     outbound: Option<(&'a Partition, Outbound)>,
-    entered: Option<(Entered<'a>, Instant)>,
+    guard: Option<(ShardGuard<'a>, Instant)>,
     /// Whether pushes may wait for those of the next batch.
-    comes_back: bool,
+    batches_pushes: bool,
     waits: Option<Position>,
-    /// How often the shard was used, and how often it was left.
+    /// How often the shard was used, and how often it was unlocked.
     uses: u64,
-    stays: u64,
-    /// How many commands were executed since it was left.
+    unlocks: u64,
+    /// How many commands were executed since it was unlocked.
     commands: u64,
-    /// The client of the last task that entered the shard.
+    /// The client of the last task that needed the lock.
     client: u64,
     is_crowded: Option<bool>,
 }
@@ -74,24 +74,24 @@ impl Submitted {
 }
 
 impl<'a> Batch<'a> {
-    /// With `comes_back`, the caller sends the pushes that wait, by [`Replica::speak_if_due`].
-    pub(crate) fn new(requests: &'a Requests, comes_back: bool) -> Self {
+    /// With `batches_pushes`, the caller sends the pushes that wait, by [`Replica::flush_pushes_if_due`].
+    pub(crate) fn new(requests: &'a Requests, batches_pushes: bool) -> Self {
         Self {
             requests,
             now: wall(),
             outbound: requests.router.partition().map(|it| (it, Outbound::new(it.layout))),
-            entered: None,
-            comes_back,
+            guard: None,
+            batches_pushes,
             waits: None,
             uses: 0,
-            stays: 0,
+            unlocks: 0,
             commands: 0,
             client: 0,
             is_crowded: None,
         }
     }
 
-    /// Where a task would be executed now. A switch of the mode may change that, unless the shard is entered.
+    /// Where a task would be executed now. A switch of the mode may change that, unless the shard is locked.
     #[inline]
     pub(crate) fn path(&self, is_stale_read: bool) -> Path {
         match self.outbound {
@@ -129,84 +129,83 @@ impl<'a> Batch<'a> {
             if let Some(performed) = self.read(|reader| task.read(reader, moment)) {
                 return Submitted::Done(performed.into());
             } else if !is_direct {
-                return Submitted::Done(task.look(self.enter().shard().store(), moment).into());
+                return Submitted::Done(task.look(self.lock().shard().store(), moment).into());
             }
         }
         if std::mem::replace(&mut self.client, client.id) != client.id
             && !is_direct
-            && let Some((entered, _)) = &mut self.entered
+            && let Some((guard, _)) = &mut self.guard
         {
-            entered.change(|shard, _, _| shard.next_client());
+            guard.change(|shard, _, _| shard.next_client());
         }
-        let (entered, in_order) = (self.enter(), client.is_writing && !task.step.is_write());
-        let token = if entered.answers_at_once(task) { Token::default() } else { token() };
-        Submitted::new(token, entered.submit(token, task, moment, in_order))
+        let (guard, in_order) = (self.lock(), client.is_writing && !task.step.is_write());
+        let token = if guard.answers_at_once(task) { Token::default() } else { token() };
+        Submitted::new(token, guard.submit(token, task, moment, in_order))
     }
 
     /// Reads this node's data at one instant. Only for [`Path::Local`].
     #[inline]
     pub(crate) fn read<T>(&self, mut read: impl FnMut(&Reader) -> T) -> T {
-        match self.entered {
+        match self.guard {
             // Nobody else writes.
             Some(_) => read(&self.home().reader),
             None => self.home().read(read),
         }
     }
 
-    /// Enters the home replica's shard, unless the batch is in it already.
+    /// Locks the home replica's shard, unless the batch already holds that lock.
     #[inline]
-    pub(crate) fn enter(&mut self) -> &mut Entered<'a> {
+    pub(crate) fn lock(&mut self) -> &mut ShardGuard<'a> {
         self.uses += 1;
-        let (home, comes_back) = (self.home(), self.comes_back);
-        let enter = || {
-            let mut entered = home.enter();
-            if comes_back {
-                entered.comes_back();
+        let (home, batches_pushes) = (self.home(), self.batches_pushes);
+        let lock = || {
+            let mut guard = home.lock();
+            if batches_pushes {
+                guard.batch_pushes();
             }
-            (entered, Instant::now())
+            (guard, Instant::now())
         };
-        &mut self.entered.get_or_insert_with(enter).0
+        &mut self.guard.get_or_insert_with(lock).0
     }
 
-    /// How often the shard was used so far: who sees no more than before has nothing to wait for.
+    /// How often the lock was needed so far. A client whose commands did not need it waits for no sync.
     pub(crate) fn uses(&self) -> u64 {
         self.uses
     }
 
-    /// In which stay in the shard the batch is: what is handed to the replicated log in one stays together.
-    pub(crate) fn stay(&self) -> u64 {
-        self.stays
+    /// Identifies the present hold of the lock. Tasks of one hold keep their order in the log.
+    pub(crate) fn lock_number(&self) -> u64 {
+        self.unlocks
     }
 
-    /// Counts commands, and leaves the shard for a moment after many; not if the replicated log has to keep them in
-    /// their order.
+    /// Counts commands, and unlocks after many, unless the log must keep them in order.
     #[inline]
     pub(crate) fn count(&mut self, commands: u64) {
         self.commands += commands;
         if self.commands >= BATCH_COMMANDS_MAX && self.home().is_direct() {
-            self.leave();
+            self.unlock();
         }
     }
 
-    /// Leaves the shard for a moment if it has been held for long.
-    pub(crate) fn breathe(&mut self) {
-        if self.entered.as_ref().is_some_and(|(_, since)| since.elapsed() >= BATCH_TIME_MAX) {
-            self.leave();
+    /// Unlocks the shard after [`BATCH_TIME_MAX`].
+    pub(crate) fn unlock_if_slow(&mut self) {
+        if self.guard.as_ref().is_some_and(|(_, since)| since.elapsed() >= BATCH_TIME_MAX) {
+            self.unlock();
         }
     }
 
-    /// Leaves the shard, so that others get in.
-    pub(crate) fn leave(&mut self) {
+    /// Flushes and unlocks the shard. The next task locks it again.
+    pub(crate) fn unlock(&mut self) {
         self.commands = 0;
-        if let Some((entered, _)) = self.entered.take() {
-            self.stays += 1;
-            self.waits = entered.finish().max(self.waits);
+        if let Some((guard, _)) = self.guard.take() {
+            self.unlocks += 1;
+            self.waits = guard.finish().max(self.waits);
         }
     }
 
     /// Ends the batch. Its outcomes must not be given before the journal is durable up to the result.
     pub(crate) fn finish(mut self) -> Option<Position> {
-        self.leave();
+        self.unlock();
         self.outbound.into_iter().for_each(|(partition, outbound)| partition.submit(outbound));
         self.waits
     }

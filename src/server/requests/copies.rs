@@ -125,9 +125,9 @@ impl Requests {
         if let Some(holders) = self.survey(shard, dot, usize::MAX, deadline).await {
             return holders;
         }
-        let (stored, entered) = (self.router.table(), self.home.enter());
+        let (stored, guard) = (self.router.table(), self.home.lock());
         let silent = |node: NodeId| {
-            let name = name_in(entered.shard(), node).unwrap_or_default().to_owned();
+            let name = name_in(guard.shard(), node).unwrap_or_default().to_owned();
             Holder { node, name, holds: None, after: None }
         };
         stored.table.placement(shard).into_iter().flat_map(|it| it.nodes()).map(silent).collect()
@@ -174,7 +174,7 @@ impl Requests {
             let copies = match self.local(shard).filter(|_| count > 0) {
                 Some(replica) => {
                     let peers = self.while_local(shard, replica.wait(dot, count, deadline)).await;
-                    peers.unwrap_or(0) + usize::from(replica.enter().shard().holds(dot))
+                    peers.unwrap_or(0) + usize::from(replica.lock().shard().holds(dot))
                 }
                 None => {
                     let holders = self.survey(shard, dot, enough, deadline).await;

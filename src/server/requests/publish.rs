@@ -31,14 +31,14 @@ impl Requests {
             room = room.saturating_sub(bytes);
         }
         // Earlier writes must reach the peers first.
-        if self.home.holds_back() || !self.home.is_direct() {
-            self.home.speak();
+        if self.home.has_batched_pushes() || !self.home.is_direct() {
+            self.home.flush_pushes();
         }
-        let entered = self.home.enter();
-        let peers: Vec<_> = entered.shard().peers().collect();
-        let wrap = |messages| entered.shard().wrap(Message::Publish { messages });
+        let guard = self.home.lock();
+        let peers: Vec<_> = guard.shard().peers().collect();
+        let wrap = |messages| guard.shard().wrap(Message::Publish { messages });
         let frames: Vec<_> = frames.into_iter().map(wrap).collect();
-        drop(entered);
+        drop(guard);
         for frame in frames {
             self.home.host.send(&peers, Lane::Talk, frame);
         }

@@ -110,9 +110,9 @@ impl Feed {
             if is_starting && let Some(gap) = fitness::gap(&self.admin, replica) {
                 return Some(format!("a replica has only part of the data, because {gap}"));
             }
-            let entered = replica.enter();
-            let verdict = Judge::new(entered.shard(), None, host.now()).conclude(None);
-            let resync = entered.shard().is_filling().then(|| "a replica is resyncing".to_owned());
+            let guard = replica.lock();
+            let verdict = Judge::new(guard.shard(), None, host.now()).conclude(None);
+            let resync = guard.shard().is_filling().then(|| "a replica is resyncing".to_owned());
             (verdict.service >= limit).then(|| verdict.to_string()).or(resync)
         });
         why.map(Status::Stalled)
@@ -150,7 +150,7 @@ impl Feed {
             (self.admin.replicas.get(shard)?, listing::pattern(&self.queue.query.prefix));
         let found = self
             .task(listing::scan(cursor, &pattern))
-            .look(replica.enter().shard().store(), moment());
+            .look(replica.lock().shard().store(), moment());
         let Page { keys, next } = Page::of(found.answer)?;
         self.listed = keys;
         self.cursors.pop();
@@ -179,8 +179,8 @@ impl Feed {
     fn read(&self, name: &[u8], wall: WallTime) -> Option<(Event, Duration)> {
         let replica = self.admin.replicas.of_key(name)?;
         // The lock keeps the type and the value together.
-        let entered = replica.enter();
-        let (store, began) = (entered.shard().store(), Instant::now());
+        let guard = replica.lock();
+        let (store, began) = (guard.shard().store(), Instant::now());
         let kind = store.reader().kind(&self.queue.query.database.stored(name), wall);
         let read =
             |kind| self.task(listing::read_whole(kind, name)).look(store, Moment { wall, dice: 0 });

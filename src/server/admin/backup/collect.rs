@@ -47,7 +47,7 @@ impl Collector {
     /// For all shards of the cluster; with `is_local`, for the node's own replicas, whatever their role or age.
     pub(super) fn new(admin: Arc<Admin>, is_local: bool) -> Self {
         let local = |replica: Arc<Replica>| {
-            let store = StoreId::of(replica.enter().shard());
+            let store = StoreId::of(replica.lock().shard());
             (replica.id, Some(Source::Local(replica, store)))
         };
         let waiting = match is_local {
@@ -170,6 +170,6 @@ impl Collector {
             Some(_) => "handed it over meanwhile; try again when `quorumor shards` shows no moves",
             None => "stopped answering; try again",
         };
-        Err(format!("{} {what}", called(self.admin.replicas.home.enter().shard(), peer)))
+        Err(format!("{} {what}", called(self.admin.replicas.home.lock().shard(), peer)))
     }
 }

@@ -78,7 +78,7 @@ async fn deliver(
                 None => Some(transfer::unfinished(&cells)),
             };
             if let Some(error) = error {
-                let name = called(admin.replicas.home.enter().shard(), peer);
+                let name = called(admin.replicas.home.lock().shard(), peer);
                 return (counts, Some(format!("at {name}: {error}")));
             } else if cells.is_empty() {
                 return (counts, None);

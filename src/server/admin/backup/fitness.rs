@@ -30,15 +30,15 @@ pub(super) fn judge(
 ) -> Result<Option<String>, Partial> {
     let replicas = admin.replicas.data();
     let is_unmet = is_whole && is_unmet(admin);
-    let is_damaged = replicas.iter().any(|it| it.enter().shard().state().integrity().is_damaged());
+    let is_damaged = replicas.iter().any(|it| it.lock().shard().state().integrity().is_damaged());
     let mut gaps = Vec::new();
     if is_whole || is_local {
-        gaps.extend(replicas.iter().filter_map(|replica| replica.enter().shard().gap()));
+        gaps.extend(replicas.iter().filter_map(|replica| replica.lock().shard().gap()));
     }
     // Such a node may have lost its list of members too.
     if is_unmet && is_damaged {
         gaps.push(Gap::Damaged);
-    } else if is_unmet && admin.replicas.home.enter().shard().store().keys_live() == 0 {
+    } else if is_unmet && admin.replicas.home.lock().shard().store().keys_live() == 0 {
         gaps.push(Gap::Unmet);
     }
     if let Some(gap) = gaps.iter().find(|gap| !is_local || **gap == Gap::Syncing) {
@@ -65,15 +65,15 @@ pub(super) fn judge(
 /// Why a backup would refuse this replica's copy.
 pub(crate) fn gap(admin: &Admin, replica: &Replica) -> Option<Gap> {
     match replica.is_placed {
-        true => replica.enter().shard().gap(),
+        true => replica.lock().shard().gap(),
         false => judge(admin, true, false).err().map(|Partial(gap)| gap),
     }
 }
 
 /// Whether the node was told of peers, and has completed no round with one since its start.
 fn is_unmet(admin: &Admin) -> bool {
-    let (config, entered) = (&admin.host.config, admin.replicas.home.enter());
-    let counters = entered.shard().counters();
+    let (config, guard) = (&admin.host.config, admin.replicas.home.lock());
+    let counters = guard.shard().counters();
     (config.expects_peers || !config.peers.is_empty())
         && counters.rounds_equal + counters.deltas_filled == 0
 }

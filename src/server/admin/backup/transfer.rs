@@ -67,25 +67,25 @@ pub(crate) async fn serve(replicas: &Replicas, shard: ShardId, request: Request)
 
 /// The user keys of a replica from `cursor` on.
 pub(super) fn slice(replica: &Replica, store: StoreId, cursor: &Cursor) -> Result<Slice, String> {
-    let entered = replica.enter();
-    if StoreId::of(entered.shard()) != store || !entered.shard().state().may(Duty::Export) {
+    let guard = replica.lock();
+    if StoreId::of(guard.shard()) != store || !guard.shard().state().may(Duty::Export) {
         return Err("its replica restarted or began a resync; try again".to_owned());
     }
-    let (mut cells, next) = entered.shard().back_up(cursor, SLICE_BYTES);
-    drop(entered);
+    let (mut cells, next) = guard.shard().back_up(cursor, SLICE_BYTES);
+    drop(guard);
     // Every shard has its own roster under the same keys.
     cells.retain(|it| !it.0.cell.key.is_internal());
     Slice::of(cells, next)
 }
 
 async fn describe(replica: &Replica, reads_first: bool) -> Described {
-    if reads_first && !replica.is_direct() && replica.enter().shard().has_quorum() {
+    if reads_first && !replica.is_direct() && replica.lock().shard().has_quorum() {
         // Without a quorum a backup has what the replicas have applied.
         let _ = timeout(READ_TIME, replica.execute(Operation::Keys(Keys::Size))).await;
     }
-    let entered = replica.enter();
-    let (store, held) = (StoreId::of(entered.shard()), entered.shard().vector().to_send());
-    let is_serving = entered.is_serving() && entered.shard().gap().is_none();
+    let guard = replica.lock();
+    let (store, held) = (StoreId::of(guard.shard()), guard.shard().vector().to_send());
+    let is_serving = guard.is_serving() && guard.shard().gap().is_none();
     Described { store, is_serving, held }
 }
 

@@ -10,7 +10,7 @@ use crate::protocol::strong::{Batch, Refusal};
 use crate::protocol::wire::outcome::{Failure, Outcome};
 use crate::server::host::moment;
 use crate::server::replica::Replica;
-use crate::server::replica::entered::Entered;
+use crate::server::replica::guard::ShardGuard;
 
 /// The bytes of cells that are restored at a time, with the shard locked: under a millisecond.
 const BATCH_BYTES: usize = 16 * 1024;
@@ -24,15 +24,14 @@ pub(crate) async fn write(
     while !cells.is_empty() {
         replica.uncrowded().await;
         let restored = {
-            let mut entered = replica.enter();
-            if !entered.is_serving() {
+            let mut guard = replica.lock();
+            if !guard.is_serving() {
                 break;
             }
             if let Some(reason) = replica.unwritable() {
                 return Err(RestoreError::Unwritable { reason });
             }
-            entered
-                .change(|shard, now, output| shard.restore(now, cells, BATCH_BYTES, total, output))
+            guard.change(|shard, now, output| shard.restore(now, cells, BATCH_BYTES, total, output))
         };
         match restored {
             Err(RestoreRefused::Strong) => push_through_log(replica, cells, total).await?,
@@ -50,7 +49,7 @@ async fn push_through_log(
     cells: &mut VecDeque<BackedUp>,
     total: &mut Restored,
 ) -> Result<(), RestoreError> {
-    let value_bytes_max = replica.enter().shard().config().value_bytes_max;
+    let value_bytes_max = replica.lock().shard().config().value_bytes_max;
     let mut counts = Restored::default();
     let (parts, taken) =
         Batch::take(cells, value_bytes_max, &mut counts).map_err(RestoreError::Refused)?;
@@ -58,13 +57,13 @@ async fn push_through_log(
     for mut part in parts {
         part.continues = counts.restored > 0;
         let (key, moment) = (part.key(), moment());
-        let propose = |entered: &mut Entered<'_>, token| {
+        let propose = |guard: &mut ShardGuard<'_>, token| {
             if let Some(why) = replica.unwritable() {
                 return Some(Outcome::failed(Failure::Reported(why)));
-            } else if entered.shard().is_full() {
+            } else if guard.shard().is_full() {
                 return Some(Outcome::failed(Failure::OutOfMemory));
             }
-            entered.change(|shard, now, out| {
+            guard.change(|shard, now, out| {
                 shard.feed(
                     now,
                     StrongInput::Call(Asker::Client(token), part.call(moment)),

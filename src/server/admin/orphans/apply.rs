@@ -69,7 +69,7 @@ type Group = (Key, Vec<Orphan>);
 impl Apply {
     /// Starts a run. With `overwrites`, orphans also replace newer writes.
     pub(crate) fn new(admin: &Arc<Admin>, overwrites: bool) -> Result<Self, LevelTooLow> {
-        let level = admin.replicas.home.enter().shard().wire_level();
+        let level = admin.replicas.home.lock().shard().wire_level();
         if level < LEVEL_0_3 {
             return Err(LevelTooLow(level));
         }
@@ -99,18 +99,17 @@ impl Apply {
     pub(crate) fn finish(self) -> Summary {
         let replicas = self.admin.replicas.data();
         let remaining: usize =
-            replicas.iter().map(|it| it.enter().shard().orphan_store().unapplied()).sum();
+            replicas.iter().map(|it| it.lock().shard().orphan_store().unapplied()).sum();
         let is_early = self.applied + remaining == 0
-            && replicas.iter().any(|it| it.enter().shard().may_gain_orphans());
+            && replicas.iter().any(|it| it.lock().shard().may_gain_orphans());
         let error = self.error.or_else(|| is_early.then(|| NOT_CAUGHT_UP.to_owned()));
         Summary { applied: self.applied, remaining, error }
     }
 
     fn gather(&mut self, replica: &Replica) -> Vec<Group> {
-        let entered = replica.enter();
+        let guard = replica.lock();
         let (mut batch, mut batch_bytes) = (Vec::new(), 0);
-        while let Some((key, orphans)) =
-            entered.shard().orphan_store().next_key(self.after.as_ref())
+        while let Some((key, orphans)) = guard.shard().orphan_store().next_key(self.after.as_ref())
         {
             let bytes: usize = orphans.clone().map(Orphan::bytes).sum();
             batch_bytes += bytes;
@@ -137,7 +136,7 @@ impl Apply {
                 Some(Conflict::Counter) => skipped.push(Skipped::new(key, "counter")),
             }
         }
-        replica.enter().change(|shard, _, output| shard.mark_orphans_adopted(&dots, output));
+        replica.lock().change(|shard, _, output| shard.mark_orphans_adopted(&dots, output));
         self.applied += dots.len();
         let synced = replica.synced().await;
         synced.map_err(|error| format!("cannot record which orphans were applied: {error}"))?;
@@ -163,7 +162,7 @@ impl Apply {
 
 /// Dismisses a replica's orphans if there are some and all were applied. Returns whether it did.
 fn dismiss_if_applied(replica: &Replica) -> bool {
-    replica.enter().change(|shard, _, output| {
+    replica.lock().change(|shard, _, output| {
         let count = shard.strong_status().orphans;
         count > 0 && shard.orphan_store().unapplied() == 0 && shard.dismiss_orphans(count, output)
     })

@@ -43,6 +43,6 @@ impl ShardCounts {
 }
 
 fn lacks_quorum(replica: &Replica) -> bool {
-    let entered = replica.enter();
-    entered.shard().mode() == Mode::Strong && !entered.shard().reaches_voters()
+    let guard = replica.lock();
+    guard.shard().mode() == Mode::Strong && !guard.shard().reaches_voters()
 }

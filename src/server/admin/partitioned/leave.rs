@@ -72,9 +72,9 @@ impl Progress {
 
     fn goes_on(&mut self, replicas: &Replicas, overview: &Overview) -> bool {
         let replicas = replicas.data();
-        let slots = replicas.iter().filter_map(|it| it.enter().shard().strong_status().applied);
+        let slots = replicas.iter().filter_map(|it| it.lock().shard().strong_status().applied);
         let steps = overview.table().version + slots.sum::<u64>();
-        let is_sending = replicas.iter().any(|it| it.enter().shard().exchanges().0 > 0);
+        let is_sending = replicas.iter().any(|it| it.lock().shard().exchanges().0 > 0);
         if std::mem::replace(&mut self.steps, steps) != steps || is_sending {
             self.stalls_at = Instant::now() + STALL_TIME;
         }
@@ -241,7 +241,7 @@ impl Partitioned {
 
     fn holds_up_voters(&self, shard: ShardId) -> bool {
         let replica = self.replicas.get(shard);
-        replica.is_some_and(|it| departure::holds_up_voters(it.enter().shard(), it.host.now()))
+        replica.is_some_and(|it| departure::holds_up_voters(it.lock().shard(), it.host.now()))
     }
 
     /// Leaves the control shard, if the latest table still asks for that.

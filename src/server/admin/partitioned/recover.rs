@@ -79,10 +79,10 @@ impl ClusterRecovery<'_> {
     /// Step 1.
     async fn assess(&self) -> Result<(RecoveryPlan, Plans), RecoverError> {
         let survey = self.survey().await.map_err(RecoverError::Blocked)?;
-        let control = self.control().enter().shard().plan_forced_recovery(Mode::Strong)?;
+        let control = self.control().lock().shard().plan_forced_recovery(Mode::Strong)?;
         let plans = survey.plan(&self.table(), &BTreeSet::new());
         let plans = plans.map_err(|undecided| RecoverError::Blocked(undecided.to_string()))?;
-        match plans.is_empty() && self.control().enter().shard().plan_recovery(None).is_err() {
+        match plans.is_empty() && self.control().lock().shard().plan_recovery(None).is_err() {
             true => Err(RecoveryRefused::HasQuorum.into()),
             false => Ok((control, plans)),
         }
@@ -219,7 +219,7 @@ impl ClusterRecovery<'_> {
 
     /// The control shard's own table, as a superseded node follows none.
     fn table(&self) -> Table {
-        Stored::read(self.control().enter().shard()).unwrap_or_default().table
+        Stored::read(self.control().lock().shard()).unwrap_or_default().table
     }
 
     fn control(&self) -> &Replica {
@@ -227,7 +227,7 @@ impl ClusterRecovery<'_> {
     }
 
     fn name(&self, node: NodeId) -> String {
-        called(self.control().enter().shard(), node)
+        called(self.control().lock().shard(), node)
     }
 
     fn report(&self, mut control: RecoveryPlan, plans: &Plans) -> RecoveryReport {

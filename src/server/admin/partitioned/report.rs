@@ -20,10 +20,10 @@ const REPORT_TIME: Duration = Duration::from_secs(2);
 pub(crate) fn own(router: &dyn Router) -> NodeReport {
     let (version, home) = (router.table().table.version, &router.replicas().home);
     let report =
-        |it: &Arc<Replica>| (it.id, ReplicaReport::of(it.enter().shard(), it.host.now(), wall()));
+        |it: &Arc<Replica>| (it.id, ReplicaReport::of(it.lock().shard(), it.host.now(), wall()));
     let replicas = router.replicas().data().iter().map(report).collect();
     let unwritable = home.refuses_writes().filter(|_| !home.host.stopping.is_leaving());
-    NodeReport::new(home.enter().shard(), version, replicas, unwritable)
+    NodeReport::new(home.lock().shard(), version, replicas, unwritable)
 }
 
 /// Asks all nodes that are up, this one included.

@@ -18,7 +18,7 @@ use crate::server::placement::partition::Partition;
 pub(super) fn mode(partition: &Partition) -> StrongStatus {
     let mut status = cluster_mode(&partition.overview());
     for replica in partition.replicas.data() {
-        add_log(&mut status, replica.enter().shard(), partition.serves(replica.id));
+        add_log(&mut status, replica.lock().shard(), partition.serves(replica.id));
     }
     status
 }
@@ -31,7 +31,7 @@ pub(super) fn warning(partition: &Partition) -> Option<String> {
         use NoticeKind::{Forming, Leaving, NodeDown, Unwritable};
         !matches!(notice.kind, Forming | NodeDown | Leaving | Unwritable)
     });
-    let generation = partition.replicas.home.enter().shard().generation_warning();
+    let generation = partition.replicas.home.lock().shard().generation_warning();
     let texts = generation.into_iter().chain(warnings.map(|notice| notice.text));
     texts.reduce(|all, next| format!("{all}. Also, {next}"))
 }

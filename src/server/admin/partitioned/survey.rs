@@ -16,7 +16,7 @@ pub(crate) async fn serve(router: &dyn Router, request: Request) -> Response {
     match request {
         Request::Survey => {
             let (replicas, wall) = (router.replicas(), wall());
-            let state = |it: &Arc<Replica>| (it.id, ReplicaState::of(it.enter().shard(), wall));
+            let state = |it: &Arc<Replica>| (it.id, ReplicaState::of(it.lock().shard(), wall));
             Response::Survey(replicas.home.reached(), replicas.data().iter().map(state).collect())
         }
         Request::Recover { shard, mode, with, version } => {
@@ -34,18 +34,18 @@ async fn recover_shard(
 ) -> Result<Epoch, String> {
     let replica = router.replicas().get(shard).ok_or("its replica is gone")?;
     let has_met = || {
-        let plan = replica.enter().shard().plan_forced_recovery(mode);
+        let plan = replica.lock().shard().plan_forced_recovery(mode);
         router.table().table.version >= version
             && plan.is_ok_and(|plan| with.iter().all(|node| plan.survivors.contains(node)))
     };
     if !wait_until(MEET_TIME, has_met).await {
-        let why = replica.enter().shard().plan_forced_recovery(mode).err();
+        let why = replica.lock().shard().plan_forced_recovery(mode).err();
         return Err(why.map_or("its replicas have not met".to_owned(), |why| why.to_string()));
     }
     recover::force(&replica, mode).await.map_err(|error| match error {
         RecoverError::Refused(why) => why.to_string(),
         other => other.to_string(),
     })?;
-    let epoch = replica.enter().shard().generation_epoch();
+    let epoch = replica.lock().shard().generation_epoch();
     Ok(epoch)
 }

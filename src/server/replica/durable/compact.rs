@@ -108,7 +108,7 @@ pub(in crate::server) async fn keep_compact(weak: Weak<Replica>) {
         };
         let Some(durable) = &replica.durable else { return };
         let replicas = alive(&durable.replicas).into_iter();
-        let live_bytes = replicas.map(|replica| live_bytes(&replica.inside().shard)).sum();
+        let live_bytes = replicas.map(|replica| live_bytes(replica.lock().shard())).sum();
         let position = durable.journal.appended();
         let records = position.0 - std::mem::replace(&mut before, position).0;
         // The tick after a new segment may come at once.
@@ -160,7 +160,7 @@ impl Durable {
     /// Nothing comes of it while a replica resyncs: what it has put away for that is in the journal only.
     fn write_snapshot(&self) -> Result<Option<u64>, StorageError> {
         if let Some(replica) =
-            alive(&self.replicas).iter().find(|it| !it.inside().shard.state().may(Duty::Export))
+            alive(&self.replicas).iter().find(|it| !it.lock().shard().state().may(Duty::Export))
         {
             // The other shards keep writing meanwhile.
             if replica.host.layout.is_some() {
@@ -194,11 +194,11 @@ impl Replica {
             false => writer.write(piece),
         };
         let (log, rebuilds) = {
-            let slot = self.inside();
-            slot.shard.export_life(&mut append);
-            slot.shard.export_head(&mut append);
-            let log = slot.shard.export_strong(&mut append);
-            (log, slot.shard.counters().rebuilds)
+            let guard = self.lock();
+            guard.shard().export_life(&mut append);
+            guard.shard().export_head(&mut append);
+            let log = guard.shard().export_strong(&mut append);
+            (log, guard.shard().counters().rebuilds)
         };
         log.export(&mut append);
         drop(log);
@@ -206,19 +206,19 @@ impl Replica {
         let mut orphan = Some(Dot { origin: Origin(0), seq: 0 });
         while let Some(from) = orphan {
             append.reuse();
-            orphan = self.inside().shard.export_orphans(from, SLICE_BYTES, &mut append);
+            orphan = self.lock().shard().export_orphans(from, SLICE_BYTES, &mut append);
             append.pieces().try_for_each(&mut write)?;
         }
         let mut cursor = Some(Cursor::default());
         while let Some(from) = cursor {
             append.reuse();
-            let slot = self.inside();
-            let has_resynced = slot.shard.counters().rebuilds != rebuilds;
-            if !slot.shard.state().may(Duty::Export) || has_resynced || self.host.is_closed() {
+            let guard = self.lock();
+            let has_resynced = guard.shard().counters().rebuilds != rebuilds;
+            if !guard.shard().state().may(Duty::Export) || has_resynced || self.host.is_closed() {
                 return Ok(false);
             }
-            cursor = slot.shard.export_cells(&from, SLICE_BYTES, &mut append);
-            drop(slot);
+            cursor = guard.shard().export_cells(&from, SLICE_BYTES, &mut append);
+            drop(guard);
             append.pieces().try_for_each(&mut write)?;
         }
         Ok(true)

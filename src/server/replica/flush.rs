@@ -1,0 +1,81 @@
+//! Flushes a shard's output: appends to the journal, sends, replies, reports events and sets the timer, in that order.
+//!
+//! A flush runs under the shard's lock, so it only fills queues. It never waits for the disk or a peer.
+
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use super::{Guarded, Replica, has_data};
+use crate::protocol::strong::event::StrongInput;
+use crate::protocol::time::Time;
+use crate::server::host::wakeup::NEVER;
+use crate::storage::Position;
+
+/// When due pushes are tried again if the shard is locked.
+const RETRY_PAUSE: Duration = Duration::from_millis(1);
+
+impl Replica {
+    /// Empties the output. Returns the journal position that replies to clients must wait for, if any.
+    pub(crate) fn flush(&self, data: &mut Guarded, now: Time) -> Option<Position> {
+        let routed = self.finish(data, now);
+        self.publish_memory(data);
+        let Guarded { shard, output, placed } = data;
+
+        let waits = self.append(&mut output.append);
+        let is_unwritable = self.durable.as_ref().is_some_and(|it| !it.is_open());
+        shard.feed(now, StrongInput::Unwritable(is_unwritable), output);
+        if placed.is_none() {
+            self.host.require_level(shard.wire_level());
+            // Before a client or peer hears of the first write.
+            if let Some(net) = self.host.net.get() {
+                net.note_data(|| has_data(shard));
+            }
+        }
+        if self.recorder.is_on() {
+            // A stopped `dev` peer still runs, and its packets are dropped.
+            let sends = if self.host.net().is_offline() { &[][..] } else { &output.send };
+            self.recorder.handled(now, shard, sends);
+        }
+        output.send.drain(..).for_each(|send| self.host.send_aside(send));
+        self.host.send_packets(shard.take_packets());
+        self.advance_samples(shard);
+        self.answer(waits, &mut output.reply, shard.answered());
+        if let Some(placed) = placed {
+            self.send_routed(placed, shard, waits, routed);
+        }
+        self.tell_all(shard, now, output.events.drain(..));
+        if let Some(lost) = shard.take_losses() {
+            self.host.record_losses(lost);
+        }
+        shard.take_notices().into_iter().for_each(|notice| self.log_notice(notice));
+        let pushes_due = shard.speaks_at().map_or(NEVER, Time::as_nanos);
+        self.pushes_due.store(pushes_due, Ordering::Release);
+        let wake_at = output.wake.take().map_or(NEVER, Time::as_nanos);
+        // No listener looks after the batched pushes of a data shard.
+        let wake_at = if placed.is_some() { wake_at.min(pushes_due) } else { wake_at };
+        self.wake_at.store(wake_at, Ordering::SeqCst);
+        self.wakeup.request(wake_at);
+        waits
+    }
+
+    /// Sends the batched pushes and log decisions now.
+    pub(crate) fn flush_pushes(&self) {
+        self.lock()
+            .change(|shard, now, output| shard.feed(now, StrongInput::SendDecisions, output));
+    }
+
+    /// Sends the batched pushes if they are due. Otherwise returns when to call again.
+    pub(crate) fn flush_pushes_if_due(&self) -> Option<Instant> {
+        let due = Some(self.pushes_due.load(Ordering::Acquire)).filter(|it| *it != NEVER)?;
+        if due > self.host.now().as_nanos() {
+            return self.host.instant(due);
+        }
+        let Some(mut guard) = self.try_lock() else { return Some(Instant::now() + RETRY_PAUSE) };
+        guard.send_pushes();
+        None
+    }
+
+    pub(crate) fn has_batched_pushes(&self) -> bool {
+        self.pushes_due.load(Ordering::Acquire) != NEVER
+    }
+}

@@ -1,0 +1,233 @@
+//! The lock of a replica's shard, and who may hold it.
+//!
+//! A [`ShardGuard`] holds the lock. Dropping it *flushes* the shard's output (`flush`), unlocks, and then handles the
+//! inputs that other threads have left in the *inbox* meanwhile (`inbox`).
+//!
+//! | Thread | If the shard is locked | Holds the lock for |
+//! |---|---|---|
+//! | Redis event loop, callers of `Db` | Waits: [`Replica::lock`] | One `Batch` of commands; the loop unlocks about every 0.5 ms |
+//! | Status, backup, snapshots, watches | Waits | One query, or one slice of a long job |
+//! | Links, timers, the journal | Uses the inbox: [`Replica::handle`] | Its own input, and 1 ms of the inbox |
+//! | QUIC event loop | Always uses the inbox, and drains it in a job | What it has read; `net::watchdog` moves the loop to a new thread if that takes long |
+//! | Eviction, placement, sampling | Tries later: [`Replica::try_lock`] | One pass |
+//!
+//! One command is never interrupted, so a `FLUSHALL` can hold the lock for seconds. That is why nothing that keeps a link
+//! alive waits for it. No thread holds it across an `.await` or a disk sync, or waits for it while holding another shard's.
+//! Local reads need no lock: see [`Replica::read`].
+
+use std::sync::MutexGuard;
+use std::time::{Duration, Instant};
+
+use super::{Guarded, Replica};
+use crate::net::Cork;
+use crate::protocol::boundary::{Input, Output, Reply, Request};
+use crate::protocol::cell::Key;
+use crate::protocol::command::task::{Step, Task};
+use crate::protocol::operation::Moment;
+use crate::protocol::shard::Shard;
+use crate::protocol::stamp::Dot;
+use crate::protocol::store::Kind;
+use crate::protocol::time::{Time, WallTime};
+use crate::protocol::wire::outcome::{Failure, Outcome, Token};
+use crate::storage::Position;
+
+/// How long [`Replica::try_lock_briefly`] tries: longer than a batch of ordinary commands.
+const BRIEF_WAIT: Duration = Duration::from_millis(1);
+
+/// A locked shard.
+///
+/// Keep it briefly, never across an await, and do not call the node's other methods meanwhile: they take the same lock.
+/// Pushes and events leave when it is dropped.
+pub struct ShardGuard<'a> {
+    replica: &'a Replica,
+    now: Time,
+    needs_flush: bool,
+    batches_pushes: bool,
+    /// For changes without output. Others go through [`Self::change`].
+    pub(crate) data: MutexGuard<'a, Guarded>,
+    /// These are dropped after the lock, in this order.
+    _cork: Cork,
+    _drain: DrainOnDrop<'a>,
+}
+
+struct DrainOnDrop<'a>(&'a Replica);
+
+impl Replica {
+    /// Waits for the shard's lock.
+    pub(crate) fn lock(&self) -> ShardGuard<'_> {
+        ShardGuard::new(self, self.shard.lock())
+    }
+
+    pub(crate) fn try_lock(&self) -> Option<ShardGuard<'_>> {
+        Some(ShardGuard::new(self, self.shard.try_lock()?))
+    }
+
+    /// Takes the lock, unless a long command holds it.
+    pub(crate) fn try_lock_briefly(&self) -> Option<ShardGuard<'_>> {
+        let began = Instant::now();
+        loop {
+            match self.try_lock() {
+                None if began.elapsed() < BRIEF_WAIT => std::thread::yield_now(),
+                guard => return guard,
+            }
+        }
+    }
+}
+
+impl<'a> ShardGuard<'a> {
+    #[inline]
+    pub(super) fn new(replica: &'a Replica, mut data: MutexGuard<'a, Guarded>) -> Self {
+        replica.read_budget(&mut data);
+        let (now, _cork, _drain) = (replica.host.now(), Cork::new(), DrainOnDrop(replica));
+        Self { replica, now, needs_flush: false, batches_pushes: false, data, _cork, _drain }
+    }
+
+    /// Hands live keys to `found`; see [`crate::protocol::store::Store::scan`].
+    pub fn scan(
+        &self,
+        cursor: u64,
+        count: usize,
+        now: WallTime,
+        found: impl FnMut(&Key, Kind),
+    ) -> u64 {
+        self.data.shard.store().scan(cursor, count, now, found)
+    }
+
+    /// How many keys show something at `now`.
+    pub fn keys_shown(&self, now: WallTime) -> usize {
+        self.data.shard.store().keys_shown(now)
+    }
+
+    /// The shard.
+    pub fn shard(&self) -> &Shard {
+        &self.data.shard
+    }
+
+    /// Whether this node answers requests by itself, at once. That cannot change while the lock is held.
+    pub fn is_direct(&self) -> bool {
+        self.data.shard.is_local()
+    }
+
+    /// Lets the cells of the node take so much memory before clients' writes are refused; see [`Shard::limit_memory`].
+    pub fn limit_memory(&mut self, bytes_max: Option<usize>) {
+        self.replica.limit_memory(&mut self.data, bytes_max);
+    }
+
+    /// Flushes and unlocks. Returns the journal position that replies must wait for.
+    pub fn finish(mut self) -> Option<Position> {
+        self.flush()
+    }
+
+    /// Changes the shard. Its output is flushed when the guard is dropped.
+    #[inline]
+    pub(crate) fn change<T>(
+        &mut self,
+        change: impl FnOnce(&mut Shard, Time, &mut Output) -> T,
+    ) -> T {
+        self.needs_flush = true;
+        let Guarded { shard, output, .. } = &mut *self.data;
+        change(shard, self.now, output)
+    }
+
+    /// Makes a request that the shard answers at once, whether or not clients' writes are taken.
+    pub(crate) fn request(&mut self, request: Request<'_>) -> Reply {
+        self.change(|shard, now, output| {
+            shard.handle(now, Input::Request(Token::default(), request), output);
+            output.reply.pop().map_or(Reply::Nothing, |(_, reply)| reply)
+        })
+    }
+
+    /// Submits a task. Returns its outcome, unless that goes to whoever waits for `token` later.
+    /// `in_order`: whether a read goes behind the writes under this guard.
+    #[inline]
+    pub(crate) fn submit(
+        &mut self,
+        token: Token,
+        task: &Task<'_>,
+        moment: Moment,
+        in_order: bool,
+    ) -> Option<Outcome> {
+        let writes = task.step.is_write();
+        if writes && let Some(why) = self.replica.unwritable() {
+            self.replica.sample_refusal(&self.data.shard, self.now);
+            return Some(Outcome::failed(Failure::Unwritable(why)));
+        }
+        let outcome = self
+            .change(|shard, now, output| shard.submit(now, token, task, moment, in_order, output));
+        match &outcome {
+            Some(Outcome { answer: Err(_), .. }) if writes => {
+                self.replica.sample_refusal(&self.data.shard, self.now);
+            }
+            Some(outcome) => self.sample(outcome.written.last().map(|it| it.dot)),
+            None if writes => self.replica.sample_proposal(&self.data.shard, self.now, token),
+            None => {}
+        }
+        outcome
+    }
+
+    /// Whether a task's outcome is certain to come at once, so that it needs no token.
+    #[inline]
+    pub(crate) fn answers_at_once(&self, task: &Task<'_>) -> bool {
+        self.is_direct() && !matches!(task.step, Step::Wait(_))
+    }
+
+    /// See [`Shard::set`].
+    #[inline]
+    pub(crate) fn set_plain(&mut self, key: &[u8], value: &[u8]) -> Option<Outcome> {
+        if !self.takes_writes() {
+            return None;
+        }
+        let outcome = self.change(|shard, now, output| shard.set(now, key, value, output))?;
+        self.sample(outcome.written.last().map(|it| it.dot));
+        Some(outcome)
+    }
+
+    /// Measures the convergence of a client's write, if a sample is due.
+    #[inline]
+    pub(crate) fn sample(&self, written: Option<Dot>) {
+        self.replica.sample_write(&self.data.shard, self.now, written);
+    }
+
+    /// Lets pushes wait for later ones. The caller must then call [`Replica::flush_pushes_if_due`].
+    pub(crate) fn batch_pushes(&mut self) {
+        self.batches_pushes = true;
+    }
+
+    /// Makes the flush send all batched pushes.
+    pub(crate) fn send_pushes(&mut self) {
+        (self.needs_flush, self.batches_pushes) = (true, false);
+    }
+
+    /// Whether clients' writes are taken.
+    pub(crate) fn takes_writes(&self) -> bool {
+        self.replica.takes_writes()
+    }
+
+    /// False for a data shard's replica that is moving or catching up.
+    pub(crate) fn is_serving(&self) -> bool {
+        self.data
+            .placed
+            .as_ref()
+            .is_none_or(|placed| placed.is_serving() && self.shard().replica_state().is_current())
+    }
+
+    fn flush(&mut self) -> Option<Position> {
+        if !std::mem::take(&mut self.needs_flush) {
+            return None;
+        }
+        self.data.output.comes_back = self.batches_pushes;
+        self.replica.flush(&mut self.data, self.now)
+    }
+}
+
+impl Drop for ShardGuard<'_> {
+    fn drop(&mut self) {
+        self.flush();
+    }
+}
+
+impl Drop for DrainOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.drain_inbox();
+    }
+}

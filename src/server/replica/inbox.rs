@@ -1,0 +1,172 @@
+//! The inputs that found their shard locked, in order. The thread that unlocks the shard handles them; see `guard`.
+
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering, fence};
+use std::time::{Duration, Instant};
+
+use super::guard::ShardGuard;
+use super::{Guarded, Replica};
+use crate::lock::Mutex;
+use crate::net::{self, Cork, WATCH_INTERVAL};
+use crate::protocol::boundary::Input;
+use crate::protocol::cluster::replica::Event;
+use crate::server::host::wall;
+use crate::task;
+
+/// The most bytes of peers' messages that wait: a few of the largest. Further ones are dropped, as by a full link.
+const BYTES_MAX: usize = 256 << 20;
+
+/// How long a thread handles others' inputs before it leaves the rest to a thread of the blocking pool.
+const DRAIN_TIME_MAX: Duration = Duration::from_millis(1);
+
+/// An input of the shard, or of its agent in a partitioned cluster.
+enum Work {
+    Shard(Input<'static>),
+    Agent(Event),
+}
+
+#[derive(Default)]
+pub(super) struct Inbox {
+    inputs: Mutex<VecDeque<(usize, Work)>>,
+    count: AtomicUsize,
+    bytes: AtomicUsize,
+    /// How many inputs have ever left the queue.
+    taken: AtomicUsize,
+    /// Whether a job of the event loop is about to handle the queue.
+    has_job: AtomicBool,
+}
+
+impl Inbox {
+    /// Whether an input has been waiting since the last call. `queued` is the caller's memory of that call.
+    pub(super) fn is_held_up(&self, queued: &mut usize) -> bool {
+        let (inputs, taken) = (self.inputs.lock(), self.taken.load(Ordering::Relaxed));
+        taken < std::mem::replace(queued, taken + inputs.len())
+    }
+
+    fn is_empty(&self) -> bool {
+        self.count.load(Ordering::SeqCst) == 0
+    }
+
+    fn push(&self, bytes: usize, input: Work) {
+        let mut inputs = self.inputs.lock();
+        inputs.push_back((bytes, input));
+        self.bytes.fetch_add(bytes, Ordering::SeqCst);
+        self.count.fetch_add(1, Ordering::SeqCst);
+    }
+
+    fn pop(&self) -> Option<Work> {
+        let mut inputs = self.inputs.lock();
+        let (bytes, input) = inputs.pop_front()?;
+        self.bytes.fetch_sub(bytes, Ordering::SeqCst);
+        self.count.fetch_sub(1, Ordering::SeqCst);
+        self.taken.fetch_add(1, Ordering::Relaxed);
+        Some(input)
+    }
+}
+
+impl Replica {
+    /// Locks the shard, and first handles the whole inbox.
+    pub(super) fn lock_after_inbox(&self) -> ShardGuard<'_> {
+        let mut data = self.shard.lock();
+        self.read_budget(&mut data);
+        while let Some(input) = self.inbox.pop() {
+            self.process(&mut data, input);
+        }
+        ShardGuard::new(self, data)
+    }
+
+    /// Handles an input and flushes its output, or queues it in the inbox. Never waits for the lock.
+    pub(crate) fn handle(&self, input: Input<'static>) {
+        self.enqueue(Work::Shard(input));
+    }
+
+    /// The same for an input of a data shard's agent.
+    pub(crate) fn handle_event(&self, event: Event) {
+        self.enqueue(Work::Agent(event));
+    }
+
+    fn enqueue(&self, input: Work) {
+        if self.inbox.is_empty()
+            && !net::is_event_loop()
+            && let Some(mut guard) = self.try_lock()
+        {
+            return self.process(&mut guard.data, input);
+        }
+        // Routed batches are not counted: nothing repeats them, and their senders bound them.
+        let bytes = match &input {
+            Work::Shard(Input::Message(_, envelope)) => envelope.message.bytes(),
+            _ => 0,
+        };
+        if bytes > 0 && self.inbox.bytes.load(Ordering::SeqCst) + bytes > BYTES_MAX {
+            return self.host.sent.count_dropped();
+        }
+        self.inbox.push(bytes, input);
+        self.drain_inbox();
+    }
+
+    /// Handles the queue, unless another thread has the lock and will do that.
+    pub(super) fn drain_inbox(&self) {
+        if !net::is_event_loop() {
+            return self.drain(0);
+        }
+        if !self.inbox.has_job.swap(true, Ordering::SeqCst)
+            && let Some(replica) = self.this.upgrade()
+        {
+            net::spawn_job(move || {
+                replica.inbox.has_job.store(false, Ordering::SeqCst);
+                // Handling all that it has read slows the event loop to the shard's pace, and so its peers.
+                replica.drain(replica.inbox.count.load(Ordering::SeqCst));
+            });
+        }
+    }
+
+    /// Handles `own` inputs, and others for [`DRAIN_TIME_MAX`]. Another thread gets the rest.
+    fn drain(&self, mut own: usize) {
+        let mut began = None;
+        loop {
+            // Either the lock's holder sees the queued input, or this thread sees that the lock is free.
+            fence(Ordering::SeqCst);
+            if self.inbox.is_empty() {
+                return self.relieve_memory();
+            }
+            let Some(mut data) = self.shard.try_lock() else { return };
+            self.read_budget(&mut data);
+            let cork = Cork::new();
+            let began = *began.get_or_insert_with(Instant::now);
+            while let Some(input) = self.inbox.pop() {
+                self.process(&mut data, input);
+                own = own.saturating_sub(1);
+                if self.inbox.is_empty() || began.elapsed() >= DRAIN_TIME_MAX {
+                    break;
+                }
+            }
+            drop(data);
+            drop(cork);
+            if !self.inbox.is_empty()
+                && began.elapsed() >= if own > 0 { WATCH_INTERVAL } else { DRAIN_TIME_MAX }
+                && let Some(replica) = self.this.upgrade()
+            {
+                drop(task::spawn_blocking(move || replica.drain_inbox()));
+                return self.relieve_memory();
+            }
+        }
+    }
+
+    /// Handles one input and flushes its output.
+    fn process(&self, data: &mut Guarded, work: Work) {
+        let now = self.host.now();
+        let input = match work {
+            Work::Shard(input) => input,
+            Work::Agent(event) => return self.take_event(data, now, event),
+        };
+        let is_message = matches!(input, Input::Message(..));
+        // It may have waited.
+        let input = if let Input::Wake(_) = input { Input::Wake(wall()) } else { input };
+        let Guarded { shard, output, .. } = &mut *data;
+        shard.handle(now, input, output);
+        self.flush(data, now);
+        if is_message {
+            self.heard.notify(usize::MAX);
+        }
+    }
+}
