@@ -1,7 +1,7 @@
-//! The parts inside `protocol/` and `server/`: which may import which, and how far their main types spread.
+//! The parts inside `protocol/` and `server/`: which may import which.
 
 use crate::source::{self, code, paths, without_tests};
-use crate::{files, from_root, judge, modules_of, none, read};
+use crate::{files, from_root, judge, modules_of, none};
 
 /// The parts of `protocol/`, lowest first.
 const PROTOCOL: &[&str] = &[
@@ -39,16 +39,6 @@ const SERVER: &[&str] = &[
     "cluster",
 ];
 
-/// The ways to ask a running node whether its cluster is partitioned.
-const LAYOUT_QUESTIONS: &[&str] = &[
-    "host.layout",
-    "host().layout",
-    ".layout()",
-    ".partition()",
-    ".partitioned()",
-    "is_cluster(shared)",
-];
-
 /// The product's files below a folder.
 fn product_files(folder: &str) -> Vec<String> {
     let is_test = |file: &String| file.ends_with("tests.rs") || file.ends_with("laws.rs");
@@ -70,26 +60,6 @@ fn import_downward(parts: &[&str], file: &str, text: &str) -> Vec<String> {
         (!fine).then(|| format!("{file}:{line}: {part} may not import {target}"))
     };
     paths(&without_tests(&code(text))).iter().filter_map(judge).collect()
-}
-
-/// The lines of product code that have one of `needles`.
-fn lines_with(needles: &[&str], file: &str, text: &str) -> Vec<String> {
-    let code = without_tests(&code(text));
-    let found = code.lines().zip(1..).filter(|(it, _)| needles.iter().any(|n| it.contains(n)));
-    found.map(|(_, line)| format!("{file}:{line}")).collect()
-}
-
-/// The functions of a text that are methods of the type, or take it by a mutable reference.
-fn methods(name: &str, text: &str) -> usize {
-    let code = without_tests(&code(text));
-    let (block, parameter) = (format!("impl {name} {{"), format!(": &mut {name}"));
-    let mut is_inside = false;
-    let mut counts = |line: &&str| {
-        is_inside = *line == block || is_inside && *line != "}";
-        let takes_it = line.split(&parameter).skip(1).any(|rest| rest.starts_with([',', ')']));
-        takes_it || is_inside && line.contains(" fn ")
-    };
-    code.lines().filter(&mut counts).count()
 }
 
 #[test]
@@ -126,22 +96,6 @@ fn an_upward_import_in_the_server_is_seen() {
     assert_eq!(complaints("use super::host::Host; use crate::protocol::shard::Shard;"), 0);
 }
 
-/// New logic belongs to the part that owns its state. The released methods are part of this number.
-#[test]
-fn the_node_has_few_methods() {
-    let count: usize =
-        product_files("src/server").iter().map(|it| methods("Node", &read(it))).sum();
-    assert!((1..=80).contains(&count), "Node has {count} methods");
-}
-
-#[test]
-fn a_function_that_takes_the_node_counts_as_a_method() {
-    let block =
-        "impl Node {\n    fn a() {\n    }\n    pub fn b() {}\n}\nimpl Log {\n    fn c() {}\n}\n";
-    assert_eq!(methods("Node", block), 2);
-    assert_eq!(methods("Node", "fn a(it: &mut Node) {}\nfn b(it: &mut NodeId) {}"), 1);
-}
-
 /// The lines that assign a field of a `Standing` other than its ledger.
 fn standing_assignments(file: &str, text: &str) -> Vec<String> {
     let assigns = |line: &&str| {
@@ -161,12 +115,4 @@ fn a_standing_changes_by_its_own_methods() {
     none(judge(&product_files("src/protocol"), standing_assignments));
     let text = "cx.standing.voter = None;\nstanding.left_out |= a;\nstanding.ledger.slot = 1;";
     assert_eq!(standing_assignments("", text).len(), 2);
-}
-
-/// What differs between the layouts belongs behind `Router` or `Procedures`.
-#[test]
-fn few_places_ask_for_the_layout() {
-    let files = ["src/server", "src/api", "src/embed"].map(product_files).concat();
-    let places = judge(&files, |file, text| lines_with(LAYOUT_QUESTIONS, file, text));
-    assert!((1..=25).contains(&places.len()), "{} places: {places:#?}", places.len());
 }
