@@ -15,7 +15,7 @@
 //!    with a log, or `partitioned`. The last two judge clients' `records`, with `linearizable`, `periods` and `kept`,
 //!    and a stream (`streams`). The result is a verdict with the command that replays the run; `story` is its trace.
 //!
-//! An `experiment` runs a world without checkers, to measure how fast writes spread among up to 2,000 nodes.
+//! An `experiment` runs a world without checkers, to measure how fast writes spread among up to 10,000 nodes.
 //! `absence` compares clusters whose members leave and return with a model of the merge rules, and `load` checks
 //! progress with large values on narrow links; both use `steering`. `detection` runs
 //! failure detectors alone, which the hosts of a world do not have.

@@ -14,8 +14,11 @@ use crate::protocol::overlay::Overlay;
 #[cfg(test)]
 use crate::protocol::shard::Careless;
 
-/// One trial in this many holds its nodes at the oldest wire level, and another at the previous release's.
-const OLD_LEVEL_EVERY: u64 = 4;
+/// One trial in this many holds its nodes at the oldest wire level.
+const OLDEST_LEVEL_EVERY: u64 = 16;
+
+/// One in this many holds them at the previous release's.
+const PREVIOUS_LEVEL_EVERY: u64 = 4;
 
 /// The level at which a cluster runs while it is upgraded to this build.
 pub(super) const LEVEL_PREVIOUS: u8 = LEVEL_0_6;
@@ -100,7 +103,7 @@ impl Setup {
 
     /// For a run under checkers.
     pub(super) fn trial(plan: &Plan) -> Self {
-        let level = if plan.seed.is_multiple_of(OLD_LEVEL_EVERY) {
+        let level = if plan.seed.is_multiple_of(OLDEST_LEVEL_EVERY) {
             LEVEL_FIRST
         } else {
             recent_level(plan.seed)
@@ -117,5 +120,5 @@ impl Setup {
 
 /// The wire level of this build, or for some seeds that of the previous release.
 pub(super) fn recent_level(seed: u64) -> u8 {
-    if seed % OLD_LEVEL_EVERY == 2 { LEVEL_PREVIOUS } else { LEVEL_MAX }
+    if seed % PREVIOUS_LEVEL_EVERY == 2 { LEVEL_PREVIOUS } else { LEVEL_MAX }
 }
