@@ -14,6 +14,8 @@ mod jargon;
 mod parts;
 #[path = "tidy/source.rs"]
 mod source;
+#[path = "tidy/tour.rs"]
+mod tour;
 
 use std::collections::BTreeSet;
 use std::fs;

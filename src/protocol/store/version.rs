@@ -177,7 +177,7 @@ impl Cell {
         role::floor(of_role, self.stamp(), &self.content)
     }
 
-    /// What becomes of `new` if this version of the cell stays; `None` if it is to go.
+    /// If this version [prevails](Self::prevails) or is the same, the result for `new`. `None` means that `new` wins.
     pub(super) fn stays(
         &mut self,
         new: &Self,
@@ -195,7 +195,8 @@ impl Cell {
         })
     }
 
-    /// Whether this version of a cell stays when `other` comes.
+    /// Whether this version of a cell wins over `other`: the higher stamp does. Only a set's member differs, where an add
+    /// survives a removal that had not seen it.
     pub(super) fn prevails(&self, other: &Self, of_role: Role, field: &[u8]) -> bool {
         let owner = match of_role {
             Role::Set => role::member(field).map(|(_, owner)| owner),
