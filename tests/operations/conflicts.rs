@@ -108,6 +108,24 @@ fn a_lost_value_is_listed_until_it_is_cleared(setup: Setup) {
     assert!(fleet.nodes[2].output().contains("conflicts are lost, but no data"));
 }
 
+/// A node that was left out hands over its late writes, and then gets new replicas.
+#[test]
+fn a_writer_keeps_its_name_when_its_replica_is_replaced() {
+    let setup = Setup { is_partitioned: true, is_strong: true };
+    // A new replica then writes its roster entry before it has fetched the old one.
+    let picture = "p".repeat(3_000_000);
+    let lost: [&[&str]; 2] = [&["SET", "{a}kept", &picture], &["SET", "{a}colour", "red"]];
+    let fleet = conflict(setup, &lost, &[&["SET", "{a}colour", "blue"]]);
+    let node = &fleet.nodes[0];
+    let copies = eventually("three copies", || {
+        fleet.await_rest();
+        let all = command(node, &["get", "--all", "{a}kept"]);
+        (all.status.success() && all.stdout.lines().count() == 3).then_some(all.stdout)
+    });
+    assert!(copies.lines().all(|it| it.ends_with(" at n2")), "{copies}");
+    assert!(run(node, &["conflicts"]).contains(" at n2\n"));
+}
+
 /// Both cells stay in the first three keys. Only another type hides a value at once.
 #[test]
 fn hidden_large_and_expiring_values() {

@@ -115,6 +115,16 @@ impl Shard {
         }
     }
 
+    /// The incarnations under which this replica has written.
+    pub(crate) fn incarnations(&self) -> Vec<u64> {
+        [self.roster.ended(), &[self.config().incarnation]].concat()
+    }
+
+    /// Takes over those of this node's deleted replica of the shard, so that their writes keep this node's name.
+    pub(crate) fn inherit_incarnations(&mut self, ended: Vec<u64>) {
+        self.roster.note_ended(&self.state, ended);
+    }
+
     pub(crate) fn set_now(&mut self, now: Time) {
         self.state.set_now(now);
     }

@@ -145,8 +145,10 @@ fn name_writers(replicas: &Replicas) {
         Some((origin, name))
     };
     let names = BTreeMap::from_iter(unnamed.into_iter().filter_map(name));
-    for (_, stamp, writer) in conflicts.lock().records.unnamed() {
-        *writer = names.get(&stamp.origin).cloned();
+    let conflicts = &mut *conflicts.lock();
+    let noted = std::mem::take(&mut conflicts.writers);
+    for (_, stamp, writer) in conflicts.records.unnamed() {
+        *writer = names.get(&stamp.origin).cloned().or_else(|| noted.get(&stamp.origin)?.clone());
     }
 }
 

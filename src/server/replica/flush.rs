@@ -45,7 +45,7 @@ impl Replica {
         }
         self.tell_all(shard, now, output.events.drain(..));
         if let Some(lost) = shard.take_losses() {
-            self.host.record_losses(lost);
+            self.host.record_losses(shard, lost);
         }
         shard.take_notices().into_iter().for_each(|notice| self.log_notice(notice));
         let pushes_due = shard.speaks_at().map_or(NEVER, Time::as_nanos);

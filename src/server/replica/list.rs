@@ -3,6 +3,7 @@
 //! Every node has a *home* replica, whose roster lists the members. In an unpartitioned cluster it is the only
 //! shard, so the list of data replicas has that one entry. In a partitioned one it is the control shard.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -32,6 +33,8 @@ pub(crate) struct Replicas {
     data: Box<[RwLock<Option<Arc<Replica>>>]>,
     /// What deleted replicas had counted, so that the node's counters never fall. Locked before a replica.
     deleted: Mutex<Counters>,
+    /// Their incarnations, for the next replica of each shard.
+    incarnations: Mutex<BTreeMap<ShardId, Vec<u64>>>,
 }
 
 impl Replicas {
@@ -44,7 +47,7 @@ impl Replicas {
         let home = Replica::new(host, home, durable, &sampler);
         let entry = |shard| RwLock::new((shard == home.id).then(|| Arc::clone(&home)));
         let data = home.host.shards().ids().map(entry).collect();
-        Self { home, sampler, data, deleted: Mutex::default() }
+        Self { home, sampler, data, deleted: Mutex::default(), incarnations: Mutex::default() }
     }
 
     /// This node's replica of a shard, which may be the control shard.
@@ -76,7 +79,9 @@ impl Replicas {
     }
 
     /// Adds the replica of a launched data shard.
-    pub(crate) fn insert(&self, data: Guarded) -> Arc<Replica> {
+    pub(crate) fn insert(&self, mut data: Guarded) -> Arc<Replica> {
+        let ended = self.incarnations.lock().remove(&data.shard.config().shard);
+        data.shard.inherit_incarnations(ended.unwrap_or_default());
         let (host, durable) = (Arc::clone(&self.home.host), self.home.durable.clone());
         let replica = Replica::new(host, data, durable, &self.sampler);
         *self.data[usize::from(replica.id.0)].write() = Some(Arc::clone(&replica));
@@ -86,6 +91,8 @@ impl Replicas {
 
     pub(crate) fn remove(&self, shard: ShardId) {
         let Some(replica) = self.get(shard) else { return };
+        let ended = replica.lock().shard().incarnations();
+        self.incarnations.lock().insert(shard, ended);
         let mut deleted = self.deleted.lock();
         *deleted = add_counters(&deleted, replica.lock().shard().counters());
         *self.data[usize::from(shard.0)].write() = None;

@@ -39,6 +39,10 @@ impl Roster {
         prune(&mut self.ended, state, |it| Origin::of(state.config().node, it));
     }
 
+    pub(crate) fn ended(&self) -> &[u64] {
+        &self.ended
+    }
+
     /// Records those incarnations for a snapshot, which replaces the records of their starts.
     pub(crate) fn export_ended(&self, append: &mut Append) {
         self.ended.iter().for_each(|&incarnation| append.begin(Begin { incarnation }));
