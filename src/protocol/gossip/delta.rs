@@ -337,8 +337,7 @@ impl Exchanges {
 }
 
 impl Outgoing {
-    /// An exchange that brings a peer, which holds `theirs`, all that `ours` has more; `None` if
-    /// that is nothing, unless the peer resyncs (and is told the horizon): it waits for the end.
+    /// Plans a delta of the dots that `theirs` lacks. `None` if there are none, unless the peer is resyncing.
     pub(crate) fn new(
         round: RoundId,
         id: ExchangeId,

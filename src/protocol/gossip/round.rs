@@ -201,16 +201,16 @@ impl Gossip {
         }
         // If the peer offers writes that we lack, it needs our digest to select them.
         let lacks = !state.vector().covers(&theirs) && self.may_ask(state, peer, now);
-        let tells = interest.give && lacks;
-        if interest.take && self.send_delta(state, now, with, &theirs, tells, output) {
+        let sends_digest = interest.give && lacks;
+        if interest.take && self.send_delta(state, now, with, &theirs, sends_digest, output) {
             return;
         }
-        if tells {
+        if sends_digest {
             self.send_digest(state, peer, round, Interest { take: true, give: false }, output);
         }
     }
 
-    /// Starts sending the cells whose dots are not in `theirs`, with our digest if it `tells`. Returns false if there are
+    /// Starts sending the cells whose dots are not in `theirs`, with our digest if `sends_digest`. Returns false if there are
     /// none, or too many deltas are under way.
     fn send_delta(
         &mut self,
@@ -218,7 +218,7 @@ impl Gossip {
         now: Time,
         PeerRound { peer, round }: PeerRound,
         theirs: &VersionVector,
-        tells: bool,
+        sends_digest: bool,
         output: &mut Output,
     ) -> bool {
         let link = self.peers.live(peer);
@@ -242,7 +242,7 @@ impl Gossip {
         if !last && !self.exchanges.has_room(peer, now) {
             return false;
         }
-        let digest = tells.then(|| self.tell(state, peer, round));
+        let digest = sends_digest.then(|| self.tell(state, peer, round));
         let message = Message::Delta { round, chunk, digest };
         state.sender().send(peer, Lane::Exchange { round, last }, message, output);
         if !last {

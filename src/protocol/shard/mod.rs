@@ -386,7 +386,7 @@ impl Shard {
         let (origin, epoch) = (envelope.origin, envelope.epoch);
         let of_any_epoch = matches!(envelope.message, Message::Greet(_) | Message::Strong(_));
         if epoch != self.state.epoch() && !of_any_epoch {
-            // One of the two has not heard yet that an epoch has begun: handshakes tell.
+            // The epochs differ. A handshake updates the node that is behind.
             self.state.counters_mut().messages_refused += 1;
             if self.state.config().roster {
                 self.request_handshake(now, peer, output);
@@ -408,9 +408,11 @@ impl Shard {
             Message::Greet(handshake) => {
                 self.receive_handshake(now, peer, origin, epoch, *handshake, output)
             }
-            Message::Strong(word) => {
-                self.feed(now, StrongInput::Message(Remote { peer, origin, epoch }, *word), output)
-            }
+            Message::Strong(message) => self.feed(
+                now,
+                StrongInput::Message(Remote { peer, origin, epoch }, *message),
+                output,
+            ),
             Message::Report { .. } if self.roster.active(peer) != Some(origin) => {}
             Message::Report { vector, wants } => {
                 let report = Report { origin, vector, wants };
@@ -451,7 +453,7 @@ impl Shard {
                 self.feed(now, StrongInput::SendDecisions, output);
                 self.gossip.questions.receive(&self.state, peer, round, dot, output);
             }
-            // Links and subscribers are the caller's affair.
+            // The server handles these.
             Message::Members { .. } | Message::Publish { .. } => {
                 self.state.counters_mut().messages_refused += 1;
             }

@@ -337,7 +337,7 @@ impl Store {
         self.merge_cell(&key, &field, NewCell { stamp, seq, content, seen }, true)
     }
 
-    /// The same for a cell whose name its caller has a use for. `is_last`: no cell of the same key follows at once.
+    /// Merges one cell, and returns whether it won. `is_last`: no cell of the same key follows at once.
     pub(super) fn merge_cell(
         &mut self,
         key: &Key,

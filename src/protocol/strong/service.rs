@@ -31,6 +31,7 @@ impl From<ServiceState> for Posture {
     }
 }
 
+/// Whether requests run here, are proposed, are forwarded or wait.
 pub(super) fn state(view: View<'_>, switch: &Switch) -> ServiceState {
     let View { standing, log, .. } = view;
     let ledger = &standing.ledger;

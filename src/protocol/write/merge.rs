@@ -37,7 +37,8 @@ impl WritePath<'_> {
         }
     }
 
-    /// With `is_join`, known dots are merged too, and the caller keeps readers out.
+    /// Adds a write's dots to the vector, and journals and merges its cells. With `is_join`, known dots are merged too,
+    /// and the caller keeps readers out.
     pub(crate) fn merge_cells(
         &mut self,
         write: Write,

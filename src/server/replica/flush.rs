@@ -17,7 +17,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(1);
 impl Replica {
     /// Empties the output. Returns the journal position that replies to clients must wait for, if any.
     pub(crate) fn flush(&self, data: &mut Guarded, now: Time) -> Option<Position> {
-        let routed = self.finish(data, now);
+        let routed = self.complete_output(data, now);
         self.publish_memory(data);
         let Guarded { shard, output, placed } = data;
 

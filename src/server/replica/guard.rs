@@ -1,19 +1,19 @@
 //! The lock of a replica's shard, and who may hold it.
 //!
-//! A [`ShardGuard`] holds the lock. Dropping it *flushes* the shard's output (`flush`), unlocks, and then handles the
+//! A [`ShardGuard`] holds the lock. Dropping it *flushes* the output of its changes (`flush`), unlocks, and then handles the
 //! inputs that other threads have left in the *inbox* meanwhile (`inbox`).
 //!
 //! | Thread | If the shard is locked | Holds the lock for |
 //! |---|---|---|
-//! | Redis event loop, callers of `Db` | Waits: [`Replica::lock`] | One `Batch` of commands; the loop unlocks about every 0.5 ms |
-//! | Status, backup, snapshots, watches | Waits | One query, or one slice of a long job |
+//! | Redis event loop, callers of `Db` | Waits: [`Replica::lock`] | One `Batch` of commands; the loop unlocks between two clients once 0.5 ms have passed |
+//! | Status, backup, snapshots, watches, the placement table | Waits | One query, or one slice of a long job |
 //! | Links, timers, the journal | Uses the inbox: [`Replica::handle`] | Its own input, and 1 ms of the inbox |
 //! | QUIC event loop | Always uses the inbox, and drains it in a job | What it has read; `net::watchdog` moves the loop to a new thread if that takes long |
-//! | Eviction, placement, sampling | Tries later: [`Replica::try_lock`] | One pass |
+//! | A pass of eviction, or a step of a move | Tries for up to 1 ms, then later | That pass or step |
 //!
 //! One command is never interrupted, so a `FLUSHALL` can hold the lock for seconds. That is why nothing that keeps a link
-//! alive waits for it. No thread holds it across an `.await` or a disk sync, or waits for it while holding another shard's.
-//! Local reads need no lock: see [`Replica::read`].
+//! alive waits for it. No thread holds it across an `.await` or a disk sync. Eviction holds several shards' locks, and
+//! cannot deadlock because it gives up. Local reads usually need no lock: see [`Replica::read`].
 
 use std::sync::MutexGuard;
 use std::time::{Duration, Instant};

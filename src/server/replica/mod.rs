@@ -196,7 +196,7 @@ impl Replica {
     /// Takes in a peer's message for this shard.
     pub(crate) fn receive(&self, peer: NodeId, envelope: Envelope) {
         // Writes and slots would queue up behind a slow disk. Rounds and the log's own repair bring them later.
-        // A voter that the majority needs never gets that far behind, because each data waits for its sync.
+        // A voter that the majority needs never gets that far behind, because each slot waits for its sync.
         if envelope.message.brings_writes() && self.is_crowded()
             || is_consensus(&envelope.message) && self.fills_queue(2)
         {

@@ -69,7 +69,7 @@ impl Replica {
     }
 
     /// Completes the shard's output, and returns what its agent has to send.
-    pub(crate) fn finish(&self, data: &mut Guarded, now: Time) -> Vec<Outgoing> {
+    pub(crate) fn complete_output(&self, data: &mut Guarded, now: Time) -> Vec<Outgoing> {
         let Some(routed) = self.with_agent(data, now, ReplicaAgent::finish) else {
             data.shard.finish(now, &mut data.output);
             return Vec::new();

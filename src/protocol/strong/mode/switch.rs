@@ -402,6 +402,7 @@ fn uncovered(view: View<'_>) -> Vec<NodeId> {
     view.members_without(&[]).into_iter().filter(|node| !is_covered(node)).collect()
 }
 
+/// Stops accepting writes, and reports the version vector once the fence is on disk.
 pub(crate) fn receive_fence(
     cx: &mut Context<'_>,
     peer: NodeId,

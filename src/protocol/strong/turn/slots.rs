@@ -73,6 +73,7 @@ impl Turn<'_> {
         }
     }
 
+    /// Applies a decided slot's entries in order.
     pub(super) fn apply_slot(&mut self, slot: u64, entries: Vec<Bytes>) {
         self.requests.begin_slot(slot);
         let Some(entries) =
