@@ -53,13 +53,14 @@ pub(crate) fn quoted(page: &str, after: &str) -> String {
 
 /// Asks until there is an answer; panics with what was awaited when [`PATIENCE`] is over.
 pub(crate) fn eventually<T>(what: &str, mut ask: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + PATIENCE;
+    let began = Instant::now();
     loop {
         if let Some(answer) = ask() {
             return answer;
         }
-        assert!(Instant::now() < deadline, "waited {PATIENCE:?} in vain for {what}");
-        thread::sleep(LOOK_INTERVAL);
+        assert!(began.elapsed() < PATIENCE, "waited {PATIENCE:?} in vain for {what}");
+        // Asking often starts a process, so a long wait at the shortest interval would occupy a core.
+        thread::sleep((began.elapsed() / 10).clamp(LOOK_INTERVAL, 20 * LOOK_INTERVAL));
     }
 }
 
