@@ -87,10 +87,13 @@ impl Viewer {
 
     async fn follow_sequences(self: Arc<Self>) {
         while !self.events.is_closed() {
-            let stamps = store::stamps(&self.app.cluster, &self.profile).await.into_iter();
-            let sequences: BTreeMap<_, _> =
-                stamps.map(|(id, stamp)| (id, stamp.to_string())).collect();
+            let stamps = store::stamps(&self.app.cluster, &self.profile).await;
+            // As strings: a hybrid clock's counter does not fit a JavaScript number.
+            let sequences = stamps.iter().map(|(id, it)| (id, it.stamp.lamport.0.to_string()));
+            let texts = stamps.iter().map(|(id, it)| (id, it.to_string()));
+            let (sequences, texts) = (BTreeMap::from_iter(sequences), BTreeMap::from_iter(texts));
             self.send("sequences", json!(sequences)).await;
+            self.send("stamps", json!(texts)).await;
             task::sleep(INTERVAL).await;
         }
     }

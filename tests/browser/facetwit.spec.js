@@ -47,6 +47,13 @@ test("posts and comments differ across a cut and agree after healing", async ({ 
   const [counter] = (await (await write(page, "comment", "C", "second")).innerText()).match(/Lamport \d+/);
   const stamp = `${counter} at C`;
   await expect(replica(page, "C").locator(".stamp")).toHaveText(stamp);
+  const sequences = await page.evaluate(async () => {
+    const events = new EventSource("events/64656d6f");
+    const { data } = await new Promise((done) => events.addEventListener("sequences", done));
+    events.close();
+    return JSON.parse(data);
+  });
+  expect(Object.values(sequences)).toEqual([counter.replace("Lamport ", "")]);
   await expect(page.locator(".note")).toHaveText(["At the sea", "At the sea", "In the city"]);
   await expect(page.locator(".text")).toHaveText(["No comment yet.", "No comment yet.", "second"]);
   await expect(verdict(page)).toHaveText(/replicas differ/);

@@ -54,7 +54,7 @@ function subscribe() {
   events.onerror = () => events?.readyState === EventSource.CLOSED && setTimeout(recover, RETRY_MS);
   listen("overview", showOverview);
   listen("read", (/** @type {Read} */ read) => replicas.get(read.peer)?.receive(read));
-  listen("sequences", (/** @type {Sequences} */ latest) => {
+  listen("stamps", (/** @type {Sequences} */ latest) => {
     const id = Object.keys(latest).find((it) => !(it in sequences));
     if (id) newest = { id: Number(id), seenAt: performance.now() };
     sequences = latest;
