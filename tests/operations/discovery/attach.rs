@@ -96,7 +96,7 @@ fn assert_restored(world: &World, names: &[&str], mode: &str) {
             let status = world.status(name);
             let gossips = status["strategy"] == "push-pull" && status["eager"] == true;
             // The user's key, and the record of a fold if a writer has ended.
-            let is_clean = (1.0..=2.0).contains(&data_cells(&status));
+            let is_clean = (1.0..=2.0).contains(&data_cells(&status)) && status["keys"] == 1;
             let log = fs::read_to_string(world.output(name)).ok()?;
             let sessions = log.lines().filter(|line| line.contains("comparison"));
             let last = sessions.rev().find(|it| it.ends_with("attached") || it.ends_with("ended"));
@@ -105,6 +105,12 @@ fn assert_restored(world: &World, names: &[&str], mode: &str) {
         });
         assert_eq!(succeed(world.quorumor(name).args(["get", USER_KEY])).trim_end(), "42");
     }
+    for name in names {
+        assert_eq!(world.ask(name, &format!("INCRBY {USER_KEY} 0")), ":42");
+    }
+    // Each increment has added a cell, which a later call would take for a probe. A `SET` replaces them.
+    succeed(world.quorumor(names[0]).args(["status", "--wait-converged=50s"]));
+    assert_eq!(world.ask(names[0], &format!("SET {USER_KEY} 42")), "+OK");
 }
 
 #[test]

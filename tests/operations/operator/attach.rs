@@ -66,6 +66,9 @@ fn a_partitioned_cluster_is_measured_in_both_modes_and_restored() {
         await_links(&fleet.nodes[..3]);
         assert_measured(&compare(&fleet.nodes[1]), 3);
         assert_eq!(fleet.nodes[0].status()["consistency"], mode);
+        eventually("the probes to be gone", || {
+            (fleet.nodes[0].ask(&["DBSIZE"]) == Reply::Integer(10)).then_some(())
+        });
         assert_loaded(&fleet.nodes[0], 0..10);
     }
 }
