@@ -12,7 +12,7 @@ use crate::cli::Exit;
 use crate::cli::exit::printed;
 use crate::embed;
 use crate::protocol::store::Kind;
-use crate::text::printable;
+use crate::text::{lossless, printable};
 
 pub(super) fn line(text: &str) -> Result<(), Exit> {
     write(format!("{text}\n").as_bytes())
@@ -90,8 +90,7 @@ pub(super) fn reply(reply: &Value, is_json: bool) -> Result<(), Exit> {
 
 /// Bytes as one line of text, with control characters and invalid UTF-8 escaped.
 pub(super) fn escaped(bytes: &[u8]) -> String {
-    let chunks = bytes.utf8_chunks();
-    chunks.map(|it| printable(it.valid()) + &it.invalid().escape_ascii().to_string()).collect()
+    printable(&lossless(bytes))
 }
 
 /// A string, or `{"base64": …}` for bytes that are not UTF-8.
