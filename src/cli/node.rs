@@ -127,6 +127,9 @@ pub async fn run(args: NodeArgs) -> Exit {
     {
         return Exit::Failed.because(format!("cannot write {}: {error}", path.display()));
     }
+    if let Err(error) = crate::system::notify_started() {
+        log::warn!("cannot tell the service manager that the node has started: {error}");
+    }
     let joins = Box::pin(async {
         match occasion.invites {
             true => invite::first(&opened.http, &opened.node, &settings, Guest::Node).await,

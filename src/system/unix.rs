@@ -31,6 +31,12 @@ pub(crate) fn await_closed_output() -> bool {
         && polled[0].revents().intersects(PollFlags::ERR | PollFlags::HUP)
 }
 
+/// Tells systemd that the service has started. Does nothing without `NOTIFY_SOCKET`.
+#[cfg(feature = "cli")]
+pub(crate) fn notify_started() -> io::Result<()> {
+    sd_notify::notify(&[sd_notify::NotifyState::Ready])
+}
+
 /// Opens a file that only this account can access, if it has to be created.
 pub(crate) fn open_private(options: &mut OpenOptions, path: &Path) -> io::Result<File> {
     options.mode(0o600).open(path)

@@ -103,6 +103,12 @@ fn on_console_event(event: u32) {
     }
 }
 
+/// Does nothing: the node does not run as a Windows service.
+#[cfg(feature = "cli")]
+pub(crate) fn notify_started() -> io::Result<()> {
+    Ok(())
+}
+
 /// Opens a file that only this account can access, if its file system has access control lists.
 pub(crate) fn open_private(options: &mut OpenOptions, path: &Path) -> io::Result<File> {
     let file = options.open(path)?;
