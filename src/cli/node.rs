@@ -57,7 +57,7 @@ pub struct NodeArgs {
     config: Option<PathBuf>,
 
     /// Creates a cluster: stores a new secret in the data directory, and prints a code for the other machines.
-    /// Later starts need only this machine's own flags.
+    /// A used directory keeps its data and members. Later starts need only this machine's own flags.
     #[arg(long, conflicts_with = "join")]
     create: bool,
 
@@ -121,7 +121,7 @@ pub async fn run(args: NodeArgs) -> Exit {
     };
     siblings::announce(&opened.node, &settings);
     // A node does not end because nobody reads its banner.
-    print(&banner::text(&opened, &settings, occasion, earlier::replace(&settings)));
+    print(&banner::text(&opened, &settings, &occasion, earlier::replace(&settings)));
     if let Some(path) = &settings.ready_file
         && let Err(error) = write_ready(path, &opened)
     {
@@ -160,6 +160,7 @@ async fn settle(args: NodeArgs) -> Result<(Settings, Occasion), Exit> {
     let settings = args.settings.gather(args.config.as_deref())?;
     check_free(&settings, args.create, args.join.is_some())?;
     let is_new = settings.data_directory().is_some_and(earlier::is_new);
+    let kept = settings.data_directory().filter(|_| args.create).and_then(banner::kept_by_create);
     if args.join.is_none() {
         siblings::copy_secret(&settings)?;
     }
@@ -170,7 +171,7 @@ async fn settle(args: NodeArgs) -> Result<(Settings, Occasion), Exit> {
         (Some(why), None | Some(parse::Listen::Port(_))) => {
             Err(Exit::Refused.because(format!("{why}. To run it alone, pass --listen 127.0.0.1")))
         }
-        _ => Ok((settings, Occasion { is_new, invites })),
+        _ => Ok((settings, Occasion { is_new, invites, kept })),
     }
 }
 

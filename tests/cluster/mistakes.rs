@@ -219,6 +219,25 @@ fn separate_data_in_a_numbered_directory_is_merged_only_on_request() {
 }
 
 #[test]
+fn create_on_a_used_directory_says_what_it_kept() {
+    let home = Home::new();
+    let nodes = [home.node("a", ""), home.node("a", "--instance 2")];
+    nodes[0].after("In sync with 1 peer");
+    // A node records its members within a second.
+    std::thread::sleep(std::time::Duration::from_millis(2_500));
+    drop(nodes);
+    for secret in ["stored a secret", "kept the secret"] {
+        let said = home.node("a", "--create").said();
+        for part in [secret, "1 other member", "quorumor invite", "--data NEW_DIRECTORY"] {
+            assert!(said.contains(part), "{part}: {said}");
+        }
+    }
+    let afresh = home.node("a", "--create --data new");
+    afresh.join();
+    assert!(!afresh.said().contains("NEW_DIRECTORY"), "{}", afresh.said());
+}
+
+#[test]
 fn invite_replaces_the_code_of_create() {
     let home = Home::new();
     let first = home.node("a", "--create");

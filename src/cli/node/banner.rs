@@ -11,27 +11,51 @@ use crate::cli::defaults::{DATA_DIRECTORY, HTTP_PORT, http_flag};
 use crate::cli::instance::Instance;
 use crate::cli::invite::reachable;
 use crate::cli::settings::{HttpAuth, Settings, YesNo, tls};
-use crate::cli::stored;
+use crate::cli::stored::{self, Stored};
 use crate::protocol::config::Durability;
 use crate::server::Node;
+use crate::server::admin::cluster_file::ClusterRecord;
 use crate::system::advice::quoted;
-use crate::text::{printable, short_id};
+use crate::text::{counted, printable, short_id};
 
 const HOW_TO_JOIN: &str = "to join a cluster on the LAN: run `quorumor invite` on a member, and restart this node with --join CODE";
 
 /// How a start differs from a plain restart.
-#[derive(Clone, Copy)]
 pub(super) struct Occasion {
     /// No node has run in the data directory before.
     pub(super) is_new: bool,
     /// An invitation follows the banner.
     pub(super) invites: bool,
+    /// What `--create` did with a used directory.
+    pub(super) kept: Option<String>,
+}
+
+/// Explains `--create` on a used directory. Call it before the secret is stored.
+pub(super) fn kept_by_create(data: &Path) -> Option<String> {
+    if !stored::is_used(data) {
+        return None;
+    }
+    let secret = match Stored::JOINED.secret_file(data).exists() {
+        true => "kept the secret,",
+        false => "stored a secret and kept",
+    };
+    let members = match ClusterRecord::read(data).map_or(0, |it| it.membership.members.len()) {
+        0 => "this node's identity".to_owned(),
+        count => format!(
+            "{}\nit prints no code for an existing cluster, but `quorumor invite` does",
+            counted(count, "other member")
+        ),
+    };
+    Some(format!(
+        "\nthis directory was used before: --create {secret} the data and {members}\n\
+         to start a new, empty cluster, stop this node and repeat the command with --data NEW_DIRECTORY\n"
+    ))
 }
 
 pub(super) fn text(
     opened: &Opened,
     settings: &Settings,
-    occasion: Occasion,
+    occasion: &Occasion,
     earlier: Option<Earlier>,
 ) -> String {
     // A node that names its peers was meant to be another one.
@@ -50,7 +74,8 @@ pub(super) fn text(
     let earlier = earlier.map_or_else(String::new, |it| {
         format!("\nan earlier node used another directory; if you meant that one, stop this node and run:\n  {}\n", it.command())
     });
-    format!("{}{earlier}{next}\n", summary(opened, settings, occasion.is_new))
+    let kept = occasion.kept.as_deref().unwrap_or_default();
+    format!("{}{earlier}{kept}{next}\n", summary(opened, settings, occasion.is_new))
 }
 
 fn summary(opened: &Opened, settings: &Settings, is_new: bool) -> String {
