@@ -313,6 +313,24 @@ fn a_renamed_working_folder_is_not_a_deleted_directory() {
 }
 
 #[test]
+fn a_new_instance_finds_the_secret_in_a_moved_folder() {
+    for flags in ["--create", "--secret-file secret"] {
+        let home = Home::new();
+        // The second cluster leaves another secret at the old path.
+        for is_moved in [true, false] {
+            succeed(&mut home.command("old", "keygen secret"));
+            drop(home.node("old", flags));
+            if is_moved {
+                fs::rename(home.folder("old"), home.0.path().join("new")).unwrap();
+                drop(home.node("new", "--instance 2"));
+            }
+        }
+        let nodes = ["--instance 3", "--instance 2", flags].map(|it| home.node("new", it));
+        nodes[2].after("In sync with 2 peers");
+    }
+}
+
+#[test]
 fn the_docker_context_has_what_the_build_reads() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).canonicalize().unwrap();
     let read = |path: &str| fs::read_to_string(root.join(path)).unwrap();

@@ -33,7 +33,11 @@ struct Record {
     /// Tells `--instance 2` from a separate node with `--data quorumor-data-2`.
     instance: String,
     listen: SocketAddr,
+    /// An absolute path.
     secret_file: Option<PathBuf>,
+    /// The same file relative to the folder of the instances, if it is inside.
+    #[serde(default)]
+    secret_in_folder: Option<PathBuf>,
     /// What every member must be told alike, as TOML.
     settings: String,
 }
@@ -41,6 +45,16 @@ struct Record {
 impl Record {
     fn read(directory: &Path) -> Option<Self> {
         crate::msgpack::decode_named(&storage::read_blob(directory, BLOB).ok()??).ok()
+    }
+
+    /// Points at the secret's current place, in case `directory` or its folder was moved.
+    fn relocated(self, directory: &Path) -> Self {
+        let stored = Stored::JOINED.secret_file(directory);
+        let name = self.secret_file.as_deref().and_then(Path::file_name);
+        let in_folder = self.secret_in_folder.as_ref().map(|it| directory.with_file_name(it));
+        let places = [in_folder, Some(stored).filter(|it| it.file_name() == name)];
+        let found = places.into_iter().flatten().find(|it| it.exists());
+        Self { secret_file: found.or(self.secret_file), ..self }
     }
 }
 
@@ -71,7 +85,13 @@ fn siblings(settings: &Settings) -> Vec<Sibling> {
         let (own, theirs) = (settings.data_directory().and_then(members), members(&directory));
         let is_related = settings.merge || are_related(own.as_ref(), theirs.as_ref());
         let (is_running, is_used) = (lock_holder(&directory).is_some(), theirs.is_some());
-        Some(Sibling { instance, record, is_running, is_used, is_related })
+        Some(Sibling {
+            instance,
+            record: record.relocated(&directory),
+            is_running,
+            is_used,
+            is_related,
+        })
     };
     Instance::all().filter(|it| *it != settings.instance()).filter_map(sibling).collect()
 }
@@ -185,10 +205,16 @@ pub(super) fn announce(node: &Node, settings: &Settings) {
     if listen.ip().is_unspecified() {
         listen.set_ip(Ipv4Addr::LOCALHOST.into());
     }
+    let secret_file = settings.secret_file.as_deref().and_then(|it| std::path::absolute(it).ok());
+    let in_folder = |file: &Path| {
+        let data = std::path::absolute(directory.path()).ok()?;
+        Some(file.strip_prefix(data.parent()?).ok()?.to_owned())
+    };
     let record = Record {
         instance: settings.instance().to_string(),
         listen,
-        secret_file: settings.secret_file.as_deref().and_then(|it| std::path::absolute(it).ok()),
+        secret_in_folder: secret_file.as_deref().and_then(in_folder),
+        secret_file,
         settings: settings.shared_toml(node.layout()),
     };
     if Record::read(directory.path()).as_ref() != Some(&record) {
