@@ -5,7 +5,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use async_std::future::timeout;
 use async_std::net::TcpStream;
@@ -41,6 +41,9 @@ pub(super) const REMOTE_CURE: &str = "By default a node answers only on its own 
 
 /// How long an answer may take beyond what it was asked to wait.
 const PATIENCE: Duration = Duration::from_secs(5);
+
+/// How often a command tries to reach a node that is starting.
+const START_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The most bytes of an answer: a status of a thousand peers has a tenth of it.
 const ANSWER_BYTES_MAX: usize = 4 << 20;
@@ -465,6 +468,25 @@ pub(super) async fn fetch(
         Ok(serde_json::from_slice(&whole(response).await?)?)
     };
     timeout(within + PATIENCE, asked).await.unwrap_or(Err(FetchError::Silent))
+}
+
+/// Waits up to `limit` for a node that may still be starting, and returns the time that is left.
+pub(super) async fn await_node(node: &Endpoint, limit: Duration) -> Result<Duration, FetchError> {
+    let began = Instant::now();
+    let left = || limit.saturating_sub(began.elapsed());
+    while let Err(error) = begin(node, Method::GET, "/health").await {
+        let may_be_starting = match &error {
+            FetchError::Refused(..) => break,
+            // A container's port forwarder accepts connections before the node does, and closes them.
+            FetchError::Http(error) => !error.is_parse(),
+            error => error.exit() == Exit::Unreachable,
+        };
+        if !may_be_starting || left().is_zero() {
+            return Err(error);
+        }
+        task::sleep(START_POLL_INTERVAL.min(left())).await;
+    }
+    Ok(left())
 }
 
 #[cfg(test)]

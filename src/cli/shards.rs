@@ -9,7 +9,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::Exit;
-use super::client::{Endpoint, FetchError, HttpAddress, HttpArgs, fetch};
+use super::client::{Endpoint, FetchError, HttpAddress, HttpArgs, await_node, fetch};
 use super::exit::print;
 use super::members::columns;
 use super::settings::parse;
@@ -49,6 +49,11 @@ pub(super) struct ShardsArgs {
 pub(super) async fn run(mut args: ShardsArgs) -> Exit {
     args.peer.select(args.address.take());
     let (began, wait, mut told) = (Instant::now(), args.wait.unwrap_or_default(), String::new());
+    if args.wait.is_some()
+        && let Err(error) = await_node(&args.peer.http, wait).await
+    {
+        return error.report(&args.peer.http);
+    }
     let (answer, status) = loop {
         let step = wait.saturating_sub(began.elapsed()).min(STEP_TIME);
         match ask(&args.peer.http, step).await {

@@ -8,7 +8,7 @@ use hyper::Method;
 use serde_json::Value;
 
 use super::Exit;
-use super::client::{Credentials, Endpoint, HttpAddress, fetch};
+use super::client::{Credentials, Endpoint, HttpAddress, await_node, fetch};
 use super::exit::print;
 use super::instance::InstanceFlag;
 use super::mode::strong_text;
@@ -33,12 +33,12 @@ pub struct StatusArgs {
     #[command(flatten)]
     credentials: Credentials,
 
-    /// Prints JSON.
+    /// Prints JSON, which adds internals such as the digest and the fingerprint.
     #[arg(long)]
     json: bool,
 
-    /// Waits up to this long (at most 2m) for all live peers to converge. Exits with code 5 on
-    /// timeout or if there is no live peer. Unreachable members are listed.
+    /// Waits up to this long (at most 2m) for the node to start and all live peers to converge. Exits with code 5 on
+    /// timeout or if there is no live peer, and with 3 if the node never answered. Unreachable members are listed.
     #[arg(long, value_name = "TIME", value_parser = patience)]
     wait_converged: Option<Duration>,
 }
@@ -52,11 +52,17 @@ pub async fn run(args: StatusArgs) -> Exit {
     };
     let within = args.wait_converged.unwrap_or_default();
     let path = match args.wait_converged {
-        Some(within) => format!("/agreement?within={}ms", within.as_millis()),
+        Some(within) => match await_node(&node, within).await {
+            Ok(left) => format!("/agreement?within={}ms", left.as_millis()),
+            Err(error) => return error.report(&node),
+        },
         None => "/status".to_owned(),
     };
     let answer = match fetch(&node, Method::GET, &path, within).await {
         Ok(answer) => answer,
+        Err(error) if args.wait_converged.is_some() && error.exit() == Exit::Unreachable => {
+            return Exit::NotConverged.because(format!("{node}: {error}"));
+        }
         Err(error) => return error.report(&node),
     };
     let text = match (args.json, args.wait_converged) {

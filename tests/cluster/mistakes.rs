@@ -121,6 +121,25 @@ fn a_start_in_another_folder_names_both_directories() {
 }
 
 #[test]
+fn commands_that_wait_also_wait_for_the_node_to_start() {
+    let (home, port) = (Home::new(), free_port());
+    let commands = ["status --wait-converged", "shards --wait"];
+    let waiting = commands.map(|it| home.spawn("a", &format!("{it} 50s {port}")));
+    for command in commands {
+        let done = finish(&mut home.command("a", &format!("{command} 300ms {port}")));
+        assert_eq!(done.status.code(), Some(3), "{}", done.stderr);
+    }
+    let _first = home.start("a", &format!("node {} --resp 0 --http {port}", listen()));
+    let alone = finish(&mut home.command("a", &format!("status --wait-converged 0s {port}")));
+    assert_eq!(alone.status.code(), Some(5), "{}", alone.stderr);
+    let _second = home.node("a", "--instance 2");
+    for mut command in waiting {
+        let status = eventually("the wait to end", || command.0.try_wait().unwrap());
+        assert!(status.success(), "{}", command.said());
+    }
+}
+
+#[test]
 fn doctor_judges_by_the_running_node() {
     let home = Home::new();
     drop(home.node("a", "--create --cluster old"));
