@@ -223,7 +223,7 @@ pub(super) fn strong_text(strong: &Value) -> Vec<String> {
         lines.push(format!("waits for    {waits}"));
     }
     let voters = strong.get("voters").and_then(Value::as_array).cloned().unwrap_or_default();
-    if !voters.is_empty() {
+    if !voters.is_empty() && (text("mode") != "eventual" || is("switching")) {
         let here = match strong.get("applied").and_then(Value::as_u64) {
             Some(slots) => format!("{} applied here", counted(slots, "slot")),
             None => {

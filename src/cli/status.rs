@@ -132,8 +132,6 @@ fn status_text(status: &Value) -> String {
             ),
             _ => format!("conflicts    {}", text("conflicts")),
         },
-        format!("digest       {}", text("digest")),
-        format!("fingerprint  {}", text("fingerprint")),
     ];
     if let Some(strong) = status.get("strong") {
         lines.splice(2..2, strong_text(strong));

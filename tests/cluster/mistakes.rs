@@ -292,6 +292,8 @@ fn eventual_mode_names_no_primary_and_membership_is_logged_once() {
     eventually("a primary", || mode(&[]).contains("primary").then_some(()));
     mode(&["eventual"]);
     assert!(!mode(&[]).contains("primary"), "{}", mode(&[]));
+    let shown = mode(&[]) + &succeed(quorumor().arg("status").arg(nodes[0].http.to_string()));
+    assert!(!["slot", "digest", "fingerprint"].iter().any(|it| shown.contains(it)), "{shown}");
     for node in &nodes {
         assert_eq!(node.output().matches("is a member").count(), 1, "{}", node.output());
     }
