@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr, TcpListener, UdpSocket};
 
 use listeners::{Listener, Protocol, SocketState};
 
-use super::Finding;
+use super::{Finding, Health};
 use crate::net::discovery::{Interface, comes_back, interfaces};
 use crate::system::{self, advice};
 
@@ -123,10 +123,17 @@ pub(super) fn cards(listen: SocketAddr) -> Vec<Finding> {
             advice::CONNECT,
         )];
     }
-    found
-        .iter()
-        .flat_map(|card| [vec![network(card)], multicast(card), reach(card)].concat())
-        .collect()
+    let probes = Vec::from_iter(found.iter().map(multicast));
+    // One working interface is enough: every Mac has some that refuse multicast.
+    let works = probes.iter().flatten().any(|it| it.health == Health::Ok);
+    let excuse = |it: Finding| match works && it.health != Health::Ok {
+        true => Finding::ok(it.check, format!("{}; discovery uses another interface", it.what)),
+        false => it,
+    };
+    let findings = found.iter().zip(probes).flat_map(|(card, probes)| {
+        [vec![network(card)], probes.into_iter().map(excuse).collect(), reach(card)].concat()
+    });
+    findings.collect()
 }
 
 fn network(card: &Interface) -> Finding {
@@ -211,7 +218,6 @@ fn arrives(own: IpAddr) -> io::Result<bool> {
 mod tests {
     use std::net::Ipv4Addr;
 
-    use super::super::Health;
     use super::*;
 
     #[test]

@@ -140,8 +140,8 @@ struct Channel {
     socket: Async<UdpSocket>,
     /// When something was last said here.
     said: Mutex<Option<Instant>>,
-    /// How many sends in a row have failed.
-    failures: Mutex<u32>,
+    /// How many sends in a row have failed, and the last error.
+    failures: Mutex<Option<(u32, io::Error)>>,
 }
 
 /// When to ask.
@@ -315,7 +315,7 @@ impl Net {
                         via,
                         socket,
                         said,
-                        failures: Mutex::new(0),
+                        failures: Mutex::new(None),
                     });
                     let ear = self.unguarded().listen_on(Arc::clone(&channel));
                     ears.push((channel, task::spawn(ear)));
@@ -346,7 +346,9 @@ impl Net {
         state.channels = ears.iter().map(|(channel, _)| Arc::clone(channel)).collect();
         let renumbered = state.interfaces != seen;
         state.interfaces = seen;
-        let failing = ears.is_empty();
+        // One working interface is enough: every Mac has some that refuse multicast.
+        let failing = state.channels.iter().all(|it| it.trouble().is_some());
+        let trouble = trouble.or_else(|| state.channels.first()?.trouble());
         let new = failing && state.state != DiscoveryState::Failing;
         state.state = if failing { DiscoveryState::Failing } else { DiscoveryState::On };
         state.trouble = trouble.filter(|_| failing);
@@ -497,19 +499,22 @@ impl Net {
 impl Channel {
     /// Sends without waiting; what cannot be sent now is said again later.
     fn say(&self, packet: &[u8]) {
-        /// An address that has just been assigned may be unusable for a moment.
-        const WARN_AT: u32 = 6;
         let sent = self.socket.get_ref().send_to(packet, sockets::group(self.index, self.via));
-        let mut failures = self.failures.lock();
-        *failures = if sent.is_ok() { 0 } else { failures.saturating_add(1) };
-        if let Err(error) = sent {
-            let level = if *failures == WARN_AT { log::Level::Warn } else { log::Level::Debug };
-            log::log!(
-                level,
-                "cannot send mDNS on {}: {error}. To fix: {ALLOW_LAN}, or pass --peer",
-                self.name
-            );
+        if let Err(error) = &sent {
+            log::debug!("cannot send mDNS on {}: {error}", self.name);
         }
+        let mut failures = self.failures.lock();
+        let before = failures.as_ref().map_or(0, |(count, _)| *count);
+        *failures = sent.err().map(|error| (before.saturating_add(1), error));
+    }
+
+    /// Why nothing can be sent here, once that has lasted.
+    fn trouble(&self) -> Option<String> {
+        /// An address that has just been assigned may be unusable for a moment.
+        const FAILURES_MIN: u32 = 6;
+        let failures = self.failures.lock();
+        let (_, error) = failures.as_ref().filter(|(count, _)| *count >= FAILURES_MIN)?;
+        Some(format!("cannot send mDNS on {}: {error}; {ALLOW_LAN}", self.name))
     }
 
     fn may_answer(&self, now: Instant) -> bool {

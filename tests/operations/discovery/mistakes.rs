@@ -7,7 +7,8 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 
 use super::invite::refuses;
 use super::unlinked::lan;
-use crate::common::{PROGRAM, eventually, finish};
+use crate::common::needs::require;
+use crate::common::{PROGRAM, eventually, finish, succeed};
 
 #[test]
 fn doctor_tells_a_node_without_a_secret_of_the_lan() {
@@ -56,4 +57,26 @@ fn a_service_runs_below_a_closed_home_and_root_leaves_it_no_files() {
     }
     let mut files = fs::read_dir(folder.join("quorumor-data")).unwrap();
     assert!(files.all(|file| file.unwrap().metadata().unwrap().uid() == 999));
+}
+
+/// Like a Mac, ada has an interface that refuses IPv6 multicast. Bob can send no multicast at all.
+#[test]
+fn multicast_is_a_warning_only_if_no_interface_works() {
+    require("nft");
+    let mut world = lan(&["bob"]);
+    world.machine("ada", &[("lan", "10.77.0.2/24"), ("lan", "fe80::2/64")]);
+    for (machine, only) in [("ada", "meta nfproto ipv6"), ("bob", "")] {
+        succeed(world.on(machine, "nft".as_ref()).arg(format!(
+            "add table inet t; add chain inet t out {{ type filter hook output priority 0; }}; \
+             add rule inet t out {only} udp dport 5353 drop"
+        )));
+        world.start(machine, "secret", &[]);
+    }
+    eventually("bob's warning", || world.said("bob").contains("cannot send mDNS").then_some(()));
+    for (machine, warns) in [("bob", true), ("ada", false)] {
+        let report = finish(world.quorumor(machine).arg("doctor")).stdout;
+        let log = world.said(machine);
+        let warned = [report.contains("--discovery off"), log.contains("cannot send mDNS")];
+        assert_eq!(warned, [warns; 2], "{report}{log}");
+    }
 }
