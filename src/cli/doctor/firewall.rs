@@ -51,7 +51,7 @@ pub(super) fn firewall(listen: SocketAddr) -> Vec<Finding> {
 fn by_program(ProgramFirewall { query, admitted, fix }: ProgramFirewall) -> Finding {
     let rules = ask(query.0, query.1).unwrap_or_default();
     match admits(&rules, &admitted) {
-        true => Finding::ok("firewall", "it has a rule for this program"),
+        true => Finding::ok("firewall", "it admits this program"),
         false => Finding::warn(
             "firewall",
             "no rule that admits this program was seen",
@@ -60,9 +60,13 @@ fn by_program(ProgramFirewall { query, admitted, fix }: ProgramFirewall) -> Find
     }
 }
 
-/// Whether a list of programs has this one. On macOS the next line may say that it is blocked, and state 2 blocks all.
+/// Whether a list of programs has this one. On macOS the next line may say that it is blocked, state 0 means that
+/// the firewall is off, and state 2 blocks all.
 fn admits(rules: &str, program: &str) -> bool {
     let rules = rules.to_lowercase();
+    if rules.contains("state = 0") {
+        return true;
+    }
     let Some((_, after)) = rules.split_once(&program.to_lowercase()) else { return false };
     !rules.contains("state = 2")
         && !after.lines().take(2).any(|line| line.contains("block incoming"))
@@ -400,6 +404,8 @@ mod tests {
             [false, true, false]
         );
         assert!(!admits(&format!("Firewall is blocking all. (State = 2)\n{list}"), "/b/quorumor"));
+        let off = format!("Firewall is disabled. (State = 0)\n{list}");
+        assert!(admits(&off, "/a/quorumor") && admits(&off, "/c"));
     }
 
     /// The fix is written for the table and chain that are there, or for the program that made them.
