@@ -33,6 +33,10 @@ pub(crate) const ROUTES: &str = pick("`ip route`", "`netstat -rn`", "`route prin
 pub(crate) const LISTENERS: &str =
     pick("`ss -lpn` as root", "`sudo lsof -nPi`", "`netstat -abn` as administrator");
 
+/// The names of Python 3, best first. On Windows, `python3` is often only a link to the Store.
+pub(crate) const PYTHON: &[&str] =
+    if cfg!(windows) { &["py", "python", "python3"] } else { &["python3", "python"] };
+
 /// How to let sockets buffer `bytes`.
 pub(crate) fn raise_buffers(bytes: usize) -> String {
     match cfg!(target_os = "linux") {

@@ -218,3 +218,15 @@ fn no_process_outlives_the_command() {
         eventually("the nodes to end", || (processes_in(folder.path()) == 0).then_some(()));
     }
 }
+
+/// As on Windows, there is no `python3`.
+#[test]
+fn a_script_runs_by_the_name_that_python_has() {
+    require("python3");
+    let folder = tempfile::tempdir().expect("a folder");
+    let python = succeed(Command::new("python3").args(["-c", "import sys; print(sys.executable)"]));
+    std::os::unix::fs::symlink(python.trim_end(), folder.path().join("python")).expect("a link");
+    file(&folder, "node.py", &EXAMPLE.replacen("#!", "#", 1), 0o600);
+    let line = "compare --runs=1 --nodes=2 --writes=5 --program=node.py";
+    succeed(quorumor().args(line.split(' ')).env("PATH", folder.path()).current_dir(&folder));
+}

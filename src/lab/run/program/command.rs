@@ -1,14 +1,15 @@
 //! Turns the value of `--program` into a shell command.
 
+use std::env;
 use std::fs::File;
 use std::io::{BufRead, BufReader, Read};
 use std::path::Path;
 
-use crate::system::advice::quoted;
+use crate::system::advice::{PYTHON, quoted};
 
-/// By a file's extension.
-const INTERPRETERS: [(&str, &str); 4] =
-    [("py", "python3"), ("js", "node"), ("rb", "ruby"), ("sh", "sh")];
+/// By a file's extension. The first name that is on the `PATH` is used.
+const INTERPRETERS: [(&str, &[&str]); 4] =
+    [("py", PYTHON), ("js", &["node"]), ("rb", &["ruby"]), ("sh", &["sh"])];
 
 const FIRST_LINE_BYTES_MAX: u64 = 256;
 
@@ -22,10 +23,16 @@ pub(super) fn of(program: &str) -> String {
     }
     let usual = || {
         let extension = path.extension()?;
-        INTERPRETERS.iter().find(|it| extension == it.0).map(|it| it.1.to_owned())
+        let (_, names) = INTERPRETERS.iter().find(|it| extension == it.0)?;
+        names.iter().find(|it| is_on_path(it)).or(names.first()).map(|it| (*it).to_owned())
     };
     let file = quoted(&path.to_string_lossy());
     named_interpreter(&path).or_else(usual).map_or(file.clone(), |it| format!("{it} {file}"))
+}
+
+fn is_on_path(name: &str) -> bool {
+    let file = Path::new(name).with_extension(env::consts::EXE_EXTENSION);
+    env::split_paths(&env::var_os("PATH").unwrap_or_default()).any(|it| it.join(&file).is_file())
 }
 
 /// What follows `#!`, if this machine has it.
