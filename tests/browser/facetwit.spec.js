@@ -109,6 +109,17 @@ test("in strong mode a replica never shows a comment that has been replaced", as
   expect(await page.locator(".text:visible").allTextContents()).not.toContain("old");
 });
 
+test("a laptop shows the replicas and both forms without scrolling", async ({ page, quorumor }) => {
+  await openLocal(page, quorumor);
+  // A screen of 1366 × 768, and what a browser's bars leave of it.
+  for (const height of [768, 640]) {
+    await page.setViewportSize({ width: 1366, height });
+    for (const part of ["#replicas", "#post button", "#comment button"]) {
+      await expect(page.locator(part)).toBeInViewport({ ratio: 1 });
+    }
+  }
+});
+
 test("guided steps also run out of order", async ({ page, quorumor }) => {
   await openLocal(page, quorumor);
   expect(await step(page, "8. Flip-flop failures")).toMatch(/at A returns “Flip”[^]*at B returns “Flop”/);
