@@ -483,6 +483,18 @@ test("the comparison runs, restores the mode and links to its report", async ({ 
   await expect(report.locator("body")).toContainText("strong");
 });
 
+test("a phone shows the peers and the Write button without scrolling", async ({ page, quorumor }) => {
+  const dashboard = await Dashboard.ofDev(page, quorumor);
+  for (const [width, height] of [[390, 844], [390, 664], [360, 640]]) {
+    await page.setViewportSize({ width, height });
+    await expect(dashboard.button("Write")).toBeInViewport({ ratio: 1 });
+    await dashboard.write("dev2", "height", String(height));
+    for (const peer of await page.locator(".peer").all()) await peer.click({ trial: true });
+    expect(await page.evaluate(() => scrollY)).toBe(0);
+    await dashboard.expectNoOverflow();
+  }
+});
+
 test("1 to 50 peers fit the ring without overlapping", async ({ page, quorumor }) => {
   await Dashboard.ofDev(page, quorumor, 12);
   for (const peer of await page.locator(".peer").all()) await expect(peer).toBeInViewport({ ratio: 1 });
