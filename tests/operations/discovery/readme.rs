@@ -1,9 +1,10 @@
-//! The README's commands in their order, on three machines that are all restarted.
+//! The README's commands from top to bottom. Each machine keeps one folder, and nothing is deleted in between.
 
 #![allow(clippy::unwrap_used, reason = "a helper of tests fails the test")]
 
 use std::fs;
 use std::path::Path;
+use std::process::Command;
 
 use super::unlinked::lan;
 use super::{World, ip};
@@ -15,158 +16,241 @@ const MACHINES: [&str; 3] = ["server", "ada", "bob"];
 const AS_USER: [&str; 6] =
     ["unshare", "--map-user=1000", "--map-group=1000", "env", "PATH=/nowhere", PROGRAM];
 
-/// The commands of a section, each with its comment.
-fn commands(heading: &str) -> Vec<(&'static str, &'static str)> {
-    let section = include_str!("../../../README.md").split_once(heading).unwrap().1;
-    let blocks = section.split("\n## ").next().unwrap().split("```sh\n").skip(1);
-    let lines = blocks.flat_map(|block| block.split("```").next().unwrap().lines());
-    lines.filter(|it| !it.is_empty()).map(|it| it.split_once(" # ").unwrap_or((it, ""))).collect()
+const LAN: &str = "Start peers on a LAN";
+
+/// The sections, each starting with its heading. Read at run time, so that an edit needs no build.
+fn sections() -> Vec<String> {
+    let readme = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/README.md")).unwrap();
+    assert!(readme.len() < 10_000, "the README has {} bytes", readme.len());
+    readme.split("\n## ").map(str::to_owned).collect()
 }
 
-fn restart(world: &mut World, machine: &str, flags: &[&str]) {
-    if world.nodes.iter().any(|(name, _)| name == machine) {
-        world.stop(machine);
+/// A command of the README.
+struct Step<'a> {
+    line: &'a str,
+    /// Says in which terminal or on which machines it runs.
+    comment: &'a str,
+    /// Its output, if the README shows any.
+    shown: &'a str,
+}
+
+fn steps(section: &str) -> Vec<Step<'_>> {
+    let blocks = section.split("```").skip(1).step_by(2);
+    let commands = blocks.flat_map(|block| match block.split_once('\n').unwrap() {
+        ("sh", text) => text.lines().collect(),
+        ("console", text) => text.split("$ ").collect(),
+        _ => Vec::new(),
+    });
+    let steps = commands.filter(|it| !it.is_empty()).map(|command| {
+        let (line, shown) = command.split_once('\n').unwrap_or((command, ""));
+        let (line, comment) = line.split_once(" # ").unwrap_or((line, ""));
+        Step { line, comment, shown }
+    });
+    steps.collect()
+}
+
+/// The words of each line without counters and times. They are sorted, because peers are listed by their times.
+fn words(output: &str) -> Vec<Vec<&str>> {
+    let lines = output.lines().map(|line| {
+        let words = line.split([' ', ',']).filter(|it| !it.is_empty());
+        let mut words = Vec::from_iter(words.filter(|it| it.parse::<f64>().is_err()));
+        if line.starts_with("OK on") {
+            words.sort_unstable();
+        }
+        words
+    });
+    lines.collect()
+}
+
+/// Someone who follows the README: first on the server alone, then on all machines.
+struct Reader {
+    world: World,
+    is_on_lan: bool,
+    /// The modes in which all three terminals were in sync.
+    modes: Vec<&'static str>,
+}
+
+impl Reader {
+    /// The server has only loopback until the README comes to the LAN.
+    fn new() -> Self {
+        let world = lan(&MACHINES);
+        ip(&world.namespace("server"), "link set eth0 down");
+        fs::create_dir(world.folder.path().join("server")).unwrap();
+        Self { world, is_on_lan: false, modes: Vec::new() }
     }
-    world.launch(machine, &AS_USER, flags);
-}
 
-/// Runs a section, and returns what its client commands have printed.
-fn follow(world: &mut World, heading: &str) -> String {
-    let (mut code, mut printed) = (String::new(), String::new());
-    for (line, comment) in commands(heading) {
-        let line = line.replace("CODE", &code);
-        match line.split_whitespace().collect::<Vec<_>>()[..] {
-            ["quorumor", "node", ref flags @ ..] if comment.contains("first") => {
-                restart(world, "server", flags);
-                code = world.code("server").replace('-', " ");
-            }
-            ["quorumor", "node", ref flags @ ..] => {
-                let machines = &MACHINES[usize::from(comment.contains("other"))..];
-                machines.iter().for_each(|machine| restart(world, machine, flags));
-                world.meet(&MACHINES);
-                for machine in MACHINES {
-                    eventually("service", || {
-                        (world.ask(machine, "SET up 1") == "+OK").then_some(())
-                    });
-                }
-            }
-            ["quorumor", ref arguments @ ..] => {
-                let machine = if comment.contains("another") { "bob" } else { "ada" };
+    fn command(&self, machine: &str, arguments: &[&str]) -> Command {
+        let mut command = self.world.on(machine, Path::new(AS_USER[0]));
+        let folder = self.world.folder.path().join(machine);
+        command.args(&AS_USER[1..]).args(arguments).current_dir(folder);
+        command
+    }
 
-                let done = finish(
-                    world.on(machine, Path::new(AS_USER[0])).args(&AS_USER[1..]).args(arguments),
-                );
-                assert!(done.status.success(), "{line}: {}{}", done.stdout, done.stderr);
-                printed += &done.stdout;
-            }
-            _ => panic!("{line} needs another program"),
+    fn interrupt(&mut self, name: &str) {
+        if self.world.nodes.iter().any(|it| it.0 == name) {
+            self.world.signal(name, "-INT");
         }
     }
-    printed
-}
 
-fn follow_all(mut world: World, relayed: usize) {
-    assert!(follow(&mut world, "## Start peers on a LAN").ends_with("\nhello"));
-    MACHINES.iter().for_each(|machine| world.stop(machine));
-    MACHINES.iter().for_each(|machine| restart(&mut world, machine, &[]));
-    world.meet(&MACHINES);
-    eventually("the expected links", || {
-        (world.status("ada")["relayed"].as_array()?.len() == relayed).then_some(())
-    });
-    let doctor = finish(world.quorumor("ada").args(["doctor", "--peer=10.77.0.3"])).stdout;
-    assert_eq!(doctor.matches("linked through").count(), relayed, "{doctor}");
+    fn interrupt_all(&mut self) {
+        while let Some(name) = self.world.nodes.first().map(|it| it.0.clone()) {
+            self.interrupt(&name);
+        }
+    }
 
-    follow(&mut world, "## Compare convergence times");
-    assert!(fs::read_to_string(world.folder.path().join("report.html")).unwrap().contains("bob"));
-    follow(&mut world, "## Toggle the consistency mode");
-    assert_eq!(world.status("ada")["consistency"], "strong");
-    assert_eq!(world.ask("bob", "STRLEN greeting"), ":5");
+    fn await_output(&self, name: &str, text: &str) {
+        eventually(text, || self.world.said(name).contains(text).then_some(()));
+    }
 
-    MACHINES.iter().for_each(|machine| world.stop(machine));
-    assert!(follow(&mut world, "## Partition and replicate").contains("12 shards"));
+    fn start_in_terminal(&mut self, terminal: &str, arguments: &[&str]) {
+        self.interrupt(terminal);
+        let mut command = self.command("server", arguments);
+        self.world.spawn(terminal, &mut command);
+        self.await_output(terminal, "dashboard");
+        if terminal == "3" {
+            let mode = if arguments.contains(&"strong") { "strong" } else { "eventual" };
+            for terminal in ["1", "2", "3"] {
+                self.await_output(terminal, &format!("In sync with 2 peers, {mode} mode."));
+            }
+            self.modes.push(mode);
+        }
+    }
+
+    fn restart(&mut self, machines: &[&str], flags: &[&str]) {
+        for machine in machines {
+            self.interrupt(machine);
+            self.world.launch(machine, &AS_USER, flags);
+        }
+    }
+
+    /// Runs a client command, and repeats one that only reads until it prints what is `shown`.
+    fn run(&self, machine: &str, arguments: &[&str], shown: &str) -> String {
+        let is_read = !shown.is_empty() && ["get", "conflicts"].contains(&arguments[0]);
+        eventually(shown, || {
+            let done = finish(&mut self.command(machine, arguments));
+            let is_as_shown = shown.is_empty() || words(&done.stdout) == words(shown);
+            let has_worked = done.status.success() && is_as_shown;
+            assert!(is_read || has_worked, "{arguments:?}: {}{}", done.stdout, done.stderr);
+            is_as_shown.then_some(done.stdout)
+        })
+    }
+
+    /// Runs a section, and returns what its client commands have printed. Nodes stop only where it says so.
+    fn follow(&mut self, section: &str) -> String {
+        if section.split("```").next().unwrap().contains("Stop ") {
+            self.interrupt_all();
+        }
+        if section.starts_with(LAN) {
+            ip(&self.world.namespace("server"), "link set eth0 up");
+            self.is_on_lan = true;
+        }
+        let (mut code, mut printed) = (String::new(), String::new());
+        for Step { line, comment, shown } in steps(section) {
+            let line = line.replace("CODE", &code).replace("cargo run -- ", "quorumor ");
+            let line = Vec::from_iter(line.split_whitespace());
+            match line[..] {
+                // CI runs these itself, which `tests/tidy.rs` checks.
+                ["cargo", ..] => {}
+                ["quorumor", "dev", ..] => {
+                    self.start_in_terminal("dev", &line[1..]);
+                    self.run("server", &["status", "--wait-converged", "30s"], "");
+                }
+                ["quorumor", "node", ..] if !self.is_on_lan => {
+                    let terminal = &comment.strip_prefix("terminal ").unwrap()[..1];
+                    self.start_in_terminal(terminal, &line[1..]);
+                }
+                ["quorumor", "node", ref flags @ ..] if comment.contains("first") => {
+                    self.restart(&["server"], flags);
+                    code = self.world.code("server").replace('-', " ");
+                }
+                ["quorumor", "node", ref flags @ ..] => {
+                    self.restart(&MACHINES[usize::from(comment.contains("other"))..], flags);
+                    self.world.meet(&MACHINES);
+                    for machine in MACHINES {
+                        eventually("service", || {
+                            (self.world.ask(machine, "SET up 1") == "+OK").then_some(())
+                        });
+                    }
+                }
+                ["quorumor", ref arguments @ ..] => {
+                    let laptop = if comment.contains("another") { "bob" } else { "ada" };
+                    let machine = if self.is_on_lan { laptop } else { "server" };
+                    printed += &self.run(machine, arguments, shown);
+                }
+                _ => panic!("{line:?} needs another program"),
+            }
+        }
+        printed
+    }
+
+    fn report(&self, machine: &str) -> String {
+        fs::read_to_string(self.world.folder.path().join(machine).join("report.html")).unwrap()
+    }
+
+    /// Restarts all machines without flags, and expects this many relayed links at ada.
+    fn check_later_start(&mut self, relayed: usize) {
+        self.interrupt_all();
+        self.restart(&MACHINES, &[]);
+        self.world.meet(&MACHINES);
+        eventually("the expected links", || {
+            (self.world.status("ada")["relayed"].as_array()?.len() == relayed).then_some(())
+        });
+        let doctor = finish(self.world.quorumor("ada").args(["doctor", "--peer=10.77.0.3"])).stdout;
+        assert_eq!(doctor.matches("linked through").count(), relayed, "{doctor}");
+    }
+
+    /// Follows the sections that have commands, checks what each promises, and returns their number.
+    fn follow_all(mut self, sections: &[String], relayed: usize) -> usize {
+        let sections = Vec::from_iter(sections.iter().filter(|it| !steps(it).is_empty()));
+        for section in &sections {
+            let printed = self.follow(section);
+            match section.lines().next().unwrap() {
+                "Install, run, test" => assert!(printed.ends_with("\nhello"), "{printed}"),
+                "See a lost write" => {
+                    assert!(printed.contains("lost"), "{printed}");
+                    self.await_output("dev", r#"dev2's write to "colour" lost"#);
+                }
+                "Three terminals on one machine" => {
+                    // The text names the flag that switches back.
+                    let restarts = &section[section.rfind("```sh").unwrap()..];
+                    self.follow(&restarts.replace("strong", "eventual"));
+                    assert_eq!(self.modes, ["eventual", "strong", "eventual"]);
+                    assert!(printed.contains("OK on 3 of 3"), "{printed}");
+                    assert!(printed.contains("\nhello"), "{printed}");
+                    assert!(self.report("server").contains("-3"));
+                    assert_eq!(self.world.ask("server", "STRLEN greeting"), ":5");
+                }
+                LAN => {
+                    assert!(printed.ends_with("\nhello"), "{printed}");
+                    self.check_later_start(relayed);
+                }
+                "Compare convergence times" => assert!(self.report("ada").contains("bob")),
+                "Toggle the consistency mode" => {
+                    assert_eq!(self.world.status("ada")["consistency"], "strong");
+                    assert_eq!(self.world.ask("bob", "STRLEN greeting"), ":5");
+                }
+                "Partition and replicate" => assert!(printed.contains("12 shards"), "{printed}"),
+                heading => panic!("nothing checks the commands of {heading:?}"),
+            }
+        }
+        sections.len()
+    }
 }
 
 #[test]
-fn the_readme_works_on_a_lan() {
-    follow_all(lan(&MACHINES), 0);
+fn the_readme_works_from_top_to_bottom() {
+    assert_eq!(Reader::new().follow_all(&sections(), 0), 7);
 }
 
 #[test]
 fn the_readme_works_with_client_isolation() {
-    let world = lan(&MACHINES);
+    let reader = Reader::new();
     for laptop in &MACHINES[1..] {
-        ip(
-            &world.namespace("switch"),
-            &format!("link set {laptop}-0 type bridge_slave isolated on"),
-        );
+        let isolate = format!("link set {laptop}-0 type bridge_slave isolated on");
+        ip(&reader.world.namespace("switch"), &isolate);
     }
-    follow_all(world, 1);
-}
-
-/// The commands print the lines that the README shows, apart from counters and times.
-#[test]
-fn the_readme_shows_a_lost_write() {
-    let section = include_str!("../../../README.md").split_once("## See a lost write").unwrap().1;
-    let (dev, transcript) =
-        (section.split('`').nth(1).unwrap(), section.split("```").nth(1).unwrap());
-    let mut world = World::new(&[]);
-    world.machine("laptop", &[]);
-    world.spawn("dev", world.quorumor("laptop").args(dev.split(' ').skip(1)));
-    let run = |line: &str| finish(world.quorumor("laptop").args(line.split(' ')));
-    eventually("both peers", || run("status --wait-converged 30s").status.success().then_some(()));
-    let words = |text: &str| {
-        let words = text.split_whitespace().filter(|it| it.parse::<u64>().is_err());
-        Vec::from_iter(words.map(str::to_owned))
-    };
-    let steps = Vec::from_iter(
-        transcript.split("$ quorumor ").skip(1).map(|it| it.split_once('\n').unwrap()),
-    );
-    for (line, shown) in &steps {
-        match shown.is_empty() {
-            true => assert!(run(line).status.success(), "{line}"),
-            false => eventually(shown, || (words(&run(line).stdout) == words(shown)).then_some(())),
-        }
-    }
-    assert!(steps.last().unwrap().1.contains("lost"));
-    eventually("the warning", || {
-        world.said("dev").contains(r#"dev2's write to "colour" lost"#).then_some(())
-    });
-}
-
-/// The README's three terminals, on a machine with only loopback.
-#[test]
-fn the_readme_works_on_one_machine() {
-    let mut world = World::new(&[]);
-    world.machine("laptop", &[]);
-    let (mut printed, mut modes) = (String::new(), Vec::new());
-    for (line, comment) in commands("## Three terminals on one machine") {
-        let words = Vec::from_iter(line.split_whitespace().skip(1));
-        let mut command = world.on("laptop", Path::new(AS_USER[0]));
-        command.args(&AS_USER[1..]).args(&words);
-        let Some(number) = comment.strip_prefix("terminal ").map(|it| &it[..1]) else {
-            let done = finish(&mut command);
-            assert!(done.status.success(), "{line}: {}{}", done.stdout, done.stderr);
-            printed += &done.stdout;
-            continue;
-        };
-        if world.nodes.iter().any(|(name, _)| name == number) {
-            world.signal(number, "-INT");
-        }
-        world.spawn(number, &mut command);
-        eventually("a banner", || world.said(number).contains("dashboard").then_some(()));
-        if number == "3" {
-            let mode = if line.contains("strong") { "strong" } else { "eventual" };
-            let verdict = format!("In sync with 2 peers, {mode} mode.");
-            for terminal in ["1", "2", "3"] {
-                eventually(&verdict, || world.said(terminal).contains(&verdict).then_some(()));
-            }
-            modes.push(mode);
-        }
-    }
-    assert_eq!(modes, ["eventual", "strong", "eventual"]);
-    assert!(printed.contains("OK on 3 of 3") && printed.contains("\nhello"), "{printed}");
-    assert!(fs::read_to_string(world.folder.path().join("report.html")).unwrap().contains("-3"));
-    assert_eq!(world.ask("laptop", "STRLEN greeting"), ":5");
+    let sections = Vec::from_iter(sections().into_iter().skip_while(|it| !it.starts_with(LAN)));
+    assert_eq!(reader.follow_all(&sections, 1), 4);
 }
 
 /// `--create`, `--join` twice and a restart with the flag, each time with the command that the refusal advises.
