@@ -96,6 +96,7 @@ pub(crate) enum Refused {
 /// Records that are not known to be durable.
 struct Unsynced {
     number: u64,
+    bytes: usize,
     /// The library's id for these records.
     id: PersistId,
     /// The messages to send once they are durable.
@@ -239,6 +240,11 @@ impl Group {
         self.records_bytes
     }
 
+    /// How many bytes of records wait for the disk.
+    pub(crate) fn unsynced_bytes(&self) -> usize {
+        self.waiting.iter().map(|it| it.bytes).sum()
+    }
+
     pub(crate) fn largest_record_bytes(&self) -> usize {
         self.largest_record_bytes
     }
@@ -358,7 +364,7 @@ impl Group {
     pub(crate) fn persisted(&mut self, now: Time, number: u64) -> Vec<Done> {
         let mut done = Vec::new();
         while self.waiting.front().is_some_and(|first| first.number <= number) {
-            let Some(Unsynced { number, id, then }) = self.waiting.pop_front() else {
+            let Some(Unsynced { number, id, then, .. }) = self.waiting.pop_front() else {
                 break;
             };
             self.durable = number;
@@ -593,7 +599,8 @@ impl Group {
                     let awaited = replace || !then.is_empty() || !are_decisions(&records);
                     let then = then.into_iter().map(|out| (Voter(out.to.0), out.bytes)).collect();
                     let number = self.keep(&records, replace);
-                    self.waiting.push_back(Unsynced { number, id, then });
+                    let bytes = records.iter().map(Bytes::len).sum();
+                    self.waiting.push_back(Unsynced { number, bytes, id, then });
                     done.push(Done::Persist(RecordBatch { number, replace, awaited, records }));
                 }
                 Action::Commit { slot, entries } => {

@@ -44,6 +44,8 @@ use crate::protocol::config::Durability;
 use crate::protocol::id::ShardId;
 use crate::protocol::model::share::Share;
 use crate::protocol::record::PIECE_BYTES_MAX;
+use crate::protocol::strong::is_consensus;
+use crate::protocol::wire::message::Message;
 use crate::server::host::identity::Unkept;
 use crate::storage::{Journal, PAYLOAD_BYTES_MAX, PENDING_BYTES_CROWDED, Position, State, Stopped};
 
@@ -248,8 +250,14 @@ impl Replica {
         self.fills_queue(1)
     }
 
+    /// Whether a peer's message is dropped because the disk is behind. Rounds and the log's repair bring it again.
+    /// A voter that the majority needs never gets that far behind, because each slot waits for its sync.
+    pub(super) fn sheds(&self, message: &Message) -> bool {
+        message.brings_writes() && self.is_crowded() || is_consensus(message) && self.fills_queue(2)
+    }
+
     /// Whether what waits for the disk fills its share so many `times`.
-    pub(super) fn fills_queue(&self, times: usize) -> bool {
+    fn fills_queue(&self, times: usize) -> bool {
         let bytes_max =
             || times * QUEUE_SHARE.of(self.host.memory.limit()).min(PENDING_BYTES_CROWDED);
         let is_crowded = |it: &Durable| it.journal.pending_bytes() >= bytes_max() && it.is_open();

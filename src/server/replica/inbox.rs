@@ -156,6 +156,9 @@ impl Replica {
     fn process(&self, data: &mut Guarded, work: Work) {
         let now = self.host.now();
         let input = match work {
+            Work::Shard(Input::Message(_, envelope)) if self.sheds(&envelope.message) => {
+                return self.host.sent.count_dropped();
+            }
             Work::Shard(input) => input,
             Work::Agent(event) => return self.take_event(data, now, event),
         };

@@ -48,7 +48,6 @@ use crate::protocol::model::replica_state::ReplicaState;
 use crate::protocol::model::replica_state::ServiceState;
 use crate::protocol::shard::Shard;
 use crate::protocol::store::Reader;
-use crate::protocol::strong::is_consensus;
 use crate::task;
 
 /// How often a read is tried past the shard while writes of several cells are merged.
@@ -195,13 +194,6 @@ impl Replica {
 
     /// Takes in a peer's message for this shard.
     pub(crate) fn receive(&self, peer: NodeId, envelope: Envelope) {
-        // Writes and slots would queue up behind a slow disk. Rounds and the log's own repair bring them later.
-        // A voter that the majority needs never gets that far behind, because each slot waits for its sync.
-        if envelope.message.brings_writes() && self.is_crowded()
-            || is_consensus(&envelope.message) && self.fills_queue(2)
-        {
-            return self.host.sent.count_dropped();
-        }
         if self.recorder.is_on() {
             self.recorder.received(self.host.now(), peer, &envelope.message);
         }

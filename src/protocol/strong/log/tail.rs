@@ -80,7 +80,9 @@ impl Log {
                 && self.progress.heard.get(voter).is_some_and(|(_, applied)| *applied < end)
         };
         let is_full = group.is_long(KEPT_SLOTS_MAX, KEPT_BYTES_MAX) || shares(state, group) >= 1;
-        if !is_full && voter_set.iter().any(lacks) {
+        // A truncation journals the slots that it keeps again, which would add to a slow disk's queue.
+        let disk_lags = || group.unsynced_bytes() >= CUT_SHARE.of(state.config().memory_bytes_max);
+        if !is_full && (voter_set.iter().any(lacks) || disk_lags()) {
             return false;
         }
         group.cut(now, is_full);
