@@ -509,7 +509,7 @@ fn a_row_of_an_earlier_life_is_noticed() {
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_vector_that_does_not_cover_the_rows_is_noticed() {
-    let breach = Breach { first_seed: 179, ..collecting("deletes", Careless::IgnoresRows) };
+    let breach = Breach { first_seed: 975, ..collecting("deletes", Careless::IgnoresRows) };
     // A version that the collected deletion had replaced shows again.
     breach.is_noticed("order", " after ");
 }

@@ -101,7 +101,7 @@ fn a_trial_reaches_its_wire_level() {
         ("log", 1, LEVEL_MAX),
         ("calm", 1, LEVEL_MAX),
         ("log", 2, super::setup::LEVEL_PREVIOUS),
-        ("log", 4, LEVEL_FIRST),
+        ("log", 16, LEVEL_FIRST),
     ] {
         let plan = Scenario::named(scenario).expect("it is one").plan(seed, Some(3));
         let mut world = World::with_setup(plan.clone(), Setup::trial(&plan), false);

@@ -128,7 +128,7 @@ pub(super) trait Judge: Sized {
 /// Runs a plan under all checkers; `story` is told what happens.
 ///
 /// Some of the plan's requests are sent as scripts and transactions, and a cluster with a log also gets a stream.
-/// If the seed is a multiple of 4, the nodes are held at the oldest wire level, and with other even seeds at the
+/// If the seed is a multiple of 16, the nodes are held at the oldest wire level, and with seeds 2, 6, 10, … at the
 /// previous release's.
 pub fn run(plan: Plan, story: Option<&mut Story>) -> Verdict {
     let setup = Setup::trial(&plan);
