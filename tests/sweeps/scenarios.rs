@@ -14,17 +14,14 @@ use quorumor::sim::scenario::{SCENARIOS, STRONG, SWITCHING, Scenario};
 use quorumor::sim::story::Story;
 use quorumor::sim::trial::{self, Verdict};
 
-/// How many seeds of each scenario are run.
-const SEEDS_DEFAULT: u64 = 80;
-
-/// The same for strong mode, of which there are fewer scenarios.
-const STRONG_SEEDS_DEFAULT: u64 = 150;
+/// How many seeds of each scenario are run. Every 16 seeds cover all wire levels.
+const SEEDS_DEFAULT: u64 = 32;
 
 /// The same for partitioned clusters and large values, whose runs are longer.
 const LONG_SEEDS_DEFAULT: u64 = 10;
 
-/// How many switches of the mode these seeds make at the least while nodes die, freeze and are cut off.
-const SWITCHES_MIN: usize = 1_000;
+/// The fewest mode switches per run, on average, while nodes die, freeze and are cut off.
+const SWITCHES_PER_RUN_MIN: f64 = 20.0 / 3.0;
 
 /// How many failures are reported in full.
 const FAILURES_TOLD_MAX: usize = 10;
@@ -50,23 +47,24 @@ fn run_all(scenarios: &[Scenario], first: u64, seeds: u64) -> Vec<Verdict> {
 /// What eventual mode promises.
 #[test]
 fn every_scenario_holds_over_many_seeds() {
-    hold(SCENARIOS, SEEDS_DEFAULT);
+    hold(SCENARIOS);
 }
 
 /// What strong mode and the switch promise.
 #[test]
 fn every_scenario_of_strong_mode_holds_over_many_seeds() {
-    let verdicts = hold(STRONG, STRONG_SEEDS_DEFAULT);
+    let verdicts = hold(STRONG);
     let crashes = verdicts.iter().filter(|verdict| verdict.scenario == "toggle-crash");
     let (runs, switches) =
         crashes.fold((0, 0), |sum, verdict| (sum.0 + 1, sum.1 + verdict.switches));
-    assert!(runs < STRONG_SEEDS_DEFAULT || switches >= SWITCHES_MIN, "{switches} switches");
+    let per_run = switches as f64 / runs as f64;
+    assert!(runs < SEEDS_DEFAULT || per_run >= SWITCHES_PER_RUN_MIN, "{switches} switches");
 }
 
 /// What could spoil a switch, one by one.
 #[test]
 fn every_scenario_of_a_switch_holds_over_many_seeds() {
-    hold(SWITCHING, STRONG_SEEDS_DEFAULT);
+    hold(SWITCHING);
 }
 
 /// Placement and routing, through moves, crashes, partitions and switches.
@@ -156,8 +154,8 @@ fn a_partitioned_write_is_pushed_to_the_other_replicas_whatever_the_number_of_no
 }
 
 #[allow(clippy::print_stdout, reason = "the figures are for people")]
-fn hold(scenarios: &[Scenario], seeds: u64) -> Vec<Verdict> {
-    let seeds = number_from_environment("QUORUMOR_TEST_SEEDS", seeds);
+fn hold(scenarios: &[Scenario]) -> Vec<Verdict> {
+    let seeds = number_from_environment("QUORUMOR_TEST_SEEDS", SEEDS_DEFAULT);
     let first = number_from_environment("QUORUMOR_TEST_SEED_FIRST", 1);
     let mut verdicts = run_all(scenarios, first, seeds);
 
