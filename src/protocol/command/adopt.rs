@@ -325,7 +325,7 @@ fn visible<'a>(shown: Shown<'a>, field: &Field) -> Option<(&'a [u8], Stamp)> {
         return shown.cell(field);
     }
     let adds = shown.adds(role::set_prefix_of(field.as_bytes()));
-    adds.filter_map(|(add, _)| shown.cell(add)).max_by_key(|(_, stamp)| *stamp)
+    adds.filter_map(|(add, _)| shown.cell(&add)).max_by_key(|(_, stamp)| *stamp)
 }
 
 /// Whether two contents of a field look the same to a client.

@@ -183,6 +183,12 @@ impl<'a> Packed<'a> {
         self.rest.len()
     }
 
+    /// The bytes that are left.
+    #[inline]
+    pub(in crate::protocol) fn rest(&self) -> &'a [u8] {
+        self.rest
+    }
+
     #[inline]
     pub(in crate::protocol) fn byte(&mut self) -> Option<u8> {
         let (first, rest) = self.rest.split_first()?;

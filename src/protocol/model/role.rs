@@ -280,6 +280,12 @@ pub(crate) fn set_prefix_of(field: &[u8]) -> &[u8] {
     field.get(..field.len().saturating_sub(ORIGIN_BYTES)).unwrap_or_default()
 }
 
+/// The member in such a prefix.
+#[inline]
+pub(crate) fn member_of_prefix(prefix: &[u8]) -> &[u8] {
+    prefix.get(3..).unwrap_or_default()
+}
+
 /// Whether a field is one of the member with this prefix.
 pub(crate) fn has_set_prefix(field: &[u8], prefix: &[u8]) -> bool {
     field.len() == prefix.len() + ORIGIN_BYTES && field.starts_with(prefix)

@@ -1,6 +1,6 @@
 //! The cells of one key that have a field: found by name, by dot, and in order.
 //!
-//! Most keys have few cells, which lie in one sorted list (`few`). Of many, each keeps
+//! Most keys have few cells, which lie in one sorted list. Of many, each keeps
 //! its place until it goes. A hash table knows the place by name, and the index of dots (`index`) by dot. A write thus
 //! touches no order, unless a reader has asked for one (`orders`). The elements of a list are in a sorted list of
 //! names instead of the table: they are read in order, and hardly ever written twice.
@@ -14,7 +14,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use foldhash::fast::FixedState;
 use smallvec::SmallVec;
 
-use super::few::Few;
 use super::named::NamedPlaces;
 use super::names;
 use super::names::Names;
@@ -44,7 +43,7 @@ type Named = (Field, Cell);
 #[derive(Clone)]
 enum Form {
     /// In the order of their names.
-    Few(Few<Named>),
+    Few(Vec<Named>),
     Many(Box<Many>),
 }
 
@@ -83,25 +82,14 @@ pub(super) enum Bookmark {
 
 impl Default for Cells {
     fn default() -> Self {
-        Self(Form::Few(Few::default()))
+        Self(Form::Few(Vec::new()))
     }
 }
 
 impl Cells {
-    /// Few cells, which `next` makes in the order of their names from the one before.
-    pub(super) fn sorted(
-        count: usize,
-        mut next: impl FnMut(Option<&Cell>) -> Option<Named>,
-    ) -> Option<Self> {
-        if count == 1 {
-            return Some(Self(Form::Few(Few::One(next(None)?))));
-        }
-        // The writer that unpacks them may add one.
-        let mut all: Vec<Named> = Vec::with_capacity(count + 1);
-        for _ in 0..count {
-            all.push(next(all.last().map(|(_, cell)| cell))?);
-        }
-        Some(Self(Form::Few(Few::Others(all))))
+    /// Few cells, in the order of their names.
+    pub(super) fn sorted(all: Vec<Named>) -> Self {
+        Self(Form::Few(all))
     }
 
     pub(super) fn len(&self) -> usize {
@@ -292,15 +280,24 @@ impl Cells {
     }
 
     /// Adds a cell of a name that none has; `hasher` guards large keys against chosen names. Whether all
-    /// cells have changed places.
-    pub(super) fn insert(&mut self, field: Field, cell: Cell, hasher: &FixedState) -> bool {
+    /// cells have changed places. Cells that `may_pack` stay few.
+    pub(super) fn insert(
+        &mut self,
+        field: Field,
+        cell: Cell,
+        hasher: &FixedState,
+        may_pack: bool,
+    ) -> bool {
         match &mut self.0 {
             Form::Few(few) => {
                 let at = search(few, &field).unwrap_or_else(|at| at);
+                if few.len() == few.capacity() {
+                    few.reserve_exact(1 + few.len() / 4);
+                }
                 few.insert(at, (field, cell));
-                let are_many = few.len() > FEW_MAX;
+                let are_many = few.len() > FEW_MAX && !may_pack;
                 if are_many {
-                    let few = std::mem::take(few).into();
+                    let few = std::mem::take(few);
                     self.0 = Form::Many(Box::new(Many::of(few, hasher.clone())));
                 }
                 are_many
@@ -377,14 +374,14 @@ impl Cells {
     }
 
     /// Gives memory back after cells have gone; whether all cells lie in other places now that the
-    /// index must know.
-    pub(super) fn tighten(&mut self) -> bool {
+    /// index must know. Cells that `may_pack` become few.
+    pub(super) fn tighten(&mut self, may_pack: bool) -> bool {
         let cells = self.len();
         let Form::Many(many) = &mut self.0 else { return false };
-        if cells <= FEW_MAX / 2 {
+        if cells <= FEW_MAX / 2 || may_pack {
             let mut few = many.take();
             few.sort_unstable_by(|one, other| one.0.cmp(&other.0));
-            self.0 = Form::Few(few.into());
+            self.0 = Form::Few(few);
             return false;
         }
         let is_loose = cells * PLACES_PER_CELL_MAX < many.places.len();
@@ -549,7 +546,7 @@ mod tests {
                 }
                 None => {
                     self.places.insert(dot, self.cells.next_place());
-                    if self.cells.insert(field.clone(), new, &FixedState::with_seed(7)) {
+                    if self.cells.insert(field.clone(), new, &FixedState::with_seed(7), false) {
                         self.list();
                     }
                 }
@@ -561,7 +558,7 @@ mod tests {
         }
 
         fn tighten(&mut self) {
-            if self.cells.tighten() {
+            if self.cells.tighten(false) {
                 self.list();
             }
         }

@@ -75,8 +75,13 @@ impl Deadlines {
         if before == now {
             return;
         }
+        // Most writes to a key change only its sum.
+        let listing = |it: Ending| (it.deadline, it.is_live, it.database);
+        let moves = before.map(listing) != now.map(listing);
         if let Some(Ending { deadline, is_live, sum, database }) = before {
-            self.keys.remove(&(deadline, slot));
+            if moves {
+                self.keys.remove(&(deadline, slot));
+            }
             self.live[database.index()] -= usize::from(is_live);
             let number = step_of(deadline);
             if let Some(step) = self.steps.get_mut(&number) {
@@ -92,7 +97,9 @@ impl Deadlines {
             }
         }
         if let Some(Ending { deadline, is_live, sum, database }) = now {
-            self.keys.insert((deadline, slot), is_live.then_some(database));
+            if moves {
+                self.keys.insert((deadline, slot), is_live.then_some(database));
+            }
             self.live[database.index()] += usize::from(is_live);
             let step = self.steps.entry(step_of(deadline)).or_default();
             step.keys += 1;

@@ -8,9 +8,11 @@ use super::deadlines::Ending;
 use super::entry::Entry;
 use super::flushed::{Newer, is_mark};
 use super::index::Slot;
+use super::record::Editor;
 use super::version::Cell;
+use super::view::View;
 use super::{Books, Fingerprint, Store, footprint, hash_cell};
-use crate::protocol::model::cell::{Content, Field, Key};
+use crate::protocol::model::cell::{Field, Key, is_reserved};
 use crate::protocol::model::database::Database;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::role;
@@ -30,17 +32,20 @@ pub(super) struct Before {
 
 impl Before {
     #[inline]
-    pub(super) fn of(entry: &Entry, books: &Books) -> Self {
-        let ending = entry.ending();
-        let of_nothing = entry.whole.is_none().then(Fingerprint::default);
-        let sum = entry.fields.as_ref().map(|fields| fields.sum).or(of_nothing);
+    pub(super) fn of(view: &View<'_>, slot: Slot, books: &Books) -> Self {
         Self {
-            is_live: entry.is_live(),
-            ending,
-            sum,
+            is_live: view.is_live(),
+            ending: view.ending(),
+            sum: view.sum().or_else(|| view.whole().is_none().then(Fingerprint::default)),
             fingerprint: books.fingerprint,
-            newer: books.marks.newer(entry),
+            newer: books.marks.newer(view, slot),
         }
+    }
+
+    /// The key's sum once the fingerprint has become `now`.
+    #[inline]
+    fn sum_after(&self, now: Fingerprint) -> Option<Fingerprint> {
+        Some(self.sum?.plus(Fingerprint(now.0.wrapping_sub(self.fingerprint.0))))
     }
 
     pub(super) fn deadline(&self) -> Option<u64> {
@@ -48,34 +53,33 @@ impl Before {
     }
 }
 
-impl Entry {
+impl View<'_> {
     #[inline]
     fn ending(&self) -> Option<Ending> {
-        let sum = self.fields.as_ref()?.sum;
         Some(Ending {
-            deadline: self.deadline().filter(|_| !self.key.is_reserved())?,
+            deadline: self.deadline().filter(|_| !is_reserved(self.key()))?,
             is_live: self.is_live(),
-            sum,
-            database: Database::of(&self.key),
+            sum: self.sum()?,
+            database: Database::of(self.key()),
         })
     }
 
     /// The greatest stamp of the cells, if the key has ended and all of them are purgeable.
     fn purgeable(&self, purgeable: &Purgeable) -> Option<Stamp> {
-        let ended = self.deadline()? <= purgeable.until.0;
-        let all = ended
-            && self.cells().all(|(_, cell)| purgeable.dots.includes(cell.stamp(), cell.dot()));
-        if all { self.cells().map(|(_, cell)| cell.stamp()).max() } else { None }
+        let all = self.deadline()? <= purgeable.until.0 && self.is_within(&purgeable.dots);
+        if all { self.cells().map(|cell| cell.stamp()).max() } else { None }
     }
 
+    fn is_within(&self, dots: &VersionVector) -> bool {
+        self.cells().map(|cell| cell.brief()).all(|it| dots.includes(it.stamp, it.dot()))
+    }
+}
+
+impl Entry {
     /// The sum of the hashes of the live cells, from the cells.
     pub(super) fn recompute_sum(&self) -> Fingerprint {
         let mut sum = Fingerprint::default();
-        for (field, cell) in self.cells() {
-            if let Content::Value(value) = &cell.content {
-                sum.add(hash_cell(&self.key, field, cell, value));
-            }
-        }
+        self.cells().for_each(|(field, cell)| sum.add(hash_cell(&self.key, field, cell.brief())));
         sum
     }
 }
@@ -86,31 +90,42 @@ impl Books {
         if entry.key.is_reserved() {
             return;
         }
-        let is_live = usize::from(entry.is_live());
-        let keys_live = &mut self.keys_live[Database::of(&entry.key).index()];
-        *keys_live = *keys_live + is_live - usize::from(before.is_live);
-        match (before.sum, &mut entry.fields) {
-            (_, None) => {}
-            (Some(mut sum), Some(fields)) => {
-                sum.add(self.fingerprint.0.wrapping_sub(before.fingerprint.0));
-                fields.sum = sum;
-            }
-            (None, Some(_)) => {
-                let sum = entry.recompute_sum();
-                entry.fields.get_or_insert_default().sum = sum;
-            }
+        if let Some(fields) = &entry.fields {
+            let sum = before.sum_after(self.fingerprint).unwrap_or_else(|| entry.recompute_sum());
+            let is_listed = fields.is_listed || self.list_if_shared(&entry.view(), entry.slot);
+            let fields = entry.fields.get_or_insert_default();
+            (fields.sum, fields.is_listed) = (sum, is_listed);
         }
-        if let Some(fields) = entry.fields.as_mut().filter(|it| !it.is_listed && it.is_shared()) {
-            fields.is_listed = true;
-            self.shared.insert(entry.slot);
+        self.recount(&entry.view(), entry.slot, before);
+    }
+
+    /// The same for a packed key.
+    #[inline]
+    pub(super) fn settle_table(&mut self, table: &mut Editor<'_>, slot: Slot, before: Before) {
+        let record = table.record();
+        let is_listed = record.header.is_listed || self.list_if_shared(&View::Packed(record), slot);
+        table.set_sum(before.sum_after(self.fingerprint).expect("a table has a sum"), is_listed);
+        self.recount(&View::Packed(table.record()), slot, before);
+    }
+
+    #[inline]
+    fn list_if_shared(&mut self, view: &View<'_>, slot: Slot) -> bool {
+        view.is_shared().then(|| self.shared.insert(slot)).is_some()
+    }
+
+    #[inline]
+    fn recount(&mut self, view: &View<'_>, slot: Slot, before: Before) {
+        if view.is_live() != before.is_live {
+            let keys_live = &mut self.keys_live[Database::of(view.key()).index()];
+            *keys_live = if before.is_live { *keys_live - 1 } else { *keys_live + 1 };
         }
-        self.deadlines.change(entry.slot, before.ending, entry.ending());
-        self.marks.recount(before.newer, entry);
+        self.deadlines.change(slot, before.ending, view.ending());
+        self.marks.recount(before.newer, view, slot);
     }
 
     /// Lists a key again, whose sum has been made again.
     pub(super) fn relist(&mut self, entry: &Entry, before: Before) {
-        self.deadlines.change(entry.slot, before.ending, entry.ending());
+        self.deadlines.change(entry.slot, before.ending, entry.view().ending());
     }
 
     /// Takes note of what a member claims to have passed.
@@ -132,12 +147,12 @@ impl Books {
 impl Store {
     /// The deadline of a key, if it has passed at `now`.
     pub(crate) fn ended(&self, key: &[u8], now: WallTime) -> Option<u64> {
-        self.map.get(key)?.deadline().filter(|deadline| *deadline <= now.0)
+        self.map.get(key)?.view().deadline().filter(|deadline| *deadline <= now.0)
     }
 
     /// The stamp of the write that set a key's deadline.
     pub(in crate::protocol) fn deadline_stamp(&self, key: &[u8]) -> Option<Stamp> {
-        self.map.get(key)?.fields.as_ref()?.cells().get(&role::DEADLINE_NAME[..]).map(Cell::stamp)
+        self.map.get(key)?.view().cell(&role::DEADLINE_NAME).map(|cell| cell.stamp())
     }
 
     /// How many keys show something at `now`.
@@ -198,7 +213,7 @@ impl Store {
         key: &[u8],
         purgeable: &Purgeable,
     ) -> Option<Stamp> {
-        self.map.get(key)?.purgeable(purgeable)
+        self.map.get(key)?.view().purgeable(purgeable)
     }
 
     /// Whether a member claims that a key is purgeable, and so drops it before it merges a write to it.
@@ -220,21 +235,19 @@ impl Store {
 
     /// Whether the dots of all cells of a key are among these.
     pub(in crate::protocol) fn is_within(&self, key: &[u8], dots: &VersionVector) -> bool {
-        self.map
-            .get(key)
-            .is_none_or(|entry| entry.cells().all(|(_, it)| dots.includes(it.stamp(), it.dot())))
+        self.map.get(key).is_none_or(|entry| entry.view().is_within(dots))
     }
 
     /// The dots of all cells of a key.
     pub(in crate::protocol) fn dots_at(&self, key: &[u8]) -> Vec<Dot> {
         let entry = self.map.get(key);
-        entry.iter().flat_map(|entry| entry.cells()).map(|(_, cell)| cell.dot()).collect()
+        entry.map(|it| it.view().cells().map(|cell| cell.dot()).collect()).unwrap_or_default()
     }
 
     /// Takes out the cells of a key with stamps up to `last`: they count as displaced.
     pub(in crate::protocol) fn forget(&mut self, key: &Key, last: Stamp) {
         let mut entry = self.map.open(&mut self.slots, key);
-        let before = Before::of(&entry, &self.books);
+        let before = Before::of(&entry.view(), entry.slot, &self.books);
         let Entry { whole, fields, .. } = &mut *entry;
         if let Some(all) = fields.take_if(|it| it.are_many_and(key, &self.books, |old| old <= last))
         {
@@ -244,7 +257,7 @@ impl Store {
         let old: Vec<Field> = old.map(|(field, _)| Field::new(field)).collect();
         for field in old {
             if let Some(cell) = entry.take(&field, &mut self.books.index) {
-                self.books.displace(key, &field, &cell);
+                self.books.displace(key, &field, cell.brief());
             }
         }
         self.books.settle(&mut entry, before);
@@ -262,7 +275,7 @@ impl Store {
     /// How many cells the key in a slot has, and about how much memory they take.
     pub(in crate::protocol) fn weigh(&self, slot: Slot) -> (usize, usize) {
         let Some(entry) = self.entry_in(slot.0 as usize) else { return (0, 0) };
-        (entry.cells().count(), footprint::key(&entry))
+        (entry.view().cells().count(), footprint::key(&entry.view()))
     }
 
     /// The least memory that the keys take that have expired by `now`: each has a value and a deadline.
@@ -277,7 +290,7 @@ impl Store {
             let node = <[u8; 16]>::try_from(field).ok().map(NodeId::from_bytes)?;
             Some((node, cell.stamp(), cell.dot(), Claim::decode(cell.content.value()?)?))
         };
-        let mut claims: Vec<_> = entry.cells().filter_map(claim).collect();
+        let mut claims: Vec<_> = entry.unpacked().cells().filter_map(claim).collect();
         claims.sort_unstable_by_key(|(node, ..)| *node);
         claims
     }

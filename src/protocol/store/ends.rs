@@ -57,9 +57,9 @@ impl Fields {
     fn delete(&mut self, key: &Key, slot: Slot, field: &[u8], books: &mut Books) {
         let Some(at) = self.cells.place(field) else { return };
         let Some(mut cell) = self.cells.at_mut(at).map(|cell| cell.clone()) else { return };
-        books.strike(key, field, &cell);
+        books.strike(key, field, cell.brief());
         cell.content = Content::Tombstone;
-        books.keep(key, field, &cell, slot.home(at.place()));
+        books.keep(key, field, cell.brief(), slot.home(at.place()));
         self.replace(field, at, cell);
     }
 }
@@ -84,15 +84,6 @@ impl Entry {
     /// The cells that say that the key has ended.
     pub(super) fn end_cells(&self) -> impl Iterator<Item = &Cell> {
         self.fields.iter().flat_map(|fields| fields.ends()).map(|(.., cell)| cell)
-    }
-
-    /// When the key was last written again after an expiry. Later writes carry this time and not their own, so that
-    /// their effect does not depend on whether the end has been collected.
-    pub(super) fn recreated_at(&self) -> WallTime {
-        let ends = self.fields.iter().flat_map(|fields| fields.ends());
-        ends.map(|(end, _, cell)| end.max(cell.seen().ends()).max(cell.known().ends()))
-            .max()
-            .unwrap_or_default()
     }
 
     /// An end that covers what is not above `floor` and was written by somebody who knew ends up to `known`.
@@ -164,14 +155,14 @@ impl Entry {
             && covers(end, Role::Other, &whole_key, whole)
         {
             winner.beats(&whole_key, whole);
-            winner.books.strike(winner.key, &whole_key, whole);
+            winner.books.strike(winner.key, &whole_key, whole.brief());
             whole.content = Content::Tombstone;
-            winner.books.keep(winner.key, &whole_key, whole, winner.slot.home(0));
+            winner.books.keep(winner.key, &whole_key, whole.brief(), winner.slot.home(0));
         }
         winner.books.keep(
             winner.key,
             field,
-            &winner.new,
+            winner.new.brief(),
             winner.slot.home(fields.cells.next_place()),
         );
         if fields.insert(field.clone(), winner.new, &winner.books.hasher) {

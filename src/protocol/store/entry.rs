@@ -7,18 +7,19 @@ use foldhash::fast::FixedState;
 
 use super::cells::{At, Cells};
 use super::index::{Index, Slot};
-use super::version::Cell;
-use super::{Books, Fingerprint, Loser, Merged, ends};
+use super::version::{Brief, Cell};
+use super::view::View;
+use super::{Books, Fingerprint, Loser, Merged, ends, record};
 use crate::protocol::model::cell::{Content, Field, Key, Seen};
 use crate::protocol::model::id::Origin;
 use crate::protocol::model::role;
 use crate::protocol::model::role::{ROLES, Role, role_of};
-use crate::protocol::model::stamp::{Dot, Epoch, Lamport, Stamp};
+use crate::protocol::model::stamp::{Dot, Stamp};
 
 /// All that is kept of one key: at least one cell. That of the whole key stands apart because most
 /// keys have no other.
 #[derive(Clone)]
-pub(in crate::protocol) struct Entry {
+pub(super) struct Entry {
     pub(super) key: Key,
     pub(super) slot: Slot,
     pub(super) whole: Option<Cell>,
@@ -33,6 +34,8 @@ pub(super) struct Fields {
     /// How many of the adds that show are of members that others have added as well and are not the
     /// first of these.
     adds_again: u32,
+    /// The bytes of all names and values.
+    pub(super) bytes: usize,
 
     /// Whether the books list the key as shared.
     pub(super) is_listed: bool,
@@ -41,20 +44,24 @@ pub(super) struct Fields {
     pub(super) sum: Fingerprint,
 }
 
+fn bytes_of(field: &[u8], cell: &Cell) -> usize {
+    field.len() + cell.content.value().map_or(0, <[u8]>::len)
+}
+
 impl Fields {
     /// As [`Cells::sorted`].
-    pub(super) fn sorted(
-        count: usize,
-        next: impl FnMut(Option<&Cell>) -> Option<(Field, Cell)>,
-    ) -> Option<Self> {
-        let mut fields = Self { cells: Cells::sorted(count, next)?, ..Self::default() };
-        for (field, cell) in fields.cells.unordered() {
-            fields.live[Role::of(field).index()] += u32::from(Self::counts(field, cell));
+    pub(super) fn sorted(all: Vec<(Field, Cell)>) -> Self {
+        let (mut fields, mut last_add) = (Self::default(), None);
+        for (field, cell) in &all {
+            let of_role = Role::of(field);
+            fields.live[of_role.index()] += u32::from(Self::counts(field, cell));
+            fields.bytes += bytes_of(field, cell);
+            if of_role == Role::Set && cell.shows() {
+                let member = role::set_prefix_of(field);
+                fields.adds_again += u32::from(last_add.replace(member) == Some(member));
+            }
         }
-        if fields.live(Role::Set) > 1 {
-            fields.count_adds_again();
-        }
-        Some(fields)
+        Self { cells: Cells::sorted(all), ..fields }
     }
 
     fn count_adds_again(&mut self) {
@@ -65,10 +72,6 @@ impl Fields {
                 && first().is_some_and(|(first, _)| first != *field)
         };
         self.adds_again = self.cells.unordered().filter(is_again).count() as u32;
-    }
-
-    pub(super) fn cells(&self) -> &Cells {
-        &self.cells
     }
 
     /// How many cells of a role show; of those that say that the key has ended, how many there are.
@@ -85,11 +88,6 @@ impl Fields {
     /// How many members a set has.
     pub(super) fn members(&self) -> usize {
         self.live(Role::Set) - self.adds_again as usize
-    }
-
-    /// Whether several origins have counted, or have added one member.
-    pub(super) fn is_shared(&self) -> bool {
-        self.live(Role::Count) > 1 || self.adds_again > 0
     }
 
     /// The adds of a member of a set that show.
@@ -128,7 +126,8 @@ impl Fields {
     pub(super) fn insert(&mut self, field: Field, cell: Cell, hasher: &FixedState) -> bool {
         self.turn(&field, false, Self::counts(&field, &cell));
 
-        self.cells.insert(field, cell, hasher)
+        self.bytes += bytes_of(&field, &cell);
+        self.cells.insert(field, cell, hasher, record::is_small(self.cells.len() + 1, self.bytes))
     }
 
     /// Tells the index where all cells lie.
@@ -138,22 +137,25 @@ impl Fields {
 
     /// Gives memory back after cells have gone.
     pub(super) fn tighten(&mut self, index: &mut Index) {
-        if self.cells.tighten() {
+        // The margin keeps a key near the limit from changing its form back and forth.
+        let (cells, bytes) = (self.cells.len() * 4 / 3, self.bytes * 2);
+        if self.cells.tighten(record::is_small(cells, bytes)) {
             self.list(index);
         }
     }
 
     /// Puts a cell in the place of another of the same name.
     pub(super) fn replace(&mut self, field: &[u8], at: At, cell: Cell) {
-        let counts = Self::counts(field, &cell);
-
+        let (counts, bytes) = (Self::counts(field, &cell), bytes_of(field, &cell));
         if let Some(old) = self.cells.replace(at, cell) {
+            self.bytes = self.bytes + bytes - bytes_of(field, &old);
             self.turn(field, Self::counts(field, &old), counts);
         }
     }
 
     pub(super) fn remove(&mut self, field: &[u8]) -> Option<Cell> {
         let old = self.cells.remove(field)?;
+        self.bytes -= bytes_of(field, &old);
         self.turn(field, Self::counts(field, &old), false);
         Some(old)
     }
@@ -174,10 +176,11 @@ impl Fields {
 
     /// Takes out what `covered` names.
     pub(super) fn remove_where(&mut self, mut covered: impl FnMut(&[u8], &Cell) -> bool) {
-        let Self { cells, live, .. } = self;
+        let Self { cells, live, bytes, .. } = self;
         cells.retain(|field, cell| {
             let goes = covered(field, cell);
             if goes {
+                *bytes -= bytes_of(field, cell);
                 live[Role::of(field).index()] -= u32::from(Self::counts(field, cell));
             }
             !goes
@@ -201,27 +204,9 @@ impl Entry {
         Self { key, slot, whole: None, fields: None }
     }
 
-    pub(super) fn seen(&self, field: &Field, origin: Origin) -> Seen {
-        let mut seen = Seen::default();
-        let fields = self.fields.as_ref();
-        self.whole.iter().for_each(|cell| cell.tell(&mut seen, origin));
-        // An end covers them all as well.
-        match (role::begins(field), fields) {
-            (_, None) => {}
-            (true, Some(fields)) => {
-                fields.cells.unordered().for_each(|(_, cell)| cell.tell(&mut seen, origin));
-            }
-            (false, Some(fields)) => {
-                let own = fields.cells.get(field);
-                own.into_iter().for_each(|cell| cell.tell(&mut seen, origin));
-            }
-        }
-        if self.has_ends() {
-            seen.insert_ends(self.recreated_at());
-        }
-        // Its own earlier writes go without saying.
-        seen.forget(Dot { origin, seq: 0 }, &Seen::default());
-        seen
+    #[inline]
+    pub(super) fn view(&self) -> View<'_> {
+        View::Unpacked(self)
     }
 
     pub(super) fn merge(
@@ -271,7 +256,12 @@ impl Entry {
         let fields = self.fields.get_or_insert_default();
         let at = fields.cells.place(field);
         let Some((at, own)) = at.and_then(|at| Some((at, fields.cells.at_mut(at)?))) else {
-            winner.books.keep(winner.key, field, new, winner.slot.home(fields.cells.next_place()));
+            winner.books.keep(
+                winner.key,
+                field,
+                new.brief(),
+                winner.slot.home(fields.cells.next_place()),
+            );
             if fields.insert(field.clone(), winner.new, &winner.books.hasher) {
                 fields.list(&mut winner.books.index);
             }
@@ -281,7 +271,7 @@ impl Entry {
             return winner.loses(stays, (field, own));
         }
         winner.replaces(field, own);
-        winner.books.keep(winner.key, field, &winner.new, winner.slot.home(at.place()));
+        winner.books.keep(winner.key, field, winner.new.brief(), winner.slot.home(at.place()));
         let Winner { new, lost, .. } = winner;
         fields.replace(field, at, new);
         Merged::Won { lost }
@@ -323,7 +313,7 @@ impl Entry {
         if ended.is_some() {
             winner.new.content = Content::Tombstone;
         }
-        winner.books.keep(winner.key, field, &winner.new, winner.slot.home(0));
+        winner.books.keep(winner.key, field, winner.new.brief(), winner.slot.home(0));
         self.whole = Some(winner.new);
         match ended {
             Some(concurrent_with) => Merged::Ended { concurrent_with },
@@ -401,21 +391,10 @@ impl Entry {
         }
     }
 
-    /// Whether any cell shows, but for a deadline: what it shows may have passed.
-    pub(super) fn is_live(&self) -> bool {
-        let whole = self.whole.as_ref().is_some_and(Cell::shows);
-        whole
-            || self.fields.as_ref().is_some_and(|fields| {
-                let shown = fields.live.iter().enumerate();
-                let hidden = [Role::Deadline.index(), Role::End.index()];
-                shown.filter(|(at, _)| !hidden.contains(at)).any(|(_, live)| *live > 0)
-            })
-    }
-
     /// Changes a copy of an entry, as a command that is to be followed by others of the same write.
-    pub(in crate::protocol) fn stage(&mut self, field: Field, content: Content, origin: Origin) {
-        let last = Stamp { epoch: Epoch(u32::MAX), lamport: Lamport(u64::MAX), origin };
-        let new = Cell::new(last, 1, content, Seen::default());
+    pub(super) fn stage(&mut self, field: Field, content: Content, origin: Origin) {
+        let Brief { stamp, seq, .. } = Brief::staged(&content, origin);
+        let new = Cell::new(stamp, seq, content, Seen::default());
         if field.is_empty() {
             self.fields = None;
             self.whole = Some(new);
@@ -443,7 +422,7 @@ pub(super) struct Winner<'a> {
 impl Winner<'_> {
     pub(super) fn replaces(&mut self, field: &[u8], old: &Cell) {
         self.beats(field, old);
-        self.books.displace(self.key, field, old);
+        self.books.displace(self.key, field, old.brief());
         self.new.absorb(old);
     }
 
@@ -485,6 +464,7 @@ impl Winner<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::protocol::model::stamp::{Epoch, Lamport};
 
     fn cell(seq: u64) -> Cell {
         let (lamport, origin) = (Lamport(seq), Origin(1));

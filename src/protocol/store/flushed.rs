@@ -9,12 +9,11 @@
 
 use std::collections::BTreeSet;
 
-use super::entry::Entry;
 use super::index::Slot;
 use super::map::{Guard, Map};
-use super::version::Cell;
+use super::view::View;
 use super::{Books, Store};
-use crate::protocol::model::cell::{Field, Key};
+use crate::protocol::model::cell::{Field, Key, is_reserved};
 use crate::protocol::model::database::{DATABASE_INDEXES, Database};
 use crate::protocol::model::stamp::Stamp;
 use crate::protocol::model::time::WallTime;
@@ -53,9 +52,9 @@ pub(super) struct Newer {
     deadline: Option<(u64, Slot)>,
 }
 
-impl Entry {
+impl View<'_> {
     fn is_older_than(&self, mark: Stamp) -> bool {
-        !self.key.is_reserved() && self.cells().next().is_some_and(|(_, cell)| cell.stamp() < mark)
+        !is_reserved(self.key()) && self.cells().next().is_some_and(|cell| cell.stamp() < mark)
     }
 }
 
@@ -64,12 +63,16 @@ impl Map {
     #[inline]
     pub(super) fn unflushed(&self, key: &[u8]) -> Option<Guard<'_>> {
         let mark = if self.has_marks() { self.mark(Database::of(key)) } else { None };
-        self.get(key).filter(|entry| mark.is_none_or(|mark| !entry.is_older_than(mark)))
+        self.get(key).filter(|entry| mark.is_none_or(|mark| !entry.view().is_older_than(mark)))
     }
 
     #[cold]
     fn mark(&self, database: Database) -> Option<Stamp> {
-        self.get(MARKS_KEY)?.cell(&mark_field(database)).filter(|it| it.shows()).map(Cell::stamp)
+        self.get(MARKS_KEY)?
+            .view()
+            .cell(&mark_field(database))
+            .filter(|it| it.shows())
+            .map(|it| it.stamp())
     }
 }
 
@@ -79,25 +82,27 @@ impl Marks {
     }
 
     #[inline]
-    pub(super) fn hide(&self, entry: &Entry) -> bool {
+    pub(super) fn hide(&self, entry: &View<'_>) -> bool {
         self.all.is_some()
-            && self.of(Database::of(&entry.key)).is_some_and(|mark| entry.is_older_than(mark.stamp))
+            && self
+                .of(Database::of(entry.key()))
+                .is_some_and(|mark| entry.is_older_than(mark.stamp))
     }
 
     /// How an entry is counted.
     #[inline]
-    pub(super) fn newer(&self, entry: &Entry) -> Option<Newer> {
+    pub(super) fn newer(&self, entry: &View<'_>, slot: Slot) -> Option<Newer> {
         self.all.as_ref()?;
-        let database = Database::of(&entry.key);
+        let database = Database::of(entry.key());
         let is_newer = !entry.is_older_than(self.of(database)?.stamp);
-        (is_newer && entry.is_live() && !entry.key.is_reserved())
-            .then(|| Newer { database, deadline: entry.deadline().map(|at| (at, entry.slot)) })
+        (is_newer && entry.is_live() && !is_reserved(entry.key()))
+            .then(|| Newer { database, deadline: entry.deadline().map(|at| (at, slot)) })
     }
 
     /// Counts an entry again that has changed.
     #[inline]
-    pub(super) fn recount(&mut self, before: Option<Newer>, entry: &Entry) {
-        let now = self.newer(entry);
+    pub(super) fn recount(&mut self, before: Option<Newer>, entry: &View<'_>, slot: Slot) {
+        let now = self.newer(entry, slot);
         let Some(all) = self.all.as_mut().filter(|_| before != now) else { return };
         if let Some(Newer { database, deadline }) = before
             && let Some(mark) = &mut all[database.index()]
@@ -141,8 +146,9 @@ impl Store {
             // In the log's order a mark is newer than every key. In a snapshot or a full sync it is not.
             if stamp.is_some_and(|stamp| Some(stamp) <= self.books.newest) {
                 let entries = (0..self.slots()).filter_map(|slot| self.map.at(&self.slots, slot));
-                for entry in entries.filter(|entry| Database::of(&entry.key) == database) {
-                    self.books.marks.recount(None, &entry);
+                for entry in entries.filter(|entry| Database::of(entry.stored().key()) == database)
+                {
+                    self.books.marks.recount(None, &entry.view(), entry.stored().slot());
                 }
             }
         }
@@ -162,13 +168,16 @@ impl Store {
 
     /// Whether a flush hides a key.
     pub(in crate::protocol) fn is_flushed(&self, key: &[u8]) -> bool {
-        self.is_flushing() && self.map.get(key).is_some_and(|entry| self.books.marks.hide(&entry))
+        self.is_flushing()
+            && self.map.get(key).is_some_and(|entry| self.books.marks.hide(&entry.view()))
     }
 
     /// Whether a key would show at `now` but for a flush. Replicas agree on that, although one may have forgotten an
     /// expired key that another keeps.
     pub(in crate::protocol) fn awaits_sweep(&self, key: &[u8], now: WallTime) -> bool {
-        self.map.get(key).is_some_and(|it| self.books.marks.hide(&it) && it.kind(now).is_some())
+        self.map
+            .get(key)
+            .is_some_and(|it| self.books.marks.hide(&it.view()) && it.view().kind(now).is_some())
     }
 
     /// The key in a slot and the number of its cells, if it awaits the sweep.
@@ -178,9 +187,9 @@ impl Store {
         now: WallTime,
     ) -> Option<(Key, usize)> {
         let entry = self.entry_in(slot)?;
-        let cells = 1 + entry.fields.as_ref().map_or(0, |fields| fields.cells.len());
+        let entry = entry.view();
         (self.books.marks.hide(&entry) && entry.kind(now).is_some())
-            .then(|| (entry.key.clone(), cells))
+            .then(|| (entry.owned_key(), 1 + entry.field_count()))
     }
 
     /// The databases that have a mark, each with how many of its keys await the sweep.

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use super::claim::{CLAIMS_KEY, is_claim};
-use super::entry::Entry;
 use super::index::Slot;
+use super::map::Guard;
 use super::version::Cell;
+use super::view::{CellView, View};
 use super::{Provenances, Store, footprint};
 use crate::protocol::model::cell::{CellWrite, Content, Field, Key, RESERVED_PREFIX, Stamped};
 use crate::protocol::model::fold::{FOLD_KEY, Fold};
@@ -24,7 +25,7 @@ impl Store {
             Content::Value(bytes) => Fold::decode(bytes),
             Content::Tombstone => None,
         };
-        entry.cells().filter_map(decode).find(|fold| fold.terms.marker == marker)
+        entry.unpacked().cells().filter_map(decode).find(|fold| fold.terms.marker == marker)
     }
 
     /// Every dot of the origins that have cells here and are not in `vector`.
@@ -82,8 +83,10 @@ impl Store {
                 self.collect(dot);
             }
             self.forget_displaced();
-            if let Some(fields) = &mut self.map.open(&mut self.slots, &key).fields {
-                fields.is_listed = fields.is_shared();
+            let mut entry = self.map.open(&mut self.slots, &key);
+            let is_shared = entry.view().is_shared();
+            if let Some(fields) = &mut entry.fields {
+                fields.is_listed = is_shared;
                 self.books.shared.extend(fields.is_listed.then_some(slot));
             }
         }
@@ -92,6 +95,7 @@ impl Store {
     /// The cells of a key that can become one. An end covers counts by what their writers knew, so those stay apart.
     fn groups(&self, key: &Key, fold: &Fold) -> Vec<Vec<Stamped>> {
         let Some(entry) = self.map.get(key) else { return Vec::new() };
+        let entry = entry.unpacked();
         let mut groups = BTreeMap::<_, Vec<(&[u8], &Cell)>>::new();
         for (field, cell) in entry.cells() {
             let is_dropped = |owner| fold.drops(owner) && fold.drops(cell.dot().origin);
@@ -122,7 +126,7 @@ impl Store {
             for (_, _, cell) in self.cells_of(key).into_iter().filter(|(_, dot, _)| is_past(dot)) {
                 let mut entry = self.map.open(&mut self.slots, key);
                 if let Some(old) = entry.take(&cell.field, &mut self.books.index) {
-                    self.books.strike(&cell.key, &cell.field, &old);
+                    self.books.strike(&cell.key, &cell.field, old.brief());
                 }
                 if is_claim(key) {
                     self.books.take_bound(cell.field, None);
@@ -135,10 +139,12 @@ impl Store {
     /// Takes dropped origins out of what the live cells in these slots remember as seen.
     pub(in crate::protocol) fn prune_seen(&mut self, slots: Range<usize>, fold: &Fold) {
         for slot in slots {
-            // A plain string remembers nothing, so it stays packed.
-            let Some(entry) = self.entry_in(slot).filter(|it| it.stored().plain().is_none()) else {
-                continue;
+            let remembers = |it: &Guard<'_>| match it.view() {
+                View::Packed(record) => record.items().any(|it| it.has_context()),
+                View::Unpacked(_) => true,
             };
+            let Some(guard) = self.entry_in(slot).filter(remembers) else { continue };
+            let entry = guard.unpacked();
             let (key, provenances) = (entry.key.clone(), &mut Provenances::default());
             let pruned =
                 entry.cells().filter(|(_, cell)| cell.shows()).filter_map(|(field, cell)| {
@@ -159,8 +165,13 @@ impl Store {
                 });
             let pruned: Vec<_> = pruned.collect();
             drop(entry);
+            drop(guard);
+            if pruned.is_empty() {
+                continue;
+            }
+            let mut entry = self.map.open(&mut self.slots, &key);
             for (field, new) in pruned {
-                if let Some(cell) = self.map.open(&mut self.slots, &key).cell_mut(&field) {
+                if let Some(cell) = entry.cell_mut(&field) {
                     *cell = new;
                 }
             }
@@ -169,11 +180,8 @@ impl Store {
 
     /// Whether a key has a count that a fold has merged.
     pub(crate) fn has_merged_count(&self, key: &[u8]) -> bool {
-        let has_counts = |it: &Entry| it.fields.as_ref().is_some_and(|it| it.live(Role::Count) > 0);
-        let is_merged = |(field, cell): (&[u8], &Cell)| {
-            Role::of(field) == Role::Count && role::is_merged_count(&cell.content)
-        };
-        self.map.get(key).is_some_and(|entry| has_counts(&entry) && entry.cells().any(is_merged))
+        let is_merged = |cell: CellView<'_>| role::is_merged_count(&cell.unpack().content);
+        self.map.get(key).is_some_and(|it| it.view().elements(Role::Count).any(is_merged))
     }
 
     /// About how much memory a fold would free of the key at or after `from` that several origins wrote, if `writers`
@@ -184,10 +192,10 @@ impl Store {
         writers: usize,
     ) -> Option<(Slot, usize)> {
         let slot = *self.books.shared.range(from..).next()?;
-        let cells = self.entry_in(slot.0 as usize).and_then(|entry| {
-            let fields = entry.fields.as_ref()?;
+        let cells = self.entry_in(slot.0 as usize).map(|entry| {
+            let fields = entry.view();
             let counts = fields.live(Role::Count).saturating_sub(writers);
-            Some(counts + fields.live(Role::Set).saturating_sub(fields.members() * writers))
+            counts + fields.live(Role::Set).saturating_sub(fields.members() * writers)
         });
         Some((slot, footprint::SHARE * cells.unwrap_or(0)))
     }

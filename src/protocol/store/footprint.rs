@@ -2,24 +2,26 @@
 //!
 //! The figures are measured resident bytes on x86-64 with mimalloc, indexes included.
 
-use super::entry::Entry;
-use super::entry::Fields;
-use super::record;
-use super::version::Cell;
+use super::version::Brief;
+use super::view::View;
 use crate::protocol::model::role::Role;
 
 /// What a packed key takes beside its name, and each of its fields beside name and value.
 const PACKED_KEY: usize = 54;
-const PACKED_FIELD: usize = 17;
+const PACKED_FIELD: usize = 14;
+/// What a packed key with fields adds.
+const TABLE: usize = 28;
+/// What the name of a count, set member or list element saves, as it omits its origin.
+const OWNER: usize = 12;
 
 /// The same for a key that is not packed.
 const UNPACKED_KEY: usize = 128;
 const UNPACKED_FIELD: usize = 108;
 
-/// The same for a key of more than [`LARGE_FIELDS`] fields, which has tables.
+/// The same for a key with many fields, which has hash tables.
 const LARGE_KEY: usize = 2_000;
 const LARGE_KEY_FIELD: usize = 80;
-const LARGE_FIELDS: usize = 64;
+pub(super) const LARGE_FIELDS: usize = 64;
 
 /// What a deadline takes in the list of all.
 const DEADLINE: usize = 48;
@@ -39,8 +41,8 @@ pub(super) fn tombstone(key: &[u8], field: &[u8]) -> usize {
 
 /// The name and value of a cell that shows.
 #[inline]
-pub(super) fn content(field: &[u8], cell: &Cell) -> usize {
-    cell.content.value().map_or(0, |value| field.len() + value.len())
+pub(super) fn content(field: &[u8], cell: Brief<'_>) -> usize {
+    cell.value.map_or(0, |value| field.len() + value.len())
 }
 
 /// The [`structure`] of a packed string.
@@ -51,36 +53,28 @@ pub(super) fn plain(key: &[u8]) -> usize {
 
 /// What the live cells of a key take beside their [`content`]. Its cost does not grow with the key.
 #[inline]
-pub(super) fn structure(entry: &Entry) -> usize {
-    let live = |role| entry.fields.as_ref().map_or(0, |it| it.live(role));
-    let fields = entry.fields.as_ref().map_or(0, |it| it.shown());
-    if fields == 0 && !entry.whole.as_ref().is_some_and(Cell::shows) {
-        return 0;
-    }
-    let is_short = || entry.key.len() + contents(entry) <= record::BYTES_MAX;
-    let layout = if entry.fields.as_deref().is_some_and(is_large) {
+pub(super) fn structure(view: &View<'_>) -> usize {
+    let deadlines = usize::from(view.deadline().is_some());
+    let fields = view.live_elements() + deadlines;
+    let layout = match view {
+        _ if fields == 0 && view.string().is_none() => return 0,
+        View::Packed(_) => {
+            let owners = view.live(Role::Count) + view.live(Role::Set) + view.live(Role::List);
+            PACKED_KEY + fields.min(1) * TABLE + fields * PACKED_FIELD - owners * OWNER
+        }
         // A member has no value, and an element's name is also in an order.
-        LARGE_KEY + fields * LARGE_KEY_FIELD - 30 * live(Role::Set) + 25 * live(Role::List)
-    } else if fields <= record::FIELDS_MAX && live(Role::Count) == 0 && is_short() {
-        PACKED_KEY + fields * PACKED_FIELD + fields.min(1) * size_of::<u128>()
-    } else {
-        UNPACKED_KEY + fields * UNPACKED_FIELD
+        _ if view.fields().is_some_and(|it| it.cells.len() > LARGE_FIELDS) => {
+            LARGE_KEY + fields * LARGE_KEY_FIELD - 30 * view.live(Role::Set)
+                + 25 * view.live(Role::List)
+        }
+        View::Unpacked(_) => UNPACKED_KEY + fields * UNPACKED_FIELD,
     };
-    entry.key.len() + layout + live(Role::Deadline) * DEADLINE
-}
-
-#[inline]
-pub(super) fn is_large(fields: &Fields) -> bool {
-    fields.cells.len() > LARGE_FIELDS
-}
-
-fn contents(entry: &Entry) -> usize {
-    entry.cells().map(|(field, cell)| content(field, cell)).sum()
+    view.key().len() + layout + deadlines * DEADLINE
 }
 
 /// What the live cells of a key take.
-pub(super) fn key(entry: &Entry) -> usize {
-    structure(entry) + contents(entry)
+pub(super) fn key(view: &View<'_>) -> usize {
+    structure(view) + view.cells().filter_map(|cell| cell.content_bytes()).sum::<usize>()
 }
 
 #[cfg(test)]
@@ -109,7 +103,7 @@ mod tests {
                 store.forget(&name, stamp);
             }
             store.merge(stamp, seq, CellWrite { key: name, field, content, seen: Seen::default() });
-            let live: usize = store.keys().map(|it| key(&store.map.get(&it).unwrap())).sum();
+            let live: usize = store.keys().map(|it| key(&store.map.get(&it).unwrap().view())).sum();
             assert_eq!(store.memory_bytes(), live + store.tombstone_bytes(), "{seq}");
         }
     }

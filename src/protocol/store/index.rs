@@ -7,7 +7,7 @@
 //! overwritten. A tree of single dots takes five times the memory and twice the time.
 //!
 //! New keys get consecutive slots, and new cells of a large key consecutive places. A block of nothing else stores
-//! one [`Run`] instead of its homes.
+//! one [`Run`] instead of its homes. In other blocks, consecutive cells of one small key share a home.
 //!
 //! A number that is taken out leaves its home behind until half of them are left: the dots of keys that are
 //! overwritten lie all over the index, and to move what comes after each was a tenth of a merge.
@@ -66,7 +66,7 @@ type Name = (Origin, u64);
 struct Block {
     /// Bit `n % WORD` of word `n / WORD` is set if number `n` of the block is kept.
     kept: Bits,
-    /// The same for the numbers that have homes: those that are kept, and some that no longer are.
+    /// The same for the numbers at which a stored home begins. It applies up to the next of them.
     housed: Bits,
     /// The homes of those, in their order. Both are empty while `run` gives all homes.
     homes: Vec<Home>,
@@ -106,6 +106,16 @@ fn ones(mut word: u64) -> impl Iterator<Item = u64> {
     })
 }
 
+/// The first set bit at or after `from`.
+fn first_from(bits: &Bits, from: u64) -> Option<u64> {
+    let (first, at_or_after) = ((from / WORD) as usize, !0 << (from % WORD));
+    let words = (first..).zip(&bits[first..]);
+    let mut words =
+        words.map(|(at, word)| (at, if at == first { word & at_or_after } else { *word }));
+    let (at, word) = words.find(|(_, word)| *word != 0)?;
+    Some(at as u64 * WORD + u64::from(word.trailing_zeros()))
+}
+
 impl Block {
     /// The word of a number, and its bit in there.
     fn bit(seq: u64) -> (usize, u64) {
@@ -113,11 +123,11 @@ impl Block {
         ((within / WORD) as usize, 1 << (within % WORD))
     }
 
-    /// Where the home of a number is, or would be.
-    fn place(&self, seq: u64) -> usize {
+    /// How many stored homes begin at or before a number.
+    fn homes_up_to(&self, seq: u64) -> usize {
         let (word, bit) = Self::bit(seq);
         let before: u32 = self.housed[..word].iter().map(|word| word.count_ones()).sum();
-        (before + (self.housed[word] & (bit - 1)).count_ones()) as usize
+        (before + (self.housed[word] & (bit | (bit - 1))).count_ones()) as usize
     }
 
     fn keeps(&self, seq: u64) -> bool {
@@ -132,18 +142,44 @@ impl Block {
     /// Keeps a number, or gives it another home.
     fn insert(&mut self, seq: u64, home: Home) {
         let (word, bit) = Self::bit(seq);
+        let used = |word: usize| self.housed[word] | self.kept[word];
+        let is_last = used(word) < bit && (word + 1..self.kept.len()).all(|it| used(it) == 0);
         if !(self.homes.is_empty() && self.continues_run(seq, home)) {
-            let is_last =
-                self.housed[word] < bit && self.housed[word + 1..].iter().all(|it| *it == 0);
-            let at = if is_last { self.homes.len() } else { self.place(seq) };
-            match self.homes.get_mut(at) {
-                Some(left) if self.housed[word] & bit != 0 => *left = home,
-                _ => self.homes.insert(at, home),
+            if !is_last {
+                self.house_within(seq, home);
+            } else if self.homes.last() != Some(&home) {
+                self.homes.push(home);
+                self.housed[word] |= bit;
             }
-            self.housed[word] |= bit;
         }
         self.len += usize::from(self.kept[word] & bit == 0);
         self.kept[word] |= bit;
+    }
+
+    /// Gives a number a home, and leaves the later numbers theirs.
+    fn house_within(&mut self, seq: u64, home: Home) {
+        let at = self.homes_up_to(seq);
+        let present = self.homes[..at].last().copied();
+        if present == Some(home) {
+            return;
+        }
+        let next = self.next(seq % BLOCK + 1).filter(|next| self.homes_up_to(*next) == at);
+        for (seq, home) in next.zip(present).into_iter().chain([(seq, home)]) {
+            let (word, bit) = Self::bit(seq);
+            match self.housed[word] & bit {
+                0 => self.homes.insert(at, home),
+                _ => self.homes[at - 1] = home,
+            }
+            self.housed[word] |= bit;
+        }
+        // Numbers that arrive out of order join the next home, if it is the same.
+        let at = self.homes_up_to(seq);
+        if self.homes.get(at) == Some(&home)
+            && let Some((word, bit)) = first_from(&self.housed, seq % BLOCK + 1).map(Self::bit)
+        {
+            self.homes.remove(at);
+            self.housed[word] &= !bit;
+        }
     }
 
     /// Whether the run gives this home. If not, all homes are stored from now on.
@@ -180,32 +216,31 @@ impl Block {
     /// Drops the homes that were left behind.
     fn tighten(&mut self) {
         // Without a branch, which would be mispredicted for every other home.
-        let (mut from, mut to) = (0, 0);
-        for (housed, kept) in self.housed.into_iter().zip(self.kept) {
-            for bit in ones(housed) {
-                self.homes[to] = self.homes[from];
-                (from, to) = (from + 1, to + usize::from(kept & bit != 0));
+        let (mut from, mut to, mut is_unused) = (0, 0, false);
+        for (housed, kept) in self.housed.iter_mut().zip(self.kept) {
+            let begins = std::mem::take(housed);
+            for bit in ones(begins | kept) {
+                from += usize::from(begins & bit != 0);
+                is_unused |= begins & bit != 0;
+                let is_first_use = is_unused & (kept & bit != 0);
+                self.homes[to.min(from - 1)] = self.homes[from - 1];
+                to += usize::from(is_first_use);
+                *housed |= bit * u64::from(is_first_use);
+                is_unused &= !is_first_use;
             }
         }
         self.homes.truncate(to);
         self.homes.shrink_to(LEFT_MAX);
-        self.housed = self.kept;
     }
 
     fn home(&self, seq: u64) -> Option<Home> {
-        let stored = || self.homes.get(self.place(seq)).copied();
+        let stored = || self.homes[..self.homes_up_to(seq)].last().copied();
         self.keeps(seq).then(|| stored().unwrap_or_else(|| self.run.home(seq)))
     }
 
     /// The first kept number at or after number `from` of the block, counted within it.
     fn next(&self, from: u64) -> Option<u64> {
-        let first = (from / WORD) as usize;
-        let at_or_after = !0 << (from % WORD);
-        let words = (first..).zip(&self.kept[first..]);
-        let mut words =
-            words.map(|(at, word)| (at, if at == first { word & at_or_after } else { *word }));
-        let (at, word) = words.find(|(_, word)| *word != 0)?;
-        Some(at as u64 * WORD + u64::from(word.trailing_zeros()))
+        first_from(&self.kept, from)
     }
 
     /// The last kept number before number `before` of the block, counted within it.
@@ -341,12 +376,23 @@ mod tests {
         }
     }
 
+    #[test]
+    fn the_cells_of_a_small_key_share_a_home_in_any_order() {
+        let (mut index, mut numbers) = (Index::default(), Vec::from_iter(0..256u32));
+        numbers.chunks_mut(32).for_each(|it| fastrand::Rng::with_seed(1).shuffle(it));
+        for seq in numbers {
+            index.insert(Dot { origin: Origin(1), seq: seq.into() }, Slot(seq / 32).home(0));
+        }
+        assert_eq!(index.block((Origin(1), 0)).unwrap().homes.len(), 8);
+    }
+
     proptest! {
         /// Whatever is put in and taken out, the index is an ordered map of dots.
         #[test]
         fn the_index_is_an_ordered_map(
             steps in proptest::collection::vec((dots(), 0..4u8, 0..12u32), 0..300),
             is_one_key in any::<bool>(),
+            has_small_keys in any::<bool>(),
             probes in proptest::collection::vec(dots(), 20),
         ) {
             let (mut index, mut model) = (Index::default(), BTreeMap::new());
@@ -355,6 +401,7 @@ mod tests {
                 let next = dot.seq as u32;
                 let home = match number {
                     0 => Slot(next / 2).home(next / 3),
+                    _ if has_small_keys => Slot(next / 8).home(0),
                     _ if is_one_key != (number == 1) => Slot(7).home(next),
                     _ => Slot(next).home(0),
                 };

@@ -71,8 +71,8 @@ fn a_large_key_is_purged_at_once_unless_part_of_it_is_newer() {
 #[test]
 fn the_layout_stays_small() {
     assert_eq!(
-        [size_of::<Option<Cell>>(), size_of::<Option<Entry>>(), size_of::<Fields>()],
-        [32, 72, 112]
+        [size_of::<Option<Cell>>(), size_of::<Option<entry::Entry>>(), size_of::<Fields>()],
+        [32, 72, 96]
     );
 }
 
@@ -131,6 +131,7 @@ fn the_slices_of_a_scan_follow_changes() {
         }
         let cursor = if round == 0 { u64::MAX } else { random.u64(..1 << 53) };
         let entry = writer.store.map.get(b"k").unwrap();
+        let entry = entry.view();
         let mut scanned = Vec::new();
         for by in Order::of_scan(live.len(), 1, cursor) {
             let slice = Shown::of(Some(&entry), crate::protocol::model::time::WallTime(0))
@@ -138,9 +139,7 @@ fn the_slices_of_a_scan_follow_changes() {
                 .unwrap();
             assert!(slice.len() < live.len() / 8);
             scanned.extend(
-                slice
-                    .part(slice.before_hash(Kind::Hash, cursor)..slice.len())
-                    .map(|it| hash(role::name(it.0))),
+                slice.part(slice.before_hash(Kind::Hash, cursor)..slice.len()).map(|it| hash(it.0)),
             );
         }
         let all: BTreeSet<_> = live.iter().map(|it| hash(&it.to_be_bytes())).collect();

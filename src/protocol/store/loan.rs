@@ -6,8 +6,9 @@
 //! While a [`Loan`] exists the key's books are not kept, nothing may be merged, and
 //! [`Reader::undivided`] tells other threads to read again.
 
+use super::Reader;
+use super::entry::Entry;
 use super::version::Cell;
-use super::{Entry, Reader};
 use crate::protocol::model::cell::{Content, Field, Key};
 use crate::protocol::model::id::Origin;
 
@@ -23,8 +24,8 @@ impl Reader {
     /// Lends a key if it is too large to copy. The caller holds [`Reader::several`] for as long as the loan.
     pub(in crate::protocol) fn lend(&self, key: &[u8]) -> Option<Loan<'_>> {
         let entry = self.map.unflushed(key)?;
-        let is_large = entry.fields.as_ref().is_some_and(|fields| fields.cells.are_many());
-        is_large.then(|| Loan { reader: self, key: entry.key.clone(), undo: Vec::new() })
+        let is_large = entry.view().fields().is_some_and(|fields| fields.cells.are_many());
+        is_large.then(|| Loan { reader: self, key: key.into(), undo: Vec::new() })
     }
 }
 

@@ -109,6 +109,7 @@ impl Store {
         let (Some(entry), Some(home)) = (self.map.get(key), self.books.index.home(rival)) else {
             return;
         };
+        let entry = entry.unpacked();
         let (Some(kept), Some(new)) = (entry.find(rival, home.place), entry.cell(field)) else {
             return;
         };
@@ -142,6 +143,7 @@ impl Store {
 
     fn complete(&self, Record { key, winner, loser, .. }: &mut Record) {
         let Some(entry) = self.map.get(key) else { return };
+        let entry = entry.view();
         // Where both cells stay, a TTL applies whatever its stamp, and the key's latest cell decides its type.
         if loser.field != winner.field
             && entry.cell(&loser.field).is_some_and(|it| it.dot() == loser.dot())

@@ -23,24 +23,26 @@
 mod cells;
 pub(crate) mod claim;
 pub(super) mod deadlines;
+mod draft;
 mod ending;
 mod ends;
 mod entry;
-mod few;
 pub(in crate::protocol) mod flushed;
 mod folding;
 mod footprint;
+mod in_place;
 pub(crate) mod index;
 pub(crate) mod last_use;
 mod loan;
+mod locked;
 mod losses;
 mod map;
 mod named;
 mod names;
+mod ordered;
 mod orders;
 mod partition;
 mod places;
-mod plain;
 pub(crate) mod prefetch;
 mod reader;
 mod record;
@@ -52,11 +54,13 @@ mod slab;
 mod tables;
 pub(in crate::protocol) mod usage;
 mod version;
+mod view;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
+use either::Either::{Left, Right};
 use foldhash::fast::FixedState;
 use serde::{Deserialize, Serialize};
 use twox_hash::{XxHash3_64, XxHash3_128};
@@ -74,17 +78,18 @@ use ending::Before;
 use entry::Fields;
 use flushed::Marks;
 use index::{Home, Index, Slot};
+use locked::Slots;
 use losses::Losses;
-use map::{Guard, Map, Slots};
-use partition::Stored;
-use record::Plain;
+use map::{Guard, Map};
 use rivals::{Search, Witness};
-use version::{Cell, Provenances};
+use version::{Brief, Cell, Provenances};
+use view::{CellView, View};
 
-pub(super) use entry::Entry;
+pub(super) use draft::Draft;
 pub(super) use loan::Loan;
 pub(crate) use losses::Lost;
-pub(super) use orders::{Edge, Order, Ordered, hash};
+pub(super) use ordered::Ordered;
+pub(super) use orders::{Edge, Order, hash};
 pub(super) use reader::Several;
 pub use reader::{Reader, Version};
 #[cfg(test)]
@@ -208,6 +213,13 @@ pub(super) struct NewCell {
     pub(super) seen: Seen,
 }
 
+impl NewCell {
+    #[inline]
+    fn brief(&self) -> Brief<'_> {
+        Brief { stamp: self.stamp, seq: self.seq, value: self.content.value() }
+    }
+}
+
 impl Store {
     /// An empty store; `hash_seed` guards its map against chosen keys and changes nothing visible.
     pub fn new(hash_seed: u64) -> Self {
@@ -277,8 +289,7 @@ impl Store {
     /// The dots of the live cells of a key.
     pub(super) fn live_dots(&self, key: &[u8]) -> Vec<Dot> {
         let Some(entry) = self.map.get(key) else { return Vec::new() };
-        let live = entry.cells().filter(|(_, cell)| cell.shows());
-        live.map(|(_, cell)| cell.dot()).collect()
+        entry.view().cells().filter(CellView::shows).map(|cell| cell.dot()).collect()
     }
 
     /// How many keys show something, be it past its deadline.
@@ -342,39 +353,41 @@ impl Store {
         &mut self,
         key: &Key,
         field: &Field,
-        NewCell { stamp, seq, content, seen }: NewCell,
+        new: NewCell,
         is_last: bool,
     ) -> Merged {
-        if field.is_whole_key()
-            && seen.entries().is_empty()
-            && content
-                .value()
-                .is_some_and(|value| self.merge_plain(key, Plain { stamp, seq, value }))
-        {
-            return Merged::Won { lost: Vec::new() };
-        }
-        match self.merge_next(key, field, NewCell { stamp, seq, content, seen }) {
-            Ok(()) => Merged::Won { lost: Vec::new() },
-            Err(new) => self.merge_unpacked(key, field, new, is_last),
-        }
+        self.merge_known(key, field, (new, &Seen::default()), is_last, true)
     }
 
-    fn merge_unpacked(
+    /// The same with what a snapshot says is known beyond the cell. Only tests refuse to merge `in_place`.
+    fn merge_known(
         &mut self,
         key: &Key,
         field: &Field,
-        NewCell { stamp, seq, content, seen }: NewCell,
+        (new, known): (NewCell, &Seen),
         is_last: bool,
+        in_place: bool,
     ) -> Merged {
+        let in_place = in_place && !key.is_reserved() && !self.is_flushing();
         let Self { map, slots, books, reader, provenances, .. } = self;
-        let mut guard = map.open(slots, key);
+        let mut locked = map.lock(slots, key);
+        reader.usage.advance(|| locked.last_use());
+        if in_place && books.merge_in_place(&mut locked, (key, field), (&new, known), is_last) {
+            books.newest = books.newest.max(Some(new.stamp));
+            return Merged::Won { lost: Vec::new() };
+        }
+
+        let NewCell { stamp, seq, content, seen } = new;
+        let mut guard = locked.unpack();
         guard.stays_unpacked = !is_last;
-        reader.usage.advance(|| guard.last_use());
         let entry = &mut *guard;
-        let before = Before::of(entry, books);
+        let before = Before::of(&entry.view(), entry.slot, books);
         let (first_loss, deadline) = (books.losses.records.len(), before.deadline());
         let mut merged =
             entry.merge(key, field, provenances.cell(stamp, seq, content, seen), books);
+        if !known.entries().is_empty() && matches!(merged, Merged::Won { .. }) {
+            entry.cell_mut(field).into_iter().for_each(|cell| cell.learn(known));
+        }
         let is_quiet = matches!(&merged, Merged::Won { lost } if lost.is_empty());
         let search = match is_quiet && books.may_have_rival(stamp) && !key.is_reserved() {
             true => entry.rival(field, books),
@@ -414,7 +427,11 @@ impl Store {
     pub(super) fn would_lose(&self, stamp: Stamp, seq: u64, cell: &CellWrite) -> bool {
         let Some(entry) = self.map.get(&cell.key) else { return false };
         let (content, seen) = (cell.content.clone(), cell.seen.clone());
-        entry.beats(&cell.key, &cell.field, &Cell::new(stamp, seq, content, seen))
+        entry.view().around(&cell.field).beats(
+            &cell.key,
+            &cell.field,
+            &Cell::new(stamp, seq, content, seen),
+        )
     }
 
     /// Whether anything with a greater stamp stands that a later version of this cell would lose to, replace or cover.
@@ -426,19 +443,19 @@ impl Store {
     }
 
     fn greatest_stamp(&self, key: &[u8]) -> Option<Stamp> {
-        self.map.get(key)?.cells().map(|(_, cell)| cell.stamp()).max()
+        self.map.get(key)?.view().cells().map(|cell| cell.stamp()).max()
     }
 
     /// Puts a cell back as [`Store::kept`] handed it out.
     pub(super) fn restore(&mut self, kept: KeptCell, is_last: bool) {
         let KeptCell { stamp, seq, cell: CellWrite { key, field, content, seen }, known } = kept;
-        let merged = self.merge_cell(&key, &field, NewCell { stamp, seq, content, seen }, is_last);
-        if matches!(merged, Merged::Won { .. })
-            && !known.is_empty()
-            && let Some(cell) = self.map.open(&mut self.slots, &key).cell_mut(&field)
-        {
-            cell.learn(&known);
-        }
+        self.merge_known(
+            &key,
+            &field,
+            (NewCell { stamp, seq, content, seen }, &known),
+            is_last,
+            true,
+        );
     }
 
     /// The cells from `cursor` on, about `bytes_max` bytes of them, and where to go on; `None` at the
@@ -454,27 +471,32 @@ impl Store {
         for (slot, entry) in
             (from..self.slots()).filter_map(|slot| Some((slot as u64, self.entry_in(slot)?)))
         {
+            let (view, first) = (entry.view(), cells.len());
             let resumed = cursor.after.as_ref().filter(|_| slot == cursor.slot);
-            let (mut after, first) = (resumed.cloned(), cells.len());
-            let whole = entry.whole.iter().filter(|_| resumed.is_none());
-            let whole = whole.map(|cell| (Bookmark::Name(Field::whole_key()), &[][..], cell));
-            for (bookmark, field, cell) in
-                whole.chain(entry.fields.iter().flat_map(|it| it.cells.after(resumed)))
-            {
-                if bytes >= bytes_max && (cuts_keys || after.is_none()) {
+            let (mut after, key) = (resumed.cloned(), view.owned_key());
+            // A packed key is never cut.
+            let all = match view.fields().map(|it| &it.cells) {
+                None => Left(view.cells().map(|cell| (None, cell))),
+                Some(fields) => {
+                    let whole = view.whole().filter(|_| resumed.is_none());
+                    let whole = whole.map(|cell| (Some(Bookmark::Name(Field::whole_key())), cell));
+                    let fields = fields
+                        .after(resumed)
+                        .map(|it| (Some(it.0), CellView::Unpacked(it.1, it.2)));
+                    Right(whole.into_iter().chain(fields))
+                }
+            };
+            for (bookmark, cell) in all {
+                let may_cut = if after.is_some() { cuts_keys } else { cells.len() == first };
+                if bytes >= bytes_max && may_cut {
                     return (cells, Some(Cursor { slot, after }));
                 }
-                after = Some(bookmark);
-                let (content, seen) = (cell.content.clone(), cell.seen().clone());
-                let write =
-                    CellWrite { key: entry.key.clone(), field: Field::new(field), content, seen };
-                bytes += write.bytes();
-                cells.push(KeptCell {
-                    stamp: cell.stamp(),
-                    seq: cell.dot().seq,
-                    cell: write,
-                    known: cell.known().clone(),
-                });
+                after = bookmark;
+                let (Brief { stamp, seq, .. }, known) =
+                    (cell.brief(), cell.context().1.into_owned());
+                let cell = cell.to_write(key.clone());
+                bytes += cell.bytes();
+                cells.push(KeptCell { stamp, seq, cell, known });
             }
             if !cuts_keys {
                 cells[first..].sort_unstable_by(|one, other| one.cell.field.cmp(&other.cell.field));
@@ -521,42 +543,28 @@ impl Store {
 
     /// The end that covers the cell that `dot` names, if that is kept all the same.
     pub(super) fn end_over(&self, dot: Dot) -> Option<Dot> {
-        self.find(
-            dot,
-            |entry, field, cell| {
-                if cell.shows() { None } else { entry.end_of(field, cell) }
-            },
-        )?
+        self.find(dot, |view, cell| {
+            let field = (!cell.shows() && view.has_ends()).then(|| cell.field())?;
+            view.around(&field).end_of(&field, &cell.unpack())
+        })?
     }
 
     /// The stamp of the cell that `dot` names, if it is kept.
     pub(crate) fn stamp(&self, dot: Dot) -> Option<Stamp> {
-        self.find(dot, |_, _, cell| cell.stamp())
+        self.find(dot, |_, cell| cell.stamp())
     }
 
     /// The cell that `dot` names with its stamp, if it is kept.
     pub(super) fn cell(&self, dot: Dot) -> Option<(Stamp, CellWrite)> {
-        let (entry, place) = self.entry_of(dot)?;
-        if let Stored::Packed(record, _) = entry.stored() {
-            return record.cell(dot);
-        }
-        let (field, cell) = entry.find(dot, place)?;
-        let (key, content, seen) = (entry.key.clone(), cell.content.clone(), cell.seen().clone());
-        Some((cell.stamp(), CellWrite { key, field: Field::new(field), content, seen }))
+        self.find(dot, |view, cell| (cell.stamp(), cell.to_write(view.owned_key())))
     }
 
-    fn find<T>(&self, dot: Dot, read: impl FnOnce(&Entry, &[u8], &Cell) -> T) -> Option<T> {
-        let (entry, place) = self.entry_of(dot)?;
-        entry.find(dot, place).map(|(field, cell)| read(&entry, field, cell))
-    }
-
-    /// The key that has the cell of a dot, and the cell's place there.
-    fn entry_of(&self, dot: Dot) -> Option<(Guard<'_>, u32)> {
+    fn find<T>(&self, dot: Dot, read: impl FnOnce(&View<'_>, CellView<'_>) -> T) -> Option<T> {
         let Home { slot, place } = self.books.index.home(dot)?;
-        Some((
-            self.entry_in(slot.0 as usize).expect("the index names only keys that are kept"),
-            place,
-        ))
+        let entry =
+            self.entry_in(slot.0 as usize).expect("the index names only keys that are kept");
+        let view = entry.view();
+        view.find(dot, place).map(|cell| read(&view, cell))
     }
 
     /// Of the cells of `key` whose fields `wanted` names, the one with the greatest stamp: its numbers,
@@ -567,9 +575,12 @@ impl Store {
         wanted: impl Fn(&Field) -> bool,
     ) -> Option<(Stamp, Dot, Option<usize>)> {
         let entry = self.map.unflushed(key)?;
-        let cells = entry.cells().filter(|(field, _)| wanted(&Field::new(field)));
-        let cell = cells.map(|(_, cell)| cell).max_by_key(|cell| (cell.stamp(), cell.dot()))?;
-        Some((cell.stamp(), cell.dot(), cell.content.value().map(<[u8]>::len)))
+        let view = entry.view();
+        let cell = view
+            .cells()
+            .filter(|cell| wanted(&cell.field()))
+            .max_by_key(|cell| (cell.stamp(), cell.dot()))?;
+        Some((cell.stamp(), cell.dot(), cell.value().map(<[u8]>::len)))
     }
 
     /// How many keys a scan over everything looks at.
@@ -597,13 +608,13 @@ impl Store {
 
     /// The key in a slot and its kind, if it shows something at `now`.
     pub(super) fn shown_in(&self, slot: usize, now: WallTime) -> Option<(Key, Kind)> {
-        let entry = self.entry_in(slot)?;
-        self.kind_of(&entry, now).map(|kind| (entry.key.clone(), kind))
+        self.listed(&self.entry_in(slot)?.view(), now)
     }
 
-    /// What an entry shows to clients at `now`.
-    fn kind_of(&self, entry: &Entry, now: WallTime) -> Option<Kind> {
-        entry.kind(now).filter(|_| !entry.key.is_internal() && !self.books.marks.hide(entry))
+    /// A key and its kind, if clients see it at `now`.
+    fn listed(&self, view: &View<'_>, now: WallTime) -> Option<(Key, Kind)> {
+        let (kind, key) = (view.kind(now)?, view.owned_key());
+        (!key.is_internal() && !self.books.marks.hide(view)).then_some((key, kind))
     }
 
     /// Hands the stored names of keys that show something at `now` to `found`, from `cursor` on: `count` of them, or fewer if many
@@ -648,15 +659,14 @@ impl Books {
     }
 
     /// Enters a cell that is kept from now on, in this place among those of its key.
-    fn keep(&mut self, key: &Key, field: &[u8], new: &Cell, home: Home) {
-        if let Content::Value(value) = &new.content {
-            let hash = hash_cell(key, field, new, value);
+    fn keep(&mut self, key: &Key, field: &[u8], new: Brief<'_>, home: Home) {
+        if new.value.is_some() {
+            let hash = hash_cell(key, field, new);
             self.fingerprint.add(hash);
             if key.is_reserved() {
                 self.reserved.add(hash);
             }
-        }
-        if new.content == Content::Tombstone {
+        } else {
             self.tombstones.insert(new.dot());
             self.tombstone_bytes += footprint::tombstone(key, field);
         }
@@ -680,7 +690,7 @@ impl Books {
     }
 
     /// Strikes out a cell whose place another takes.
-    fn displace(&mut self, key: &Key, field: &[u8], old: &Cell) {
+    fn displace(&mut self, key: &Key, field: &[u8], old: Brief<'_>) {
         self.strike(key, field, old);
         self.displaced.push(old.dot());
     }
@@ -694,15 +704,12 @@ impl Books {
         mut meet: impl FnMut(&mut Losses, &[u8], &Cell),
     ) {
         self.fingerprint.remove(fields.sum.0);
-        if let Some((whole, value)) = whole.and_then(|whole| Some((whole, whole.content.value()?)))
-        {
-            self.fingerprint.add(hash_cell(key, &Field::whole_key(), whole, value));
-        }
+        self.fingerprint.add(whole.map_or(0, |whole| hash_cell(key, &[], whole.brief())));
         let first = self.displaced.len();
         self.displaced.reserve(fields.cells.len());
         fields.cells.unordered().for_each(|(field, old)| {
             meet(&mut self.losses, field, old);
-            self.uncount(key, field, old);
+            self.uncount(key, field, old.brief());
             self.displaced.push(old.dot());
         });
         self.index.remove_all(&self.displaced[first..]);
@@ -710,8 +717,8 @@ impl Books {
     }
 
     #[inline]
-    fn uncount(&mut self, key: &Key, field: &[u8], old: &Cell) {
-        if !old.shows() {
+    fn uncount(&mut self, key: &Key, field: &[u8], old: Brief<'_>) {
+        if old.value.is_none() {
             self.tombstones.remove(&old.dot());
             self.tombstone_bytes -= footprint::tombstone(key, field);
         }
@@ -721,10 +728,10 @@ impl Books {
     }
 
     /// Strikes out a cell that is kept no longer.
-    fn strike(&mut self, key: &Key, field: &[u8], old: &Cell) {
+    fn strike(&mut self, key: &Key, field: &[u8], old: Brief<'_>) {
         self.uncount(key, field, old);
-        if let Content::Value(value) = &old.content {
-            let hash = hash_cell(key, field, old, value);
+        if old.value.is_some() {
+            let hash = hash_cell(key, field, old);
             self.fingerprint.remove(hash);
             if key.is_reserved() {
                 self.reserved.remove(hash);
@@ -734,14 +741,13 @@ impl Books {
     }
 }
 
-fn bytes_of(key: &Key, field: &[u8], cell: &Cell) -> usize {
-    key.len() + field.len() + cell.content.value().map_or(0, <[u8]>::len)
+fn bytes_of(key: &Key, field: &[u8], cell: Brief<'_>) -> usize {
+    key.len() + field.len() + cell.value_bytes()
 }
 
-/// The hash of one live cell: of its name, its numbers and its value, each hashed with what the one
-/// before gives as the seed.
-fn hash_cell(key: &Key, field: &[u8], cell: &Cell, value: &[u8]) -> u128 {
-    hash_version(hash_name(key, field), cell.stamp(), cell.dot().seq, value)
+/// The hash of a cell's name, numbers and value, each seeded with the one before. A tombstone's is zero.
+fn hash_cell(key: &Key, field: &[u8], cell: Brief<'_>) -> u128 {
+    hash_version(hash_name(key, field), cell)
 }
 
 #[inline]
@@ -752,7 +758,8 @@ fn hash_name(key: &Key, field: &[u8]) -> u64 {
     }
 }
 
-fn hash_version(name: u64, stamp: Stamp, seq: u64, value: &[u8]) -> u128 {
+fn hash_version(name: u64, Brief { stamp, seq, value }: Brief<'_>) -> u128 {
+    let Some(value) = value else { return 0 };
     let mut numbers = [0; 32];
     let parts = [u64::from(stamp.epoch.0), stamp.lamport.0, stamp.origin.0, seq];
     for (at, number) in numbers.chunks_exact_mut(8).zip(parts) {
@@ -790,5 +797,7 @@ impl fmt::Debug for Fingerprint {
 
 #[cfg(test)]
 mod large_tests;
+#[cfg(test)]
+mod packed_tests;
 #[cfg(test)]
 pub(super) mod tests;

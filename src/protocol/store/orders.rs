@@ -9,17 +9,14 @@
 //! What must stay true: an order depends on nothing but the values that show, since all replicas have to choose the same
 //! members by the same random seed.
 
-use std::borrow::Cow;
-use std::ops::Range;
 use std::sync::OnceLock;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 
 use twox_hash::XxHash3_64;
 
-use super::cells::Cells;
 use super::names::Names;
-use super::shown::Kind;
+
 use super::version::Cell;
 use crate::protocol::model::cell::Field;
 use crate::protocol::model::role;
@@ -226,12 +223,19 @@ pub(in crate::protocol) fn hash(name: &[u8]) -> u64 {
 }
 
 /// What the ranks of a role's cells with this hash begin with.
-fn hash_rank(of_role: Role, hash: u64) -> [u8; 9] {
+pub(super) fn hash_rank(of_role: Role, hash: u64) -> [u8; 9] {
     let mut rank = [0; 9];
     let ([first], _) = of_role.range();
     rank[0] = first;
     rank[1..].copy_from_slice(&hash.to_be_bytes());
     rank
+}
+
+/// A number that sorts as the score does. The sign of zero is ignored.
+#[inline]
+pub(super) fn score_rank(score: f64) -> u64 {
+    let bits = (score + 0.0).to_bits();
+    if bits >> 63 == 0 { bits | 1 << 63 } else { !bits }
 }
 
 /// A point among the members that have one score.
@@ -249,84 +253,13 @@ pub(in crate::protocol) enum Edge<'a> {
 
 impl Edge<'_> {
     /// What stands there in the order by score.
-    fn rank(self, score: f64) -> Vec<u8> {
-        // Zero is zero, whatever its sign.
-        let bits = (score + 0.0).to_bits();
-        let bits = if bits >> 63 == 0 { bits | 1 << 63 } else { !bits };
+    pub(super) fn rank(self, score: f64) -> Vec<u8> {
+        let bits = score_rank(score);
         match self {
             Self::First => bits.to_be_bytes().to_vec(),
             Self::At(name) => [&bits.to_be_bytes()[..], name].concat(),
             Self::After(name) => [&bits.to_be_bytes()[..], name, &[0]].concat(),
             Self::Last => bits.saturating_add(1).to_be_bytes().to_vec(),
         }
-    }
-}
-
-/// The cells of one role in such an order, numbered from 0.
-pub(in crate::protocol) struct Ordered<'a> {
-    names: Cow<'a, Names>,
-    cells: &'a Cells,
-    span: Range<usize>,
-}
-
-impl<'a> Ordered<'a> {
-    /// The cells of a role, by hash or score.
-    pub(super) fn new(cells: &'a Cells, by: Order, of_role: Role) -> Self {
-        let names = match cells.order(by) {
-            Some(names) => Cow::Borrowed(names),
-            None => Cow::Owned(make(by, cells.placed())),
-        };
-        let span = match by {
-            Order::Hash | Order::Slice(_) => {
-                let (from, to) = of_role.range();
-                names.before(&from)..names.before(&to)
-            }
-            Order::Place | Order::Score | Order::Name => 0..names.len(),
-        };
-        Self { names, cells, span }
-    }
-
-    pub(in crate::protocol) fn len(&self) -> usize {
-        self.span.len()
-    }
-
-    fn before(&self, rank: &[u8]) -> usize {
-        self.names.before(rank).clamp(self.span.start, self.span.end) - self.span.start
-    }
-
-    /// How many come before this point, by score.
-    pub(in crate::protocol) fn before_score(&self, score: f64, edge: Edge<'_>) -> usize {
-        self.before(&edge.rank(score))
-    }
-
-    /// How many have a smaller hash.
-    pub(in crate::protocol) fn before_hash(&self, kind: Kind, hash: u64) -> usize {
-        self.before(&hash_rank(kind.role(), hash))
-    }
-
-    /// Those with these numbers, by name and value.
-    pub(in crate::protocol) fn part(
-        &self,
-        span: Range<usize>,
-    ) -> impl DoubleEndedIterator<Item = (&'a [u8], &'a [u8])> + use<'a, '_> {
-        let end = (self.span.start + span.end).min(self.span.end);
-        let places = self.names.part((self.span.start + span.start).min(end)..end);
-        let cells = self.cells;
-        places.filter_map(|place| {
-            let (field, cell) = cells.placed_at(place)?;
-            Some((field, cell.content.value()?))
-        })
-    }
-
-    /// The ones with these numbers, in their order.
-    pub(in crate::protocol) fn chosen(&self, numbers: &[usize]) -> Vec<(&'a [u8], &'a [u8])> {
-        // To find one takes longer the more there are.
-        let few = numbers.len() < (self.len() / 16).min(1_024);
-        let all: Vec<_> = if few { Vec::new() } else { self.part(0..self.len()).collect() };
-        let one = |number: &usize| match few {
-            true => self.part(*number..number + 1).next(),
-            false => all.get(*number).copied(),
-        };
-        numbers.iter().filter_map(one).collect()
     }
 }

@@ -1,4 +1,4 @@
-//! The entries of 1/256 of the keys. A small one is a packed `record` in a slab; the others are kept as they are.
+//! The entries of 1/256 of the keys. A short `record` lies in a slab, and a long one has its own allocation.
 
 use std::hash::BuildHasher;
 use std::num::NonZeroU32;
@@ -10,8 +10,10 @@ use super::entry::Entry;
 use super::index::Slot;
 use super::last_use::LastUse;
 use super::places::Places;
-use super::record::{Plain, Record};
+use super::record::Raw;
 use super::slab::{Head, Slab};
+use super::version::Brief;
+use super::view::View;
 
 /// The sizes of slabs are multiples of this.
 const SIZE_STEP: usize = 8;
@@ -19,6 +21,7 @@ const SIZE_STEP: usize = 8;
 /// The low bits of a handle, which name the slab. There is one for each size at most.
 const SLAB_BITS: u32 = 7;
 const UNPACKED: u32 = (1 << SLAB_BITS) - 1;
+const LONG: u32 = UNPACKED - 1;
 
 /// Where an entry is in its partition, until any entry there changes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -27,8 +30,15 @@ pub(super) struct Handle(NonZeroU32);
 /// An entry as it is kept.
 #[derive(Clone, Copy)]
 pub(super) enum Stored<'a> {
-    Packed(Record<'a>, &'a Head),
+    Packed(Raw<'a>, &'a Head),
     Unpacked(&'a Entry, &'a LastUse),
+}
+
+/// An entry that is about to be stored.
+pub(super) enum Form<'a> {
+    Short(&'a [u8]),
+    Long(Vec<u8>),
+    Unpacked(Entry),
 }
 
 #[derive(Default)]
@@ -40,6 +50,7 @@ pub(super) struct Partition {
 #[derive(Default)]
 struct Entries {
     slabs: Vec<Slab>,
+    long: Places<(Vec<u8>, Head)>,
     unpacked: Places<(Entry, LastUse)>,
 }
 
@@ -49,10 +60,16 @@ impl Handle {
         Self(number.expect("4 billion keys in a shard") | slab)
     }
 
-    /// `None` for an entry that is not packed.
+    /// `None` for an entry that is in no slab.
     #[inline]
     fn slab(self) -> Option<usize> {
-        Some(self.0.get() & UNPACKED).filter(|slab| *slab != UNPACKED).map(|slab| slab as usize)
+        Some(self.0.get() & UNPACKED).filter(|slab| *slab < LONG).map(|slab| slab as usize)
+    }
+
+    /// Its index, if it is among the [`LONG`] or the [`UNPACKED`] entries.
+    #[inline]
+    fn among(self, kind: u32) -> Option<u32> {
+        (self.0.get() & UNPACKED == kind).then(|| self.index())
     }
 
     #[inline]
@@ -78,15 +95,23 @@ impl<'a> Stored<'a> {
     }
 
     #[inline]
-    pub(super) fn plain(self) -> Option<Plain<'a>> {
+    pub(super) fn plain(self) -> Option<Brief<'a>> {
         if let Self::Packed(record, _) = self { record.plain() } else { None }
     }
 
-    /// Hands the entry to `read`.
-    pub(super) fn read<T>(self, read: impl FnOnce(&Entry) -> T) -> T {
+    #[inline]
+    pub(super) fn slot(self) -> Slot {
         match self {
-            Self::Packed(record, head) => read(&record.unpack(head.slot)),
-            Self::Unpacked(entry, _) => read(entry),
+            Self::Packed(_, head) => head.slot,
+            Self::Unpacked(entry, _) => entry.slot,
+        }
+    }
+
+    #[inline]
+    pub(super) fn view(self) -> View<'a> {
+        match self {
+            Self::Packed(raw, _) => View::Packed(raw.open()),
+            Self::Unpacked(entry, _) => View::Unpacked(entry),
         }
     }
 }
@@ -96,7 +121,11 @@ impl Entries {
     fn get(&self, handle: Handle) -> Stored<'_> {
         let index = handle.index();
         match handle.slab().map(|slab| &self.slabs[slab]) {
-            Some(slab) => Stored::Packed(Record(slab.bytes(index)), slab.head(index)),
+            Some(slab) => Stored::Packed(Raw(slab.bytes(index)), slab.head(index)),
+            None if handle.among(LONG).is_some() => {
+                let (record, head) = self.long.get(index).expect("a handle names an entry");
+                Stored::Packed(Raw(record), head)
+            }
             None => {
                 let (entry, last_use) = self.unpacked.get(index).expect("a handle names an entry");
                 Stored::Unpacked(entry, last_use)
@@ -108,7 +137,8 @@ impl Entries {
         let packed =
             (0..).zip(&self.slabs).flat_map(|(at, slab)| (0..slab.len()).map(move |it| (at, it)));
         let unpacked = self.unpacked.iter().map(|(place, _)| (UNPACKED, place));
-        packed.chain(unpacked).map(|(slab, index)| Handle::new(slab, index))
+        let long = self.long.iter().map(|(place, _)| (LONG, place));
+        packed.chain(long).chain(unpacked).map(|(slab, index)| Handle::new(slab, index))
     }
 
     fn put_record(&mut self, head: Head, record: &[u8]) -> Handle {
@@ -141,12 +171,13 @@ impl Partition {
     /// The entry, unless it is packed.
     #[inline]
     pub(super) fn unpacked_mut(&mut self, handle: Handle) -> Option<&mut Entry> {
-        self.place_mut(handle).map(|(entry, _)| entry)
+        self.entries.unpacked.get_mut(handle.among(UNPACKED)?).map(|(entry, _)| entry)
     }
 
+    /// The record, if it has its own allocation.
     #[inline]
-    pub(super) fn place_mut(&mut self, handle: Handle) -> Option<&mut (Entry, LastUse)> {
-        self.entries.unpacked.get_mut(handle.slab().is_none().then(|| handle.index())?)
+    pub(super) fn long_mut(&mut self, handle: Handle) -> Option<&mut (Vec<u8>, Head)> {
+        self.entries.long.get_mut(handle.among(LONG)?)
     }
 
     /// The entry that a key with this hash probably has, found without comparing keys.
@@ -178,24 +209,20 @@ impl Partition {
     }
 
     /// Adds a key that is not here.
-    pub(super) fn insert_record(
-        &mut self,
-        hash: (u64, &FixedState),
-        head: Head,
-        record: &[u8],
-    ) -> Handle {
-        let handle = self.entries.put_record(head, record);
-        self.list(hash, handle)
-    }
-
-    /// Adds a key that is not here.
     pub(super) fn insert(
         &mut self,
         hash: (u64, &FixedState),
-        entry: Entry,
-        last_use: LastUse,
+        head: Head,
+        form: Form<'_>,
     ) -> Handle {
-        let handle = Handle::new(UNPACKED, self.entries.unpacked.put((entry, last_use)));
+        let entries = &mut self.entries;
+        let handle = match form {
+            Form::Short(record) => entries.put_record(head, record),
+            Form::Long(record) => Handle::new(LONG, entries.long.put((record, head))),
+            Form::Unpacked(entry) => {
+                Handle::new(UNPACKED, entries.unpacked.put((entry, head.last_use)))
+            }
+        };
         self.list(hash, handle)
     }
 
@@ -221,16 +248,17 @@ impl Partition {
     ) -> (LastUse, Option<Slot>) {
         self.by_key.find_entry(hash, |it| *it == handle).into_iter().for_each(|it| _ = it.remove());
         let Some(number) = handle.slab() else {
-            return (
-                self.entries.unpacked.take(handle.index()).expect("a handle names an entry").1,
-                None,
-            );
+            let last_use = match handle.among(LONG) {
+                Some(index) => self.entries.long.take(index).map(|(_, head)| head.last_use),
+                None => self.entries.unpacked.take(handle.index()).map(|(_, last_use)| last_use),
+            };
+            return (last_use.expect("a handle names an entry"), None);
         };
         let slab = &mut self.entries.slabs[number];
         let Head { last_use, .. } = slab.swap_remove(handle.index());
         let former = Handle::new(number as u32, slab.len());
         let moved = (former != handle).then(|| {
-            let hash = hasher.hash_one(Record(slab.bytes(handle.index())).key());
+            let hash = hasher.hash_one(Raw(slab.bytes(handle.index())).key());
             *self.by_key.find_mut(hash, |it| *it == former).expect("a record is in the table") =
                 handle;
             slab.head(handle.index()).slot

@@ -10,7 +10,7 @@ use smallvec::SmallVec;
 use super::entry::Fields;
 use super::map::Map;
 use super::partition::Stored;
-use super::record::Record;
+use super::record::SHORT_BYTES_MAX;
 use super::version::Cell;
 use super::{Reader, Store};
 use crate::protocol::model::cell::CellWrite;
@@ -144,7 +144,8 @@ fn load(map: &Map, group: &[impl Wanted], also: impl Fn(Dot)) {
         cells.push(cell);
     }
     cells.iter().filter_map(|cell| cell.content.value()).for_each(touch);
-    let dots: Group<_> = records.into_iter().filter_map(Record::first_dot).collect();
+    let short = records.into_iter().filter(|it| it.0.len() <= SHORT_BYTES_MAX);
+    let dots: Group<_> = short.map(|it| it.open().item(0).brief().dot()).collect();
     dots.into_iter().chain(cells.into_iter().map(Cell::dot)).for_each(also);
 }
 

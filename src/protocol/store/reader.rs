@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::map::Guard;
 use super::partition::Stored;
 use super::usage::Recency;
-use super::{Entry, Kind, Map, Shown, Text};
+use super::{Kind, Map, Shown, Text};
 use crate::protocol::model::cell::{Content, Field, Key, Seen};
 use crate::protocol::model::id::Origin;
 use crate::protocol::model::replica_state::SharedState;
@@ -84,11 +84,11 @@ impl Reader {
             Some(entry) => {
                 self.usage.count_read(&entry);
                 if let Stored::Packed(record, _) = entry.stored()
-                    && let Some(value) = record.string()
+                    && let Some(value) = record.single().and_then(|it| it.value)
                 {
                     return read(Text::Is(value));
                 }
-                entry.text(now, read)
+                entry.view().text(now, read)
             }
             None => read(Text::Nothing),
         }
@@ -110,29 +110,31 @@ impl Reader {
 
     /// Whether `key` has any value, be it past its deadline or hidden by a flush.
     pub(crate) fn remains(&self, key: &[u8]) -> bool {
-        self.map.get(key).is_some_and(|entry| entry.is_live())
+        self.map.get(key).is_some_and(|entry| entry.view().is_live())
     }
 
     /// The end of a key's TTL, even if it has passed.
     pub(crate) fn deadline(&self, key: &[u8]) -> Option<WallTime> {
-        self.map.get(key)?.deadline().map(WallTime)
+        self.map.get(key)?.view().deadline().map(WallTime)
     }
 
     /// Whether `key` has many fields, live or deleted.
     pub(crate) fn is_large(&self, key: &[u8]) -> bool {
         let entry = self.map.get(key);
-        entry.is_some_and(|it| it.fields.as_deref().is_some_and(super::footprint::is_large))
+        entry.is_some_and(|it| it.view().field_count() > super::footprint::LARGE_FIELDS)
     }
 
     /// What kind of value `key` shows.
     pub fn kind(&self, key: &[u8], now: WallTime) -> Option<Kind> {
-        self.map.unflushed(key)?.kind(now)
+        self.map.unflushed(key)?.view().kind(now)
     }
 
     /// Names what `key` shows here: other cells, another version. What the log has it at is told by
     /// [`Keys::Versions`](crate::protocol::command::operation::Keys::Versions).
     pub fn version(&self, key: &[u8], now: WallTime) -> Version {
-        Version(Shown::of(self.map.unflushed(key).as_deref(), now).version())
+        Version(
+            Shown::of(self.map.unflushed(key).as_ref().map(Guard::view).as_ref(), now).version(),
+        )
     }
 
     /// Hands what `key` shows to `read`, which must not come back to the store.
@@ -142,18 +144,8 @@ impl Reader {
         now: WallTime,
         read: impl FnOnce(Shown<'_>) -> T,
     ) -> T {
-        match self.map.unflushed(key) {
-            Some(entry) => {
-                self.usage.count_read(&entry);
-                read(Shown::of(Some(&entry), now))
-            }
-            None => read(Shown::of(None, now)),
-        }
-    }
-
-    /// A copy of all that is kept of a key.
-    pub(in crate::protocol) fn copy(&self, key: &[u8]) -> Entry {
-        self.map.unflushed(key).map_or_else(Entry::default, |entry| Entry::clone(&entry))
+        let entry = self.map.unflushed(key).inspect(|entry| self.usage.count_read(entry));
+        read(Shown::of(entry.as_ref().map(Guard::view).as_ref(), now))
     }
 
     /// The key of a cell as it is kept, if it is, and what a writer here would have seen of the cell.
@@ -163,8 +155,8 @@ impl Reader {
         field: &Field,
         origin: Origin,
     ) -> (Key, Seen) {
-        match self.map.get(key) {
-            Some(entry) => (entry.key.clone(), entry.seen(field, origin)),
+        match self.map.get(key).as_ref().map(Guard::view) {
+            Some(entry) => (entry.owned_key(), entry.seen(field, origin)),
             None => (Key::from(key), Seen::default()),
         }
     }
@@ -186,18 +178,19 @@ impl Reader {
         let Some(entry) = self.map.get(key).filter(|it| !is_own(it)) else {
             return (Key::from(key), Seen::default());
         };
+        let entry = entry.view();
         let mut seen = entry.seen(field, writer);
         let ended = |deadline| deadline <= now.0;
         if entry.deadline().is_some_and(ended) {
             seen.insert_ends(now);
         }
-        (entry.key.clone(), seen)
+        (entry.owned_key(), seen)
     }
 
     /// The stamp of the string or tombstone at `key`, and whether it is a string.
     pub fn stamp(&self, key: &[u8]) -> Option<(Stamp, bool)> {
         let entry = self.map.get(key)?;
-        entry.whole.as_ref().map(|cell| (cell.stamp(), cell.content.value().is_some()))
+        entry.view().whole().map(|cell| (cell.stamp(), cell.shows()))
     }
 }
 

@@ -27,13 +27,18 @@ impl Store {
         let mut beaten = Seen::default();
         let home = self.books.index.home(dot).expect("a tombstone that is kept is in the index");
         let key = self.key_at(home.slot).expect("the index names only kept keys");
-        let mut entry = self.map.open(&mut self.slots, &key);
+        let in_place = !self.is_flushing();
+        let mut locked = self.map.lock(&mut self.slots, &key);
+        if in_place && locked.edit(true, |table| self.books.collect_packed(table, &key, dot)) {
+            return Some(beaten);
+        }
+        let mut entry = locked.unpack();
         let field = entry.find(dot, home.place).map(|(field, _)| Field::new(field));
         let field = field.expect("the index names only cells that are kept");
-        let newer = self.books.marks.newer(&entry);
+        let newer = self.books.marks.newer(&entry.view(), entry.slot);
         if let Some(old) = entry.take(&field, &mut self.books.index) {
-            self.books.strike(&key, &field, &old);
-            self.books.marks.recount(newer, &entry);
+            self.books.strike(&key, &field, old.brief());
+            self.books.marks.recount(newer, &entry.view(), entry.slot);
             if field.is_empty() || role_of(&key, &field) == Role::End {
                 beaten.merge(old.seen());
                 beaten.merge(old.known());
@@ -50,6 +55,7 @@ impl Store {
         cell: &CellWrite,
     ) -> Vec<Dot> {
         let Some(entry) = self.map.get(&cell.key) else { return Vec::new() };
+        let entry = entry.view().around(&cell.field);
         let new = Cell::new(stamp, seq, cell.content.clone(), cell.seen.clone());
         let rivals = entry.whole.iter().chain(entry.cell(&cell.field)).chain(entry.end_cells());
         let tombstones = rivals.filter(|it| !it.shows()).map(Cell::dot);
@@ -92,7 +98,7 @@ impl Store {
         if self.would_lose(stamp, seq, cell) {
             return false;
         }
-        if self.find(dot, |_, _, own| own.stamp()) == Some(stamp) {
+        if self.find(dot, |_, own| own.stamp()) == Some(stamp) {
             let mut entry = self.map.open(&mut self.slots, &cell.key);
             let Some(own) = entry.cell_mut(&cell.field) else { return false };
             let theirs = cell.content.value().unwrap_or_default();
@@ -100,9 +106,9 @@ impl Store {
             if own.content == cell.content || !prevails(theirs, ours) {
                 return false;
             }
-            let before = Before::of(&entry, &self.books);
+            let before = Before::of(&entry.view(), entry.slot, &self.books);
             let Some(old) = entry.take(&cell.field, &mut self.books.index) else { return false };
-            self.books.strike(&cell.key, &cell.field, &old);
+            self.books.strike(&cell.key, &cell.field, old.brief());
             self.books.settle(&mut entry, before);
         }
         let merged = self.merge(stamp, seq, cell.clone());
@@ -121,7 +127,7 @@ impl Store {
                 reserved.add(sum.0);
                 continue;
             }
-            let before = Before::of(&entry, &self.books);
+            let before = Before::of(&entry.view(), entry.slot, &self.books);
             if let Some(fields) = &mut entry.fields {
                 fields.sum = sum;
             }
@@ -148,7 +154,7 @@ impl Store {
             }
             None => {
                 let old = entry.take(&Field::whole_key(), &mut self.books.index).unwrap();
-                self.books.strike(&Key::from(key), &Field::whole_key(), &old);
+                self.books.strike(&Key::from(key), &Field::whole_key(), old.brief());
                 self.books.keys_live[0] -= 1;
                 drop(entry);
             }
@@ -179,11 +185,8 @@ impl Store {
     /// The cells that are kept of a key, in the order of the fields.
     pub(crate) fn cells_of(&self, key: &[u8]) -> Vec<(Stamp, Dot, CellWrite)> {
         let Some(entry) = self.map.get(key) else { return Vec::new() };
-        let cells = entry.cells().map(|(field, cell)| {
-            let (key, field) = (entry.key.clone(), Field::new(field));
-            let (content, seen) = (cell.content.clone(), cell.seen().clone());
-            (cell.stamp(), cell.dot(), CellWrite { key, field, content, seen })
-        });
+        let (view, key) = (entry.view(), entry.view().owned_key());
+        let cells = view.cells().map(|it| (it.stamp(), it.dot(), it.to_write(key.clone())));
         let mut cells: Vec<_> = cells.collect();
         cells.sort_unstable_by(|one, other| one.2.field.cmp(&other.2.field));
         cells

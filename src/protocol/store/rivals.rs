@@ -184,14 +184,14 @@ impl Store {
             return None;
         }
         let entry = self.map.get(key)?;
-        let own = entry.whole.as_ref().filter(|it| self.books.witness.wrote(it.dot()))?.stamp();
+        let own = entry.view().whole().filter(|it| self.books.witness.wrote(it.dot()))?.stamp();
         (own > stamp && own.origin != stamp.origin).then_some(own)
     }
 
     /// Finishes [`Search::AmongOwn`]. It reads this replica's cells above `stamp` or those of the key, whichever are
     /// fewer, so that an `EXPIRE` of a large key stays cheap.
     pub(super) fn own_rival(&self, key: &Key, field: &[u8], stamp: Stamp) -> Option<Loser> {
-        let size = self.map.get(key)?.fields.as_ref()?.cells.len();
+        let size = self.map.get(key)?.view().field_count();
         let above = |last: &Dot| {
             let (origin, index) = (last.origin, &self.books.index);
             let before = move |seq: &u64| index.previous(origin, *seq);
@@ -201,6 +201,7 @@ impl Store {
         };
         let own: Vec<_> = self.books.witness.own.iter().flat_map(above).take(size).collect();
         let entry = self.map.get(key)?;
+        let entry = entry.unpacked();
         let new = (field, entry.cell(field)?);
         if own.len() == size {
             return first_rival(entry.cells(), new, &self.books);

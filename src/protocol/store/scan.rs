@@ -27,7 +27,7 @@ const CURSOR_MARK: u64 = 1 << (POSITION_BITS + CURSOR_SHARD_BITS);
 /// A page takes at least this share of a partition, so a full scan visits each key at most this often.
 const PAGES_PER_PARTITION: usize = 32;
 
-/// So many deleted keys cost a page as much as one that must be unpacked to see that it is hidden.
+/// So many deleted keys cost a page as much as one that must be read to see that it is hidden.
 const DELETED_PER_HIDDEN: usize = 16;
 
 /// A place in the order of keys.
@@ -86,7 +86,11 @@ impl Store {
             let (mut ahead, mut deleted) = (Vec::new(), 0);
             for handle in partition.handles() {
                 match partition.get(handle) {
-                    Stored::Packed(record, _) if record.is_deleted() => deleted += 1,
+                    Stored::Packed(record, _)
+                        if record.single().is_some_and(|it| it.value.is_none()) =>
+                    {
+                        deleted += 1
+                    }
                     stored => {
                         let at = Position::of(stored.key());
                         ahead.extend((at >= from).then_some(Reverse((at, handle))));
@@ -94,13 +98,13 @@ impl Store {
                 }
             }
             hidden += deleted / DELETED_PER_HIDDEN;
-            // A heap, so that only the keys of the page are ordered and unpacked.
+            // A heap, so that only the keys of the page are ordered and read.
             let mut ahead = BinaryHeap::from(ahead);
             let count = count.max(partition.len() / PAGES_PER_PARTITION).clamp(1, count_max);
             while let Some(Reverse((at, handle))) = ahead.pop().filter(|it| it.0.0 < end) {
-                let shown = partition
-                    .get(handle)
-                    .read(|it| Some((at, it.key.clone(), self.kind_of(it, now)?)));
+                let shown = self
+                    .listed(&partition.get(handle).view(), now)
+                    .map(|(key, kind)| (at, key, kind));
                 hidden += usize::from(shown.is_none());
                 if shown.is_some() && keys.len() >= count {
                     // Keys with one position stay together, and every page advances.

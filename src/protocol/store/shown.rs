@@ -7,12 +7,14 @@
 use std::borrow::Cow;
 use std::ops::Bound;
 
-use super::cells::Range;
-use super::entry::Entry;
-use super::entry::Fields;
+use either::Either::{Left, Right};
+
 use super::footprint;
-use super::orders::{Order, Ordered};
+use super::ordered::Ordered;
+use super::orders::Order;
+use super::record::Item;
 use super::version::Cell;
+use super::view::{CellView, View};
 use crate::protocol::model::cell::Field;
 use crate::protocol::model::id::Origin;
 use crate::protocol::model::role::{Place, Role};
@@ -79,88 +81,58 @@ pub enum Text<'a> {
 #[derive(Clone, Copy)]
 pub(in crate::protocol) struct Shown<'a> {
     /// Its cells, unless it shows nothing: no command sees what has expired.
-    entry: Option<&'a Entry>,
+    entry: Option<&'a View<'a>>,
     kind: Option<Kind>,
     /// Its cells, if it shows nothing.
-    left: Option<&'a Entry>,
+    left: Option<&'a View<'a>>,
 }
 
-impl Entry {
+impl View<'_> {
     /// Hands the string to `read`.
     #[inline]
     pub(super) fn text<T>(&self, now: WallTime, read: impl FnOnce(Text<'_>) -> T) -> T {
-        if self.fields.is_none() {
-            let whole = self.whole.as_ref().and_then(|cell| cell.content.value());
-            return read(whole.map_or(Text::Nothing, Text::Is));
-        }
         let shown = Shown::of(Some(self), now);
-        match (shown.kind, shown.text()) {
-            (Some(Kind::Text), Some(text)) => read(Text::Is(&text)),
-            (None | Some(Kind::Text), _) => read(Text::Nothing),
-            (Some(_), _) => read(Text::Another),
-        }
-    }
-
-    /// When the key ends, in milliseconds since 1970.
-    #[inline]
-    pub(super) fn deadline(&self) -> Option<u64> {
-        let fields = self.fields.as_ref()?;
-        if fields.live(Role::Deadline) == 0 {
-            return None;
-        }
-        let value = fields.cells().get(&role::DEADLINE_NAME[..])?.content.value()?;
-        Some(role::deadline(value))
+        let text = shown.text();
+        read(match (shown.kind, &text) {
+            (Some(Kind::Text), Some(text)) => Text::Is(text),
+            (None | Some(Kind::Text), _) => Text::Nothing,
+            (Some(_), _) => Text::Another,
+        })
     }
 
     /// What it shows at `now`.
     pub(super) fn kind(&self, now: WallTime) -> Option<Kind> {
-        let whole = self.whole.as_ref().is_some_and(Cell::shows);
-        let Some(fields) = &self.fields else { return whole.then_some(Kind::Text) };
+        use Kind::{Hash, List, Other, Set, Sorted, Text};
+        let has_string = self.string().is_some();
         if self.deadline().is_some_and(|deadline| deadline <= now.0) {
             return None;
+        } else if self.live_elements() == 0 {
+            return has_string.then_some(Text);
         }
-        let shows = |kind: &Kind| fields.live(kind.role()) > 0 || *kind == Kind::Text && whole;
-        use Kind::{Hash, List, Other, Set, Sorted, Text};
+        let shows = |kind: &Kind| self.live(kind.role()) > 0 || *kind == Text && has_string;
         let kinds = [Text, Hash, Set, List, Sorted, Other];
         let mut shown = kinds.into_iter().filter(shows);
-        match (shown.next(), shown.next()) {
-            (one, None) => one,
-            _ => {
-                let kinds = kinds.into_iter().filter(shows);
-                kinds.max_by_key(|kind| self.greatest(*kind))
-            }
+        match shown.next() {
+            one if matches!(self, Self::Packed(_)) || shown.next().is_none() => one,
+            _ => kinds.into_iter().filter(shows).max_by_key(|kind| self.greatest(*kind)),
         }
     }
 
     /// The greatest stamp of the cells of a kind that show.
     fn greatest(&self, kind: Kind) -> Option<Stamp> {
-        let whole = self.whole.iter().filter(|_| kind == Kind::Text);
-        let fields = self.fields.iter().flat_map(|fields| fields.cells().unordered());
-        let of_role = |it: &(&[u8], &Cell)| Role::of(it.0) == kind.role();
-        let cells = fields.filter(of_role).map(|(_, cell)| cell);
-        let stamps = cells.filter(|cell| cell.shows()).map(|cell| match kind {
-            Kind::Text => role::counted_at(&cell.content, cell.stamp()),
-            _ => cell.stamp(),
+        let stamps = self.cells().filter(CellView::shows).filter_map(|cell| match cell.field() {
+            field if field.is_whole_key() => (kind == Kind::Text).then(|| cell.stamp()),
+            field if Role::of(&field) != kind.role() => None,
+            _ if kind == Kind::Text => Some(role::counted_at(&cell.unpack().content, cell.stamp())),
+            _ => Some(cell.stamp()),
         });
-        whole.filter(|cell| cell.shows()).map(Cell::stamp).chain(stamps).max()
-    }
-
-    /// The cells of a role that show, in the order of their names.
-    fn live(&self, role: Role) -> impl DoubleEndedIterator<Item = (&[u8], &Cell)> {
-        let (from, to) = role.range();
-        let cells = self.fields.as_ref().filter(|fields| fields.live(role) > 0).map(|fields| {
-            let elements = (role == Role::List).then(|| fields.cells().elements(fields.live(role)));
-            let named =
-                || fields.cells().range(Bound::Included(&from[..]), Bound::Excluded(&to[..]));
-            elements.flatten().unwrap_or_else(named)
-        });
-        cells.unwrap_or_default().filter(|(_, cell)| cell.shows())
+        stamps.max()
     }
 }
 
 impl<'a> Shown<'a> {
     #[inline]
-    pub(in crate::protocol) fn of(entry: Option<&'a Entry>, now: WallTime) -> Self {
+    pub(super) fn of(entry: Option<&'a View<'a>>, now: WallTime) -> Self {
         let kind = entry.and_then(|entry| entry.kind(now));
         let (entry, left) = if kind.is_some() { (entry, None) } else { (None, entry) };
         Self { entry, kind, left }
@@ -179,8 +151,8 @@ impl<'a> Shown<'a> {
     /// When what is left has ended, for whoever writes the key again: at its deadline, but after all that anybody knew
     /// who wrote it, whose clock may have been ahead. Tombstones do not count, as replicas collect them at different times.
     pub(in crate::protocol) fn end(&self) -> WallTime {
-        let cells = self.left.into_iter().flat_map(Entry::cells).filter(|(_, cell)| cell.shows());
-        let known = cells.map(|(_, cell)| cell.seen().ends()).max().filter(|known| known.0 > 0);
+        let cells = self.left.into_iter().flat_map(View::cells).filter(CellView::shows);
+        let known = cells.map(|cell| cell.context().0.ends()).max().filter(|known| known.0 > 0);
         let after = known.map(|known| WallTime(known.0.saturating_add(1)));
         after.max(self.left_deadline()).unwrap_or_default()
     }
@@ -188,8 +160,11 @@ impl<'a> Shown<'a> {
     /// Names what shows: other cells, another number.
     pub(in crate::protocol) fn version(&self) -> u64 {
         let Some(entry) = self.entry else { return 0 };
-        let fields = entry.fields.as_ref().map_or(0, |fields| fields.cells().version());
-        fields.wrapping_add(entry.whole.as_ref().map_or(0, Cell::version))
+        let add = |sum: u64, cell: CellView<'_>| sum.wrapping_add(cell.brief().version());
+        match entry.fields() {
+            Some(fields) => entry.whole().into_iter().fold(fields.cells.version(), add),
+            None => entry.cells().fold(0, add),
+        }
     }
 
     /// Redis' word for how a value like this one lies in its memory, with the bounds that it has by itself.
@@ -224,11 +199,8 @@ impl<'a> Shown<'a> {
     /// An upper bound for the cells that show, which the voters of all releases agree on.
     pub(in crate::protocol) fn bytes_max(&self) -> usize {
         const CELL_BYTES_EXTRA: usize = 216;
-        let cells = self.entry.into_iter().flat_map(Entry::cells).filter(|(_, cell)| cell.shows());
-        let bytes = cells.map(|(field, cell)| {
-            CELL_BYTES_EXTRA + field.len() + cell.content.value().map_or(0, <[u8]>::len)
-        });
-        bytes.sum()
+        let cells = self.entry.into_iter().flat_map(View::cells);
+        cells.filter_map(|cell| Some(CELL_BYTES_EXTRA + cell.content_bytes()?)).sum()
     }
 
     /// The cells of a copy that `origin` writes.
@@ -244,11 +216,8 @@ impl<'a> Shown<'a> {
                 members.map(|member| (role::set_field(member, origin), Vec::new())).collect()
             }
             Kind::Hash | Kind::List | Kind::Sorted | Kind::Other => {
-                let cells = self.entry.into_iter().flat_map(|entry| entry.live(kind.role()));
-                let copied = cells.filter_map(|(field, cell)| {
-                    Some((Field::new(field), cell.content.value()?.to_vec()))
-                });
-                copied.collect()
+                let cells = self.entry.into_iter().flat_map(|entry| entry.elements(kind.role()));
+                cells.filter_map(|cell| Some((cell.field(), cell.value()?.to_vec()))).collect()
             }
         }
     }
@@ -262,81 +231,72 @@ impl<'a> Shown<'a> {
     pub(in crate::protocol) fn text(&self) -> Option<Cow<'a, [u8]>> {
         match self.sum() {
             Some(sum) => Some(Cow::Owned(number::count_shown(sum).to_string().into_bytes())),
-            None => self.entry?.whole.as_ref()?.content.value().map(Cow::Borrowed),
+            None => self.entry?.string().map(Cow::Borrowed),
         }
     }
 
     /// What a string and the counts come to, if anybody has counted: several peers may have gone beyond what shows.
     pub(in crate::protocol) fn sum(&self) -> Option<i128> {
-        let entry = self.entry?;
-        if entry.fields.as_ref().is_none_or(|fields| fields.live(Role::Count) == 0) {
-            return None;
-        }
-        // A string that is no number, and a number from which others counted concurrently: what they
-        // counted shows.
-        let whole = entry.whole.as_ref().and_then(|cell| cell.content.value());
-        let base = whole.and_then(number::integer).unwrap_or(0);
-        let counts = entry.live(Role::Count).filter_map(|(_, cell)| cell.content.value());
-        let sum = counts.map(|value| i128::from(role::count_sum(value))).sum::<i128>();
-        Some(sum + i128::from(base))
+        let entry = self.entry.filter(|it| it.live(Role::Count) > 0)?;
+        // Beside a concurrent string that is no number, only the counts show.
+        let base = entry.string().and_then(number::integer).unwrap_or(0);
+        let counts = entry.elements(Role::Count).filter_map(|cell| cell.value());
+        Some(
+            counts.map(|value| i128::from(role::count_sum(value))).sum::<i128>() + i128::from(base),
+        )
     }
 
     /// What an origin has added, and from which stamp on.
     pub(in crate::protocol) fn count(&self, origin: Origin) -> Option<(i64, Stamp)> {
-        let fields = self.entry?.fields.as_ref()?;
-        let cell = fields.cells().get(&role::count_name(origin))?;
-        let value = cell.content.value()?;
-        Some((role::count_sum(value), role::count_from(value, cell.stamp())))
+        let (value, stamp) = self.cell(&role::count_name(origin))?;
+        Some((role::count_sum(value), role::count_from(value, stamp)))
     }
 
     /// The value of a field of a hash, or the bytes of a score.
     pub(in crate::protocol) fn value(&self, field: &[u8]) -> Option<&'a [u8]> {
-        self.entry?.fields.as_ref()?.cells().get(field)?.content.value()
+        self.entry?.cell(field)?.value()
     }
 
     /// The value and stamp of a visible cell, which may be the whole key's.
     pub(in crate::protocol) fn cell(&self, field: &[u8]) -> Option<(&'a [u8], Stamp)> {
-        let cell = self.entry?.cell(field)?;
-        Some((cell.content.value()?, cell.stamp()))
+        let cell = self.entry?.cell(field)?.brief();
+        Some((cell.value?, cell.stamp))
     }
 
     /// The dot of a visible cell.
     pub(in crate::protocol) fn dot(&self, field: &[u8]) -> Option<Dot> {
-        self.entry?.cell(field).filter(|cell| cell.shows()).map(Cell::dot)
+        self.entry?.cell(field).filter(CellView::shows).map(|cell| cell.dot())
     }
 
     /// The orphan that the log has made a visible cell from. Its other values name nothing that they replace.
     pub(in crate::protocol) fn source(&self, field: &[u8]) -> Option<Dot> {
-        let is_logged = |cell: &&Cell| cell.shows() && cell.stamp().epoch.is_strong();
-        self.entry?.cell(field).filter(is_logged)?.seen().iter().next()
+        let is_logged = |cell: &CellView<'_>| cell.shows() && cell.stamp().epoch.is_strong();
+        self.entry?.cell(field).filter(is_logged)?.context().0.iter().next()
     }
 
     /// Whether the visible count of a dot's origin includes the increment with that dot.
     pub(in crate::protocol) fn has_counted(&self, dot: Dot) -> bool {
         let count = self.entry.and_then(|entry| entry.cell(&role::count_field(dot.origin)));
-        count.is_some_and(|cell| cell.shows() && cell.latest_of(dot.origin) >= dot.seq)
+        count.is_some_and(|cell| cell.shows() && cell.unpack().latest_of(dot.origin) >= dot.seq)
     }
 
     /// All visible cells, in an order that differs between replicas.
     pub(in crate::protocol) fn cells(
         &self,
     ) -> impl Iterator<Item = (Field, &'a [u8], Stamp)> + use<'a> {
-        self.entry.into_iter().flat_map(Entry::cells).filter_map(|(field, cell)| {
-            Some((Field::new(field), cell.content.value()?, cell.stamp()))
-        })
+        let cells = self.entry.into_iter().flat_map(View::cells);
+        cells.filter_map(|cell| Some((cell.field(), cell.value()?, cell.stamp())))
     }
 
     /// Whether the cell of this name has a value.
     pub(in crate::protocol) fn has(&self, name: &[u8]) -> bool {
-        let fields = self.entry.and_then(|entry| entry.fields.as_ref());
-        fields.and_then(|fields| fields.cells().get(name)).is_some_and(|cell| cell.shows())
+        self.value(name).is_some()
     }
 
     /// How many fields a hash has, elements a list, or members a sorted set; of a set how many cells, of
     /// which a member has one for each who added it.
     pub(in crate::protocol) fn count_of(&self, kind: Kind) -> usize {
-        let fields = self.entry.and_then(|entry| entry.fields.as_ref());
-        fields.map_or(0, |fields| fields.live(kind.role()))
+        self.entry.map_or(0, |entry| entry.live(kind.role()))
     }
 
     /// The names and values of a hash or sorted set, in the order of the names.
@@ -344,41 +304,48 @@ impl<'a> Shown<'a> {
         &self,
         kind: Kind,
     ) -> impl DoubleEndedIterator<Item = (&'a [u8], &'a [u8])> + use<'a> {
-        let cells = self.entry.into_iter().flat_map(move |entry| entry.live(kind.role()));
-        cells.filter_map(|(field, cell)| Some((role::name(field), cell.content.value()?)))
+        let cells = self.entry.into_iter().flat_map(move |entry| entry.elements(kind.role()));
+        cells.filter_map(|cell| Some((cell.stem(), cell.value()?)))
     }
 
     /// The members of a set, each once.
     pub(in crate::protocol) fn members(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
-        let cells = self.entry.into_iter().flat_map(|entry| entry.live(Role::Set));
         let mut last = None;
-        cells.filter_map(move |(field, _)| {
-            let (member, _) = role::member(field)?;
-            (last.replace(member) != Some(member)).then_some(member)
-        })
+        let members = self.named(Kind::Set).map(|(member, _)| member);
+        members.filter(move |member| last.replace(*member) != Some(*member))
     }
 
     /// How many members a set has.
     pub(in crate::protocol) fn set_size(&self) -> usize {
-        let fields = self.entry.and_then(|entry| entry.fields.as_ref());
-        fields.map_or(0, |fields| fields.members())
+        self.entry.map_or(0, View::members)
     }
 
-    /// By whom a member of a set was added, as far as that shows, with the dots of the adds. The member
-    /// is the one with these fields; see [`role::set_prefix`].
-    pub(in crate::protocol) fn adds<'p>(
-        &self,
-        prefix: &'p [u8],
-    ) -> impl Iterator<Item = (&'a [u8], Dot)> + use<'a, 'p> {
-        let fields = self.entry.and_then(|entry| entry.fields.as_deref());
-        let adds = fields.into_iter().flat_map(|fields| fields.adds(prefix));
-        adds.map(|(field, cell)| (field, cell.dot()))
+    /// The fields and dots of the live adds of the set member with this [prefix](role::set_prefix).
+    pub(in crate::protocol) fn adds(&self, prefix: &[u8]) -> impl Iterator<Item = (Field, Dot)> {
+        self.live_adds(prefix).map(|cell| (cell.field(), cell.dot()))
+    }
+
+    /// Whether it has any.
+    pub(in crate::protocol) fn has_member(&self, prefix: &[u8]) -> bool {
+        self.live_adds(prefix).next().is_some()
+    }
+
+    #[inline]
+    fn live_adds(&self, prefix: &[u8]) -> impl Iterator<Item = CellView<'a>> {
+        match self.entry {
+            Some(View::Packed(record)) => {
+                Left(record.adds(role::member_of_prefix(prefix)).map(CellView::Packed))
+            }
+            entry => {
+                let adds = entry.and_then(View::fields).into_iter().flat_map(|it| it.adds(prefix));
+                Right(adds.map(|(field, cell)| CellView::Unpacked(field, cell)))
+            }
+        }
     }
 
     /// The cells that show of a hash or a set, by hash, or of a sorted set, by hash or score.
     pub(in crate::protocol) fn ordered(&self, kind: Kind, by: Order) -> Option<Ordered<'a>> {
-        let fields = self.entry.filter(|_| self.kind == Some(kind))?.fields.as_ref()?;
-        Some(Ordered::new(fields.cells(), by, kind.role()))
+        Some(Ordered::new(self.entry.filter(|_| self.kind == Some(kind))?, by, kind.role()))
     }
 
     /// The fields and values of a stream with names from `from` to `to`, inclusive.
@@ -387,20 +354,22 @@ impl<'a> Shown<'a> {
         from: &[u8],
         to: &[u8],
     ) -> impl DoubleEndedIterator<Item = (&'a [u8], &'a [u8])> + use<'a> {
-        let fields = self.entry.and_then(|entry| entry.fields.as_ref());
-        let (within, bounds) =
-            (fields.filter(|_| from <= to), (Bound::Included(from), Bound::Included(to)));
-        let cells =
-            within.map(|fields| fields.cells().range(bounds.0, bounds.1)).unwrap_or_default();
-        cells.filter_map(|(field, cell)| Some((field, cell.content.value()?)))
+        if let Some(View::Packed(record)) = self.entry {
+            return Left(record.stream_range(from, to).filter_map(|it| Some((it.stem, it.value?))));
+        }
+        let fields = self.entry.and_then(View::fields).filter(|_| from <= to);
+        let cells = fields.map(|it| it.cells.range(Bound::Included(from), Bound::Included(to)));
+        Right(
+            cells
+                .unwrap_or_default()
+                .filter_map(|(field, cell)| Some((field, cell.content.value()?))),
+        )
     }
 
     /// Whether the key holds a value of another type, be it hidden.
     pub(in crate::protocol) fn has_other_than(&self, kind: Kind) -> bool {
-        let Some(entry) = self.entry else { return false };
-        let of_others = |it: &Fields| it.shown() > it.live(kind.role()) + it.live(Role::Deadline);
-        entry.whole.as_ref().is_some_and(Cell::shows)
-            || entry.fields.as_deref().is_some_and(of_others)
+        self.entry
+            .is_some_and(|it| it.string().is_some() || it.live_elements() > it.live(kind.role()))
     }
 
     /// Whether the key holds a part of a stream that was written after `stamp`.
@@ -410,24 +379,27 @@ impl<'a> Shown<'a> {
     }
 
     /// The elements of a list, in their order; from either end it is near to any of them.
-    pub(in crate::protocol) fn elements(&self) -> Elements<'a> {
-        let fields = self.entry.and_then(|entry| entry.fields.as_ref());
-        let all = |cells| Elements { cells, has_others: false };
-        let Some(fields) = fields else { return all(Range::default()) };
-        let mixed = || Elements {
-            cells: fields.cells().range(Bound::Unbounded, Bound::Unbounded),
-            has_others: true,
-        };
-        fields.cells().elements(fields.live(Role::List)).map_or_else(mixed, all)
+    pub(in crate::protocol) fn elements(
+        &self,
+    ) -> impl DoubleEndedIterator<Item = (Place, &'a [u8])> + use<'a> {
+        if let Some(View::Packed(record)) = self.entry {
+            let element = |it: Item<'a>| (it.name().place(), it.value.unwrap_or_default());
+            return Left(Left(Decoded(record.live(Role::List), element)));
+        }
+        let fields = self.entry.and_then(View::fields);
+        match fields.map(|it| it.cells.elements(it.live(Role::List)).ok_or(&it.cells)).transpose() {
+            Ok(all) => Left(Right(Decoded(all.unwrap_or_default(), |it| {
+                element(it).expect("these are live elements")
+            }))),
+            Err(mixed) => {
+                Right(mixed.range(Bound::Unbounded, Bound::Unbounded).filter_map(element))
+            }
+        }
     }
 }
 
-/// The elements of a list.
-pub(in crate::protocol) struct Elements<'a> {
-    cells: Range<'a>,
-    /// Whether there are other cells between them.
-    has_others: bool,
-}
+/// Like [`Iterator::map`], but it does not decode what it skips.
+struct Decoded<I, F>(I, F);
 
 fn element<'a>((field, cell): (&'a [u8], &'a Cell)) -> Option<(Place, &'a [u8])> {
     let value = cell.content.value()?;
@@ -435,30 +407,24 @@ fn element<'a>((field, cell): (&'a [u8], &'a Cell)) -> Option<(Place, &'a [u8])>
     Some((role::place(field).filter(|_| is_element)?, value))
 }
 
-impl<'a> Iterator for Elements<'a> {
-    type Item = (Place, &'a [u8]);
+impl<T, I: Iterator, F: Fn(I::Item) -> T> Iterator for Decoded<I, F> {
+    type Item = T;
 
-    fn next(&mut self) -> Option<Self::Item> {
-        self.cells.find_map(element)
+    fn next(&mut self) -> Option<T> {
+        self.0.next().map(&self.1)
     }
 
-    fn nth(&mut self, number: usize) -> Option<Self::Item> {
-        match self.has_others {
-            true => self.cells.by_ref().filter_map(element).nth(number),
-            false => self.cells.nth(number).and_then(element),
-        }
+    fn nth(&mut self, number: usize) -> Option<T> {
+        self.0.nth(number).map(&self.1)
     }
 }
 
-impl DoubleEndedIterator for Elements<'_> {
-    fn next_back(&mut self) -> Option<Self::Item> {
-        self.cells.by_ref().rev().find_map(element)
+impl<T, I: DoubleEndedIterator, F: Fn(I::Item) -> T> DoubleEndedIterator for Decoded<I, F> {
+    fn next_back(&mut self) -> Option<T> {
+        self.0.next_back().map(&self.1)
     }
 
-    fn nth_back(&mut self, number: usize) -> Option<Self::Item> {
-        match self.has_others {
-            true => self.cells.by_ref().rev().filter_map(element).nth(number),
-            false => self.cells.nth_back(number).and_then(element),
-        }
+    fn nth_back(&mut self, number: usize) -> Option<T> {
+        self.0.nth_back(number).map(&self.1)
     }
 }

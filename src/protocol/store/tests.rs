@@ -13,7 +13,7 @@ impl Store {
         let mut cells = Cells::new();
         for key in self.keys() {
             let entry = self.map.get(&key).expect("a slot's key is kept");
-            for (field, cell) in entry.cells() {
+            for (field, cell) in entry.unpacked().cells() {
                 let name = (key.clone(), Field::new(field));
                 cells.insert(name, (cell.stamp(), cell.dot(), cell.content.clone()));
             }
@@ -306,11 +306,8 @@ pub(super) fn from_scratch(store: &Store) -> Fingerprint {
     let mut fingerprint = Fingerprint::default();
     for key in store.keys() {
         let entry = store.map.get(&key).unwrap();
-        for (field, cell) in entry.cells() {
-            if let Content::Value(value) = &cell.content {
-                let field = Field::new(field);
-                fingerprint.add(hash_cell(&key, &field, cell, value));
-            }
+        for (field, cell) in entry.unpacked().cells() {
+            fingerprint.add(hash_cell(&key, field, cell.brief()));
         }
     }
     fingerprint

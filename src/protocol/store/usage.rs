@@ -122,9 +122,10 @@ impl Reader {
 impl Store {
     /// The client's key in a slot, if it exists at `now`.
     pub(in crate::protocol) fn candidate(&self, slot: usize, now: WallTime) -> Option<Candidate> {
-        let entry = self.entry_in(slot).filter(|it| self.kind_of(it, now).is_some())?;
+        let entry = self.entry_in(slot)?;
+        let (key, _) = self.listed(&entry.view(), now)?;
         let idle = self.reader.usage.now().map_or(0, |now| entry.stored().last_use().idle(now));
-        Some(Candidate { key: entry.key.clone(), idle, deadline: entry.deadline() })
+        Some(Candidate { key, idle, deadline: entry.view().deadline() })
     }
 
     /// The slots of the keys that expire after `now`, the next one first.
@@ -135,7 +136,12 @@ impl Store {
 
     /// About how much memory deleting a key frees, once its tombstone is collected.
     pub(in crate::protocol) fn bytes_at(&self, key: &[u8], now: WallTime) -> usize {
-        self.map.get(key).filter(|it| it.kind(now).is_some()).map_or(0, |it| footprint::key(&it))
+        self.map
+            .get(key)
+            .as_ref()
+            .map(Guard::view)
+            .filter(|it| it.kind(now).is_some())
+            .map_or(0, |it| footprint::key(&it))
     }
 
     /// About how much memory the keys take that exist at `now`.

@@ -26,6 +26,46 @@ pub(super) struct Cell {
     provenance: Arc<Provenance>,
 }
 
+/// A version of a cell without its context, borrowed from wherever it is.
+#[derive(Clone, Copy)]
+pub(super) struct Brief<'a> {
+    pub(super) stamp: Stamp,
+    pub(super) seq: u64,
+    /// `None` for a tombstone.
+    pub(super) value: Option<&'a [u8]>,
+}
+
+impl<'a> Brief<'a> {
+    /// An uncommitted version, which is above all others.
+    pub(super) fn staged(content: &'a Content, origin: Origin) -> Self {
+        let stamp = Stamp { epoch: Epoch(u32::MAX), lamport: Lamport(u64::MAX), origin };
+        Self { stamp, seq: 1, value: content.value() }
+    }
+
+    #[inline]
+    pub(super) fn dot(self) -> Dot {
+        Dot { origin: self.stamp.origin, seq: self.seq }
+    }
+
+    #[inline]
+    pub(super) fn value_bytes(self) -> usize {
+        self.value.map_or(0, <[u8]>::len)
+    }
+
+    /// Whether `new` is a later version by the same writer.
+    #[inline]
+    pub(super) fn precedes(self, new: Self) -> bool {
+        self.stamp.origin == new.stamp.origin && self.stamp < new.stamp && self.seq < new.seq
+    }
+
+    /// Its part of the number that names what its key shows, for `WATCH`. Voters of all releases compute the same.
+    #[inline]
+    pub(super) fn version(self) -> u64 {
+        let numbers = [self.stamp.origin.0, self.seq].map(u64::to_le_bytes);
+        self.value.map_or(0, |_| XxHash3_64::oneshot(numbers.as_flattened()))
+    }
+}
+
 /// Who wrote a version, and what went before it. Cells that only one origin has written share it.
 #[derive(Clone, PartialEq, Debug)]
 struct Provenance {
@@ -108,8 +148,8 @@ impl Cell {
 
     /// That later version.
     #[inline]
-    pub(super) fn followed_by(&self, new: NewCell) -> Self {
-        Self::of(new.stamp, new.seq, new.content, Arc::clone(&self.provenance))
+    pub(super) fn followed_by(&self, new: &NewCell) -> Self {
+        Self::of(new.stamp, new.seq, new.content.clone(), Arc::clone(&self.provenance))
     }
 
     /// Keeps the value in the memory of a former one, if that fits and is unshared. The allocator then gets back the block
@@ -165,11 +205,20 @@ impl Cell {
         self.content.value().is_some()
     }
 
-    /// Its part of the number that names what its key shows, for `WATCH`. Voters of all releases compute the same.
+    /// [`Brief::version`].
     #[inline]
     pub(super) fn version(&self) -> u64 {
-        let numbers = [self.origin().0, self.seq()].map(u64::to_le_bytes);
-        if self.shows() { XxHash3_64::oneshot(numbers.as_flattened()) } else { 0 }
+        self.brief().version()
+    }
+
+    #[inline]
+    pub(super) fn brief(&self) -> Brief<'_> {
+        Brief { stamp: self.stamp(), seq: self.seq(), value: self.content.value() }
+    }
+
+    /// [`Cell::seen`] and [`Cell::known`].
+    pub(super) fn context(&self) -> [&Seen; 2] {
+        [self.seen(), self.known()]
     }
 
     /// The stamp that the whole key's must be above to cover this cell.
@@ -258,15 +307,6 @@ impl Cell {
         let concurrent = !self.has_seen(loser, || witness.has_missed(self, loser));
         self.absorb(loser);
         concurrent.then(|| self.stamp())
-    }
-
-    /// Adds this version, unless `origin` wrote it, and all that is known here to have gone before.
-    pub(super) fn tell(&self, seen: &mut Seen, origin: Origin) {
-        seen.merge(self.seen());
-        seen.merge(self.known());
-        if self.origin() != origin {
-            seen.insert(self.dot());
-        }
     }
 }
 

@@ -91,7 +91,7 @@ fn elements(cx: &Execution<'_>, key: &[u8]) -> Result<Vec<Vec<u8>>, Refused> {
         Some(Kind::Sorted) => {
             let ranked = shown.ordered(Kind::Sorted, Order::Score);
             let members = ranked.iter().flat_map(|ranked| ranked.part(0..ranked.len()));
-            Ok(members.map(|(field, _)| role::name(field).to_vec()).collect())
+            Ok(members.map(|(member, _)| member.to_vec()).collect())
         }
         Some(_) => Err(Refused::WrongKind),
     })

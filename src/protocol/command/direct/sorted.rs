@@ -118,7 +118,7 @@ fn members<'a>(shown: Shown<'a>) -> Box<dyn Iterator<Item = (&'a [u8], f64)> + '
 
 fn score_in(shown: Shown<'_>, member: &[u8]) -> Option<f64> {
     match shown.kind()? {
-        Kind::Set => shown.adds(&role::set_prefix(member)).next().map(|_| 1.0),
+        Kind::Set => shown.has_member(&role::set_prefix(member)).then_some(1.0),
         _ => shown.value(&role::sorted_field(member)).map(role::score),
     }
 }

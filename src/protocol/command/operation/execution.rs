@@ -313,7 +313,7 @@ impl<'a> Execution<'a> {
     #[inline]
     fn look_stored<T>(&self, key: &[u8], read: impl FnOnce(Shown<'_>) -> T) -> T {
         match self.staging.as_ref().and_then(|staging| staging.copy_of(key, &self.cells)) {
-            Some(entry) => read(Shown::of(Some(entry), self.now)),
+            Some(draft) => draft.look(self.now, read),
             None => self.reader.look(key, self.now, read),
         }
     }

@@ -142,9 +142,9 @@ impl<'a> Hash<'a> {
                 Ok(Answer::bulk(after))
             }
             Self::Random { count, values, .. } => random(cx, &key, *count, *values),
-            Self::Scan(_, part) => look(cx, &|shown| {
-                part.answer(shown, Kind::Hash, role::name, |value| Answer::bulk(value))
-            }),
+            Self::Scan(_, part) => {
+                look(cx, &|shown| part.answer(shown, Kind::Hash, |value| Answer::bulk(value)))
+            }
         }
     }
 }
@@ -210,7 +210,7 @@ fn random(
     cx.look_for(key, Kind::Hash, |shown| {
         let fields = shown.ordered(Kind::Hash, Order::Hash);
         let chosen = fields.map(|fields| fields.chosen(&chosen)).unwrap_or_default();
-        let mut chosen = chosen.into_iter().map(|(field, value)| (role::name(field), value));
+        let mut chosen = chosen.into_iter();
         if count.is_none() {
             return Answer::bulk_or_nil(chosen.next().map(|(name, _)| name));
         }

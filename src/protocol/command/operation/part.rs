@@ -30,13 +30,13 @@ pub struct Part<'a> {
 }
 
 impl Part<'_> {
-    /// The next cursor and the members with what belongs to them; [`Answer::Nil`] for nothing. `name` and `value` tell
-    /// a member from its cell.
+    /// The next cursor and the members with what belongs to them; [`Answer::Nil`] for nothing. `value` makes that
+    /// from the bytes of a cell.
     pub(super) fn answer(
         &self,
         shown: Shown<'_>,
         kind: Kind,
-        name: fn(&[u8]) -> &[u8],
+
         value: impl Fn(&[u8]) -> Answer,
     ) -> Answer {
         let count = usize::try_from(self.count).unwrap_or(usize::MAX).max(1);
@@ -44,10 +44,9 @@ impl Part<'_> {
         let mut bytes = 0;
         let orders = Order::of_scan(shown.count_of(kind), count, self.cursor);
         'page: for members in orders.filter_map(|by| shown.ordered(kind, by)) {
-            for (field, content) in
+            for (member, content) in
                 members.part(members.before_hash(kind, self.cursor)..members.len())
             {
-                let member = name(field);
                 if last == Some(member) {
                     continue;
                 }

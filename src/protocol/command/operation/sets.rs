@@ -159,9 +159,9 @@ impl<'a> Sets<'a> {
                 let limit = usize::try_from(*limit).unwrap_or(usize::MAX);
                 Answer::count(if limit == 0 { size } else { size.min(limit) })
             }
-            Self::Scan(key, part) => cx.look_for(key, Kind::Set, |shown| {
-                part.answer(shown, Kind::Set, member_of, |_| Answer::Nil)
-            })?,
+            Self::Scan(key, part) => {
+                cx.look_for(key, Kind::Set, |shown| part.answer(shown, Kind::Set, |_| Answer::Nil))?
+            }
         })
     }
 }
@@ -186,7 +186,7 @@ fn contains(cx: &Execution<'_>, key: &[u8], member: &[u8]) -> Result<bool, Refus
 }
 
 fn has(shown: &Shown<'_>, member: &[u8]) -> bool {
-    shown.kind().is_some() && shown.adds(&role::set_prefix(member)).next().is_some()
+    shown.kind().is_some() && shown.has_member(&role::set_prefix(member))
 }
 
 fn combined(cx: &Execution<'_>, how: Combine, keys: &[Argument<'_>]) -> Result<Members, Refused> {
@@ -218,7 +218,7 @@ fn add(cx: &mut Execution<'_>, key: &[u8], names: &[Argument<'_>]) -> Result<usi
         let nothing = shown.kind().is_none();
         let find = |name: &Argument<'_>| {
             let own = role::set_name(name, origin);
-            let others = || shown.adds(role::set_prefix_of(own.as_bytes())).next().is_some();
+            let others = || shown.has_member(role::set_prefix_of(own.as_bytes()));
             let is_member = shown.has(own.as_bytes()) || !nothing && others();
             (own, is_member)
         };
@@ -254,7 +254,7 @@ fn remove_each(
         let names = names.iter().filter(|_| !nothing);
         let adds = names.map(|name| {
             let prefix = role::set_prefix(name);
-            let adds = shown.adds(&prefix).map(|(field, dot)| (Field::new(field), dot));
+            let adds = shown.adds(&prefix);
             adds.collect::<Vec<(Field, Dot)>>()
         });
         let found: Vec<_> = adds.filter(|adds| !adds.is_empty()).collect();
@@ -268,11 +268,6 @@ fn remove_each(
         cx.end_collection(key, Kind::Set);
     }
     Ok(found.len())
-}
-
-/// The member in a field of a set.
-fn member_of(field: &[u8]) -> &[u8] {
-    role::member(field).map_or(&[], |(member, _)| member)
 }
 
 /// Randomly chosen members; see [`part::choose`].
@@ -290,7 +285,7 @@ fn chosen(cx: &mut Execution<'_>, key: &[u8], count: Option<i64>) -> Result<Vec<
     cx.look_for(key, Kind::Set, |shown| {
         let members = shown.ordered(Kind::Set, Order::Hash);
         let chosen = members.map(|members| members.chosen(&chosen)).unwrap_or_default();
-        copied(chosen.into_iter().map(|(field, _)| member_of(field)))
+        copied(chosen.into_iter().map(|(member, _)| member))
     })?
 }
 

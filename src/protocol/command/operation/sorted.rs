@@ -271,7 +271,7 @@ impl<'a> Sorted<'a> {
                 let score = |value: &[u8]| {
                     Answer::bulk(crate::protocol::model::number::score(role::score(value)))
                 };
-                part.answer(shown, Kind::Sorted, role::name, score)
+                part.answer(shown, Kind::Sorted, score)
             }),
         }
     }
@@ -350,8 +350,8 @@ fn remove(cx: &mut Execution<'_>, key: &[u8], members: &[Vec<u8>]) {
 /// The members of a sorted set by score, and those of one score by name.
 struct Members<'a>(Option<Ordered<'a>>);
 
-fn scored<'a>((field, value): (&'a [u8], &'a [u8])) -> (f64, &'a [u8]) {
-    (role::score(value), role::name(field))
+fn scored<'a>((member, value): (&'a [u8], &'a [u8])) -> (f64, &'a [u8]) {
+    (role::score(value), member)
 }
 
 impl<'a> Members<'a> {

@@ -11,7 +11,7 @@ use crate::protocol::model::cell::{CellWrite, Field, Key};
 use crate::protocol::model::id::Origin;
 use crate::protocol::model::role;
 use crate::protocol::model::time::WallTime;
-use crate::protocol::store::{Entry, Loan, Reader, Several};
+use crate::protocol::store::{Draft, Loan, Reader, Several};
 
 /// The keys that a task has written. Cells are named by their position in the task's list.
 pub(super) struct Staging<'a> {
@@ -33,7 +33,7 @@ struct Staged<'a> {
 }
 
 enum View<'a> {
-    Copy(Entry),
+    Copy(Draft),
     Lent(Loan<'a>),
 }
 
@@ -74,7 +74,7 @@ impl<'a> Staging<'a> {
             (self.origin, self.pinned, cell);
         let staged = self.of(key, now);
         if role::empties(field) && staged.view.get().is_some() {
-            staged.view = OnceCell::from(View::Copy(Entry::default()));
+            staged.view = OnceCell::from(View::Copy(Draft::default()));
         }
         match staged.view.get_mut() {
             Some(View::Copy(entry)) => entry.stage(field.clone(), content.clone(), origin),
@@ -88,7 +88,7 @@ impl<'a> Staging<'a> {
     }
 
     /// The key with its staged cells; `None` if the store's own entry shows that.
-    pub(super) fn copy_of(&self, key: &[u8], cells: &[CellWrite]) -> Option<&Entry> {
+    pub(super) fn copy_of(&self, key: &[u8], cells: &[CellWrite]) -> Option<&Draft> {
         let staged = self.keys.get(key)?;
         match staged.view.get_or_init(|| self.view(key, staged, cells)) {
             View::Copy(entry) => Some(entry),
@@ -113,7 +113,7 @@ impl<'a> Staging<'a> {
             staged.for_each(|(field, content)| loan.stage(field, content, self.origin));
             return View::Lent(loan);
         }
-        let mut entry = if is_new { Entry::default() } else { self.reader.copy(key) };
+        let mut entry = if is_new { Draft::default() } else { self.reader.copy(key) };
         staged.for_each(|(field, content)| entry.stage(field, content, self.origin));
         View::Copy(entry)
     }

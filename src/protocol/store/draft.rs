@@ -1,0 +1,69 @@
+//! A private copy of a small key, from which a transaction or script reads its own writes.
+
+use super::entry::Entry;
+use super::index::Slot;
+use super::partition::Stored;
+use super::record::{Editor, Name, Raw};
+use super::version::Brief;
+use super::view::View;
+use super::{Reader, Shown};
+use crate::protocol::model::cell::{Content, Field, Seen};
+use crate::protocol::model::id::Origin;
+use crate::protocol::model::packed::Packer;
+use crate::protocol::model::time::WallTime;
+
+/// The default has no cells.
+pub(in crate::protocol) struct Draft(Form);
+
+enum Form {
+    Table(Vec<u8>, Packer),
+    Unpacked(Entry),
+}
+
+impl Default for Draft {
+    fn default() -> Self {
+        Self(Form::Unpacked(Entry::default()))
+    }
+}
+
+impl Reader {
+    pub(in crate::protocol) fn copy(&self, key: &[u8]) -> Draft {
+        let Some(guard) = self.map.unflushed(key) else { return Draft::default() };
+        Draft(match guard.stored() {
+            Stored::Packed(raw, _) if raw.single().is_none() => {
+                Form::Table(raw.0.to_vec(), Packer::default())
+            }
+            _ => Form::Unpacked(guard.unpacked().into_owned()),
+        })
+    }
+}
+
+impl Draft {
+    /// Overwrites a cell.
+    pub(in crate::protocol) fn stage(&mut self, field: Field, content: Content, origin: Origin) {
+        if let Form::Table(bytes, scratch) = &mut self.0 {
+            let (mut table, name) = (Editor::open(bytes, scratch), Name::of(&field));
+            let (at, cell) = (table.record().search(&name), Brief::staged(&content, origin));
+            if !field.is_whole_key() && table.admits(at, &name, cell) {
+                return table.put(at, &name, cell, [&Seen::default(); 2]);
+            }
+            self.0 = Form::Unpacked(table.record().unpack(Slot(0)));
+        }
+        if let Form::Unpacked(entry) = &mut self.0 {
+            entry.stage(field, content, origin);
+        }
+    }
+
+    /// Hands what the key shows to `read`.
+    pub(in crate::protocol) fn look<T>(
+        &self,
+        now: WallTime,
+        read: impl FnOnce(Shown<'_>) -> T,
+    ) -> T {
+        let view = match &self.0 {
+            Form::Table(bytes, _) => View::Packed(Raw(bytes).open()),
+            Form::Unpacked(entry) => View::Unpacked(entry),
+        };
+        read(Shown::of(Some(&view), now))
+    }
+}

@@ -1,0 +1,179 @@
+//! Merges a cell where it lies, if it simply wins: it conflicts with nothing, and covers no other cell.
+//!
+//! Nearly all merges are of this kind. The result is that of the general merge in `entry`, which has to unpack the key.
+//! Each function returns false, and changes nothing, if that one is needed.
+
+use super::ending::Before;
+use super::entry::Entry;
+use super::index::{Home, Slot};
+use super::locked::Locked;
+use super::record::{Editor, Item, Name, Record};
+use super::version::{Brief, Cell};
+use super::view::View;
+use super::{Books, NewCell, hash_name, hash_version};
+use crate::protocol::model::cell::{Key, Seen};
+use crate::protocol::model::database::Database;
+use crate::protocol::model::role::{self, Role};
+use crate::protocol::model::stamp::Dot;
+
+impl Books {
+    /// Merges a cell of a client's key. `known` is what a snapshot adds to its context.
+    #[inline]
+    pub(super) fn merge_in_place(
+        &mut self,
+        locked: &mut Locked<'_>,
+        (key, field): (&Key, &[u8]),
+        (new, known): (&NewCell, &Seen),
+        is_last: bool,
+    ) -> bool {
+        let slot = locked.slot();
+        let is_plain = new.content.value().is_some()
+            && new.seen.entries().is_empty()
+            && known.entries().is_empty();
+        if field.is_empty() {
+            is_plain
+                && locked
+                    .put_plain(new.brief(), |old| self.replace_plain(key, slot, old, new.brief()))
+        } else if let Some(entry) = locked.unpacked_mut() {
+            is_plain && self.merge_next(entry, field, new)
+        } else {
+            locked.edit(is_last, |table| self.merge_packed(table, slot, (key, field), (new, known)))
+        }
+    }
+
+    /// Counts a small string that is a new key, or replaces its own writer's.
+    #[inline]
+    fn replace_plain(
+        &mut self,
+        key: &Key,
+        slot: Slot,
+        old: Option<Brief<'_>>,
+        new: Brief<'_>,
+    ) -> bool {
+        match old {
+            None => {
+                self.keys_live[Database::of(key).index()] += 1;
+                self.keep(key, &[], new, slot.home(0));
+            }
+            Some(old) if old.precedes(new) => _ = self.succeed(key, &[], [old, new], slot.home(0)),
+            Some(_) => return false,
+        }
+        true
+    }
+
+    /// Counts a value that replaces another. Returns the change of the fingerprint.
+    #[inline]
+    fn succeed(&mut self, key: &Key, field: &[u8], [old, new]: [Brief<'_>; 2], home: Home) -> u128 {
+        let name = hash_name(key, field);
+        let change = hash_version(name, new).wrapping_sub(hash_version(name, old));
+        self.fingerprint.add(change);
+        self.bytes = self.bytes + new.value_bytes() - old.value_bytes();
+        self.content_bytes = self.content_bytes + new.value_bytes() - old.value_bytes();
+        self.displaced.push(old.dot());
+        self.index.remove(old.dot());
+        self.index.insert(new.dot(), home);
+        self.free_garbage(1);
+        change
+    }
+
+    /// Merges an element or the deadline of a packed key.
+    #[inline]
+    fn merge_packed(
+        &mut self,
+        table: &mut Editor<'_>,
+        slot: Slot,
+        (key, field): (&Key, &[u8]),
+        (new, known): (&NewCell, &Seen),
+    ) -> bool {
+        let (record, name, cell) = (table.record(), Name::of(field), new.brief());
+        let at = record.search(&name);
+        if !table.admits(at, &name, cell) || !self.is_undisputed(&record, name.role, new) {
+            return false;
+        }
+        let before = Before::of(&View::Packed(record), slot, self);
+        let mut merged = None;
+        match at.map(|at| record.item(at)).map(|item| (item, item.brief())) {
+            Err(_) => self.keep(key, field, cell, slot.home(0)),
+            Ok((item, old)) => {
+                if item.has_context() || old.value.is_none() || !old.precedes(cell) {
+                    merged = self.successor(&item.unpack(None), new, field);
+                    let Some(merged) = &mut merged else { return false };
+                    merged.learn(known);
+                }
+                if old.value.and(cell.value).is_some() {
+                    self.succeed(key, field, [old, cell], slot.home(0));
+                } else {
+                    self.displace(key, field, old);
+                    self.keep(key, field, cell, slot.home(0));
+                }
+            }
+        }
+        table.put(at, &name, cell, merged.as_ref().map_or([&new.seen, known], Cell::context));
+        self.settle_table(table, slot, before);
+        true
+    }
+
+    /// Whether no cell of another name can cover a new one or conflict with it. That holds if the new one has the
+    /// higher stamp in each pair with a control.
+    #[inline]
+    fn is_undisputed(&self, record: &Record<'_>, of_role: Role, new: &NewCell) -> bool {
+        let is_older = |it: Item<'_>| match Role::of(it.stem) {
+            Role::Deadline => it.brief().stamp <= new.stamp,
+            _ => it.brief().stamp <= role::floor(of_role, new.stamp, &new.content),
+        };
+        let is_newest = || {
+            !self.may_have_rival(new.stamp)
+                || record.items().all(|it| it.brief().stamp <= new.stamp)
+        };
+        self.late.is_none()
+            && of_role != Role::End
+            && record.controls().all(is_older)
+            && (of_role != Role::Deadline || is_newest())
+    }
+
+    /// The new version as it is to be kept, if it wins over `old` and its writer had seen that.
+    fn successor(&self, old: &Cell, new: &NewCell, field: &[u8]) -> Option<Cell> {
+        let mut new = Cell::new(new.stamp, new.seq, new.content.clone(), new.seen.clone());
+        let wins = old.stamp() != new.stamp() && !old.prevails(&new, Role::of(field), field);
+        (wins && new.unseen(old, self.missed()).is_none()).then(|| {
+            new.absorb(old);
+            new
+        })
+    }
+
+    /// Merges the next value of a large key's cell that only one origin has written.
+    #[inline]
+    fn merge_next(&mut self, entry: &mut Entry, field: &[u8], new: &NewCell) -> bool {
+        let Entry { key, slot, whole, fields: Some(fields) } = entry else { return false };
+        let of_role = Role::of(field);
+        let is_steady = matches!(of_role, Role::Hash | Role::Set | Role::Sorted)
+            && fields.cells.are_many()
+            && fields.live(Role::Deadline) + fields.live(Role::End) == 0
+            && !(self.may_have_rival(new.stamp) && fields.is_new_type(of_role))
+            && whole.as_ref().is_none_or(|it| it.stamp() <= new.stamp);
+        let Some(at) = is_steady.then(|| fields.cells.place(field)).flatten() else { return false };
+        let old = fields.cells.placed_at(at.place()).map(|(_, old)| old);
+        let Some(old) = old.filter(|it| it.shows() && it.is_followed_by(new)) else { return false };
+
+        fields.sum.add(self.succeed(key, field, [old.brief(), new.brief()], slot.home(at.place())));
+        fields.bytes = fields.bytes + new.brief().value_bytes() - old.brief().value_bytes();
+        let next = old.followed_by(new);
+        if let Some((old, next)) = fields.cells.replace(at, next).zip(fields.cells.at_mut(at)) {
+            next.move_into(old.content);
+        }
+        true
+    }
+
+    /// Removes the tombstone of an element, unless the key would be left without fields.
+    pub(super) fn collect_packed(&mut self, table: &mut Editor<'_>, key: &Key, dot: Dot) -> bool {
+        let record = table.record();
+        let at = record.position(dot).expect("the index names only cells that are kept");
+        let old = record.item(at);
+        let is_simple = record.len() > 2 && old.name().is_element();
+        if is_simple {
+            self.strike(key, &old.name().field(), old.brief());
+            table.remove(at);
+        }
+        is_simple
+    }
+}

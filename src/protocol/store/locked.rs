@@ -1,0 +1,285 @@
+//! A key that the store's writer has locked: changes it, and moves it to where its new size belongs.
+
+use std::ops::{Deref, DerefMut};
+
+use dashmap::mapref::one::RefMut;
+use foldhash::fast::FixedState;
+
+use super::entry::Entry;
+use super::footprint;
+use super::index::Slot;
+use super::last_use::LastUse;
+use super::partition::{Form, Handle, Partition, Stored};
+use super::places::Places;
+use super::record::{self, Editor, Raw, SHORT_BYTES_MAX};
+use super::slab::Head;
+use super::version::Brief;
+use super::view::View;
+use crate::protocol::model::cell::{Key, Seen};
+use crate::protocol::model::packed::Packer;
+
+/// Where the entry of each slot is. Only the store's writer has it.
+#[derive(Default)]
+pub(super) struct Slots {
+    locations: Places<Location>,
+    /// Where a record is written before it is stored, and one of its cells.
+    record: Packer,
+    scratch: Packer,
+    structure_bytes: usize,
+}
+
+#[derive(Clone, Copy)]
+#[repr(Rust, packed)]
+struct Location {
+    partition: u8,
+    handle: Handle,
+}
+
+/// A key, with its partition locked for writing.
+pub(super) struct Locked<'a> {
+    site: Site<'a>,
+    slots: &'a mut Slots,
+    key: &'a [u8],
+}
+
+/// Where a key is stored.
+struct Site<'a> {
+    partition: RefMut<'a, u8, Partition>,
+    hash: (u64, &'a FixedState),
+    /// `None` for a new key.
+    handle: Option<Handle>,
+    slot: Slot,
+    /// The last use of a new key.
+    first_use: LastUse,
+}
+
+/// A locked key, unpacked. Dropping it stores the entry, or removes it if it has no cell.
+pub(super) struct GuardMut<'a> {
+    locked: Locked<'a>,
+    /// `None` if the partition has it unpacked.
+    unpacked: Option<Entry>,
+    /// Whether another change follows at once, so that packing can wait for that.
+    pub(super) stays_unpacked: bool,
+}
+
+impl Slots {
+    /// The sum of [`footprint::structure`].
+    pub(super) fn structure_bytes(&self) -> usize {
+        self.structure_bytes
+    }
+
+    /// How many slots there are, free ones too.
+    pub(super) fn len(&self) -> usize {
+        self.locations.len()
+    }
+
+    /// The partition of a slot's entry, and its handle there.
+    #[inline]
+    pub(super) fn locate(&self, slot: usize) -> Option<(u8, Handle)> {
+        let Location { partition, handle } = *self.locations.get(slot.try_into().ok()?)?;
+        Some((partition, handle))
+    }
+}
+
+impl<'a> Locked<'a> {
+    #[inline]
+    pub(super) fn new(
+        partition: RefMut<'a, u8, Partition>,
+        hash: (u64, &'a FixedState),
+        slots: &'a mut Slots,
+        key: &'a [u8],
+    ) -> Self {
+        let handle = partition.find(hash.0, key);
+        let slot =
+            handle.map_or_else(|| Slot(slots.locations.next()), |it| partition.get(it).slot());
+        Self {
+            site: Site { partition, hash, handle, slot, first_use: LastUse::default() },
+            slots,
+            key,
+        }
+    }
+
+    /// The key's slot, or the one that it will get.
+    #[inline]
+    pub(super) fn slot(&self) -> Slot {
+        self.site.slot
+    }
+
+    /// `None` for a new key.
+    #[inline]
+    pub(super) fn stored(&self) -> Option<Stored<'_>> {
+        self.site.stored()
+    }
+
+    #[inline]
+    pub(super) fn last_use(&self) -> &LastUse {
+        self.stored().map_or(&self.site.first_use, Stored::last_use)
+    }
+
+    /// The entry, unless it is packed. A change must leave its [`footprint::structure`] as it is.
+    #[inline]
+    pub(super) fn unpacked_mut(&mut self) -> Option<&mut Entry> {
+        self.site.unpacked_mut()
+    }
+
+    /// Stores a string as a new key, or in the place of a [plain](Raw::plain) one. `admit` sees that one, and may refuse.
+    /// Returns whether it was stored.
+    #[inline]
+    pub(super) fn put_plain(
+        &mut self,
+        new: Brief<'_>,
+        admit: impl FnOnce(Option<Brief<'_>>) -> bool,
+    ) -> bool {
+        let Self { site, slots: Slots { locations, record, structure_bytes, .. }, key } = self;
+        let old = site.stored().map(Stored::plain);
+        let is_admitted = !matches!(old, Some(None))
+            && record::pack_single(key, new, [&Seen::default(); 2], record)
+            && admit(old.flatten());
+        if is_admitted {
+            *structure_bytes += old.map_or(footprint::plain(key), |_| 0);
+            site.store_record(locations, &record.0, true);
+        }
+        is_admitted
+    }
+
+    /// Lets `change` edit the key if it is new or a packed table. Returns whether it did, as `change` tells.
+    /// Unless this edit `is_last`, the table gets room to grow.
+    #[inline]
+    pub(super) fn edit(
+        &mut self,
+        is_last: bool,
+        change: impl FnOnce(&mut Editor<'_>) -> bool,
+    ) -> bool {
+        let Self { site, slots: Slots { locations, record, scratch, structure_bytes }, key } = self;
+        let mut table = match site.long_mut() {
+            Some(bytes) => Editor::open(bytes, scratch),
+            None => match site.stored() {
+                None => Editor::create(key, record, scratch),
+                Some(Stored::Packed(raw, _)) if raw.single().is_none() => {
+                    raw.0.clone_into(&mut record.0);
+                    Editor::open(&mut record.0, scratch)
+                }
+                Some(_) => return false,
+            },
+        };
+        let before = footprint::structure(&View::Packed(table.record()));
+        if !change(&mut table) {
+            return false;
+        }
+        *structure_bytes += footprint::structure(&View::Packed(table.record()));
+        *structure_bytes -= before;
+        match site.long_mut() {
+            None => site.store_record(locations, &record.0, is_last),
+            Some(bytes)
+                if is_last && bytes.len() <= SHORT_BYTES_MAX.max(bytes.capacity() * 2 / 3) =>
+            {
+                let bytes = std::mem::take(bytes);
+                site.store_record(locations, &bytes, true);
+            }
+            Some(_) => {}
+        }
+        true
+    }
+
+    /// Unpacks the key. A new one is empty.
+    pub(super) fn unpack(self) -> GuardMut<'a> {
+        let unpacked = match self.stored() {
+            None => Some(Entry::new(Key::from(self.key), self.slot())),
+            Some(Stored::Packed(raw, head)) => Some(raw.open().unpack(head.slot)),
+            Some(Stored::Unpacked(..)) => None,
+        };
+        self.slots.structure_bytes -=
+            self.stored().map_or(0, |it| footprint::structure(&it.view()));
+        GuardMut { locked: self, unpacked, stays_unpacked: false }
+    }
+}
+
+impl Site<'_> {
+    #[inline(always)]
+    fn stored(&self) -> Option<Stored<'_>> {
+        Some(self.partition.get(self.handle?))
+    }
+
+    #[inline]
+    fn unpacked_mut(&mut self) -> Option<&mut Entry> {
+        self.partition.unpacked_mut(self.handle?)
+    }
+
+    #[inline]
+    fn long_mut(&mut self) -> Option<&mut Vec<u8>> {
+        self.partition.long_mut(self.handle?).map(|(bytes, _)| bytes)
+    }
+
+    #[inline]
+    fn store_record(&mut self, locations: &mut Places<Location>, record: &[u8], is_last: bool) {
+        if let Some(handle) = self.handle.filter(|it| self.partition.fits(*it, record)) {
+            self.partition.overwrite(handle, record);
+        } else if is_last && record.len() <= SHORT_BYTES_MAX {
+            self.replace(locations, Some(Form::Short(record)));
+        } else {
+            let mut long = Vec::with_capacity(record::capacity_for(record.len()));
+            long.extend_from_slice(record);
+            self.replace(locations, Some(Form::Long(long)));
+        }
+    }
+
+    /// Stores the key in a new place, or removes it.
+    fn replace(&mut self, locations: &mut Places<Location>, form: Option<Form<'_>>) {
+        let mut last_use = std::mem::take(&mut self.first_use);
+        if let Some(handle) = self.handle.take() {
+            let moved;
+            (last_use, moved) = self.partition.remove(self.hash, handle);
+            if let Some(location) = moved.and_then(|moved| locations.get_mut(moved.0)) {
+                location.handle = handle;
+            }
+            // It is the next free slot.
+            locations.take(self.slot.0);
+        }
+        if let Some(form) = form {
+            let handle = self.partition.insert(self.hash, Head { slot: self.slot, last_use }, form);
+            locations.put(Location { partition: *self.partition.key(), handle });
+            self.handle = Some(handle);
+        } else if self.partition.len() == 0 {
+            *self.partition = Partition::default();
+        }
+    }
+}
+
+impl Deref for GuardMut<'_> {
+    type Target = Entry;
+
+    #[inline]
+    fn deref(&self) -> &Entry {
+        self.unpacked.as_ref().unwrap_or_else(|| match self.locked.stored() {
+            Some(Stored::Unpacked(entry, _)) => entry,
+            _ => unreachable!("the guard has what the partition has not"),
+        })
+    }
+}
+
+impl DerefMut for GuardMut<'_> {
+    #[inline]
+    fn deref_mut(&mut self) -> &mut Entry {
+        let entry = self.unpacked.as_mut().or_else(|| self.locked.unpacked_mut());
+        entry.expect("the guard has what the partition has not")
+    }
+}
+
+impl Drop for GuardMut<'_> {
+    fn drop(&mut self) {
+        let Locked { site, slots: Slots { locations, record, scratch, structure_bytes }, .. } =
+            &mut self.locked;
+        let Some(entry) = self.unpacked.as_mut().or_else(|| site.unpacked_mut()) else { return };
+        if entry.whole.is_none() && entry.fields.is_none() {
+            site.replace(locations, None);
+        } else if !self.stays_unpacked && record::pack(entry, record, scratch) {
+            *structure_bytes += footprint::structure(&View::Packed(Raw(&record.0).open()));
+            site.store_record(locations, &record.0, true);
+        } else {
+            *structure_bytes += footprint::structure(&entry.view());
+            if let Some(entry) = self.unpacked.take() {
+                site.replace(locations, Some(Form::Unpacked(entry)));
+            }
+        }
+    }
+}

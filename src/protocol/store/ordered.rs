@@ -1,0 +1,132 @@
+//! The members of a key by score or by hash, numbered from 0.
+//!
+//! A large key keeps these orders (`orders`). A small one sorts only the part that a read asks for.
+
+use std::ops::Range;
+
+use either::Either::{Left, Right};
+
+use super::cells::Cells;
+use super::names::Names;
+use super::orders::{Edge, Order, hash, hash_rank, score_rank};
+use super::record::Name;
+use super::shown::Kind;
+use super::view::View;
+use crate::protocol::model::role::{self, Role};
+
+/// The name of a hash field or a member, and its value.
+type Member<'a> = (&'a [u8], &'a [u8]);
+
+pub(in crate::protocol) struct Ordered<'a>(Form<'a>);
+
+enum Form<'a> {
+    /// The members with their ranks, in the order of their fields, which breaks ties.
+    Few(Vec<(u64, Member<'a>)>),
+    /// `span` is the part of `names` that has the wanted role.
+    Many { names: &'a Names, cells: &'a Cells, span: Range<usize> },
+}
+
+impl<'a> Ordered<'a> {
+    pub(super) fn new(view: &View<'a>, by: Order, of_role: Role) -> Self {
+        if let Some((names, cells)) =
+            view.fields().and_then(|it| Some((it.cells.order(by)?, &it.cells)))
+        {
+            let (from, to) = of_role.range();
+            let span = match by {
+                Order::Hash | Order::Slice(_) => names.before(&from)..names.before(&to),
+                Order::Place | Order::Score | Order::Name => 0..names.len(),
+            };
+            return Self(Form::Many { names, cells, span });
+        }
+        let mut few = Vec::with_capacity(view.live(of_role));
+        view.elements(of_role).for_each(|cell| {
+            let (name, value) = (cell.stem(), cell.value().unwrap_or_default());
+            let rank = if by == Order::Score { score_rank(role::score(value)) } else { hash(name) };
+            few.push((rank, (name, value)));
+        });
+        Self(Form::Few(few))
+    }
+
+    pub(in crate::protocol) fn len(&self) -> usize {
+        match &self.0 {
+            Form::Few(few) => few.len(),
+            Form::Many { span, .. } => span.len(),
+        }
+    }
+
+    /// How many come before a point, which is given as in `orders`. Its number begins at `start`, and a name may follow.
+    fn before(&self, point: &[u8], start: usize) -> usize {
+        match &self.0 {
+            Form::Few(few) => {
+                let (rank, name) = point[start..].split_first_chunk().expect("a rank has a number");
+                let point = (u64::from_be_bytes(*rank), name);
+                few.iter().filter(|(rank, (name, _))| (*rank, *name) < point).count()
+            }
+            Form::Many { names, span, .. } => {
+                names.before(point).clamp(span.start, span.end) - span.start
+            }
+        }
+    }
+
+    /// How many come before this point, by score.
+    pub(in crate::protocol) fn before_score(&self, score: f64, edge: Edge<'_>) -> usize {
+        self.before(&edge.rank(score), 0)
+    }
+
+    /// How many have a smaller hash.
+    pub(in crate::protocol) fn before_hash(&self, kind: Kind, hash: u64) -> usize {
+        self.before(&hash_rank(kind.role(), hash), 1)
+    }
+
+    /// The members with a range of numbers.
+    pub(in crate::protocol) fn part(
+        &self,
+        wanted: Range<usize>,
+    ) -> impl DoubleEndedIterator<Item = Member<'a>> + use<'a, '_> {
+        let end = wanted.end.min(self.len());
+        let start = wanted.start.min(end);
+        match &self.0 {
+            Form::Few(few) => {
+                let ranks = (0..).zip(few).map(|(at, (rank, _))| u128::from(*rank) << 64 | at);
+                Left(
+                    sorted_part(ranks.collect(), start..end)
+                        .into_iter()
+                        .map(|it| few[it as usize].1),
+                )
+            }
+            Form::Many { names, cells, span } => {
+                Right(names.part(span.start + start..span.start + end).filter_map(|place| {
+                    let (field, cell) = cells.placed_at(place)?;
+                    Some((Name::of(field).stem, cell.content.value()?))
+                }))
+            }
+        }
+    }
+
+    /// The members with these numbers, in the given order.
+    pub(in crate::protocol) fn chosen(&self, numbers: &[usize]) -> Vec<Member<'a>> {
+        // To find one takes longer the more there are.
+        let few = numbers.len() < (self.len() / 16).clamp(2, 1_024);
+        let all: Vec<_> = if few { Vec::new() } else { self.part(0..self.len()).collect() };
+        let one = |number: &usize| match few {
+            true => self.part(*number..number + 1).next(),
+            false => all.get(*number).copied(),
+        };
+        numbers.iter().filter_map(one).collect()
+    }
+}
+
+/// What `all` would have in a range if it were sorted.
+fn sorted_part(mut all: Vec<u128>, wanted: Range<usize>) -> Vec<u128> {
+    if wanted.is_empty() {
+        return Vec::new();
+    }
+    if wanted.start > 0 {
+        all.select_nth_unstable(wanted.start);
+        all.drain(..wanted.start);
+    }
+    all.select_nth_unstable(wanted.len() - 1);
+    all.truncate(wanted.len());
+    all.sort_unstable();
+    all
+}

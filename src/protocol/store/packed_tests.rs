@@ -1,0 +1,166 @@
+//! A packed key behaves as an unpacked one does.
+
+use fastrand::Rng;
+
+use super::partition::Stored;
+use super::*;
+use crate::protocol::model::role::{self, Place};
+use crate::protocol::model::stamp::{Epoch, Lamport};
+
+const KINDS: [Kind; 6] = [Kind::Text, Kind::Hash, Kind::Set, Kind::List, Kind::Sorted, Kind::Other];
+const NAMES: [&[u8]; 5] = [b"", b"b", b"ab", b"c", &[b'a'; 130]];
+
+fn field(random: &mut Rng, kind: Kind, names: usize) -> Field {
+    let (name, origin) = (NAMES[random.usize(..names)], Origin(random.u64(1..3)));
+    match (random.u8(..40), kind) {
+        (0..3, _) => Field::whole_key(),
+        (3..6, _) => role::deadline_field(),
+        (6, _) => role::end_field(WallTime(random.u64(..3))),
+        (7, _) => role::hash_field(name),
+        (_, Kind::Text) if names < 3 => Field::whole_key(),
+        (_, Kind::Text) => role::count_field(origin),
+        (_, Kind::Hash) => role::hash_field(name),
+        (_, Kind::Set) => role::set_field(name, origin),
+        (_, Kind::List) => role::list_field(Place {
+            number: name.len() as i64 - 1,
+            origin,
+            index: random.u32(255..257),
+        }),
+        (_, Kind::Sorted) => role::sorted_field(name),
+        (_, Kind::Other) => Field::new(&[b"x", name].concat()),
+    }
+}
+
+fn content(random: &mut Rng, stamp: Stamp) -> Content {
+    let earlier = Stamp { lamport: Lamport(stamp.lamport.0 - random.u64(..9)), ..stamp };
+    match random.u8(..10) {
+        0..2 => Content::Tombstone,
+        2..4 => role::count_value(random.i64(-5..5), Some(earlier)),
+        4..6 => vec![random.u8(..); random.choice([0, 1, 127, 128, 400, 900]).unwrap()].into(),
+        _ => Content::from(&role::score_value(random.i8(-1..3).into())[..]),
+    }
+}
+
+/// Everything that commands can read.
+fn reads(shown: Shown<'_>, field: &Field) -> impl PartialEq + fmt::Debug + use<> {
+    let own = |(name, value): (&[u8], &[u8])| (name.to_vec(), value.to_vec());
+    let ordered =
+        [(Kind::Hash, Order::Hash), (Kind::Set, Order::Hash), (Kind::Sorted, Order::Score)].map(
+            |(kind, by)| {
+                let all = shown.ordered(kind, by)?;
+                let before = match by {
+                    Order::Score => [Edge::First, Edge::At(b"b"), Edge::After(b"b"), Edge::Last]
+                        .map(|it| all.before_score(1.0, it)),
+                    _ => [0, 1, 2, 3].map(|it| all.before_hash(kind, hash(NAMES[it]))),
+                };
+                Some((before, [0..9, 1..3, 2..2].map(|it| Vec::from_iter(all.part(it).map(own)))))
+            },
+        );
+    let mut cells = Vec::from_iter(shown.cells().map(|it| (it.0, it.1.to_vec(), it.2)));
+    cells.sort();
+    let list =
+        [shown.elements().nth(1), shown.elements().nth_back(1), shown.elements().next_back()];
+    (
+        (shown.kind(), shown.deadline(), shown.end(), shown.version(), shown.bytes_max()),
+        (shown.text().map(Vec::from), shown.count(Origin(1)), shown.dot(field), shown.set_size()),
+        KINDS.map(|it| (shown.count_of(it), shown.has_other_than(it))),
+        NAMES.map(|it| Vec::from_iter(shown.adds(&role::set_prefix(it)))),
+        Vec::from_iter(shown.stream_range(b"xab", b"xb").rev().map(own)),
+        list.map(|it| it.map(|(place, value)| (place, value.to_vec()))),
+        (ordered, cells, shown.copied(Origin(9))),
+    )
+}
+
+fn books(store: &Store, key: &Key, field: &Field) -> impl PartialEq + fmt::Debug + use<> {
+    let by_dot = |dot| (dot, (store.cell(dot), store.end_over(dot)));
+    (
+        store.kept(&Cursor::default(), usize::MAX, false).0,
+        BTreeMap::from_iter(store.dots_at(key).into_iter().map(by_dot)),
+        BTreeSet::from_iter(store.displaced().iter().copied()),
+        (store.fingerprint(), store.clients_fingerprint_at(WallTime(1 << 63)), store.newest()),
+        (
+            store.cells(),
+            store.bytes(),
+            store.tombstones(),
+            store.keys_live(),
+            store.first_deadline(),
+        ),
+        (store.books.shared.clone(), store.books.content_bytes, store.seen(key, field, Origin(1))),
+        store.reader().look(key, WallTime(1), |shown| reads(shown, field)),
+    )
+}
+
+fn sorted(mut merged: Merged) -> Merged {
+    if let Merged::Won { lost } = &mut merged {
+        lost.sort_by_key(|it| it.dot);
+    }
+    merged
+}
+
+#[test]
+fn a_packed_key_merges_and_reads_as_one_that_is_never_packed() {
+    let (key, mut packed_steps) = (Key::from("k"), 0);
+    for seed in 0..240 {
+        let random = &mut Rng::with_seed(seed);
+        let (kind, names) = (KINDS[seed as usize % 6], random.usize(1..=NAMES.len()));
+        let (origins, base) =
+            (random.u64(1..4), random.choice([10, 1 << 32, u64::MAX / 2]).unwrap());
+        let [mut packed, mut unpacked] = [(); 2].map(|()| Store::new(1));
+        [&mut packed, &mut unpacked].into_iter().for_each(|it| it.note_writer(Origin(1)));
+        for step in 0..40 {
+            let (origin, seq) = (Origin(random.u64(1..=origins)), base + step * 37);
+            let lamport = Lamport(base + step + random.u64(..3));
+            let stamp =
+                Stamp { epoch: Epoch((step + random.u64(..3)) as u32 / 30), lamport, origin };
+            let (field, content) = (field(random, kind, names), content(random, stamp));
+            let seen =
+                if random.bool() { packed.seen(&key, &field, origin) } else { Seen::default() };
+            let known = Seen::of(Vec::from_iter(
+                (random.u8(..9) == 0).then_some(Dot { origin: Origin(7), seq }),
+            ))
+            .unwrap();
+
+            let cell = CellWrite {
+                key: key.clone(),
+                field: field.clone(),
+                content: content.clone(),
+                seen: seen.clone(),
+            };
+            let [one, other] = [&packed, &unpacked].map(|store| {
+                let mut draft = store.reader().copy(&key);
+                draft.stage(field.clone(), content.clone(), origin);
+                let staged = draft.look(WallTime(1), |shown| reads(shown, &field));
+                (
+                    staged,
+                    store.would_lose(stamp, seq, &cell),
+                    store.tombstones_over(stamp, seq, &cell),
+                )
+            });
+            assert_eq!(one, other, "seed {seed}, step {step}");
+
+            let new =
+                || (NewCell { stamp, seq, content: content.clone(), seen: seen.clone() }, &known);
+            assert_eq!(
+                sorted(packed.merge_known(&key, &field, new(), random.u8(..4) > 0, true)),
+                sorted(unpacked.merge_known(&key, &field, new(), false, false)),
+                "seed {seed}, step {step}"
+            );
+            assert_eq!(
+                books(&packed, &key, &field),
+                books(&unpacked, &key, &field),
+                "seed {seed}, step {step}"
+            );
+            let entry = packed.map.get(&key).unwrap();
+            packed_steps += usize::from(matches!(entry.stored(), Stored::Packed(..)));
+            assert_eq!(
+                packed.memory_bytes(),
+                footprint::key(&entry.view()) + packed.tombstone_bytes()
+            );
+            drop(entry);
+            if let Some(dot) = packed.books.tombstones.first().copied().filter(|_| random.bool()) {
+                assert_eq!(packed.collect(dot), unpacked.collect(dot));
+            }
+        }
+    }
+    assert!(packed_steps > 240 * 40 / 3, "{packed_steps}");
+}

@@ -1,0 +1,291 @@
+//! Which keys are packed, and how a record is written and changed.
+
+use std::ops::Range;
+
+use super::item::{Context, Item, Name, Writer};
+use super::{Header, INTACT, LIVE, Line, Raw, Record, is_live, offset, tag};
+use crate::protocol::model::packed::{Packed, Packer};
+use crate::protocol::model::role::Role;
+use crate::protocol::store::Fingerprint;
+use crate::protocol::store::entry::Entry;
+use crate::protocol::store::version::Brief;
+
+/// The longest record in a slab, and the longest that is not a table.
+pub(in crate::protocol::store) const SHORT_BYTES_MAX: usize = 512;
+/// The most cells in a table: 128 elements, and room for controls and tombstones. Unit tests pass it sooner.
+const CELLS_MAX: usize = if cfg!(test) { 6 } else { 144 };
+/// What each further cell may add in name and value. Longer values gain little from packing, and are cheaper to share
+/// than to copy.
+const CONTENT_BYTES_PER_CELL: usize = 96;
+/// What a cell may add to a record in all. Offsets stay within 15 bits.
+const BYTES_PER_CELL: usize = CONTENT_BYTES_PER_CELL + 48;
+/// About what a writer takes. A table with more writers than cells is packed again, which drops the unused ones.
+const WRITER_BYTES: usize = 20;
+
+/// Changes a table. It keeps the counts in the header, and the caller keeps the sum.
+pub(in crate::protocol::store) struct Editor<'a> {
+    bytes: &'a mut Vec<u8>,
+    scratch: &'a mut Packer,
+    header: Header,
+    /// Where the cells begin.
+    start: usize,
+}
+
+/// Whether a key with so many cells, and so many bytes of names and values, is small enough to pack.
+#[inline]
+pub(in crate::protocol::store) fn is_small(cells: usize, bytes: usize) -> bool {
+    cells <= CELLS_MAX
+        && bytes <= SHORT_BYTES_MAX + cells.saturating_sub(1) * CONTENT_BYTES_PER_CELL
+}
+
+/// The allocation for a record outside the slabs. Allocators have four sizes per doubling, so the rest is free room to grow.
+#[inline]
+pub(in crate::protocol::store) fn capacity_for(bytes: usize) -> usize {
+    let bytes = bytes.max(SHORT_BYTES_MAX + 1);
+    bytes.next_multiple_of(1 << (bytes.ilog2() - 2))
+}
+
+/// Writes the record of a key without fields. Returns false if it is too long.
+#[inline]
+pub(in crate::protocol::store) fn pack_single(
+    key: &[u8],
+    cell: Brief<'_>,
+    context: Context<'_>,
+    record: &mut Packer,
+) -> bool {
+    if key.len() + cell.value_bytes() > SHORT_BYTES_MAX {
+        return false;
+    }
+    record.0.clear();
+    record.string(key);
+    record.0.push(0);
+    let (start, writer) = (record.0.len(), Writer::of(cell, 0));
+    writer.write(record);
+    record.0[start - 1] = (record.0.len() - start) as u8;
+    Item::write(record, &Name::of(&[]), cell, context, writer);
+    record.0.len() <= SHORT_BYTES_MAX
+}
+
+/// Writes an entry's record. Returns false if the entry is to stay unpacked.
+pub(in crate::protocol::store) fn pack(
+    entry: &Entry,
+    record: &mut Packer,
+    scratch: &mut Packer,
+) -> bool {
+    // The node's own keys share their values with its components.
+    if entry.key.is_reserved() {
+        return false;
+    }
+    let whole = entry.whole.as_ref();
+    let Some(fields) = &entry.fields else {
+        return whole.is_some_and(|it| pack_single(&entry.key, it.brief(), it.context(), record));
+    };
+    let cells = fields.cells.len() + usize::from(whole.is_some());
+    let bytes = entry.key.len() + fields.bytes + whole.map_or(0, |it| it.brief().value_bytes());
+    if fields.cells.are_many() || !is_small(cells, bytes) {
+        return false;
+    }
+    let mut table = Editor::create(&entry.key, record, scratch);
+    for (field, cell) in entry.cells() {
+        let name = Name::of(field);
+        let at = if name.is_element() { table.header.count } else { table.header.controls };
+        if !table.is_of_type(&name) || table.bytes.len() > bytes_max(cells) {
+            return false;
+        }
+        table.put(Err(at.into()), &name, cell.brief(), cell.context());
+    }
+    table.set_sum(fields.sum, fields.is_listed);
+    true
+}
+
+fn bytes_max(cells: usize) -> usize {
+    SHORT_BYTES_MAX + cells * BYTES_PER_CELL
+}
+
+impl<'a> Editor<'a> {
+    /// Starts a table without cells.
+    #[inline]
+    pub(in crate::protocol::store) fn create(
+        key: &[u8],
+        record: &'a mut Packer,
+        scratch: &'a mut Packer,
+    ) -> Self {
+        record.0.clear();
+        record.string(key);
+        record.0.extend_from_slice(&Header::EMPTY.bytes());
+        record.0.extend_from_slice(&0u128.to_le_bytes());
+        Self { start: record.0.len(), bytes: &mut record.0, scratch, header: Header::EMPTY }
+    }
+
+    /// Opens a table, and drops its padding.
+    #[inline]
+    pub(in crate::protocol::store) fn open(
+        bytes: &'a mut Vec<u8>,
+        scratch: &'a mut Packer,
+    ) -> Self {
+        let mut rest = Packed::new(bytes);
+        let header = Header::read(rest.string().and(rest.array()).expect(INTACT));
+        let start = bytes.len() - rest.rest().len() + size_of::<u128>();
+        let table = Self { bytes, scratch, header, start };
+        let end = table.line(header.count.into());
+        table.bytes.truncate(end);
+        table
+    }
+
+    #[inline(always)]
+    pub(in crate::protocol::store) fn record(&self) -> Record<'_> {
+        Raw(self.bytes).open()
+    }
+
+    /// Whether the table can take a field. `at` is the result of [`Record::search`].
+    #[inline]
+    pub(in crate::protocol::store) fn admits(
+        &self,
+        at: Result<usize, usize>,
+        name: &Name<'_>,
+        cell: Brief<'_>,
+    ) -> bool {
+        let cells = usize::from(self.header.count) + usize::from(at.is_err());
+        cells <= CELLS_MAX
+            && self.bytes.len() + name.stem.len() + cell.value_bytes() <= bytes_max(cells)
+            && usize::from(self.header.writer_bytes) <= (cells + 1) * WRITER_BYTES
+            && self.is_of_type(name)
+    }
+
+    /// Whether the key keeps a single type with this field. A string and counts are one.
+    #[inline]
+    fn is_of_type(&self, name: &Name<'_>) -> bool {
+        let has_string = || self.record().control(Role::Other).is_some_and(|it| it.value.is_some());
+        match self.header.count > self.header.controls {
+            _ if !name.is_element() => true,
+            true => name.role == self.header.role,
+            false => name.role == Role::Count || !has_string(),
+        }
+    }
+
+    /// Replaces or adds a cell that the table [admits](Self::admits).
+    pub(in crate::protocol::store) fn put(
+        &mut self,
+        at: Result<usize, usize>,
+        name: &Name<'_>,
+        cell: Brief<'_>,
+        context: Context<'_>,
+    ) {
+        let record = self.record();
+        let (writer, end) = (Writer::find(record.writers, cell.stamp), record.cells.len());
+        let span = at.map_or(end..end, |at| record.bytes_of(at));
+        self.header = record.header_after(at, name, cell.value.is_some());
+        let writer = writer.unwrap_or_else(|| self.add_writer(cell));
+
+        let [low, high] = (span.start as u16 | cell.value.map_or(0, |_| LIVE)).to_le_bytes();
+        let (Ok(number) | Err(number)) = at;
+        let lines = self.line(number)..self.line(number + usize::from(at.is_ok()));
+        splice(self.bytes, lines, &[low, high, tag(cell.seq)]);
+
+        self.scratch.0.clear();
+        Item::write(self.scratch, name, cell, context, writer);
+        self.replace_bytes(span);
+    }
+
+    /// Removes a tombstone.
+    pub(in crate::protocol::store) fn remove(&mut self, at: usize) {
+        let (span, line) = (self.record().bytes_of(at), self.line(at)..self.line(at + 1));
+        self.header.controls -= u8::from(at < self.header.controls.into());
+        self.header.count -= 1;
+        splice(self.bytes, line, &[]);
+        self.scratch.0.clear();
+        self.replace_bytes(span);
+    }
+
+    #[inline]
+    pub(in crate::protocol::store) fn set_sum(&mut self, sum: Fingerprint, is_listed: bool) {
+        self.bytes[self.start - size_of::<u128>()..self.start]
+            .copy_from_slice(&sum.0.to_le_bytes());
+        self.header.is_listed = is_listed;
+        self.write_header();
+    }
+
+    /// Where a line of the directory begins.
+    #[inline]
+    fn line(&self, number: usize) -> usize {
+        let Header { cell_bytes, writer_bytes, .. } = self.header;
+        self.start + usize::from(cell_bytes + writer_bytes) + number * size_of::<Line>()
+    }
+
+    fn add_writer(&mut self, first: Brief<'_>) -> Writer {
+        let (writer, end) = (Writer::of(first, self.header.writer_bytes.into()), self.line(0));
+        self.scratch.0.clear();
+        writer.write(self.scratch);
+        splice(self.bytes, end..end, &self.scratch.0);
+        self.header.writer_bytes += self.scratch.0.len() as u16;
+        writer
+    }
+
+    /// Replaces a span of the cells by the scratch buffer.
+    #[inline]
+    fn replace_bytes(&mut self, span: Range<usize>) {
+        let growth = self.scratch.0.len().wrapping_sub(span.len()) as u16;
+        if growth != 0 && span.end < self.header.cell_bytes.into() {
+            let directory = self.line(0);
+            for line in self.bytes[directory..].as_chunks_mut().0 {
+                let step = growth * u16::from(offset(*line) > span.start);
+                [line[0], line[1]] =
+                    u16::from_le_bytes([line[0], line[1]]).wrapping_add(step).to_le_bytes();
+            }
+        }
+        splice(self.bytes, self.start + span.start..self.start + span.end, &self.scratch.0);
+        self.header.cell_bytes = self.header.cell_bytes.wrapping_add(growth);
+        self.write_header();
+    }
+
+    #[inline]
+    fn write_header(&mut self) {
+        let end = self.start - size_of::<u128>();
+        self.bytes[end - Header::BYTES..end].copy_from_slice(&self.header.bytes());
+    }
+}
+
+impl Record<'_> {
+    /// Where a cell lies among the cells.
+    #[inline]
+    fn bytes_of(&self, at: usize) -> Range<usize> {
+        offset(self.directory[at])..self.cells.len() - self.item(at).bytes_after()
+    }
+
+    /// The counts once a cell is replaced or added.
+    #[inline]
+    fn header_after(&self, at: Result<usize, usize>, name: &Name<'_>, will_live: bool) -> Header {
+        let mut header = self.header;
+        header.count += u8::from(at.is_err());
+        if !name.is_element() {
+            header.controls += u8::from(at.is_err());
+            return header;
+        }
+        let change = i8::from(will_live) - i8::from(at.is_ok_and(|at| is_live(self.directory[at])));
+        (header.role, header.live) = (name.role, header.live.wrapping_add_signed(change));
+        if name.role == Role::Set && change != 0 {
+            let (Ok(number) | Err(number)) = at;
+            let is_same = |line: &&Line| self.element(**line).stem == name.stem;
+            let before = self.directory[header.controls.into()..number].iter().rev();
+            let after = self.directory[number + usize::from(at.is_ok())..].iter();
+            if before.take_while(is_same).chain(after.take_while(is_same)).any(|it| is_live(*it)) {
+                header.adds_again = header.adds_again.wrapping_add_signed(change);
+            }
+        }
+        header
+    }
+}
+
+#[inline(always)]
+fn splice(bytes: &mut Vec<u8>, old: Range<usize>, new: &[u8]) {
+    if old.len() != new.len() {
+        let (before, after) = (bytes.len(), bytes.len() + new.len() - old.len());
+        if after > bytes.capacity() {
+            bytes.reserve_exact(capacity_for(after) - before);
+        }
+        bytes.resize(before.max(after), 0);
+        bytes.copy_within(old.end..before, old.start + new.len());
+        bytes.truncate(after);
+    }
+    bytes[old.start..old.start + new.len()].copy_from_slice(new);
+}

@@ -1,0 +1,297 @@
+//! One cell within a record.
+//!
+//! A byte of flags says which of these follow: name, value, writer, owner, list index, Lamport step, sequence step, and
+//! context. A *writer* is an origin and an epoch, with the numbers that its cells count their steps from. Cells refer to
+//! it by its offset, so each can be read and replaced without the others.
+
+use std::cmp::Ordering;
+
+use super::INTACT;
+use crate::protocol::model::cell::{Content, Field, Seen};
+use crate::protocol::model::id::Origin;
+use crate::protocol::model::packed::{Packed, Packer, flag};
+use crate::protocol::model::role::{self, Place, Role};
+use crate::protocol::model::stamp::{Epoch, Lamport, Stamp};
+use crate::protocol::store::version::{Brief, Cell};
+
+const LIVE: u8 = 1;
+const NAME: u8 = 1 << 1;
+const VALUE: u8 = 1 << 2;
+const WRITER: u8 = 1 << 3;
+const OWNER: u8 = 1 << 4;
+const LAMPORT: u8 = 1 << 5;
+const SEQ: u8 = 1 << 6;
+const CONTEXT: u8 = 1 << 7;
+
+/// What a cell's writer had seen, and what is known beyond that.
+pub(in crate::protocol::store) type Context<'a> = [&'a Seen; 2];
+
+/// A field, split so that a record need not repeat its role or its owner.
+#[derive(Clone, Copy)]
+pub(in crate::protocol::store) struct Name<'a> {
+    pub(in crate::protocol::store) role: Role,
+    /// The name of a hash field or a member, the number of a list element, or else the whole field.
+    pub(in crate::protocol::store) stem: &'a [u8],
+    /// The origin in the name of a count, a set member or a list element.
+    owner: Option<Origin>,
+    /// [`Place::index`].
+    index: u32,
+}
+
+/// A cell, of which the name and the value are decoded.
+#[derive(Clone, Copy)]
+pub(in crate::protocol::store) struct Item<'a> {
+    flags: u8,
+    pub(super) role: Role,
+    pub(in crate::protocol::store) stem: &'a [u8],
+    pub(in crate::protocol::store) value: Option<&'a [u8]>,
+    rest: &'a [u8],
+    writers: &'a [u8],
+}
+
+/// An entry in a record's list of writers.
+#[derive(Clone, Copy)]
+pub(super) struct Writer {
+    pub(super) offset: usize,
+    stamp: Stamp,
+    seq: u64,
+}
+
+impl<'a> Name<'a> {
+    #[inline]
+    pub(in crate::protocol::store) fn of(field: &'a [u8]) -> Self {
+        let role = Role::of(field);
+        let origin = |bytes: Option<&[u8; 8]>| bytes.map(|it| Origin(u64::from_be_bytes(*it)));
+        let (stem, owner, index) = match role {
+            Role::Hash | Role::Sorted => (role::name(field), None, 0),
+            Role::Count => (&[][..], origin(field.last_chunk()), 0),
+            Role::Set => {
+                (role::member_of_prefix(role::set_prefix_of(field)), origin(field.last_chunk()), 0)
+            }
+            Role::List => {
+                let index = field.last_chunk().map_or(0, |it| u32::from_be_bytes(*it));
+                (&field[1..9], origin(field[9..].first_chunk()), index)
+            }
+            Role::Deadline | Role::End | Role::Other => (field, None, 0),
+        };
+        Self { role, stem, owner, index }
+    }
+
+    /// A name that sorts just before all adds of a set member.
+    pub(super) fn before_member(member: &'a [u8]) -> Self {
+        Self { role: Role::Set, stem: member, owner: None, index: 0 }
+    }
+
+    /// Whether the cell is a part of the value, and does not apply to the whole key.
+    #[inline]
+    pub(in crate::protocol::store) fn is_element(&self) -> bool {
+        match self.role {
+            Role::Deadline | Role::End => false,
+            Role::Other => !self.stem.is_empty(),
+            _ => true,
+        }
+    }
+
+    pub(in crate::protocol::store) fn field(&self) -> Field {
+        let owner = self.owner.unwrap_or(Origin(0));
+        match self.role {
+            Role::Hash => role::hash_field(self.stem),
+            Role::Sorted => role::sorted_field(self.stem),
+            Role::Count => role::count_field(owner),
+            Role::Set => role::set_field(self.stem, owner),
+            Role::List => role::list_field(self.place()),
+            Role::Deadline | Role::End | Role::Other => Field::new(self.stem),
+        }
+    }
+
+    /// The position of a list element.
+    #[inline]
+    pub(in crate::protocol::store) fn place(&self) -> Place {
+        let number = self.stem.first_chunk().map_or(0, |it| i64::from_be_bytes(*it) ^ i64::MIN);
+        Place { number, origin: self.owner.unwrap_or(Origin(0)), index: self.index }
+    }
+}
+
+impl Writer {
+    /// A writer whose numbers are those of its first cell.
+    pub(super) fn of(first: Brief<'_>, offset: usize) -> Self {
+        Self { offset, stamp: first.stamp, seq: first.seq }
+    }
+
+    /// The writer of a stamp.
+    #[inline]
+    pub(super) fn find(writers: &[u8], stamp: Stamp) -> Option<Self> {
+        let mut rest = Packed::new(writers);
+        std::iter::from_fn(|| Self::read(writers.len() - rest.rest().len(), &mut rest))
+            .find(|it| (it.stamp.origin, it.stamp.epoch) == (stamp.origin, stamp.epoch))
+    }
+
+    #[inline(always)]
+    fn read(offset: usize, rest: &mut Packed<'_>) -> Option<Self> {
+        let (origin, epoch) = (rest.origin()?, Epoch(rest.number()? as u32));
+        let stamp = Stamp { epoch, lamport: Lamport(rest.number()?), origin };
+        Some(Self { offset, stamp, seq: rest.number()? })
+    }
+
+    #[inline]
+    pub(super) fn write(self, out: &mut Packer) {
+        out.0.extend_from_slice(&self.stamp.origin.0.to_le_bytes());
+        out.number(self.stamp.epoch.0.into());
+        out.number(self.stamp.lamport.0);
+        out.number(self.seq);
+    }
+}
+
+impl<'a> Item<'a> {
+    /// Decodes the cell at the start of `bytes`.
+    #[inline(always)]
+    pub(super) fn new(bytes: &'a [u8], role: Role, writers: &'a [u8]) -> Self {
+        let mut rest = Packed::new(bytes);
+        let flags = rest.byte().expect(INTACT);
+        let stem = if flags & NAME == 0 { &[] } else { rest.string().expect(INTACT) };
+        let value = if flags & VALUE == 0 { &[] } else { rest.string().expect(INTACT) };
+        let value = (flags & LIVE != 0).then_some(value);
+        Self { flags, role, stem, value, rest: rest.rest(), writers }
+    }
+
+    /// Encodes a cell.
+    #[inline(always)]
+    pub(super) fn write(
+        out: &mut Packer,
+        name: &Name<'_>,
+        cell: Brief<'_>,
+        context: Context<'_>,
+        writer: Writer,
+    ) {
+        let value = cell.value.unwrap_or_default();
+        let owner = name.owner.filter(|it| *it != cell.stamp.origin);
+        let lamport = step(writer.stamp.lamport.0, cell.stamp.lamport.0);
+        let seq = step(writer.seq, cell.seq);
+        let has_context = context.iter().any(|it| !it.entries().is_empty());
+        out.0.push(
+            flag(LIVE, cell.value.is_some())
+                | flag(NAME, !name.stem.is_empty())
+                | flag(VALUE, !value.is_empty())
+                | flag(WRITER, writer.offset > 0)
+                | flag(OWNER, owner.is_some())
+                | flag(LAMPORT, lamport > 0)
+                | flag(SEQ, seq > 0)
+                | flag(CONTEXT, has_context),
+        );
+        for bytes in [name.stem, value] {
+            if !bytes.is_empty() {
+                out.string(bytes);
+            }
+        }
+        if writer.offset > 0 {
+            out.number(writer.offset as u64);
+        }
+        if let Some(owner) = owner {
+            out.0.extend_from_slice(&owner.0.to_le_bytes());
+        }
+        if name.role == Role::List {
+            out.0.extend_from_slice(&name.index.to_le_bytes());
+        }
+        for step in [lamport, seq] {
+            if step > 0 {
+                out.number(step);
+            }
+        }
+        if has_context {
+            context.into_iter().for_each(|it| out.seen(it));
+        }
+    }
+
+    /// Compares this cell's field with another of its role.
+    #[inline(always)]
+    pub(super) fn compare(&self, other: &Name<'_>) -> Ordering {
+        let length = |stem: &[u8]| if other.role == Role::Set { stem.len() } else { 0 };
+        (length(self.stem), self.stem).cmp(&(length(other.stem), other.stem)).then_with(|| {
+            let own = self.name();
+            (own.owner, own.index).cmp(&(other.owner, other.index))
+        })
+    }
+
+    #[inline(always)]
+    pub(in crate::protocol::store) fn name(&self) -> Name<'a> {
+        self.read_name(&mut Packed::new(self.rest)).expect(INTACT).0
+    }
+
+    #[inline(always)]
+    pub(in crate::protocol::store) fn brief(&self) -> Brief<'a> {
+        self.read_brief(&mut Packed::new(self.rest)).expect(INTACT)
+    }
+
+    #[inline]
+    pub(in crate::protocol::store) fn has_context(&self) -> bool {
+        self.flags & CONTEXT != 0
+    }
+
+    /// An owned [`Context`].
+    #[inline]
+    pub(in crate::protocol::store) fn context(&self) -> (Seen, Seen) {
+        if !self.has_context() {
+            return Default::default();
+        }
+        let rest = &mut Packed::new(self.rest);
+        self.read_brief(rest).and_then(|_| rest.seen().zip(rest.seen())).expect(INTACT)
+    }
+
+    /// Unpacks the cell. It shares the provenance of `other` if it can.
+    #[inline]
+    pub(in crate::protocol::store) fn unpack(&self, other: Option<&Cell>) -> Cell {
+        let Brief { stamp, seq, value } = self.brief();
+        let content = value.map_or(Content::Tombstone, Content::from);
+        Cell::beside(other, (stamp, seq), content, self.context())
+    }
+
+    /// How many bytes follow the cell.
+    #[inline]
+    pub(super) fn bytes_after(&self) -> usize {
+        let rest = &mut Packed::new(self.rest);
+        self.read_brief(rest).expect(INTACT);
+        if self.has_context() {
+            rest.seen().and(rest.seen()).expect(INTACT);
+        }
+        rest.rest().len()
+    }
+
+    #[inline(always)]
+    fn number_if(&self, flag: u8, rest: &mut Packed<'_>) -> Option<u64> {
+        if self.flags & flag == 0 { Some(0) } else { rest.number() }
+    }
+
+    /// The name, and the offset of the writer.
+    #[inline(always)]
+    fn read_name(&self, rest: &mut Packed<'_>) -> Option<(Name<'a>, usize)> {
+        let writer = self.number_if(WRITER, rest)? as usize;
+        let owner = match self.role {
+            _ if self.flags & OWNER != 0 => rest.origin(),
+            Role::Count | Role::Set | Role::List => {
+                Packed::new(self.writers.get(writer..)?).origin()
+            }
+            _ => None,
+        };
+        let index = if self.role == Role::List { u32::from_le_bytes(rest.array()?) } else { 0 };
+        Some((Name { role: self.role, stem: self.stem, owner, index }, writer))
+    }
+
+    #[inline(always)]
+    fn read_brief(&self, rest: &mut Packed<'_>) -> Option<Brief<'a>> {
+        let (_, offset) = self.read_name(rest)?;
+        let writer = Writer::read(offset, &mut Packed::new(self.writers.get(offset..)?))?;
+        let lamport = Lamport(after(writer.stamp.lamport.0, self.number_if(LAMPORT, rest)?));
+        let seq = after(writer.seq, self.number_if(SEQ, rest)?);
+        Some(Brief { stamp: Stamp { lamport, ..writer.stamp }, seq, value: self.value })
+    }
+}
+
+/// The distance between two numbers, with its sign in the lowest bit.
+fn step(from: u64, to: u64) -> u64 {
+    let step = to.wrapping_sub(from).cast_signed();
+    (step << 1 ^ step >> 63).cast_unsigned()
+}
+
+fn after(from: u64, step: u64) -> u64 {
+    from.wrapping_add(step >> 1 ^ (step & 1).wrapping_neg())
+}

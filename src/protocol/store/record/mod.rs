@@ -1,0 +1,319 @@
+//! A small key as one run of bytes, which is searched and changed in place. The format never leaves memory.
+//!
+//! ```text
+//! a string or a deleted key    key | writer | cell
+//! a table: any other key       key | header | cells | writers | directory
+//! ```
+//!
+//! A table's cells lie in the order of their arrival, and its directory lists them by name. First come the *controls*, which
+//! apply to the whole key: its own cell, its deadline and its ends. The *elements* follow, and all have one role. A key
+//! with values of several types, which only concurrent writes produce, is not packed.
+//!
+//! `item` has the format of a cell, and `edit` writes records.
+
+mod edit;
+mod item;
+
+use std::ops::Range;
+
+pub(super) use edit::{Editor, SHORT_BYTES_MAX, capacity_for, is_small, pack, pack_single};
+pub(super) use item::{Item, Name};
+
+use super::Fingerprint;
+use super::entry::{Entry, Fields};
+use super::index::Slot;
+use super::version::Brief;
+use crate::protocol::model::cell::{Field, Key};
+use crate::protocol::model::packed::Packed;
+use crate::protocol::model::role::{ROLES, Role};
+use crate::protocol::model::stamp::Dot;
+
+const INTACT: &str = "a record is read as it was written";
+
+/// Marks a table in the byte after the key. Otherwise that byte is the length of the writer.
+const TABLE: u8 = 1 << 7;
+const LISTED: u8 = 1 << 6;
+/// The roles by their [index](Role::index).
+const BY_INDEX: [Role; ROLES] = {
+    use Role::{Count, Deadline, End, Hash, List, Other, Set, Sorted};
+    [Deadline, End, Count, Hash, Set, List, Sorted, Other]
+};
+
+/// A line of the directory: 15 bits of offset, one that says whether the cell is live, and the [`tag`] of its dot.
+type Line = [u8; 3];
+const LIVE: u16 = 1 << 15;
+
+/// The bytes of a record, perhaps with padding behind them.
+#[derive(Clone, Copy)]
+pub(super) struct Raw<'a>(pub(super) &'a [u8]);
+
+/// A record, divided into its parts.
+#[derive(Clone, Copy)]
+pub(super) struct Record<'a> {
+    pub(super) key: &'a [u8],
+    pub(super) header: Header,
+    /// [`Fields::sum`]; `None` unless it is a table.
+    sum: Option<&'a [u8; 16]>,
+    cells: &'a [u8],
+    writers: &'a [u8],
+    directory: &'a [Line],
+}
+
+/// What a table says about its cells.
+#[derive(Clone, Copy)]
+pub(super) struct Header {
+    /// The role of the elements.
+    pub(super) role: Role,
+    /// [`Fields::is_listed`].
+    pub(super) is_listed: bool,
+    controls: u8,
+    count: u8,
+    /// How many elements are live.
+    pub(super) live: u8,
+    /// How many of those add a set member that another one adds too.
+    pub(super) adds_again: u8,
+    cell_bytes: u16,
+    writer_bytes: u16,
+}
+
+/// The live elements of a record, in order. Skipping some does not decode them.
+pub(super) struct Live<'r, 'a> {
+    record: &'r Record<'a>,
+    lines: std::slice::Iter<'a, Line>,
+}
+
+/// A byte that tells most dots of a record apart.
+#[inline]
+fn tag(seq: u64) -> u8 {
+    (seq.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 56) as u8
+}
+
+#[inline]
+fn offset([low, high, _]: Line) -> usize {
+    (u16::from_le_bytes([low, high]) & !LIVE).into()
+}
+
+#[inline]
+fn is_live([low, high, _]: Line) -> bool {
+    u16::from_le_bytes([low, high]) & LIVE != 0
+}
+
+impl Header {
+    const BYTES: usize = 9;
+    const EMPTY: Self = Self::read([Role::Other as u8, 0, 0, 0, 0, 0, 0, 0, 0]);
+
+    #[inline(always)]
+    const fn read(
+        [form, controls, count, live, adds_again, a, b, c, d]: [u8; Self::BYTES],
+    ) -> Self {
+        let (role, is_listed) = (BY_INDEX[form as usize % ROLES], form & LISTED != 0);
+        let (cell_bytes, writer_bytes) = (u16::from_le_bytes([a, b]), u16::from_le_bytes([c, d]));
+        Self { role, is_listed, controls, count, live, adds_again, cell_bytes, writer_bytes }
+    }
+
+    #[inline]
+    fn bytes(self) -> [u8; Self::BYTES] {
+        let form = TABLE | if self.is_listed { LISTED } else { 0 } | self.role as u8;
+        let ([a, b], [c, d]) = (self.cell_bytes.to_le_bytes(), self.writer_bytes.to_le_bytes());
+        [form, self.controls, self.count, self.live, self.adds_again, a, b, c, d]
+    }
+}
+
+impl<'a> Raw<'a> {
+    #[inline]
+    pub(super) fn key(self) -> &'a [u8] {
+        Packed::new(self.0).string().unwrap_or_default()
+    }
+
+    /// The only cell, unless the record is a table.
+    #[inline(always)]
+    pub(super) fn single(self) -> Option<Item<'a>> {
+        let mut rest = Packed::new(self.0);
+        let length = rest.string().and(rest.byte()).filter(|it| it & TABLE == 0)?;
+        let (writer, cell) = rest.rest().split_at(length.into());
+        Some(Item::new(cell, Role::Other, writer))
+    }
+
+    /// The only cell, if it is a string whose writer had seen no other's version.
+    #[inline]
+    pub(super) fn plain(self) -> Option<Brief<'a>> {
+        self.single().filter(|it| it.value.is_some() && !it.has_context()).map(|it| it.brief())
+    }
+
+    #[inline(always)]
+    pub(super) fn open(self) -> Record<'a> {
+        let mut rest = Packed::new(self.0);
+        let (key, rest) = (rest.string().expect(INTACT), rest.rest());
+        if rest[0] & TABLE == 0 {
+            let (writers, cells) = rest[1..].split_at(rest[0].into());
+            let header = Header { controls: 1, count: 1, ..Header::EMPTY };
+            return Record { key, header, sum: None, cells, writers, directory: &[[0; 3]] };
+        }
+        let (header, rest) = rest.split_first_chunk().expect(INTACT);
+        let (header, (sum, rest)) =
+            (Header::read(*header), rest.split_first_chunk().expect(INTACT));
+        let (cells, rest) = rest.split_at(header.cell_bytes.into());
+        let (writers, rest) = rest.split_at(header.writer_bytes.into());
+        let (directory, _) = rest[..size_of::<Line>() * usize::from(header.count)].as_chunks();
+        Record { key, header, sum: Some(sum), cells, writers, directory }
+    }
+}
+
+impl<'a> Record<'a> {
+    /// How many cells it has, tombstones included.
+    #[inline]
+    pub(super) fn len(&self) -> usize {
+        self.directory.len()
+    }
+
+    /// [`Fields::sum`] of a table.
+    #[inline]
+    pub(super) fn sum(&self) -> Option<Fingerprint> {
+        self.sum.map(|it| Fingerprint(u128::from_le_bytes(*it)))
+    }
+
+    /// The cell with this number in the directory.
+    #[inline(always)]
+    pub(super) fn item(&self, at: usize) -> Item<'a> {
+        let mut item = self.element(self.directory[at]);
+        if at < self.header.controls.into() {
+            item.role = Role::of(item.stem);
+        }
+        item
+    }
+
+    #[inline(always)]
+    fn element(&self, line: Line) -> Item<'a> {
+        Item::new(&self.cells[offset(line)..], self.header.role, self.writers)
+    }
+
+    /// All cells, with the controls first.
+    pub(super) fn items(&self) -> impl Iterator<Item = Item<'a>> {
+        (0..self.len()).map(|at| self.item(at))
+    }
+
+    #[inline]
+    pub(super) fn controls(&self) -> impl Iterator<Item = Item<'a>> {
+        (0..self.header.controls.into()).map(|at| self.item(at))
+    }
+
+    /// The control of a role that has at most one: [`Role::Other`] for the whole key's.
+    #[inline]
+    pub(super) fn control(&self, role: Role) -> Option<Item<'a>> {
+        if self.header.controls == 0 { None } else { self.controls().find(|it| it.role == role) }
+    }
+
+    /// The numbers of the elements, if they have this role.
+    #[inline]
+    fn span(&self, role: Role) -> Range<usize> {
+        let first = if role == self.header.role { self.header.controls.into() } else { self.len() };
+        first..self.len()
+    }
+
+    /// The live elements of a role.
+    #[inline]
+    pub(super) fn live(&self, role: Role) -> Live<'_, 'a> {
+        Live { record: self, lines: self.directory[self.span(role)].iter() }
+    }
+
+    /// The live parts of a stream with names from `from` to `to`, inclusive.
+    pub(super) fn stream_range(&self, from: &[u8], to: &[u8]) -> Live<'_, 'a> {
+        let lines = &self.directory[self.span(Role::Other)];
+        let lines = &lines[lines.partition_point(|it| self.element(*it).stem < from)..];
+        let lines = &lines[..lines.partition_point(|it| self.element(*it).stem <= to)];
+        Live { record: self, lines: lines.iter() }
+    }
+
+    /// The number of the cell with this name, or the number that it would get.
+    pub(super) fn search(&self, name: &Name<'_>) -> Result<usize, usize> {
+        let Range { mut start, mut end } = match name.is_element() {
+            true => self.span(name.role),
+            false => 0..self.header.controls.into(),
+        };
+        while start < end {
+            let middle = start.midpoint(end);
+            let bytes = &self.cells[offset(self.directory[middle])..];
+            match Item::new(bytes, name.role, self.writers).compare(name) {
+                std::cmp::Ordering::Less => start = middle + 1,
+                std::cmp::Ordering::Equal => return Ok(middle),
+                std::cmp::Ordering::Greater => end = middle,
+            }
+        }
+        Err(start)
+    }
+
+    /// The live adds of a set member.
+    pub(super) fn adds(&self, member: &[u8]) -> impl Iterator<Item = Item<'a>> {
+        let (Ok(first) | Err(first)) = self.search(&Name::before_member(member));
+        let rest = self.directory[first..].iter().map(|line| self.element(*line));
+        rest.take_while(move |it| it.stem == member).filter(|it| it.value.is_some())
+    }
+
+    /// The number of the cell with this dot. It decodes only cells with the dot's tag.
+    #[inline]
+    pub(super) fn position(&self, dot: Dot) -> Option<usize> {
+        let is_it = |at: &usize| self.item(*at).brief().dot() == dot;
+        if self.len() == 1 {
+            return Some(0).filter(is_it);
+        }
+        let found = memchr::memchr_iter(tag(dot.seq), self.directory.as_flattened());
+        found.filter(|at| at % size_of::<Line>() == 2).map(|at| at / size_of::<Line>()).find(is_it)
+    }
+
+    pub(super) fn unpack(&self, slot: Slot) -> Entry {
+        self.unpack_only(slot, self.items())
+    }
+
+    /// Unpacks the cells that a version of `field` competes with.
+    pub(super) fn unpack_around(&self, field: &[u8]) -> Entry {
+        let name = Name::of(field);
+        let own = self.search(&name).ok().filter(|_| name.is_element());
+        self.unpack_only(Slot(0), self.controls().chain(own.map(|at| self.item(at))))
+    }
+
+    fn unpack_only(&self, slot: Slot, items: impl Iterator<Item = Item<'a>>) -> Entry {
+        let mut entry = Entry::new(Key::from(self.key), slot);
+        let mut named: Vec<(Field, _)> = Vec::new();
+        for item in items {
+            let field = item.name().field();
+            if field.is_whole_key() {
+                entry.whole = Some(item.unpack(None));
+            } else {
+                let cell = item.unpack(named.last().map(|(_, cell)| cell).or(entry.whole.as_ref()));
+                named.reserve_exact(self.len() - named.len());
+                named.push((field, cell));
+            }
+        }
+        if !named.is_empty() {
+            // Counts sort before the controls.
+            named.sort_by(|one, other| one.0.cmp(&other.0));
+            let fields = entry.fields.insert(Box::new(Fields::sorted(named)));
+            (fields.sum, fields.is_listed) =
+                (self.sum().unwrap_or_default(), self.header.is_listed);
+        }
+        entry
+    }
+}
+
+impl<'a> Iterator for Live<'_, 'a> {
+    type Item = Item<'a>;
+
+    #[inline(always)]
+    fn next(&mut self) -> Option<Item<'a>> {
+        Some(self.record.element(*self.lines.find(|it| is_live(**it))?))
+    }
+
+    fn nth(&mut self, number: usize) -> Option<Item<'a>> {
+        Some(self.record.element(*self.lines.by_ref().filter(|it| is_live(**it)).nth(number)?))
+    }
+}
+
+impl<'a> DoubleEndedIterator for Live<'_, 'a> {
+    fn next_back(&mut self) -> Option<Item<'a>> {
+        self.nth_back(0)
+    }
+
+    fn nth_back(&mut self, number: usize) -> Option<Item<'a>> {
+        Some(self.record.element(*self.lines.by_ref().filter(|it| is_live(**it)).nth_back(number)?))
+    }
+}

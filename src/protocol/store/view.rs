@@ -1,0 +1,337 @@
+//! Reads the cells of a key in the same way, whether it is packed or not.
+
+use std::borrow::Cow;
+use std::ops::Bound;
+
+use either::Either::{Left, Right};
+
+use super::Fingerprint;
+use super::entry::{Entry, Fields};
+use super::record::{Item, Name, Record};
+use super::version::{Brief, Cell};
+use crate::protocol::model::cell::{CellWrite, Content, Field, Key, Seen};
+use crate::protocol::model::id::Origin;
+use crate::protocol::model::role::{self, Role};
+use crate::protocol::model::stamp::{Dot, Stamp};
+use crate::protocol::model::time::WallTime;
+
+/// All cells of a key.
+pub(super) enum View<'a> {
+    Packed(Record<'a>),
+    Unpacked(&'a Entry),
+}
+
+/// One cell with its name.
+#[derive(Clone, Copy)]
+pub(super) enum CellView<'a> {
+    Packed(Item<'a>),
+    Unpacked(&'a [u8], &'a Cell),
+}
+
+fn unpacked<'a>((field, cell): (&'a [u8], &'a Cell)) -> CellView<'a> {
+    CellView::Unpacked(field, cell)
+}
+
+impl<'a> View<'a> {
+    #[inline]
+    pub(super) fn key(&self) -> &'a [u8] {
+        match self {
+            Self::Packed(record) => record.key,
+            Self::Unpacked(entry) => &entry.key,
+        }
+    }
+
+    /// The key, in the store's own memory if it can be shared.
+    #[inline]
+    pub(super) fn owned_key(&self) -> Key {
+        match self {
+            Self::Packed(record) => record.key.into(),
+            Self::Unpacked(entry) => entry.key.clone(),
+        }
+    }
+
+    /// The fields of an unpacked key.
+    #[inline]
+    pub(super) fn fields(&self) -> Option<&'a Fields> {
+        if let Self::Unpacked(entry) = self { entry.fields.as_deref() } else { None }
+    }
+
+    /// How many cells have a field, tombstones included.
+    pub(super) fn field_count(&self) -> usize {
+        match self {
+            Self::Packed(record) => record.len() - usize::from(self.whole().is_some()),
+            Self::Unpacked(_) => self.fields().map_or(0, |it| it.cells.len()),
+        }
+    }
+
+    /// How many elements of a role are live.
+    #[inline]
+    pub(super) fn live(&self, role: Role) -> usize {
+        match self {
+            Self::Packed(record) if record.header.role == role => record.header.live.into(),
+            _ => self.fields().map_or(0, |it| it.live(role)),
+        }
+    }
+
+    /// How many elements of any role are live.
+    #[inline]
+    pub(super) fn live_elements(&self) -> usize {
+        match self {
+            Self::Packed(record) => record.header.live.into(),
+            Self::Unpacked(_) => self.fields().map_or(0, |it| it.shown() - it.live(Role::Deadline)),
+        }
+    }
+
+    /// How many members a set has.
+    #[inline]
+    pub(super) fn members(&self) -> usize {
+        match self {
+            Self::Packed(record) => self.live(Role::Set) - usize::from(record.header.adds_again),
+            Self::Unpacked(_) => self.fields().map_or(0, Fields::members),
+        }
+    }
+
+    /// Whether several origins have counted, or have added one member.
+    #[inline]
+    pub(super) fn is_shared(&self) -> bool {
+        self.live(Role::Count) > 1 || self.live(Role::Set) > self.members()
+    }
+
+    /// Whether the key has a value, even if its deadline has passed.
+    #[inline]
+    pub(super) fn is_live(&self) -> bool {
+        self.live_elements() > 0 || self.string().is_some()
+    }
+
+    /// [`Fields::sum`], if the key has fields.
+    #[inline]
+    pub(super) fn sum(&self) -> Option<Fingerprint> {
+        match self {
+            Self::Packed(record) => record.sum(),
+            Self::Unpacked(_) => self.fields().map(|it| it.sum),
+        }
+    }
+
+    /// The cell of the whole key.
+    #[inline]
+    pub(super) fn whole(&self) -> Option<CellView<'a>> {
+        match self {
+            Self::Packed(record) => record.control(Role::Other).map(CellView::Packed),
+            Self::Unpacked(entry) => Some(CellView::Unpacked(&[], entry.whole.as_ref()?)),
+        }
+    }
+
+    /// Its value.
+    #[inline]
+    pub(super) fn string(&self) -> Option<&'a [u8]> {
+        self.whole()?.value()
+    }
+
+    /// When the key expires, in milliseconds since 1970.
+    #[inline]
+    pub(super) fn deadline(&self) -> Option<u64> {
+        let value = match self {
+            Self::Packed(record) => record.control(Role::Deadline)?.value,
+            Self::Unpacked(_) => {
+                let fields = self.fields().filter(|it| it.live(Role::Deadline) > 0)?;
+                fields.cells.get(&role::DEADLINE_NAME)?.content.value()
+            }
+        };
+        value.map(role::deadline)
+    }
+
+    #[inline]
+    pub(super) fn cell(&self, field: &[u8]) -> Option<CellView<'a>> {
+        match self {
+            Self::Packed(record) => {
+                Some(CellView::Packed(record.item(record.search(&Name::of(field)).ok()?)))
+            }
+            Self::Unpacked(_) if field.is_empty() => self.whole(),
+            Self::Unpacked(_) => {
+                let cells = &self.fields()?.cells;
+                cells.placed_at(cells.place(field)?.place()).map(unpacked)
+            }
+        }
+    }
+
+    /// The cell with this dot, and with the place that the index names.
+    #[inline]
+    pub(super) fn find(&self, dot: Dot, place: u32) -> Option<CellView<'a>> {
+        match self {
+            Self::Packed(record) => Some(CellView::Packed(record.item(record.position(dot)?))),
+            Self::Unpacked(entry) => entry.find(dot, place).map(unpacked),
+        }
+    }
+
+    /// All cells: that of the whole key first, the others in an order that may differ between replicas.
+    pub(super) fn cells(&self) -> impl Iterator<Item = CellView<'a>> {
+        match self {
+            Self::Packed(record) => Left(record.items().map(CellView::Packed)),
+            Self::Unpacked(entry) => Right(entry.cells().map(unpacked)),
+        }
+    }
+
+    /// The live elements of a role, in the order of their fields.
+    #[inline]
+    pub(super) fn elements(&self, role: Role) -> impl DoubleEndedIterator<Item = CellView<'a>> {
+        if let Self::Packed(record) = self {
+            return Left(record.live(role).map(CellView::Packed));
+        }
+        let (from, to) = role.range();
+        let cells = self.fields().filter(|it| it.live(role) > 0).map(|fields| {
+            let list = (role == Role::List).then(|| fields.cells.elements(fields.live(role)));
+            let named = || fields.cells.range(Bound::Included(&from), Bound::Excluded(&to));
+            list.flatten().unwrap_or_else(named)
+        });
+        Right(cells.unwrap_or_default().filter(|(_, cell)| cell.shows()).map(unpacked))
+    }
+
+    /// The cells that say that the key has expired, each with that deadline.
+    #[inline]
+    pub(super) fn ends(&self) -> impl Iterator<Item = (WallTime, CellView<'a>)> {
+        match self {
+            Self::Packed(record) => {
+                let ends = record.controls().filter(|it| Role::of(it.stem) == Role::End);
+                Left(ends.map(|it| (role::end(it.stem), CellView::Packed(it))))
+            }
+            Self::Unpacked(_) => {
+                let ends = self.fields().into_iter().flat_map(Fields::ends);
+                Right(ends.map(|(end, field, cell)| (end, CellView::Unpacked(field, cell))))
+            }
+        }
+    }
+
+    #[inline]
+    pub(super) fn has_ends(&self) -> bool {
+        match self {
+            Self::Packed(record) => record.control(Role::End).is_some(),
+            Self::Unpacked(entry) => entry.has_ends(),
+        }
+    }
+
+    /// An entry with at least the cells that a version of `field` could lose to.
+    pub(super) fn around(&self, field: &[u8]) -> Cow<'a, Entry> {
+        match self {
+            Self::Packed(record) => Cow::Owned(record.unpack_around(field)),
+            Self::Unpacked(entry) => Cow::Borrowed(entry),
+        }
+    }
+
+    /// What `origin` has seen of a field if it writes here: the cell, and what it covers or is covered by.
+    pub(super) fn seen(&self, field: &Field, origin: Origin) -> Seen {
+        let mut seen = Seen::default();
+        if role::begins(field) {
+            self.cells().for_each(|cell| cell.add_to(&mut seen, origin));
+        } else {
+            self.whole().inspect(|cell| cell.add_to(&mut seen, origin));
+            self.cell(field).inspect(|cell| cell.add_to(&mut seen, origin));
+        }
+        if self.has_ends() {
+            // Writes carry the time at which the key was recreated, so that their effect does not depend on whether
+            // the end has been collected.
+            for (end, cell) in self.ends() {
+                let (of_writer, known) = cell.context();
+                seen.insert_ends(end.max(of_writer.ends()).max(known.ends()));
+            }
+        }
+        // Its own earlier writes are implied.
+        seen.forget(Dot { origin, seq: 0 }, &Seen::default());
+        seen
+    }
+}
+
+impl<'a> CellView<'a> {
+    pub(super) fn field(&self) -> Field {
+        match self {
+            Self::Packed(item) => item.name().field(),
+            Self::Unpacked(field, _) => Field::new(field),
+        }
+    }
+
+    /// The name of a hash field or a member.
+    #[inline]
+    pub(super) fn stem(&self) -> &'a [u8] {
+        match self {
+            Self::Packed(item) => item.stem,
+            Self::Unpacked(field, _) => Name::of(field).stem,
+        }
+    }
+
+    /// `None` for a tombstone.
+    #[inline]
+    pub(super) fn value(&self) -> Option<&'a [u8]> {
+        match self {
+            Self::Packed(item) => item.value,
+            Self::Unpacked(_, cell) => cell.content.value(),
+        }
+    }
+
+    #[inline]
+    pub(super) fn shows(&self) -> bool {
+        self.value().is_some()
+    }
+
+    /// The bytes of its field and value, if it is live.
+    pub(super) fn content_bytes(&self) -> Option<usize> {
+        self.value().map(|value| match self {
+            Self::Packed(_) => self.field().len() + value.len(),
+            Self::Unpacked(field, _) => field.len() + value.len(),
+        })
+    }
+
+    #[inline]
+    pub(super) fn brief(&self) -> Brief<'a> {
+        match self {
+            Self::Packed(item) => item.brief(),
+            Self::Unpacked(_, cell) => cell.brief(),
+        }
+    }
+
+    pub(super) fn stamp(&self) -> Stamp {
+        self.brief().stamp
+    }
+
+    pub(super) fn dot(&self) -> Dot {
+        self.brief().dot()
+    }
+
+    /// What its writer had seen, and what this node has merged beyond that.
+    #[inline]
+    pub(super) fn context(&self) -> (Cow<'a, Seen>, Cow<'a, Seen>) {
+        match self {
+            Self::Packed(item) => {
+                let (seen, known) = item.context();
+                (Cow::Owned(seen), Cow::Owned(known))
+            }
+            Self::Unpacked(_, cell) => (Cow::Borrowed(cell.seen()), Cow::Borrowed(cell.known())),
+        }
+    }
+
+    pub(super) fn unpack(&self) -> Cell {
+        match self {
+            Self::Packed(item) => item.unpack(None),
+            Self::Unpacked(_, cell) => Cell::clone(cell),
+        }
+    }
+
+    /// The cell as it is sent and journaled.
+    #[inline]
+    pub(super) fn to_write(self, key: Key) -> CellWrite {
+        let content = match self {
+            Self::Packed(item) => item.value.map_or(Content::Tombstone, Content::from),
+            Self::Unpacked(_, cell) => cell.content.clone(),
+        };
+        CellWrite { key, field: self.field(), content, seen: self.context().0.into_owned() }
+    }
+
+    /// Adds this version, unless `origin` wrote it, and all that is known to precede it.
+    #[inline]
+    fn add_to(&self, seen: &mut Seen, origin: Origin) {
+        let ((of_writer, known), dot) = (self.context(), self.brief().dot());
+        seen.merge(&of_writer);
+        seen.merge(&known);
+        if dot.origin != origin {
+            seen.insert(dot);
+        }
+    }
+}
