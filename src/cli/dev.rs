@@ -299,7 +299,7 @@ async fn open(args: &DevArgs) -> Result<(Cluster, Vec<Peer>), Exit> {
 fn open_resp(node: &Node, port: u16, tls: Option<&Tls>) -> Result<RespListener, OpenError> {
     let open = |port| {
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-        RespListener::open_with_tls(node.clone(), address, RespSettings::default(), tls.cloned())
+        RespListener::open_with(node.clone(), address, RespSettings::default(), tls.cloned(), 1)
     };
     open(port).or_else(|_| open(0))
 }

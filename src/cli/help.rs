@@ -57,7 +57,10 @@ const NODE_FLAGS: [Group; 8] = [
         ],
     ),
     ("Disk", &["durability", "sync-interval", "salvage", "merge"]),
-    ("Limits", &["max-memory", "maxmemory-policy", "backlog-size", "max-value", "max-clients"]),
+    (
+        "Limits",
+        &["max-memory", "maxmemory-policy", "backlog-size", "max-value", "max-clients", "threads"],
+    ),
     (
         "Security",
         &[

@@ -274,8 +274,14 @@ async fn open(settings: &Settings) -> Result<Opened, Exit> {
         );
     }
     let address = settings.resp();
-    let resp = RespListener::open_with_tls(node.clone(), address, guard, tls.clone())
-        .map_err(|error| taken("--resp", &with_sources(&error)))?;
+    let resp = RespListener::open_with(
+        node.clone(),
+        address,
+        guard,
+        tls.clone(),
+        settings.threads.unwrap_or(1),
+    )
+    .map_err(|error| taken("--resp", &with_sources(&error)))?;
     let address = settings.http();
     let http =
         HttpListener::open_with_access(node.clone(), address, access).await.map_err(|error| {

@@ -91,15 +91,19 @@ impl Node {
     pub fn get(&self, key: impl AsRef<[u8]>) -> Option<Vec<u8>> {
         let (key, now) = (key.as_ref(), wall());
         let replica = self.replicas().of_key(key)?;
-        replica.read(|reader| reader.string(key, now, |value| value.map(<[u8]>::to_vec)))
+        replica.read(key, |reader| reader.string(key, now, |value| value.map(<[u8]>::to_vec)))
     }
 
     /// Reads at one instant, so that no write is seen in part. `read` may be called more than once.
     ///
     /// **The read is local and may be stale, even in strong mode.** See [`Node::get`].
     #[inline]
-    pub fn read<T>(&self, read: impl FnMut(&Reader) -> T) -> T {
-        self.home().read(read)
+    pub fn read<T>(&self, mut read: impl FnMut(&Reader) -> T) -> T {
+        let home = self.home();
+        home.reader.undivided(&mut read).unwrap_or_else(|| {
+            let _guard = home.lock();
+            read(&home.reader)
+        })
     }
 
     /// Locks the shard for a batch of requests.

@@ -31,7 +31,7 @@ class Program {
   constructor(args, folder) {
     const binary = process.env.QUORUMOR_BIN;
     if (!binary) throw new Error("set QUORUMOR_BIN to the path of the quorumor binary");
-    const inherited = Object.entries(process.env).filter(([name]) => !name.startsWith("QUORUMOR_"));
+    const inherited = Object.entries(process.env).filter(([name]) => !/^QUORUMOR_(?!THREADS$)/.test(name));
     this.#child = spawn(resolve(binary), args, { cwd: folder, env: Object.fromEntries(inherited) });
     for (const stream of [this.#child.stdout, this.#child.stderr]) {
       stream.setEncoding("utf8").on("data", (text) => (this.output += text));

@@ -10,6 +10,7 @@ use tempfile::TempDir;
 
 use crate::common::needs::{node_js, python, tool};
 use crate::common::{Launch, NodeProcess, Reply, eventually, finish, quorumor, succeed};
+use crate::harness::Setup;
 
 /// Arguments: the folder of the files, a port with TLS, and one that also requires a client certificate.
 const REDIS_PY: &str = r#"
@@ -59,6 +60,32 @@ process.exitCode = 1;
   assert.deepEqual(await Promise.all([direct.quit(), found.quit()]), ["OK", "OK"]);
   process.exitCode = 0;
 })();
+"#;
+
+/// Arguments: the folder of the files, the port, and how often this has run before.
+const CONCURRENT: &str = r#"
+import sys, redis
+from concurrent.futures import ThreadPoolExecutor
+folder, port, earlier = sys.argv[1:]
+
+def connect():
+    return redis.from_url(f"rediss://localhost:{port}", ssl_ca_certs=f"{folder}/ca.crt", retry=None)
+
+def work(number):
+    client, large = connect(), bytes([number]) * 1_000_000
+    assert client.set(f"large:{number}", large) and client.get(f"large:{number}") == large
+    for _ in range(20):
+        one, other = client.pipeline().incr("{n}1").incr("{n}2").execute()
+        assert one == other and len(set(client.mget("{n}1", "{n}2"))) == 1
+    client.publish("done", number)
+
+subscriber = connect().pubsub()
+subscriber.subscribe("done")
+assert subscriber.get_message(timeout=60)["type"] == "subscribe"
+list(ThreadPoolExecutor(8).map(work, range(8)))
+assert {int(subscriber.get_message(timeout=60)["data"]) for _ in range(8)} == set(range(8))
+assert int(connect().get("{n}1")) == 160 * (int(earlier) + 1)
+assert connect().info()["threads"] == 4
 "#;
 
 /// Writes `ca.crt`, `server` and `client` certificates from it, and a self-signed `stranger`, each with its key.
@@ -118,6 +145,27 @@ fn redis_py_connects_with_tls() {
     let ports = nodes.each_ref().map(|node| node.resp.port().to_string());
     succeed(python().args(["-c", REDIS_PY]).arg(folder.path()).args(ports));
 }
+
+fn four_threads_serve_tls_with_a_member_off_and_after_a_restart(setup: Setup) {
+    let (folder, mut fleet) = (certificates(), setup.start(3, &["--threads=4"]));
+    let (certificate, key) = (path(&folder, "server.crt"), path(&folder, "server.key"));
+    let run = |node: &NodeProcess, earlier: &str| {
+        node.await_ready();
+        succeed(
+            python()
+                .args(["-c", CONCURRENT])
+                .arg(folder.path())
+                .args([&node.resp.port().to_string(), earlier]),
+        );
+    };
+    fleet.nodes[0].end();
+    fleet.nodes[0].start_again(&["--tls-cert-file", &certificate, "--tls-key-file", &key]);
+    run(&fleet.nodes[0], "0");
+    fleet.nodes[2].kill();
+    run(&fleet.nodes[0], "1");
+}
+
+everywhere!(four_threads_serve_tls_with_a_member_off_and_after_a_restart);
 
 #[test]
 fn ioredis_connects_with_tls() {

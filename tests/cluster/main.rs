@@ -4,11 +4,16 @@
 mod common;
 mod embed;
 mod examples;
+#[macro_use]
+#[path = "../common/harness.rs"]
+#[allow(dead_code, reason = "each test binary uses a part of this")]
+mod harness;
 mod keys;
 mod mistakes;
 #[cfg(unix)]
 mod released;
 mod replicas;
+mod threads;
 mod waits;
 mod watch;
 #[path = "../common/web.rs"]

@@ -13,6 +13,7 @@ use super::{
 pub(crate) struct Fleet {
     pub(crate) nodes: Vec<NodeProcess>,
     flags: Vec<String>,
+    environment: Vec<(String, String)>,
     program: PathBuf,
 }
 
@@ -24,8 +25,20 @@ impl Fleet {
 
     /// The same with another build of the program.
     pub(crate) fn start_program(program: &Path, size: usize, flags: &[&str]) -> Self {
+        Self::launch(program, size, flags, &[])
+    }
+
+    /// The same with environment variables.
+    pub(crate) fn launch(
+        program: &Path,
+        size: usize,
+        flags: &[&str],
+        environment: &[(&str, &str)],
+    ) -> Self {
+        let environment =
+            environment.iter().map(|&(name, value)| (name.into(), value.into())).collect();
         let flags = flags.iter().map(|flag| (*flag).to_owned()).collect();
-        let mut fleet = Self { nodes: Vec::new(), flags, program: program.to_owned() };
+        let mut fleet = Self { nodes: Vec::new(), flags, environment, program: program.to_owned() };
         (0..size).for_each(|_| fleet.add());
         fleet.await_serving();
         fleet
@@ -38,7 +51,9 @@ impl Fleet {
         let mut arguments = vec![own("listen"), own("resp"), own("http")];
         arguments.extend(self.nodes.iter().map(|node| format!("--peer={}", node.listen)));
         arguments.extend(self.flags.clone());
-        let mut node = NodeProcess::prepare(Launch { name, arguments, ..Launch::default() });
+        let environment = self.environment.clone();
+        let mut node =
+            NodeProcess::prepare(Launch { name, arguments, environment, ..Launch::default() });
         node.program.clone_from(&self.program);
         node.start_again(&[]);
         self.nodes.push(node);

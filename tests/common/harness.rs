@@ -20,6 +20,16 @@ impl Setup {
     /// Strong mode has three voters per shard, so from the fourth node on some nodes do not vote.
     /// Partitioned, each shard has three replicas, so from the fourth node on some nodes forward.
     pub(crate) fn start(self, size: usize, flags: &[&str]) -> Fleet {
+        let own = self.flags(size);
+        let flags: Vec<&str> =
+            own.iter().map(String::as_str).chain(flags.iter().copied()).collect();
+        let fleet = Fleet::start(size, &flags);
+        self.await_rest(&fleet);
+        fleet
+    }
+
+    /// The flags that select this layout and mode for `size` nodes.
+    pub(crate) fn flags(self, size: usize) -> Vec<String> {
         let copies = size.min(3);
         let mut own = Vec::new();
         if self.is_strong {
@@ -30,11 +40,7 @@ impl Setup {
         } else if self.is_strong {
             own.push(format!("--voters={copies}"));
         }
-        let flags: Vec<&str> =
-            own.iter().map(String::as_str).chain(flags.iter().copied()).collect();
-        let fleet = Fleet::start(size, &flags);
-        self.await_rest(&fleet);
-        fleet
+        own
     }
 
     /// Waits until all nodes are ready, no shard moves, and each node reads a write of every other.

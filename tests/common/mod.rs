@@ -84,15 +84,19 @@ pub(crate) fn quorumor() -> Command {
     without_settings(PROGRAM.as_ref())
 }
 
-fn without_settings(program: &Path) -> Command {
-    let mut command = Command::new(program);
-    // Settings of whoever runs the tests are not settings of the tests.
+/// Hides the settings of whoever runs the tests, except the number of threads: any suite can run with several.
+pub(crate) fn remove_settings(command: &mut Command) {
     for (name, _) in std::env::vars_os() {
-        if name.to_string_lossy().starts_with("QUORUMOR_") {
+        if name.to_string_lossy().starts_with("QUORUMOR_") && name != "QUORUMOR_THREADS" {
             command.env_remove(name);
         }
     }
-    // Nor is the data directory that they used last.
+}
+
+fn without_settings(program: &Path) -> Command {
+    let mut command = Command::new(program);
+    remove_settings(&mut command);
+    // The tests must not find the data directory that the user used last.
     command.envs(["XDG_STATE_HOME", "LOCALAPPDATA"].map(|name| (name, program.join("none"))));
     command.stdin(Stdio::null());
     command

@@ -1,4 +1,4 @@
-//! Read and reply buffers, shared by the connections of one listener.
+//! Read and reply buffers, shared by the connections of one event loop.
 //!
 //! A connection needs a buffer only between the moment its socket has bytes and the moment its
 //! replies are written. With ten thousand connections and one thread for them that is a handful of
@@ -7,6 +7,7 @@
 //! What must stay true: a buffer that is given back may hold another client's bytes, so nobody ever
 //! looks beyond what was written into it since it was taken.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crate::lock::Mutex;
@@ -29,13 +30,18 @@ pub const GROWTH_BYTES_MAX: usize = 1024 * 1024 * 1024;
 #[derive(Debug, Default)]
 pub struct Buffers {
     kept: Mutex<Vec<Vec<u8>>>,
-    grown_bytes: AtomicUsize,
+    grown_bytes: Arc<AtomicUsize>,
 }
 
 impl Buffers {
     /// No buffers yet.
     pub fn new() -> Self {
         Self::default()
+    }
+
+    /// A pool for another event loop, under the same limit on growth.
+    pub(super) fn sibling(&self) -> Self {
+        Self { kept: Mutex::default(), grown_bytes: Arc::clone(&self.grown_bytes) }
     }
 
     /// A buffer with arbitrary content, or an empty one if none is at hand.

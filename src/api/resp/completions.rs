@@ -12,22 +12,29 @@
 //! sides write their own flag before they read the other's, in one total order (`SeqCst`).
 
 use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::task::Wake;
 use std::time::{Duration, Instant};
 
 use event_listener::{Event, Listener, listener};
+use mio::net::TcpStream;
 use mio::{Registry, Token as Source, Waker};
 
+use super::reply::Replies;
 use crate::lock::Mutex;
 use crate::protocol::change::Changes;
 use crate::protocol::message::Published;
 use crate::protocol::operation::Answer;
 use crate::protocol::wire::outcome::{Outcome, Token};
 use crate::server::Holder;
+use crate::system::ClientFile;
 
-/// Names a connection: its place at the listener, and its number, which no other connection ever has.
+/// Names a connection: its event loop, its place there, and its number, which no other connection ever has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Key {
+    pub(super) thread: usize,
     pub(super) place: usize,
     pub(super) id: u64,
 }
@@ -43,12 +50,18 @@ pub(super) enum Completion {
     Unblocked(Key, Outcome),
     /// Blocked clients have had their turn, so these connections may try their held commands again.
     Resumed(Vec<Key>),
-    /// Clients of peers have published this.
-    Published(Vec<Published>),
+    /// A shard is free that connections have found locked.
+    Unlocked,
+    /// The acceptor has dealt this loop a connection.
+    Accepted(Box<(TcpStream, SocketAddr, ClientFile)>),
+    /// Lines for the clients that run `MONITOR`.
+    Monitored(Vec<Key>, Box<Replies>),
+    /// Messages for subscribers.
+    Published(Arc<[Published]>),
     /// Messages for these subscribers only.
     Announced(Vec<Key>, Vec<Published>),
     /// These keys have changed.
-    Changed(Changes),
+    Changed(Arc<Changes>),
     /// Connections were closed from outside. On Windows their sockets do not report that.
     Killed,
     /// The listener is to close: in order, or at once.
@@ -64,6 +77,7 @@ impl Completion {
         match self {
             Self::Published(messages) => messages.iter().map(Published::bytes).sum(),
             Self::Changed(changes) => changes.iter().map(|(key, _)| key.len() + 64).sum(),
+            Self::Monitored(_, lines) => lines.len(),
             _ => 0,
         }
     }
@@ -134,6 +148,20 @@ impl Completions {
         self.push(completion);
     }
 
+    pub(super) fn is_behind(&self) -> bool {
+        self.offered.load(Ordering::Relaxed) > OFFERED_BYTES_MAX / 2
+    }
+
+    /// Takes only the messages for subscribers and monitors.
+    pub(super) fn take_messages(&self) -> Vec<Completion> {
+        if self.offered.load(Ordering::Relaxed) == 0 {
+            return Vec::new();
+        }
+        let taken: Vec<_> = self.queue.lock().extract_if(.., |it| it.bytes() > 0).collect();
+        self.offered.fetch_sub(taken.iter().map(Completion::bytes).sum(), Ordering::Relaxed);
+        taken
+    }
+
     /// Says that the journal is durable further than before, or has stopped.
     pub(super) fn synced(&self) {
         self.synced.store(true, Ordering::SeqCst);
@@ -199,6 +227,12 @@ impl Completions {
         let offered = taken.iter().map(Completion::bytes).sum();
         self.offered.fetch_sub(offered, Ordering::Relaxed);
         synced
+    }
+}
+
+impl Wake for Completions {
+    fn wake(self: Arc<Self>) {
+        self.push(Completion::Unlocked);
     }
 }
 

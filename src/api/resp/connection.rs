@@ -24,7 +24,6 @@ use super::session::{Pause, REPLIES_BYTES_MAX, Session, Wait};
 use super::shared::Shared;
 use super::timing::Stopwatch;
 use super::tls::TlsSession;
-use crate::protocol::message::Published;
 use crate::protocol::wire::outcome::{Outcome, Token};
 use crate::server::Position;
 use crate::server::requests::batch::Batch;
@@ -52,7 +51,7 @@ enum Next {
     Read,
     /// Execute what is there already.
     Execute,
-    /// Execute it after a pause: the node is catching up, or blocked clients come first.
+    /// Execute it after a pause: the node is catching up, its shard is locked, or blocked clients come first.
     Held,
     /// Find out where a write is.
     Ask(Wait),
@@ -115,7 +114,7 @@ pub(super) struct Connection {
     behind_since: Option<Instant>,
     /// Whether it has published since replies were last released.
     has_published: bool,
-    _file: Option<ClientFile>,
+    _file: ClientFile,
     stopwatch: Stopwatch,
     tls: Option<Box<TlsSession>>,
 }
@@ -125,10 +124,10 @@ impl Connection {
         shared: &Shared,
         card: Arc<Card>,
         place: usize,
-        file: Option<ClientFile>,
+        file: ClientFile,
         tls: Option<Box<TlsSession>>,
     ) -> Self {
-        let key = Key { place, id: card.id() };
+        let key = Key { thread: shared.number, place, id: card.id() };
         Self {
             session: Session::new(shared, Arc::clone(&card), key),
             card,
@@ -152,8 +151,13 @@ impl Connection {
         }
     }
 
-    pub(super) fn key(&self, place: usize) -> Key {
-        Key { place, id: self.card.id() }
+    pub(super) fn key(&self) -> Key {
+        self.session.key
+    }
+
+    /// Whether its next command waits for a shard's lock. Says so once.
+    pub(super) fn take_locked_out(&mut self) -> bool {
+        std::mem::take(&mut self.session.is_locked_out)
     }
 
     /// Notes what happened to the socket; whether the connection should get a turn.
@@ -266,27 +270,31 @@ impl Connection {
     }
 
     /// Executes what has been read, in a batch with others; hands on the tokens of answers that come
-    /// later.
+    /// later. Returns whether it has published.
     pub(super) fn execute(
         &mut self,
         shared: &Shared,
         batch: &mut Batch<'_>,
         outputs: &mut Vec<Vec<u8>>,
-        published: &mut Vec<Published>,
         awaited: impl FnMut(Token),
-    ) {
+    ) -> bool {
         let place = self.outgoing.place();
         let uses = batch.uses();
         let replies = self.outgoing.replies(outputs);
         let pause = self.session.run(shared, batch, &mut self.requests, replies);
         self.outgoing.wrote(awaited);
-        self.has_published |= !self.session.published.is_empty();
-        published.append(&mut self.session.published);
+        let has_published = std::mem::take(&mut self.session.has_published);
+        self.has_published |= has_published;
+        // Otherwise its messages would pile up at a loop that is busy.
+        let is_throttled =
+            (has_published || shared.monitors.is_active()) && shared.threads.is_behind();
+
         self.began = (batch.uses() != uses).then_some(place);
         let has_more = pause == Pause::Full && self.session.blocking.is_none();
         let is_held = self.session.precedence.end_turn(has_more);
         self.next = match pause {
             Pause::Full if is_held => Next::Held,
+            Pause::Drained if is_throttled => Next::Held,
             Pause::Drained => Next::Read,
             Pause::Full if self.session.blocking.is_some() => Next::Block,
             Pause::Full if self.session.is_holding() => Next::Held,
@@ -294,6 +302,7 @@ impl Connection {
             Pause::Wait(wait) => Next::Ask(wait),
             Pause::Close => Next::Close,
         };
+        has_published
     }
 
     /// The batch has ended: the replies of this turn wait for that place in the journal, if they used

@@ -1,4 +1,4 @@
-//! The listener's thread: all connections in one loop, turn after turn.
+//! One of the listener's threads, which serves its connections turn after turn. The first also accepts them.
 //!
 //! A turn looks at what has happened to the sockets, reads from those that have something, executes all
 //! of that in one batch, and sends all replies. So the requests of many clients enter the shard
@@ -22,6 +22,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap, VecDeque};
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use async_std::task::JoinHandle;
@@ -31,19 +32,18 @@ use mio::{Events, Interest, Registry, Token as Source};
 
 use super::completions::{Completion, Found, Key};
 use super::connection::{Connection, Turn};
+use super::failover;
 use super::loading::RETRY_INTERVAL;
-use super::reply::Replies;
 use super::session::Wait;
 use super::shared::Shared;
-use super::{failover, pubsub};
-use crate::protocol::change::Changes;
-use crate::protocol::message::Published;
 use crate::protocol::wire::outcome::{Outcome, Token};
 use crate::server::requests::batch::Batch;
+use crate::server::requests::locks::{EventThread, OwnReplicas};
 use crate::server::{Journaled, Position};
 use crate::task;
 
 mod accepting;
+mod messages;
 pub(super) mod post;
 
 /// How long a client may take none of its replies before it is given up: long enough for a laptop to
@@ -97,6 +97,11 @@ pub(super) struct EventLoop {
     served: Vec<usize>,
     /// Those whose replies wait for the journal, by the place in it.
     parked: VecDeque<(Position, Key)>,
+    /// Those whose next command waits for a shard's lock.
+    locked_out: BTreeSet<usize>,
+    /// Those that were handed messages and have not sent them.
+    notified: BTreeSet<usize>,
+    thread: EventThread,
     /// Whether most of those that were served last wait for the journal.
     mostly_writes: bool,
     /// Those whose replies the shard gives later.
@@ -113,21 +118,25 @@ pub(super) struct EventLoop {
 }
 
 impl EventLoop {
-    /// A listener that listens already.
+    /// The loop with the `listener` accepts connections for all.
     pub(super) fn new(
         shared: Arc<Shared>,
         registry: Registry,
-        mut listener: TcpListener,
+        mut listener: Option<TcpListener>,
     ) -> io::Result<Self> {
-        registry.register(&mut listener, LISTENER, Interest::READABLE)?;
-        let synced = Arc::clone(&shared.completions);
+        if let Some(listener) = &mut listener {
+            registry.register(listener, LISTENER, Interest::READABLE)?;
+        }
+        let synced = Arc::clone(&shared.thread.completions);
         let journaled = shared.node().home().when_journaled(move || synced.synced());
-        let failover = failover::watch(Arc::clone(&shared));
+        let failover = || task::spawn(Box::pin(failover::watch(Arc::clone(&shared))));
+        let waker = Arc::clone(&shared.thread.completions).into();
         Ok(Self {
-            failover: Some(task::spawn(Box::pin(failover))),
+            failover: listener.is_some().then(failover),
+            thread: EventThread { waker, has_siblings: shared.threads.all().len() > 1 },
             shared,
             registry,
-            listener: Some(listener),
+            listener,
             knocking: true,
             accept_at: None,
             accepting_fails: false,
@@ -136,6 +145,8 @@ impl EventLoop {
             line: VecDeque::new(),
             served: Vec::new(),
             parked: VecDeque::new(),
+            locked_out: BTreeSet::new(),
+            notified: BTreeSet::new(),
             mostly_writes: false,
             awaited: foldhash::HashMap::default(),
             timers: BinaryHeap::new(),
@@ -162,11 +173,11 @@ impl EventLoop {
     /// Gets ready to sleep, unless something is to be done already. Returns the timeout.
     fn doze(&mut self) -> Option<Duration> {
         if self.mostly_writes && self.parked.len() >= REST_FROM {
-            self.mostly_writes = self.shared.completions.await_sync(REST_MAX);
+            self.mostly_writes = self.shared.thread.completions.await_sync(REST_MAX);
         }
         let pushes_due = self.shared.node().home().flush_pushes_if_due();
         let busy = self.knocking || !self.line.is_empty();
-        if busy || !self.shared.completions.doze(!self.parked.is_empty()) {
+        if busy || !self.shared.thread.completions.doze(!self.parked.is_empty()) {
             Some(Duration::ZERO)
         } else {
             let timer = self.timers.peek().map(|Reverse((at, ..))| *at);
@@ -181,7 +192,7 @@ impl EventLoop {
     /// Takes what has come to pass elsewhere; whether the listener is to be closed at once.
     fn look_at_completions(&mut self) -> bool {
         let mut taken = std::mem::take(&mut self.taken);
-        let synced = self.shared.completions.take(&mut taken);
+        let synced = self.shared.thread.completions.take(&mut taken);
         let (mut at_once, mut answered) = (false, Vec::new());
         for completion in taken.drain(..) {
             match completion {
@@ -205,11 +216,17 @@ impl EventLoop {
                         }
                     }
                 }
-                Completion::Published(messages) => self.deliver(&messages),
-                Completion::Announced(keys, messages) => {
-                    self.deliver_to(&messages, |key| keys.contains(&key))
+                Completion::Unlocked => {
+                    for place in std::mem::take(&mut self.locked_out) {
+                        if at_place(&mut self.connections, place).is_some_and(Connection::resume) {
+                            self.go_on(place);
+                        }
+                    }
                 }
-                Completion::Changed(changes) => self.notify(&changes),
+                Completion::Accepted(accepted) => {
+                    let (stream, peer, file) = *accepted;
+                    self.welcome(stream, peer, file);
+                }
                 Completion::Killed => {
                     for place in 0..self.connections.len() {
                         if self.connections[place].as_ref().is_some_and(|it| it.card.is_closing()) {
@@ -220,10 +237,12 @@ impl EventLoop {
                 }
                 Completion::Close { at_once: true } => at_once = true,
                 Completion::Close { at_once: false } => self.close(),
+                messages => self.deliver(messages),
             }
         }
         self.taken = taken;
         // One write to the socket for all answers of a pipeline.
+        answered.extend(std::mem::take(&mut self.notified));
         answered.sort_unstable();
         answered.dedup();
         answered.into_iter().for_each(|place| self.go_on(place));
@@ -316,7 +335,11 @@ impl EventLoop {
                 return;
             }
             self.timers.pop();
-            let Some(connection) = find(&mut self.connections, Key { place, id }) else { continue };
+            let Some(connection) =
+                find(&mut self.connections, Key { thread: self.shared.number, place, id })
+            else {
+                continue;
+            };
             if connection.timer_at == Some(at) {
                 connection.timer_at = None;
             }
@@ -350,8 +373,8 @@ impl EventLoop {
             return;
         }
         let began = Instant::now();
-        let mut batch = Batch::new(shared.node().requests(), true);
-        let (mut failed, mut published) = (Vec::new(), Vec::new());
+
+        let (mut failed, mut has_published) = (Vec::new(), false);
         let mut executes = [false; SERVED_MAX];
         for (place, executes) in served.iter().zip(&mut executes) {
             let Some(connection) = at_place(&mut self.connections, *place) else {
@@ -365,18 +388,30 @@ impl EventLoop {
                 }
             }
         }
+        // A message whose publisher has its reply precedes the commands that were sent after that.
+        shared.thread.completions.take_messages().into_iter().for_each(|it| self.deliver(it));
+        let replicas = OwnReplicas::new(shared.node().requests());
+        let mut batch = Batch::new(&replicas, Some(&self.thread));
         for (place, _) in served.iter().zip(&executes).filter(|(_, executes)| **executes) {
             let Some(connection) = at_place(&mut self.connections, *place) else {
                 continue;
             };
-            let key = connection.key(*place);
+            let key = connection.key();
             let awaited = &mut self.awaited;
-            connection.execute(&shared, &mut batch, &mut self.outputs, &mut published, |token| {
+            has_published |= connection.execute(&shared, &mut batch, &mut self.outputs, |token| {
                 awaited.insert(token, key);
             });
+            if connection.take_locked_out() {
+                self.locked_out.insert(*place);
+            }
             batch.unlock_if_slow();
         }
         let position = batch.finish();
+        shared.waiting.end_batch(shared.number);
+        if has_published {
+            shared.outbox.send(&shared);
+        }
+        shared.monitors.send(&shared.threads);
         for place in failed {
             self.drop_connection(place);
         }
@@ -388,7 +423,7 @@ impl EventLoop {
             if connection.hold(position)
                 && let Some(position) = position
             {
-                self.parked.push_back((position, connection.key(place)));
+                self.parked.push_back((position, connection.key()));
                 writes += 1;
             }
             connection.time(began);
@@ -396,85 +431,10 @@ impl EventLoop {
         }
         self.mostly_writes = 2 * writes > count;
         self.served = served;
-        if !published.is_empty() {
-            self.deliver(&published);
-            shared.node().requests().publish(&published, Some(&shared.listener));
-        }
-        self.feed_monitors();
+
         if position.is_some() {
             // It may have been synced, or have stopped, before these were in the line.
             self.look_at_journal();
-        }
-    }
-
-    /// Sends the commands of this turn to the clients that run `MONITOR`.
-    fn feed_monitors(&mut self) {
-        let Some((monitors, lines)) = self.shared.monitors.take() else { return };
-        for key in monitors {
-            let Some(connection) = find(&mut self.connections, key) else { continue };
-            if connection.deliver(&lines, &mut self.outputs) {
-                log::warn!("disconnecting monitor {}: output buffer limit exceeded", key.id);
-                self.drop_connection(key.place);
-            } else {
-                self.go_on(key.place);
-            }
-        }
-    }
-
-    /// Hands messages to those who have subscribed to them here.
-    fn deliver(&mut self, messages: &[Published]) {
-        self.deliver_to(messages, |_| true);
-    }
-
-    fn deliver_to(&mut self, messages: &[Published], is_meant: impl Fn(Key) -> bool) {
-        let shared = Arc::clone(&self.shared);
-        if shared.subscriptions.is_empty() {
-            return;
-        }
-        let mut touched = BTreeSet::new();
-        for Published { channel, message } in messages {
-            // The same bytes for all who subscribed in the same way and speak the same version.
-            let mut written: Option<(Option<Box<[u8]>>, Replies)> = None;
-            for (key, pattern) in shared.subscriptions.receivers(channel) {
-                if !is_meant(key) {
-                    continue;
-                }
-                let Some(connection) = find(&mut self.connections, key) else { continue };
-                let protocol = connection.protocol();
-                let fits = written
-                    .take()
-                    .filter(|(of, bytes)| bytes.protocol() == protocol && *of == pattern);
-                let (_, bytes) = written.insert(fits.unwrap_or_else(|| {
-                    let mut bytes = Replies::new(Vec::new(), protocol);
-                    pubsub::write_message(pattern.as_deref(), channel, message, &mut bytes);
-                    (pattern, bytes)
-                }));
-                if connection.deliver(bytes, &mut self.outputs) {
-                    log::warn!(
-                        "disconnecting subscriber {}: output buffer limit exceeded",
-                        connection.card.id()
-                    );
-                    touched.remove(&key.place);
-                    self.drop_connection(key.place);
-                } else {
-                    touched.insert(key.place);
-                }
-            }
-        }
-        for place in touched {
-            self.go_on(place);
-        }
-    }
-
-    /// Publishes, to clients at this listener, what has changed at this peer.
-    fn notify(&mut self, changes: &Changes) {
-        let shared = Arc::clone(&self.shared);
-        if shared.subscriptions.is_empty() {
-            return;
-        }
-        for (key, change) in changes {
-            let messages: Vec<Published> = shared.notify.messages(key, *change).collect();
-            self.deliver(&messages);
         }
     }
 
@@ -510,7 +470,7 @@ impl EventLoop {
         let Some(connection) = at_place(&mut self.connections, place) else { return };
         let node = self.shared.node().clone();
         let deadline = wait.timeout.and_then(|timeout| Instant::now().checked_add(timeout));
-        let (key, completions) = (connection.key(place), Arc::clone(&self.shared.completions));
+        let (key, completions) = (connection.key(), Arc::clone(&self.shared.thread.completions));
         let (card, released) = (Arc::clone(&connection.card), connection.card.released());
         let writes = connection.take_awaited();
         card.waits(true);
@@ -538,7 +498,7 @@ impl EventLoop {
             return;
         };
         let Some(blocking) = connection.take_blocking() else { return };
-        let (key, completions) = (connection.key(place), Arc::clone(&self.shared.completions));
+        let (key, completions) = (connection.key(), Arc::clone(&self.shared.thread.completions));
         let finished = blocking.start(self.shared.node().clone(), &self.shared.waiting);
         connection.asks(task::spawn(async move {
             completions.push(Completion::Unblocked(key, finished.await))
@@ -583,6 +543,7 @@ impl EventLoop {
         }
         connection.end(&self.shared);
         self.shared.clients().leave(&connection.card);
+        self.shared.thread.connections.fetch_sub(1, Ordering::Relaxed);
         self.free.push(place);
     }
 
@@ -603,12 +564,16 @@ impl EventLoop {
                 self.drop_connection(place);
             }
         }
-        self.shared.clients().count() == 0 || until <= Instant::now()
+        self.free.len() == self.connections.len() || until <= Instant::now()
     }
 }
 
 impl Drop for EventLoop {
     fn drop(&mut self) {
+        // A loop that has failed would still be dealt connections.
+        if self.closing.is_none() {
+            self.shared.threads.broadcast(|| Completion::Close { at_once: true });
+        }
         if let Some(failover) = self.failover.take() {
             task::spawn(failover.cancel());
         }

@@ -71,7 +71,10 @@ pub(super) async fn watch(shared: Arc<Shared>) {
             }
             if let Some(new) = view.master().filter(|_| !left.is_empty()) {
                 let messages = left.iter().flat_map(|old| messages(&shared, *old, new.address));
-                shared.completions.push(Completion::Announced(subscribers, messages.collect()));
+                let messages: Vec<_> = messages.collect();
+                shared
+                    .threads
+                    .broadcast(|| Completion::Announced(subscribers.clone(), messages.clone()));
             }
         }
     }
@@ -112,7 +115,7 @@ fn disconnect(shared: &Shared, local: SocketAddr, subscribers: &[Key]) {
         .clients()
         .close_where(|it| it.local_address() == local && !spared.contains(&it.id()));
     if count > 0 {
-        shared.completions.push(Completion::Killed);
+        shared.threads.broadcast(|| Completion::Killed);
         log::warn!(
             "this node is cut off or not ready: closed {count} connections so that Sentinel clients use another; \
              see `quorumor status`"

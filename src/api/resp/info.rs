@@ -56,8 +56,8 @@ pub(super) fn text(shared: &Shared, card: &Card, wanted: Arguments<'_>) -> Strin
             "stats" => stats(&mut lines, shared, &node),
             "replication" => replication(&mut lines, &node),
             "cpu" => cpu(&mut lines),
-            "commandstats" => lines.extend(shared.stats.command_lines()),
-            "errorstats" => lines.extend(shared.stats.error_lines()),
+            "commandstats" => lines.extend(shared.threads.stats().command_lines()),
+            "errorstats" => lines.extend(shared.threads.stats().error_lines()),
             // Of Redis' kind, for clients that ask before they speak to one.
             "cluster" => lines.line("cluster_enabled", u8::from(is_partitioned)),
             "keyspace" => keyspace(&mut lines, shared),
@@ -129,6 +129,7 @@ fn server(lines: &mut Lines, shared: &Shared, node: &Status) {
     lines.line("process_id", std::process::id());
     lines.line("run_id", &node.node);
     lines.line("tcp_port", shared.address().port());
+    lines.line("threads", shared.threads.all().len());
     lines.line("uptime_in_seconds", uptime);
     lines.line("uptime_in_days", (uptime / 86_400.0).trunc());
 }
@@ -171,9 +172,9 @@ fn stats(lines: &mut Lines, shared: &Shared, node: &Status) {
     lines.line("authentication_failures", counters.authentication_failures);
     lines.line("expired_keys", node.counters.keys_expired);
     lines.line("evicted_keys", shared.node().evictor().evicted());
-    lines.line("keyspace_hits", shared.stats.hits.get());
-    lines.line("keyspace_misses", shared.stats.misses.get());
-    lines.line("total_error_replies", shared.stats.error_replies.get());
+    lines.line("keyspace_hits", shared.threads.sum(|it| &it.hits));
+    lines.line("keyspace_misses", shared.threads.sum(|it| &it.misses));
+    lines.line("total_error_replies", shared.threads.sum(|it| &it.error_replies));
 }
 
 fn cpu(lines: &mut Lines) {

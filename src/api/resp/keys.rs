@@ -6,38 +6,59 @@ use crate::protocol::glob;
 use crate::protocol::model::database::Database;
 use crate::protocol::operation::{ANSWER_BYTES_MAX, Refused, SCANNED_MAX};
 use crate::protocol::store::Text;
-use crate::server::requests::batch::Batch;
+use crate::server::requests::batch::{Batch, Busy};
+use crate::server::requests::locks::Own;
 
 /// `GET key`.
 #[inline]
-pub(super) fn get(batch: &Batch<'_>, arguments: Arguments<'_>, replies: &mut Replies) {
+pub(super) fn get<'a>(
+    batch: &mut Batch<'a>,
+    own: Own<'a>,
+    arguments: Arguments<'_>,
+    replies: &mut Replies,
+) -> Result<(), Busy> {
     let key = arguments.at(1);
-    let start = replies.len();
-    batch.read(|reader| {
-        replies.truncate(start);
-        reader.text(key, batch.now, |text| match text {
-            Text::Is(value) => replies.bulk(value),
-            Text::Nothing => replies.null(),
-            Text::Another => replies.error(Refused::WrongKind.to_string()),
-        });
-    });
+    let (start, now) = (replies.len(), batch.now);
+    let read = batch.read(
+        own,
+        || [key],
+        |reader| {
+            replies.truncate(start);
+            reader.text(key, now, |text| match text {
+                Text::Is(value) => replies.bulk(value),
+                Text::Nothing => replies.null(),
+                Text::Another => replies.error(Refused::WrongKind.to_string()),
+            });
+        },
+    );
+    read.inspect_err(|Busy| replies.truncate(start))
 }
 
 /// `MGET key [key ...]`; what is no string reads as nothing.
-pub(super) fn mget(batch: &Batch<'_>, arguments: Arguments<'_>, replies: &mut Replies) {
-    let start = replies.len();
-    let fits = batch.read(|reader| {
-        replies.truncate(start);
-        replies.array(arguments.len() - 1);
-        arguments.skip(1).iter().all(|key| {
-            reader.string(key, batch.now, |value| replies.bulk_or_null(value));
-            replies.len() - start <= ANSWER_BYTES_MAX
-        })
-    });
-    if !fits {
+pub(super) fn mget<'a>(
+    batch: &mut Batch<'a>,
+    own: Own<'a>,
+    arguments: Arguments<'_>,
+    replies: &mut Replies,
+) -> Result<(), Busy> {
+    let (start, now) = (replies.len(), batch.now);
+    let fits = batch.read(
+        own,
+        || arguments.skip(1).iter(),
+        |reader| {
+            replies.truncate(start);
+            replies.array(arguments.len() - 1);
+            arguments.skip(1).iter().all(|key| {
+                reader.string(key, now, |value| replies.bulk_or_null(value));
+                replies.len() - start <= ANSWER_BYTES_MAX
+            })
+        },
+    );
+    if !fits.inspect_err(|Busy| replies.truncate(start))? {
         replies.truncate(start);
         replies.error(Refused::TooMuch.to_string());
     }
+    Ok(())
 }
 
 /// `KEYS pattern`. Leaves the shard from time to time, so it is no snapshot: like `SCAN`, it tells

@@ -1,13 +1,11 @@
-//! The listener itself: opening, closing cleanly, and what all connections share.
+//! Opens and closes a listener.
 //!
-//! Everything else is done by the listener's own thread, see `event_loop`. It is a thread rather than a task
-//! because it has a poll of its own: the executor's costs several system calls per request, for a
-//! timer, for waking and for asking again, and hands every request over through a queue.
+//! Its threads do everything else; see `event_loop`. They are threads and not tasks because each has its own poll.
+//! The executor's costs several system calls per request, and hands every request over through a queue.
 
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
 use std::thread;
 use std::time::Instant;
 
@@ -16,24 +14,19 @@ use mio::Poll;
 use mio::net::TcpListener;
 
 use super::buffers::Buffers;
-use super::clients::Clients;
 use super::completions::{Completion, Completions};
 use super::event_loop::post::Post;
 use super::event_loop::{COMPLETIONS, EventLoop};
-use super::monitor::Monitors;
 use super::notify::Notify;
 use super::parse::BULK_BYTES_MAX;
 use super::pubsub::Subscriptions;
 use super::rate::Rate;
 use super::settings::Settings;
-use super::shared::AtomicCounters;
-use super::slowlog::SlowLog;
-use super::stats::Stats;
-use super::thresholds::Thresholds;
+use super::threads::Threads;
 use super::tls::Tls;
 use super::waiting::Waiting;
 use crate::protocol::message::Published;
-use crate::server::Node;
+use crate::server::{Listener, Node};
 
 pub use super::shared::Shared;
 
@@ -59,7 +52,7 @@ pub enum OpenError {
 /// An open listener. Dropping it closes it at once; [`RespListener::close`] closes it cleanly.
 pub struct RespListener {
     shared: Arc<Shared>,
-    /// Closes when the listener's thread has ended, however it did.
+    /// Closes when the listener's threads have ended.
     ended: Receiver<()>,
 }
 
@@ -69,86 +62,89 @@ impl RespListener {
     /// # Errors
     /// [`OpenError::Listen`] when the system does not let it listen there; nothing was started.
     pub fn open(node: Node, address: SocketAddr, settings: Settings) -> Result<Self, OpenError> {
-        Self::open_with_tls(node, address, settings, None)
+        Self::open_with(node, address, settings, None, 1)
     }
 
-    /// As [`RespListener::open`]. With `tls`, clients must use TLS.
-    pub(crate) fn open_with_tls(
+    /// As [`RespListener::open`], with so many event loops. With `tls`, clients must use TLS.
+    pub(crate) fn open_with(
         node: Node,
         address: SocketAddr,
         settings: Settings,
         tls: Option<Tls>,
+        threads: usize,
     ) -> Result<Self, OpenError> {
-        let failed = |source| OpenError::Listen { address, source };
-        let listener = TcpListener::bind(address).map_err(failed)?;
-        let address = listener.local_addr().map_err(failed)?;
-        node.router().register_redis(address);
-        let poll = Poll::new().map_err(failed)?;
-        let completions = Completions::new(poll.registry(), COMPLETIONS).map_err(failed)?;
-        let completions = Arc::new(completions);
-        let answering = Arc::clone(&completions);
-        let take = move |token, reply| answering.note(Completion::Answer(token, reply));
-        let post = Arc::new(Post::new(Arc::clone(&completions)));
-        let answers = node.host().pending.taker(Box::new(take), Arc::clone(&post).into());
-        let (subscriptions, notify) = (Arc::<Subscriptions>::default(), Arc::<Notify>::default());
-        let (hearing, noticing) = (Arc::clone(&completions), Arc::clone(&completions));
-        let (subscribed, events) = (Arc::clone(&subscriptions), Arc::clone(&notify));
-        // The listener wakes only for what may have a subscriber.
-        let is_wanted = move |message: &Published| subscribed.may_want(&message.channel);
-        let is_event_wanted = is_wanted.clone();
-        let hearer = node.listen(
-            move |messages| {
-                if messages.iter().any(&is_wanted) {
-                    hearing.offer(Completion::Published(messages));
-                }
-            },
-            move |changes| {
-                if changes
-                    .iter()
-                    .flat_map(|(key, change)| events.messages(key, *change))
-                    .any(|it| is_event_wanted(&it))
-                {
-                    noticing.offer(Completion::Changed(changes));
-                }
-            },
-        );
         let bulk_bytes_max = settings.bulk_bytes_max.min(BULK_BYTES_MAX);
         let settings = Settings { bulk_bytes_max, ..settings };
-        node.redis().scripts.open();
-        let shared = Arc::new(Shared {
-            waiting: Waiting::new(node.clone(), Arc::clone(&completions)),
-            node,
-            clients_max: AtomicUsize::new(settings.clients_max),
-            settings,
-            address,
-            clients: Clients::default(),
-            counters: AtomicCounters::default(),
-            inputs: Buffers::new(),
-            answers,
-            listener: hearer,
-            subscriptions,
-            notify,
-            watched: Arc::default(),
-            rate: Rate::new(Instant::now()),
-            stats: Stats::default(),
-            slowlog: SlowLog::default(),
-            monitors: Monitors::default(),
-            thresholds: Thresholds::default(),
-            tls,
-            completions,
+        TcpListener::bind(address)
+            .and_then(|socket| Self::start(&node, socket, &settings, tls.as_ref(), threads))
+            .map_err(|source| OpenError::Listen { address, source })
+    }
+
+    fn start(
+        node: &Node,
+        socket: TcpListener,
+        settings: &Settings,
+        tls: Option<&Tls>,
+        count: usize,
+    ) -> io::Result<Self> {
+        let address = socket.local_addr()?;
+        let polls = (0..count).map(|_| Poll::new()).collect::<io::Result<Vec<_>>>()?;
+        let queues = polls.iter().map(|poll| Completions::new(poll.registry(), COMPLETIONS));
+        let threads = Arc::new(Threads::new(queues.collect::<io::Result<Vec<_>>>()?.into_iter()));
+
+        let (subscriptions, notify, clients, outbox, watched) = Default::default();
+        let (slowlog, monitors, thresholds) = Default::default();
+        let (inputs, listener) = (Buffers::new(), listen(node, &threads, &subscriptions, &notify));
+        let waiting = Waiting::new(node.clone(), Arc::clone(&threads));
+        let (rate, clients_max) =
+            (Arc::new(Rate::new(Instant::now())), Arc::new(settings.clients_max.into()));
+        let loops = threads.all().iter().enumerate().map(|(number, thread)| {
+            let (queue, post) = (
+                Arc::clone(&thread.completions),
+                Arc::new(Post::new(Arc::clone(&thread.completions))),
+            );
+            let take = move |token, reply| queue.note(Completion::Answer(token, reply));
+            let shared = Shared {
+                thread: Arc::clone(thread),
+                number,
+                inputs: inputs.sibling(),
+                answers: node.host().pending.taker(Box::new(take), Arc::clone(&post).into()),
+                threads: Arc::clone(&threads),
+                node: node.clone(),
+                settings: settings.clone(),
+                address,
+                clients: Arc::clone(&clients),
+                listener: Arc::clone(&listener),
+                subscriptions: Arc::clone(&subscriptions),
+                outbox: Arc::clone(&outbox),
+                notify: Arc::clone(&notify),
+                watched: Arc::clone(&watched),
+                clients_max: Arc::clone(&clients_max),
+                rate: Arc::clone(&rate),
+                waiting: Arc::clone(&waiting),
+                slowlog: Arc::clone(&slowlog),
+                monitors: Arc::clone(&monitors),
+                thresholds: Arc::clone(&thresholds),
+                tls: tls.cloned(),
+            };
+            (Arc::new(shared), post)
         });
-        shared.node.redis().add_listener(Arc::<Shared>::downgrade(&shared));
-        let registry = poll.registry().try_clone().map_err(failed)?;
-        let event_loop = EventLoop::new(Arc::clone(&shared), registry, listener).map_err(failed)?;
-        let (ending, ended) = channel::bounded(1);
-        thread::Builder::new()
-            .name("redis-door".to_owned())
-            .spawn(move || {
+        let (loops, (ending, ended)): (Vec<_>, _) = (loops.collect(), channel::bounded(1));
+
+        // If a thread cannot be started, dropping this ends the others.
+        let (this, mut socket) = (Self { shared: Arc::clone(&loops[0].0), ended }, Some(socket));
+        node.router().register_redis(address);
+        node.redis().scripts.open();
+        node.redis().add_listener(Arc::<Shared>::downgrade(&this.shared));
+        for ((shared, post), poll) in loops.into_iter().zip(polls) {
+            let event_loop = EventLoop::new(shared, poll.registry().try_clone()?, socket.take())?;
+            let ending = ending.clone();
+            thread::Builder::new().name("redis-door".to_owned()).spawn(move || {
                 let _ending = ending;
                 post.hold(event_loop, poll);
-            })
-            .map_err(failed)?;
-        Ok(Self { shared, ended })
+            })?;
+        }
+        Ok(this)
     }
 
     /// Where it listens, the port that the system chose included.
@@ -168,13 +164,44 @@ impl RespListener {
 
     /// Accepts nobody more, lets what was read be answered, and closes all connections.
     pub async fn close(self) {
-        self.shared.completions.push(Completion::Close { at_once: false });
+        self.shared.threads.broadcast(|| Completion::Close { at_once: false });
         let _ = self.ended.recv().await;
     }
 }
 
 impl Drop for RespListener {
     fn drop(&mut self) {
-        self.shared.completions.push(Completion::Close { at_once: true });
+        self.shared.threads.broadcast(|| Completion::Close { at_once: true });
     }
+}
+
+/// Passes messages and changes of keys to the event loops, if they may have a subscriber.
+fn listen(
+    node: &Node,
+    threads: &Arc<Threads>,
+    subscriptions: &Arc<Subscriptions>,
+    notify: &Arc<Notify>,
+) -> Arc<Listener> {
+    let (subscriptions, notify) = (Arc::clone(subscriptions), Arc::clone(notify));
+    let (for_messages, for_changes) = (Arc::clone(threads), Arc::clone(threads));
+    let is_wanted = move |message: &Published| subscriptions.may_want(&message.channel);
+    let is_event_wanted = is_wanted.clone();
+    node.listen(
+        move |messages| {
+            if messages.iter().any(&is_wanted) {
+                let messages = Arc::from(messages);
+                for_messages.offer(|| Completion::Published(Arc::clone(&messages)));
+            }
+        },
+        move |changes| {
+            if changes
+                .iter()
+                .flat_map(|(key, change)| notify.messages(key, *change))
+                .any(|it| is_event_wanted(&it))
+            {
+                let changes = Arc::new(changes);
+                for_changes.offer(|| Completion::Changed(Arc::clone(&changes)));
+            }
+        },
+    )
 }

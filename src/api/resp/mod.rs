@@ -2,7 +2,7 @@
 //!
 //! From the socket inwards:
 //!
-//! - [`listener`] listens; its thread, `event_loop`, serves all connections turn by turn: read from all, execute
+//! - [`listener`] starts its `threads`. Each runs an `event_loop`, which serves its connections turn by turn: read from all, execute
 //!   everything in one batch, write to all. `connection` is one of them, `outgoing` what it still has to
 //!   say, `completions` what lets it go on when it had to wait. `timing` measures its latency.
 //! - [`parse`] makes requests of bytes, within limits; `words` does so for lines typed by a person.
@@ -60,6 +60,7 @@ mod monitor;
 mod notify;
 mod operate;
 mod ordered;
+mod outbox;
 mod outgoing;
 mod own;
 pub mod parse;
@@ -80,6 +81,7 @@ mod slowlog;
 mod stats;
 #[cfg(test)]
 mod tests;
+pub(crate) mod threads;
 mod thresholds;
 mod timing;
 pub(crate) mod tls;

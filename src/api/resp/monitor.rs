@@ -8,10 +8,11 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use super::clients::Card;
 use super::command::{Command, Flags};
-use super::completions::Key;
+use super::completions::{Completion, Key};
 use super::parse::Arguments;
 use super::redact::redacted;
 use super::reply::Replies;
+use super::threads::Threads;
 use crate::lock::Mutex;
 
 /// A command is cut off after about this many bytes, so that one large value does not disconnect every monitor.
@@ -52,10 +53,17 @@ impl Monitors {
             .simple(&format!("{seconds}.{micros:06} [{database} {address}]{quoted}"));
     }
 
-    /// Takes the gathered lines and the clients to send them to, if there are any.
-    pub(super) fn take(&self) -> Option<(Vec<Key>, Replies)> {
-        let (clients, lines) = &mut *self.is_active().then(|| self.state.lock())?;
-        (!lines.is_empty()).then(|| (clients.clone(), std::mem::take(lines)))
+    /// Passes the gathered lines to the event loops.
+    pub(super) fn send(&self, threads: &Threads) {
+        let Some(mut state) = self.is_active().then(|| self.state.lock()) else { return };
+        let lines = std::mem::take(&mut state.1);
+        if !lines.is_empty() {
+            threads.broadcast(|| {
+                let mut copy = Box::<Replies>::default();
+                copy.append(&lines);
+                Completion::Monitored(state.0.clone(), copy)
+            });
+        }
     }
 }
 

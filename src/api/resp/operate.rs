@@ -2,7 +2,7 @@
 
 use serde_bytes::ByteBuf;
 
-use super::command::{Command, Verb};
+use super::command::{Command, Flags, Verb};
 use super::ordered::Kind;
 use super::parse::Kept;
 use super::reply::{Protocol, Replies};
@@ -21,7 +21,7 @@ use crate::protocol::wire::outcome::Outcome;
 use crate::server::Node;
 use crate::server::admin::verdict;
 use crate::server::requests::Client;
-use crate::server::requests::batch::{Batch, Path, Submitted};
+use crate::server::requests::batch::{Batch, Busy, Path, Submitted};
 use crate::server::requests::policy::ConditionalWrites;
 
 impl Session {
@@ -33,25 +33,32 @@ impl Session {
         batch: &mut Batch<'_>,
         call: Call<'_, '_>,
         replies: &mut Replies,
-    ) -> Next {
+    ) -> Result<Next, Busy> {
         let kind = Kind::of(call.command);
         let accepts_stale = kind == Kind::Read && self.card.reads_locally();
         let path = batch.path(accepts_stale);
         let Some(gathered) = self.gathered.admit(kind, path, batch.lock_number()) else {
-            return Next::NotYet;
+            return Ok(Next::NotYet);
         };
         let database = self.card.database();
-        let client =
-            Client { id: self.card.id(), accepts_stale, is_writing: gathered.is_writing() };
-        let may_shortcut = path == Path::Local && database == Database::DEFAULT;
-        if may_shortcut && self.shortcut(batch, call, replies) {
-            return Next::Go;
+        let is_brief = call.command.flags.has(Flags::FAST) || call.command.verb == Verb::Set;
+        let client = Client {
+            id: self.card.id(),
+            accepts_stale,
+            is_writing: gathered.is_writing(),
+            is_brief,
+        };
+        if path != Path::Logged
+            && database == Database::DEFAULT
+            && self.shortcut(batch, client, call, replies)?
+        {
+            return Ok(Next::Go);
         }
         // After a refusal, what follows has nothing to wait for: reads go on while writes are refused.
-        if self.perform(shared, batch, client, kind, call, replies) {
+        if self.perform(shared, batch, client, kind, call, replies)? {
             self.gathered = gathered.selecting(self.card.database() != database);
         }
-        Next::Go
+        Ok(Next::Go)
     }
 
     /// Submits the request's task. Returns whether its reply comes later.
@@ -64,7 +71,7 @@ impl Session {
         kind: Kind,
         call: Call<'_, '_>,
         replies: &mut Replies,
-    ) -> bool {
+    ) -> Result<bool, Busy> {
         match kind {
             Kind::Transaction => self.exec(shared, batch, client, replies),
             Kind::Watch => {
@@ -78,7 +85,7 @@ impl Session {
                               replies: &mut Replies| {
                     session.operate(shared, batch, client, task, replies)
                 };
-                self.with_task(shared, batch, call, replies, submit).unwrap_or(false)
+                self.with_task(shared, batch, call, replies, submit).unwrap_or(Ok(false))
             }
         }
     }
@@ -127,23 +134,28 @@ impl Session {
     fn shortcut(
         &mut self,
         batch: &mut Batch<'_>,
-        call: Call<'_, '_>,
+        client: Client,
+        Call { command, arguments }: Call<'_, '_>,
         replies: &mut Replies,
-    ) -> bool {
-        let arguments = call.arguments;
-        match call.command.verb {
-            Verb::Get => keys::get(batch, arguments, replies),
-            Verb::Mget => keys::mget(batch, arguments, replies),
-            Verb::Set if arguments.len() == 3 => {
-                let Some(outcome) = batch.lock().set_plain(arguments.at(1), arguments.at(2)) else {
-                    return false;
+    ) -> Result<bool, Busy> {
+        let is_plain = match command.verb {
+            Verb::Mget => batch.path(false) != Path::Routed,
+            verb => verb == Verb::Get || verb == Verb::Set && arguments.len() == 3,
+        };
+        let own = is_plain.then(|| batch.local(arguments.at(1), client.accepts_stale));
+        let Some(own) = own.flatten() else { return Ok(false) };
+        match command.verb {
+            Verb::Get => keys::get(batch, own, arguments, replies)?,
+            Verb::Mget => keys::mget(batch, own, arguments, replies)?,
+            _ => {
+                let Some(outcome) = batch.set(own, arguments.at(1), arguments.at(2))? else {
+                    return Ok(false);
                 };
                 self.writes.note(&outcome);
                 outcome.write(replies);
             }
-            _ => return false,
         }
-        true
+        Ok(true)
     }
 
     /// Submits a task and writes its reply, or reserves its place. Returns whether it comes later.
@@ -155,21 +167,21 @@ impl Session {
         client: Client,
         task: &Task<'_>,
         replies: &mut Replies,
-    ) -> bool {
+    ) -> Result<bool, Busy> {
         if let Step::Operation(Operation::Keys(Keys::All { pattern })) = task.step
             && batch.path(client.accepts_stale) == Path::Local
         {
             keys::keys(batch, task.context.database, &pattern, replies);
-            return false;
+            return Ok(false);
         }
-        match batch.submit(client, task, || shared.answers().token()) {
+        match batch.submit(client, task, || shared.answers().token())? {
             Submitted::Done(mut outcome) => {
                 self.writes.note(&outcome);
                 if outcome.effects.is_some() {
                     self.published.extend(published_by(&mut outcome));
                 }
                 verdict::explain(shared.node().admin(), outcome).write(replies);
-                return false;
+                return Ok(false);
             }
             Submitted::Later(token) if task.step.has_script() => {
                 let node = shared.node().clone();
@@ -182,7 +194,7 @@ impl Session {
                 replies.reserve(token, |outcome, replies| outcome.write(replies))
             }
         }
-        true
+        Ok(true)
     }
 }
 

@@ -27,7 +27,8 @@ const TRACE_PATIENCE: Duration = Duration::from_secs(1);
 impl Session {
     /// `QUORUMOR.STAMP`: the mark of this connection's last write.
     pub(super) fn stamp(&self, shared: &Shared, batch: &mut Batch<'_>, replies: &mut Replies) {
-        batch.lock().send_pushes();
+        batch.unlock();
+        shared.node().home().lock().send_pushes();
         batch.unlock();
         let mark = self.writes.last().map(|write| Marks::of(shared.node()).format(write));
         replies.bulk_or_null(mark.as_ref().map(String::as_bytes));

@@ -171,11 +171,6 @@ impl Table {
 }
 
 impl Subscriptions {
-    /// Whether nobody has subscribed to anything.
-    pub(super) fn is_empty(&self) -> bool {
-        self.0.lock().bytes == 0
-    }
-
     /// False if a channel surely has no subscriber. It neither waits nor matches patterns, so any thread may ask.
     pub(super) fn may_want(&self, channel: &[u8]) -> bool {
         self.0.try_lock().is_none_or(|table| match channel.strip_prefix(SHARD_PREFIX) {
@@ -346,7 +341,7 @@ mod tests {
         for _ in 0..5_000 {
             let topic = if random.bool() { Topic::Channel } else { Topic::Pattern };
             let name = Name::from(&b"abcdef"[..random.usize(0..6)]);
-            let key = Key { place: 0, id: random.u64(0..4) };
+            let key = Key { thread: 0, place: 0, id: random.u64(0..4) };
             let entry = (topic == Topic::Channel, name.clone(), key.id);
             if model.contains(&entry) {
                 table.remove(topic, &name, key);
@@ -363,7 +358,7 @@ mod tests {
         }
         for (is_channel, name, id) in model {
             let topic = if is_channel { Topic::Channel } else { Topic::Pattern };
-            table.remove(topic, &name, Key { place: 0, id });
+            table.remove(topic, &name, Key { thread: 0, place: 0, id });
         }
         assert_eq!((table.bytes, table.channels.len(), table.patterns.len()), (0, 0, 0));
     }

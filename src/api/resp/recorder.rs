@@ -102,7 +102,7 @@ impl Recorder {
             return self.pending.push_back(Pending { token, command, arguments, began, excerpt });
         }
         let took = self.began.saturating_duration_since(began);
-        shared.stats.finish(command, arguments.len(), took, reply);
+        shared.thread.stats.finish(command, arguments.len(), took, reply);
         if shared.slowlog.is_slow(took) {
             shared.slowlog.add(client, took, Excerpt::of(command, arguments));
         }
@@ -113,7 +113,7 @@ impl Recorder {
         let position = self.pending.iter().position(|it| it.token == token);
         let Some(pending) = position.and_then(|at| self.pending.remove(at)) else { return };
         let took = pending.began.elapsed();
-        shared.stats.finish(pending.command, pending.arguments, took, reply);
+        shared.thread.stats.finish(pending.command, pending.arguments, took, reply);
         if let Some(excerpt) = pending.excerpt.filter(|_| shared.slowlog.is_slow(took)) {
             shared.slowlog.add(client, took, excerpt);
         }
@@ -127,7 +127,7 @@ impl Recorder {
         match verb {
             Verb::Exec if !is_error => {
                 for (command, quoted) in &self.queued {
-                    shared.stats.finish_queued(command);
+                    shared.thread.stats.finish_queued(command);
                     quoted.iter().for_each(|quoted| shared.monitors.feed(client, quoted));
                 }
             }
@@ -142,8 +142,8 @@ impl Recorder {
 
 #[cold]
 fn reject(shared: &Shared, command: Option<&Command>, reply: &[u8]) {
-    if let Some(stats) = command.and_then(|command| shared.stats.of(command)) {
+    if let Some(stats) = command.and_then(|command| shared.thread.stats.of(command)) {
         stats.rejected.add(1);
     }
-    shared.stats.count_error(reply);
+    shared.thread.stats.count_error(reply);
 }

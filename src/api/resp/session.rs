@@ -37,10 +37,10 @@ use crate::protocol::message::Published;
 use crate::protocol::model::database::Database;
 use crate::protocol::operation::Mode;
 use crate::protocol::stamp::Dot;
-use crate::protocol::store::prefetch::GROUP;
+use crate::protocol::store::prefetch::{GROUP, GROUP_MIN};
 use crate::protocol::wire::outcome::Outcome;
 use crate::server::redis::latency::CommandClass;
-use crate::server::requests::batch::{Batch, Path};
+use crate::server::requests::batch::{Batch, Busy, Path};
 use crate::server::requests::writes::Writes;
 
 pub use super::completions::Found;
@@ -129,15 +129,18 @@ pub struct Session {
     pub(super) awaited: Awaited,
     /// What was submitted in this turn and has no outcome yet.
     pub(super) gathered: Gathered,
-    /// What it has published in this turn.
+    /// What its present command has published, and whether any of this turn has.
     pub(super) published: Vec<Published>,
+    pub(super) has_published: bool,
     pub(super) ahead: Ahead,
     pub(super) transaction: Transaction,
     /// The blocking command that has to end before the next request.
     pub(super) blocking: Option<Box<Blocking>>,
     pub(super) precedence: Precedence,
     /// Where its connection is found.
-    key: Key,
+    pub(super) key: Key,
+    /// Whether its next request has found its shard locked.
+    pub(super) is_locked_out: bool,
     subscribed: Subscribed,
     recent: Recent,
     pub(super) recorder: Recorder,
@@ -160,11 +163,13 @@ impl Session {
             awaited: Awaited::default(),
             gathered: Gathered::default(),
             published: Vec::new(),
+            has_published: false,
             ahead: Ahead::default(),
             transaction: Transaction::default(),
             blocking: None,
             precedence: Precedence::default(),
             key,
+            is_locked_out: false,
             subscribed: Subscribed::default(),
             recent: Recent::default(),
             recorder: Recorder::new(),
@@ -182,7 +187,7 @@ impl Session {
 
     /// Whether its next request is held, and should be tried again after a pause.
     pub(super) fn is_holding(&self) -> bool {
-        self.loading.is_holding() || self.script_lookup.is_holding()
+        self.is_locked_out || self.loading.is_holding() || self.script_lookup.is_holding()
     }
 
     /// The version in which this client wants its replies.
@@ -210,13 +215,13 @@ impl Session {
                 break Pause::Full;
             }
             if executed >= foreseen {
-                foreseen = executed + self.prefetch(shared, batch, requests).max(1);
+                foreseen = executed + self.prefetch(batch, requests).max(1);
             }
             let arguments = match requests.next(self.trust()) {
                 Ok(Some(arguments)) => arguments,
                 Ok(None) => break Pause::Drained,
                 Err(error) => {
-                    shared.counters.protocol_errors.add(1);
+                    shared.thread.stats.counters.protocol_errors.add(1);
                     log::debug!("client {}: {error}", self.card.id());
                     replies.error(format!("ERR {error}"));
                     break Pause::Close;
@@ -225,6 +230,10 @@ impl Session {
             executed += 1;
             batch.count(1);
             let next = self.request(shared, batch, arguments, replies, &mut last);
+            if !self.published.is_empty() {
+                shared.outbox.add(&mut self.published);
+                self.has_published = true;
+            }
             match next {
                 Next::Go => {}
                 Next::Block => break Pause::Full,
@@ -237,7 +246,7 @@ impl Session {
                 }
             }
         };
-        shared.counters.commands.add(executed);
+        shared.thread.stats.counters.commands.add(executed);
         self.card.queues(self.transaction.length());
         if let Some(command) = last {
             self.card.active(command, self.protocol, self.recorder.now());
@@ -247,16 +256,18 @@ impl Session {
 
     /// Loads the keys of the next pipelined requests into the processor's cache. Returns for how many.
     #[inline]
-    fn prefetch(&self, shared: &Shared, batch: &Batch<'_>, requests: &Requests) -> u64 {
+    fn prefetch(&self, batch: &mut Batch<'_>, requests: &Requests) -> u64 {
         // In the other cases the keys are not read by this thread, or not under the names in the request.
         if !self.authenticated
-            || batch.path(false) != Path::Local
+            || batch.requests.router.mode() != Mode::Eventual
             || self.card.database() != Database::DEFAULT
         {
-            return 0;
+            return GROUP as u64;
         }
         let group: SmallVec<[_; GROUP]> = requests.upcoming().take(GROUP).collect();
-        shared.node().home().reader.prefetch(&group);
+        if group.len() >= GROUP_MIN {
+            batch.prefetch(&group);
+        }
         group.len() as u64
     }
 
@@ -356,7 +367,7 @@ impl Session {
                 Next::Go
             }
             Err(Refusal::OtherProtocol) => {
-                shared.counters.protocol_errors.add(1);
+                shared.thread.stats.counters.protocol_errors.add(1);
                 log::debug!("client {} speaks HTTP; closing", self.card.id());
                 Next::Close
             }
@@ -393,6 +404,12 @@ impl Session {
         };
     }
 
+    /// Holds the request until its shard is free.
+    fn park(&mut self) -> Next {
+        self.is_locked_out = true;
+        Next::NotYet
+    }
+
     #[inline]
     fn execute(
         &mut self,
@@ -419,9 +436,12 @@ impl Session {
             self.block(shared, batch, call, replies);
             return if self.blocking.is_some() { Next::Block } else { Next::Go };
         } else if command.is_operation() || matches!(command.verb, Verb::Exec | Verb::Watch) {
-            return self.submit(shared, batch, call, replies);
+            return self.submit(shared, batch, call, replies).unwrap_or_else(|Busy| self.park());
         } else if !self.gathered.is_empty() && command.looks_at_state() {
             return Next::NotYet;
+        } else if matches!(command.verb, Verb::Publish | Verb::Info) && batch.ensure_free().is_err()
+        {
+            return self.park();
         }
         match command.verb {
             Verb::Multi => self.transaction.begin(replies),
@@ -523,7 +543,7 @@ impl Session {
             Verb::ClientInfo => shared.clients().reply_one(&self.card, replies),
             Verb::ClientKill => {
                 let is_among_them = shared.clients().kill(rest, &self.card, replies);
-                shared.completions.push(Completion::Killed);
+                shared.threads.broadcast(|| Completion::Killed);
                 if is_among_them {
                     return Next::Close;
                 }
@@ -609,7 +629,7 @@ impl Session {
             self.authenticated = true;
             return true;
         }
-        shared.counters.authentication_failures.add(1);
+        shared.thread.stats.counters.authentication_failures.add(1);
         log::debug!("client {}: wrong user or password", self.card.id());
         replies.error(WRONGPASS);
         false

@@ -6,15 +6,16 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::buffers::Buffers;
 use super::clients::Clients;
-use super::completions::{Completion, Completions};
+use super::completions::Completion;
 use super::monitor::Monitors;
 use super::notify::Notify;
+use super::outbox::Outbox;
 use super::pubsub::Subscriptions;
 use super::rate::Rate;
 use super::reply::Replies;
 use super::settings::Settings;
 use super::slowlog::SlowLog;
-use super::stats::{Counter, Stats};
+use super::threads::{Thread, Threads};
 use super::thresholds::Thresholds;
 use super::tls::Tls;
 use super::waiting::Waiting;
@@ -25,34 +26,36 @@ use crate::server::rpc::redis::{SubscriptionQuery, Tally};
 use crate::server::{Answers, Listener, Node};
 use crate::task;
 
-/// What all connections of one listener share.
+/// What the connections of a listener share, as one of its event loops sees it.
 pub struct Shared {
+    /// This loop, and its number among all.
+    pub(super) thread: Arc<Thread>,
+    pub(super) number: usize,
+    /// This loop's buffers for reading.
+    pub(super) inputs: Buffers,
+    pub(super) answers: Arc<Answers>,
+
+    pub(super) threads: Arc<Threads>,
     pub(super) node: Node,
     pub(super) settings: Settings,
     pub(super) address: SocketAddr,
-    pub(super) clients: Clients,
-    pub(super) counters: AtomicCounters,
-    /// Buffers for reading.
-    pub(super) inputs: Buffers,
-    pub(super) answers: Arc<Answers>,
-    /// Who hears what is published at peers.
+    pub(super) clients: Arc<Clients>,
+    /// Receives what is published at peers.
     pub(super) listener: Arc<Listener>,
-    /// Who has subscribed to what.
     pub(super) subscriptions: Arc<Subscriptions>,
-    /// What is published of the changes of keys.
+    pub(super) outbox: Arc<Outbox>,
+    /// The settings of keyspace notifications.
     pub(super) notify: Arc<Notify>,
     pub(super) watched: super::watch::Watched,
-    pub(super) clients_max: AtomicUsize,
-    /// Of commands, as `INFO` tells it.
-    pub(super) rate: Rate,
-    pub(super) stats: Stats,
+    pub(super) clients_max: Arc<AtomicUsize>,
+    /// The rate of commands, for `INFO`.
+    pub(super) rate: Arc<Rate>,
     pub(super) waiting: Arc<Waiting>,
-    pub(super) slowlog: SlowLog,
-    pub(super) monitors: Monitors,
-    pub(super) thresholds: Thresholds,
+    pub(super) slowlog: Arc<SlowLog>,
+    pub(super) monitors: Arc<Monitors>,
+    pub(super) thresholds: Arc<Thresholds>,
     /// If set, every connection uses TLS.
     pub(super) tls: Option<Tls>,
-    pub(super) completions: Arc<Completions>,
 }
 
 impl RedisListener for Shared {
@@ -76,7 +79,7 @@ impl Shared {
         replies: &mut Replies,
         answer: impl Future<Output = Answer> + Send + 'static,
     ) {
-        let (token, completions) = (self.answers.token(), Arc::clone(&self.completions));
+        let (token, completions) = (self.answers.token(), Arc::clone(&self.thread.completions));
         replies.reserve(token, |outcome, replies| outcome.write(replies));
         task::spawn(async move {
             completions.push(Completion::Answer(token, Outcome::answered(answer.await)));
@@ -120,24 +123,17 @@ impl Shared {
 
     /// What was counted.
     pub fn counters(&self) -> Counters {
-        let counters = &self.counters;
         Counters {
-            connections: counters.connections.get(),
-            rejected: counters.rejected.get(),
-            commands: counters.commands.get(),
-            protocol_errors: counters.protocol_errors.get(),
-            authentication_failures: counters.authentication_failures.get(),
+            connections: self.threads.sum(|it| &it.counters.connections),
+            rejected: self.threads.sum(|it| &it.counters.rejected),
+            commands: self.threads.sum(|it| &it.counters.commands),
+            protocol_errors: self.threads.sum(|it| &it.counters.protocol_errors),
+            authentication_failures: self.threads.sum(|it| &it.counters.authentication_failures),
         }
     }
 
     pub(super) fn reset_counters(&self) {
-        self.stats.reset();
-        let counters = &self.counters;
-        counters.connections.reset();
-        counters.rejected.reset();
-        counters.commands.reset();
-        counters.protocol_errors.reset();
-        counters.authentication_failures.reset();
+        self.threads.all().iter().for_each(|it| it.stats.reset());
     }
 }
 
@@ -159,13 +155,4 @@ pub struct Counters {
     pub protocol_errors: u64,
     /// Wrong users or passwords.
     pub authentication_failures: u64,
-}
-
-#[derive(Debug, Default)]
-pub(super) struct AtomicCounters {
-    pub(super) connections: Counter,
-    pub(super) rejected: Counter,
-    pub(super) commands: Counter,
-    pub(super) protocol_errors: Counter,
-    pub(super) authentication_failures: Counter,
 }

@@ -1,6 +1,6 @@
 //! The counters behind `INFO commandstats`, `errorstats`, `keyspace_hits` and `keyspace_misses`.
 //!
-//! Only the thread that holds the event loop writes them, so an increment is a plain load and store. Hits and
+//! Each event loop has its own, so an increment is a plain load and store. Hits and
 //! misses are read off the replies, which works the same for local, replicated and forwarded reads.
 
 use std::collections::BTreeMap;
@@ -18,23 +18,26 @@ const ERROR_CODES_MAX: usize = 128;
 /// A longer first word of an error is not a code.
 const ERROR_CODE_BYTES_MAX: usize = 32;
 
-/// A counter with one writer at a time.
+/// A counter that one thread adds to, and any may reset.
 #[derive(Debug, Default)]
-pub(super) struct Counter(AtomicU64);
+pub(super) struct Counter {
+    total: AtomicU64,
+    at_reset: AtomicU64,
+}
 
 impl Counter {
     #[inline]
     pub(super) fn add(&self, count: u64) {
-        self.0.store(self.get().wrapping_add(count), Ordering::Relaxed);
+        self.total.store(self.total.load(Ordering::Relaxed).wrapping_add(count), Ordering::Relaxed);
     }
 
     #[inline]
     pub(super) fn get(&self) -> u64 {
-        self.0.load(Ordering::Relaxed)
+        self.total.load(Ordering::Relaxed).saturating_sub(self.at_reset.load(Ordering::Relaxed))
     }
 
     pub(super) fn reset(&self) {
-        self.0.store(0, Ordering::Relaxed);
+        self.at_reset.store(self.total.load(Ordering::Relaxed), Ordering::Relaxed);
     }
 }
 
@@ -63,6 +66,10 @@ pub(super) struct CommandStats {
 }
 
 impl CommandStats {
+    fn counters(&self) -> [&Counter; 4] {
+        [&self.calls, &self.rejected, &self.failed, &self.nanos]
+    }
+
     fn new(command: &Command) -> Self {
         let has_keys = command.keys.0 > 0 || command.flags.has(Flags::MOVABLE_KEYS);
         let lookup = match command.name {
@@ -79,7 +86,7 @@ impl CommandStats {
     }
 }
 
-/// The statistics of one listener.
+/// The statistics of one event loop.
 #[derive(Debug)]
 pub(super) struct Stats {
     /// By the address of the command's row; complete from the start.
@@ -88,6 +95,17 @@ pub(super) struct Stats {
     pub(super) error_replies: Counter,
     pub(super) hits: Counter,
     pub(super) misses: Counter,
+    pub(super) counters: AtomicCounters,
+}
+
+/// See [`Counters`](super::shared::Counters).
+#[derive(Debug, Default)]
+pub(super) struct AtomicCounters {
+    pub(super) connections: Counter,
+    pub(super) rejected: Counter,
+    pub(super) commands: Counter,
+    pub(super) protocol_errors: Counter,
+    pub(super) authentication_failures: Counter,
 }
 
 impl Default for Stats {
@@ -95,7 +113,14 @@ impl Default for Stats {
         let all = SERVED.iter().flat_map(|it| std::iter::once(it).chain(it.subcommands));
         let commands = all.map(|command| (address(command), CommandStats::new(command))).collect();
         let [error_replies, hits, misses] = Default::default();
-        Self { commands, errors: Mutex::default(), error_replies, hits, misses }
+        Self {
+            commands,
+            errors: Mutex::default(),
+            error_replies,
+            hits,
+            misses,
+            counters: AtomicCounters::default(),
+        }
     }
 }
 
@@ -172,10 +197,34 @@ impl Stats {
         self.errors.lock().iter().map(line).collect()
     }
 
+    /// Adds the counts per command and per error of another loop.
+    pub(super) fn add(&self, other: &Self) {
+        for (address, own) in &self.commands {
+            let pairs = own.counters().into_iter().zip(other.commands[address].counters());
+            pairs.for_each(|(own, other)| own.add(other.get()));
+        }
+        for (code, count) in other.errors.lock().iter() {
+            *self.errors.lock().entry(code.clone()).or_default() += count;
+        }
+    }
+
     pub(super) fn reset(&self) {
-        let of_commands =
-            self.commands.values().flat_map(|it| [&it.calls, &it.rejected, &it.failed, &it.nanos]);
-        of_commands.chain([&self.error_replies, &self.hits, &self.misses]).for_each(Counter::reset);
+        let AtomicCounters {
+            connections,
+            rejected,
+            commands,
+            protocol_errors,
+            authentication_failures,
+        } = &self.counters;
+        let of_commands = self.commands.values().flat_map(CommandStats::counters);
+        let all = of_commands.chain([
+            connections,
+            rejected,
+            commands,
+            protocol_errors,
+            authentication_failures,
+        ]);
+        all.chain([&self.error_replies, &self.hits, &self.misses]).for_each(Counter::reset);
         self.errors.lock().clear();
     }
 }

@@ -37,7 +37,7 @@ use crate::protocol::operation::{
 use crate::protocol::wire::outcome::Outcome;
 use crate::server::admin::verdict;
 use crate::server::requests::Client;
-use crate::server::requests::batch::{Batch, Submitted};
+use crate::server::requests::batch::{Batch, Busy, Submitted};
 
 /// Redis' text for a WATCH within a transaction.
 const NESTED_WATCH: &str = "ERR WATCH inside MULTI is not allowed";
@@ -160,12 +160,12 @@ impl Transaction {
         context: Context,
         arguments: Arguments<'_>,
         replies: &mut Replies,
-    ) -> bool {
+    ) -> Result<bool, Busy> {
         if self.is_open() {
             return refuse(replies, NESTED_WATCH);
         } else if batch.requests.router.mode() == Mode::Eventual && !context.decides_locally {
             needs_strong(replies, "WATCH", Why::Together);
-            return false;
+            return Ok(false);
         }
         let keys: Vec<_> = arguments.skip(1).iter().map(<[u8]>::to_vec).collect();
         if self.watched.lock().keys.len() + keys.len() > WATCHED_MAX {
@@ -174,7 +174,7 @@ impl Transaction {
         let operation =
             Operation::Keys(Keys::Versions(keys.iter().map(|key| Argument(key)).collect()));
         let task = Task::new(context, Step::Operation(operation));
-        let submitted = batch.submit(client, &task, || shared.answers().token());
+        let submitted = batch.submit(client, &task, || shared.answers().token())?;
         let watched = Arc::clone(&self.watched);
         let note = move |outcome: Outcome, replies: &mut Replies| match outcome.answer {
             Ok(Answer::Array(versions)) => {
@@ -197,7 +197,7 @@ impl Transaction {
             Submitted::Later(token) => replies.reserve(token, note),
             Submitted::Done(outcome) => note(outcome, replies),
         }
-        is_later
+        Ok(is_later)
     }
 
     /// `UNWATCH`. Replies to WATCH that are still to come note what they hear for nobody.
@@ -270,8 +270,8 @@ impl Session {
         batch: &mut Batch<'_>,
         client: Client,
         replies: &mut Replies,
-    ) -> bool {
-        let Some(Queue { requests, spoilt, .. }) = self.transaction.queued.take() else {
+    ) -> Result<bool, Busy> {
+        let Some(Queue { requests, spoilt, bytes }) = self.transaction.queued.take() else {
             return refuse(replies, "ERR EXEC without MULTI");
         };
         let watched = std::mem::take(&mut *self.transaction.watched.lock());
@@ -301,7 +301,7 @@ impl Session {
                     script.as_deref(),
                     replies,
                 ) {
-                    None => return false,
+                    None => return Ok(false),
                     Some(Ok(step)) => steps.push(step),
                     Some(Err(misread)) => asides.add(place, self).error(misread.text(command.name)),
                 },
@@ -310,20 +310,27 @@ impl Session {
         asides.replies.sort_by_key(|(place, _)| *place);
         asides.undo_select =
             (database != context.database).then(|| (Arc::clone(&self.card), context.database));
+        let submitted =
+            batch.submit(client, &together(context, steps, &watched), || shared.answers().token());
+        let Ok(submitted) = submitted else {
+            // `EXEC` comes again. Repeating its asides changes nothing.
+            self.transaction.queued = Some(Queue { requests, bytes, spoilt });
+            *self.transaction.watched.lock() = watched;
+            return Err(Busy);
+        };
         self.card.select(database);
-        match batch.submit(client, &together(context, steps, &watched), || shared.answers().token())
-        {
+        match submitted {
             Submitted::Later(token) => {
                 let node = shared.node().clone();
                 replies
                     .reserve(token, move |it, replies| publish(&node, &asides.write(it, replies)));
-                true
+                Ok(true)
             }
             Submitted::Done(outcome) => {
                 self.writes.note(&outcome);
                 let outcome = verdict::explain(shared.node().admin(), outcome);
                 self.published.extend(asides.write(outcome, replies));
-                false
+                Ok(false)
             }
         }
     }
@@ -410,9 +417,9 @@ impl Asides {
 }
 
 /// Writes an error, so the reply does not come later.
-fn refuse(replies: &mut Replies, error: &str) -> bool {
+fn refuse(replies: &mut Replies, error: &str) -> Result<bool, Busy> {
     replies.error(error);
-    false
+    Ok(false)
 }
 
 /// The steps as one task.

@@ -9,6 +9,8 @@
 //!   that blocked before them, so a pipeline is not held again by the consumers that it has just served.
 //! - A push to the end of a list that nobody waits at, or to a stream, is not held. The waiters get the same elements
 //!   either way, and producers would otherwise take turns with consumers, one round trip at a time.
+//! - One event loop at a time executes commands on keys with waiters. Otherwise a pop that was admitted before a push
+//!   could be executed after it.
 //!
 //! Left out: keys that a script does not declare, and order between listeners.
 
@@ -23,8 +25,9 @@ use foldhash::fast::RandomState;
 use self::table::{Append, Class, Name, Round, Table, Turn};
 use super::blocked::Blocking;
 use super::command::{Command, Flags, Verb};
-use super::completions::{Completion, Completions, Key};
+use super::completions::Key;
 use super::parse::Arguments;
+use super::threads::Threads;
 use crate::lock::Mutex;
 use crate::protocol::command::parse::{Call, Run};
 use crate::protocol::model::database::Database;
@@ -36,13 +39,19 @@ mod table;
 
 /// The size of the filter that spares commands on other keys the table's lock.
 const BUCKETS: usize = 4096;
+/// The number of no event loop.
+const NOBODY: usize = usize::MAX;
 
 /// The blocked clients of one listener.
 pub(super) struct Waiting {
     node: Node,
-    completions: Arc<Completions>,
+    threads: Arc<Threads>,
     table: Mutex<Table>,
     count: AtomicUsize,
+    /// The event loop whose batch has commands on keys with waiters. It changes under the lock of `excluded`.
+    owner: AtomicUsize,
+    /// The connections of other loops that wait for that batch.
+    excluded: Mutex<Vec<Key>>,
     /// How many waiters name a key with each hash, in any database.
     buckets: Box<[AtomicUsize]>,
     hasher: RandomState,
@@ -75,10 +84,19 @@ pub(super) struct Precedence {
 }
 
 impl Waiting {
-    pub(super) fn new(node: Node, completions: Arc<Completions>) -> Arc<Self> {
+    pub(super) fn new(node: Node, threads: Arc<Threads>) -> Arc<Self> {
         let buckets = (0..BUCKETS).map(|_| AtomicUsize::new(0)).collect();
-        let (table, count, hasher) = Default::default();
-        Arc::new(Self { node, completions, table, count, buckets, hasher })
+        let (table, count, hasher, excluded) = Default::default();
+        Arc::new(Self {
+            node,
+            threads,
+            owner: NOBODY.into(),
+            excluded,
+            table,
+            count,
+            buckets,
+            hasher,
+        })
     }
 
     #[inline]
@@ -109,6 +127,28 @@ impl Waiting {
         self.hasher.hash_one(key) as usize % BUCKETS
     }
 
+    /// Whether a client's event loop may go ahead. If not, the client is resumed when the owner's batch ends.
+    fn claim(&self, client: Key) -> bool {
+        let mut excluded = self.excluded.lock();
+        let is_free = [NOBODY, client.thread].contains(&self.owner.load(Ordering::Relaxed));
+        if is_free {
+            self.owner.store(client.thread, Ordering::Relaxed);
+        } else if !excluded.contains(&client) {
+            excluded.push(client);
+        }
+        is_free
+    }
+
+    /// Notes that an event loop has submitted all commands that were admitted.
+    #[inline]
+    pub(super) fn end_batch(&self, thread: usize) {
+        if self.owner.load(Ordering::Relaxed) == thread {
+            let mut excluded = self.excluded.lock();
+            self.owner.store(NOBODY, Ordering::Relaxed);
+            self.threads.resume(&std::mem::take(&mut *excluded));
+        }
+    }
+
     /// Changes the table, and starts what that allows.
     fn update<T>(self: &Arc<Self>, change: impl FnOnce(&mut Table) -> T) -> T {
         let mut table = self.table.lock();
@@ -116,9 +156,7 @@ impl Waiting {
         let (rounds, resumed) = (table.begin_rounds(), std::mem::take(&mut table.resumed));
         drop(table);
         rounds.into_iter().for_each(|round| self.spawn(round));
-        if !resumed.is_empty() {
-            self.completions.push(Completion::Resumed(resumed));
-        }
+        self.threads.resume(&resumed);
         result
     }
 
@@ -193,7 +231,8 @@ impl Precedence {
             false => touched.keys.iter().copied().flat_map(stored).collect(),
         };
         let (arrival, append) = (self.arrival.unwrap_or(table.next_turn()), append_of(call));
-        self.is_held = names.iter().any(|name| table.hold(name, arrival, client, append));
+        self.is_held = !waiting.claim(client)
+            || names.iter().any(|name| table.hold(name, arrival, client, append));
         if self.is_held {
             self.arrival = Some(arrival);
         } else if touched.may_feed {

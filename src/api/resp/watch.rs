@@ -15,9 +15,10 @@ use futures_lite::stream::Boxed;
 use futures_lite::{StreamExt, future};
 use serde::Serialize;
 
-use super::completions::{Completion, Completions};
+use super::completions::Completion;
 use super::pubsub::{SHARD_PREFIX, Subscriptions};
 use super::shared::Shared;
+use super::threads::Threads;
 use crate::lock::Mutex;
 use crate::protocol::message::Published;
 use crate::server::rpc::changes::Update;
@@ -43,7 +44,7 @@ struct Publisher {
     channel: Vec<u8>,
     events: Boxed<Vec<Event>>,
     requests: Receiver<()>,
-    completions: Arc<Completions>,
+    threads: Arc<Threads>,
 }
 
 /// Handles a subscription to a shard channel, if it is that of a watch.
@@ -74,10 +75,10 @@ pub(super) fn serve(shared: &Shared, name: &[u8]) -> Result<(), String> {
     let (watched, subscriptions) =
         (Arc::clone(&shared.watched), Arc::downgrade(&shared.subscriptions));
     let abandoned = abandoned(watched, subscriptions, channel.clone());
-    let (admin, completions) = (Arc::clone(shared.node().admin()), Arc::clone(&shared.completions));
+    let (admin, threads) = (Arc::clone(shared.node().admin()), Arc::clone(&shared.threads));
     task::spawn(future::or(abandoned, async move {
         let publisher =
-            Publisher { channel, events: watch::start(&admin, query), requests, completions };
+            Publisher { channel, events: watch::start(&admin, query), requests, threads };
         if is_0_5 { publisher.run_0_5().await } else { publisher.run().await }
     }));
     Ok(())
@@ -103,7 +104,7 @@ impl Publisher {
             if outbox.is_empty() {
                 outbox = Outbox::of(&self.next().await);
             }
-            self.completions.publish(self.message(&outbox.take()));
+            self.threads.broadcast(self.message(&outbox.take()));
             if self.requests.recv().await.is_err() {
                 return;
             }
@@ -131,7 +132,7 @@ impl Publisher {
             let resumed = (update.has_gap && is_in_gap == Some(false)).then(Update::default);
             update.has_gap |= is_in_gap == Some(true);
             for update in [update].into_iter().chain(resumed) {
-                self.completions.offer(self.message(&(number, update)));
+                self.threads.offer(self.message(&(number, update)));
                 number += 1;
             }
             future::yield_now().await;
@@ -145,8 +146,10 @@ impl Publisher {
         events.ok().flatten().unwrap_or_default()
     }
 
-    fn message(&self, content: &impl Serialize) -> Completion {
+    fn message(&self, content: &impl Serialize) -> impl Fn() -> Completion {
         let message = msgpack::encode(content).into();
-        Completion::Published(vec![Published { channel: self.channel.clone().into(), message }])
+        let messages: Arc<[_]> =
+            [Published { channel: self.channel.clone().into(), message }].into();
+        move || Completion::Published(Arc::clone(&messages))
     }
 }

@@ -58,6 +58,10 @@ pub(super) fn size<'de, D: Deserializer<'de>>(from: D) -> Result<Option<ByteSize
     scalar(from, parse::size)
 }
 
+pub(super) fn threads<'de, D: Deserializer<'de>>(from: D) -> Result<Option<usize>, D::Error> {
+    scalar(from, parse::threads)
+}
+
 pub(super) fn path<'de, D: Deserializer<'de>>(from: D) -> Result<Option<PathBuf>, D::Error> {
     Ok(Option::<PathBuf>::deserialize(from)?.map(expand_home))
 }

@@ -170,6 +170,11 @@ pub struct Settings {
     #[serde(deserialize_with = "file::value")]
     pub(super) max_clients: Option<NonZeroUsize>,
 
+    /// Threads that serve Redis clients. Reads and writes to different shards run in parallel [default: 1].
+    #[arg(long, value_name = "N", env = "QUORUMOR_THREADS", value_parser = parse::threads)]
+    #[serde(deserialize_with = "file::threads")]
+    pub(super) threads: Option<usize>,
+
     /// The consistency mode: eventual or strong [default: the cluster's mode; eventual for a new one].
     ///
     /// One node with `strong` is enough for a cluster of 3 or more that has never been in strong mode. Later switches
@@ -557,6 +562,7 @@ impl Settings {
             conditional_writes: self.conditional_writes.or(file.conditional_writes),
             max_value: self.max_value.or(file.max_value),
             max_clients: self.max_clients.or(file.max_clients),
+            threads: self.threads.or(file.threads),
             consistency: self.consistency.or(file.consistency),
             shards: self.shards.or(file.shards),
             replicas: self.replicas.or(file.replicas),

@@ -10,6 +10,7 @@ use bytesize::ByteSize;
 use clap::builder::{PathBufValueParser, TypedValueParser};
 
 use super::PEER_PORT;
+use crate::api::resp::threads::THREADS_MAX;
 use crate::cli::defaults::{HTTP_PORT, RESP_PORT};
 use crate::text::expand_home;
 pub(in crate::cli) use crate::text::{host_and_port, port_only};
@@ -36,6 +37,11 @@ impl FromStr for Listen {
 
 pub(super) fn resp(text: &str) -> Result<SocketAddr, String> {
     bind_address(text, RESP_PORT)
+}
+
+pub(in crate::cli) fn threads(text: &str) -> Result<usize, String> {
+    let count = text.trim().parse().ok().filter(|it| (1..=THREADS_MAX).contains(it));
+    count.ok_or_else(|| format!("choose 1 to {THREADS_MAX} threads, and at most one per core"))
 }
 
 pub(super) fn http(text: &str) -> Result<SocketAddr, String> {

@@ -3,17 +3,16 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-use super::layout::Layout;
 use super::message::{Call, CallKind};
 use super::route::Calls;
-use super::split::{Gather, Split, split};
+use super::split::{Gather, Split};
 use crate::protocol::command::task::Task;
 use crate::protocol::model::id::ShardId;
 use crate::protocol::wire::outcome::{Outcome, Token};
 
 /// Tasks on their way to shards. Each shard executes its own in the order in which they were added.
+#[derive(Default)]
 pub(crate) struct Outbound {
-    layout: Layout,
     open: BTreeMap<ShardId, Calls<Asker>>,
     full: Vec<(ShardId, Calls<Asker>)>,
 }
@@ -27,19 +26,16 @@ pub(crate) struct Asker {
 }
 
 impl Outbound {
-    pub(crate) fn new(layout: Layout) -> Self {
-        Self { layout, open: BTreeMap::new(), full: Vec::new() }
-    }
-
     /// Adds a client's task. Its outcome goes to whoever waits for `token`, unless it is returned at once.
+    /// `execute` may answer a part of it without a route.
     #[inline]
     pub(crate) fn add(
         &mut self,
         client: u64,
         accepts_stale: bool,
         token: Token,
-        task: &Task<'_>,
-        random: u64,
+        (task, split): (&Task<'_>, Split<'_>),
+        mut execute: impl FnMut(ShardId, &Task<'_>) -> Option<Outcome>,
     ) -> Option<Outcome> {
         let kind = match (task.step.is_write(), accepts_stale) {
             (true, _) => CallKind::Write,
@@ -47,14 +43,20 @@ impl Outbound {
             (false, false) => CallKind::Read,
         };
         let call = |task: &Task<'_>| Call { operation: task.encode(false), kind, ticket: None };
-        match split(self.layout, task, random) {
+        match split {
             Split::Refused(failure) => return Some(Outcome::failed(failure)),
             Split::One(shard) => self.push(client, shard, call(task), Asker { token, part: None }),
             Split::Many(parts, gather) => {
                 let gather = Arc::new(Mutex::new(gather));
                 for (at, (shard, task)) in parts.iter().enumerate() {
-                    let part = Some((at, Arc::clone(&gather)));
-                    self.push(client, *shard, call(task), Asker { token, part });
+                    let asker = Asker { token, part: Some((at, Arc::clone(&gather))) };
+                    let Some(outcome) = execute(*shard, task) else {
+                        self.push(client, *shard, call(task), asker);
+                        continue;
+                    };
+                    if let Some((_, whole)) = asker.complete(outcome) {
+                        return Some(whole);
+                    }
                 }
             }
         }

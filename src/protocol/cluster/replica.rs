@@ -113,6 +113,13 @@ impl ReplicaAgent {
         self.service.is_serving
     }
 
+    /// Whether the node's clients may use the shard without a batch, if their [route](super::route::Route::is_direct)
+    /// agrees.
+    #[inline]
+    pub(crate) fn is_direct(&self, shard: &Shard) -> bool {
+        self.service.is_direct(shard)
+    }
+
     pub(crate) fn handle(&mut self, step: &mut Step<'_>, event: Event) {
         match event {
             Event::LinkUp(peer, round_trip) => {

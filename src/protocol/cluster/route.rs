@@ -18,7 +18,7 @@ use super::reply::Reply;
 use super::table::Placement;
 use crate::protocol::model::id::{NodeId, ShardId};
 use crate::protocol::model::silence::Silence;
-use crate::protocol::model::stamp::{Dot, Epoch};
+use crate::protocol::model::stamp::{Dot, Epoch, Stamp};
 use crate::protocol::model::time::Time;
 use crate::protocol::transfer::{LARGE_BYTES, ShardTransfers, Transfers};
 use crate::protocol::wire::outcome::{Failure, Outcome, Refusal};
@@ -227,6 +227,16 @@ impl<T> Route<T> {
         self.usable(now).next()
     }
 
+    /// Whether requests go to the node's own replica, and that has all of the node's recent writes. Clients may then
+    /// bypass the route, and report their writes to [`Self::wrote_directly`] before they are answered.
+    pub(crate) fn is_direct(&self, now: Time) -> bool {
+        self.target(now) == Some(self.me) && self.recent.iter().all(|it| it.holder == self.me)
+    }
+
+    pub(crate) fn wrote_directly(&mut self, now: Time, (stamp, dot): (Stamp, Dot)) {
+        self.remember(now, self.me, stamp.epoch, dot);
+    }
+
     /// The replicas that may be asked now, the best first.
     fn usable(&self, now: Time) -> impl Iterator<Item = NodeId> {
         let may_have_late = self.may_have_late_writes();
@@ -348,6 +358,7 @@ impl<T> Route<T> {
             write.holder = from;
         }
         self.note_reply(now, from, &pending, &replies);
+        out.replies.reserve(replies.len());
         for (index, reply) in replies {
             let Some(mut reply) = pending.settling(from, index, reply) else { continue };
             if !reply.is_executed() && pending.calls[index as usize].ticket.is_some() {

@@ -1,17 +1,20 @@
 //! Executes batches of requests at a replica and returns their replies.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use super::layout::Layout;
 use super::message::{Batch, Call, CallKind, Decline, Message, Outgoing};
 use super::replica::Step;
-use crate::protocol::command::operation::{self, Answer, Keys, Moment, Operation, Refused};
-use crate::protocol::command::task::{self, Task};
+use super::split;
+use crate::protocol::command::operation::{Moment, Operation, Refused};
+use crate::protocol::command::task::Task;
 use crate::protocol::model::cell::VALUE_BYTES_MAX;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::level::LEVEL_0_3;
 use crate::protocol::model::replica_state::{ServiceState, Wait};
+use crate::protocol::store::prefetch::GROUP;
 use crate::protocol::strong::event::Submission;
 
 use super::reply::Reply;
@@ -87,6 +90,12 @@ impl Service {
         self.open.is_empty()
     }
 
+    /// Whether a batch of this node would be executed and answered at once, if it named no earlier writes.
+    #[inline]
+    pub(super) fn is_direct(&self, shard: &Shard) -> bool {
+        shard.is_local() && self.obstacle(shard, shard.config().node, None).is_none()
+    }
+
     /// Executes a batch, or lets it wait, or declines it.
     pub(super) fn receive(
         &mut self,
@@ -136,18 +145,11 @@ impl Service {
         batch: Batch,
         outbox: &mut Vec<Outgoing>,
     ) {
-        match self.obstacle(step.shard, node, &batch).or_else(|| unwritable(step, node, &batch)) {
-            None => {
-                for (index, call) in (0..).zip(batch.calls.iter()) {
-                    self.execute(
-                        step,
-                        Caller { node, batch: batch.id, index, is_scan: false },
-                        call,
-                        outbox,
-                    );
-                }
-                step.shard.next_client();
-            }
+        match self
+            .obstacle(step.shard, node, Some(&batch))
+            .or_else(|| unwritable(step, node, &batch))
+        {
+            None => self.execute(step, node, &batch, outbox),
             Some(Decline::Behind)
                 if step.now.since(since) < WAIT_TIME && self.waiting.len() < WAITING_MAX =>
             {
@@ -158,18 +160,19 @@ impl Service {
         }
     }
 
-    fn obstacle(&self, shard: &Shard, from: NodeId, batch: &Batch) -> Option<Decline> {
-        let is_stale = batch.calls.iter().any(|call| call.kind == CallKind::StaleRead);
+    fn obstacle(&self, shard: &Shard, from: NodeId, batch: Option<&Batch>) -> Option<Decline> {
+        let is_stale =
+            || batch.is_some_and(|it| it.calls.iter().any(|call| call.kind == CallKind::StaleRead));
         let state = shard.replica_state();
         match state.service {
             _ if !self.is_serving => Some(Decline::Moved),
             ServiceState::Halted | ServiceState::Wait(Wait::UnknownMode) => Some(Decline::Loading),
             // Another replica may have a better copy.
-            service if state.is_behind() && (is_stale || service == ServiceState::Local) => {
+            service if state.is_behind() && (is_stale() || service == ServiceState::Local) => {
                 Some(Decline::Loading)
             }
             _ if is_unknown_to_voters(shard) => Some(Decline::Loading),
-            _ if lacks_earlier_writes(shard, batch) => Some(Decline::Behind),
+            _ if batch.is_some_and(|it| lacks_earlier_writes(shard, it)) => Some(Decline::Behind),
             _ if self.forwarded.get(&from).is_some_and(|(dot, _)| !shard.holds(*dot)) => {
                 Some(Decline::Behind)
             }
@@ -180,25 +183,33 @@ impl Service {
     fn execute(
         &mut self,
         step: &mut Step<'_>,
-        mut caller: Caller,
-        call: &Call,
+        node: NodeId,
+        batch: &Batch,
         outbox: &mut Vec<Outgoing>,
     ) {
-        let reply = match Task::decode(&call.operation) {
-            Ok(mut task) => {
-                if !matches!(task.step, task::Step::Operation(_)) {
-                    let slots = self.layout.slots(step.shard.config().shard);
-                    task.context.slots = Some((*slots.start(), *slots.end()));
-                }
-                caller.is_scan =
-                    matches!(task.step, task::Step::Operation(Operation::Keys(Keys::Scan { .. })));
-                self.perform(step, caller, &task, call)
+        let (layout, shard) = (self.layout, step.shard.config().shard);
+        let (mut index, mut tasks) = (0, Vec::with_capacity(batch.calls.len().min(GROUP)));
+        for group in batch.calls.chunks(GROUP) {
+            tasks.extend(group.iter().map(|call| Task::decode(&call.operation).ok()));
+            if step.shard.is_local() {
+                step.shard
+                    .store()
+                    .prefetch_keys(tasks.iter().flatten().filter_map(Task::first_key));
             }
-            Err(_) => Some(Outcome::answered(Refused::Syntax.into())),
-        };
-        if let Some(reply) = reply {
-            self.reply(step.shard, caller, reply, outbox);
+            for (call, task) in group.iter().zip(tasks.drain(..)) {
+                let is_scan = task.as_ref().is_some_and(split::is_scan);
+                let caller = Caller { node, batch: batch.id, index, is_scan };
+                let outcome = match task.map(|it| split::confined(layout, shard, Cow::Owned(it))) {
+                    Some(task) => self.perform(step, caller, &task, call),
+                    None => Some(Outcome::answered(Refused::Syntax.into())),
+                };
+                if let Some(outcome) = outcome {
+                    self.reply(step.shard, caller, outcome, outbox);
+                }
+                index += 1;
+            }
         }
+        step.shard.next_client();
     }
 
     /// Returns the outcome, unless it comes later.
@@ -218,6 +229,12 @@ impl Service {
             && task.is_local_read(step.shard.is_local(), kind == CallKind::StaleRead)
         {
             return Some(task.look(step.shard.store(), moment).into());
+        }
+        if let Some((key, value)) =
+            Operation::plain_set(&call.operation).filter(|_| ticket.is_none())
+            && let Some(outcome) = step.shard.set(step.now, key, value, step.output)
+        {
+            return Some(outcome);
         }
         self.tokens += 1;
         let (token, in_order) = (Token(TOKEN_MARK | self.tokens), kind == CallKind::OrderedRead);
@@ -239,8 +256,8 @@ impl Service {
         mut outcome: Outcome,
         outbox: &mut Vec<Outgoing>,
     ) {
-        if let Some(answer) = outcome.answer.as_mut().ok().filter(|_| caller.is_scan) {
-            self.publish_cursor(shard, answer);
+        if caller.is_scan {
+            split::publish_cursor(self.layout, shard.config().shard, &mut outcome);
         }
         let written = outcome.written.clone();
         let mut outcome = Reply::new(outcome, shard.wire_level());
@@ -261,25 +278,12 @@ impl Service {
             }
             _ => {
                 self.message_bytes = bytes;
-                let message = Message::Replies {
-                    batch: caller.batch,
-                    replies: vec![(caller.index, outcome)],
-                };
+                let mut replies = Vec::with_capacity(GROUP);
+                replies.push((caller.index, outcome));
+                let message = Message::Replies { batch: caller.batch, replies };
                 outbox.push(Outgoing { to: caller.node, message });
             }
         }
-    }
-
-    /// Turns the store's cursor in a `SCAN` answer into one for the whole cluster.
-    fn publish_cursor(&self, shard: &Shard, answer: &mut Answer) {
-        let Answer::Array(parts) = answer else { return };
-        let Some(Answer::Bulk(text)) = parts.first_mut() else { return };
-        let id = u64::from(shard.config().shard.0);
-        let cursor = match operation::integer(text).and_then(|it| u64::try_from(it).ok()) {
-            None | Some(0) => (id + 1) % self.layout.shards() as u64,
-            Some(own) => own | id,
-        };
-        *text = cursor.to_string().into_bytes();
     }
 }
 

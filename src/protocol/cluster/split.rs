@@ -1,10 +1,11 @@
 //! Which shards an operation goes to, and how their answers are merged.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use super::layout::Layout;
 use crate::protocol::command::operation::{
-    ANSWER_BYTES_MAX, Answer, Argument, Keys, Operation, Refused, Text,
+    ANSWER_BYTES_MAX, Answer, Argument, Keys, Operation, Refused, Text, integer,
 };
 use crate::protocol::command::task::{Step, Task};
 use crate::protocol::model::id::ShardId;
@@ -48,6 +49,36 @@ enum Merge {
 /// The shard that a `SCAN` cursor is in.
 fn cursor_shard(cursor: u64) -> ShardId {
     ShardId((cursor % (1 << CURSOR_SHARD_BITS)) as u16)
+}
+
+/// The task as one shard executes it. A script or command there may only name keys of that shard.
+#[inline]
+pub(crate) fn confined<'t, 'a>(
+    layout: Layout,
+    shard: ShardId,
+    mut task: Cow<'t, Task<'a>>,
+) -> Cow<'t, Task<'a>> {
+    if !matches!(task.step, Step::Operation(_)) {
+        task.to_mut().context.slots = Some(layout.slots(shard).into_inner());
+    }
+    task
+}
+
+#[inline]
+pub(crate) fn is_scan(task: &Task<'_>) -> bool {
+    matches!(task.step, Step::Operation(Operation::Keys(Keys::Scan { .. })))
+}
+
+/// Turns a shard's cursor in the outcome of a `SCAN` into one for the whole cluster.
+pub(crate) fn publish_cursor(layout: Layout, shard: ShardId, outcome: &mut Outcome) {
+    let Ok(Answer::Array(parts)) = &mut outcome.answer else { return };
+    let Some(Answer::Bulk(text)) = parts.first_mut() else { return };
+    let id = u64::from(shard.0);
+    let cursor = match integer(text).and_then(|it| u64::try_from(it).ok()) {
+        None | Some(0) => (id + 1) % layout.shards() as u64,
+        Some(own) => own | id,
+    };
+    *text = cursor.to_string().into_bytes();
 }
 
 /// Decides where `task` goes.

@@ -4,6 +4,7 @@
 //! commands in [`direct`](super::direct). The rules of [`operation`](super::operation) hold for all of them.
 //! A task that is just an operation is encoded as that operation.
 
+use std::borrow::Cow;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -14,8 +15,8 @@ use super::context::{Context, Effects};
 use super::direct::{self, ArgumentList};
 use super::flush::{self, Flush};
 use super::operation::{
-    self, Answer, Argument, BATCH_MAX, Execution, Keys, Mode, Moment, Operation, Refused, Version,
-    Why,
+    self, Answer, Argument, BATCH_MAX, Execution, Keys, Mode, Moment, Operation, Refused, Text,
+    Version, Why,
 };
 use super::parse::Flags;
 use super::script::Invocation;
@@ -299,6 +300,23 @@ impl<'a> Task<'a> {
         !self.step.is_write()
             && !matches!(self.step, Step::Wait(_))
             && if is_direct { is_allowed() } else { accepts_stale }
+    }
+
+    /// Its first key, for prefetching; `None` unless it is an operation in the default database.
+    #[inline]
+    pub(crate) fn first_key(&self) -> Option<&'a [u8]> {
+        match &self.step {
+            _ if self.context.database != Database::DEFAULT => None,
+            Step::Operation(Operation::Text(Text::Get(key) | Text::Set { key, .. })) => Some(key.0),
+            Step::Operation(operation) => operation.keys().first().map(|key| key.0),
+            _ => None,
+        }
+    }
+
+    /// The stored names of the keys that it names.
+    pub(crate) fn stored_keys(&self) -> impl Iterator<Item = Cow<'a, [u8]>> + use<'a> {
+        let database = self.context.database;
+        self.step.keys().into_iter().map(move |key| database.stored(key.0))
     }
 
     /// The bytes for a log entry or another node. `is_full`: whether this node is out of memory.

@@ -1,13 +1,13 @@
 //! Hash slots and hash tags, as in the Redis Cluster specification.
 
-use crc::{CRC_16_XMODEM, Crc};
+use crc::{CRC_16_XMODEM, Crc, Table};
 
 use super::database::Database;
 
 /// The number of hash slots.
 pub(crate) const SLOTS: u32 = 16_384;
 
-static CRC16: Crc<u16> = Crc::<u16>::new(&CRC_16_XMODEM);
+static CRC16: Crc<u16, Table<16>> = Crc::<u16, Table<16>>::new(&CRC_16_XMODEM);
 
 /// The hash slot of a key. A name has the same slot in every database.
 #[inline]

@@ -102,10 +102,12 @@ impl Books {
     /// The same for a packed key.
     #[inline]
     pub(super) fn settle_table(&mut self, table: &mut Editor<'_>, slot: Slot, before: Before) {
+        table.set_sum(before.sum_after(self.fingerprint).unwrap_or_default());
         let record = table.record();
-        let is_listed = record.header.is_listed || self.list_if_shared(&View::Packed(record), slot);
-        table.set_sum(before.sum_after(self.fingerprint).expect("a table has a sum"), is_listed);
-        self.recount(&View::Packed(table.record()), slot, before);
+        self.recount(&View::Packed(record), slot, before);
+        if !record.header.is_listed && self.list_if_shared(&View::Packed(record), slot) {
+            table.set_listed();
+        }
     }
 
     #[inline]
@@ -249,7 +251,8 @@ impl Store {
         let mut entry = self.map.open(&mut self.slots, key);
         let before = Before::of(&entry.view(), entry.slot, &self.books);
         let Entry { whole, fields, .. } = &mut *entry;
-        if let Some(all) = fields.take_if(|it| it.are_many_and(key, &self.books, |old| old <= last))
+        if let Some(all) =
+            fields.take_if(|it| it.can_go_at_once(key, &self.books, |old| old <= last))
         {
             self.books.displace_all(key, *all, whole.as_ref(), |_, _, _| ());
         }

@@ -160,15 +160,15 @@ impl Fields {
         Some(old)
     }
 
-    /// Whether the cells are many and all of their stamps are `old`, so that they can go at once.
-    pub(super) fn are_many_and(
+    /// Whether there are several cells and all of their stamps are `old`, so that they can go at once.
+    pub(super) fn can_go_at_once(
         &self,
         key: &Key,
         books: &Books,
         old: impl Fn(Stamp) -> bool,
     ) -> bool {
         // A count is covered from its floor, which is never above its stamp. Reserved keys keep no sum.
-        self.cells.are_many()
+        self.cells.len() > 2
             && !key.is_reserved()
             && (books.newest.is_none_or(&old)
                 || self.cells.unordered().all(|(_, cell)| old(cell.stamp())))
@@ -287,7 +287,7 @@ impl Entry {
         }
         let stamp = winner.new.stamp();
         if let Some(fields) =
-            self.fields.take_if(|it| it.are_many_and(winner.key, winner.books, |old| old < stamp))
+            self.fields.take_if(|it| it.can_go_at_once(winner.key, winner.books, |old| old < stamp))
         {
             winner.replaces_all(*fields, self.whole.as_ref());
         }

@@ -2,6 +2,7 @@
 //!
 //! The figures are measured resident bytes on x86-64 with mimalloc, indexes included.
 
+use super::record::Record;
 use super::version::Brief;
 use super::view::View;
 use crate::protocol::model::role::Role;
@@ -54,22 +55,33 @@ pub(super) fn plain(key: &[u8]) -> usize {
 /// What the live cells of a key take beside their [`content`]. Its cost does not grow with the key.
 #[inline]
 pub(super) fn structure(view: &View<'_>) -> usize {
-    let deadlines = usize::from(view.deadline().is_some());
-    let fields = view.live_elements() + deadlines;
-    let layout = match view {
-        _ if fields == 0 && view.string().is_none() => return 0,
-        View::Packed(_) => {
-            let owners = view.live(Role::Count) + view.live(Role::Set) + view.live(Role::List);
-            PACKED_KEY + fields.min(1) * TABLE + fields * PACKED_FIELD - owners * OWNER
-        }
+    if let View::Packed(record) = view {
+        return packed(record);
+    }
+    let live = |role| view.fields().map_or(0, |it| it.live(role));
+    let (fields, cells) = view.fields().map_or((0, 0), |it| (it.shown(), it.cells.len()));
+    let layout = if fields == 0 && view.string().is_none() {
+        return 0;
+    } else if cells > LARGE_FIELDS {
         // A member has no value, and an element's name is also in an order.
-        _ if view.fields().is_some_and(|it| it.cells.len() > LARGE_FIELDS) => {
-            LARGE_KEY + fields * LARGE_KEY_FIELD - 30 * view.live(Role::Set)
-                + 25 * view.live(Role::List)
-        }
-        View::Unpacked(_) => UNPACKED_KEY + fields * UNPACKED_FIELD,
+        LARGE_KEY + fields * LARGE_KEY_FIELD - 30 * live(Role::Set) + 25 * live(Role::List)
+    } else {
+        UNPACKED_KEY + fields * UNPACKED_FIELD
     };
-    view.key().len() + layout + deadlines * DEADLINE
+    view.key().len() + layout + live(Role::Deadline) * DEADLINE
+}
+
+/// The same of a packed key.
+#[inline(always)]
+pub(super) fn packed(record: &Record<'_>) -> usize {
+    let has = |role| record.control(role).is_some_and(|it| it.value.is_some());
+    let (elements, deadlines) = (usize::from(record.header.live), usize::from(has(Role::Deadline)));
+    if elements + deadlines == 0 {
+        return if has(Role::Other) { plain(record.key) } else { 0 };
+    }
+    let has_owners = matches!(record.header.role, Role::Count | Role::Set | Role::List);
+    let element = if has_owners { PACKED_FIELD - OWNER } else { PACKED_FIELD };
+    plain(record.key) + TABLE + elements * element + deadlines * (PACKED_FIELD + DEADLINE)
 }
 
 /// What the live cells of a key take.

@@ -85,23 +85,29 @@ impl Books {
         (key, field): (&Key, &[u8]),
         (new, known): (&NewCell, &Seen),
     ) -> bool {
-        let (record, name, cell) = (table.record(), Name::of(field), new.brief());
+        let (name, cell) = (Name::of(field), new.brief());
+        table.prepare_for(name.role);
+        let record = table.record();
         let at = record.search(&name);
         if !table.admits(at, &name, cell) || !self.is_undisputed(&record, name.role, new) {
             return false;
         }
-        let before = Before::of(&View::Packed(record), slot, self);
-        let mut merged = None;
-        match at.map(|at| record.item(at)).map(|item| (item, item.brief())) {
-            Err(_) => self.keep(key, field, cell, slot.home(0)),
-            Ok((item, old)) => {
+        let old = at.ok().map(|at| record.item(at));
+        // A new value for a key without a TTL changes nothing that is counted per key.
+        let is_steady = old.and_then(|it| it.value).and(cell.value).is_some()
+            && record.control(Role::Deadline).is_none();
+        let before = (!is_steady).then(|| Before::of(&View::Packed(record), slot, self));
+        let (mut merged, mut sum) = (None, record.sum().unwrap_or_default());
+        match old.map(|item| (item, item.brief())) {
+            None => self.keep(key, field, cell, slot.home(0)),
+            Some((item, old)) => {
                 if item.has_context() || old.value.is_none() || !old.precedes(cell) {
                     merged = self.successor(&item.unpack(None), new, field);
                     let Some(merged) = &mut merged else { return false };
                     merged.learn(known);
                 }
                 if old.value.and(cell.value).is_some() {
-                    self.succeed(key, field, [old, cell], slot.home(0));
+                    sum.add(self.succeed(key, field, [old, cell], slot.home(0)));
                 } else {
                     self.displace(key, field, old);
                     self.keep(key, field, cell, slot.home(0));
@@ -109,7 +115,10 @@ impl Books {
             }
         }
         table.put(at, &name, cell, merged.as_ref().map_or([&new.seen, known], Cell::context));
-        self.settle_table(table, slot, before);
+        match before {
+            Some(before) => self.settle_table(table, slot, before),
+            None => table.set_sum(sum),
+        }
         true
     }
 

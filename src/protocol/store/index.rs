@@ -2,7 +2,7 @@
 //!
 //! Every merge takes one dot out and puts one in, mostly at the end, and a delta walks through a
 //! range of them. So the numbers of an origin are cut into blocks of [`BLOCK`]; a block has two bits for
-//! each number and the homes of those that are kept, at 8 bytes each. A block without any is dropped,
+//! each number and the homes of those that are kept, at 4 or 8 bytes each. A block without any is dropped,
 //! so what the index takes depends on the cells that are kept and not on how often they were
 //! overwritten. A tree of single dots takes five times the memory and twice the time.
 //!
@@ -17,6 +17,7 @@ use std::hint::black_box;
 
 use hashbrown::HashTable;
 
+use super::homes::Homes;
 use crate::protocol::model::id::Origin;
 use crate::protocol::model::stamp::Dot;
 
@@ -69,7 +70,7 @@ struct Block {
     /// The same for the numbers at which a stored home begins. It applies up to the next of them.
     housed: Bits,
     /// The homes of those, in their order. Both are empty while `run` gives all homes.
-    homes: Vec<Home>,
+    homes: Homes,
     run: Run,
     /// How many numbers are kept: baseline x86-64 has no instruction that counts bits.
     len: usize,
@@ -147,8 +148,8 @@ impl Block {
         if !(self.homes.is_empty() && self.continues_run(seq, home)) {
             if !is_last {
                 self.house_within(seq, home);
-            } else if self.homes.last() != Some(&home) {
-                self.homes.push(home);
+            } else if self.homes.last_of(self.homes.len()) != Some(home) {
+                self.homes.insert(self.homes.len(), home);
                 self.housed[word] |= bit;
             }
         }
@@ -159,22 +160,22 @@ impl Block {
     /// Gives a number a home, and leaves the later numbers theirs.
     fn house_within(&mut self, seq: u64, home: Home) {
         let at = self.homes_up_to(seq);
-        let present = self.homes[..at].last().copied();
+        let present = self.homes.last_of(at);
         if present == Some(home) {
             return;
         }
         let next = self.next(seq % BLOCK + 1).filter(|next| self.homes_up_to(*next) == at);
         for (seq, home) in next.zip(present).into_iter().chain([(seq, home)]) {
             let (word, bit) = Self::bit(seq);
-            match self.housed[word] & bit {
-                0 => self.homes.insert(at, home),
-                _ => self.homes[at - 1] = home,
+            self.homes.insert(at, home);
+            if self.housed[word] & bit != 0 {
+                self.homes.remove(at - 1);
             }
             self.housed[word] |= bit;
         }
         // Numbers that arrive out of order join the next home, if it is the same.
         let at = self.homes_up_to(seq);
-        if self.homes.get(at) == Some(&home)
+        if self.homes.last_of(at + 1) == Some(home)
             && let Some((word, bit)) = first_from(&self.housed, seq % BLOCK + 1).map(Self::bit)
         {
             self.homes.remove(at);
@@ -193,12 +194,12 @@ impl Block {
         if self.run.home(seq) == home {
             return true;
         }
-        let mut homes = Vec::with_capacity((self.len + 1).next_power_of_two());
+
         let numbers = (0..).zip(self.kept).flat_map(|(at, word)| {
             ones(word).map(move |bit| at * WORD + u64::from(bit.trailing_zeros()))
         });
-        homes.extend(numbers.map(|number| self.run.home(number)));
-        (self.homes, self.housed) = (homes, self.kept);
+        numbers.for_each(|number| self.homes.insert(self.homes.len(), self.run.home(number)));
+        self.housed = self.kept;
         false
     }
 
@@ -223,18 +224,17 @@ impl Block {
                 from += usize::from(begins & bit != 0);
                 is_unused |= begins & bit != 0;
                 let is_first_use = is_unused & (kept & bit != 0);
-                self.homes[to.min(from - 1)] = self.homes[from - 1];
+                self.homes.copy(from - 1, to.min(from - 1));
                 to += usize::from(is_first_use);
                 *housed |= bit * u64::from(is_first_use);
                 is_unused &= !is_first_use;
             }
         }
-        self.homes.truncate(to);
-        self.homes.shrink_to(LEFT_MAX);
+        self.homes.truncate(to, LEFT_MAX);
     }
 
     fn home(&self, seq: u64) -> Option<Home> {
-        let stored = || self.homes[..self.homes_up_to(seq)].last().copied();
+        let stored = || self.homes.last_of(self.homes_up_to(seq));
         self.keeps(seq).then(|| stored().unwrap_or_else(|| self.run.home(seq)))
     }
 
@@ -372,7 +372,7 @@ mod tests {
             (0..1_000u32).for_each(|it| index.insert(dot(it), home(it)));
             (0..1_000).step_by(3).for_each(|it| index.remove(dot(it)));
             assert_eq!(index.home(dot(500)), Some(home(500)));
-            assert!(index.blocks.iter().all(|(_, block)| block.homes.capacity() == 0));
+            assert!(index.blocks.iter().all(|(_, block)| block.homes.is_empty()));
         }
     }
 

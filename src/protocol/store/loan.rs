@@ -4,7 +4,7 @@
 //! million jobs for every script would make each job cost as much as the whole queue.
 //!
 //! While a [`Loan`] exists the key's books are not kept, nothing may be merged, and
-//! [`Reader::undivided`] tells other threads to read again.
+//! [`Reader::snapshot`] tells other threads to read again.
 
 use super::Reader;
 use super::entry::Entry;

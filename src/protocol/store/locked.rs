@@ -14,7 +14,7 @@ use super::places::Places;
 use super::record::{self, Editor, Raw, SHORT_BYTES_MAX};
 use super::slab::Head;
 use super::version::Brief;
-use super::view::View;
+
 use crate::protocol::model::cell::{Key, Seen};
 use crate::protocol::model::packed::Packer;
 
@@ -162,11 +162,11 @@ impl<'a> Locked<'a> {
                 Some(_) => return false,
             },
         };
-        let before = footprint::structure(&View::Packed(table.record()));
+        let before = footprint::packed(&table.record());
         if !change(&mut table) {
             return false;
         }
-        *structure_bytes += footprint::structure(&View::Packed(table.record()));
+        *structure_bytes += footprint::packed(&table.record());
         *structure_bytes -= before;
         match site.long_mut() {
             None => site.store_record(locations, &record.0, is_last),
@@ -240,7 +240,7 @@ impl Site<'_> {
             locations.put(Location { partition: *self.partition.key(), handle });
             self.handle = Some(handle);
         } else if self.partition.len() == 0 {
-            *self.partition = Partition::default();
+            self.partition.release();
         }
     }
 }
@@ -273,7 +273,7 @@ impl Drop for GuardMut<'_> {
         if entry.whole.is_none() && entry.fields.is_none() {
             site.replace(locations, None);
         } else if !self.stays_unpacked && record::pack(entry, record, scratch) {
-            *structure_bytes += footprint::structure(&View::Packed(Raw(&record.0).open()));
+            *structure_bytes += footprint::packed(&Raw(&record.0).open());
             site.store_record(locations, &record.0, true);
         } else {
             *structure_bytes += footprint::structure(&entry.view());

@@ -7,23 +7,30 @@
 
 use std::borrow::Cow;
 use std::hash::BuildHasher;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use dashmap::DashMap;
-use dashmap::mapref::one::{MappedRefMut, Ref};
+use dashmap::mapref::one::{MappedRefMut, Ref, RefMut};
 use foldhash::fast::FixedState;
 
+use super::changes::Changes;
 use super::entry::Entry;
+use super::flushed::is_mark;
 use super::locked::{GuardMut, Locked, Slots};
 use super::partition::{Handle, Partition, Stored};
 use super::scan::Position;
 use super::view::View;
+
+/// How many locks the partitions share. The default of four per core would let a few readers stop the writer.
+const LOCKS: usize = 32;
 
 pub(super) struct Map {
     partitions: DashMap<u8, Partition, FixedState>,
     hasher: FixedState,
     /// Whether a flush hides keys; see `flushed`.
     has_marks: AtomicBool,
+    pub(super) changes: Arc<Changes>,
 }
 
 /// An entry, with its partition locked for reading.
@@ -34,7 +41,8 @@ pub(super) struct Guard<'a> {
 
 impl Map {
     pub(super) fn new(hasher: FixedState) -> Self {
-        Self { partitions: DashMap::with_hasher(hasher.clone()), hasher, has_marks: false.into() }
+        let partitions = DashMap::with_hasher_and_shard_amount(hasher.clone(), LOCKS);
+        Self { partitions, hasher, has_marks: false.into(), changes: Arc::default() }
     }
 
     #[inline]
@@ -79,14 +87,27 @@ impl Map {
     /// The entry of a key that is not packed, such as one with many cells.
     pub(super) fn large_mut(&self, key: &[u8]) -> Option<MappedRefMut<'_, u8, Partition, Entry>> {
         let (number, hash) = self.locate(key);
-        self.partitions.get_mut(&number)?.try_map(|it| it.unpacked_mut(it.find(hash, key)?)).ok()
+        self.write(number, key).try_map(|it| it.unpacked_mut(it.find(hash, key)?)).ok()
+    }
+
+    /// Locks a partition for a change of `key`.
+    #[inline]
+    fn write(&self, number: u8, key: &[u8]) -> RefMut<'_, u8, Partition> {
+        let mut partition = self.partitions.entry(number).or_default();
+        partition.changed_at = self.changes.mark(is_mark(key));
+        partition
+    }
+
+    /// No change of `key` has a later mark than this.
+    pub(super) fn changed_at(&self, key: &[u8]) -> u64 {
+        self.numbered(Position::of(key).partition()).map_or(0, |it| it.changed_at)
     }
 
     /// Locks a key, which need not exist, for writing.
     #[inline]
     pub(super) fn lock<'a>(&'a self, slots: &'a mut Slots, key: &'a [u8]) -> Locked<'a> {
         let (number, hash) = self.locate(key);
-        Locked::new(self.partitions.entry(number).or_default(), (hash, &self.hasher), slots, key)
+        Locked::new(self.write(number, key), (hash, &self.hasher), slots, key)
     }
 
     /// Locks and unpacks a key.

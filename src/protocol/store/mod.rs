@@ -21,6 +21,7 @@
 //! When a tombstone may be collected is not decided here but in `stability`.
 
 mod cells;
+mod changes;
 pub(crate) mod claim;
 pub(super) mod deadlines;
 mod draft;
@@ -30,6 +31,7 @@ mod entry;
 pub(in crate::protocol) mod flushed;
 mod folding;
 mod footprint;
+mod homes;
 mod in_place;
 pub(crate) mod index;
 pub(crate) mod last_use;
@@ -85,12 +87,12 @@ use rivals::{Search, Witness};
 use version::{Brief, Cell, Provenances};
 use view::{CellView, View};
 
+pub(super) use changes::Several;
 pub(super) use draft::Draft;
 pub(super) use loan::Loan;
 pub(crate) use losses::Lost;
 pub(super) use ordered::Ordered;
 pub(super) use orders::{Edge, Order, hash};
-pub(super) use reader::Several;
 pub use reader::{Reader, Version};
 #[cfg(test)]
 pub(crate) use removal::prevails;
@@ -713,7 +715,7 @@ impl Books {
             self.displaced.push(old.dot());
         });
         self.index.remove_all(&self.displaced[first..]);
-        self.garbage.push(fields.cells);
+        self.garbage.extend(Some(fields.cells).filter(Cells::are_many));
     }
 
     #[inline]
@@ -746,12 +748,12 @@ fn bytes_of(key: &Key, field: &[u8], cell: Brief<'_>) -> usize {
 }
 
 /// The hash of a cell's name, numbers and value, each seeded with the one before. A tombstone's is zero.
-fn hash_cell(key: &Key, field: &[u8], cell: Brief<'_>) -> u128 {
+fn hash_cell(key: &[u8], field: &[u8], cell: Brief<'_>) -> u128 {
     hash_version(hash_name(key, field), cell)
 }
 
 #[inline]
-fn hash_name(key: &Key, field: &[u8]) -> u64 {
+fn hash_name(key: &[u8], field: &[u8]) -> u64 {
     match field.is_empty() {
         true => XxHash3_64::oneshot(key),
         false => XxHash3_64::oneshot_with_seed(XxHash3_64::oneshot(key), field),

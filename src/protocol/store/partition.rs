@@ -45,6 +45,8 @@ pub(super) enum Form<'a> {
 pub(super) struct Partition {
     by_key: HashTable<Handle>,
     entries: Entries,
+    /// The [mark](super::changes::Changes::mark) of its last change.
+    pub(super) changed_at: u64,
 }
 
 #[derive(Default)]
@@ -158,6 +160,11 @@ impl Partition {
         self.by_key.len()
     }
 
+    /// Frees the memory of an empty partition.
+    pub(super) fn release(&mut self) {
+        *self = Self { changed_at: self.changed_at, ..Self::default() };
+    }
+
     /// All entries, in an order that differs from node to node.
     pub(super) fn handles(&self) -> impl Iterator<Item = Handle> {
         self.entries.handles()
@@ -228,7 +235,7 @@ impl Partition {
 
     #[inline]
     fn list(&mut self, (hash, hasher): (u64, &FixedState), handle: Handle) -> Handle {
-        let Self { by_key, entries } = self;
+        let Self { by_key, entries, .. } = self;
         let hash_of = |it: &Handle| hasher.hash_one(entries.get(*it).key());
         if by_key.len() < by_key.capacity() {
             by_key.insert_unique(hash, handle, hash_of);

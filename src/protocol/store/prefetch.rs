@@ -8,7 +8,7 @@ use std::hint::black_box;
 use smallvec::SmallVec;
 
 use super::entry::Fields;
-use super::map::Map;
+
 use super::partition::Stored;
 use super::record::SHORT_BYTES_MAX;
 use super::version::Cell;
@@ -22,7 +22,7 @@ use crate::protocol::model::stamp::Dot;
 pub(crate) const GROUP: usize = 32;
 
 /// Fewer have too little to overlap.
-const GROUP_MIN: usize = 4;
+pub(crate) const GROUP_MIN: usize = 4;
 
 type Group<T> = SmallVec<[T; GROUP]>;
 
@@ -74,36 +74,47 @@ impl Wanted for Glimpse<'_> {
 
 impl Store {
     /// Prepares for merging these cells.
-    pub(in crate::protocol) fn prefetch<'a>(&self, mut cells: impl Iterator<Item = &'a CellWrite>) {
+    pub(in crate::protocol) fn prefetch<'a>(&self, cells: impl Iterator<Item = &'a CellWrite>) {
+        self.prefetch_all(cells);
+    }
+
+    /// Prepares for executing requests for these keys.
+    pub(in crate::protocol) fn prefetch_keys<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) {
+        self.prefetch_all(keys.map(|key| Glimpse { key, ..Glimpse::default() }));
+    }
+
+    fn prefetch_all(&self, mut all: impl Iterator<Item: Wanted>) {
         loop {
-            let group: Group<_> = cells.by_ref().take(GROUP).collect();
+            let group: Group<_> = all.by_ref().take(GROUP).map(|it| (&self.reader, it)).collect();
             if group.len() < GROUP_MIN {
                 return;
             }
-            load(&self.map, &group, |old| self.books.index.prefetch(old));
+            load(&group, Some(|old| self.books.index.prefetch(old)));
         }
     }
 }
 
-impl Reader {
-    /// Prepares for up to [`GROUP`] requests.
-    pub(crate) fn prefetch(&self, group: &[Glimpse<'_>]) {
-        if group.len() >= GROUP_MIN {
-            load(&self.map, group, |_| ());
-        }
+/// Prepares for up to [`GROUP`] requests, which may be for different shards.
+pub(crate) fn prefetch<'a>(group: impl Iterator<Item = (&'a Reader, Glimpse<'a>)>) {
+    let group: Group<_> = group.collect();
+    if group.len() >= GROUP_MIN {
+        load(&group, None::<fn(Dot)>);
     }
 }
 
 /// Loads the cells that `group` names, and hands the dot of each to `also`.
-fn load(map: &Map, group: &[impl Wanted], also: impl Fn(Dot)) {
+fn load(group: &[(&Reader, impl Wanted)], also: Option<impl Fn(Dot)>) {
     // Taking a lock ends the overlap, so all are taken first. One that a writer holds is passed over.
-    let locked: Group<_> =
-        group.iter().filter_map(|wanted| Some((map.partition(wanted.key())?, *wanted))).collect();
+    let locked: Group<_> = group
+        .iter()
+        .filter_map(|(reader, wanted)| Some((reader.map.partition(wanted.key())?, *wanted)))
+        .collect();
+    let handles: Group<_> =
+        locked.iter().map(|((partition, hash), _)| partition.guess(*hash)).collect();
     let entries: Group<_> = locked
         .iter()
-        .filter_map(|((partition, hash), wanted)| {
-            Some((partition.get(partition.guess(*hash)?), *wanted))
-        })
+        .zip(handles)
+        .filter_map(|(((partition, _), wanted), handle)| Some((partition.get(handle?), *wanted)))
         .collect();
     let (mut records, mut cells, mut keys) = (Group::new(), Group::new(), Group::new());
     for (entry, wanted) in entries {
@@ -144,6 +155,7 @@ fn load(map: &Map, group: &[impl Wanted], also: impl Fn(Dot)) {
         cells.push(cell);
     }
     cells.iter().filter_map(|cell| cell.content.value()).for_each(touch);
+    let Some(also) = also else { return };
     let short = records.into_iter().filter(|it| it.0.len() <= SHORT_BYTES_MAX);
     let dots: Group<_> = short.map(|it| it.open().item(0).brief().dot()).collect();
     dots.into_iter().chain(cells.into_iter().map(Cell::dot)).for_each(also);

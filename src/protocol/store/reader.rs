@@ -1,52 +1,35 @@
 //! Reads past the shard, from the map that it writes.
 //!
-//! What must stay true: nobody sees a part of a write. The cells of one are merged one by one, so whoever reads looks
-//! before and after whether such a write was under way ([`Reader::undivided`]).
+//! The cells of a write are merged one by one. [`Reader::snapshot`] keeps other threads from seeing a part of it.
 
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use serde::{Deserialize, Serialize};
 
 use super::map::Guard;
 use super::partition::Stored;
 use super::usage::Recency;
-use super::{Kind, Map, Shown, Text};
+use super::{Kind, Map, Several, Shown, Text};
 use crate::protocol::model::cell::{Content, Field, Key, Seen};
 use crate::protocol::model::id::Origin;
 use crate::protocol::model::replica_state::SharedState;
 use crate::protocol::model::stamp::Stamp;
 use crate::protocol::model::time::WallTime;
 
-/// A write of several cells is being merged, until this is dropped.
-pub(in crate::protocol) struct Several(Arc<AtomicU64>);
-
-impl Drop for Several {
-    fn drop(&mut self) {
-        self.0.fetch_add(1, Ordering::AcqRel);
-    }
-}
-
 /// Answers reads from a shard's cells without entering the shard; cheap to clone.
 #[derive(Clone)]
 pub struct Reader {
     pub(super) map: Arc<Map>,
     pub(super) usage: Recency,
-    /// How often the merging of a write of several cells has begun or ended: odd while one is under way.
-    several: Arc<AtomicU64>,
+
     replica_state: SharedState,
 }
 
 impl Reader {
     /// Answers reads from this map.
     pub(super) fn new(map: Arc<Map>) -> Self {
-        Self {
-            map,
-            usage: Recency::default(),
-            several: Arc::default(),
-            replica_state: SharedState::default(),
-        }
+        Self { map, usage: Recency::default(), replica_state: SharedState::default() }
     }
 
     /// Whether the cells are fit to answer clients.
@@ -57,21 +40,36 @@ impl Reader {
 
     /// Says that a write of several cells is being merged, while the value is kept.
     pub(in crate::protocol) fn several(&self) -> Several {
-        self.several.fetch_add(1, Ordering::AcqRel);
-        Several(Arc::clone(&self.several))
+        self.map.changes.several()
     }
 
     /// Reads at one instant: what `read` finds is of the time before or after each write of another thread, never of
     /// part of one. Answers [`None`] if a write of several cells came in between.
     #[inline]
     pub fn undivided<T>(&self, read: impl FnOnce(&Self) -> T) -> Option<T> {
-        // The locks of the map order what is read before and after these two looks.
-        let before = self.several.load(Ordering::Acquire);
-        if before % 2 == 1 {
-            return None;
-        }
+        let before = self.map.changes.count();
+        let found = before.is_multiple_of(2).then(|| read(self));
+        found.filter(|_| !self.map.changes.has_several_after(before))
+    }
+
+    /// Reads some keys as they all were at one instant. Returns `None` if another thread may have changed one of them
+    /// meanwhile. `keys` gives their stored names, and is called only if anything has changed.
+    #[inline]
+    pub(crate) fn snapshot<T, K>(
+        &self,
+        keys: impl FnOnce() -> K,
+        read: impl FnOnce(&Self) -> T,
+    ) -> Option<T>
+    where
+        K: IntoIterator<Item: AsRef<[u8]>>,
+    {
+        let (changes, map) = (&self.map.changes, &self.map);
+        let before = changes.count();
         let found = read(self);
-        (self.several.load(Ordering::Acquire) == before).then_some(found)
+        let is_intact = before.is_multiple_of(2) && changes.count() == before
+            || !changes.has_changed_all_after(before)
+                && keys().into_iter().all(|key| map.changed_at(key.as_ref()) <= before);
+        is_intact.then_some(found)
     }
 
     /// Hands the string at `key` to `read`; `now` judges deadlines.
@@ -122,6 +120,16 @@ impl Reader {
     pub(crate) fn is_large(&self, key: &[u8]) -> bool {
         let entry = self.map.get(key);
         entry.is_some_and(|it| it.view().field_count() > super::footprint::LARGE_FIELDS)
+    }
+
+    /// Whether reading all of `key` may take longer than about 0.1 ms.
+    pub(crate) fn is_slow_to_read(&self, key: &[u8]) -> bool {
+        const FIELDS_MAX: usize = 2_000;
+        const BYTES_MAX: usize = 512 << 10;
+        self.map.get(key).as_ref().map(Guard::view).is_some_and(|it| {
+            let bytes = it.string().map_or(0, <[u8]>::len) + it.fields().map_or(0, |it| it.bytes);
+            it.field_count() > FIELDS_MAX || bytes > BYTES_MAX
+        })
     }
 
     /// What kind of value `key` shows.

@@ -83,6 +83,11 @@ impl Slab {
         if self.heads.len() < self.heads.capacity() / 4 {
             self.heads.shrink_to(2 * self.heads.len());
         }
-        self.heads.swap_remove(index as usize)
+        let head = self.heads.swap_remove(index as usize);
+        // Keys that grow leave many slabs empty.
+        if self.heads.is_empty() {
+            *self = Self::new(self.size);
+        }
+        head
     }
 }

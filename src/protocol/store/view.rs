@@ -325,11 +325,19 @@ impl<'a> CellView<'a> {
     }
 
     /// Adds this version, unless `origin` wrote it, and all that is known to precede it.
-    #[inline]
+    #[inline(always)]
     fn add_to(&self, seen: &mut Seen, origin: Origin) {
-        let ((of_writer, known), dot) = (self.context(), self.brief().dot());
-        seen.merge(&of_writer);
-        seen.merge(&known);
+        let dot = match self {
+            Self::Packed(item) if !item.has_context() => item.brief().dot(),
+            Self::Packed(item) => {
+                <[_; 2]>::from(item.context()).iter().for_each(|it| seen.merge(it));
+                item.brief().dot()
+            }
+            Self::Unpacked(_, cell) => {
+                cell.context().into_iter().for_each(|it| seen.merge(it));
+                cell.dot()
+            }
+        };
         if dot.origin != origin {
             seen.insert(dot);
         }

@@ -8,6 +8,7 @@ use crate::protocol::model::cell::{CellWrite, Cells, Content, Write};
 use crate::protocol::model::role;
 use crate::protocol::model::stamp::Epoch;
 use crate::protocol::model::time::Time;
+use crate::protocol::store::prefetch::GROUP;
 use crate::protocol::strong::late::LateBatch;
 use crate::protocol::strong::log::{Action, Log};
 use crate::protocol::strong::requests::{Asker, Requests};
@@ -46,10 +47,17 @@ impl Applier<'_> {
         let mut outcomes = Vec::with_capacity(if is_own { 0 } else { count });
         let ledger = &self.standing.ledger;
         let is_late = ledger.epoch != epoch || ledger.mode() != Mode::Strong;
-        let mut calls = calls.into_iter().zip(operations);
+        let (mut calls, mut operations) = (calls.into_iter(), operations.iter_mut());
         // A call that is decided after its epoch has ended is not applied.
         while !is_late && self.log.has_room_in_slot() {
-            let Some((call, operation)) = calls.next() else { break };
+            if (count - calls.len()).is_multiple_of(GROUP) {
+                let next = operations.as_slice().iter().take(GROUP.min(calls.len()));
+                self.writer.state.store().prefetch_keys(next.filter_map(|it| match it {
+                    Action::Operate(task) => task.first_key(),
+                    _ => None,
+                }));
+            }
+            let Some((call, operation)) = calls.next().zip(operations.next()) else { break };
             let asker = askers.next();
             let outcome = match call.ticket {
                 Some(ticket) => self.apply_once(ticket, operation, call.moment),
@@ -64,7 +72,7 @@ impl Applier<'_> {
         if count > 0 && outcomes.len() == count {
             self.log.outcomes.keep(by, number, outcomes);
         }
-        askers.zip(calls.map(|(call, action)| action.alone(call))).collect()
+        askers.zip(calls.zip(operations).map(|(call, action)| action.alone(call))).collect()
     }
 
     /// Applies a forwarded call unless it is a duplicate. Every voter keeps the reply, as any may get a retry.
@@ -171,6 +179,8 @@ impl Applier<'_> {
     ) -> Option<Written> {
         let mut written = None;
         let mut cells = cells.into_iter().peekable();
+        let _several =
+            (cells.size_hint().0 > 1).then(|| self.writer.state.store().reader().several());
         while let Some(write) = self.log.next_write(self.writer.state, self.standing, &mut cells) {
             written = Some(self.writer.state.name(write.stamp, write.last_dot()));
             self.push_log(&write);

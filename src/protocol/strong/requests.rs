@@ -23,7 +23,7 @@ use super::log::Log;
 use super::restoring::Batch;
 #[cfg(test)]
 use crate::protocol::command::operation;
-use crate::protocol::command::operation::Argument;
+
 use crate::protocol::command::task::Task;
 use crate::protocol::gossip::Peers;
 use crate::protocol::model::id::{NodeId, Origin};
@@ -462,19 +462,17 @@ fn writes(call: &Call) -> bool {
 /// Whether a call needs a log entry: it writes, must follow earlier writes, or depends on the log's time.
 fn goes_through_the_log(state: &Replicated, call: &Call) -> bool {
     // In the log an undecodable call would halt every voter. The read path refuses it.
-    let Ok(Task { context, step }) = Task::decode(&call.operation) else {
+    let Ok(task) = Task::decode(&call.operation) else {
         return Batch::decode(&call.operation).is_some()
             || LateBatch::decode(&call.operation).is_some();
     };
-    let ends = |key: &Argument<'_>| {
-        state
-            .store()
-            .reader()
-            .look(&context.database.stored(key), WallTime(0), |shown| shown.deadline().is_some())
-    };
-    call.in_order
-        || step.is_write()
-        || step.reads_clock()
-        || step.needs_store() && state.store().first_deadline().is_some()
-        || step.keys().iter().any(ends)
+    call.in_order || task.step.is_write() || task.step.reads_clock() || meets_ttl(state, &task)
+}
+
+/// Whether a task may read a key that has a TTL.
+fn meets_ttl(state: &Replicated, task: &Task<'_>) -> bool {
+    let store = state.store();
+    let has_ttl = |key: &[u8]| store.reader().look(key, WallTime(0), |it| it.deadline().is_some());
+    store.keys_with_deadline() > 0
+        && (task.step.needs_store() || task.stored_keys().any(|key| has_ttl(&key)))
 }

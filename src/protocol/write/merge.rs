@@ -24,9 +24,6 @@ use crate::protocol::wire::message::{RoundId, Span};
 /// How many writes of a message are prefetched at a time: few enough to stay in the cache.
 const PREFETCHED_WRITES: usize = 64;
 
-/// Readers see a write of up to this many cells atomically. They may wait for its merge, which takes about 1 ms.
-const WHOLE_CELLS_MAX: usize = 1_000;
-
 impl WritePath<'_> {
     /// Merges the cells of a write that this replica has not seen.
     #[inline]
@@ -50,9 +47,9 @@ impl WritePath<'_> {
         let Write { stamp, seq: first, cells, covers, apart } = write;
         let keeps_records = self.state.keeps_records();
         let (mut missing, mut stands) = (false, true);
-        let whole = (2..=WHOLE_CELLS_MAX).contains(&cells.len()) && !apart
-            || cells.first().is_some_and(|cell| is_mark(&cell.key));
-        let several = (whole && !is_join).then(|| self.state.store().reader().several());
+        let whole =
+            cells.len() > 1 && !apart || cells.first().is_some_and(|cell| is_mark(&cell.key));
+        let several = whole.then(|| self.state.store().reader().several());
         output.append.hold();
         let mut cells = (0..).zip(cells).peekable();
         while let Some((more, mut cell)) = cells.next() {

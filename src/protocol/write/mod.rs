@@ -54,6 +54,7 @@ impl WritePath<'_> {
             true => self.write_if_room(now, cells, output),
             // One write has a size limit, and a flush has none.
             false if cells.len() > flush::AT_ONCE_MAX && task.flush().is_some() => {
+                let _several = self.state.store().reader().several();
                 cells.chunks(flush::AT_ONCE_MAX).try_fold(None, |last, slice| {
                     let written = self.write(now, slice.into(), output);
                     written.map_err(|why| last.map_or(why, |_| Failure::FlushInterrupted))

@@ -339,7 +339,10 @@ fn decode(marker: &[u8]) -> Option<(u64, Terms)> {
 fn stored_marker(replica: &Replica) -> Option<(Database, (u64, Terms))> {
     [Database::PROBES, Database::DEFAULT].into_iter().find_map(|database| {
         let key = database.stored(MARKER);
-        Some((database, replica.read(|reader| reader.string(&key, wall(), |it| decode(it?)))?))
+        Some((
+            database,
+            replica.read(&key, |reader| reader.string(&key, wall(), |it| decode(it?)))?,
+        ))
     })
 }
 

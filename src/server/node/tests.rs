@@ -103,8 +103,8 @@ fn who_looks_does_not_stop_the_clock() {
     // Nor does who only sends what was held back.
     for key in [b"l", b"m"] {
         let mut guard = first.enter();
-        guard.batch_pushes();
         guard.set(key, b"v");
+        guard.finish_batch(true, false);
     }
     while first.home().flush_pushes_if_due().is_some() {}
     let before = rounds(&first);

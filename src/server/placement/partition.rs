@@ -6,6 +6,8 @@
 //! replica is entered or a message is sent. The lock of `links` is taken before either.
 
 use crate::protocol::cluster::outbound::{Asker, Outbound};
+use crate::protocol::wire::outcome::Written;
+use crate::server::replica::Replica;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -95,6 +97,18 @@ impl Partition {
         for (shard, calls) in outbound.into_batches() {
             self.with_route(shard, |route, out| route.submit(now, calls, out));
         }
+    }
+
+    /// The node's replica of a shard, if clients may [bypass its route](Route::is_direct).
+    pub(crate) fn direct_replica(&self, shard: ShardId) -> Option<Arc<Replica>> {
+        let replica = self.replicas.get(shard).filter(|it| it.serves_directly())?;
+        self.routes[usize::from(shard.0)].lock().is_direct(self.host.now()).then_some(replica)
+    }
+
+    /// Reports a write that has bypassed its route.
+    pub(crate) fn wrote_directly(&self, written: Written) {
+        let mut route = self.routes[usize::from(written.shard.0)].lock();
+        route.wrote_directly(self.host.now(), (written.stamp, written.dot));
     }
 
     /// Takes in a message without waiting.

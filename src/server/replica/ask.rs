@@ -112,22 +112,24 @@ impl Replica {
         self.complete(outcome, position, Some(mailbox)).await
     }
 
-    /// Returns a known outcome once the journal is durable up to its position, or else waits at the mailbox.
+    /// Returns the known outcome, or else the one from the mailbox, once the journal is durable up to `position`.
     pub(crate) async fn complete(
         &self,
         known: Option<Outcome>,
         position: Option<Position>,
         mailbox: Option<Mailbox<'_, Outcome>>,
     ) -> Outcome {
-        let outcome = match (known, position, mailbox) {
-            // A write that is not durable is in memory all the same, and peers may have it.
-            (Some(outcome), Some(position), _) => {
-                self.durable(position).await.ok().map(|()| outcome)
-            }
+        let outcome = match (known, mailbox) {
             // The shard answers everything in the end, unless the node is closed.
-            (None, _, Some(mailbox)) => mailbox.receive(mailbox.opened + INQUIRY_PATIENCE).await,
-            (outcome, ..) => outcome,
+            (None, Some(mailbox)) => mailbox.receive(mailbox.opened + INQUIRY_PATIENCE).await,
+            (outcome, _) => outcome,
         };
+        // A write that is not durable is in memory all the same, and peers may have it.
+        if let Some(position) = position
+            && self.durable(position).await.is_err()
+        {
+            return Outcome::failed(Refusal::Unknown);
+        }
         outcome.unwrap_or(Outcome::failed(Refusal::Unknown))
     }
 

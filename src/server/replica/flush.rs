@@ -24,7 +24,9 @@ impl Replica {
         let waits = self.append(&mut output.append);
         let is_unwritable = self.durable.as_ref().is_some_and(|it| !it.is_open());
         shard.feed(now, StrongInput::Unwritable(is_unwritable), output);
-        if placed.is_none() {
+        if let Some(placed) = placed {
+            self.serves_directly.store(placed.is_direct(shard), Ordering::Release);
+        } else {
             self.host.require_level(shard.wire_level());
             // Before a client or peer hears of the first write.
             if let Some(net) = self.host.net.get() {
@@ -55,13 +57,13 @@ impl Replica {
         let wake_at = if placed.is_some() { wake_at.min(pushes_due) } else { wake_at };
         self.wake_at.store(wake_at, Ordering::SeqCst);
         self.wakeup.request(wake_at);
+        self.sharing.note_flush(waits);
         waits
     }
 
     /// Sends the batched pushes and log decisions now.
     pub(crate) fn flush_pushes(&self) {
-        self.lock()
-            .change(|shard, now, output| shard.feed(now, StrongInput::SendDecisions, output));
+        self.lock().send_pushes();
     }
 
     /// Sends the batched pushes if they are due. Otherwise returns when to call again.
@@ -70,8 +72,8 @@ impl Replica {
         if due > self.host.now().as_nanos() {
             return self.host.instant(due);
         }
-        let Some(mut guard) = self.try_lock() else { return Some(Instant::now() + RETRY_PAUSE) };
-        guard.send_pushes();
+        let Some(guard) = self.try_lock() else { return Some(Instant::now() + RETRY_PAUSE) };
+        guard.finish_batch(false, true);
         None
     }
 

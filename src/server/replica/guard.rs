@@ -5,8 +5,9 @@
 //!
 //! | Thread | If the shard is locked | Holds the lock for |
 //! |---|---|---|
-//! | Redis event loop, callers of `Db` | Waits: [`Replica::lock`] | One `Batch` of commands; the loop unlocks between two clients once 0.5 ms have passed |
-//! | Status, backup, snapshots, watches, the placement table | Waits | One query, or one slice of a long job |
+//! | Redis event loop | Parks the connection (`sharing`) | Consecutive commands for this shard; it unlocks between two clients once 0.5 ms have passed |
+//! | Callers of `Db` | Wait | One command |
+//! | Status, backup, snapshots, watches, the placement table | Wait: [`Replica::lock`] | One query, or one slice of a long job |
 //! | Links, timers, the journal | Uses the inbox: [`Replica::handle`] | Its own input, and 1 ms of the inbox |
 //! | QUIC event loop | Always uses the inbox, and drains it in a job | What it has read; `net::watchdog` moves the loop to a new thread if that takes long |
 //! | A pass of eviction, or a step of a move | Tries for up to 1 ms, then later | That pass or step |
@@ -18,6 +19,7 @@
 use std::sync::MutexGuard;
 use std::time::{Duration, Instant};
 
+use super::sharing::Unflushed;
 use super::{Guarded, Replica};
 use crate::net::Cork;
 use crate::protocol::boundary::{Input, Output, Reply, Request};
@@ -27,6 +29,7 @@ use crate::protocol::operation::Moment;
 use crate::protocol::shard::Shard;
 use crate::protocol::stamp::Dot;
 use crate::protocol::store::Kind;
+use crate::protocol::strong::event::StrongInput;
 use crate::protocol::time::{Time, WallTime};
 use crate::protocol::wire::outcome::{Failure, Outcome, Token};
 use crate::storage::Position;
@@ -62,6 +65,27 @@ impl Replica {
         Some(ShardGuard::new(self, self.shard.try_lock()?))
     }
 
+    /// Like [`Self::try_lock`] for a batch, which adds to the output that others have left. `now` may be slightly old.
+    #[inline]
+    pub(crate) fn try_share(&self, now: Time) -> Option<ShardGuard<'_>> {
+        Some(self.share_with(self.shard.try_lock()?, now))
+    }
+
+    /// The same, but it waits for the lock.
+    pub(crate) fn share(&self) -> ShardGuard<'_> {
+        self.share_with(self.shard.lock(), self.host.now())
+    }
+
+    #[inline]
+    fn share_with<'a>(&'a self, data: MutexGuard<'a, Guarded>, now: Time) -> ShardGuard<'a> {
+        let mut guard = ShardGuard::at(self, data, now);
+        if self.is_placed {
+            self.handle_earlier(&mut guard.data);
+        }
+        guard.now = now.max(guard.shard().state().now());
+        guard
+    }
+
     /// Takes the lock, unless a long command holds it.
     pub(crate) fn try_lock_briefly(&self) -> Option<ShardGuard<'_>> {
         let began = Instant::now();
@@ -76,9 +100,16 @@ impl Replica {
 
 impl<'a> ShardGuard<'a> {
     #[inline]
-    pub(super) fn new(replica: &'a Replica, mut data: MutexGuard<'a, Guarded>) -> Self {
+    pub(super) fn new(replica: &'a Replica, data: MutexGuard<'a, Guarded>) -> Self {
+        let mut guard = Self::at(replica, data, replica.host.now());
+        replica.flush_others(&mut guard.data, None);
+        guard
+    }
+
+    #[inline]
+    fn at(replica: &'a Replica, mut data: MutexGuard<'a, Guarded>, now: Time) -> Self {
         replica.read_budget(&mut data);
-        let (now, _cork, _drain) = (replica.host.now(), Cork::new(), DrainOnDrop(replica));
+        let (_cork, _drain) = (Cork::new(), DrainOnDrop(replica));
         Self { replica, now, needs_flush: false, batches_pushes: false, data, _cork, _drain }
     }
 
@@ -188,14 +219,25 @@ impl<'a> ShardGuard<'a> {
         self.replica.sample_write(&self.data.shard, self.now, written);
     }
 
-    /// Lets pushes wait for later ones. The caller must then call [`Replica::flush_pushes_if_due`].
-    pub(crate) fn batch_pushes(&mut self) {
-        self.batches_pushes = true;
+    /// Unlocks without a flush. Returns the output that the batch has left, with the `earlier` one.
+    #[inline]
+    pub(crate) fn leave(mut self, earlier: Option<Unflushed>) -> Option<Unflushed> {
+        std::mem::take(&mut self.needs_flush)
+            .then(|| self.replica.sharing.leave(earlier))
+            .or(earlier)
     }
 
-    /// Makes the flush send all batched pushes.
+    /// Like [`Self::finish`] for a batch that may have left output earlier. With `batches_pushes`, pushes may wait for
+    /// later ones, and the caller must call [`Replica::flush_pushes_if_due`]. A data shard's timer does that anyway.
+    pub(crate) fn finish_batch(mut self, batches_pushes: bool, has_left: bool) -> Option<Position> {
+        self.batches_pushes = batches_pushes || self.replica.is_placed;
+        self.needs_flush |= has_left;
+        self.flush()
+    }
+
+    /// Makes the flush send all batched pushes and log decisions.
     pub(crate) fn send_pushes(&mut self) {
-        (self.needs_flush, self.batches_pushes) = (true, false);
+        self.change(|shard, now, output| shard.feed(now, StrongInput::SendDecisions, output));
     }
 
     /// Whether clients' writes are taken.

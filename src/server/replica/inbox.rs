@@ -68,11 +68,22 @@ impl Replica {
     /// Locks the shard, and first handles the whole inbox.
     pub(super) fn lock_after_inbox(&self) -> ShardGuard<'_> {
         let mut data = self.shard.lock();
+        self.flush_others(&mut data, None);
         self.read_budget(&mut data);
         while let Some(input) = self.inbox.pop() {
             self.process(&mut data, input);
         }
         ShardGuard::new(self, data)
+    }
+
+    /// Handles the inputs that are in the inbox now. A data shard's may be requests, which later ones must not pass.
+    #[inline]
+    pub(super) fn handle_earlier(&self, data: &mut Guarded) {
+        for _ in 0..self.inbox.count.load(Ordering::SeqCst) {
+            let Some(input) = self.inbox.pop() else { return };
+            self.flush_others(data, None);
+            self.process(data, input);
+        }
     }
 
     /// Handles an input and flushes its output, or queues it in the inbox. Never waits for the lock.
@@ -127,9 +138,11 @@ impl Replica {
             // Either the lock's holder sees the queued input, or this thread sees that the lock is free.
             fence(Ordering::SeqCst);
             if self.inbox.is_empty() {
+                self.sharing.wake_all();
                 return self.relieve_memory();
             }
             let Some(mut data) = self.shard.try_lock() else { return };
+            self.flush_others(&mut data, None);
             self.read_budget(&mut data);
             let cork = Cork::new();
             let began = *began.get_or_insert_with(Instant::now);
@@ -147,6 +160,7 @@ impl Replica {
                 && let Some(replica) = self.this.upgrade()
             {
                 drop(task::spawn_blocking(move || replica.drain_inbox()));
+                self.sharing.wake_all();
                 return self.relieve_memory();
             }
         }

@@ -16,12 +16,13 @@ pub(crate) mod placed;
 pub(crate) mod progress;
 pub(crate) mod reads;
 mod recorder;
+pub(crate) mod sharing;
 mod tell;
 mod timers;
 
 use std::collections::BTreeSet;
 use std::fmt;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 use event_listener::Event as Signal;
@@ -33,6 +34,7 @@ use self::inbox::Inbox;
 use self::placed::Placed;
 use self::progress::SyncLog;
 use self::recorder::Recorder;
+use self::sharing::Sharing;
 use super::host::pending::Mailboxes;
 use super::host::wakeup::{NEVER, Wakeup};
 use super::host::{Host, wall};
@@ -50,9 +52,6 @@ use crate::protocol::shard::Shard;
 use crate::protocol::store::Reader;
 use crate::task;
 
-/// How often a read is tried past the shard while writes of several cells are merged.
-const READ_ATTEMPTS: usize = 8;
-
 /// The state that a node has for each shard that it holds.
 pub(crate) struct Replica {
     pub(crate) id: ShardId,
@@ -69,6 +68,9 @@ pub(crate) struct Replica {
     /// Use [`Replica::lock`] or [`Replica::handle`].
     shard: Mutex<Guarded>,
     inbox: Inbox,
+    sharing: Sharing,
+    /// [`Placed::is_direct`] as of the last flush.
+    serves_directly: AtomicBool,
     /// Its part of the node's memory budget; `None` in the control shard.
     account: Option<Mutex<Usage>>,
     /// When the shard wants to be woken, in nanoseconds of the host's clock.
@@ -120,6 +122,8 @@ impl Replica {
             heard: Signal::new(),
             host,
             inbox: Inbox::default(),
+            sharing: Sharing::default(),
+            serves_directly: AtomicBool::new(false),
             account: has_data.then(Mutex::default),
             wake_at: AtomicU64::new(NEVER),
             pushes_due: AtomicU64::new(NEVER),
@@ -224,18 +228,19 @@ impl Replica {
             .then(|| self.refuses_writes().unwrap_or_else(|| "the node is stopping".to_owned()))
     }
 
-    /// Reads at one instant: without the lock, or with it if writes of several cells keep coming in between.
+    /// Reads a key at one instant. It takes the lock only if the key is being written.
     #[inline]
-    pub(crate) fn read<T>(&self, mut read: impl FnMut(&Reader) -> T) -> T {
-        for _ in 0..READ_ATTEMPTS {
-            if let Some(found) = self.reader.undivided(&mut read) {
-                return found;
-            }
-            // Whoever merges may need this processor.
-            std::thread::yield_now();
-        }
-        let _guard = self.lock();
-        read(&self.reader)
+    pub(crate) fn read<T>(&self, key: &[u8], mut read: impl FnMut(&Reader) -> T) -> T {
+        self.reader.snapshot(|| [key], &mut read).unwrap_or_else(|| {
+            let _guard = self.lock();
+            read(&self.reader)
+        })
+    }
+
+    /// Whether this node's clients may use a data shard's replica without its route.
+    #[inline]
+    pub(crate) fn serves_directly(&self) -> bool {
+        self.is_direct() && self.serves_directly.load(Ordering::Acquire)
     }
 
     #[inline]

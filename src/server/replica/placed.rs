@@ -1,6 +1,7 @@
 //! Drives the [`ReplicaAgent`] of a data shard, under the shard's lock.
 
 use std::sync::Weak;
+use std::sync::atomic::Ordering;
 
 use super::{Guarded, Replica};
 use crate::protocol::cluster::agent::Draft;
@@ -37,6 +38,11 @@ impl Placed {
     pub(crate) fn is_serving(&self) -> bool {
         !self.is_deleted && self.agent.is_serving()
     }
+
+    /// See [`ReplicaAgent::is_direct`].
+    pub(crate) fn is_direct(&self, shard: &Shard) -> bool {
+        !self.is_deleted && self.agent.is_direct(shard)
+    }
 }
 
 impl Replica {
@@ -48,6 +54,7 @@ impl Replica {
         self.flush(data, now);
         if let Some(placed) = data.placed.as_mut().filter(|_| fate == Fate::Delete) {
             placed.is_deleted = true;
+            self.serves_directly.store(false, Ordering::Release);
             self.durable.iter().for_each(|durable| durable.detach(self.id));
             self.publish_memory(data);
         }

@@ -1,28 +1,33 @@
 //! The tasks of one turn, of any number of clients, and the decision where each is executed.
 //!
-//! A local read needs no lock. The first task that does need it locks the shard, and the others use the same
-//! guard, so their pushes leave together and one sync serves all. Routed tasks leave when the batch ends.
+//! A task for one of the node's own replicas takes the same path in both layouts. A local read needs no lock. Other tasks
+//! lock their shard (`locks`), and share one push and one sync. Routed tasks leave when the batch ends.
 
-use std::time::{Duration, Instant};
+use std::borrow::Cow;
+use std::time::Duration;
 
+use super::locks::{EventThread, Locks, Own, OwnReplicas};
 use super::{Client, Requests};
+use crate::protocol::cluster::layout::Layout;
 use crate::protocol::cluster::outbound::Outbound;
-use crate::protocol::command::task::Task;
-use crate::protocol::operation::Moment;
+use crate::protocol::cluster::split::{self, Split};
+use crate::protocol::command::task::{Step, Task};
+use crate::protocol::id::ShardId;
+use crate::protocol::operation::{Keys, Moment, Operation};
 use crate::protocol::store::Reader;
+use crate::protocol::store::prefetch::{Glimpse, prefetch};
 use crate::protocol::time::WallTime;
 use crate::protocol::wire::outcome::{Outcome, Token};
 use crate::server::host::wall;
-use crate::server::placement::partition::Partition;
-use crate::server::replica::Replica;
 use crate::server::replica::guard::ShardGuard;
 use crate::storage::Position;
 
-/// After this many commands a batch unlocks the shard for a moment: some tenths of a millisecond.
+/// After this many commands a batch flushes and unlocks: some tenths of a millisecond.
 const BATCH_COMMANDS_MAX: u64 = 512;
-
-/// After this time a batch unlocks the shard for a moment, so that gossip gets in.
+/// The same after this time, so that gossip gets in.
 const BATCH_TIME_MAX: Duration = Duration::from_micros(500);
+/// How often a read is tried without the lock.
+const READ_ATTEMPTS: usize = 2;
 
 /// Where a task is executed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -42,20 +47,21 @@ pub(crate) enum Submitted {
     Later(Token),
 }
 
+/// Another thread holds the shard, and nothing was executed. The event loop is woken when it may try again.
+#[derive(Debug)]
+pub(crate) struct Busy;
+
 /// Tasks that are submitted together.
 pub(crate) struct Batch<'a> {
     pub(crate) requests: &'a Requests,
     /// The time of the batch, by which TTLs are judged.
     pub(crate) now: WallTime,
-    outbound: Option<(&'a Partition, Outbound)>,
-    guard: Option<(ShardGuard<'a>, Instant)>,
-    /// Whether pushes may wait for those of the next batch.
-    batches_pushes: bool,
-    waits: Option<Position>,
-    /// How often the shard was used, and how often it was unlocked.
+    replicas: &'a OwnReplicas<'a>,
+    locks: Locks<'a>,
+    outbound: Outbound,
+    /// How many tasks may have written.
     uses: u64,
-    unlocks: u64,
-    /// How many commands were executed since it was unlocked.
+    /// How many commands were executed since the last flush.
     commands: u64,
     /// The client of the last task that needed the lock.
     client: u64,
@@ -74,17 +80,16 @@ impl Submitted {
 }
 
 impl<'a> Batch<'a> {
-    /// With `batches_pushes`, the caller sends the pushes that wait, by [`Replica::flush_pushes_if_due`].
-    pub(crate) fn new(requests: &'a Requests, batches_pushes: bool) -> Self {
+    /// Only an event `thread` gets [`Busy`]. Its pushes may wait for those of its next batch, so it has to call
+    /// [`flush_pushes_if_due`](crate::server::replica::Replica::flush_pushes_if_due).
+    pub(crate) fn new(replicas: &'a OwnReplicas<'a>, thread: Option<&'a EventThread>) -> Self {
         Self {
-            requests,
+            requests: replicas.requests,
             now: wall(),
-            outbound: requests.router.partition().map(|it| (it, Outbound::new(it.layout))),
-            guard: None,
-            batches_pushes,
-            waits: None,
+            replicas,
+            locks: Locks::new(replicas, thread),
+            outbound: Outbound::default(),
             uses: 0,
-            unlocks: 0,
             commands: 0,
             client: 0,
             is_crowded: None,
@@ -94,18 +99,35 @@ impl<'a> Batch<'a> {
     /// Where a task would be executed now. A switch of the mode may change that, unless the shard is locked.
     #[inline]
     pub(crate) fn path(&self, is_stale_read: bool) -> Path {
-        match self.outbound {
+        match self.replicas.partition {
             Some(_) => Path::Routed,
-            None if is_stale_read || self.home().is_direct() => Path::Local,
+            None if is_stale_read || self.requests.home.is_direct() => Path::Local,
             None => Path::Logged,
         }
+    }
+
+    /// The replica at this node that would answer a command on `key` at once.
+    #[inline]
+    pub(crate) fn local(&self, key: &[u8], is_stale_read: bool) -> Option<Own<'a>> {
+        match self.replicas.partition {
+            Some(partition) => self.replicas.placed(partition.layout.shard_of(key)),
+            None => (self.path(is_stale_read) == Path::Local).then(|| self.replicas.home()),
+        }
+    }
+
+    /// Loads the local keys among these into the processor's cache.
+    #[inline]
+    pub(crate) fn prefetch(&mut self, group: &[Glimpse<'_>]) {
+        self.locks.yield_to_siblings();
+        prefetch(
+            group.iter().filter_map(|it| Some((&self.local(it.key, false)?.replica.reader, *it))),
+        );
     }
 
     /// Whether writes that add data should wait for the disk. The journal is asked once per batch.
     #[inline]
     pub(crate) fn is_crowded(&mut self) -> bool {
-        let home = self.home();
-        *self.is_crowded.get_or_insert_with(|| home.is_crowded())
+        *self.is_crowded.get_or_insert_with(|| self.requests.home.is_crowded())
     }
 
     /// Submits a task. `token` is called if the outcome may come later.
@@ -115,103 +137,209 @@ impl<'a> Batch<'a> {
         client: Client,
         task: &Task<'_>,
         token: impl FnOnce() -> Token,
-    ) -> Submitted {
-        if let Some((_, outbound)) = &mut self.outbound {
-            let token = token();
-            return Submitted::new(
-                token,
-                outbound.add(client.id, client.accepts_stale, token, task, fastrand::u64(..)),
-            );
-        }
-        let (moment, is_direct) =
-            (Moment { wall: self.now, dice: fastrand::u64(..) }, self.home().is_direct());
-        if task.is_local_read(is_direct, client.accepts_stale) {
-            if let Some(performed) = self.read(|reader| task.read(reader, moment)) {
-                return Submitted::Done(performed.into());
-            } else if !is_direct {
-                return Submitted::Done(task.look(self.lock().shard().store(), moment).into());
-            }
-        }
-        if std::mem::replace(&mut self.client, client.id) != client.id
-            && !is_direct
-            && let Some((guard, _)) = &mut self.guard
+    ) -> Result<Submitted, Busy> {
+        let Some(layout) = self.replicas.partition.map(|it| it.layout) else {
+            let home = self.replicas.home();
+            return match self.look(home, client, task)? {
+                Some(outcome) => Ok(Submitted::Done(outcome)),
+                None => self.execute(home, client, task, token),
+            };
+        };
+        let parts = split::split(layout, task, fastrand::u64(..));
+        if let Split::One(shard) = parts
+            && let Some(outcome) = self.submit_placed(layout, shard, client, task)?
         {
+            return Ok(Submitted::Done(outcome));
+        }
+        let (token, mut outbound) = (token(), std::mem::take(&mut self.outbound));
+        let outcome =
+            outbound.add(client.id, client.accepts_stale, token, (task, parts), |shard, part| {
+                let own = self.replicas.placed(shard)?;
+                if matches!(part.step, Step::Operation(Operation::Keys(Keys::All { .. }))) {
+                    // Left in the inbox, `KEYS` would hold up another event loop.
+                    self.locks.wait_for(own);
+                }
+                // Other parts have been executed, so the task cannot be tried again.
+                self.submit_placed(layout, shard, client, part)
+                    .inspect_err(|Busy| own.route())
+                    .ok()?
+            });
+        self.outbound = outbound;
+        Ok(Submitted::new(token, outcome))
+    }
+
+    /// Executes a task at this node's replica of a data shard. `None` if it has to be routed.
+    #[inline]
+    fn submit_placed(
+        &mut self,
+        layout: Layout,
+        shard: ShardId,
+        client: Client,
+        task: &Task<'_>,
+    ) -> Result<Option<Outcome>, Busy> {
+        let Some(own) = self.replicas.placed(shard) else { return Ok(None) };
+        let task = &*split::confined(layout, shard, Cow::Borrowed(task));
+        let mut outcome = self.look(own, client, task)?;
+        if outcome.is_none() && !matches!(task.step, Step::Wait(_)) && self.may_write(own)? {
+            outcome = self.execute(own, client, task, Token::default)?.outcome();
+        }
+        match &mut outcome {
+            Some(outcome) if split::is_scan(task) => split::publish_cursor(layout, shard, outcome),
+            Some(outcome) => self.replicas.note(own, outcome),
+            None => own.route(),
+        }
+        Ok(outcome)
+    }
+
+    /// Locks a replica, and says whether it still takes writes without its route.
+    #[inline]
+    fn may_write(&mut self, own: Own<'a>) -> Result<bool, Busy> {
+        let guard = self.locks.lock(own, true).ok_or(Busy)?;
+        Ok(!own.replica.is_placed || own.replica.serves_directly() && guard.takes_writes())
+    }
+
+    /// Answers a task from the replica's own data, if it is a read that allows that.
+    #[inline]
+    fn look(
+        &mut self,
+        own: Own<'a>,
+        client: Client,
+        task: &Task<'_>,
+    ) -> Result<Option<Outcome>, Busy> {
+        let is_direct = own.replica.is_direct();
+        if !task.is_local_read(is_direct, client.accepts_stale) {
+            return Ok(None);
+        }
+        let moment = self.moment();
+        // Without the lock, a slow read would stop a writer inside the map, and with it that writer's event loop.
+        let is_slow = !client.is_brief
+            && self.locks.has_siblings()
+            && task.stored_keys().any(|key| own.replica.reader.is_slow_to_read(&key));
+        if !is_slow && !task.step.needs_store() {
+            let performed =
+                self.read(own, || task.stored_keys(), |reader| task.read(reader, moment))?;
+            return Ok(performed.map(Outcome::from));
+        } else if is_direct && !is_slow && !own.replica.is_placed {
+            return Ok(None);
+        }
+        let guard = self.locks.lock(own, false).ok_or(Busy)?;
+        Ok(Some(task.look(guard.shard().store(), moment).into()))
+    }
+
+    /// Hands a task to the shard.
+    #[inline]
+    fn execute(
+        &mut self,
+        own: Own<'a>,
+        client: Client,
+        task: &Task<'_>,
+        token: impl FnOnce() -> Token,
+    ) -> Result<Submitted, Busy> {
+        let moment = self.moment();
+        let guard = self.locks.lock(own, client.is_brief).ok_or(Busy)?;
+        self.uses += 1;
+        if std::mem::replace(&mut self.client, client.id) != client.id && !guard.is_direct() {
             guard.change(|shard, _, _| shard.next_client());
         }
-        let (guard, in_order) = (self.lock(), client.is_writing && !task.step.is_write());
+        let in_order = client.is_writing && !task.step.is_write();
         let token = if guard.answers_at_once(task) { Token::default() } else { token() };
-        Submitted::new(token, guard.submit(token, task, moment, in_order))
+        Ok(Submitted::new(token, guard.submit(token, task, moment, in_order)))
     }
 
-    /// Reads this node's data at one instant. Only for [`Path::Local`].
+    /// See [`Shard::set`](crate::protocol::shard::Shard::set).
     #[inline]
-    pub(crate) fn read<T>(&self, mut read: impl FnMut(&Reader) -> T) -> T {
-        match self.guard {
-            // Nobody else writes.
-            Some(_) => read(&self.home().reader),
-            None => self.home().read(read),
+    pub(crate) fn set(
+        &mut self,
+        own: Own<'a>,
+        key: &[u8],
+        value: &[u8],
+    ) -> Result<Option<Outcome>, Busy> {
+        if !self.may_write(own)? {
+            return Ok(None);
+        }
+        self.uses += 1;
+        let outcome = self.locks.lock(own, true).ok_or(Busy)?.set_plain(key, value);
+        Ok(outcome.inspect(|it| self.replicas.note(own, it)))
+    }
+
+    /// Reads some keys of a replica at one instant. It takes the lock only if other threads keep changing them.
+    #[inline]
+    pub(crate) fn read<T, K>(
+        &mut self,
+        own: Own<'a>,
+        keys: impl Fn() -> K,
+        mut read: impl FnMut(&Reader) -> T,
+    ) -> Result<T, Busy>
+    where
+        K: IntoIterator<Item: AsRef<[u8]>>,
+    {
+        self.locks.yield_to_siblings();
+        let mut attempts = 0;
+        loop {
+            if let Some(found) = own.replica.reader.snapshot(&keys, &mut read) {
+                return Ok(found);
+            }
+            attempts += 1;
+            if attempts == READ_ATTEMPTS {
+                self.locks.lock(own, false).ok_or(Busy)?;
+            }
         }
     }
 
-    /// Locks the home replica's shard, unless the batch already holds that lock.
-    #[inline]
+    /// Waits for the home replica's lock, unless the batch holds it.
     pub(crate) fn lock(&mut self) -> &mut ShardGuard<'a> {
         self.uses += 1;
-        let (home, batches_pushes) = (self.home(), self.batches_pushes);
-        let lock = || {
-            let mut guard = home.lock();
-            if batches_pushes {
-                guard.batch_pushes();
-            }
-            (guard, Instant::now())
-        };
-        &mut self.guard.get_or_insert_with(lock).0
+        self.locks.wait_for(self.replicas.home())
     }
 
-    /// How often the lock was needed so far. A client whose commands did not need it waits for no sync.
+    /// Fails while another thread holds the home replica. Ask before a command that waits for that lock.
+    pub(crate) fn ensure_free(&mut self) -> Result<(), Busy> {
+        self.locks.lock(self.replicas.home(), true).map(drop).ok_or(Busy)
+    }
+
+    /// How many tasks may have written so far. A client without any waits for no sync.
     pub(crate) fn uses(&self) -> u64 {
         self.uses
     }
 
     /// Identifies the present hold of the lock. Tasks of one hold keep their order in the log.
     pub(crate) fn lock_number(&self) -> u64 {
-        self.unlocks
+        self.locks.unlocks
     }
 
     /// Counts commands, and unlocks after many, unless the log must keep them in order.
     #[inline]
     pub(crate) fn count(&mut self, commands: u64) {
         self.commands += commands;
-        if self.commands >= BATCH_COMMANDS_MAX && self.home().is_direct() {
+        if self.commands >= BATCH_COMMANDS_MAX && self.path(false) != Path::Logged {
             self.unlock();
         }
     }
 
-    /// Unlocks the shard after [`BATCH_TIME_MAX`].
+    /// Unlocks after [`BATCH_TIME_MAX`].
     pub(crate) fn unlock_if_slow(&mut self) {
-        if self.guard.as_ref().is_some_and(|(_, since)| since.elapsed() >= BATCH_TIME_MAX) {
+        if self.locks.age() >= BATCH_TIME_MAX {
             self.unlock();
         }
     }
 
-    /// Flushes and unlocks the shard. The next task locks it again.
+    /// Flushes and unlocks. The next task locks its shard again.
     pub(crate) fn unlock(&mut self) {
         self.commands = 0;
-        if let Some((guard, _)) = self.guard.take() {
-            self.unlocks += 1;
-            self.waits = guard.finish().max(self.waits);
-        }
+        self.locks.flush();
     }
 
     /// Ends the batch. Its outcomes must not be given before the journal is durable up to the result.
     pub(crate) fn finish(mut self) -> Option<Position> {
-        self.unlock();
-        self.outbound.into_iter().for_each(|(partition, outbound)| partition.submit(outbound));
-        self.waits
+        let waits = self.locks.flush();
+        if let Some(partition) = self.replicas.partition {
+            partition.submit(self.outbound);
+        }
+        waits
     }
 
     #[inline]
-    fn home(&self) -> &'a Replica {
-        &self.requests.home
+    fn moment(&self) -> Moment {
+        Moment { wall: self.now, dice: fastrand::u64(..) }
     }
 }

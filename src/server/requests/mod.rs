@@ -11,6 +11,7 @@ pub(crate) mod batch;
 pub(super) mod copies;
 mod flush;
 pub(crate) mod listing;
+pub(crate) mod locks;
 pub(crate) mod policy;
 mod publish;
 pub(crate) mod writes;
@@ -20,6 +21,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use self::batch::Batch;
 use self::copies::Surveys;
+use self::locks::OwnReplicas;
 use self::policy::ConditionalWrites;
 use super::placement::Router;
 use super::replica::Replica;
@@ -44,6 +46,8 @@ pub(crate) struct Client {
     pub(crate) accepts_stale: bool,
     /// Whether it has writes in the same batch, among which a read keeps its place.
     pub(crate) is_writing: bool,
+    /// Whether the time of its command does not depend on the size of the data.
+    pub(crate) is_brief: bool,
 }
 
 impl Requests {
@@ -70,11 +74,14 @@ impl Requests {
     /// Executes tasks in their order, with no other request between those of one shard.
     pub(crate) async fn submit_all(&self, tasks: &[(Client, &Task<'_>)]) -> Vec<Outcome> {
         let (submitted, position) = {
-            let mut batch = Batch::new(self, false);
+            let replicas = OwnReplicas::new(self);
+            let mut batch = Batch::new(&replicas, None);
             let submit = |(client, task): &(Client, &Task<'_>)| {
                 let mut mailbox = None;
                 let token = || mailbox.insert(self.home.host.pending.open()).token;
-                (batch.submit(*client, task, token).outcome(), mailbox)
+                let submitted =
+                    batch.submit(*client, task, token).expect("only an event loop does not wait");
+                (submitted.outcome(), mailbox)
             };
             (tasks.iter().map(submit).collect::<Vec<_>>(), batch.finish())
         };

@@ -30,11 +30,11 @@ impl Requests {
             }
             room = room.saturating_sub(bytes);
         }
+        let mut guard = self.home.lock();
         // Earlier writes must reach the peers first.
-        if self.home.has_batched_pushes() || !self.home.is_direct() {
-            self.home.flush_pushes();
+        if self.home.has_batched_pushes() || !guard.is_direct() {
+            guard.send_pushes();
         }
-        let guard = self.home.lock();
         let peers: Vec<_> = guard.shard().peers().collect();
         let wrap = |messages| guard.shard().wrap(Message::Publish { messages });
         let frames: Vec<_> = frames.into_iter().map(wrap).collect();

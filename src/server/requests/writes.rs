@@ -1,19 +1,21 @@
 //! The latest writes of one client, for `WAIT`.
 
-use std::collections::BTreeMap;
+use smallvec::SmallVec;
 
-use crate::protocol::id::ShardId;
 use crate::protocol::wire::outcome::{Failure, Outcome, Written};
 
 /// How many origins are remembered per shard. Each move, restart or switch adds one.
 const ORIGINS_MAX: usize = 4;
+
+type OfShard = SmallVec<[Written; 1]>;
 
 /// For each shard and origin, the client's last write.
 #[derive(Debug, Default)]
 pub(crate) struct Writes {
     /// Kept apart, because most clients write to one origin only.
     last: Option<Written>,
-    earlier: BTreeMap<ShardId, Vec<Written>>,
+    /// By shard id.
+    earlier: Vec<OfShard>,
     has_effect: bool,
 }
 
@@ -26,7 +28,7 @@ impl Writes {
         for new in &outcome.written {
             match self.last.replace(*new) {
                 Some(old) if (old.shard, old.dot.origin) != (new.shard, new.dot.origin) => {
-                    add(self.earlier.entry(old.shard).or_default(), old);
+                    add(&mut self.earlier, old);
                 }
                 Some(old) if old.dot.seq > new.dot.seq => self.last = Some(old),
                 _ => {}
@@ -47,14 +49,20 @@ impl Writes {
     /// The writes that cover all others: shard by shard, and in each the latest last.
     pub(crate) fn all(&self) -> Vec<Written> {
         let mut all = self.earlier.clone();
-        self.last.into_iter().for_each(|last| add(all.entry(last.shard).or_default(), last));
-        all.into_values().flatten().collect()
+        self.last.into_iter().for_each(|last| add(&mut all, last));
+        all.into_iter().flatten().collect()
     }
 }
 
 /// Adds a write to those of its shard. One of an earlier epoch stays, because it may have become an orphan.
-fn add(writes: &mut Vec<Written>, new: Written) {
+fn add(all: &mut Vec<OfShard>, new: Written) {
+    let shard = usize::from(new.shard.0);
+    all.resize_with(all.len().max(shard + 1), OfShard::new);
+    let writes = &mut all[shard];
     let is_same_origin = |old: &Written| old.dot.origin == new.dot.origin;
+    if let Some(last) = writes.last_mut().filter(|it| is_same_origin(it) && it.dot < new.dot) {
+        return *last = new;
+    }
     if writes.iter().any(|old| is_same_origin(old) && old.dot.seq > new.dot.seq) {
         return;
     }
@@ -67,6 +75,7 @@ fn add(writes: &mut Vec<Written>, new: Written) {
 mod tests {
     use super::*;
     use crate::protocol::id::Origin;
+    use crate::protocol::id::ShardId;
     use crate::protocol::operation::Answer;
     use crate::protocol::stamp::{Dot, Epoch, Lamport, Stamp};
 

@@ -1,7 +1,10 @@
 //! What a layout adds to a host: data replicas and routes, driven by `protocol::cluster::host` as in the server.
 
+use crate::protocol::cluster::split::{self, Split};
+use crate::protocol::command::task::Task;
 use crate::protocol::wire::outcome::{Outcome, Token};
 use crate::sim::plan::{id_of, wall_at};
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -141,14 +144,23 @@ impl Running<'_> {
         if self.setup.has(Defect::ReversesPipelines) {
             pipeline.reverse();
         }
-        let (now, mut outbound) = (self.now, Outbound::new(self.partition().layout));
+        let (now, mut outbound, mut has_routed) = (self.now, Outbound::default(), false);
         let accepts_stale = self.setup.has(Defect::ReadsLocally);
         for (token, command) in pipeline {
             let prepared = self.prepare(token, &command);
             let task = prepared.as_ref().and_then(|prepared| prepared.task(wall_at(now)));
             let task = task.expect("the simulator's own clients send valid commands");
+            let dice = self.host.rng.u64(..);
+            let parts = split::split(self.partition().layout, &task, dice);
+            if !has_routed
+                && let Split::One(shard) = parts
+                && self.execute_directly(shard, token, &task, dice)
+            {
+                continue;
+            }
+            has_routed = true;
             if let Some(refusal) =
-                outbound.add(0, accepts_stale, token, &task, self.host.rng.u64(..))
+                outbound.add(0, accepts_stale, token, (&task, parts), |_, _| None)
             {
                 self.reply(0, CONTROL, token, refusal.into());
             }
@@ -163,6 +175,35 @@ impl Running<'_> {
             true => host::receive(self, outgoing.to, shard, outgoing.message),
             false => self.effects.routed.push((shard, outgoing)),
         }
+    }
+
+    /// Executes a task at the node's own replica if the server would bypass the route. Returns whether it did.
+    fn execute_directly(
+        &mut self,
+        shard: ShardId,
+        token: Token,
+        task: &Task<'_>,
+        dice: u64,
+    ) -> bool {
+        let (now, layout, mut is_direct) = (self.now, self.partition().layout, false);
+        self.with_route(shard, |route, _| is_direct = route.is_direct(now));
+        let Some(replica) = self.host.replica(shard).filter(|_| is_direct) else { return false };
+        if replica.with_agent(now, |agent, step| agent.is_direct(step.shard)) != Some(true) {
+            return false;
+        }
+        let (task, moment) = (
+            split::confined(layout, shard, Cow::Borrowed(task)),
+            Moment { wall: wall_at(now), dice },
+        );
+        replica.output.comes_back = true;
+        let outcome = replica.shard.submit(now, token, &task, moment, false, &mut replica.output);
+        let written = outcome.as_ref().and_then(Outcome::last_write);
+        replica.shard.answered().extend(outcome.map(|outcome| (token, outcome)));
+        if let Some(written) = written {
+            self.with_route(shard, |route, _| route.wrote_directly(now, written));
+        }
+        self.carry_out(shard);
+        true
     }
 
     fn partition(&mut self) -> &mut Partition {

@@ -45,9 +45,13 @@ pub(crate) fn alternate<T>(work: &[T], mut perform: impl FnMut(usize, &[T])) {
 }
 
 /// Replays the batches at two clusters, and returns the CPU microseconds of each node.
-/// The clients connect to the first `entries` nodes.
-pub(crate) fn cpu_costs(sides: [&[Server]; 2], entries: usize, batches: &[Batch]) -> [Vec<f64>; 2] {
-    let mut clients = sides.map(|it| Client::connect(&it[..entries.min(it.len())], CONNECTIONS));
+/// So many `connections` are spread over the first `entries` nodes.
+pub(crate) fn cpu_costs(
+    sides: [&[Server]; 2],
+    (entries, connections): (usize, usize),
+    batches: &[Batch],
+) -> [Vec<f64>; 2] {
+    let mut clients = sides.map(|it| Client::connect(&it[..entries.min(it.len())], connections));
     let before = sides.map(|it| it.iter().map(Server::thread_times).collect::<Vec<_>>());
     alternate(batches, |side, slice| clients[side].replay(slice));
     [0, 1].map(|side| {

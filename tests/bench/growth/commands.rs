@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 use std::{slice, thread};
 
 use crate::Settings;
-use crate::client::{Batch, PIPELINE, cpu_costs, prepare};
+use crate::client::{Batch, CONNECTIONS, PIPELINE, cpu_costs, prepare};
 use crate::data::{COLLECTIONS, Kind, Shape, key, random, value};
 use crate::figures::rounded;
 use crate::servers::{IN_MEMORY, Server, await_writes, cluster, poll};
@@ -127,7 +127,8 @@ fn fill_in(request: &str, shape: Shape, at: usize) -> String {
 fn cost(builds: [&str; 2], shape: Shape, batches: &[Batch], requests: usize) -> [f64; 2] {
     let sides = builds.map(|build| cluster(build, 1, IN_MEMORY));
     shape.load(sides.iter().flatten());
-    cpu_costs([&sides[0], &sides[1]], 1, batches).map(|nodes| nodes[0] / requests as f64)
+    cpu_costs([&sides[0], &sides[1]], (1, CONNECTIONS), batches)
+        .map(|nodes| nodes[0] / requests as f64)
 }
 
 fn recovery(settings: &Settings, builds: [&str; 2]) {
@@ -163,15 +164,15 @@ fn restart_and_catch_up(build: &str, shape: Shape, is_grown: bool) -> [Duration;
     let size = node.ask("DBSIZE");
     thread::sleep(SYNC_TIME);
 
+    // Before the join, because a member waits for its peers when it starts.
+    let start = node.restart();
+    poll("a restarted node to serve all keys", || node.ask("DBSIZE") == size);
+    let restart = start.elapsed();
+
     let start = Instant::now();
     let joined = Server::node(build, DURABLE, Some(&node));
     // Grown keys all exist long before they are complete, so their number is not enough.
     await_writes(&node, slice::from_ref(&joined));
     poll("a new node to serve all keys", || joined.ask("DBSIZE") == size);
-    let catch_up = start.elapsed();
-    drop(joined);
-
-    let start = node.restart();
-    poll("a restarted node to serve all keys", || node.ask("DBSIZE") == size);
-    [start.elapsed(), catch_up]
+    [restart, start.elapsed()]
 }

@@ -11,11 +11,14 @@ const PLAIN: &str = "--durability none";
 const SHARDED: &str = "--durability none --shards 12 --replicas 1";
 const STRONG: &str = "--consistency strong --voters 3";
 
-/// Two clusters, as their numbers of nodes and their flags.
-const PAIRS: [(&str, [(usize, &str); 2]); 3] = [
-    ("One node with 12 shards / without", [(1, SHARDED), (1, PLAIN)]),
-    ("Three nodes in strong / eventual mode", [(3, STRONG), (3, PLAIN)]),
-    ("One plain node / busiest of six", [(1, PLAIN), (6, SHARDED)]),
+/// Two clusters, as their numbers of nodes and their flags, and the connections to each.
+type Pair = ([(usize, &'static str); 2], usize);
+
+const PAIRS: [(&str, Pair); 4] = [
+    ("One node with 12 shards / without", ([(1, SHARDED), (1, PLAIN)], CONNECTIONS)),
+    ("Three nodes in strong / eventual mode", ([(3, STRONG), (3, PLAIN)], CONNECTIONS)),
+    ("One plain node / busiest of six", ([(1, PLAIN), (6, SHARDED)], CONNECTIONS)),
+    ("The same with 300 connections", ([(1, PLAIN), (6, SHARDED)], 6 * CONNECTIONS)),
 ];
 
 pub(crate) fn run(settings: &Settings) {
@@ -35,7 +38,7 @@ pub(crate) fn run(settings: &Settings) {
     table.print("CPU µs per request");
 }
 
-fn measure(settings: &Settings, name: &str, layouts: [(usize, &str); 2], table: &mut Table) {
+fn measure(settings: &Settings, name: &str, (layouts, connections): Pair, table: &mut Table) {
     let rows = ["SET", "GET"].map(|command| (command, format!("{name}: {command}")));
     let rows: Vec<_> = rows.into_iter().filter(|(_, row)| settings.wants(row)).collect();
     if rows.is_empty() {
@@ -54,7 +57,7 @@ fn measure(settings: &Settings, name: &str, layouts: [(usize, &str); 2], table: 
             await_writes(&sides[1][0], &sides[1]);
         }
         let batches = mixed(command, (0..requests).map(|at| random(at, MIXED_KEYS)));
-        let costs = cpu_costs([&sides[0], &sides[1]], entries, &batches);
+        let costs = cpu_costs([&sides[0], &sides[1]], (entries, connections), &batches);
         let busiest = costs.map(|nodes| nodes.into_iter().take(entries).fold(0.0, f64::max));
         table.compare(&row, ["First", "Second"], busiest.map(|it| it / requests as f64));
     }

@@ -99,11 +99,7 @@ impl World {
     fn on(&self, machine: &str, program: &Path) -> Command {
         let mut command = Command::new("ip");
         command.args(["netns", "exec", &self.namespace(machine)]).arg(program);
-        for (name, _) in std::env::vars_os() {
-            if name.to_string_lossy().starts_with("QUORUMOR_") {
-                command.env_remove(name);
-            }
-        }
+        crate::common::remove_settings(&mut command);
         command.stdin(Stdio::null()).current_dir(self.folder.path());
         command
     }

@@ -1,7 +1,8 @@
-//! Who is let in at the listener, and what the others are told.
+//! Accepts or refuses connections, and deals them to the event loops.
 
-use std::io::{ErrorKind, Write};
+use std::io::{self, ErrorKind, Write};
 use std::net::{Shutdown, SocketAddr};
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use mio::net::TcpStream;
@@ -9,8 +10,10 @@ use mio::{Interest, Token as Source};
 use socket2::{SockRef, TcpKeepalive};
 
 use super::{Connection, EventLoop, Shared};
+use crate::api::resp::completions::Completion;
 use crate::api::resp::config::KEEPALIVE;
 use crate::api::resp::tls::Tls;
+use crate::system::ClientFile;
 
 /// How long accepting rests after an error that will not pass at once, such as too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -54,7 +57,7 @@ impl EventLoop {
             }
         }
         for (stream, peer) in arrived {
-            self.welcome(stream, peer);
+            self.deal(stream, peer);
         }
         // Said once, not ten times a second for as long as it lasts.
         if let Some(error) = failed
@@ -66,8 +69,8 @@ impl EventLoop {
         }
     }
 
-    /// Starts serving a connection, or turns it away.
-    fn welcome(&mut self, mut stream: TcpStream, peer: SocketAddr) {
+    /// Gives a connection to the loop that has the fewest, or turns it away.
+    fn deal(&mut self, stream: TcpStream, peer: SocketAddr) {
         let settings = self.shared.settings();
         // An IPv4 address may arrive dressed as IPv6.
         let local = peer.ip().to_canonical().is_loopback();
@@ -81,50 +84,69 @@ impl EventLoop {
         let keepalive =
             TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE / 3).with_retries(3);
         let _ = SockRef::from(&stream).set_tcp_keepalive(&keepalive);
-        let tls = match self.shared.tls.as_ref().map(Tls::accept).transpose() {
-            Ok(tls) => tls,
-            Err(error) => return log::warn!("cannot serve a Redis client: {error}"),
+
+        let Some(file) = ClientFile::take() else {
+            return turn_away(&self.shared, &stream, TOO_MANY);
         };
-        let place = self.free.pop().unwrap_or(self.connections.len());
-        let both = Interest::READABLE | Interest::WRITABLE;
-        if let Err(error) = self.registry.register(&mut stream, Source(place), both) {
-            log::warn!("cannot serve a Redis client: {error}");
-            self.vacate(place);
-            return;
+        let number = self.shared.threads.least_loaded();
+        let thread = &self.shared.threads.all()[number];
+        thread.connections.fetch_add(1, Ordering::Relaxed);
+        match number == self.shared.number {
+            true => self.welcome(stream, peer, file),
+            false => thread.completions.push(Completion::Accepted(Box::new((stream, peer, file)))),
         }
-        let file = crate::system::ClientFile::take();
-        let most = if file.is_some() { self.shared.clients_max() } else { 0 };
-        match self.shared.clients().join(stream, peer, most) {
-            Ok(card) => {
-                self.shared.counters.connections.add(1);
-                let connection =
-                    Some(Box::new(Connection::new(&self.shared, card, place, file, tls)));
-                match self.connections.get_mut(place) {
-                    Some(free) => *free = connection,
-                    None => self.connections.push(connection),
-                }
-                self.queue(place);
-            }
+    }
+
+    /// Starts serving a connection that was dealt to this loop.
+    pub(super) fn welcome(&mut self, stream: TcpStream, peer: SocketAddr, file: ClientFile) {
+        let place = self.free.pop().unwrap_or_else(|| {
+            self.connections.push(None);
+            self.connections.len() - 1
+        });
+        let connection = self.connect(stream, peer, file, place);
+        self.connections[place] = connection
+            .inspect_err(|error| log::warn!("cannot serve a Redis client: {error}"))
+            .ok()
+            .flatten();
+        if self.connections[place].is_some() {
+            self.shared.thread.stats.counters.connections.add(1);
+            self.queue(place);
+        } else {
+            self.shared.thread.connections.fetch_sub(1, Ordering::Relaxed);
+            self.free.push(place);
+        }
+    }
+
+    /// `None` if there are too many clients.
+    fn connect(
+        &self,
+        mut stream: TcpStream,
+        peer: SocketAddr,
+        file: ClientFile,
+        place: usize,
+    ) -> io::Result<Option<Box<Connection>>> {
+        let tls =
+            self.shared.tls.as_ref().map(Tls::accept).transpose().map_err(io::Error::other)?;
+        self.registry.register(
+            &mut stream,
+            Source(place),
+            Interest::READABLE | Interest::WRITABLE,
+        )?;
+        match self.shared.clients().join(stream, peer, self.shared.clients_max()) {
+            Ok(card) => Ok(Some(Box::new(Connection::new(&self.shared, card, place, file, tls)))),
             Err(mut stream) => {
                 turn_away(&self.shared, &stream, TOO_MANY);
                 // Closing ends it in any case.
                 let _ = self.registry.deregister(&mut stream);
-                self.vacate(place);
+                Ok(None)
             }
-        }
-    }
-
-    /// Makes a place free, if the table reaches so far.
-    fn vacate(&mut self, place: usize) {
-        if place < self.connections.len() {
-            self.free.push(place);
         }
     }
 }
 
 /// Says why and closes; whoever does not read fast enough does not learn it, as with Redis.
 fn turn_away(shared: &Shared, mut stream: &TcpStream, why: &str) {
-    shared.counters.rejected.add(1);
+    shared.thread.stats.counters.rejected.add(1);
     // A TLS client would report plain text as a broken handshake.
     if shared.tls.is_none() {
         let _ = stream.write(why.as_bytes());

@@ -92,14 +92,24 @@ pub(in crate::protocol::store) fn pack(
         if !table.is_of_type(&name) || table.bytes.len() > bytes_max(cells) {
             return false;
         }
+        table.prepare_for(name.role);
         table.put(Err(at.into()), &name, cell.brief(), cell.context());
     }
-    table.set_sum(fields.sum, fields.is_listed);
+    table.set_sum(fields.sum);
+    if fields.is_listed {
+        table.set_listed();
+    }
     true
 }
 
 fn bytes_max(cells: usize) -> usize {
     SHORT_BYTES_MAX + cells * BYTES_PER_CELL
+}
+
+#[inline]
+fn line(offset: usize, cell: Brief<'_>) -> Line {
+    let [low, high] = (offset as u16 | cell.value.map_or(0, |_| LIVE)).to_le_bytes();
+    [low, high, tag(cell.seq)]
 }
 
 impl<'a> Editor<'a> {
@@ -113,7 +123,7 @@ impl<'a> Editor<'a> {
         record.0.clear();
         record.string(key);
         record.0.extend_from_slice(&Header::EMPTY.bytes());
-        record.0.extend_from_slice(&0u128.to_le_bytes());
+
         Self { start: record.0.len(), bytes: &mut record.0, scratch, header: Header::EMPTY }
     }
 
@@ -125,7 +135,7 @@ impl<'a> Editor<'a> {
     ) -> Self {
         let mut rest = Packed::new(bytes);
         let header = Header::read(rest.string().and(rest.array()).expect(INTACT));
-        let start = bytes.len() - rest.rest().len() + size_of::<u128>();
+        let start = bytes.len() - rest.rest().len() + header.sum_bytes();
         let table = Self { bytes, scratch, header, start };
         let end = table.line(header.count.into());
         table.bytes.truncate(end);
@@ -171,20 +181,48 @@ impl<'a> Editor<'a> {
         cell: Brief<'_>,
         context: Context<'_>,
     ) {
+        if usize::from(self.header.count) == usize::from(at.is_ok()) {
+            return self.put_only(name, cell, context);
+        }
         let record = self.record();
         let (writer, end) = (Writer::find(record.writers, cell.stamp), record.cells.len());
         let span = at.map_or(end..end, |at| record.bytes_of(at));
         self.header = record.header_after(at, name, cell.value.is_some());
         let writer = writer.unwrap_or_else(|| self.add_writer(cell));
 
-        let [low, high] = (span.start as u16 | cell.value.map_or(0, |_| LIVE)).to_le_bytes();
         let (Ok(number) | Err(number)) = at;
         let lines = self.line(number)..self.line(number + usize::from(at.is_ok()));
-        splice(self.bytes, lines, &[low, high, tag(cell.seq)]);
+        splice(self.bytes, lines, &line(span.start, cell));
 
         self.scratch.0.clear();
         Item::write(self.scratch, name, cell, context, writer);
         self.replace_bytes(span);
+    }
+
+    /// Makes a cell the table's only one. Its writer starts from its numbers, so a counter keeps its size.
+    #[inline]
+    fn put_only(&mut self, name: &Name<'_>, cell: Brief<'_>, context: Context<'_>) {
+        let (mut out, writer) = (Packer(std::mem::take(self.bytes)), Writer::of(cell, 0));
+        out.0.truncate(self.start);
+        Item::write(&mut out, name, cell, context, writer);
+        let cell_bytes = (out.0.len() - self.start) as u16;
+        writer.write(&mut out);
+        let writer_bytes = (out.0.len() - self.start) as u16 - cell_bytes;
+        out.0.extend_from_slice(&line(0, cell));
+        *self.bytes = out.0;
+
+        let (controls, live) =
+            (u8::from(!name.is_element()), u8::from(name.is_element() && cell.value.is_some()));
+        self.header = Header {
+            role: name.role,
+            controls,
+            count: 1,
+            live,
+            cell_bytes,
+            writer_bytes,
+            ..self.header
+        };
+        self.write_header();
     }
 
     /// Removes a tombstone.
@@ -198,10 +236,26 @@ impl<'a> Editor<'a> {
     }
 
     #[inline]
-    pub(in crate::protocol::store) fn set_sum(&mut self, sum: Fingerprint, is_listed: bool) {
-        self.bytes[self.start - size_of::<u128>()..self.start]
-            .copy_from_slice(&sum.0.to_le_bytes());
-        self.header.is_listed = is_listed;
+    pub(in crate::protocol::store) fn set_sum(&mut self, sum: Fingerprint) {
+        if self.header.has_sum {
+            self.bytes[self.start - size_of::<u128>()..self.start]
+                .copy_from_slice(&sum.0.to_le_bytes());
+        }
+    }
+
+    /// Makes the table store its sum if a cell of this role needs that.
+    #[inline]
+    pub(in crate::protocol::store) fn prepare_for(&mut self, role: Role) {
+        if !self.header.has_sum && role != Role::Count {
+            let sum = self.record().compute_sum().0.to_le_bytes();
+            splice(self.bytes, self.start..self.start, &sum);
+            (self.start, self.header.has_sum) = (self.start + sum.len(), true);
+            self.write_header();
+        }
+    }
+
+    pub(in crate::protocol::store) fn set_listed(&mut self) {
+        self.header.is_listed = true;
         self.write_header();
     }
 
@@ -240,7 +294,7 @@ impl<'a> Editor<'a> {
 
     #[inline]
     fn write_header(&mut self) {
-        let end = self.start - size_of::<u128>();
+        let end = self.start - self.header.sum_bytes();
         self.bytes[end - Header::BYTES..end].copy_from_slice(&self.header.bytes());
     }
 }

@@ -58,7 +58,7 @@ pub(super) struct Writer {
 }
 
 impl<'a> Name<'a> {
-    #[inline]
+    #[inline(always)]
     pub(in crate::protocol::store) fn of(field: &'a [u8]) -> Self {
         let role = Role::of(field);
         let origin = |bytes: Option<&[u8; 8]>| bytes.map(|it| Origin(u64::from_be_bytes(*it)));

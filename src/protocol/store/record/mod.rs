@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! a string or a deleted key    key | writer | cell
-//! a table: any other key       key | header | cells | writers | directory
+//! a table: any other key       key | header | sum | cells | writers | directory
 //! ```
 //!
 //! A table's cells lie in the order of their arrival, and its directory lists them by name. First come the *controls*, which
@@ -19,12 +19,12 @@ use std::ops::Range;
 pub(super) use edit::{Editor, SHORT_BYTES_MAX, capacity_for, is_small, pack, pack_single};
 pub(super) use item::{Item, Name};
 
-use super::Fingerprint;
 use super::entry::{Entry, Fields};
 use super::index::Slot;
 use super::version::Brief;
+use super::{Fingerprint, hash_cell};
 use crate::protocol::model::cell::{Field, Key};
-use crate::protocol::model::packed::Packed;
+use crate::protocol::model::packed::{Packed, flag};
 use crate::protocol::model::role::{ROLES, Role};
 use crate::protocol::model::stamp::Dot;
 
@@ -33,6 +33,7 @@ const INTACT: &str = "a record is read as it was written";
 /// Marks a table in the byte after the key. Otherwise that byte is the length of the writer.
 const TABLE: u8 = 1 << 7;
 const LISTED: u8 = 1 << 6;
+const SUM: u8 = 1 << 5;
 /// The roles by their [index](Role::index).
 const BY_INDEX: [Role; ROLES] = {
     use Role::{Count, Deadline, End, Hash, List, Other, Set, Sorted};
@@ -52,7 +53,7 @@ pub(super) struct Raw<'a>(pub(super) &'a [u8]);
 pub(super) struct Record<'a> {
     pub(super) key: &'a [u8],
     pub(super) header: Header,
-    /// [`Fields::sum`]; `None` unless it is a table.
+    /// [`Fields::sum`]; see [`Header::has_sum`].
     sum: Option<&'a [u8; 16]>,
     cells: &'a [u8],
     writers: &'a [u8],
@@ -66,6 +67,8 @@ pub(super) struct Header {
     pub(super) role: Role,
     /// [`Fields::is_listed`].
     pub(super) is_listed: bool,
+    /// A table of nothing but counts stores no sum: it would be a fifth of the record, and only a TTL needs it.
+    has_sum: bool,
     controls: u8,
     count: u8,
     /// How many elements are live.
@@ -108,14 +111,29 @@ impl Header {
     ) -> Self {
         let (role, is_listed) = (BY_INDEX[form as usize % ROLES], form & LISTED != 0);
         let (cell_bytes, writer_bytes) = (u16::from_le_bytes([a, b]), u16::from_le_bytes([c, d]));
-        Self { role, is_listed, controls, count, live, adds_again, cell_bytes, writer_bytes }
+        Self {
+            role,
+            is_listed,
+            has_sum: form & SUM != 0,
+            controls,
+            count,
+            live,
+            adds_again,
+            cell_bytes,
+            writer_bytes,
+        }
     }
 
     #[inline]
     fn bytes(self) -> [u8; Self::BYTES] {
-        let form = TABLE | if self.is_listed { LISTED } else { 0 } | self.role as u8;
+        let form = TABLE | flag(LISTED, self.is_listed) | flag(SUM, self.has_sum) | self.role as u8;
         let ([a, b], [c, d]) = (self.cell_bytes.to_le_bytes(), self.writer_bytes.to_le_bytes());
         [form, self.controls, self.count, self.live, self.adds_again, a, b, c, d]
+    }
+
+    #[inline]
+    fn sum_bytes(self) -> usize {
+        usize::from(self.has_sum) * size_of::<u128>()
     }
 }
 
@@ -150,12 +168,12 @@ impl<'a> Raw<'a> {
             return Record { key, header, sum: None, cells, writers, directory: &[[0; 3]] };
         }
         let (header, rest) = rest.split_first_chunk().expect(INTACT);
-        let (header, (sum, rest)) =
-            (Header::read(*header), rest.split_first_chunk().expect(INTACT));
+        let header = Header::read(*header);
+        let (sum, rest) = rest.split_at(header.sum_bytes());
         let (cells, rest) = rest.split_at(header.cell_bytes.into());
         let (writers, rest) = rest.split_at(header.writer_bytes.into());
         let (directory, _) = rest[..size_of::<Line>() * usize::from(header.count)].as_chunks();
-        Record { key, header, sum: Some(sum), cells, writers, directory }
+        Record { key, header, sum: sum.first_chunk(), cells, writers, directory }
     }
 }
 
@@ -166,10 +184,15 @@ impl<'a> Record<'a> {
         self.directory.len()
     }
 
-    /// [`Fields::sum`] of a table.
+    /// [`Fields::sum`], if it is stored.
     #[inline]
     pub(super) fn sum(&self) -> Option<Fingerprint> {
         self.sum.map(|it| Fingerprint(u128::from_le_bytes(*it)))
+    }
+
+    fn compute_sum(&self) -> Fingerprint {
+        let hashes = self.items().map(|it| hash_cell(self.key, &it.name().field(), it.brief()));
+        Fingerprint(hashes.fold(0, u128::wrapping_add))
     }
 
     /// The cell with this number in the directory.
@@ -289,7 +312,7 @@ impl<'a> Record<'a> {
             named.sort_by(|one, other| one.0.cmp(&other.0));
             let fields = entry.fields.insert(Box::new(Fields::sorted(named)));
             (fields.sum, fields.is_listed) =
-                (self.sum().unwrap_or_default(), self.header.is_listed);
+                (self.sum().unwrap_or_else(|| self.compute_sum()), self.header.is_listed);
         }
         entry
     }

@@ -23,6 +23,7 @@ use crate::protocol::command::task::Task;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::majority::majority_of;
 use crate::protocol::model::time::Time;
+use crate::protocol::store::prefetch::GROUP;
 use crate::protocol::wire::ledger::Voter;
 use crate::protocol::wire::outcome::Outcome;
 use crate::protocol::wire::strong_message::StrongMessage;
@@ -131,21 +132,23 @@ impl Requests {
 
     /// Serves reads from the local store.
     pub(super) fn answer_reads(&mut self, cx: &mut RequestContext<'_>, reads: Waiting) {
-        let wall = cx.standing.ledger.wall;
-        for (asker, call) in reads {
-            // A slot that was applied since the read arrived may have given its key a TTL.
-            if cx.state.store().first_deadline().is_some()
-                && super::goes_through_the_log(cx.state, &call)
-            {
-                self.writes.push((asker, call));
-                continue;
+        let (wall, mut tasks) = (cx.standing.ledger.wall, Vec::new());
+        for group in reads.chunks(GROUP) {
+            tasks.extend(group.iter().map(|(_, call)| Task::decode(&call.operation).ok()));
+            cx.state.store().prefetch_keys(tasks.iter().flatten().filter_map(Task::first_key));
+            for ((asker, call), task) in group.iter().zip(tasks.drain(..)) {
+                match task {
+                    None => self.answer(*asker, Outcome::answered(Declined::Syntax.into())),
+                    // A slot that was applied since the read arrived may have given its key a TTL.
+                    Some(task) if super::meets_ttl(cx.state, &task) => {
+                        self.writes.push((*asker, call.clone()))
+                    }
+                    Some(task) => {
+                        let performed = task.look(cx.state.store(), Moment { wall, ..call.moment });
+                        self.answer(*asker, performed.into());
+                    }
+                }
             }
-            let moment = Moment { wall, ..call.moment };
-            let outcome = match Task::decode(&call.operation) {
-                Ok(task) => task.look(cx.state.store(), moment).into(),
-                Err(_) => Outcome::answered(Declined::Syntax.into()),
-            };
-            self.answer(asker, outcome);
         }
     }
 }

@@ -1,0 +1,62 @@
+//! Delivers messages to an event loop's subscribers and monitors.
+
+use super::{EventLoop, find};
+use crate::api::resp::completions::{Completion, Key};
+use crate::api::resp::pubsub;
+use crate::api::resp::reply::Replies;
+use crate::protocol::message::Published;
+
+impl EventLoop {
+    /// Adds messages to the replies of their receivers, without sending them.
+    pub(super) fn deliver(&mut self, messages: Completion) {
+        match messages {
+            Completion::Published(messages) => self.deliver_to(&messages, |_| true),
+            Completion::Announced(keys, messages) => {
+                self.deliver_to(&messages, |key| keys.contains(&key))
+            }
+            Completion::Changed(changes) => {
+                for (key, change) in changes.iter() {
+                    let messages: Vec<_> = self.shared.notify.messages(key, *change).collect();
+                    self.deliver_to(&messages, |_| true);
+                }
+            }
+            Completion::Monitored(keys, lines) => {
+                keys.into_iter().for_each(|key| self.hand(key, &lines, "monitor"))
+            }
+            other => unreachable!("{other:?} has no messages"),
+        }
+    }
+
+    fn deliver_to(&mut self, messages: &[Published], is_meant: impl Fn(Key) -> bool) {
+        for Published { channel, message } in messages {
+            // Clients with the same pattern and protocol get the same bytes.
+            let mut written: Option<(Option<Box<[u8]>>, Replies)> = None;
+            for (key, pattern) in self.shared.subscriptions.receivers(channel) {
+                let Some(connection) = find(&mut self.connections, key).filter(|_| is_meant(key))
+                else {
+                    continue;
+                };
+                let protocol = connection.protocol();
+                let fits = written
+                    .take()
+                    .filter(|(of, bytes)| bytes.protocol() == protocol && *of == pattern);
+                let (_, bytes) = written.insert(fits.unwrap_or_else(|| {
+                    let mut bytes = Replies::new(Vec::new(), protocol);
+                    pubsub::write_message(pattern.as_deref(), channel, message, &mut bytes);
+                    (pattern, bytes)
+                }));
+                self.hand(key, bytes, "subscriber");
+            }
+        }
+    }
+
+    fn hand(&mut self, key: Key, bytes: &Replies, role: &str) {
+        let Some(connection) = find(&mut self.connections, key) else { return };
+        if connection.deliver(bytes, &mut self.outputs) {
+            log::warn!("disconnecting {role} {}: output buffer limit exceeded", key.id);
+            self.drop_connection(key.place);
+        } else {
+            self.notified.insert(key.place);
+        }
+    }
+}

@@ -1,0 +1,83 @@
+//! The event loops of one listener, as they see each other.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use super::completions::{Completion, Completions, Key};
+use super::stats::{Counter, Stats};
+use crate::lock::Mutex;
+
+/// The most event loops of a listener.
+pub(crate) const THREADS_MAX: usize = 128;
+
+/// What other threads know of one event loop.
+pub(super) struct Thread {
+    pub(super) completions: Arc<Completions>,
+    pub(super) stats: Stats,
+    pub(super) connections: AtomicUsize,
+}
+
+pub(super) struct Threads {
+    all: Box<[Arc<Thread>]>,
+    /// Held during a broadcast, so that all subscribers see one order.
+    order: Mutex<()>,
+}
+
+impl Threads {
+    pub(super) fn new(queues: impl Iterator<Item = Completions>) -> Self {
+        let thread = |queue| {
+            Arc::new(Thread {
+                completions: Arc::new(queue),
+                stats: Stats::default(),
+                connections: 0.into(),
+            })
+        };
+        Self { all: queues.map(thread).collect(), order: Mutex::default() }
+    }
+
+    pub(super) fn all(&self) -> &[Arc<Thread>] {
+        &self.all
+    }
+
+    /// The number of the loop with the fewest connections.
+    pub(super) fn least_loaded(&self) -> usize {
+        let load = |at: &usize| self.all[*at].connections.load(Ordering::Relaxed);
+        (0..self.all.len()).min_by_key(load).unwrap_or_default()
+    }
+
+    /// The sum of a counter over all loops.
+    pub(super) fn sum(&self, counter: fn(&Stats) -> &Counter) -> u64 {
+        self.all.iter().map(|it| counter(&it.stats).get()).sum()
+    }
+
+    /// The counts per command and per error of all loops together.
+    pub(super) fn stats(&self) -> Stats {
+        let sum = Stats::default();
+        self.all.iter().for_each(|it| sum.add(&it.stats));
+        sum
+    }
+
+    /// Lets held connections try their commands again.
+    pub(super) fn resume(&self, keys: &[Key]) {
+        for keys in keys.chunk_by(|one, next| one.thread == next.thread) {
+            self.all[keys[0].thread].completions.push(Completion::Resumed(keys.to_vec()));
+        }
+    }
+
+    /// Tells every loop. The caller bounds messages for subscribers.
+    pub(super) fn broadcast(&self, completion: impl Fn() -> Completion) {
+        let _order = self.order.lock();
+        self.all.iter().for_each(|it| it.completions.publish(completion()));
+    }
+
+    /// The same for messages that a loop drops if it is far behind.
+    pub(super) fn offer(&self, completion: impl Fn() -> Completion) {
+        let _order = self.order.lock();
+        self.all.iter().for_each(|it| it.completions.offer(completion()));
+    }
+
+    /// Whether publishers should wait for a loop that has not delivered their messages.
+    pub(super) fn is_behind(&self) -> bool {
+        self.all.iter().any(|it| it.completions.is_behind())
+    }
+}

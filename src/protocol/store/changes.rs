@@ -1,0 +1,70 @@
+//! Tells a reader that takes no lock whether what it has read is a snapshot.
+//!
+//! The writer counts its writes, and marks each partition with the count at which its last change is complete. A reader
+//! notes the count first. If no partition that it has read has a later mark, it has seen exactly the writes up to then.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
+
+/// Only the store's writer changes it.
+#[derive(Default)]
+pub(super) struct Changes {
+    /// Twice the number of complete writes, and odd during a write of several cells.
+    count: AtomicU64,
+    /// The mark of the last write of several cells.
+    last_of_several: AtomicU64,
+    /// The mark of the last write that may have changed what any key shows.
+    last_of_all: AtomicU64,
+}
+
+/// While this is kept, all changes count as one write.
+pub(in crate::protocol) struct Several(Option<Arc<Changes>>);
+
+impl Changes {
+    /// Counts a change, and returns its mark. The caller holds the partition's lock.
+    #[inline]
+    pub(super) fn mark(&self, affects_all: bool) -> u64 {
+        let count = self.count.load(Relaxed);
+        let mark = (count | 1) + 1;
+        if affects_all {
+            self.last_of_all.store(mark, Release);
+        }
+        if count.is_multiple_of(2) {
+            self.count.store(mark, Release);
+        }
+        mark
+    }
+
+    /// Begins a write of several cells, unless one is under way.
+    pub(super) fn several(self: &Arc<Self>) -> Several {
+        let count = self.count.load(Relaxed);
+        Several(count.is_multiple_of(2).then(|| {
+            self.last_of_several.store(count + 2, Release);
+            self.count.store(count + 1, Release);
+            Arc::clone(self)
+        }))
+    }
+
+    /// The locks of the map order a read between two calls of this.
+    #[inline]
+    pub(super) fn count(&self) -> u64 {
+        self.count.load(Acquire)
+    }
+
+    pub(super) fn has_several_after(&self, count: u64) -> bool {
+        self.last_of_several.load(Acquire) > count
+    }
+
+    pub(super) fn has_changed_all_after(&self, count: u64) -> bool {
+        self.last_of_all.load(Acquire) > count
+    }
+}
+
+impl Drop for Several {
+    fn drop(&mut self) {
+        if let Some(changes) = &self.0 {
+            changes.count.store(changes.count.load(Relaxed) + 1, Release);
+        }
+    }
+}

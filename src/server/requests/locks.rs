@@ -1,0 +1,226 @@
+//! The replicas that a batch uses directly, and its hold on their locks.
+//!
+//! A batch holds one lock at a time, so batches cannot deadlock, and those that write to different shards run in parallel.
+//! It flushes each shard once, at its end (`replica::sharing`).
+
+use std::cell::{Cell, OnceCell};
+use std::sync::Arc;
+use std::task::Waker;
+use std::time::{Duration, Instant};
+
+use super::Requests;
+use crate::protocol::id::ShardId;
+use crate::protocol::time::Time;
+use crate::protocol::wire::outcome::{Outcome, Written};
+use crate::server::placement::partition::Partition;
+use crate::server::replica::Replica;
+use crate::server::replica::guard::ShardGuard;
+use crate::server::replica::sharing::Unflushed;
+use crate::storage::Position;
+
+/// How long a batch tries for a lock that another batch may hold: less than it costs to sleep and be woken.
+const SPIN_TIME: Duration = Duration::from_micros(20);
+
+/// An event loop, which must not wait for a lock.
+pub(crate) struct EventThread {
+    /// Woken when a lock that it could not get is free.
+    pub(crate) waker: Waker,
+    /// Whether other loops serve the same listener.
+    pub(crate) has_siblings: bool,
+}
+
+/// Keeps the replicas alive while a batch borrows them.
+pub(crate) struct OwnReplicas<'a> {
+    pub(super) requests: &'a Requests,
+    pub(super) partition: Option<&'a Partition>,
+    home: Usage,
+    /// By shard id, from the first use of each on.
+    placed: Box<[OnceCell<Option<Placed>>]>,
+}
+
+type Placed = (Arc<Replica>, Usage);
+
+/// What a batch has done at one replica.
+#[derive(Default)]
+struct Usage {
+    unflushed: Cell<Option<Unflushed>>,
+    /// The last write that the shard's route has not been told of.
+    written: Cell<Option<Written>>,
+    /// Whether a task has gone through the route, which later ones must not pass.
+    is_routed: Cell<bool>,
+    was_busy: Cell<bool>,
+}
+
+/// A replica that a batch uses directly.
+#[derive(Clone, Copy)]
+pub(crate) struct Own<'a> {
+    pub(crate) replica: &'a Replica,
+    usage: &'a Usage,
+}
+
+/// A batch's lock, and what it has yet to flush.
+pub(super) struct Locks<'a> {
+    replicas: &'a OwnReplicas<'a>,
+    thread: Option<&'a EventThread>,
+    held: Option<(Own<'a>, ShardGuard<'a>)>,
+    /// When the first lock was taken since the last flush.
+    since: Option<Time>,
+    /// How often a lock was given up.
+    pub(super) unlocks: u64,
+    /// The journal position that replies wait for.
+    waits: Option<Position>,
+}
+
+impl<'a> OwnReplicas<'a> {
+    pub(crate) fn new(requests: &'a Requests) -> Self {
+        let partition = requests.router.partition();
+        let placed = (0..partition.map_or(0, |it| it.layout.shards())).map(|_| OnceCell::new());
+        Self { requests, partition, home: Usage::default(), placed: placed.collect() }
+    }
+
+    #[inline]
+    pub(super) fn home(&self) -> Own<'_> {
+        Own { replica: &self.requests.home, usage: &self.home }
+    }
+
+    /// The replica of a data shard, unless tasks for it have to be routed.
+    #[inline]
+    pub(super) fn placed(&self, shard: ShardId) -> Option<Own<'_>> {
+        let find = || Some((self.partition?.direct_replica(shard)?, Usage::default()));
+        let (replica, usage) = self.placed[usize::from(shard.0)].get_or_init(find).as_ref()?;
+        usage.is_routed.set(usage.is_routed.get() || !replica.serves_directly());
+        (!usage.is_routed.get()).then_some(Own { replica, usage })
+    }
+
+    /// Notes what a task has written, for the shard's route.
+    #[inline]
+    pub(super) fn note(&self, own: Own<'_>, outcome: &Outcome) {
+        if let Some((partition, new)) = self.partition.zip(outcome.written.last())
+            && let Some(old) = own.usage.written.replace(Some(*new))
+            && old.dot.origin != new.dot.origin
+        {
+            partition.wrote_directly(old);
+        }
+    }
+
+    fn used(&self) -> impl Iterator<Item = Own<'_>> {
+        let placed = self.placed.iter().filter_map(|it| it.get()?.as_ref());
+        placed.map(|(replica, usage)| Own { replica, usage }).chain([self.home()])
+    }
+}
+
+impl Own<'_> {
+    /// Sends the batch's further tasks for this shard through its route.
+    pub(super) fn route(self) {
+        self.usage.is_routed.set(true);
+    }
+}
+
+impl<'a> Locks<'a> {
+    pub(super) fn new(replicas: &'a OwnReplicas<'a>, thread: Option<&'a EventThread>) -> Self {
+        Self { replicas, thread, held: None, since: None, unlocks: 0, waits: None }
+    }
+
+    #[inline]
+    pub(super) fn has_siblings(&self) -> bool {
+        self.thread.is_some_and(|it| it.has_siblings)
+    }
+
+    /// Locks a replica. `None` if an event loop would have to wait, and is woken instead.
+    /// Unless the work `is_brief`, other batches' output is flushed before it.
+    #[inline]
+    pub(super) fn lock(&mut self, own: Own<'a>, is_brief: bool) -> Option<&mut ShardGuard<'a>> {
+        self.lock_as(self.thread, own, is_brief)
+    }
+
+    /// Waits for the lock, even on an event loop.
+    pub(super) fn wait_for(&mut self, own: Own<'a>) -> &mut ShardGuard<'a> {
+        self.lock_as(None, own, false).expect("it has waited")
+    }
+
+    #[inline]
+    fn lock_as(
+        &mut self,
+        thread: Option<&EventThread>,
+        own: Own<'a>,
+        is_brief: bool,
+    ) -> Option<&mut ShardGuard<'a>> {
+        if !self.held.as_ref().is_some_and(|(held, _)| std::ptr::eq(held.replica, own.replica)) {
+            self.leave();
+            let now = *self.since.get_or_insert_with(|| own.replica.host.now());
+            let guard = own.replica.try_share(now).or_else(|| contend(thread, own, now))?;
+            self.held = Some((own, guard));
+        }
+        let (_, guard) = self.held.as_mut()?;
+        if !is_brief {
+            self.waits = self
+                .waits
+                .max(own.replica.flush_others(&mut guard.data, own.usage.unflushed.get()));
+        }
+        Some(guard)
+    }
+
+    /// Lets the other event loops have the lock during work that does not need it, unless the log has to keep an order.
+    #[inline]
+    pub(super) fn yield_to_siblings(&mut self) {
+        if self.has_siblings() && self.held.as_ref().is_some_and(|(_, guard)| guard.is_direct()) {
+            self.leave();
+        }
+    }
+
+    /// Unlocks, and leaves the flush for later.
+    #[inline]
+    fn leave(&mut self) {
+        if let Some((Own { usage, .. }, guard)) = self.held.take() {
+            self.unlocks += 1;
+            usage.unflushed.set(guard.leave(usage.unflushed.get()));
+        }
+    }
+
+    /// How long the first change may have waited for its flush.
+    pub(super) fn age(&self) -> Duration {
+        self.since
+            .map_or(Duration::ZERO, |since| self.replicas.requests.home.host.now().since(since))
+    }
+
+    /// Unlocks, and flushes all shards. Returns the journal position that the batch's replies wait for.
+    pub(super) fn flush(&mut self) -> Option<Position> {
+        if self.since.take().is_none() {
+            return self.waits;
+        }
+        let batches_pushes = self.thread.is_some();
+        if let Some((own, guard)) = self.held.take() {
+            self.unlocks += 1;
+            let has_left = own.usage.unflushed.get().is_some();
+            self.waits = self.waits.max(guard.finish_batch(batches_pushes, has_left));
+        }
+        for Own { replica, usage } in self.replicas.used() {
+            if let Some(output) = usage.unflushed.take() {
+                self.waits = self.waits.max(replica.ensure_flushed(output, batches_pushes));
+            }
+            if let Some((partition, written)) = self.replicas.partition.zip(usage.written.take()) {
+                partition.wrote_directly(written);
+            }
+        }
+        self.waits
+    }
+}
+
+/// Takes a lock that another thread holds, or has the event loop woken when it is free.
+#[cold]
+fn contend<'a>(thread: Option<&EventThread>, own: Own<'a>, now: Time) -> Option<ShardGuard<'a>> {
+    let began = Instant::now();
+    while thread.is_none_or(|it| it.has_siblings)
+        && !own.usage.was_busy.get()
+        && began.elapsed() < SPIN_TIME
+    {
+        (0..8).for_each(|_| std::hint::spin_loop());
+        if let Some(guard) = own.replica.try_share(now) {
+            return Some(guard);
+        }
+    }
+    let Some(thread) = thread else { return Some(own.replica.share()) };
+    own.usage.was_busy.set(true);
+    own.replica.wake_when_unlocked(&thread.waker);
+    own.replica.try_share(now)
+}
