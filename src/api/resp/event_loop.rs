@@ -1,4 +1,4 @@
-//! One of the listener's threads, which serves its connections turn after turn. The first also accepts them.
+//! One of the listener's threads, which serves its connections turn after turn.
 //!
 //! A turn looks at what has happened to the sockets, reads from those that have something, executes all
 //! of that in one batch, and sends all replies. So the requests of many clients enter the shard
@@ -572,7 +572,7 @@ impl Drop for EventLoop {
     fn drop(&mut self) {
         // A loop that has failed would still be dealt connections.
         if self.closing.is_none() {
-            self.shared.threads.broadcast(|| Completion::Close { at_once: true });
+            self.shared.threads.close(true);
         }
         if let Some(failover) = self.failover.take() {
             task::spawn(failover.cancel());

@@ -129,7 +129,7 @@ fn server(lines: &mut Lines, shared: &Shared, node: &Status) {
     lines.line("process_id", std::process::id());
     lines.line("run_id", &node.node);
     lines.line("tcp_port", shared.address().port());
-    lines.line("threads", shared.threads.all().len());
+    lines.line("threads", shared.threads.serving().len());
     lines.line("uptime_in_seconds", uptime);
     lines.line("uptime_in_days", (uptime / 86_400.0).trunc());
 }

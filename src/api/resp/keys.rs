@@ -18,11 +18,11 @@ pub(super) fn get<'a>(
     replies: &mut Replies,
 ) -> Result<(), Busy> {
     let key = arguments.at(1);
-    let (start, now) = (replies.len(), batch.now);
+    let start = replies.len();
     let read = batch.read(
         own,
         || [key],
-        |reader| {
+        |reader, now| {
             replies.truncate(start);
             reader.text(key, now, |text| match text {
                 Text::Is(value) => replies.bulk(value),
@@ -41,11 +41,11 @@ pub(super) fn mget<'a>(
     arguments: Arguments<'_>,
     replies: &mut Replies,
 ) -> Result<(), Busy> {
-    let (start, now) = (replies.len(), batch.now);
+    let start = replies.len();
     let fits = batch.read(
         own,
         || arguments.skip(1).iter(),
-        |reader| {
+        |reader, now| {
             replies.truncate(start);
             replies.array(arguments.len() - 1);
             arguments.skip(1).iter().all(|key| {
@@ -62,7 +62,7 @@ pub(super) fn mget<'a>(
 }
 
 /// `KEYS pattern`. Leaves the shard from time to time, so it is no snapshot: like `SCAN`, it tells
-/// every key that is there from beginning to end.
+/// every key that is there from beginning to end. Only for a listener's only event loop, whose other clients wait anyway.
 pub(super) fn keys(
     batch: &mut Batch<'_>,
     database: Database,

@@ -88,7 +88,9 @@ impl RespListener {
         count: usize,
     ) -> io::Result<Self> {
         let address = socket.local_addr()?;
-        let polls = (0..count).map(|_| Poll::new()).collect::<io::Result<Vec<_>>>()?;
+        let polls = (0..count + usize::from(count > 1))
+            .map(|_| Poll::new())
+            .collect::<io::Result<Vec<_>>>()?;
         let queues = polls.iter().map(|poll| Completions::new(poll.registry(), COMPLETIONS));
         let threads = Arc::new(Threads::new(queues.collect::<io::Result<Vec<_>>>()?.into_iter()));
 
@@ -164,14 +166,14 @@ impl RespListener {
 
     /// Accepts nobody more, lets what was read be answered, and closes all connections.
     pub async fn close(self) {
-        self.shared.threads.broadcast(|| Completion::Close { at_once: false });
+        self.shared.threads.close(false);
         let _ = self.ended.recv().await;
     }
 }
 
 impl Drop for RespListener {
     fn drop(&mut self) {
-        self.shared.threads.broadcast(|| Completion::Close { at_once: true });
+        self.shared.threads.close(true);
     }
 }
 

@@ -24,6 +24,9 @@ use crate::server::requests::Client;
 use crate::server::requests::batch::{Batch, Busy, Path, Submitted};
 use crate::server::requests::policy::ConditionalWrites;
 
+/// A fast command with more arguments than this may still take long.
+const BRIEF_ARGUMENTS_MAX: usize = 64;
+
 impl Session {
     /// Submits an operation, `WATCH` or `EXEC`, unless it has to wait for what is under way.
     #[inline]
@@ -41,7 +44,8 @@ impl Session {
             return Ok(Next::NotYet);
         };
         let database = self.card.database();
-        let is_brief = call.command.flags.has(Flags::FAST) || call.command.verb == Verb::Set;
+        let is_brief = (call.command.flags.has(Flags::FAST) || call.command.verb == Verb::Set)
+            && call.arguments.len() <= BRIEF_ARGUMENTS_MAX;
         let client = Client {
             id: self.card.id(),
             accepts_stale,
@@ -170,6 +174,7 @@ impl Session {
     ) -> Result<bool, Busy> {
         if let Step::Operation(Operation::Keys(Keys::All { pattern })) = task.step
             && batch.path(client.accepts_stale) == Path::Local
+            && !batch.has_siblings()
         {
             keys::keys(batch, task.context.database, &pattern, replies);
             return Ok(false);

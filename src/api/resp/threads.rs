@@ -1,4 +1,6 @@
 //! The event loops of one listener, as they see each other.
+//!
+//! The first accepts connections. Unless it is the only one, it serves none, so that no command delays new clients.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -39,10 +41,19 @@ impl Threads {
         &self.all
     }
 
+    /// The loops that serve connections.
+    pub(super) fn serving(&self) -> &[Arc<Thread>] {
+        &self.all[usize::from(self.all.len() > 1)..]
+    }
+
+    pub(super) fn close(&self, at_once: bool) {
+        self.all.iter().for_each(|it| it.completions.push(Completion::Close { at_once }));
+    }
+
     /// The number of the loop with the fewest connections.
     pub(super) fn least_loaded(&self) -> usize {
         let load = |at: &usize| self.all[*at].connections.load(Ordering::Relaxed);
-        (0..self.all.len()).min_by_key(load).unwrap_or_default()
+        (self.all.len() - self.serving().len()..self.all.len()).min_by_key(load).unwrap_or_default()
     }
 
     /// The sum of a counter over all loops.
@@ -67,13 +78,13 @@ impl Threads {
     /// Tells every loop. The caller bounds messages for subscribers.
     pub(super) fn broadcast(&self, completion: impl Fn() -> Completion) {
         let _order = self.order.lock();
-        self.all.iter().for_each(|it| it.completions.publish(completion()));
+        self.serving().iter().for_each(|it| it.completions.publish(completion()));
     }
 
     /// The same for messages that a loop drops if it is far behind.
     pub(super) fn offer(&self, completion: impl Fn() -> Completion) {
         let _order = self.order.lock();
-        self.all.iter().for_each(|it| it.completions.offer(completion()));
+        self.serving().iter().for_each(|it| it.completions.offer(completion()));
     }
 
     /// Whether publishers should wait for a loop that has not delivered their messages.

@@ -223,7 +223,7 @@ async fn serve(
         future::pending().await
     });
     let served = future::or(Site::serve(cluster.clone(), listener), joins);
-    let exit = node::wait_for_end(node, future::or(shutdown.requested(), served)).await;
+    let exit = Box::pin(node::wait_for_end(node, future::or(shutdown.requested(), served))).await;
     http.close().await;
     Ok(exit)
 }

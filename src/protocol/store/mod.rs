@@ -470,9 +470,11 @@ impl Store {
     ) -> (Vec<KeptCell>, Option<Cursor>) {
         let from = usize::try_from(cursor.slot).unwrap_or(usize::MAX);
         let (mut cells, mut bytes) = (Vec::new(), 0);
-        for (slot, entry) in
-            (from..self.slots()).filter_map(|slot| Some((slot as u64, self.entry_in(slot)?)))
-        {
+        for slot in from..self.slots() {
+            if slot.is_multiple_of(prefetch::GROUP) {
+                self.prefetch_slots(slot);
+            }
+            let (Some(entry), slot) = (self.entry_in(slot), slot as u64) else { continue };
             let (view, first) = (entry.view(), cells.len());
             let resumed = cursor.after.as_ref().filter(|_| slot == cursor.slot);
             let (mut after, key) = (resumed.cloned(), view.owned_key());

@@ -39,8 +39,7 @@ impl<'a> Ordered<'a> {
             return Self(Form::Many { names, cells, span });
         }
         let mut few = Vec::with_capacity(view.live(of_role));
-        view.elements(of_role).for_each(|cell| {
-            let (name, value) = (cell.stem(), cell.value().unwrap_or_default());
+        view.named(of_role).for_each(|(name, value)| {
             let rank = if by == Order::Score { score_rank(role::score(value)) } else { hash(name) };
             few.push((rank, (name, value)));
         });

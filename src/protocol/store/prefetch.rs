@@ -83,6 +83,18 @@ impl Store {
         self.prefetch_all(keys.map(|key| Glimpse { key, ..Glimpse::default() }));
     }
 
+    /// Prepares for reading the keys in the next [`GROUP`] slots.
+    pub(super) fn prefetch_slots(&self, first: usize) {
+        let guards: Group<_> =
+            (first..first + GROUP).filter_map(|slot| self.entry_in(slot)).collect();
+        let entries: Group<_> = guards.iter().map(|it| it.stored()).collect();
+        for entry in entries {
+            if let Stored::Packed(record, _) = entry {
+                touch(record.0);
+            }
+        }
+    }
+
     fn prefetch_all(&self, mut all: impl Iterator<Item: Wanted>) {
         loop {
             let group: Group<_> = all.by_ref().take(GROUP).map(|it| (&self.reader, it)).collect();

@@ -4,12 +4,14 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use serde::{Deserialize, Serialize};
 
 use super::map::Guard;
 use super::partition::Stored;
 use super::usage::Recency;
+use super::view::View;
 use super::{Kind, Map, Several, Shown, Text};
 use crate::protocol::model::cell::{Content, Field, Key, Seen};
 use crate::protocol::model::id::Origin;
@@ -22,6 +24,7 @@ use crate::protocol::model::time::WallTime;
 pub struct Reader {
     pub(super) map: Arc<Map>,
     pub(super) usage: Recency,
+    expired_reads: Arc<AtomicU64>,
 
     replica_state: SharedState,
 }
@@ -29,7 +32,12 @@ pub struct Reader {
 impl Reader {
     /// Answers reads from this map.
     pub(super) fn new(map: Arc<Map>) -> Self {
-        Self { map, usage: Recency::default(), replica_state: SharedState::default() }
+        Self {
+            map,
+            usage: Recency::default(),
+            expired_reads: Arc::default(),
+            replica_state: SharedState::default(),
+        }
     }
 
     /// Whether the cells are fit to answer clients.
@@ -86,7 +94,7 @@ impl Reader {
                 {
                     return read(Text::Is(value));
                 }
-                entry.view().text(now, read)
+                self.shown(Some(&entry.view()), now).read_text(read)
             }
             None => read(Text::Nothing),
         }
@@ -153,7 +161,22 @@ impl Reader {
         read: impl FnOnce(Shown<'_>) -> T,
     ) -> T {
         let entry = self.map.unflushed(key).inspect(|entry| self.usage.count_read(entry));
-        read(Shown::of(entry.as_ref().map(Guard::view).as_ref(), now))
+        read(self.shown(entry.as_ref().map(Guard::view).as_ref(), now))
+    }
+
+    #[inline]
+    fn shown<'a>(&self, view: Option<&'a View<'a>>, now: WallTime) -> Shown<'a> {
+        let shown = Shown::of(view, now);
+        if shown.left_deadline().is_some() {
+            self.expired_reads.fetch_add(1, Ordering::Relaxed);
+        }
+        shown
+    }
+
+    /// Grows whenever a read finds that a key has expired.
+    #[inline]
+    pub(crate) fn expired_reads(&self) -> u64 {
+        self.expired_reads.load(Ordering::Relaxed)
     }
 
     /// The key of a cell as it is kept, if it is, and what a writer here would have seen of the cell.
@@ -181,8 +204,7 @@ impl Reader {
         now: WallTime,
     ) -> (Key, Seen) {
         let writer = if content.value().is_some() { writer } else { Origin(0) };
-        let is_own =
-            |it: &Guard<'_>| it.stored().plain().is_some_and(|it| it.stamp.origin == writer);
+        let is_own = |it: &Guard<'_>| matches!(it.stored(), Stored::Packed(raw, _) if raw.only_writer() == Some(writer));
         let Some(entry) = self.map.get(key).filter(|it| !is_own(it)) else {
             return (Key::from(key), Seen::default());
         };

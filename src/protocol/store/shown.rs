@@ -88,18 +88,6 @@ pub(in crate::protocol) struct Shown<'a> {
 }
 
 impl View<'_> {
-    /// Hands the string to `read`.
-    #[inline]
-    pub(super) fn text<T>(&self, now: WallTime, read: impl FnOnce(Text<'_>) -> T) -> T {
-        let shown = Shown::of(Some(self), now);
-        let text = shown.text();
-        read(match (shown.kind, &text) {
-            (Some(Kind::Text), Some(text)) => Text::Is(text),
-            (None | Some(Kind::Text), _) => Text::Nothing,
-            (Some(_), _) => Text::Another,
-        })
-    }
-
     /// What it shows at `now`.
     pub(super) fn kind(&self, now: WallTime) -> Option<Kind> {
         use Kind::{Hash, List, Other, Set, Sorted, Text};
@@ -136,6 +124,16 @@ impl<'a> Shown<'a> {
         let kind = entry.and_then(|entry| entry.kind(now));
         let (entry, left) = if kind.is_some() { (entry, None) } else { (None, entry) };
         Self { entry, kind, left }
+    }
+
+    /// Hands the string to `read`.
+    #[inline]
+    pub(super) fn read_text<T>(&self, read: impl FnOnce(Text<'_>) -> T) -> T {
+        read(match (self.kind, &self.text()) {
+            (Some(Kind::Text), Some(text)) => Text::Is(text),
+            (None | Some(Kind::Text), _) => Text::Nothing,
+            (Some(_), _) => Text::Another,
+        })
     }
 
     /// What kind of value shows, if any.
@@ -304,8 +302,7 @@ impl<'a> Shown<'a> {
         &self,
         kind: Kind,
     ) -> impl DoubleEndedIterator<Item = (&'a [u8], &'a [u8])> + use<'a> {
-        let cells = self.entry.into_iter().flat_map(move |entry| entry.elements(kind.role()));
-        cells.filter_map(|cell| Some((cell.stem(), cell.value()?)))
+        self.entry.map_or(Right(std::iter::empty()), |entry| Left(entry.named(kind.role())))
     }
 
     /// The members of a set, each once.

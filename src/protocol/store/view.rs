@@ -6,6 +6,7 @@ use std::ops::Bound;
 use either::Either::{Left, Right};
 
 use super::Fingerprint;
+use super::cells::Range;
 use super::entry::{Entry, Fields};
 use super::record::{Item, Name, Record};
 use super::version::{Brief, Cell};
@@ -177,13 +178,34 @@ impl<'a> View<'a> {
         if let Self::Packed(record) = self {
             return Left(record.live(role).map(CellView::Packed));
         }
+        Right(self.unpacked_range(role).filter(|(_, cell)| cell.shows()).map(unpacked))
+    }
+
+    /// The names and values of the live fields of a hash, or of the members of a set or sorted set.
+    #[inline]
+    pub(super) fn named(
+        &self,
+        role: Role,
+    ) -> impl DoubleEndedIterator<Item = (&'a [u8], &'a [u8])> {
+        if let Self::Packed(record) = self {
+            return Left(record.live(role).map(|it| (it.stem, it.value.unwrap_or_default())));
+        }
+        let stem =
+            move |field| if role == Role::Set { Name::of(field).stem } else { role::name(field) };
+        Right(
+            self.unpacked_range(role)
+                .filter_map(move |(field, cell)| Some((stem(field), cell.content.value()?))),
+        )
+    }
+
+    fn unpacked_range(&self, role: Role) -> Range<'a> {
         let (from, to) = role.range();
         let cells = self.fields().filter(|it| it.live(role) > 0).map(|fields| {
             let list = (role == Role::List).then(|| fields.cells.elements(fields.live(role)));
             let named = || fields.cells.range(Bound::Included(&from), Bound::Excluded(&to));
             list.flatten().unwrap_or_else(named)
         });
-        Right(cells.unwrap_or_default().filter(|(_, cell)| cell.shows()).map(unpacked))
+        cells.unwrap_or_default()
     }
 
     /// The cells that say that the key has expired, each with that deadline.
@@ -245,15 +267,6 @@ impl<'a> CellView<'a> {
         match self {
             Self::Packed(item) => item.name().field(),
             Self::Unpacked(field, _) => Field::new(field),
-        }
-    }
-
-    /// The name of a hash field or a member.
-    #[inline]
-    pub(super) fn stem(&self) -> &'a [u8] {
-        match self {
-            Self::Packed(item) => item.stem,
-            Self::Unpacked(field, _) => Name::of(field).stem,
         }
     }
 

@@ -6,6 +6,8 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use super::{Guarded, Replica, has_data};
+use crate::net::Lane;
+use crate::protocol::message::{Message, Published};
 use crate::protocol::strong::event::StrongInput;
 use crate::protocol::time::Time;
 use crate::server::host::wakeup::NEVER;
@@ -77,7 +79,14 @@ impl Replica {
         None
     }
 
-    pub(crate) fn has_batched_pushes(&self) -> bool {
-        self.pushes_due.load(Ordering::Acquire) != NEVER
+    /// Sends the batched writes to the peers, and then these messages.
+    pub(super) fn send_published(&self, data: &mut Guarded, now: Time, messages: Vec<Published>) {
+        if self.pushes_due.load(Ordering::Acquire) != NEVER || !self.is_direct() {
+            data.shard.feed(now, StrongInput::SendDecisions, &mut data.output);
+            data.output.comes_back = false;
+            self.flush(data, now);
+        }
+        let peers: Vec<_> = data.shard.peers().collect();
+        self.host.send(&peers, Lane::Talk, data.shard.wrap(Message::Publish { messages }));
     }
 }

@@ -10,6 +10,7 @@ use crate::lock::Mutex;
 use crate::net::{self, Cork, WATCH_INTERVAL};
 use crate::protocol::boundary::Input;
 use crate::protocol::cluster::replica::Event;
+use crate::protocol::message::Published;
 use crate::server::host::wall;
 use crate::task;
 
@@ -23,6 +24,8 @@ const DRAIN_TIME_MAX: Duration = Duration::from_millis(1);
 enum Work {
     Shard(Input<'static>),
     Agent(Event),
+    /// Messages of clients for the peers.
+    Publish(Vec<Published>),
 }
 
 #[derive(Default)]
@@ -96,6 +99,11 @@ impl Replica {
         self.enqueue(Work::Agent(event));
     }
 
+    /// Sends messages to all peers, behind the writes so far. Never waits for the lock.
+    pub(crate) fn publish(&self, messages: Vec<Published>) {
+        self.enqueue(Work::Publish(messages));
+    }
+
     fn enqueue(&self, input: Work) {
         if self.inbox.is_empty()
             && !net::is_event_loop()
@@ -106,6 +114,7 @@ impl Replica {
         // Routed batches are not counted: nothing repeats them, and their senders bound them.
         let bytes = match &input {
             Work::Shard(Input::Message(_, envelope)) => envelope.message.bytes(),
+            Work::Publish(messages) => messages.iter().map(Published::bytes).sum(),
             _ => 0,
         };
         if bytes > 0 && self.inbox.bytes.load(Ordering::SeqCst) + bytes > BYTES_MAX {
@@ -174,6 +183,7 @@ impl Replica {
                 return self.host.sent.count_dropped();
             }
             Work::Shard(input) => input,
+            Work::Publish(messages) => return self.send_published(data, now, messages),
             Work::Agent(event) => return self.take_event(data, now, event),
         };
         let is_message = matches!(input, Input::Message(..));

@@ -54,7 +54,8 @@ pub(crate) struct Busy;
 /// Tasks that are submitted together.
 pub(crate) struct Batch<'a> {
     pub(crate) requests: &'a Requests,
-    /// The time of the batch, by which TTLs are judged.
+    /// The time of the batch, by which TTLs are judged. Beside other event loops each task reads the clock itself, so that
+    /// time never runs backwards from one loop's command to another's.
     pub(crate) now: WallTime,
     replicas: &'a OwnReplicas<'a>,
     locks: Locks<'a>,
@@ -210,19 +211,21 @@ impl<'a> Batch<'a> {
         if !task.is_local_read(is_direct, client.accepts_stale) {
             return Ok(None);
         }
-        let moment = self.moment();
         // Without the lock, a slow read would stop a writer inside the map, and with it that writer's event loop.
         let is_slow = !client.is_brief
             && self.locks.has_siblings()
             && task.stored_keys().any(|key| own.replica.reader.is_slow_to_read(&key));
         if !is_slow && !task.step.needs_store() {
-            let performed =
-                self.read(own, || task.stored_keys(), |reader| task.read(reader, moment))?;
+            let performed = self.read(
+                own,
+                || task.stored_keys(),
+                |reader, now| task.read(reader, moment(now)),
+            )?;
             return Ok(performed.map(Outcome::from));
         } else if is_direct && !is_slow && !own.replica.is_placed {
             return Ok(None);
         }
-        let guard = self.locks.lock(own, false).ok_or(Busy)?;
+        let (guard, moment) = self.lock_at(own, false)?;
         Ok(Some(task.look(guard.shard().store(), moment).into()))
     }
 
@@ -235,10 +238,11 @@ impl<'a> Batch<'a> {
         task: &Task<'_>,
         token: impl FnOnce() -> Token,
     ) -> Result<Submitted, Busy> {
-        let moment = self.moment();
-        let guard = self.locks.lock(own, client.is_brief).ok_or(Busy)?;
+        self.locks.lock(own, client.is_brief).ok_or(Busy)?;
         self.uses += 1;
-        if std::mem::replace(&mut self.client, client.id) != client.id && !guard.is_direct() {
+        let is_next = std::mem::replace(&mut self.client, client.id) != client.id;
+        let (guard, moment) = self.lock_at(own, true)?;
+        if is_next && !guard.is_direct() {
             guard.change(|shard, _, _| shard.next_client());
         }
         let in_order = client.is_writing && !task.step.is_write();
@@ -268,22 +272,31 @@ impl<'a> Batch<'a> {
         &mut self,
         own: Own<'a>,
         keys: impl Fn() -> K,
-        mut read: impl FnMut(&Reader) -> T,
+        mut read: impl FnMut(&Reader, WallTime) -> T,
     ) -> Result<T, Busy>
     where
         K: IntoIterator<Item: AsRef<[u8]>>,
     {
         self.locks.yield_to_siblings();
-        let mut attempts = 0;
-        loop {
-            if let Some(found) = own.replica.reader.snapshot(&keys, &mut read) {
-                return Ok(found);
-            }
-            attempts += 1;
-            if attempts == READ_ATTEMPTS {
-                self.locks.lock(own, false).ok_or(Busy)?;
+        let (reader, has_siblings) = (&own.replica.reader, self.locks.has_siblings());
+        for _ in 0..READ_ATTEMPTS {
+            let expired = reader.expired_reads();
+            match reader
+                .snapshot(&keys, |it| read(it, if has_siblings { wall() } else { self.now }))
+            {
+                // Another loop may be renewing the key, in a command that began before it expired.
+                Some(_) if has_siblings && reader.expired_reads() != expired => break,
+                Some(found) => return Ok(found),
+                None => {}
             }
         }
+        let (_, moment) = self.lock_at(own, false)?;
+        Ok(read(reader, moment.wall))
+    }
+
+    /// Whether other event loops serve the same listener.
+    pub(crate) fn has_siblings(&self) -> bool {
+        self.locks.has_siblings()
     }
 
     /// Waits for the home replica's lock, unless the batch holds it.
@@ -338,8 +351,20 @@ impl<'a> Batch<'a> {
         waits
     }
 
+    /// Locks a replica, and then reads the time.
     #[inline]
-    fn moment(&self) -> Moment {
-        Moment { wall: self.now, dice: fastrand::u64(..) }
+    fn lock_at(
+        &mut self,
+        own: Own<'a>,
+        is_brief: bool,
+    ) -> Result<(&mut ShardGuard<'a>, Moment), Busy> {
+        let has_siblings = self.locks.has_siblings();
+        let guard = self.locks.lock(own, is_brief).ok_or(Busy)?;
+        Ok((guard, moment(if has_siblings { wall() } else { self.now })))
     }
+}
+
+#[inline]
+fn moment(wall: WallTime) -> Moment {
+    Moment { wall, dice: fastrand::u64(..) }
 }

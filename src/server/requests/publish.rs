@@ -1,13 +1,12 @@
 //! Publishes messages to this node's listeners and to every peer.
 //!
 //! As in Redis, delivery is at most once and nothing is stored. Messages use the lowest-priority stream
-//! ([`Lane::Talk`]), so they cannot delay replication. One publisher's messages keep their order.
+//! (`Lane::Talk`), so they cannot delay replication. One publisher's messages keep their order.
 
 use std::sync::Arc;
 
 use super::Requests;
-use crate::net::Lane;
-use crate::protocol::message::{Message, PUBLISHED_BYTES_MAX, Published};
+use crate::protocol::message::{PUBLISHED_BYTES_MAX, Published};
 use crate::server::host::listeners::Listener;
 
 /// About how many bytes of messages go into one frame: what a push carries, too.
@@ -30,18 +29,7 @@ impl Requests {
             }
             room = room.saturating_sub(bytes);
         }
-        let mut guard = self.home.lock();
-        // Earlier writes must reach the peers first.
-        if self.home.has_batched_pushes() || !guard.is_direct() {
-            guard.send_pushes();
-        }
-        let peers: Vec<_> = guard.shard().peers().collect();
-        let wrap = |messages| guard.shard().wrap(Message::Publish { messages });
-        let frames: Vec<_> = frames.into_iter().map(wrap).collect();
-        drop(guard);
-        for frame in frames {
-            self.home.host.send(&peers, Lane::Talk, frame);
-        }
+        frames.into_iter().for_each(|messages| self.home.publish(messages));
         self.home.host.listeners.deliver(messages, except);
     }
 }

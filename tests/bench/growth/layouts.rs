@@ -14,9 +14,10 @@ const STRONG: &str = "--consistency strong --voters 3";
 /// Two clusters, as their numbers of nodes and their flags, and the connections to each.
 type Pair = ([(usize, &'static str); 2], usize);
 
-const PAIRS: [(&str, Pair); 4] = [
+const PAIRS: [(&str, Pair); 5] = [
     ("One node with 12 shards / without", ([(1, SHARDED), (1, PLAIN)], CONNECTIONS)),
     ("Three nodes in strong / eventual mode", ([(3, STRONG), (3, PLAIN)], CONNECTIONS)),
+    ("The same, both with data directories", ([(3, STRONG), (3, "")], CONNECTIONS)),
     ("One plain node / busiest of six", ([(1, PLAIN), (6, SHARDED)], CONNECTIONS)),
     ("The same with 300 connections", ([(1, PLAIN), (6, SHARDED)], 6 * CONNECTIONS)),
 ];

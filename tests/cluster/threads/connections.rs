@@ -1,6 +1,7 @@
 //! Statistics, limits and commands that reach the connections of other threads, and reads beside a busy thread.
 
 use std::io::ErrorKind;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use super::{
@@ -144,4 +145,50 @@ fn readers_ahead_of_a_script(node: &NodeProcess) -> usize {
         "1" => 0,
         error => panic!("the script failed: {error}"),
     }
+}
+
+#[test]
+fn a_key_that_one_thread_renews_never_reads_as_expired_on_another() {
+    const RENEW: &str = "for i = 1, 3e7 do end return redis.call('PERSIST', KEYS[1])";
+    for is_partitioned in [false, true] {
+        let fleet = eventual(is_partitioned);
+        let [renewer, reader] = &mut connect(&fleet.nodes[0], 2)[..] else { unreachable!() };
+        // On a busy machine, the key may expire before the script begins.
+        eventually("a renewal in time", || {
+            assert_eq!(ask(renewer, "SET lease held"), "OK");
+            renewer.send(
+                format!("PEXPIRE lease 20\r\nEVAL \"{RENEW}\" 1 lease\r\nSET done 1\r\n")
+                    .as_bytes(),
+            );
+            let mut was_gone = false;
+            while ask(reader, "GET done") == "nil" {
+                was_gone |= ask(reader, "GET lease") == "nil";
+            }
+            let is_renewed = [(); 3].map(|()| receive(renewer))[1] == "1";
+            assert!(!(was_gone && is_renewed), "the key came back; partitioned: {is_partitioned}");
+            assert_eq!(ask(renewer, "DEL done"), "1");
+            is_renewed.then_some(())
+        });
+    }
+}
+
+#[test]
+fn keys_sees_no_part_of_a_transaction() {
+    let fleet = eventual(false);
+    let mut clients = connect(&fleet.nodes[0], 2);
+    // The token moves between the two ends of the scan.
+    let others: String = (0..8_000).map(|it| format!(" k{it} 1")).collect();
+    pipeline(&mut clients[0], &["SET token0 1", &format!("MSET{others}")]);
+    let is_done = AtomicBool::new(false);
+    let seen = concurrently(&mut clients, |index, client| {
+        while index == 0 && !is_done.load(Ordering::Relaxed) {
+            for (old, new) in [("DEL token0", "SET token1 1"), ("DEL token1", "SET token0 1")] {
+                pipeline(client, &["MULTI", old, new, "EXEC"]);
+            }
+        }
+        let seen = Vec::from_iter((0..100 * index).map(|_| ask(client, "KEYS token*")));
+        is_done.store(true, Ordering::Relaxed);
+        seen
+    });
+    assert_eq!(seen[1].iter().find(|it| !["token0", "token1"].contains(&it.as_str())), None);
 }

@@ -108,6 +108,7 @@ fn bytes_max(cells: usize) -> usize {
 
 #[inline]
 fn line(offset: usize, cell: Brief<'_>) -> Line {
+    assert!(offset < LIVE.into(), "a table stays far below 32 KiB");
     let [low, high] = (offset as u16 | cell.value.map_or(0, |_| LIVE)).to_le_bytes();
     [low, high, tag(cell.seq)]
 }

@@ -24,6 +24,7 @@ use super::index::Slot;
 use super::version::Brief;
 use super::{Fingerprint, hash_cell};
 use crate::protocol::model::cell::{Field, Key};
+use crate::protocol::model::id::Origin;
 use crate::protocol::model::packed::{Packed, flag};
 use crate::protocol::model::role::{ROLES, Role};
 use crate::protocol::model::stamp::Dot;
@@ -156,6 +157,21 @@ impl<'a> Raw<'a> {
     #[inline]
     pub(super) fn plain(self) -> Option<Brief<'a>> {
         self.single().filter(|it| it.value.is_some() && !it.has_context()).map(|it| it.brief())
+    }
+
+    /// The writer of a string or counter that is the record's only cell, and has no context.
+    #[inline]
+    pub(super) fn only_writer(self) -> Option<Origin> {
+        let count = || {
+            Some(self.open())
+                .filter(|it| it.len() == 1)
+                .map(|it| it.item(0))
+                .filter(|it| it.role == Role::Count)
+        };
+        self.single()
+            .or_else(count)
+            .filter(|it| !it.has_context())
+            .map(|it| it.brief().stamp.origin)
     }
 
     #[inline(always)]
