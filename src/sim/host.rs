@@ -520,6 +520,9 @@ impl Running<'_> {
             self.host.waiting.extend(deferred.map(|it| (waits, shard, it)));
         } else {
             self.effects.output.reply.extend(replies);
+            for (token, outcome) in outcomes {
+                self.reply(waits, shard, token, outcome.into());
+            }
         }
         for outgoing in routed {
             let waits = if needs_sync(&outgoing) { position } else { waits };
