@@ -87,6 +87,8 @@ fn hear(node: &NodeProcess, protocol: ProtocolVersion, one: &mut Connection) -> 
         let (sender, pushes) = std::sync::mpsc::channel();
         hearer.set_push_sender(sender);
         hearer.subscribe_resp3(&channel)?;
+        // That call does not wait for the reply, and two connections have no order.
+        assert!(hearer.check_connection());
         assert_eq!(one.publish(&channel, "hello"), Ok(1));
         let heard = eventually("a message among the replies", || {
             assert!(hearer.check_connection());
