@@ -447,8 +447,9 @@ impl Running<'_> {
                 output.reply.push((token, Reply::Unwritable));
             }
             Some(task) => {
-                // Some reads are sent as if they followed writes of the same client.
-                let in_order = !task.step.is_write() && token.0.is_multiple_of(4);
+                let in_order = self.setup.orders_some_reads
+                    && !task.step.is_write()
+                    && token.0.is_multiple_of(4);
                 let moment = Moment { wall, dice: token.0 };
                 let outcome = (prepared.as_ref().and_then(Prepared::plain_set))
                     .and_then(|(key, value)| shard.set(self.now, key, value, output))

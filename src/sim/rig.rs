@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::experiment::Experiment;
 use super::happening::Happening;
-use super::plan::{Act, id_of};
+use super::plan::{Act, id_of, wall_at};
 use super::requests::{Command, Told};
 use super::setup::Setup;
 use super::tally::Count;
@@ -17,7 +17,7 @@ use crate::protocol::cluster::table::Stored;
 use crate::protocol::config::Durability;
 use crate::protocol::event::Event;
 use crate::protocol::id::{NodeId, ShardId};
-use crate::protocol::operation::{Answer, Mode};
+use crate::protocol::operation::{Answer, Mode, Moment};
 use crate::protocol::overlay::Overlay;
 use crate::protocol::shard::Shard;
 use crate::protocol::shard::copies::Copies;
@@ -40,6 +40,10 @@ pub(crate) struct Extras {
     pub(crate) founders: usize,
     /// Whether nodes will be started later, which needs disks and a roster.
     pub(crate) restarts: bool,
+    /// `--conditional-writes local`.
+    pub(crate) decides_locally: bool,
+    /// See [`Setup::orders_some_reads`].
+    pub(crate) orders_some_reads: bool,
 }
 
 /// What came of a step.
@@ -60,7 +64,15 @@ pub(crate) struct Rig {
 impl Rig {
     /// Starts the initiators. The experiment's writes are not used.
     pub(crate) fn new(experiment: &Experiment, extras: Extras) -> Self {
-        let Extras { clock, layout, overlay, founders, restarts } = extras;
+        let Extras {
+            clock,
+            layout,
+            overlay,
+            founders,
+            restarts,
+            decides_locally,
+            orders_some_reads,
+        } = extras;
         let mut plan = experiment.plan();
         let warm_up = std::mem::replace(&mut plan.warm_up, NEVER);
         let flag = layout.and_then(|_| plan.settings.strong.take()).map(|_| Mode::Strong);
@@ -72,7 +84,12 @@ impl Rig {
         plan.detection = DETECTION;
         let latency =
             experiment.profile.common_latency().filter(|_| !plan.settings.roster && founders > 1);
-        let plain = Setup { linked: latency.map(|it| 2 * it), ..Setup::plain(&plan) };
+        let plain = Setup {
+            linked: latency.map(|it| 2 * it),
+            decides_locally,
+            orders_some_reads,
+            ..Setup::plain(&plan)
+        };
         let setup =
             Setup { layout, founders, flag, has_startup, clock, overlay, sync_time_max, ..plain };
         Self { world: World::with_setup(plan, setup, false), warm_up }
@@ -125,6 +142,21 @@ impl Rig {
     /// Sends a Redis command to a node.
     pub(crate) fn submit(&mut self, node: usize, token: Token, words: &[&[u8]]) {
         self.world.with_host(node, |host| host.submit(vec![(token, Command::new(words))]));
+    }
+
+    /// Answers a read from a replica's own data, as a server does after `READONLY`.
+    pub(crate) fn read_locally(
+        &self,
+        node: usize,
+        shard: ShardId,
+        words: &[&[u8]],
+    ) -> Option<Answer> {
+        let (read, wall) = (Command::new(words).plain(), wall_at(self.now()));
+        Some(
+            read.task(wall)?
+                .look(self.shard(node, shard)?.store(), Moment { wall, dice: 0 })
+                .answer,
+        )
     }
 
     /// Has a replica send the questions of a wait that are due.

@@ -50,6 +50,8 @@ pub(super) struct Setup {
     pub(super) backlog_size: Option<usize>,
     /// `--conditional-writes local`.
     pub(super) decides_locally: bool,
+    /// Whether every fourth read is sent as if it followed writes of the same client.
+    pub(super) orders_some_reads: bool,
     /// Whether some commands are sent as scripts and transactions.
     pub(super) varies_forms: bool,
     /// Whether every request runs in strong mode.
@@ -86,6 +88,7 @@ impl Setup {
             folds: None,
             backlog_size: None,
             decides_locally: false,
+            orders_some_reads: true,
             varies_forms: false,
             is_always_strong: plan.settings.strong.is_some_and(|strong| strong.is_judged),
             clock: Clock::default(),

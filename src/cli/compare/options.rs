@@ -11,6 +11,8 @@ use crate::cli::instance::InstanceFlag;
 use crate::cli::settings::parse;
 use crate::lab::plan::axes::{Axes, Down, Level, Method};
 use crate::lab::plan::challenge::Challenge;
+use crate::lab::plan::mix::Mix;
+use crate::lab::plan::read_at::ReadAt;
 use crate::protocol::clock::Clock;
 use crate::protocol::profile::topology::Topology;
 use crate::protocol::strong::VOTERS_MAX;
@@ -56,6 +58,8 @@ pub(super) struct Lists {
     pub(super) axes: Axes,
     /// Spells out each list that could be one number with a thousands separator.
     pub(super) ambiguous: Vec<String>,
+    /// The ids of the flags on the command line.
+    pub(super) typed: Vec<String>,
 }
 
 impl FromArgMatches for Lists {
@@ -82,6 +86,9 @@ impl FromArgMatches for Lists {
         };
         let ambiguous =
             ["rate", "nodes", "missed", "fanout"].into_iter().filter_map(spelled).collect();
+        let ids = matches.ids().map(ToString::to_string);
+        let typed =
+            ids.filter(|id| matches.value_source(id) == Some(ValueSource::CommandLine)).collect();
         let axes = Axes {
             levels: matches.remove_many("consistency").into_iter().flatten().collect(),
             methods: matches.remove_many("strategies").into_iter().flatten().collect(),
@@ -90,7 +97,7 @@ impl FromArgMatches for Lists {
             rates: given(matches, "rate"),
             ..Axes::default()
         };
-        Ok(Self { axes, ambiguous })
+        Ok(Self { axes, ambiguous, typed })
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
@@ -125,6 +132,26 @@ pub(super) struct More {
     /// Show the short table of a terminal, also in a pipe or file.
     #[arg(long, conflicts_with = "wide")]
     pub(super) short: bool,
+
+    /// What clients do in place of SETs of random keys. --writes and --rate then count reads too.
+    #[arg(long, value_name = "LIST", value_delimiter = ',', ignore_case = true)]
+    #[arg(conflicts_with_all = ["attach", "against", "program", "missed"])]
+    pub(super) workload: Vec<Mix>,
+
+    /// Where clients read in strong mode. Without --workload, each reads its key right after its write.
+    #[arg(long, value_name = "LIST", value_delimiter = ',', ignore_case = true)]
+    #[arg(conflicts_with_all = ["attach", "against", "program", "missed"])]
+    pub(super) read_at: Vec<ReadAt>,
+
+    /// Measure the highest throughput, with nodes as processes and closed-loop clients. It takes --nodes, --threads,
+    /// --shards, --replicas, --workload and --consistency.
+    #[arg(long)]
+    pub(super) peak: bool,
+
+    /// With --peak: the threads that serve each node's clients, such as 1,2.
+    #[arg(long, value_name = "LIST", value_delimiter = ',', value_parser = parse::threads)]
+    #[arg(requires = "peak")]
+    pub(super) threads: Vec<usize>,
 
     /// Clocks that stamp writes: lamport, hybrid. Strong mode runs with the first only.
     #[arg(long, value_name = "LIST", value_delimiter = ',', default_value = "lamport")]
@@ -225,8 +252,15 @@ fn loss(text: &str) -> Result<f64, String> {
 impl From<CompareArgs> for Options {
     fn from(args: CompareArgs) -> Self {
         let levels = args.consistency.iter().map(|mode| (*mode).into()).collect();
+        let load = [
+            args.writes.and(Some("writes")),
+            args.rate.and(Some("rate")),
+            Some("keys"),
+            Some("values"),
+        ];
+        let typed = load.into_iter().flatten().map(str::to_owned).collect();
         Self {
-            lists: Lists { axes: Axes { levels, ..Axes::default() }, ambiguous: Vec::new() },
+            lists: Lists { axes: Axes { levels, ..Axes::default() }, ambiguous: Vec::new(), typed },
             args,
             more: More::default(),
         }
@@ -234,6 +268,10 @@ impl From<CompareArgs> for Options {
 }
 
 impl Options {
+    pub(super) fn is_typed(&self, id: &str) -> bool {
+        self.lists.typed.iter().any(|it| it == id)
+    }
+
     /// The node to attach to, if any.
     pub(super) fn endpoint(&self) -> Option<Endpoint> {
         Some(Endpoint {

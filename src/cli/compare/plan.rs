@@ -14,9 +14,13 @@ use crate::cli::settings::parse;
 use crate::lab::plan::axes::Axes;
 use crate::lab::plan::axes::Down;
 use crate::lab::plan::config::{CompareConfig, Consistency};
+use crate::lab::plan::defaults::{adopt_load, writes_through_faults};
+use crate::lab::plan::mix::Mix;
 use crate::lab::plan::point::{Guarantee, Point};
+use crate::lab::plan::read_at::ReadAt;
 use crate::lab::run::outages::victims;
 use crate::lab::run::outside::Store;
+use crate::lab::summary::baseline::Baseline;
 use crate::protocol::profile::topology::Topology;
 use crate::server::Layout;
 use crate::system;
@@ -31,6 +35,14 @@ const CATCH_UP_RATE: f64 = 5_000.0;
 const PROGRAM_RATE: f64 = 50.0;
 const PROGRAM_WRITES: usize = 250;
 
+/// The defaults with `--workload append`. One process can send a value of 1 MB to 2 peers at this rate.
+const APPEND_RATE: f64 = 10.0;
+const APPEND_WRITES: usize = 100;
+
+/// The defaults with `--read-at`. At higher rates reads wait for each other and share messages, which hides their cost.
+const READ_AT_RATE: f64 = 25.0;
+const READ_AT_WRITES: usize = 100;
+
 /// A cluster beyond this size has fewer defaults: the handshakes of strong mode grow with its cube.
 const SWEEP_NODES_MAX: usize = 256;
 const SWEEP_WRITES: usize = 100;
@@ -44,18 +56,20 @@ pub(super) struct Plan {
     /// Empty with `--attach`, where the cluster decides.
     pub(super) points: Vec<Point>,
     pub(super) stores: Vec<Store>,
-    /// What the defaults leave out.
-    pub(super) note: Option<String>,
+    /// What the defaults leave out, or take from the baseline.
+    pub(super) notes: Vec<String>,
 }
 
 impl Plan {
-    pub(super) fn of(options: &Options) -> Result<Self, String> {
+    pub(super) fn of(options: &Options, baseline: Option<&Baseline>) -> Result<Self, String> {
         let (more, is_attached) = (&options.more, options.endpoint().is_some());
         let replicas = more.replicas.or(more.shards.map(|_| Layout::REPLICAS_DEFAULT));
         let mut axes = Axes {
             voters: more.voters.clone(),
             do_all_vote: !more.voters.is_empty() && options.args.nodes.is_none(),
             programs: more.program.clone(),
+            mixes: more.workload.clone(),
+            read_at: more.read_at.clone(),
             losses: more.loss.clone(),
             downs: more.down.clone(),
             topologies: more.topology.clone(),
@@ -66,13 +80,15 @@ impl Plan {
         };
         let stores = more.against.iter().map(|it| it.parse()).collect::<Result<Vec<Store>, _>>()?;
         check_lists(&axes, &stores, is_attached).map_err(|error| error.to_string())?;
-        let config = config(&options.args, &axes).map_err(|error| error.to_string())?;
+        let mut config = config(&options.args, &axes).map_err(|error| error.to_string())?;
+        let mut notes = Vec::from_iter(complete_load(options, &axes, baseline, &mut config)?);
         check_programs(options, &axes, &config)?;
         add_default_lists(&mut axes, &config);
         if axes.product(&config) > POINTS_MAX {
             return Err(format!("the lists make over {POINTS_MAX} combinations: shorten some"));
         }
         let mut points = axes.points(&config);
+        drop_missing_backups(&mut points)?;
         // Of several sizes, each takes the numbers of failures that leave it a node.
         let largest = points.iter().map(|it| it.configuration.nodes).max().unwrap_or(0);
         points.retain(|it| !(it.configuration.nodes..largest).contains(&it.conditions.down));
@@ -89,6 +105,7 @@ impl Plan {
                 if points.iter().any(Point::is_strong) { " of the largest sizes" } else { "" }
             )
         });
+        notes.extend(note);
         for point in &points {
             check(point).map_err(|error| error.to_string())?;
             check_faults(point)?;
@@ -120,7 +137,7 @@ impl Plan {
                 .collect();
         }
         points.retain(|_| !is_attached);
-        Ok(Self { config, axes, points, stores, note })
+        Ok(Self { config, axes, points, stores, notes })
     }
 
     pub(super) fn expected_duration(&self) -> Duration {
@@ -151,6 +168,32 @@ impl Plan {
     }
 }
 
+/// Sets the numbers of the load that are not typed. Returns a note on those from the baseline.
+fn complete_load(
+    options: &Options,
+    axes: &Axes,
+    baseline: Option<&Baseline>,
+    config: &mut CompareConfig,
+) -> Result<Option<String>, String> {
+    if !options.is_typed("writes") && axes.missed.is_empty() {
+        config.writes = writes_through_faults(config, axes).clamp(config.writes, WRITES_MAX);
+    }
+    let earlier = baseline.map_or(&[][..], Baseline::runs);
+    let flags = adopt_load(config, axes, earlier, |flag| options.is_typed(flag)).join(" ");
+    check_numbers(config).map_err(|error| format!("the baseline's {error}"))?;
+    Ok((!flags.is_empty()).then(|| format!("The load is the baseline's: {flags}.")))
+}
+
+/// Skips the sizes and layouts that have no backup to read at, unless none has one.
+fn drop_missing_backups(points: &mut Vec<Point>) -> Result<(), String> {
+    let all = points.len();
+    points.retain(|it| !it.lacks_backup());
+    if points.len() < all && points.iter().all(|it| it.conditions.read_at != Some(ReadAt::Backup)) {
+        return Err("--read-at backup needs 3 voters: raise --nodes or --voters".to_owned());
+    }
+    Ok(())
+}
+
 /// Whether a size is beyond [`SWEEP_NODES_MAX`], and no flag names the modes.
 fn has_large_defaults(args: &CompareArgs, axes: &Axes) -> bool {
     args.nodes.iter().flatten().any(|nodes| *nodes > SWEEP_NODES_MAX) && axes.levels.is_empty()
@@ -176,6 +219,11 @@ fn config(args: &CompareArgs, axes: &Axes) -> Result<CompareConfig, CompareArgsE
     args.rate = args.rate.or(axes.missed.first().map(|_| CATCH_UP_RATE));
     args.rate = args.rate.or(axes.programs.first().map(|_| PROGRAM_RATE));
     args.writes = args.writes.or(axes.programs.first().map(|_| PROGRAM_WRITES));
+    let appends = axes.mixes.contains(&Mix::Append);
+    args.rate = args.rate.or(appends.then_some(APPEND_RATE));
+    args.writes = args.writes.or(appends.then_some(APPEND_WRITES));
+    args.rate = args.rate.or(axes.read_at.first().map(|_| READ_AT_RATE));
+    args.writes = args.writes.or(axes.read_at.first().map(|_| READ_AT_WRITES));
     args.nodes = args.nodes.or(axes.voters.iter().max().map(|most| vec![*most]));
     let mut config = args.config()?;
     config.strategies.truncate(if args.strategies.is_none() { 1 } else { usize::MAX });
@@ -190,8 +238,9 @@ fn config(args: &CompareArgs, axes: &Axes) -> Result<CompareConfig, CompareArgsE
     let size = match axes.layout {
         // With 3 copies, each node holds half of the keys.
         Some(layout) => 6.max(2 * layout.replicas()),
-        None if axes.topologies.is_empty() => 5,
-        None => 9,
+        None if !axes.topologies.is_empty() => 9,
+        None if appends => 3,
+        None => 5,
     };
     for links in
         config.links.iter_mut().filter(|it| args.nodes.is_none() && it.profile.nodes().is_none())
@@ -214,7 +263,7 @@ fn config(args: &CompareArgs, axes: &Axes) -> Result<CompareConfig, CompareArgsE
 fn add_default_lists(axes: &mut Axes, config: &CompareConfig) {
     let profiles = || config.links.iter().map(|links| &links.profile);
     if let Some(most) = axes.voters.iter().max()
-        && axes.downs.is_empty()
+        && axes.downs.len() + axes.read_at.len() + axes.mixes.len() == 0
         && profiles().all(|it| it.faults.is_empty())
     {
         axes.downs = (0..=most.div_ceil(2).min(most - 1)).map(Down::Random).collect();
@@ -275,6 +324,8 @@ fn check_lists(axes: &Axes, stores: &[Store], is_attached: bool) -> Result<(), C
     once("--missed", &axes.missed)?;
     once("--clock", &axes.clocks)?;
     once("--voters", &axes.voters)?;
+    once("--workload", &axes.mixes)?;
+    once("--read-at", &axes.read_at)?;
     once("--program", &axes.programs)?;
     once("--against", &stores.iter().map(|store| &store.name).collect::<Vec<_>>())?;
     axes.missed
@@ -282,6 +333,8 @@ fn check_lists(axes: &Axes, stores: &[Store], is_attached: bool) -> Result<(), C
         .try_for_each(|missed| bounds("--missed", *missed, 1, WRITES_MAX, "writes"))?;
     let is_only_strong = axes.levels.len() + axes.voters.len() > 0
         && axes.levels.iter().all(|it| it.mode == Consistency::Strong);
+    let has_strong = axes.levels.is_empty() && !axes.varies_gossip()
+        || axes.levels.iter().any(|it| it.mode == Consistency::Strong);
     let has_session = axes.levels.iter().any(|level| level.guarantee == Some(Guarantee::Session));
     Err(CompareArgsError::Together(match () {
         () if is_only_strong && axes.varies_gossip() => {
@@ -296,6 +349,15 @@ fn check_lists(axes: &Axes, stores: &[Store], is_attached: bool) -> Result<(), C
             && axes.levels.iter().all(|it| it.mode != Consistency::Strong) =>
         {
             "only strong mode has voters: add it to --consistency, or leave out --voters"
+        }
+        () if has_session && !axes.mixes.is_empty() => {
+            "no client of a --workload reads its own write: leave out session or --workload"
+        }
+        () if axes.mixes.contains(&Mix::Append) && !axes.read_at.is_empty() => {
+            "--workload append has no reads: leave it or --read-at out"
+        }
+        () if axes.read_at.iter().any(|it| *it != ReadAt::Local) && !has_strong => {
+            "eventual mode reads only locally: add strong to --consistency, or leave out --read-at"
         }
         () if is_attached && axes.layout.is_some() => {
             "--shards starts its own clusters, because a running one cannot change its layout: leave out --shards \
@@ -325,7 +387,7 @@ fn check(point: &Point) -> Result<(), CompareArgsError> {
         "--voters",
         point.conditions.voters_wanted.unwrap_or(1),
         1,
-        nodes,
+        point.candidates().max(1),
         "voters, the number of nodes",
     )?;
     let least = if point.conditions.joiner.is_some() { 3 } else { 1 };
@@ -384,11 +446,11 @@ mod tests {
             let words = format!("compare --simulate --profiles lan {flags}");
             let matches =
                 Options::augment_args(Command::new("compare")).get_matches_from(words.split(' '));
-            let plan = Plan::of(&Options::from_arg_matches(&matches).unwrap()).unwrap();
+            let plan = Plan::of(&Options::from_arg_matches(&matches).unwrap(), None).unwrap();
             let sizes =
                 plan.points.iter().filter(|it| it.is_strong()).map(|it| it.configuration.nodes);
             assert_eq!(
-                (&Vec::from_iter(sizes)[..], plan.note.is_some()),
+                (&Vec::from_iter(sizes)[..], !plan.notes.is_empty()),
                 (strong, has_note),
                 "{flags}"
             );

@@ -49,7 +49,7 @@ pub(super) async fn measure(
     mut export: Option<&mut Export>,
 ) -> Result<(), String> {
     results.command = Some(plan.command_line());
-    results.notes.extend(plan.note.clone());
+    results.notes.extend(plan.notes.clone());
     let (runs, expected) = (plan.points.len() * plan.config.runs, plan.expected_duration());
     if expected >= LONG {
         let minutes = counted(expected.as_secs().saturating_add(30) / 60, "minute");

@@ -33,6 +33,7 @@ pub(in crate::lab) fn write(
         cells.extend(times.map(|(name, time)| {
             (format!("issue_to_all_ms.{name}"), time.map_or(String::new(), count))
         }));
+        cells.sort_by_key(|(name, _)| LAST_COLUMNS.iter().position(|it| it == name));
         cells.into_iter()
     };
     csv.write_record(names().chain(later(details.first().unwrap_or(&none)).map(|(name, _)| name)))?;
@@ -61,6 +62,18 @@ fn count(number: f64) -> String {
 const LATER_COLUMNS: [&[&str]; 2] = [
     &["classic", "faults", "latency_ms", "medium_percent", "queued_percent"],
     &["program", "voters_wanted", "voters", "voters_down"],
+];
+
+/// The columns that format 7 adds, after those of `issue_to_all_ms`.
+const LAST_COLUMNS: &[&str] = &[
+    "workload",
+    "read_at",
+    "reads",
+    "reads_unanswered",
+    "messages_per_operation",
+    "delay_planned_ms",
+    "delay_measured_ms",
+    "sync_ms",
 ];
 
 const PERCENTILE_NAMES: [&str; 6] = ["p50", "p90", "p99", "max", "n", "censored"];

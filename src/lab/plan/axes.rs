@@ -8,7 +8,9 @@ use std::time::Duration;
 use crate::lab::plan::config::{
     CompareConfig, Configuration, Consistency, Spreading, joined, spaceless,
 };
+use crate::lab::plan::mix::Mix;
 use crate::lab::plan::point::{Guarantee, Joiner, Point};
+use crate::lab::plan::read_at::ReadAt;
 use crate::lab::plan::workload::VALUE_BYTES_DISTINCT;
 use crate::lab::run::program;
 use crate::lab::summary::layouts::Shape;
@@ -41,6 +43,8 @@ pub(crate) struct Axes {
     /// Whether each cluster has as many nodes as voters.
     pub(crate) do_all_vote: bool,
     pub(crate) programs: Vec<String>,
+    pub(crate) mixes: Vec<Mix>,
+    pub(crate) read_at: Vec<ReadAt>,
     /// The layout to compare with the others.
     pub(crate) layout: Option<Layout>,
 }
@@ -85,6 +89,7 @@ impl Axes {
                 + self.missed.len()
                 + self.voters.len()
                 + self.programs.len()
+                + self.mixes.len()
                 > 0
             || self.reads_back()
             || self.layout.is_some()
@@ -105,6 +110,8 @@ impl Axes {
             self.topologies.len(),
             2 * self.missed.len(),
             self.clocks.len(),
+            self.mixes.len(),
+            self.read_at.len(),
         ];
         lengths.into_iter().fold(1, |product: usize, length| product.saturating_mul(length.max(1)))
     }
@@ -133,10 +140,6 @@ impl Axes {
                     if method.is_classic && !point.is_strong() {
                         point.conditions.classic = true;
                         point.config.fanout.get_or_insert(1);
-                    }
-                    if self.reads_back() {
-                        point.conditions.reads_back = true;
-                        point.config.value_bytes = config.value_bytes.max(VALUE_BYTES_DISTINCT);
                     }
                     points.push(point);
                 }
@@ -187,7 +190,20 @@ impl Axes {
             Down::Chosen(fault) => it.add_fault(fault),
         });
         vary(&mut points, &self.clocks, is_tunable, |it, clock| it.clock = clock);
+        vary(&mut points, &self.mixes, all, |it, mix| it.conditions.workload = Some(mix));
+        vary(&mut points, &self.read_at, Point::is_strong, |it, place| {
+            it.conditions.read_at = Some(if it.is_strong() { place } else { ReadAt::Local });
+        });
         for point in &mut points {
+            point.has_non_voter = self.read_at.contains(&ReadAt::NonVoter);
+            point.configuration.nodes += usize::from(point.has_non_voter);
+            point.conditions.reads_back = self.reads_back();
+            if self.reads_back() || point.conditions.has_readers() {
+                point.config.value_bytes = point.config.value_bytes.max(VALUE_BYTES_DISTINCT);
+            }
+            if point.conditions.workload == Some(Mix::Append) {
+                point.config.keys = 1;
+            }
             point.has_distinct_keys = self.missed.len() + self.programs.len() > 0;
             if !self.programs.is_empty() {
                 point.config.keys = point.config.writes;
@@ -223,6 +239,8 @@ impl Axes {
             ("topology", joined(&self.topologies)),
             ("missed", joined(&self.missed)),
             ("clock", joined(clocks)),
+            ("workload", joined(&self.mixes)),
+            ("read-at", joined(&self.read_at)),
         ];
         let usual = config.command_line();
         let mut command = "quorumor compare".to_owned();
@@ -245,7 +263,8 @@ impl Axes {
     }
 
     fn reads_back(&self) -> bool {
-        self.levels.iter().any(|level| level.guarantee.is_some())
+        let has_guarantee = self.levels.iter().any(|level| level.guarantee.is_some());
+        self.mixes.is_empty() && (has_guarantee || !self.read_at.is_empty())
     }
 }
 

@@ -3,7 +3,10 @@
 pub(crate) mod axes;
 pub(crate) mod challenge;
 pub mod config;
+pub(crate) mod defaults;
+pub(crate) mod mix;
 pub mod placement;
 pub(crate) mod point;
+pub(crate) mod read_at;
 pub(super) mod sweep;
 pub mod workload;

@@ -8,6 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::lab::format::plain;
 use crate::lab::plan::config::{CompareConfig, Configuration, Consistency};
+use crate::lab::plan::mix::Mix;
+use crate::lab::plan::read_at::ReadAt;
 use crate::lab::summary::layouts::Shape;
 use crate::protocol::clock::Clock;
 use crate::protocol::cluster::layout::Layout;
@@ -30,6 +32,8 @@ pub(crate) struct Point {
     pub(crate) conditions: Conditions,
     /// Whether each write has its own key. An overwritten write need not spread, nor be fetched by a joiner.
     pub(in crate::lab) has_distinct_keys: bool,
+    /// Whether one of the nodes was added so as not to vote.
+    pub(in crate::lab) has_non_voter: bool,
 }
 
 /// The axes that [`Configuration`] lacks, as JSON holds them.
@@ -58,6 +62,9 @@ pub(crate) struct Conditions {
     pub(crate) voters_wanted: Option<usize>,
     /// The shell command that runs in place of each node.
     pub(crate) program: Option<String>,
+    pub(crate) workload: Option<Mix>,
+    /// Always [`ReadAt::Local`] in eventual mode.
+    pub(crate) read_at: Option<ReadAt>,
 }
 
 impl Conditions {
@@ -71,6 +78,16 @@ impl Conditions {
     /// The store or program that is measured in place of Quorumor's nodes.
     pub(in crate::lab) fn outsider(&self) -> Option<&str> {
         self.store.as_deref().or(self.program.as_deref())
+    }
+
+    /// Whether some operations of the load are reads by clients that do not write.
+    pub(in crate::lab) fn has_readers(&self) -> bool {
+        self.workload.is_some_and(|it| it.read_share() > 0.0)
+    }
+
+    /// Whether reads are the subject, so that a row with unanswered ones is incomplete.
+    pub(in crate::lab) fn counts_reads(&self) -> bool {
+        self.has_readers() || self.read_at.is_some()
     }
 
     /// Whether gossip depends on the fan-out.
@@ -113,6 +130,7 @@ impl Point {
             clock: Clock::default(),
             shape: None,
             has_distinct_keys: false,
+            has_non_voter: false,
             conditions: Conditions { topology, ..Conditions::default() },
         };
         configuration.profile.faults.iter().for_each(|fault| point.add_fault(*fault));
@@ -147,7 +165,18 @@ impl Point {
     }
 
     pub(in crate::lab) fn voters(&self) -> usize {
-        self.founders().min(self.conditions.voters_wanted.unwrap_or(VOTERS_DEFAULT))
+        self.candidates().min(self.conditions.voters_wanted.unwrap_or(VOTERS_DEFAULT))
+    }
+
+    /// The founders that may vote.
+    pub(crate) fn candidates(&self) -> usize {
+        self.founders() - usize::from(self.has_non_voter)
+    }
+
+    /// Whether it reads at a backup and has none. An even number of voters is rounded down.
+    pub(crate) fn lacks_backup(&self) -> bool {
+        self.conditions.read_at == Some(ReadAt::Backup)
+            && self.layout().map_or(self.voters(), Layout::replicas) < 3
     }
 
     pub(in crate::lab) fn graph(&self) -> Option<Graph> {
@@ -230,6 +259,8 @@ impl fmt::Display for Point {
             self.conditions.classic.then(|| "classic".to_owned()),
             self.conditions.faults.clone(),
             joiner.map(|it| it.to_string()),
+            self.conditions.workload.map(|it| it.to_string()),
+            self.conditions.read_at.map(|it| format!("read {}", it.phrase())),
             self.shape.map(|shape| shape.to_string()),
         ];
         write!(f, "{}", self.configuration)?;

@@ -1,18 +1,25 @@
 //! The clients of a run: the load, each write with its waits and its read, and the probes for stale reads.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_lite::{StreamExt, future};
 use futures_util::stream::FuturesUnordered;
 
+use crate::lab::plan::mix::{APPENDED, Mix};
 use crate::lab::plan::placement::Placement;
 use crate::lab::plan::point::{Guarantee, Point};
+use crate::lab::plan::read_at::ReadAt;
 use crate::lab::plan::workload::{PlannedWrite, key_name, write_number};
 use crate::lab::run::observations::Notes;
 use crate::lab::run::outages::Outages;
+use crate::lab::run::readers;
 use crate::lab::run::record::AVAILABLE_WITHIN;
-use crate::lab::run::testbed::Testbed;
+use crate::lab::run::testbed::{FORMING_TIME_MAX, Testbed};
 use crate::lab::summary::staleness::Read;
+use crate::lock::Mutex;
+use crate::protocol::cluster::layout::Layout;
+use crate::protocol::stamp::Stamp;
 
 /// Probes per run, and the time between two.
 const PROBES: u32 = 120;
@@ -24,13 +31,14 @@ const PROBE_DELAYS_MS: [u64; 6] = [100, 10, 1, 0, 0, 0];
 /// How long the last probe may take; enough for round trips of a second.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The answered read of a client's own write.
+/// An answered read of the load.
 pub(in crate::lab) struct ReadBack {
-    pub(in crate::lab) write: usize,
+    /// The stamp of the write that it should see: the client's own, or else the key's highest acknowledged one.
+    pub(in crate::lab) expected: Option<Stamp>,
     pub(in crate::lab) took: Duration,
-    /// Whether the write and the read each took at most [`AVAILABLE_WITHIN`].
+    /// Whether the read, and the client's write if any, each took at most [`AVAILABLE_WITHIN`].
     pub(in crate::lab) is_in_time: bool,
-    /// The write whose value was read.
+    /// The write of the load whose value was read.
     pub(in crate::lab) found: Option<usize>,
 }
 
@@ -39,10 +47,12 @@ pub(in crate::lab) struct Clients<'a, B> {
     pub(in crate::lab) point: &'a Point,
     pub(in crate::lab) notes: &'a Notes,
     pub(in crate::lab) placement: &'a Placement,
+    /// The highest acknowledged stamp of each key.
+    pub(in crate::lab) latest: Mutex<BTreeMap<usize, Stamp>>,
 }
 
 impl<B: Testbed> Clients<'_, B> {
-    /// Issues the planned writes, and waits for their clients until the deadline.
+    /// Issues the planned operations, and waits for their clients until the deadline.
     /// A node that is going to fail has no clients.
     pub(in crate::lab) async fn load(&self, outages: &Outages) -> Vec<ReadBack> {
         let moved = |write: PlannedWrite| {
@@ -53,19 +63,34 @@ impl<B: Testbed> Clients<'_, B> {
             if nodes.iter().any(|node| outages.spares(*node)) {
                 nodes.retain(|node| outages.spares(*node));
             }
-            PlannedWrite {
-                node: self.random(!write.index).choice(nodes).unwrap_or(write.node),
-                ..write
-            }
+            let client = if self.appends() { 0 } else { write.index };
+            PlannedWrite { node: self.random(!client).choice(nodes).unwrap_or(write.node), ..write }
         };
-        let clients = self.notes.plan.iter().map(|write| (write.at, *write)).collect();
-        open_loop(
-            self.bed,
-            clients,
-            |write| self.client(moved(write), outages),
-            self.point.config.deadline,
+        let (bed, deadline) = (self.bed, self.point.config.deadline);
+        let timed = |all: &[PlannedWrite]| all.iter().map(|it| (it.at, *it)).collect::<Vec<_>>();
+        let (mut own, others) = future::zip(
+            open_loop(bed, timed(&self.notes.plan), |it| self.client(moved(it), outages), deadline),
+            open_loop(
+                bed,
+                timed(&self.notes.reads),
+                |it| self.reader(moved(it), outages),
+                deadline,
+            ),
         )
-        .await
+        .await;
+        own.extend(others);
+        own
+    }
+
+    /// Gives each key of the load a first value. Returns whether all were acknowledged.
+    pub(in crate::lab) async fn store_keys(&self) -> bool {
+        let Notes { plan, reads, workload, .. } = self.notes;
+        let keys: BTreeSet<_> = plan.iter().chain(reads).map(|it| it.key).collect();
+        let times = (0..).map(|at| Duration::from_secs_f64(f64::from(at) / workload.rate));
+        let (count, value) = (keys.len(), &workload.value(plan.len()));
+        let set = |key| async move { self.bed.set(0, &key_name(key), value).await };
+        let keys = times.zip(keys).collect();
+        open_loop(self.bed, keys, set, FORMING_TIME_MAX).await.len() == count
     }
 
     /// Gives the cluster `--keys` keys that the load does not touch.
@@ -106,11 +131,15 @@ impl<B: Testbed> Clients<'_, B> {
     }
 
     async fn client(&self, write: PlannedWrite, outages: &Outages) -> Option<ReadBack> {
-        let Self { bed, point, notes, placement } = *self;
-        let (key, value) = (key_name(write.key), notes.workload.value(write.index));
+        let Self { bed, point, notes, placement, .. } = *self;
+        let key = key_name(write.key);
+        let value = (!self.appends()).then(|| notes.workload.value(write.index));
         let issued = notes.elapsed(bed.now());
         notes.recorder.amend(write.index, |it| (it.planned, it.issued) = (write, Some(issued)));
-        let written = bed.set(write.node, &key, &value).await?;
+        let written = match value {
+            Some(value) => bed.set(write.node, &key, &value).await?,
+            None => bed.append(write.node, &key, APPENDED).await?,
+        };
         let replicas = &placement.shards.get(usize::from(written.shard.0))?.replicas;
         if point.conditions.guarantee == Some(Guarantee::Majority) && replicas.len() > 1 {
             bed.wait_copies(write.node, written, replicas.len() / 2, replicas).await;
@@ -118,6 +147,11 @@ impl<B: Testbed> Clients<'_, B> {
         let acked = notes.elapsed(bed.now());
         notes.recorder.acked(write.index, written.stamp, acked);
         notes.recorder.amend(write.index, |it| it.dot = Some((written.shard, written.dot)));
+        if point.conditions.has_readers() {
+            let mut latest = self.latest.lock();
+            let stamp = latest.entry(write.key).or_insert(written.stamp);
+            *stamp = written.stamp.max(*stamp);
+        }
         if !point.conditions.reads_back {
             return None;
         }
@@ -125,16 +159,55 @@ impl<B: Testbed> Clients<'_, B> {
             .iter()
             .copied()
             .filter(|it| *it != write.node && bed.id(*it).is_some() && outages.spares(*it));
-        let reader =
-            self.random(write.index).choice(others.collect::<Vec<_>>()).unwrap_or(write.node);
+        let reader = match point.conditions.read_at {
+            Some(role) => self.node_with(role, write, outages)?,
+            None => {
+                self.random(write.index).choice(others.collect::<Vec<_>>()).unwrap_or(write.node)
+            }
+        };
         if point.conditions.guarantee == Some(Guarantee::Session) {
             bed.wait_visible(reader, written).await;
         }
-        let found = bed.get(reader, &key).await?.and_then(|value| write_number(&value));
+        let found = self.read(reader, &key).await?;
         let took = notes.elapsed(bed.now()).saturating_sub(acked);
         notes.recorder.amend(write.index, |it| it.read = Some(took));
         let is_in_time = took.max(acked.saturating_sub(issued)) <= AVAILABLE_WITHIN;
-        Some(ReadBack { write: write.index, took, is_in_time, found })
+        Some(ReadBack { expected: Some(written.stamp), took, is_in_time, found })
+    }
+
+    /// A client that only reads.
+    async fn reader(&self, read: PlannedWrite, outages: &Outages) -> Option<ReadBack> {
+        let node = match self.point.conditions.read_at {
+            Some(role) => self.node_with(role, read, outages)?,
+            None => read.node,
+        };
+        let expected = self.latest.lock().get(&read.key).copied();
+        let began = self.bed.now();
+        let found = self.read(node, &key_name(read.key)).await?;
+        let took = self.bed.now().since(began);
+        Some(ReadBack { expected, took, is_in_time: took <= AVAILABLE_WITHIN, found })
+    }
+
+    /// The write of the load that a read finds, if it is answered.
+    async fn read(&self, node: usize, key: &[u8]) -> Option<Option<usize>> {
+        let value = match self.point.conditions.read_at {
+            Some(ReadAt::Local) => self.bed.get_locally(node, key).await?,
+            _ => self.bed.get(node, key).await?,
+        };
+        Some(value.and_then(|it| write_number(&it)).filter(|it| *it < self.notes.plan.len()))
+    }
+
+    /// A random node with this role for the client's key: if possible one that stays up, and not the client's own.
+    fn node_with(&self, role: ReadAt, client: PlannedWrite, outages: &Outages) -> Option<usize> {
+        let shard = self.point.layout().unwrap_or(Layout::ONE).shard_of(&key_name(client.key));
+        let shard = self.placement.shards.get(usize::from(shard.0))?;
+        let mut nodes = readers::with_role(self.bed, shard, role);
+        self.random(client.index).shuffle(&mut nodes);
+        nodes.into_iter().min_by_key(|node| (!outages.spares(*node), *node == client.node))
+    }
+
+    fn appends(&self) -> bool {
+        self.point.conditions.workload == Some(Mix::Append)
     }
 
     fn random(&self, client: usize) -> fastrand::Rng {

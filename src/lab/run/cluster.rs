@@ -21,22 +21,24 @@ use crate::lab::plan::config::{CompareConfig, Configuration};
 use crate::lab::plan::point::Point;
 use crate::lab::run::driver::{self, until};
 use crate::lab::run::observations::Notes;
-use crate::lab::run::testbed::{Hosts, RunError, Testbed};
+use crate::lab::run::testbed::{Hosts, RunError, Testbed, value_in};
 use crate::lab::summary::finished::Run;
 use crate::lab::summary::result::RunResult;
 use crate::lock::Mutex;
 use crate::net::{Emulation, NodeIdentity, Secret};
 use crate::protocol::cluster::table::Stored;
+use crate::protocol::command::task::Task;
 use crate::protocol::config::FANOUT_DEFAULT;
 use crate::protocol::event::Event;
 use crate::protocol::id::{NodeId, ShardId};
-use crate::protocol::operation::{Answer, Argument, Mode, Operation, Text};
+use crate::protocol::operation::{Argument, Mode, Operation, Text};
 use crate::protocol::overlay::Overlay;
 use crate::protocol::shard::Shard;
 use crate::protocol::time::Time;
 use crate::protocol::version::VersionVector;
 use crate::protocol::wire::outcome::Written;
 use crate::server::host::Recording;
+use crate::server::requests::Client;
 use crate::server::{Node, NodeConfig, StartOptions, StorageConfig};
 
 pub use crate::lab::error::MeasureError;
@@ -66,10 +68,13 @@ pub async fn measure(
     match measure_point(&Point::new(config, configuration), run, future::pending()).await {
         Ok(run) => Ok(run.result),
         Err(RunError::Cluster(error)) => Err(error),
-        // None arises without shards, data directories and a way to stop.
-        Err(RunError::Interrupted | RunError::NotFormed | RunError::Directory(_)) => {
-            Err(MeasureError::NotOpened)
-        }
+        // None arises without shards, workloads, data directories and a way to stop.
+        Err(
+            RunError::Interrupted
+            | RunError::NotFormed
+            | RunError::NotLoaded
+            | RunError::Directory(_),
+        ) => Err(MeasureError::NotOpened),
     }
 }
 
@@ -84,7 +89,10 @@ pub(crate) async fn measure_point(
         for node in 0..point.founders() {
             bed.launch(node).await?;
         }
-        driver::measure(&bed, point, &bed.notes).await
+        let mut run = driver::measure(&bed, point, &bed.notes).await?;
+        let emulations = bed.all().into_iter().filter_map(|it| it.config().emulation.clone());
+        run.detail.measures.note_delays(emulations.flat_map(|it| it.delays()));
+        Ok(run)
     });
     let stopped = async {
         stop.await;
@@ -156,6 +164,11 @@ impl<'a> Real<'a> {
 
     fn all(&self) -> Vec<Node> {
         (0..self.size()).filter_map(|node| self.node(node)).collect()
+    }
+
+    async fn read(&self, node: usize, key: &[u8], client: Client) -> Option<Option<Vec<u8>>> {
+        let task = Operation::Text(Text::Get(Argument(key))).into();
+        value_in(self.node(node)?.requests().submit(client, &task).await.answer.ok()?)
     }
 
     /// Starts a node, without links.
@@ -294,17 +307,18 @@ impl Testbed for Real<'_> {
     }
 
     async fn get(&self, node: usize, key: &[u8]) -> Option<Option<Vec<u8>>> {
-        match self
-            .node(node)?
-            .requests()
-            .execute(Operation::Text(Text::Get(Argument(key))))
-            .await
-            .answer
-        {
-            Ok(Answer::Bulk(value)) => Some(Some(value)),
-            Ok(Answer::Nil) => Some(None),
-            _ => None,
-        }
+        self.read(node, key, Client::default()).await
+    }
+
+    async fn get_locally(&self, node: usize, key: &[u8]) -> Option<Option<Vec<u8>>> {
+        self.read(node, key, Client { accepts_stale: true, ..Client::default() }).await
+    }
+
+    async fn append(&self, node: usize, key: &[u8], value: &[u8]) -> Option<Written> {
+        let append = Text::Append { key: Argument(key), value: Argument(value) };
+        let mut task = Task::from(Operation::Text(append));
+        task.context.decides_locally = true;
+        self.node(node)?.requests().submit(Client::default(), &task).await.written.last().copied()
     }
 
     async fn wait_copies(&self, node: usize, written: Written, count: usize, _: &[usize]) {

@@ -15,7 +15,7 @@ use crate::lab::plan::workload::key_name;
 use crate::lab::run::clients::{Clients, ReadBack};
 use crate::lab::run::observations::Notes;
 use crate::lab::run::outages::Outages;
-use crate::lab::run::record::{Measured, NodeEnd, Observed, Route};
+use crate::lab::run::record::{AVAILABLE_WITHIN, Measured, NodeEnd, Observed, Route, Trace};
 use crate::lab::run::testbed::{FORMING_TIME_MAX, Hosts, RunError, Testbed};
 use crate::lab::summary::finished::Run;
 use crate::lab::summary::layouts::{Footprint, Traffic};
@@ -41,7 +41,12 @@ pub(in crate::lab) async fn measure(
 ) -> Result<Run, RunError> {
     let (deadline, last) = (point.config.deadline, bed.size() - 1);
     let placement = form(bed, point).await?;
-    let clients = Clients { bed, point, notes, placement: &placement };
+    let clients = Clients { bed, point, notes, placement: &placement, latest: Default::default() };
+    if point.conditions.workload.is_some() {
+        clients.store_keys().await.then_some(()).ok_or(RunError::NotLoaded)?;
+        let agreed = until(bed, FORMING_TIME_MAX, || agree(bed, &placement).then_some(())).await;
+        agreed.ok_or(RunError::NotLoaded)?;
+    }
     if let Some(joiner) = point.conditions.joiner {
         clients.preload().await;
         until(bed, deadline, || agree(bed, &placement).then_some(())).await;
@@ -55,7 +60,7 @@ pub(in crate::lab) async fn measure(
     let mut numbers: Vec<_> = (0..bed.size()).collect();
     numbers.swap(0, first);
     let mut down = notes.failure_order.clone();
-    if point.conditions.voters_wanted.is_some() {
+    if point.conditions.voters_wanted.is_some() || point.has_non_voter {
         down.sort_by_key(|node| !placement.shards[0].voters.contains(node));
     }
     down.truncate(point.conditions.down);
@@ -87,7 +92,8 @@ pub(in crate::lab) async fn measure(
     let memory = placement.memory_bytes(bed);
     let mut counted = placement.clone();
     counted.count_keys(bed);
-    if point.conditions.reads_back {
+    let has_reads = point.conditions.reads_back || point.conditions.has_readers();
+    if has_reads {
         observed.reads = reads_back.iter().map(|read| staleness(read, notes)).collect();
     } else if point.conditions.joiner.is_none() && (point.is_strong() || point.layout().is_some()) {
         // Linearizable and forwarded reads cost messages, so they come after the load.
@@ -111,8 +117,8 @@ pub(in crate::lab) async fn measure(
             &run.result,
         )
     });
-    if point.conditions.reads_back {
-        note_reads(&reads_back, &mut run);
+    if has_reads {
+        note_reads(&reads_back, point, notes, costs, &mut run);
     }
     if point.conditions.joiner.is_some() {
         catch_up(bed, point, &mut run).await?;
@@ -219,22 +225,43 @@ fn routes(hosts: &impl Hosts, placement: &Placement) -> Vec<Route> {
     routes
 }
 
-/// A read is stale if it found nothing, or a write that lost to the client's own.
+/// A read is stale if it should see a write, and found none or one that lost to it.
 fn staleness(read: &ReadBack, notes: &Notes) -> Read {
-    let is_older = |found| {
-        notes.recorder.stamp(found).is_some_and(|it| Some(it) < notes.recorder.stamp(read.write))
-    };
-    Read { after: Duration::ZERO, stale: read.found.is_none_or(is_older) }
+    let is_older = |found| notes.recorder.stamp(found).is_some_and(|it| Some(it) < read.expected);
+    Read {
+        after: Duration::ZERO,
+        stale: read.expected.is_some() && read.found.is_none_or(is_older),
+    }
 }
 
-fn note_reads(reads: &[ReadBack], run: &mut Run) {
-    let (result, measures) = (&run.result, &mut run.detail.measures);
-    let took = reads.iter().map(|read| read.took).collect();
-    let summary = Samples::new(took, result.acked.saturating_sub(reads.len())).summary();
-    let in_time = reads.iter().filter(|read| read.is_in_time).count();
+fn note_reads(reads: &[ReadBack], point: &Point, notes: &Notes, costs: Costs, run: &mut Run) {
+    let (result, measures) = (&mut run.result, &mut run.detail.measures);
+    let is_in_time = |it: &&Trace| {
+        it.issued.zip(it.acked).is_some_and(|(issued, acked)| acked.0 <= issued + AVAILABLE_WITHIN)
+    };
+    // A writer that reads back is served only by its read.
+    let (issued, writers_served) = match point.conditions.reads_back {
+        true => (result.acked, 0),
+        false => (notes.reads.len(), run.traces.iter().filter(is_in_time).count()),
+    };
+    let unanswered = issued.saturating_sub(reads.len());
+    let summary = Samples::new(reads.iter().map(|read| read.took).collect(), unanswered).summary();
     (measures.read_p50_ms, measures.read_p99_ms) = (summary.p50, summary.p99);
-    measures.pairs_available_percent =
-        Some(rounded(100.0 * in_time as f64 / result.writes.max(1) as f64));
+    let served = writers_served + reads.iter().filter(|read| read.is_in_time).count();
+    let clients = result.writes + notes.reads.len();
+    measures.pairs_available_percent = Some(rounded(100.0 * served as f64 / clients.max(1) as f64));
+    if !point.conditions.counts_reads() {
+        return;
+    }
+    (measures.reads, measures.reads_unanswered) = (Some(issued), Some(unanswered));
+    measures.messages_per_operation =
+        Some(rounded(costs.messages as f64 / (result.writes + issued).max(1) as f64));
+    if result.writes == 0 {
+        (result.messages_per_write, result.bytes_per_write) = (f64::NAN, f64::NAN);
+    }
+    if unanswered > 0 && !point.may_refuse() {
+        result.verdict = result.verdict.max(Verdict::Unacknowledged);
+    }
 }
 
 /// Starts the last node, and measures until it is a full member that holds what the others do.

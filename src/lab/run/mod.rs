@@ -12,6 +12,7 @@ pub(crate) mod outages;
 pub(crate) mod outside;
 pub mod parallel;
 pub(crate) mod program;
+mod readers;
 pub mod record;
 pub mod simulated;
 pub(super) mod testbed;

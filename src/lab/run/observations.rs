@@ -18,6 +18,8 @@ pub(in crate::lab) struct Notes {
     pub(in crate::lab) workload: Workload,
     /// Spares the first nodes of `failure_order`.
     pub(in crate::lab) plan: Vec<PlannedWrite>,
+    /// When, where and what the clients of a mix read.
+    pub(in crate::lab) reads: Vec<PlannedWrite>,
     /// The nodes in the order in which `--down` takes them.
     pub(in crate::lab) failure_order: Vec<usize>,
     pub(in crate::lab) recorder: Recorder,
@@ -36,8 +38,11 @@ impl Notes {
         writers.drain(..point.conditions.down);
         writers.sort_unstable();
         let mut workload = point.config.workload(writers.len(), run);
-        let mut plan = workload.plan();
-        for write in &mut plan {
+        let [mut plan, mut reads] = match point.conditions.workload {
+            Some(mix) => mix.divide(&workload),
+            None => [workload.plan(), Vec::new()],
+        };
+        for write in plan.iter_mut().chain(&mut reads) {
             write.node = writers[write.node];
             if point.has_distinct_keys {
                 (write.key, workload.keys) = (write.index, workload.writes);
@@ -48,6 +53,7 @@ impl Notes {
             run,
             workload,
             plan,
+            reads,
             failure_order,
             recorder,
             losers: Mutex::default(),

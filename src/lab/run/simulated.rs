@@ -15,10 +15,11 @@ use std::time::Duration;
 use futures_lite::future;
 
 use crate::lab::plan::config::{CompareConfig, Configuration};
+use crate::lab::plan::mix::Mix;
 use crate::lab::plan::point::Point;
 use crate::lab::run::driver;
 use crate::lab::run::observations::Notes;
-use crate::lab::run::testbed::{Hosts, RunError, Testbed};
+use crate::lab::run::testbed::{Hosts, RunError, Testbed, value_in};
 use crate::lab::summary::finished::Run;
 use crate::lab::summary::result::RunResult;
 use crate::protocol::cluster::layout::Layout;
@@ -89,8 +90,10 @@ fn rig(point: &Point, seed: u64) -> Rig {
         clock: point.clock,
         layout: point.layout(),
         overlay: point.overlay((0..configuration.nodes).map(Rig::id).collect()),
+        orders_some_reads: !point.conditions.counts_reads(),
         founders: point.founders(),
         restarts: point.conditions.joiner.is_some(),
+        decides_locally: point.conditions.workload == Some(Mix::Append),
     };
     Rig::new(&experiment, extras)
 }
@@ -201,6 +204,11 @@ impl Simulated<'_> {
         state.hear(self.notes, node);
     }
 
+    async fn write(&self, node: usize, name: &[u8], key: &[u8], value: &[u8]) -> Option<Written> {
+        let (stamp, dot) = self.request(node, &[name, key, value]).await?.1?;
+        Some(Written { shard: self.state.borrow().layout.shard_of(key), stamp, dot })
+    }
+
     async fn request(&self, node: usize, words: &[&[u8]]) -> Reply {
         let token = Token(self.next_number());
         self.act(node, |rig| rig.submit(node, token, words));
@@ -252,20 +260,20 @@ impl Testbed for Simulated<'_> {
     }
 
     async fn set(&self, node: usize, key: &[u8], value: &[u8]) -> Option<Written> {
-        let (stamp, dot) = self.request(node, &[b"SET", key, value]).await?.1?;
-        Some(Written {
-            shard: self.point.layout().unwrap_or(Layout::ONE).shard_of(key),
-            stamp,
-            dot,
-        })
+        self.write(node, b"SET", key, value).await
     }
 
     async fn get(&self, node: usize, key: &[u8]) -> Option<Option<Vec<u8>>> {
-        match self.request(node, &[b"GET", key]).await?.0 {
-            Answer::Bulk(value) => Some(Some(value)),
-            Answer::Nil => Some(None),
-            _ => None,
-        }
+        value_in(self.request(node, &[b"GET", key]).await?.0)
+    }
+
+    async fn get_locally(&self, node: usize, key: &[u8]) -> Option<Option<Vec<u8>>> {
+        let state = self.state.borrow();
+        value_in(state.rig.read_locally(node, state.layout.shard_of(key), &[b"GET", key])?)
+    }
+
+    async fn append(&self, node: usize, key: &[u8], value: &[u8]) -> Option<Written> {
+        self.write(node, b"APPEND", key, value).await
     }
 
     /// Asks the peers as a server does. A node that lacks the shard pays a round trip to a replica.

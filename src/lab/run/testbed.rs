@@ -6,6 +6,7 @@ use std::time::Duration;
 use crate::lab::error::MeasureError;
 use crate::protocol::cluster::table::Stored;
 use crate::protocol::id::{NodeId, ShardId};
+use crate::protocol::operation::Answer;
 use crate::protocol::shard::Shard;
 use crate::protocol::time::Time;
 use crate::protocol::wire::outcome::Written;
@@ -25,8 +26,19 @@ pub(crate) enum RunError {
          --nodes, or a faster profile"
     )]
     NotFormed,
+    #[error("the keys could not be stored before the load: lower --values or --rate")]
+    NotLoaded,
     #[error("interrupted")]
     Interrupted,
+}
+
+/// The value in the answer to a `GET`; `None` if it was refused.
+pub(super) fn value_in(answer: Answer) -> Option<Option<Vec<u8>>> {
+    match answer {
+        Answer::Bulk(value) => Some(Some(value)),
+        Answer::Nil => Some(None),
+        _ => None,
+    }
 }
 
 /// Nodes to look into, by number. Each method gives `None` for a node that does not run.
@@ -70,6 +82,12 @@ pub(in crate::lab) trait Testbed: Hosts {
     async fn set(&self, node: usize, key: &[u8], value: &[u8]) -> Option<Written>;
 
     async fn get(&self, node: usize, key: &[u8]) -> Option<Option<Vec<u8>>>;
+
+    /// `GET` at a replica, after `READONLY`.
+    async fn get_locally(&self, node: usize, key: &[u8]) -> Option<Option<Vec<u8>>>;
+
+    /// `APPEND`, as with `--conditional-writes local`.
+    async fn append(&self, node: usize, key: &[u8], value: &[u8]) -> Option<Written>;
 
     /// `WAIT` at `node` for `count` further copies among these `replicas`.
     async fn wait_copies(&self, node: usize, written: Written, count: usize, replicas: &[usize]);

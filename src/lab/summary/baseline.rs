@@ -143,9 +143,8 @@ impl Baseline {
         notes
     }
 
-    /// The rate at which the first program was measured.
-    pub(crate) fn program_rate(&self) -> Option<f64> {
-        self.runs.iter().find(|it| it.detail.conditions.program.is_some()).map(|it| it.result.rate)
+    pub(crate) fn runs(&self) -> &[Run] {
+        &self.runs
     }
 
     /// The earlier runs that were asked to do the same.

@@ -2,8 +2,9 @@
 
 use crate::lab::format::share;
 use crate::lab::summary::convergence;
-use crate::lab::summary::finished::Run;
+use crate::lab::summary::inversions::Inversions;
 use crate::lab::summary::row::pooled;
+use crate::text::counted;
 use bytesize::ByteSize;
 
 use crate::lab::format::short;
@@ -69,19 +70,40 @@ pub(in crate::lab) const STALE: Metric = metric("Stale reads", "%", |row| {
     let runs: Vec<_> = row.runs.iter().map(|run| Some(run.detail.stale_reads?.percent())).collect();
     Spread { median: row.totals.stale_reads.map(|it| it.percent()), ..Spread::of(&runs) }
 });
-pub(in crate::lab) const AVAILABLE: Metric =
-    metric("Served in 1 s", "%", |row| pooled(&row.runs, Run::served_percent));
+pub(in crate::lab) const AVAILABLE: Metric = metric("Served in 1 s", "%", |row| {
+    Spread::pooled(row.runs.iter().map(|run| (run.served_percent(), run.operations())))
+});
 pub(in crate::lab) const EVERYWHERE: Metric = metric("On every node", "%", |row| {
     pooled(&row.runs, |it| {
         Some(100.0 * it.result.converged as f64 / it.result.writes.max(1) as f64)
     })
 });
 pub(in crate::lab) const OLDER_WON: Metric = metric("Older won", "%", |row| {
-    let counts = row.totals.inversions.filter(|it| it.overwrites > 0);
-    Spread::of(&[counts.map(|it| 100.0 * it.older_won as f64 / it.overwrites as f64)])
+    let percent = |counts: Option<Inversions>| {
+        counts
+            .filter(|it| it.overwrites > 0)
+            .map(|it| 100.0 * it.older_won as f64 / it.overwrites as f64)
+    };
+    let runs = row.runs.iter().filter_map(|run| percent(run.detail.inversions));
+    Spread {
+        median: percent(row.totals.inversions),
+        ..Spread::of_numbers(runs.collect::<Vec<_>>())
+    }
+});
+pub(in crate::lab) const MEMORY: Metric = metric("Memory, fullest node", "B", |row| {
+    let bytes = row.runs.iter().map(|it| Some(it.detail.layout.as_ref()?.mean().memory_bytes_max));
+    Spread::pooled(bytes.map(|it| (it, 1)))
+});
+pub(in crate::lab) const THROUGHPUT: Metric =
+    metric("Writes per second", "", Row::acked_per_second);
+pub(in crate::lab) const SURVIVED: Metric = metric("Failures survived", "node", |row| {
+    Spread::of(&[row.totals.layout.as_ref().and_then(|it| Some(it.failures_survived()? as f64))])
 });
 pub(in crate::lab) const CONFLICTS: Metric = metric("Conflicts", "%", Row::conflicts);
 pub(in crate::lab) const MESSAGES: Metric = metric("Messages per write", "", |row| row.costs()[0]);
+pub(in crate::lab) const OPERATION_MESSAGES: Metric = metric("Messages per operation", "", |row| {
+    Spread::pooled(row.runs.iter().map(|run| (run.detail.measures.messages_per_operation, 1)))
+});
 pub(in crate::lab) const BYTES: Metric = metric("Bytes per write", "B", |row| row.costs()[1]);
 pub(in crate::lab) const MISSED: Metric = Metric {
     theory: |row| row.totals.measures.rumor_theory_percent,
@@ -103,7 +125,10 @@ impl Metric {
     pub(in crate::lab) fn value(&self, row: &Row) -> Option<f64> {
         let has_unserved = !row.totals.complete
             || row.totals.measures.pairs_available_percent.is_some_and(|it| it < 100.0);
-        (self.of)(row).median.or((self.unit == "ms" && has_unserved).then_some(f64::INFINITY))
+        let applies = row.summary.writes > 0 || self.title.starts_with("Reader");
+        (self.of)(row)
+            .median
+            .or((self.unit == "ms" && has_unserved && applies).then_some(f64::INFINITY))
     }
 
     /// The p99, if the median would hide it in any of `rows`.
@@ -123,6 +148,7 @@ impl Metric {
             Some(f64::INFINITY) => "not reached".to_owned(),
             None => "-".to_owned(),
             Some(bytes) if self.unit == "B" => ByteSize(bytes as u64).display().si().to_string(),
+            Some(count) if self.unit == "node" => counted(count as usize, self.unit),
             Some(percent) if self.unit == "%" => format!("{} %", share(percent)),
             Some(0.0) => format!("0 {}", self.unit).trim_end().to_owned(),
             Some(value) => format!("{} {}", short(value), self.unit).trim_end().to_owned(),

@@ -20,7 +20,7 @@ const RUMORS_MAX: usize = 5_000;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(in crate::lab) struct Measures {
-    /// From the acknowledgement until the client has read its key at another peer.
+    /// A reader's wait. For a client that reads its own write, it begins at the acknowledgement.
     pub(in crate::lab) read_p50_ms: Option<f64>,
     pub(in crate::lab) read_p99_ms: Option<f64>,
     /// The clients whose write and read each took at most a second.
@@ -45,9 +45,19 @@ pub(in crate::lab) struct Measures {
     pub(in crate::lab) latency_ms: Option<f64>,
     /// The bytes of all messages, as a share of what a shared medium carries during the load, or in a second.
     pub(in crate::lab) medium_percent: Option<f64>,
+    /// The median delay of packets on emulated links: as the profile asked, and as this machine kept it.
+    pub(in crate::lab) delay_planned_ms: Option<f64>,
+    pub(in crate::lab) delay_measured_ms: Option<f64>,
+    /// In an attached run, the mean time of a disk sync at the median peer.
+    pub(in crate::lab) sync_ms: Option<f64>,
     /// The voters of a shard as the load begins, and the most of them that were down at once.
     pub(in crate::lab) voters: Option<usize>,
     pub(in crate::lab) voters_down: Option<usize>,
+    /// With `--read-at` or a YCSB workload: the reads that were issued, and those without an answer.
+    pub(in crate::lab) reads: Option<usize>,
+    pub(in crate::lab) reads_unanswered: Option<usize>,
+    /// All messages, divided by reads plus writes.
+    pub(in crate::lab) messages_per_operation: Option<f64>,
 }
 
 impl Measures {
@@ -98,6 +108,16 @@ impl Measures {
         (self.resolution_p50_ms, self.resolution_p99_ms) = (gaps.p50, gaps.p99);
     }
 
+    /// Takes the planned and the actual delay of packets on emulated links.
+    pub(in crate::lab) fn note_delays(
+        &mut self,
+        delays: impl Iterator<Item = (Duration, Duration)>,
+    ) {
+        let (planned, measured) = delays.unzip();
+        [self.delay_planned_ms, self.delay_measured_ms] =
+            [planned, measured].map(|it| Samples::new(it, 0).summary().p50);
+    }
+
     fn note_rumors(&mut self, history: &History, observed: &Observed) {
         let acked = history
             .writes
@@ -125,7 +145,7 @@ impl Measures {
         self.repair_p50_ms = Spread::of(&missed.map(repair).collect::<Vec<_>>()).median;
     }
 
-    /// Over runs of equal size: pooled shares, the most hops and voters down, and the median of the rest.
+    /// Over runs of equal size: pooled shares, summed reads, the most hops and voters down, and the median of the rest.
     pub(in crate::lab) fn over(runs: &[Self]) -> Self {
         let pooled = |share: fn(&Self) -> Option<f64>| {
             Spread::pooled(runs.iter().map(|it| (share(it), 1))).median
@@ -133,7 +153,13 @@ impl Measures {
         let median = |number: fn(&Self) -> Option<f64>| {
             Spread::of(&runs.iter().map(number).collect::<Vec<_>>()).median
         };
+        let sum = |count: fn(&Self) -> Option<usize>| {
+            runs.iter().filter_map(count).reduce(usize::saturating_add)
+        };
         Self {
+            reads: sum(|it| it.reads),
+            reads_unanswered: sum(|it| it.reads_unanswered),
+            messages_per_operation: pooled(|it| it.messages_per_operation),
             read_p50_ms: median(|it| it.read_p50_ms),
             read_p99_ms: median(|it| it.read_p99_ms),
             voters_down: runs.iter().filter_map(|it| it.voters_down).max(),
@@ -147,6 +173,9 @@ impl Measures {
             resolution_p50_ms: median(|it| it.resolution_p50_ms),
             resolution_p99_ms: median(|it| it.resolution_p99_ms),
             queued_percent: median(|it| it.queued_percent),
+            delay_planned_ms: median(|it| it.delay_planned_ms),
+            delay_measured_ms: median(|it| it.delay_measured_ms),
+            sync_ms: median(|it| it.sync_ms),
             medium_percent: median(|it| it.medium_percent),
             ..runs.first().copied().unwrap_or_default()
         }

@@ -66,7 +66,7 @@ pub(crate) struct Detail {
     /// Present only if layouts are compared.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(in crate::lab) layout: Option<Footprint>,
-    /// What a program got wrong, with examples.
+    /// Caveats that only the run itself can know, such as what a program got wrong.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(in crate::lab) findings: Vec<String>,
     #[serde(flatten)]
@@ -117,6 +117,10 @@ impl Run {
         let has_reads =
             point.is_strong() || conditions.reads_back || conditions.outsider().is_some();
         let staleness = match is_whole && !has_reads {
+            // These reads follow no write, so they have no time since its acknowledgement.
+            _ if conditions.has_readers() => {
+                Staleness { curve: Vec::new(), ..Staleness::of_reads(&observed.reads) }
+            }
             true => Staleness::of_replicas(&history),
             false if point.shape.is_some() && !has_reads => {
                 Staleness::of_reads_at_once(&observed.reads)
@@ -180,6 +184,12 @@ impl Run {
             hop,
             classic,
         })
+    }
+
+    /// The value of `--writes`, which includes the reads of a workload.
+    pub(in crate::lab) fn operations(&self) -> usize {
+        let reads = self.detail.measures.reads.filter(|_| self.detail.conditions.has_readers());
+        self.result.writes.saturating_add(reads.unwrap_or(0))
     }
 
     /// The percentage of clients that were served within a second: their write, and their read if they make one.

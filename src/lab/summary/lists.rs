@@ -17,11 +17,13 @@ pub(in crate::lab) enum List {
     Clock,
     Layout,
     Joiner,
+    Workload,
+    ReadAt,
     Number(Swept),
 }
 
 /// In the order in which the answer takes them.
-const LISTS: [List; 15] = [
+const LISTS: [List; 17] = [
     List::Voters,
     List::Mode,
     List::Strategy,
@@ -37,32 +39,14 @@ const LISTS: [List; 15] = [
     List::Clock,
     List::Layout,
     List::Joiner,
+    List::Workload,
+    List::ReadAt,
 ];
 
 impl List {
     /// Those with more than one value.
     pub(in crate::lab) fn among(rows: &[Row]) -> Vec<Self> {
         LISTS.into_iter().filter(|list| list.values(rows).len() > 1).collect()
-    }
-
-    pub(in crate::lab) fn noun(self) -> &'static str {
-        match self {
-            Self::Voters => "voters",
-            Self::Mode => "mode",
-            Self::Strategy => "strategy",
-            Self::Profile => "profile",
-            Self::Topology => "topology",
-            Self::Clock => "clock",
-            Self::Layout => "layout",
-            Self::Joiner => "joiner",
-            Self::Number(Swept::Nodes) => "size",
-            Self::Number(Swept::Missed) => "missed writes",
-            Self::Number(Swept::Fanout) => "fan-out",
-            Self::Number(Swept::Interval) => "interval",
-            Self::Number(Swept::Loss) => "loss",
-            Self::Number(Swept::Down) => "failures",
-            Self::Number(Swept::Rate) => "rate",
-        }
     }
 
     /// `None` if the row does not depend on this list.
@@ -78,6 +62,8 @@ impl List {
             Self::Topology => row.names_topology.then(|| conditions.topology.to_string()),
             Self::Clock => row.names_clock.then(|| row.totals.clock.to_string()),
             Self::Layout => row.shape().map(|it| it.to_string()),
+            Self::Workload => conditions.workload.map(|it| it.to_string()),
+            Self::ReadAt => conditions.read_at.filter(|_| row.is_strong()).map(|it| it.to_string()),
             Self::Joiner => conditions.joiner.map(|it| it.to_string()),
             Self::Number(Swept::Down) => {
                 let faults = conditions.chosen_faults();
@@ -109,7 +95,7 @@ impl List {
     }
 
     /// Whether it describes what a cluster must cope with, and not how it works.
-    fn is_condition(self) -> bool {
+    pub(super) fn is_condition(self) -> bool {
         matches!(self, Self::Profile | Self::Number(_))
             && !matches!(self, Self::Number(Swept::Fanout | Swept::Interval))
     }

@@ -25,3 +25,4 @@ pub mod statistics;
 pub mod theory;
 pub mod threshold;
 pub(super) mod warnings;
+pub(super) mod workloads;

@@ -2,18 +2,20 @@
 
 use std::collections::BTreeSet;
 
+use crate::lab::plan::mix::Mix;
 use crate::lab::plan::sweep::Swept;
 use crate::lab::summary::criteria::EVERYWHERE;
 use crate::lab::summary::criteria::{
-    AVAILABLE, BYTES, CATCH_UP, CATCH_UP_BYTES, CONFLICTS, LONGEST_WAIT, MESSAGES, MISSED, Metric,
-    OLDER_WON, READER, REPAIRED, RESOLUTION, ROUNDS, STALE, TAIL, TO_ALL, WORST, WRITER,
+    AVAILABLE, BYTES, CATCH_UP, CATCH_UP_BYTES, CONFLICTS, LONGEST_WAIT, MEMORY, MESSAGES, MISSED,
+    Metric, OLDER_WON, OPERATION_MESSAGES, READER, REPAIRED, RESOLUTION, ROUNDS, STALE, SURVIVED,
+    TAIL, THROUGHPUT, TO_ALL, WORST, WRITER,
 };
 use crate::lab::summary::lists::List;
 use crate::lab::summary::row::{Row, split_by};
 
 const SIZE: List = List::Number(Swept::Nodes);
 
-pub(in crate::lab) const CONFLICTS_NOTE: &str =
+const CONFLICTS_NOTE: &str =
     "Conflicts are writes that were discarded for a concurrent write to their key.";
 
 /// From this many sizes on, they are a sweep.
@@ -21,6 +23,9 @@ const SIZES_MIN: usize = 3;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::lab) enum Topic {
+    Reads,
+    Workloads,
+    Append,
     Stores,
     Programs,
     Voters,
@@ -51,6 +56,9 @@ impl<'a> Question<'a> {
         let settings = split_by(rows, |row| held.iter().filter_map(|it| it.value(row)).collect());
         let swept = rows.first().into_iter().flat_map(|row| &row.swept).copied();
         let topics = [
+            Topic::Reads,
+            Topic::Workloads,
+            Topic::Append,
             Topic::Voters,
             Topic::Sweep(Swept::Nodes),
             Topic::Sweep(Swept::Missed),
@@ -74,6 +82,14 @@ impl<'a> Question<'a> {
             alike.map(|it| it.summary.nodes).collect::<BTreeSet<_>>().len()
         };
         let applies = |row: &&Row| match topic {
+            Topic::Reads => row.totals.conditions.read_at.is_some(),
+            Topic::Workloads => {
+                row.totals.conditions.has_readers() && row.totals.conditions.read_at.is_none()
+            }
+            Topic::Append => row.totals.conditions.workload == Some(Mix::Append),
+            // The other questions are about writes.
+            _ if row.totals.conditions.workload == Some(Mix::YcsbC) => false,
+            Topic::TradeOff if row.totals.conditions.workload.is_some() => false,
             Topic::Stores => row.totals.conditions.store.is_some(),
             Topic::Programs => all.iter().any(|it| it.totals.conditions.program.is_some()),
             Topic::Voters => {
@@ -104,6 +120,9 @@ impl<'a> Question<'a> {
 
     pub(in crate::lab) fn title(&self) -> String {
         let question = match self.topic {
+            Topic::Reads => "Where do reads go?",
+            Topic::Workloads => "What does a mix of reads and writes cost?",
+            Topic::Append => "Replicate the operation or the data?",
             Topic::Stores => "How soon does each store have a write everywhere?",
             Topic::Programs => "How does your protocol compare?",
             Topic::Voters => "How many failures do 2f+1 voters survive?",
@@ -112,6 +131,9 @@ impl<'a> Question<'a> {
             Topic::Rumor => "How many nodes does a rumor miss?",
             Topic::Topology => "How does the topology affect convergence?",
             Topic::Sweep(axis) => axis.titles().2,
+            Topic::Modes if self.has_layouts() => {
+                "What does each layout cost, and what does it survive?"
+            }
             Topic::Modes => "How long does a write take, and what does it cost?",
         };
         let shared = |list: &List| list.value(self.rows[0]).filter(|_| !self.varies(*list));
@@ -123,6 +145,10 @@ impl<'a> Question<'a> {
             true => question.to_owned(),
             false => format!("{question} ({})", setting.join(", ")),
         }
+    }
+
+    fn has_layouts(&self) -> bool {
+        self.varies(List::Layout)
     }
 
     fn varies(&self, list: List) -> bool {
@@ -175,6 +201,9 @@ impl<'a> Question<'a> {
     /// The numbers that are shown for each row.
     pub(in crate::lab) fn metrics(&self) -> Vec<Metric> {
         let usual: &[Metric] = match self.topic {
+            Topic::Reads => &[READER, STALE, OPERATION_MESSAGES, AVAILABLE],
+            Topic::Workloads => &[READER, WRITER, STALE, OPERATION_MESSAGES],
+            Topic::Append => &[BYTES, MESSAGES, WRITER, TO_ALL],
             Topic::Stores => &[WRITER, TO_ALL, TAIL, RESOLUTION],
             Topic::Fault => &[WRITER, LONGEST_WAIT, AVAILABLE, WORST],
             Topic::TradeOff => &[WRITER, READER, STALE, AVAILABLE],
@@ -185,6 +214,7 @@ impl<'a> Question<'a> {
             Topic::Voters | Topic::Sweep(Swept::Down) => &[TO_ALL, TAIL, AVAILABLE, MESSAGES],
             _ if self.counts_rounds() => &[ROUNDS, TO_ALL, MESSAGES, BYTES],
             Topic::Sweep(_) => &[TO_ALL, TAIL, MESSAGES, BYTES],
+            Topic::Modes if self.has_layouts() => &[MEMORY, THROUGHPUT, SURVIVED, MESSAGES],
             Topic::Modes if self.rows.iter().any(|row| row.refused() > 0) => {
                 &[AVAILABLE, WRITER, TO_ALL, STALE]
             }
@@ -217,6 +247,18 @@ impl<'a> Question<'a> {
 
     fn topic_note(&self) -> &'static str {
         match self.topic {
+            Topic::Reads if self.rows[0].totals.conditions.reads_back => {
+                "Each client writes, and then reads its key: 2 operations. Even the primary checks with a \
+                 majority before it answers, a non-voter forwards the read, and a local read asks nobody."
+            }
+            Topic::Reads | Topic::Workloads => {
+                "ycsb-a, ycsb-b and ycsb-c have 50, 95 and 100 % reads, of Zipfian keys. A read is \
+                 stale if it misses a write that was acknowledged before it began."
+            }
+            Topic::Append => {
+                "Eventual mode sends the data: the whole new value. Strong mode sends the operation, \
+                 which each voter executes; non-voters get the data. Bytes are those of all nodes."
+            }
             Topic::Stores => {
                 "Each store is written at its first server and polled with GET at the others. An \
                  arrival is timed late by at most the resolution: the time from the last poll that \
@@ -277,6 +319,10 @@ impl<'a> Question<'a> {
             Topic::Sweep(_) => {
                 "Issue to all is the time until the last node has a write. Messages and bytes are \
                  those of all nodes, with their idle rounds."
+            }
+            Topic::Modes if self.has_layouts() => {
+                "Writes per second are those acknowledged at the offered --rate; --peak finds the limit. \
+                 Failures survived: any so many nodes can fail at once, and every key is still served."
             }
             Topic::Modes => {
                 "Issue to all is the time until the last node has a write. A stale read is one at \

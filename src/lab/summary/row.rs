@@ -82,6 +82,9 @@ impl Row {
         let measures = Measures::over(&details().map(|it| it.measures).collect::<Vec<_>>());
         let saturation = warnings::saturation(&runs[0], &summary, busy_percent, &measures);
         let shortfall = warnings::shortfall(&runs);
+        let unanswered = measures.reads_unanswered.filter(|it| *it > 0).zip(measures.reads);
+        let unanswered =
+            unanswered.map(|(count, all)| format!("{count} of {all} reads were not answered"));
         let totals = Totals {
             issue_to_all_ms: convergence::of_runs(&runs),
             interval_ms: first.interval_ms,
@@ -93,10 +96,11 @@ impl Row {
             clock_error_ms: details().filter_map(|it| it.clock_error_ms).reduce(f64::max),
             busy_percent,
             saturated: saturation.is_some(),
-            complete: shortfall.is_none(),
+            complete: shortfall.is_none() && unanswered.is_none(),
             served_percent: pooled(&runs, |it| Some(it.result.available_percent)).median,
             caveats: shortfall
                 .into_iter()
+                .chain(unanswered)
                 .chain(
                     details()
                         .map(|it| it.findings.clone())
@@ -199,6 +203,9 @@ impl Row {
             false => format!("{} {}{}", self.level(), self.method(), self.clock_suffix()),
         }];
         parts.extend(self.names_topology.then(|| topology.to_string()));
+        parts.extend(conditions.workload.map(|it| it.to_string()));
+        let place = conditions.read_at.filter(|_| self.is_strong());
+        parts.extend(place.map(|it| format!("read {}", it.phrase())));
         parts.extend(joiner.map(|it| it.to_string()));
         parts.extend(conditions.voters_wanted.map(|it| counted(it, "voter")));
         let faults: Vec<_> =

@@ -214,9 +214,13 @@ impl Profile {
         &self.addresses
     }
 
+    pub(crate) fn cuts(&self) -> impl Iterator<Item = Cut> {
+        self.partitions.iter().map(|partition| partition.cut)
+    }
+
     /// When links are cut for the first time, if ever.
     pub fn first_cut(&self) -> Option<Duration> {
-        self.partitions.iter().map(|partition| partition.cut.start).min()
+        self.cuts().map(|cut| cut.start).min()
     }
 
     /// Whether it changes nothing on any link, so that emulation can be left out altogether.

@@ -4,11 +4,13 @@
 mod experiments;
 mod honesty;
 mod import;
+mod peak;
 mod programs;
 mod questions;
 mod quoted;
 mod report;
 mod theory;
+mod workloads;
 
 use std::fs;
 use std::io::{Read, Write};

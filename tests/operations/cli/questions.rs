@@ -314,7 +314,7 @@ fn what_cannot_be_compared_is_refused_and_leaves_no_file() {
         ("--program x --shards 4", "every node"),
         ("--export out --csv out/rows.csv", "another file"),
         ("--against x=redis://127.0.0.1:1,redis://localhost:1/0", "twice"),
-        ("--down primary@9s", "raise --writes"),
+        ("--down primary@9s --writes 500", "raise --writes"),
         ("--down primary@1s --nodes 1", "raise --nodes"),
         ("--simulate --nodes 9000 --consistency strong", "memory"),
         ("--attach 127.0.0.1:1 --strategies classic-push", "one clock"),

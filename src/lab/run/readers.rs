@@ -1,0 +1,28 @@
+//! Chooses the node that serves a read with `--read-at`.
+
+use crate::lab::plan::placement::Holders;
+use crate::lab::plan::read_at::ReadAt;
+use crate::lab::run::testbed::Hosts;
+
+/// The running nodes that have the role now. During a failover, the backups stand in for the primary. A local read in a
+/// shard without backups goes to any replica.
+pub(super) fn with_role(hosts: &impl Hosts, shard: &Holders, role: ReadAt) -> Vec<usize> {
+    let role_of = |node| {
+        let status = hosts.look(node, shard.id, |it, _| it.strong_status());
+        match status.filter(|it| it.voter.is_some()) {
+            Some(status) if status.primary == hosts.id(node) => ReadAt::Primary,
+            Some(_) => ReadAt::Backup,
+            None => ReadAt::NonVoter,
+        }
+    };
+    let running = || hosts.running().into_iter();
+    let all = |role| Vec::from_iter(running().filter(|node| role_of(*node) == role));
+    let nodes = all(if role == ReadAt::Local { ReadAt::Backup } else { role });
+    match role {
+        ReadAt::Primary if nodes.is_empty() => all(ReadAt::Backup),
+        ReadAt::Local if nodes.is_empty() => {
+            running().filter(|node| shard.replicas.contains(node)).collect()
+        }
+        _ => nodes,
+    }
+}
