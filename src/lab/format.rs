@@ -1,4 +1,4 @@
-//! Numbers and durations as reports print them.
+//! Numbers, lists and paragraphs as reports print them.
 
 use crate::lab::summary::statistics::Spread;
 
@@ -36,4 +36,82 @@ pub(in crate::lab) fn median(spread: Spread) -> String {
 
 pub(in crate::lab) fn range(spread: Spread) -> String {
     format!("{}..{}", number(spread.min), number(spread.max))
+}
+
+/// A factor above 1 as one says it: `1.04 times`, `3.6 times`, `455 times`.
+pub(in crate::lab) fn times(factor: f64) -> String {
+    let places = match factor {
+        ..1.005 => 3,
+        ..1.095 => 2,
+        ..9.95 => 1,
+        _ => 0,
+    };
+    format!("{factor:.places$} times")
+}
+
+/// Any factor, to stand before "the messages": `3.6 times`, `a seventh of`, `80.0 % of`.
+pub(in crate::lab) fn multiple(factor: f64) -> String {
+    let fractions = [
+        "half",
+        "a third",
+        "a quarter",
+        "a fifth",
+        "a sixth",
+        "a seventh",
+        "an eighth",
+        "a ninth",
+        "a tenth",
+    ];
+    let divisor = factor.recip().round();
+    let fraction = (divisor as usize).checked_sub(2).and_then(|at| fractions.get(at));
+    match fraction.filter(|_| (factor * divisor - 1.0).abs() < 0.08) {
+        Some(fraction) => format!("{fraction} of"),
+        None if factor < 1.0 => format!("{} % of", share(100.0 * factor)),
+        None => times(factor),
+    }
+}
+
+/// `a, b and c`.
+pub(in crate::lab) fn listed(items: impl IntoIterator<Item = String>, conjunction: &str) -> String {
+    let mut items = Vec::from_iter(items);
+    let last = items.pop().unwrap_or_default();
+    if items.is_empty() { last } else { format!("{} {conjunction} {last}", items.join(", ")) }
+}
+
+/// A paragraph, broken between words, with a final line break. Lines after the first begin with `indent`.
+pub(in crate::lab) fn wrapped(paragraph: &str, indent: &str, columns: usize) -> String {
+    let mut text = paragraph[..paragraph.len() - paragraph.trim_start().len()].to_owned();
+    let (mut column, mut gap) = (text.len(), "");
+    let mut words = paragraph.split_whitespace().peekable();
+    while let Some(word) = words.next() {
+        // A unit stays with its number.
+        let unit = words
+            .next_if(|it| matches!(it.trim_end_matches([')', ',', ';', '.']), "%" | "ms" | "s"));
+        let word = unit.map_or(word.to_owned(), |unit| format!("{word} {unit}"));
+        let length = word.chars().count();
+        if !gap.is_empty() && column + 1 + length > columns {
+            text.push('\n');
+            (column, gap) = (0, indent);
+        }
+        text.extend([gap, &word]);
+        (column, gap) = (column + gap.len() + length, " ");
+    }
+    text + "\n"
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn factors_are_rounded_as_one_says_them() {
+        assert_eq!([1.04, 3.57, 9.96].map(multiple), ["1.04 times", "3.6 times", "10 times"]);
+        assert_eq!([0.136, 0.52].map(multiple), ["a seventh of", "half of"]);
+        assert_eq!([0.95, 0.41, 0.02].map(multiple), ["95.0 % of", "41.0 % of", "2.00 % of"]);
+    }
+
+    #[test]
+    fn a_line_never_breaks_before_a_unit() {
+        assert_eq!(wrapped(" it took 13 ms, or so", "  ", 11), " it took\n  13 ms, or\n  so\n");
+    }
 }

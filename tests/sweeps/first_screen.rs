@@ -14,6 +14,7 @@ use crate::sentences::check_answer;
 
 const NEVER: f64 = f64::INFINITY;
 
+#[derive(Clone)]
 pub(crate) struct Write {
     ack: f64,
     to_all: f64,
@@ -59,7 +60,7 @@ impl Row {
         rows
     }
 
-    fn is_complete(&self) -> bool {
+    pub(crate) fn is_complete(&self) -> bool {
         self.runs.iter().flat_map(|it| &it.1).all(|it| it.ack.max(it.to_all) < NEVER)
     }
 
@@ -94,6 +95,20 @@ impl Row {
         self.name.clone() + &voters + if self.is_complete() { "" } else { " (incomplete)" }
     }
 
+    /// The lowest and the highest value of a run. A single time counts as ±10 %.
+    pub(crate) fn range(&self, title: &str) -> [f64; 2] {
+        let alone =
+            self.runs.iter().map(|run| Self { name: String::new(), runs: vec![run.clone()] });
+        let values =
+            sorted(alone.map(|it| it.value(title)).map(|it| if it.is_nan() { NEVER } else { it }));
+        match values[..] {
+            [time] if ["Time", "wait", "p99"].iter().any(|it| title.contains(it)) => {
+                [0.9 * time, 1.1 * time]
+            }
+            _ => [values[0], values[values.len() - 1]],
+        }
+    }
+
     /// NaN if it was not measured.
     pub(crate) fn value(&self, title: &str) -> f64 {
         let runs = sorted(self.runs.iter().map(|(run, writes)| of_run(title, run, writes)));
@@ -109,14 +124,20 @@ impl Row {
                 rank(&sorted(self.runs.iter().flat_map(|it| &it.1).map(|it| it.to_all)), 99)
             }
             "Worst write" | "Longest wait" => runs[runs.len() - 1],
+            "Failures survived" => runs[0],
             "Rounds" if median == NEVER => f64::NAN,
             "Messages per write" | "Bytes per write"
                 if self.runs.iter().all(|it| it.0["acked"] == 0) =>
             {
                 f64::NAN
             }
-            "Served in 1 s" | "On every node" | "Nodes missed" | "Messages per write"
-            | "Bytes per write" => runs.iter().sum::<f64>() / runs.len() as f64,
+            "Served in 1 s"
+            | "On every node"
+            | "Nodes missed"
+            | "Messages per write"
+            | "Bytes per write"
+            | "Memory, fullest node"
+            | "Writes per second" => runs.iter().sum::<f64>() / runs.len() as f64,
             _ => median,
         }
     }
@@ -149,6 +170,20 @@ fn of_run(title: &str, run: &Value, writes: &[Write]) -> f64 {
         "Bytes per write" => run["bytes_per_write"].as_f64().unwrap(),
         "On every node" => {
             100.0 * to_all.partition_point(|it| *it < NEVER) as f64 / writes.len() as f64
+        }
+        "Memory, fullest node" => run["layout"]["memory_bytes_max"].as_f64().unwrap(),
+        "Writes per second" => run["acked_per_second"].as_f64().unwrap(),
+        "Failures survived" => {
+            let shards = run["layout"]["placement"].as_array().unwrap().iter();
+            let spare = shards.filter(|it| it["keys"] != 0).map(|shard| {
+                let count = |key: &str| shard[key].as_array().unwrap().len();
+                if run["consistency"] == "strong" {
+                    (count("voters") - 1) / 2
+                } else {
+                    count("replicas") - 1
+                }
+            });
+            spare.min().map_or(f64::NAN, |it| it as f64)
         }
         "Time to agree" => run["catch_up_ms"].as_f64().unwrap_or(NEVER),
         "Nodes missed" => run["rumor_missed_percent"].as_f64().unwrap(),
@@ -184,7 +219,7 @@ pub(crate) fn between<'a>(text: &'a str, open: &str, close: &str) -> Vec<&'a str
 pub(crate) fn compare(flags: &str) -> (String, Vec<Row>) {
     let folder = tempfile::tempdir().unwrap();
     let done = Command::new(env!("CARGO_BIN_EXE_quorumor"))
-        .args(["compare", "--simulate", "--export=out", "--json=a.json", "--html=-"])
+        .args(["compare", "--simulate", "--export=out", "--json=a.json", "--html=-", "--short"])
         .args(flags.split_whitespace())
         .current_dir(&folder)
         .output()
@@ -193,7 +228,22 @@ pub(crate) fn compare(flags: &str) -> (String, Vec<Row>) {
     assert!(matches!(done.status.code(), Some(0 | 5)), "{flags}: {said}");
     let page =
         String::from_utf8(done.stdout).unwrap().replace("&#39;", "'").replace("\u{a0}%", " %");
-    (between(&page, "<body>", "<details")[0].to_owned(), Row::read_all(folder.path()))
+    let screen = between(&page, "<body>", "<details")[0].to_owned();
+    check_short(&said, &screen, done.status.success());
+    (screen, Row::read_all(folder.path()))
+}
+
+/// The short output fits 80 columns, and has the page's result in 8 lines. Failed checks come on top.
+fn check_short(text: &str, screen: &str, is_ok: bool) {
+    let (above, below) = text.split_once("\n\nResult: ").expect(text);
+    let (below, _) = below
+        .split_once("show more.\n")
+        .filter(|it| !is_ok || it.1.lines().count() <= 1)
+        .expect(text);
+    assert!(below.lines().count() < 8, "{text}");
+    assert!(above.lines().chain(below.lines()).all(|it| it.chars().count() <= 80), "{text}");
+    let opening = between(screen, "<p class=\"answer\">", "</p>")[0].split(". ").next().unwrap();
+    assert!(below.replace('\n', " ")[1..].starts_with(&opening[1..]), "{opening}: {text}");
 }
 
 #[test]

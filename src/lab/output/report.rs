@@ -12,7 +12,7 @@ use std::io;
 use serde::ser::SerializeStruct;
 use serde::{Deserialize, Serialize};
 
-use crate::lab::format::{median, plain, range, short};
+use crate::lab::format::{median, plain, range, short, wrapped};
 use crate::lab::output::brief;
 use crate::lab::output::table;
 use crate::lab::plan::config::CompareConfig;
@@ -23,12 +23,14 @@ use crate::lab::summary::baseline::{Baseline, Match, RUNS_CLEAR, SAMPLES_MIN};
 use crate::lab::summary::criteria::{CATCH_UP, CATCH_UP_BYTES, TO_ALL};
 use crate::lab::summary::finished::{Detail, Measurements, Run};
 use crate::lab::summary::layouts;
+use crate::lab::summary::lists::List;
 use crate::lab::summary::method;
 use crate::lab::summary::ratios::{self, Pair, change};
 use crate::lab::summary::result::{RunResult, Summarised, Verdict};
 use crate::lab::summary::row::{Row, Totals};
 use crate::lab::summary::saved::{Comparison, FORMAT_VERSION, failure};
-use crate::lab::summary::threshold::{self, Finding, Threshold};
+use crate::lab::summary::sentence;
+use crate::lab::summary::threshold::{Finding, Threshold};
 use crate::lab::summary::warnings;
 use crate::protocol::profile::topology::Topology;
 use crate::text::printable;
@@ -88,7 +90,8 @@ pub const DEFINITIONS: &[(&str, &str)] = &[
         "stale reads",
         "the share of reads at another peer that miss an acknowledged write (t-visibility). \
          Eventual mode: at the acknowledgement, computed from when each write reached each peer. \
-         Strong mode: linearizable reads of extra writes, outside the workload and its costs",
+         Strong mode: linearizable reads of extra writes, outside the workload and its costs. \
+         With --read-at or a ycsb workload: the load's own reads",
     ),
     (
         "older won",
@@ -271,23 +274,25 @@ impl Report {
     /// [`Report::text`], with or without the definitions.
     pub(crate) fn wide(&self, columns: Option<usize>, has_definitions: bool) -> String {
         let mut text = format!("{}\n\n", self.measured(columns));
-        text.extend(super::layouts::tables(&self.rows).map(|tables| tables + "\n"));
-        text += &brief::answers(&self.rows, columns);
+        if let Some(tables) = super::layouts::tables(&self.rows, text_columns(columns)) {
+            text += &(tables + &wrapped(super::layouts::LEGEND, "", text_columns(columns)) + "\n");
+        }
+        self.write_questions(&mut text, columns);
         self.write_baseline(&mut text, columns);
         self.write_findings(&mut text);
-        self.write_notes(&mut text, has_definitions);
+        self.write_notes(&mut text, has_definitions, text_columns(columns));
         text
     }
 
     /// The short form of [`Report::text`], for a terminal with so many `columns`.
     pub(crate) fn brief(&self, columns: usize) -> String {
-        let mut text = brief::table(&self.rows);
-        text.push_str("--wide shows every column and definition; --html FILE draws charts.\n");
-        self.write_baseline(&mut text, Some(columns.min(TEXT_COLUMNS)));
-        let mut findings = String::new();
+        let (mut baseline, mut findings) = (String::new(), String::new());
+        self.write_baseline(&mut baseline, Some(columns.min(TEXT_COLUMNS)));
         self.write_findings(&mut findings);
-        findings.lines().for_each(|line| write_wrapped(&mut text, "", line, "  "));
-        text + &brief::conclusion(&self.rows, &self.notes)
+        let hint = "--wide and --html FILE show more.";
+        let mut text = brief::text(&self.rows, &self.notes, &baseline, hint, columns);
+        text.extend(findings.lines().map(|line| wrapped(line, "  ", columns.min(TEXT_COLUMNS))));
+        text
     }
 
     /// The report for programs, ending with a line break.
@@ -357,6 +362,9 @@ impl Report {
         names.extend(has_faults.then_some("faults"));
         let has_voters = self.rows.iter().any(|row| row.totals.measures.voters.is_some());
         names.extend(has_voters.then_some("voters down"));
+        let mut lists = vec![("workload", List::Workload), ("read at", List::ReadAt)];
+        lists.retain(|it| self.rows.iter().any(|row| it.1.value(row).is_some()));
+        names.extend(lists.iter().map(|it| it.0));
         let mut rows = Vec::new();
         for more in &self.rows {
             let (found, conditions) = (&more.summary, &more.totals.conditions);
@@ -409,9 +417,27 @@ impl Report {
                     }),
                 );
             }
+            row.extend(lists.iter().map(|it| it.1.value(more).unwrap_or("-".to_owned())));
             rows.push(row);
         }
         table::fitted(&names, &rows, if modes { 5 } else { 4 }, columns)
+    }
+
+    fn write_questions(&self, text: &mut String, columns: Option<usize>) {
+        for question in brief::questions(&self.rows) {
+            let metrics = question.metrics();
+            let names: Vec<_> = [""].into_iter().chain(metrics.iter().map(|it| it.title)).collect();
+            let line = |row: &&Row| {
+                [question.name(row)]
+                    .into_iter()
+                    .chain(metrics.iter().map(|it| it.text(row)))
+                    .collect()
+            };
+            let lines: Vec<_> = question.rows.iter().map(line).collect();
+            let table = table::fitted(&names, &lines, 1, columns);
+            let note = wrapped(&question.note(), "", text_columns(columns));
+            let _ = writeln!(text, "{}\n{table}\n{note}", question.title());
+        }
     }
 
     fn write_baseline(&self, text: &mut String, columns: Option<usize>) {
@@ -466,13 +492,16 @@ impl Report {
             row.extend(later.iter().filter_map(|(_, metric)| Some(pair.as_ref()?.cell(metric))));
             rows.push(row);
         }
-        let _ = writeln!(
-            text,
+        let title = format!(
             "Against the baseline, ratios of medians now to then (! where at least {RUNS_CLEAR} \
-             runs on both sides do not touch):\n{}\n",
-            table::fitted(&names, &rows, 4, columns)
+             runs on both sides do not touch):"
         );
-        for found in matches.iter().flatten().filter(|found| !found.enough()) {
+        *text += &wrapped(&title, "", columns.unwrap_or(usize::MAX));
+        let _ = writeln!(text, "{}\n", table::fitted(&names, &rows, 4, columns));
+    }
+
+    fn write_findings(&self, text: &mut String) {
+        for found in self.baseline.iter().flatten().flatten().filter(|found| !found.enough()) {
             let _ = writeln!(
                 text,
                 "too few samples for a verdict: {}: {} writes now and {} then, of {SAMPLES_MIN} \
@@ -482,9 +511,6 @@ impl Report {
                 found.before.samples
             );
         }
-    }
-
-    fn write_findings(&self, text: &mut String) {
         for row in self.rows.iter().filter(|row| row.summary.verdict != Verdict::Ok) {
             let _ = writeln!(
                 text,
@@ -505,7 +531,7 @@ impl Report {
         }
     }
 
-    fn write_notes(&self, text: &mut String, has_definitions: bool) {
+    fn write_notes(&self, text: &mut String, has_definitions: bool, columns: usize) {
         let config = &self.config;
         let shared = format!(
             "Times in ms{}. n = {} writes in each run, {} per second over all nodes, open-loop, \
@@ -527,19 +553,15 @@ impl Report {
         let method = method::method(&self.rows).filter(|_| {
             !self.rows.iter().all(|row| row.is_plain() && row.runs.len() == config.runs)
         });
-        write_wrapped(
-            text,
-            "",
-            &method.map_or(shared, |method| format!("Times in ms. {method}")),
-            "",
-        );
+        *text += &wrapped(&method.map_or(shared, |it| format!("Times in ms. {it}")), "", columns);
         for (word, meaning) in definitions(&self.rows).iter().filter(|_| has_definitions) {
-            write_wrapped(text, "  ", &format!("{word}: {meaning}."), "    ");
+            *text += &wrapped(&format!("  {word}: {meaning}."), "    ", columns);
         }
         if has_definitions && self.configurations.iter().any(|found| found.theory_ms.is_some()) {
-            write_wrapped(text, "  ", &format!("{DEFINITION_THEORY}."), "    ");
+            *text += &wrapped(&format!("  {DEFINITION_THEORY}."), "    ", columns);
         }
-        let _ = writeln!(text, "{}", brief::conclusion(&self.rows, &self.notes));
+        let result = brief::result(&sentence::answer(&self.rows).concat(), columns);
+        let _ = writeln!(text, "{}\n{result}", brief::all_notes(&self.rows, &self.notes, columns));
         let _ = writeln!(text, "Seed {}, version {}. Repeat with:", self.seed, self.version);
         let _ = writeln!(text, "  {}", self.command);
     }
@@ -575,7 +597,7 @@ fn check_all(
 ) -> (Vec<Crossed>, Vec<String>) {
     let (mut crossed, mut unknown) = (Vec::new(), Vec::new());
     for threshold in thresholds {
-        for (index, found) in threshold::judged(configurations) {
+        for (index, found) in threshold.judged(configurations) {
             let matched = matches.and_then(|matches| matches[index].as_ref());
             let enough = !threshold.needs_baseline() || matched.is_some_and(Match::enough);
             let now =
@@ -594,29 +616,16 @@ fn check_all(
 }
 
 /// The width of running text: that of the table, about.
-const TEXT_COLUMNS: usize = 100;
+pub(super) const TEXT_COLUMNS: usize = 100;
+
+fn text_columns(terminal: Option<usize>) -> usize {
+    terminal.map_or(TEXT_COLUMNS, |columns| columns.min(TEXT_COLUMNS))
+}
 
 /// Adds a paragraph, broken between words. Its first line begins with `head`, the others with
 /// `indent`.
 pub(in crate::lab) fn write_wrapped(text: &mut String, head: &str, paragraph: &str, indent: &str) {
-    text.push_str(head);
-    let mut column = head.len();
-    let mut at_start = true;
-    for word in paragraph.split_whitespace() {
-        let length = word.chars().count();
-        if !at_start && column + 1 + length > TEXT_COLUMNS {
-            text.push('\n');
-            text.push_str(indent);
-            column = indent.len();
-        } else if !at_start {
-            text.push(' ');
-            column += 1;
-        }
-        text.push_str(word);
-        column += length;
-        at_start = false;
-    }
-    text.push('\n');
+    *text += &wrapped(&format!("{head}{paragraph}"), indent, TEXT_COLUMNS);
 }
 
 #[cfg(test)]
@@ -660,7 +669,42 @@ mod tests {
         assert!(lines.iter().all(|line| line.len() <= 100), "{text}");
         assert!(lines[3].contains("lamport") && lines[4].contains("hybrid"), "{text}");
         assert!(text.contains("hybrid: machine saturated: busiest thread at 97 %"), "{text}");
-        assert!(text.rsplit("\n\n").next().unwrap().starts_with("Result: By clock"), "{text}");
+        assert!(
+            text.rsplit("\n\n")
+                .next()
+                .unwrap()
+                .starts_with("Result: writes reached all nodes 1000 times sooner with lamport"),
+            "{text}"
+        );
+    }
+
+    /// Each run's median is 100 ms times its factor.
+    #[test]
+    fn overlapping_runs_have_no_winner() {
+        let cases: [(&[&[_]], _); 6] = [
+            (
+                &[&[1, 2, 3], &[4, 7, 9]],
+                "3.5 times sooner with 2 nodes than with 3 nodes (200 against 700 ms).",
+            ),
+            (&[&[1, 2, 4], &[4, 7, 9]], "no clear winner: 200 to 700 ms with 2 nodes or 3 nodes."),
+            (
+                &[&[1, 3], &[2, 4], &[9, 9]],
+                "at least 3.0 times sooner with 2 nodes or 3 nodes than with 4 nodes",
+            ),
+            (&[&[1, 3], &[2, 6], &[5, 9]], "no clear winner: 200 to 700 ms"),
+            (&[&[10], &[12]], "no clear winner: 1000 to 1200 ms"),
+            (&[&[13], &[10]], "1.3 times sooner with 3 nodes than with 2 nodes"),
+        ];
+        for (sizes, words) in cases {
+            let runs = sizes.iter().zip(2..).flat_map(|(factors, nodes)| {
+                factors
+                    .iter()
+                    .enumerate()
+                    .map(move |(run, it)| RunResult { nodes, ..sample_run(run, *it) })
+            });
+            let [result, _] = sentence::answer(&report(runs.collect(), "", None).rows);
+            assert!(result[0].contains(words), "{result:?}");
+        }
     }
 
     #[test]

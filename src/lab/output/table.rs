@@ -5,6 +5,8 @@
 
 use comfy_table::{Cell, CellAlignment, ContentArrangement, Table, TableComponent, presets};
 
+use crate::lab::format::wrapped;
+
 /// A table for a terminal with so many `columns`, or for a file. The first `words` of `names` stand above words,
 /// the others above numbers; a row may be shorter.
 pub(in crate::lab) fn fitted(
@@ -23,6 +25,46 @@ pub(in crate::lab) fn fitted(
     let together = (1..=rows.len()).rev().find(fit).unwrap_or(1);
     let parts = rows.chunks(together).map(|part| side_by_side(names, part).trim_fmt());
     parts.collect::<Vec<_>>().join("\n\n")
+}
+
+/// A table without lines in so many `columns`, of rows with a name and a cell for each title.
+///
+/// Titles take two lines. Columns for which there is no room continue in a further table.
+pub(in crate::lab) fn compact(
+    titles: &[&str],
+    rows: &[(String, Vec<String>)],
+    columns: usize,
+) -> String {
+    let names: Vec<_> = ["", ""].into_iter().chain(rows.iter().map(|it| it.0.as_str())).collect();
+    let mut parts: Vec<Vec<String>> = Vec::new();
+    for (at, title) in titles.iter().enumerate() {
+        let splits = title.match_indices(' ').map(|(at, _)| [&title[..at], &title[at + 1..]]);
+        let halves = splits.min_by_key(|it| widest(it)).unwrap_or(["", title]);
+        let cells: Vec<_> =
+            halves.into_iter().chain(rows.iter().map(|it| it.1[at].as_str())).collect();
+        let width = widest(&cells) + 2;
+        let cells = cells.iter().map(|cell| format!("{cell:>width$}"));
+        match parts.last_mut().filter(|lines| widest(lines) + width + 2 <= columns) {
+            Some(lines) => lines.iter_mut().zip(cells).for_each(|(line, cell)| *line += &cell),
+            None => parts.push(cells.collect()),
+        }
+    }
+    let width = widest(&names);
+    let lines = parts.iter().flat_map(|lines| names.iter().zip(lines));
+    lines.map(|(name, cells)| line(name, width, cells, columns)).collect()
+}
+
+/// A name, padded to `width`, and its cells. A name that has no room beside them stands above them.
+pub(super) fn line(name: &str, width: usize, cells: &str, columns: usize) -> String {
+    let width = width.min(columns.saturating_sub(2 + cells.chars().count()));
+    match name.chars().count() > width {
+        true => wrapped(&format!("  {name}"), "    ", columns) + &line("", width, cells, columns),
+        false => format!("  {name:width$}{cells}").trim_end().to_owned() + "\n",
+    }
+}
+
+fn widest(texts: &[impl AsRef<str>]) -> usize {
+    texts.iter().map(|it| it.as_ref().chars().count()).max().unwrap_or(0)
 }
 
 /// How many characters the lines of a table have.

@@ -6,14 +6,26 @@ use crate::lab::plan::sweep::Swept;
 use crate::lab::summary::extras::Measures;
 use crate::lab::summary::row::Row;
 use crate::lab::summary::row::split_by;
+use crate::lab::summary::workloads;
+use crate::text::counted;
 
 /// The error bound of an attached comparison.
 pub(in crate::lab) fn clock_error(rows: &[Row]) -> Option<String> {
     let bound = rows.iter().filter_map(|row| row.totals.clock_error_ms).reduce(f64::max)?;
     Some(format!(
-        "The peers share no clock: times between two peers have an error bound of {} ms.",
+        "The peers share no clock: times between them have an error bound of {} ms.",
         short(bound)
     ))
+}
+
+/// The kind of cluster and the size of the sample, in few words.
+pub(in crate::lab) fn sample(rows: &[Row]) -> Option<String> {
+    let run = &rows.first()?.runs[0].result;
+    let mut sample = counted(rows.iter().map(|row| row.runs.len()).min()?, "run");
+    if !rows[0].swept.contains(&Swept::Missed) {
+        sample += &format!(" of {}", load(rows));
+    }
+    Some(format!("{}, {sample}.", if run.simulated { "Simulated" } else { "Real nodes" }))
 }
 
 /// The workload and the kind of cluster.
@@ -37,15 +49,15 @@ pub(in crate::lab) fn method(rows: &[Row]) -> Option<String> {
     let (is_outside, is_fixed) =
         (row.totals.conditions.store.is_some(), |axis| !row.swept.contains(&axis));
     let part = |applies: bool, text: String| if applies { text } else { String::new() };
-    let writes = run.writes.to_string();
+    let writes = load(rows);
     let keys = if is_fixed(Swept::Missed) && !is_outside {
-        run.keys.to_string()
+        counted(rows.iter().map(|it| it.runs[0].result.keys).max()?, "key")
     } else {
-        "distinct".to_owned()
+        "distinct keys".to_owned()
     };
     Some(format!(
-        "{cluster}. {runs} of {} writes{} to {keys} keys, with {}-byte values{} and seed {}.{}{}",
-        if is_fixed(Swept::Missed) { &writes } else { "the missed" },
+        "{cluster}. {runs} of {}{} to {keys}, with {}-byte values{} and seed {}.{}{}",
+        if is_fixed(Swept::Missed) { &writes } else { "the missed writes" },
         part(is_fixed(Swept::Rate), format!(" at {}/s", run.rate)),
         run.value_bytes,
         part(
@@ -65,6 +77,10 @@ pub(in crate::lab) fn batching(rows: &[Row]) -> &'static str {
     }
     " Rounds batch writes, so their messages per write fall as --rate and --writes rise. Their times follow \
      --interval, which is 1 s by default on a node."
+}
+
+fn load(rows: &[Row]) -> String {
+    workloads::load(rows).unwrap_or_else(|| counted(rows[0].runs[0].result.writes, "write"))
 }
 
 fn programs(rows: &[Row]) -> Option<String> {

@@ -28,7 +28,8 @@ fn a_row_that_missed_the_deadline_is_not_the_best() {
     let text =
         text("--strategies eager+push --fanout 1,4 --profiles wan --writes 20 --deadline 100ms");
     assert!(
-        text.contains("fan-out 1 (incomplete)") && text.contains("best with fan-out 4"),
+        text.contains("fan-out 1 (incomplete)")
+            && text.contains("with fan-out 4 than with fan-out 1"),
         "{text}"
     );
 }
@@ -37,11 +38,11 @@ fn a_row_that_missed_the_deadline_is_not_the_best() {
 fn the_answer_names_an_outage_and_no_loser_of_a_tie() {
     assert_says(
         "--runs 1 --writes 40 --down 0,3",
-        "served within 1 s was best with 0 down (100 %) and worst with 3 down (0 %).",
+        "served more clients within 1 s with 0 down than with 3 down (100 against 0 %).",
     );
     assert_says(
         "--runs 1 --writes 40 --consistency strong --down 3,4",
-        "served within 1 s was the same with 3 down or 4 down (0 %).",
+        "served within 1 s was 0 % with 3 down or 4 down.",
     );
 }
 
@@ -80,7 +81,7 @@ fn a_method_that_decides_the_result_is_named() {
     assert_says("--nodes 50 --fanout 8,16 --writes 5 --runs 1", "the fan-out acts as 7");
     assert_says("--strategies classic-push --writes 5 --runs 1", "Rounds batch writes");
     assert_says(
-        "--quick --profiles split --runs 1",
+        "--quick --profiles split --runs 1 --writes 300",
         "met only the writes that were still spreading",
     );
     assert_says("--profiles split --writes 5 --runs 1", "No partition was met");
@@ -199,10 +200,13 @@ fn an_incomplete_row_has_no_ratio() {
 fn classic_rounds_stand_beside_ours_with_a_formula_only_where_it_holds() {
     assert_says(
         "--writes 5 --strategies classic-push,eager+push,push",
-        "By strategy, the median time until every node had a write was best with eager+push",
+        "times sooner with eager+push than",
     );
     let slow = text("--writes 5 --strategies classic-push --profiles wan --interval 20ms");
-    let rounds = slow.rsplit("median write was ").next().and_then(|it| it.split(". ").next());
+    let rounds = slow
+        .rsplit("rounds to reach all nodes was ")
+        .next()
+        .and_then(|it| it.split(" with ").next());
     assert!(rounds.is_some_and(|it| it.parse::<f64>().is_ok()), "{slow}");
 }
 

@@ -5,7 +5,7 @@ use crate::common::{PROGRAM, quorumor, quoted, succeed};
 
 /// What a command shows on a terminal, where `compare` prints its short tables.
 fn on_terminal(arguments: &str) -> String {
-    let command = format!("stty cols 100 rows 50; \"$PROGRAM\" {arguments} 2>/dev/null");
+    let command = format!("stty cols 80 rows 50; \"$PROGRAM\" {arguments} 2>/dev/null");
     let mut script = tool("script");
     script.args(["-qec", &command, "/dev/null"]).env("PROGRAM", PROGRAM).env("SHELL", "/bin/sh");
     String::from_utf8_lossy(&script.output().expect("a start").stdout).replace('\r', "")

@@ -95,7 +95,7 @@ fn the_share_of_conflicts_is_shown_where_writes_lost() {
     let screen = page.split("<details").next().expect("a first screen");
     assert!(screen.contains("<th>Conflicts") && screen.contains(&sentence), "{screen}");
     let clocks = output(&words, &["--short", "--clock=lamport,hybrid"]);
-    assert!(clocks.contains("conflicts") && clocks.lines().all(|it| it.len() <= 100), "{clocks}");
+    assert!(clocks.contains("conflicts") && clocks.lines().all(|it| it.len() <= 80), "{clocks}");
     let calm =
         output("compare --simulate --profiles lan --nodes 3 --writes 5 --runs 1 --short", &[]);
     assert!(!calm.to_lowercase().contains("conflicts"), "{calm}");

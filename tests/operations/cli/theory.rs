@@ -16,7 +16,7 @@ fn each_number_of_voters_survives_a_minority() {
     }
     assert_says(
         "--shards 4 --down 0,1 --consistency strong --writes 20 --runs 2",
-        "By layout (1 down), it was best with replicated or both (100 %)",
+        "more clients within 1 s with layout replicated or layout both than with layout partitioned",
     );
     let real = compare("--voters 7 --down 3,4 --writes 20");
     assert_eq!(
@@ -63,9 +63,9 @@ fn each_primary_fails_in_its_turn() {
 #[test]
 fn the_farthest_node_of_a_line_or_ring_is_so_many_hops_away() {
     let text = text("--profiles glomers --nodes 6 --topology line,ring --writes 100 --keys 100000");
-    for words in ["best with ring (300 ms, theory 300,", "worst with line (400 ms, theory 400,"] {
-        assert!(text.contains(words), "no {words:?} in {text}");
-    }
+    let words =
+        "1.3 times sooner with ring than with line (300 against 400 ms; theory 300 and 400)";
+    assert!(text.contains(words), "{text}");
 }
 
 #[test]

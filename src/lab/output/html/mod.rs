@@ -10,6 +10,7 @@ mod curves;
 mod graph;
 mod lanes;
 mod layouts;
+pub(crate) mod peak;
 mod standalone;
 
 use askama::Template;
@@ -63,7 +64,7 @@ fn with_page<T>(comparisons: &[Comparison], use_page: impl FnOnce(&Page<'_>) -> 
     };
     let answers = sources.iter().flat_map(|source| {
         let questions = Question::all(&source.comparison.rows).into_iter();
-        let mut text = sentence::answer(&source.comparison.rows);
+        let mut text = sentence::answer(&source.comparison.rows).map(|it| it.join(" "));
         questions.map(move |it| Answer::new(source.tag, &it, std::mem::take(&mut text), pen))
     });
     let page = Page {

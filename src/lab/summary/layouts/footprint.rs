@@ -100,6 +100,11 @@ impl Footprint {
         self.mean.unwrap_or(self.costs)
     }
 
+    /// The most nodes that can fail, whichever they are, with every key still served. `None` without keys.
+    pub(in crate::lab) fn failures_survived(&self) -> Option<usize> {
+        self.availability.iter().position(|it| it.worst_percent < 100.0)
+    }
+
     /// Combines the runs of one configuration, with their mean and worst availability.
     pub(in crate::lab) fn over(runs: &[&Self]) -> Option<Self> {
         let costs = |combine: fn(Vec<f64>) -> Option<f64>| {

@@ -7,6 +7,7 @@ use bytesize::ByteSize;
 use super::Footprint;
 use crate::lab::format::{median, short};
 use crate::lab::summary::availability::Availability;
+use crate::lab::summary::criteria::{MESSAGES, OPERATION_MESSAGES, SURVIVED, THROUGHPUT};
 use crate::lab::summary::result::{Percentiles, Verdict};
 use crate::lab::summary::row::{Row, split_by};
 use crate::text::counted;
@@ -46,6 +47,8 @@ impl<'a> Panel<'a> {
         let bytes = |bytes: f64| ByteSize(bytes as u64).display().si().to_string();
         let times = |it: Percentiles| format!("{} / {}", median(it.p50), median(it.p99));
         let part = |line| Line { is_part: true, ..line };
+        let has_reads = self.columns[0].0.totals.conditions.counts_reads();
+        let messages = if has_reads { OPERATION_MESSAGES } else { MESSAGES };
         let mut lines = vec![
             self.line("Shards × copies", |_, it| {
                 format!("{} × {}", it.shape.shards, it.shape.replicas)
@@ -53,7 +56,9 @@ impl<'a> Panel<'a> {
             self.line("Keys on the fullest node (%)", |_, it| percent(it.mean().keys_percent_max)),
             self.line("Memory, fullest node", |_, it| bytes(it.mean().memory_bytes_max)),
             self.line("Memory, mean of nodes", |_, it| bytes(it.mean().memory_bytes_mean)),
-            self.line("Messages per write", |row, _| median(row.costs()[0])),
+            self.line(THROUGHPUT.title, |row, _| THROUGHPUT.figure(row)),
+            self.line(SURVIVED.title, |row, _| SURVIVED.figure(row)),
+            self.line(messages.title, |row, _| messages.figure(row)),
             part(
                 self.line("replication", |_, it| format!("{:.2}", it.mean().replication_per_write)),
             ),
@@ -64,6 +69,8 @@ impl<'a> Panel<'a> {
             self.line("Acknowledged within 1 s (%)", |row, _| row.available()),
             self.line("Stale reads (%)", |row, _| row.stale()),
         ];
+        // The kinds of messages are counted per write, which would charge the reads to the writes.
+        lines.retain(|line| !(has_reads && line.is_part));
         if self.columns.iter().any(|(row, _)| row.has_conflicts()) {
             lines.push(self.line("Conflicts (% of writes)", |row, _| row.conflicts_share()));
         }
@@ -83,10 +90,15 @@ impl<'a> Panel<'a> {
         let sentence = |(row, it): &(&Row, &Footprint)| {
             format!(
                 "{}: the fullest node holds {} % of the keys, and a write takes {} messages \
-                 besides the rounds. {}",
+                 besides the rounds{}. {}",
                 it.shape,
                 percent(it.mean().keys_percent_max),
                 short(it.mean().replication_per_write + it.mean().forwarding_per_write),
+                if row.totals.conditions.counts_reads() {
+                    ", including those of reads"
+                } else {
+                    ""
+                },
                 tolerance(&it.availability, row.summary.nodes),
             )
         };
