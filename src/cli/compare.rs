@@ -10,6 +10,7 @@ mod attach;
 mod challenge;
 pub(super) mod dashboard;
 mod options;
+mod peak;
 mod plan;
 mod runs;
 
@@ -64,7 +65,10 @@ pub const RUNS_MAX: usize = 1_000;
 pub const RATE_MAX: f64 = 1_000_000.0;
 
 /// How wide a terminal is taken to be that does not say so.
-const COLUMNS_USUAL: usize = 100;
+pub(super) const COLUMNS_USUAL: usize = 80;
+
+const UNOPTIMISED: &str =
+    "This build is not optimised, so its times are too long. Measure with `cargo run --release`.";
 
 /// Measures how long writes take to reach all peers, and what that costs.
 ///
@@ -98,7 +102,7 @@ pub struct CompareArgs {
     #[arg(long, value_name = "LIST", value_delimiter = ',', default_value = "eventual,strong")]
     pub consistency: Vec<Consistency>,
 
-    /// Writes in each run, over all nodes [default: 500; with --quick: 300].
+    /// Writes in each run, over all nodes [default: 500; with --quick: 300; or enough to last through the faults].
     #[arg(long, value_name = "N")]
     pub writes: Option<usize>,
 
@@ -358,7 +362,10 @@ pub async fn run(args: CompareArgs) -> Exit {
 }
 
 /// Like [`run`], with all flags.
-pub(super) async fn run_with(mut options: Options) -> Exit {
+pub(super) async fn run_with(options: Options) -> Exit {
+    if options.more.peak {
+        return peak::run(&options).await;
+    }
     if let Some(challenge) = options.more.challenge {
         return challenge::run(&options, challenge).await;
     }
@@ -368,13 +375,8 @@ pub(super) async fn run_with(mut options: Options) -> Exit {
         Ok(baseline) => baseline,
         Err(error) => return Exit::Usage.because(with_sources(&error)),
     };
-    if !options.more.program.is_empty() && options.lists.axes.rates.is_empty() {
-        // The default rate of programs was higher in 0.5.0.
-        options.args.rate =
-            options.args.rate.or(baseline.as_ref().and_then(Baseline::program_rate));
-    }
     let args = &options.args;
-    let mut plan = match Plan::of(&options) {
+    let mut plan = match Plan::of(&options, baseline.as_ref()) {
         Ok(plan) => plan,
         Err(error) => return Exit::Usage.because(error),
     };
@@ -398,8 +400,7 @@ pub(super) async fn run_with(mut options: Options) -> Exit {
         return exit.because(error);
     }
     if cfg!(debug_assertions) && !args.simulate {
-        let note = "This build is not optimised, so its times are too long. Measure with `cargo run --release`.";
-        measurements.notes.push(note.into());
+        measurements.notes.push(UNOPTIMISED.into());
     }
     if failed.is_some() {
         measurements
@@ -464,20 +465,31 @@ pub(super) fn same_file(one: &Path, other: &Path) -> bool {
 }
 
 /// How wide a terminal is; none if it is none.
-fn columns(output: impl IsTerminal) -> Option<usize> {
+pub(super) fn columns(output: impl IsTerminal) -> Option<usize> {
     let size = || terminal_size::terminal_size().map(|(width, _)| usize::from(width.0));
     output.is_terminal().then(|| size().unwrap_or(COLUMNS_USUAL))
 }
 
-/// Writes the table, and what else was asked for.
 fn write_report(options: &Options, report: &Report) -> Result<Exit, String> {
-    let args = &options.args;
-    let stdout_taken = options.outputs().any(|path| is_dash(path));
     let text = |columns| match columns {
         Some(columns) if !options.more.wide => report.brief(columns),
         None if options.more.short => report.brief(COLUMNS_USUAL),
         _ => report.wide(columns, options.more.wide),
     };
+    let html = || html::render(&[Comparison::of(report)]);
+    write_outputs(options, &text, &|| report.json(), &|to| report.write_csv(to), &html)
+}
+
+/// Writes the text for the terminal's width, and what else was asked for.
+fn write_outputs(
+    options: &Options,
+    text: &dyn Fn(Option<usize>) -> String,
+    json: &dyn Fn() -> String,
+    csv: &dyn Fn(&mut dyn Write) -> io::Result<()>,
+    html: &dyn Fn() -> String,
+) -> Result<Exit, String> {
+    let args = &options.args;
+    let stdout_taken = options.outputs().any(|path| is_dash(path));
     let mut printed = Exit::Ok;
     if stdout_taken {
         eprint!("{}", text(columns(io::stderr())));
@@ -485,13 +497,13 @@ fn write_report(options: &Options, report: &Report) -> Result<Exit, String> {
         printed = print(&text(columns(io::stdout())));
     }
     if let Some(path) = &args.json {
-        write_to(path, |to| to.write_all(report.json().as_bytes()))?;
+        write_to(path, |to| to.write_all(json().as_bytes()))?;
     }
     if let Some(path) = &args.csv {
-        write_to(path, |to| report.write_csv(to))?;
+        write_to(path, csv)?;
     }
     if let Some(path) = &options.more.html {
-        write_to(path, |to| to.write_all(html::render(&[Comparison::of(report)]).as_bytes()))?;
+        write_to(path, |to| to.write_all(html().as_bytes()))?;
         if !is_dash(path) {
             super::report::announce(path);
         }

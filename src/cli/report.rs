@@ -5,13 +5,14 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 
 use super::Exit;
-use super::compare::{is_dash, same_file};
+use super::compare::{COLUMNS_USUAL, columns, is_dash, same_file};
 use super::exit::print;
 use super::settings::parse;
 use crate::lab::output::brief;
 use crate::lab::output::html;
+use crate::lab::peak;
 use crate::lab::summary::ratios::Ratios;
-use crate::lab::summary::saved::Comparison;
+use crate::lab::summary::saved::{Comparison, ReadError};
 use crate::text::printable;
 
 #[derive(Debug, Args)]
@@ -31,6 +32,10 @@ pub(super) struct ReportArgs {
 }
 
 impl ReportArgs {
+    fn inputs(&self) -> impl Iterator<Item = &PathBuf> {
+        std::iter::once(&self.first).chain(&self.second)
+    }
+
     fn default_output(&self) -> PathBuf {
         let stem = |path: &Path| path.file_stem().unwrap_or_default().to_owned();
         let mut name = stem(&self.first);
@@ -46,22 +51,16 @@ impl ReportArgs {
 /// Writes the report and prints the short table of each file.
 pub(super) fn run(args: &ReportArgs) -> Exit {
     let output = args.html.clone().unwrap_or_else(|| args.default_output());
-    let mut comparisons = Vec::new();
-    for path in std::iter::once(&args.first).chain(&args.second) {
-        match Comparison::read(path) {
-            Ok(comparison) => comparisons.push(comparison),
-            Err(error) => {
-                return Exit::Usage.because(format!("cannot read {}: {error}", path.display()));
-            }
-        }
-        if same_file(path, &output) {
-            return Exit::Usage.because(format!(
-                "the report would overwrite {}: give --html another file",
-                path.display()
-            ));
-        }
+    let (page, text) = match render(args) {
+        Ok(rendered) => rendered,
+        Err(error) => return Exit::Usage.because(error),
+    };
+    if let Some(path) = args.inputs().find(|it| same_file(it, &output)) {
+        return Exit::Usage.because(format!(
+            "the report would overwrite {}: give --html another file",
+            path.display()
+        ));
     }
-    let page = html::render(&comparisons);
     if is_dash(&output) {
         return print(&page);
     }
@@ -69,16 +68,46 @@ pub(super) fn run(args: &ReportArgs) -> Exit {
         return Exit::Failed.because(format!("cannot write {}: {error}", output.display()));
     }
     announce(&output);
+    print(&text)
+}
+
+/// The page, and the text for the terminal.
+fn render(args: &ReportArgs) -> Result<(String, String), String> {
+    let columns = columns(std::io::stdout()).unwrap_or(COLUMNS_USUAL);
+    let mut comparisons = Vec::new();
+    for path in args.inputs() {
+        let unreadable = |error| format!("cannot read {}: {error}", path.display());
+        match Comparison::read(path) {
+            // A pipe cannot be read twice.
+            Err(error @ ReadError::Format(_)) if path.is_file() => {
+                let report =
+                    peak::report::Report::read(path).unwrap_or(Err(error)).map_err(unreadable)?;
+                if args.second.is_some() {
+                    return Err(format!(
+                        "{} is from --peak: give it as the only file",
+                        path.display()
+                    ));
+                }
+                return Ok((html::peak::render(&report), report.text(columns)));
+            }
+            comparison => comparisons.push(comparison.map_err(unreadable)?),
+        }
+    }
     let text = |it: &Comparison| {
-        let (table, conclusion) = (brief::table(&it.rows), brief::conclusion(&it.rows, &it.notes));
-        format!("{}\n{table}{conclusion}Repeat with: {}\n", it.name, printable(&it.command))
+        format!(
+            "{}\n{}Repeat with: {}\n",
+            it.name,
+            brief::saved(it, columns),
+            printable(&it.command)
+        )
     };
-    print(&match &comparisons[..] {
+    let text = match &comparisons[..] {
         [a, b] => {
             format!("{}\nA: {}\nB: {}", Ratios::new(&a.rows, &b.rows).text(), text(a), text(b))
         }
         one => one.iter().map(text).collect(),
-    })
+    };
+    Ok((html::render(&comparisons), text))
 }
 
 /// Tells the user where the report is.

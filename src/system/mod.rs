@@ -13,6 +13,7 @@ mod unix;
 mod windows;
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::net::{SocketAddr, UdpSocket};
@@ -52,12 +53,18 @@ pub(crate) fn runnable_nanos() -> BTreeMap<u64, [u64; 2]> {
             |it: Usage| (0, [((it.user_time + it.system_time).as_nanos() / cores) as u64, 0]);
         return usage().map(per_core).into_iter().collect();
     }
+    thread_nanos("self")
+}
+
+/// Like [`runnable_nanos`] for the process with this id, but empty outside Linux.
+pub(crate) fn thread_nanos(process: impl fmt::Display) -> BTreeMap<u64, [u64; 2]> {
     let read = |thread: fs::DirEntry| {
         let text = fs::read_to_string(thread.path().join("schedstat")).ok()?;
         let mut fields = text.split_whitespace().map(|field| field.parse::<u64>().ok());
         Some((thread.file_name().to_str()?.parse().ok()?, [fields.next()??, fields.next()??]))
     };
-    fs::read_dir("/proc/self/task").into_iter().flatten().flatten().filter_map(read).collect()
+    let threads = fs::read_dir(format!("/proc/{process}/task"));
+    threads.into_iter().flatten().flatten().filter_map(read).collect()
 }
 
 /// The memory of the machine, or of the container if that has less. Only Linux reports it here.

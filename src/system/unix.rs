@@ -1,5 +1,6 @@
 //! The calls for Linux and macOS.
 
+use std::ffi::OsStr;
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -181,14 +182,21 @@ impl ProcessGroup {
         leader.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().map(Self)
     }
 
+    /// A command for `program`. Pass its process to [`Self::adopt`].
+    pub(crate) fn command(&self, program: impl AsRef<OsStr>) -> Command {
+        let mut command = Command::new(program);
+        command.process_group(self.0.id().cast_signed());
+        command
+    }
+
     /// A shell that runs `line`. Pass its process to [`Self::adopt`].
     pub(crate) fn shell(&self, line: &str) -> Command {
-        let mut shell = Command::new("/bin/sh");
-        shell.args(["-c", line]).process_group(self.0.id().cast_signed());
+        let mut shell = self.command("/bin/sh");
+        shell.args(["-c", line]);
         shell
     }
 
-    /// Here a shell starts in the group.
+    /// Here a process starts in the group.
     pub(crate) fn adopt(&self, _process: u32) -> io::Result<()> {
         Ok(())
     }

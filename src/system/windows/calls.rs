@@ -77,10 +77,17 @@ impl ProcessGroup {
         Ok(Self(job))
     }
 
+    /// A command for `program`. Pass its process to [`Self::adopt`].
+    pub(crate) fn command(&self, program: impl AsRef<OsStr>) -> Command {
+        let mut command = Command::new(program);
+        command.creation_flags(CREATE_NEW_PROCESS_GROUP);
+        command
+    }
+
     /// A shell that runs `line`. Pass its process to [`Self::adopt`].
     pub(crate) fn shell(&self, line: &str) -> Command {
-        let mut shell = Command::new("cmd");
-        shell.raw_arg(format!("/D /S /C \"{line}\"")).creation_flags(CREATE_NEW_PROCESS_GROUP);
+        let mut shell = self.command("cmd");
+        shell.raw_arg(format!("/D /S /C \"{line}\""));
         shell
     }
 

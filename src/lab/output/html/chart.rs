@@ -46,6 +46,8 @@ pub(super) enum Mark {
     Line(Pen),
     Dashed(Pen),
     Markers(Pen),
+    /// Hollow markers.
+    Outlines(Pen),
     Area(Pen),
     /// A grey background polygon.
     Shade,
@@ -149,6 +151,14 @@ impl Chart {
                         let corners: Vec<_> =
                             pen.shape().iter().map(|it| (x + it.0, y + it.1)).collect();
                         root.draw(&Polygon::new(corners, pen.colour().filled()))?;
+                    }
+                }
+                Mark::Outlines(pen) => {
+                    for (x, y) in pixels {
+                        let closed = pen.shape().iter().chain(pen.shape().first());
+                        let corners = Vec::from_iter(closed.map(|it| (x + it.0, y + it.1)));
+                        root.draw(&Polygon::new(corners.clone(), WHITE.filled()))?;
+                        root.draw(&PathElement::new(corners, pen.colour().stroke_width(4)))?;
                     }
                 }
                 Mark::Crosses => {

@@ -1,0 +1,246 @@
+//! `compare --peak`: checks its flags, makes the runs and writes the report.
+
+use std::fmt::Display;
+use std::time::Duration;
+
+use clap::{Args, Command};
+use futures_lite::{StreamExt, future};
+
+use super::{
+    COLUMNS_USUAL, CompareArgsError, Options, UNOPTIMISED, bounds, check_outputs, distinct,
+    runs_bar, write_outputs,
+};
+use crate::cli::Exit;
+use crate::cli::exit::json_text;
+use crate::cli::settings::parse;
+use crate::lab::output::html;
+use crate::lab::peak::plan::{Load, Setup, clusters};
+use crate::lab::peak::report::Report;
+use crate::lab::peak::run;
+use crate::lab::plan::config::Consistency;
+use crate::lab::plan::mix::Mix;
+use crate::server::Layout;
+use crate::system::{Signal, Signals};
+use crate::task;
+
+/// All others are refused, so that a new flag cannot be ignored by mistake.
+const FLAGS: [&str; 16] = [
+    "nodes",
+    "threads",
+    "shards",
+    "replicas",
+    "workload",
+    "consistency",
+    "keys",
+    "values",
+    "runs",
+    "seed",
+    "deadline",
+    "quick",
+    "short",
+    "html",
+    "json",
+    "csv",
+];
+
+/// Each node is a process, and the load has 48 connections to it.
+const NODES_MAX: usize = 32;
+
+/// The values of all replicas together, which a laptop must hold beside their buffers.
+const DATA_BYTES_MAX: u64 = 1_000_000_000;
+
+/// Clients repeat a sequence with 100 requests per key, within these bounds.
+const SEQUENCE_REQUESTS_MIN: usize = 5_000;
+const SEQUENCE_REQUESTS_MAX: usize = 100_000;
+
+const DURATION: Duration = Duration::from_secs(2);
+const DURATION_QUICK: Duration = Duration::from_millis(500);
+
+struct Plan {
+    setups: Vec<Setup>,
+    load: Load,
+    runs: usize,
+    command: String,
+    notes: Vec<String>,
+}
+
+pub(super) async fn run(options: &Options) -> Exit {
+    let plan = match Plan::of(options).and_then(|plan| check_outputs(options).map(|()| plan)) {
+        Ok(plan) => plan,
+        Err(error) => return Exit::Usage.because(error),
+    };
+    let mut report = Report::new(plan.command.clone());
+    report.notes.clone_from(&plan.notes);
+    report.error = plan.measure(&mut report).await.err();
+    if let (Some(error), true) = (&report.error, report.runs.is_empty()) {
+        return Exit::Failed.because(error);
+    }
+    let written = write_outputs(
+        options,
+        &|columns| report.text(columns.unwrap_or(COLUMNS_USUAL)),
+        &|| json_text(&report),
+        &|to| report.write_csv(to),
+        &|| html::peak::render(&report),
+    );
+    match (&written, &report.error) {
+        (Err(error), _) | (_, Some(error)) => Exit::Failed.because(error),
+        (Ok(exit), None) if report.has_converged() => *exit,
+        (Ok(_), None) => Exit::NotConverged
+            .because("the replicas did not converge in time; --deadline gives them more time"),
+    }
+}
+
+impl Plan {
+    fn of(options: &Options) -> Result<Self, String> {
+        let Options { args, more, lists } = options;
+        check_flags(options)?;
+        let modes = or(
+            &Vec::from_iter(lists.axes.levels.iter().map(|it| it.mode)),
+            &[Consistency::Eventual],
+        );
+        let workloads = or(&more.workload, &[Mix::YcsbA, Mix::YcsbC]);
+        let sizes = or(
+            args.nodes.as_deref().unwrap_or_default(),
+            if more.threads.len() > 1 { &[1] } else { &[1, 3, 6] },
+        );
+        let mut threads = or(&more.threads, &[1]);
+        threads.sort_unstable();
+        check_values(options, &modes, &workloads, &sizes, &threads).map_err(|it| it.to_string())?;
+        let layout = parse::layout(
+            more.shards,
+            more.replicas.or(more.shards.map(|_| Layout::REPLICAS_DEFAULT)),
+        )?;
+        if let Some(replicas) = more.replicas.filter(|copies| sizes.iter().all(|it| it < copies)) {
+            return Err(format!("--replicas {replicas} needs as many nodes: raise --nodes"));
+        }
+
+        let mut setups = Vec::new();
+        for &consistency in &modes {
+            for &workload in &workloads {
+                for (layout, nodes) in clusters(layout, &sizes) {
+                    setups.extend(threads.iter().map(|&threads| Setup {
+                        consistency,
+                        workload,
+                        layout,
+                        nodes,
+                        threads,
+                    }));
+                }
+            }
+        }
+        let (keys, value_bytes, seed, deadline) =
+            (args.keys, args.values, args.seed, args.deadline);
+        let duration = if args.quick { DURATION_QUICK } else { DURATION };
+        let runs = if options.is_typed("runs") { args.runs } else { 1 };
+        let mut command = format!(
+            "quorumor compare --peak --consistency {} --workload {} --nodes {} --threads {} --keys {keys} \
+             --values {value_bytes} --runs {runs} --seed {seed} --deadline {}",
+            list(&modes),
+            list(&workloads),
+            list(&sizes),
+            list(&threads),
+            humantime::format_duration(deadline).to_string().replace(' ', ""),
+        );
+        command.extend(
+            layout.map(|it| format!(" --shards {} --replicas {}", it.shards(), it.replicas())),
+        );
+        command.extend(args.quick.then_some(" --quick"));
+        let requests = (100 * keys).clamp(SEQUENCE_REQUESTS_MIN, SEQUENCE_REQUESTS_MAX);
+        let load = Load { keys, value_bytes, requests, seed, duration, deadline };
+        Ok(Self { notes: notes(&setups), setups, load, runs, command })
+    }
+
+    /// Makes the first run of each setup before the second of any. After an error, `report` has the finished runs.
+    async fn measure(&self, report: &mut Report) -> Result<(), String> {
+        let mut signals = Signals::new([Signal::Int, Signal::Term]).map_err(|it| it.to_string())?;
+        let progress = runs_bar((self.runs * self.setups.len()) as u64);
+        let all = async {
+            for number in 0..self.runs as u64 {
+                let load = Load { seed: self.load.seed.wrapping_add(number), ..self.load };
+                for &setup in &self.setups {
+                    progress.set_message(setup.to_string());
+                    // Owned here, so that an interruption deletes it.
+                    let folder = tempfile::tempdir()
+                        .map_err(|it| format!("cannot create a temporary directory: {it}"))?;
+                    let path = folder.path().to_owned();
+                    let run = task::spawn_blocking(move || run::measure(setup, &load, &path)).await;
+                    report.runs.push(run.map_err(|why| format!("{setup}: {why}"))?);
+                    progress.inc(1);
+                }
+            }
+            Ok(())
+        };
+        let stop = async {
+            signals.next().await;
+            Err("interrupted".to_owned())
+        };
+        let result = future::or(stop, all).await;
+        progress.finish_and_clear();
+        result
+    }
+}
+
+fn notes(setups: &[Setup]) -> Vec<String> {
+    let locks =
+        |it: &Setup| it.workload.read_share() < 1.0 || it.consistency == Consistency::Strong;
+    let serial = setups.iter().any(|it| it.threads > 1 && locks(it)).then_some(
+        "Threads take turns at a shard for writes and in strong mode. The projection leaves out that wait, so it is an \
+         upper bound.",
+    );
+    serial
+        .into_iter()
+        .chain(cfg!(debug_assertions).then_some(UNOPTIMISED))
+        .map(str::to_owned)
+        .collect()
+}
+
+fn check_flags(options: &Options) -> Result<(), String> {
+    let command = Options::augment_args(Command::new("compare"));
+    let typed = command.get_arguments().filter(|it| options.is_typed(it.get_id().as_str()));
+    if let Some(flag) =
+        typed.filter_map(|it| it.get_long()).find(|it| *it != "peak" && !FLAGS.contains(it))
+    {
+        return Err(format!(
+            "--peak cannot be used with --{flag}: leave one out. It takes --{}",
+            FLAGS.join(", --")
+        ));
+    }
+    if options.lists.axes.levels.iter().any(|it| it.guarantee.is_some()) {
+        return Err("--peak takes only eventual and strong for --consistency".to_owned());
+    }
+    if options.more.workload.contains(&Mix::Append) {
+        return Err(
+            "--workload append has one writer at a fixed rate: leave it or --peak out".to_owned()
+        );
+    }
+    Ok(())
+}
+
+fn check_values(
+    options: &Options,
+    modes: &[Consistency],
+    workloads: &[Mix],
+    sizes: &[usize],
+    threads: &[usize],
+) -> Result<(), CompareArgsError> {
+    let args = super::CompareArgs { consistency: modes.to_vec(), ..options.args.clone() };
+    sizes.iter().try_for_each(|it| bounds("--nodes", *it, 1, NODES_MAX, "nodes with --peak"))?;
+    bounds("--keys", args.keys, 1, SEQUENCE_REQUESTS_MAX, "keys with --peak")?;
+    args.config()?;
+    distinct("--workload", workloads)?;
+    distinct("--threads", threads)?;
+    if sizes.iter().any(|nodes| (nodes * args.keys) as u64 * args.values as u64 > DATA_BYTES_MAX) {
+        return Err(CompareArgsError::Together(
+            "the nodes would hold over 1 GB together: lower --keys, --values or --nodes",
+        ));
+    }
+    Ok(())
+}
+
+fn or<T: Clone>(given: &[T], default: &[T]) -> Vec<T> {
+    if given.is_empty() { default } else { given }.to_vec()
+}
+
+fn list(values: &[impl Display]) -> String {
+    Vec::from_iter(values.iter().map(ToString::to_string)).join(",")
+}

@@ -1,0 +1,173 @@
+//! Closed-loop clients. They replay encoded requests and skip the replies' values, to leave the CPU to the nodes.
+
+use std::collections::VecDeque;
+use std::io::{self, BufRead, BufReader, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::time::{Duration, Instant};
+
+use super::plan::Pipeline;
+
+/// A node that is silent for this long has failed: it refuses a request after 5 s.
+pub(super) const SILENCE_MAX: Duration = Duration::from_secs(15);
+
+/// Connections to each node, in the order of their next use.
+pub(super) struct Client(Vec<VecDeque<Connection>>);
+
+pub(super) struct Connection {
+    stream: BufReader<TcpStream>,
+    unanswered: usize,
+    line: String,
+}
+
+impl Client {
+    pub(super) fn connect(nodes: &[SocketAddr], connections: usize) -> Result<Self, String> {
+        let open = |(node, address): (usize, &SocketAddr)| {
+            (0..connections).map(|_| Connection::open(*address).map_err(failed(node))).collect()
+        };
+        nodes.iter().enumerate().map(open).collect::<Result<_, _>>().map(Self)
+    }
+
+    /// Keeps one pipeline in flight on each connection. Returns the reads and the writes, once all have succeeded.
+    pub(super) fn replay<'a>(
+        &mut self,
+        pipelines: impl Iterator<Item = &'a Pipeline>,
+    ) -> Result<(usize, usize), String> {
+        let (mut reads, mut writes) = (0, 0);
+        for pipeline in pipelines {
+            let connections = &mut self.0[pipeline.node];
+            connections.rotate_left(1);
+            let sent = connections[0].send(&pipeline.bytes, pipeline.reads + pipeline.writes);
+            sent.map_err(failed(pipeline.node))?;
+            reads += pipeline.reads;
+            writes += pipeline.writes;
+        }
+        for (node, connections) in self.0.iter_mut().enumerate() {
+            connections.iter_mut().try_for_each(Connection::await_replies).map_err(failed(node))?;
+        }
+        Ok((reads, writes))
+    }
+}
+
+impl Connection {
+    pub(super) fn open(address: SocketAddr) -> io::Result<Self> {
+        Ok(Self { stream: BufReader::new(connect(address)?), unanswered: 0, line: String::new() })
+    }
+
+    /// Writes `key`, and returns the time until so many `peers` had confirmed it, unless `deadline` came first.
+    pub(super) fn probe(
+        &mut self,
+        key: &str,
+        peers: usize,
+        deadline: Instant,
+    ) -> io::Result<Option<Duration>> {
+        let issued = Instant::now();
+        let limit = deadline.saturating_duration_since(issued);
+        self.stream.get_ref().set_read_timeout(Some(limit + SILENCE_MAX))?;
+        // A limit of 0 would mean none.
+        let requests = format!("SET {key} 1\r\nWAIT {peers} {}\r\n", limit.as_millis().max(1));
+        self.send(requests.as_bytes(), 2)?;
+        self.await_replies()?;
+        Ok((self.line == format!(":{peers}\r\n")).then(|| issued.elapsed()))
+    }
+
+    fn send(&mut self, bytes: &[u8], requests: usize) -> io::Result<()> {
+        self.await_replies()?;
+        self.unanswered = requests;
+        self.stream.get_mut().write_all(bytes)
+    }
+
+    /// Every key exists, so a nil reply is an error too.
+    fn await_replies(&mut self) -> io::Result<()> {
+        for _ in 0..std::mem::take(&mut self.unanswered) {
+            self.line.clear();
+            self.stream.read_line(&mut self.line)?;
+            let line = self.line.trim_ascii_end();
+            match line.strip_prefix('$').map(str::parse::<usize>) {
+                Some(Ok(length)) => self.skip(length.saturating_add(2))?,
+                None if line.starts_with(['+', ':']) => {}
+                None if line.is_empty() => return Err(io::ErrorKind::UnexpectedEof.into()),
+                _ => return Err(io::Error::other(format!("it replied {line}"))),
+            }
+        }
+        Ok(())
+    }
+
+    fn skip(&mut self, mut bytes: usize) -> io::Result<()> {
+        while bytes > 0 {
+            match self.stream.fill_buf().map(|it| it.len().min(bytes)) {
+                Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
+                Ok(available) => {
+                    self.stream.consume(available);
+                    bytes -= available;
+                }
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+}
+
+pub(super) fn connect(address: SocketAddr) -> io::Result<TcpStream> {
+    let stream = TcpStream::connect_timeout(&address, SILENCE_MAX)?;
+    stream.set_nodelay(true)?;
+    stream.set_read_timeout(Some(SILENCE_MAX))?;
+    stream.set_write_timeout(Some(SILENCE_MAX))?;
+    Ok(stream)
+}
+
+pub(super) fn name(node: usize) -> String {
+    format!("n{}", node + 1)
+}
+
+/// Turns an error into a message that names the node.
+pub(super) fn failed(node: usize) -> impl Fn(io::Error) -> String {
+    move |error| match error.kind() {
+        io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => {
+            format!("{} did not answer for {SILENCE_MAX:?}", name(node))
+        }
+        _ => format!("a request to {} failed: {error}", name(node)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::{Shutdown, TcpListener};
+
+    use super::*;
+
+    /// Runs a client against a server that sends `replies` and nothing more.
+    fn served<T>(replies: &str, run: impl FnOnce(Client) -> T) -> T {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let client = Client::connect(&[listener.local_addr().unwrap()], 1).unwrap();
+        let mut server = listener.accept().unwrap().0;
+        server.write_all(replies.as_bytes()).unwrap();
+        server.shutdown(Shutdown::Write).unwrap();
+        run(client)
+    }
+
+    #[test]
+    fn requests_count_only_if_all_succeed() {
+        let pipeline = Pipeline { reads: 1, writes: 2, ..Pipeline::default() };
+        let replay = |last: &str| {
+            let replies = format!("+OK\r\n$4\r\n\r\n-x\r\n+OK\r\n+OK\r\n+OK\r\n{last}");
+            served(&replies, |mut client| client.replay([&pipeline; 2].into_iter()))
+        };
+        assert_eq!(replay("$0\r\n\r\n"), Ok((2, 4)));
+        assert_eq!(
+            replay("-NOQUORUM\r\n").unwrap_err(),
+            "a request to n1 failed: it replied -NOQUORUM"
+        );
+        for last in ["$-1\r\n", "$5\r\nab", ""] {
+            assert!(replay(last).is_err(), "{last:?}");
+        }
+    }
+
+    #[test]
+    fn a_probe_has_a_time_only_if_every_peer_confirms() {
+        let probe =
+            |replies| served(replies, |mut it| it.0[0][0].probe("a", 2, Instant::now()).unwrap());
+        assert!(probe("+OK\r\n:2\r\n").is_some());
+        assert_eq!(probe("+OK\r\n:1\r\n"), None);
+    }
+}

@@ -1,0 +1,189 @@
+//! A cluster of `quorumor node` processes on loopback, in memory. They end with this process, however it ends.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, Read, Write};
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Stdio};
+use std::time::{Duration, Instant};
+use std::{env, thread};
+
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use super::clients::{connect, failed, name};
+use super::plan::{Routes, Setup};
+use crate::lab::error::LINKING_TIME_MAX;
+use crate::lab::plan::config::Consistency;
+use crate::protocol::config::VOTERS_DEFAULT;
+use crate::server::ShardsStatus;
+use crate::system::{self, ProcessGroup};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+pub(super) struct Nodes {
+    group: ProcessGroup,
+    folder: PathBuf,
+    processes: Vec<Child>,
+    addresses: Vec<Addresses>,
+}
+
+/// A node's ready file.
+#[derive(Deserialize)]
+struct Addresses {
+    listen: SocketAddr,
+    resp: SocketAddr,
+    http: SocketAddr,
+}
+
+impl Nodes {
+    /// No nodes yet. They will keep their ready files and error output in `folder`.
+    pub(super) fn new(folder: &Path) -> io::Result<Self> {
+        let (group, folder) = (ProcessGroup::new()?, folder.to_owned());
+        Ok(Self { group, folder, processes: Vec::new(), addresses: Vec::new() })
+    }
+
+    /// Starts the nodes, and waits until all serve and no shard moves.
+    pub(super) fn start(&mut self, setup: &Setup) -> Result<Routes, String> {
+        for node in 0..setup.nodes {
+            self.spawn(setup, &name(node))
+                .map_err(|error| format!("cannot start a node: {error}"))?;
+            let file = self.folder.join(name(node)).with_extension("json");
+            let ready =
+                self.await_start(|_| serde_json::from_slice(&fs::read(&file).ok()?).ok())?;
+            self.addresses.push(ready);
+        }
+        for node in 0..setup.nodes {
+            self.await_start(|nodes| {
+                let status: Value = nodes.get(node, "/status").ok()?;
+                let is_ready = status["peers"].as_array()?.len() + 1 == setup.nodes
+                    && status["consistency"] == setup.consistency.to_string().as_str()
+                    && status["verdict"]["service"] == "normal";
+                is_ready.then_some(())
+            })?;
+        }
+        let layout = setup.layout.layout();
+        let replicas = match layout {
+            Some(_) => self.await_start(Self::settled_replicas)?,
+            None => vec![(0..setup.nodes).collect()],
+        };
+        Ok(Routes { layout, replicas })
+    }
+
+    pub(super) fn redis_addresses(&self) -> Vec<SocketAddr> {
+        self.addresses.iter().map(|it| it.resp).collect()
+    }
+
+    /// Whether each node comes to hold the same as all other replicas of its shards.
+    pub(super) fn agree_by(&self, deadline: Instant) -> Result<bool, String> {
+        // A node without peers never reports agreement.
+        if self.addresses.len() == 1 {
+            return Ok(true);
+        }
+        for node in 0..self.addresses.len() {
+            while !is_unanimous(&self.get(node, "/agreement?within=250ms").map_err(failed(node))?) {
+                if Instant::now() >= deadline {
+                    return Ok(false);
+                }
+                thread::sleep(POLL_INTERVAL);
+            }
+        }
+        Ok(true)
+    }
+
+    /// The CPU time of every thread of every node, by thread id. It is empty where the system does not tell.
+    pub(super) fn thread_nanos(&self) -> BTreeMap<u64, u64> {
+        let threads = self.processes.iter().flat_map(|it| system::thread_nanos(it.id()));
+        threads.map(|(thread, [ran, _])| (thread, ran)).collect()
+    }
+
+    /// Fails if a node has ended, with the last line of its error output.
+    pub(super) fn check_running(&mut self) -> Result<(), String> {
+        for (node, process) in self.processes.iter_mut().enumerate() {
+            if let Ok(Some(status)) = process.try_wait() {
+                let output = fs::read_to_string(self.folder.join(name(node))).unwrap_or_default();
+                let last = output.lines().last().map(|it| format!("\n{it}")).unwrap_or_default();
+                return Err(format!("{} ended with {status}{last}", name(node)));
+            }
+        }
+        Ok(())
+    }
+
+    fn spawn(&mut self, setup: &Setup, name: &str) -> io::Result<()> {
+        let Setup { consistency, threads, nodes, .. } = *setup;
+        let mut flags = format!(
+            "node --name {name} --ready-file {name}.json --discovery off --durability none --listen 127.0.0.1:0 \
+             --resp 127.0.0.1:0 --http 127.0.0.1:0 --consistency {consistency} --threads {threads}"
+        );
+        flags.extend(self.addresses.iter().map(|it| format!(" --peer {}", it.listen)));
+        if let Some(layout) = setup.layout.layout() {
+            flags += &format!(" --shards {} --replicas {}", layout.shards(), layout.replicas());
+        } else if consistency == Consistency::Strong {
+            flags += &format!(" --voters {}", nodes.min(VOTERS_DEFAULT));
+        }
+        let mut command = self.group.command(env::current_exe()?);
+        // The user's settings could make it join a real cluster.
+        for (variable, _) in env::vars_os() {
+            if variable.to_string_lossy().to_uppercase().starts_with("QUORUMOR_") {
+                command.env_remove(variable);
+            }
+        }
+        command.args(flags.split(' ')).current_dir(&self.folder).env("RUST_LOG", "error");
+        command.stdin(Stdio::null()).stdout(Stdio::null());
+        let process = command.stderr(File::create(self.folder.join(name))?).spawn()?;
+        let adopted = self.group.adopt(process.id());
+        self.processes.push(process);
+        adopted
+    }
+
+    fn await_start<T>(&mut self, ask: impl Fn(&Self) -> Option<T>) -> Result<T, String> {
+        let start = Instant::now();
+        while start.elapsed() < LINKING_TIME_MAX {
+            self.check_running()?;
+            if let Some(answer) = ask(self) {
+                return Ok(answer);
+            }
+            thread::sleep(POLL_INTERVAL);
+        }
+        Err(format!(
+            "the cluster did not form within {LINKING_TIME_MAX:?}: lower --nodes or --shards"
+        ))
+    }
+
+    fn settled_replicas(&self) -> Option<Vec<Vec<usize>>> {
+        let size = self.addresses.len();
+        let status = self.get(0, "/shards").ok().filter(ShardsStatus::is_settled)?;
+        let shards = status.shards.iter().map(|shard| {
+            (0..size)
+                .filter(|node| shard.replicas.iter().any(|it| it.name == name(*node)))
+                .collect()
+        });
+        Some(shards.collect()).filter(|all: &Vec<Vec<_>>| {
+            status.nodes.len() == size && !all.iter().any(Vec::is_empty)
+        })
+    }
+
+    fn get<T: DeserializeOwned>(&self, node: usize, path: &str) -> io::Result<T> {
+        let address = self.addresses[node].http;
+        let (mut stream, mut response) = (connect(address)?, String::new());
+        stream.write_all(format!("GET {path} HTTP/1.0\r\nHost: {address}\r\n\r\n").as_bytes())?;
+        stream.read_to_string(&mut response)?;
+        Ok(serde_json::from_str(response.split_once("\r\n\r\n").unwrap_or_default().1)?)
+    }
+}
+
+impl Drop for Nodes {
+    fn drop(&mut self) {
+        for process in &mut self.processes {
+            // It may have ended already.
+            let _ = process.kill().and_then(|()| process.wait());
+        }
+    }
+}
+
+/// `converged` alone covers only the peers that are up.
+fn is_unanimous(agreement: &Value) -> bool {
+    agreement["converged"] == true && agreement["unreachable"].as_array().is_some_and(Vec::is_empty)
+}

@@ -1,0 +1,172 @@
+//! The clusters to measure, and their requests. Both follow from the flags alone.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+use std::{fmt, iter};
+
+use serde::{Deserialize, Serialize};
+
+use crate::lab::plan::config::Consistency;
+use crate::lab::plan::mix::{Mix, Zipf};
+use crate::lab::summary::layouts::{Scheme, Shape};
+use crate::server::Layout;
+use crate::text::counted;
+
+/// The sequence is cut short where its values would exceed this.
+const SEQUENCE_BYTES_MAX: usize = 256 << 20;
+
+const PIPELINE_REQUESTS_MAX: usize = 16;
+
+/// A client reads only after it has sent a whole pipeline, so that must fit into a socket's buffer.
+const PIPELINE_BYTES_MAX: usize = 32 << 10;
+
+/// What one row measures.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Setup {
+    pub(crate) consistency: Consistency,
+    pub(crate) workload: Mix,
+    pub(crate) layout: Shape,
+    pub(crate) nodes: usize,
+    pub(crate) threads: usize,
+}
+
+/// What all rows share.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Load {
+    pub(crate) keys: usize,
+    pub(crate) value_bytes: usize,
+    /// The length of the sequence that clients repeat.
+    pub(crate) requests: usize,
+    pub(crate) seed: u64,
+    pub(crate) duration: Duration,
+    /// How long the replicas may take to agree afterwards.
+    pub(crate) deadline: Duration,
+}
+
+/// The nodes that hold each key.
+pub(super) struct Routes {
+    pub(super) layout: Option<Layout>,
+    /// By shard.
+    pub(super) replicas: Vec<Vec<usize>>,
+}
+
+/// Encoded requests that are sent to a node at once.
+#[derive(Debug, Default)]
+pub(super) struct Pipeline {
+    pub(super) node: usize,
+    pub(super) bytes: Vec<u8>,
+    pub(super) reads: usize,
+    pub(super) writes: usize,
+}
+
+/// Each layout with each of the sizes that has enough nodes for its copies.
+pub(crate) fn clusters(layout: Option<Layout>, sizes: &[usize]) -> Vec<(Shape, usize)> {
+    let mut all = Vec::new();
+    for &nodes in sizes {
+        let whole = Shape { scheme: Scheme::Replicated, shards: 1, replicas: nodes };
+        let shapes = layout.map_or(vec![whole], |it| Shape::compared(it, nodes));
+        all.extend(shapes.into_iter().filter(|it| it.replicas <= nodes).map(|it| (it, nodes)));
+    }
+    all.sort_by_key(|(shape, nodes)| (shape.scheme as u8, *nodes));
+    all
+}
+
+impl fmt::Display for Setup {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { consistency, workload, layout, .. } = self;
+        let (nodes, threads) = (counted(self.nodes, "node"), counted(self.threads, "thread"));
+        write!(f, "{workload} on {nodes} ({consistency}, {layout}, {threads})")
+    }
+}
+
+impl Routes {
+    /// A random replica of the key.
+    pub(super) fn choose(&self, key: &str, random: &mut fastrand::Rng) -> usize {
+        let shard = self.layout.map_or(0, |it| usize::from(it.shard_of(key.as_bytes()).0));
+        self.replicas[shard][random.usize(..self.replicas[shard].len())]
+    }
+}
+
+impl Load {
+    /// Writes each key once.
+    pub(super) fn initial(&self, routes: &Routes) -> Vec<Pipeline> {
+        self.encode(routes, (0..self.keys).map(|key| (key, false)))
+    }
+
+    /// The requests that clients repeat.
+    pub(super) fn sequence(&self, routes: &Routes, workload: Mix) -> Vec<Pipeline> {
+        let (keys, mut random) = (Zipf::new(self.keys), fastrand::Rng::with_seed(self.seed).fork());
+        let length = self.requests.min(SEQUENCE_BYTES_MAX / self.value_bytes.max(1));
+        let draw = || (keys.sample(&mut random), random.f64() < workload.read_share());
+        self.encode(routes, iter::repeat_with(draw).take(length))
+    }
+
+    /// Takes each request's key, and whether it reads. One sequence for all nodes keeps the keys' skew: a node with cold
+    /// keys cannot run ahead.
+    fn encode(
+        &self,
+        routes: &Routes,
+        requests: impl Iterator<Item = (usize, bool)>,
+    ) -> Vec<Pipeline> {
+        let depth = (PIPELINE_BYTES_MAX / self.value_bytes.max(1)).clamp(1, PIPELINE_REQUESTS_MAX);
+        let (mut random, mut value) =
+            (fastrand::Rng::with_seed(self.seed), vec![0; self.value_bytes]);
+        let (mut all, mut open) = (Vec::new(), BTreeMap::<_, Pipeline>::new());
+        for (key, is_read) in requests {
+            let key = format!("key:{key}");
+            let node = routes.choose(&key, &mut random);
+            let pipeline = open.entry(node).or_default();
+            pipeline.node = node;
+            if is_read {
+                pipeline.bytes.extend(redis::Cmd::get(&key).get_packed_command());
+                pipeline.reads += 1;
+            } else {
+                random.fill(&mut value);
+                pipeline.bytes.extend(redis::Cmd::set(&key, &value).get_packed_command());
+                pipeline.writes += 1;
+            }
+            if pipeline.reads + pipeline.writes == depth {
+                all.extend(open.remove(&node));
+            }
+        }
+        all.extend(open.into_values());
+        all
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_layout_skips_the_sizes_that_cannot_hold_its_copies() {
+        let all = clusters(Layout::new(12, 3).ok(), &[3, 2]);
+        let all: Vec<_> = all.iter().map(|(shape, nodes)| format!("{shape} {nodes}")).collect();
+        assert_eq!(
+            all,
+            ["replicated 2", "replicated 3", "partitioned 2", "partitioned 3", "both 3"]
+        );
+    }
+
+    /// Redis Cluster puts `key:0` and `key:1` into the lower half of the slots, and `key:2` and `key:3` into the upper.
+    /// By Zipf's law, the first two get 71.8 % of the requests.
+    #[test]
+    fn requests_go_to_the_replicas_of_their_keys_in_the_workloads_proportions() {
+        let (duration, deadline) = Default::default();
+        let load = Load { keys: 4, value_bytes: 1, requests: 100_000, seed: 1, duration, deadline };
+        let routes =
+            Routes { layout: Layout::new(2, 2).ok(), replicas: vec![vec![0, 1], vec![1, 2]] };
+        let (mut requests, mut writes) = ([0; 3], 0);
+        for pipeline in load.sequence(&routes, Mix::YcsbB) {
+            let text = String::from_utf8_lossy(&pipeline.bytes);
+            let counts = ["GET", "SET"].map(|it| text.matches(it).count());
+            assert_eq!(counts, [pipeline.reads, pipeline.writes]);
+            requests[pipeline.node] += pipeline.reads + pipeline.writes;
+            writes += pipeline.writes;
+        }
+        assert!(writes.abs_diff(5_000) < 300, "{writes}");
+        for (count, expected) in requests.into_iter().zip([35_900, 50_000, 14_100]) {
+            assert!(count.abs_diff(expected) < 600, "{requests:?}");
+        }
+    }
+}

@@ -1,0 +1,139 @@
+//! One run: start the nodes, write every key, apply the load, and wait until the replicas are equal.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::thread::{self, ScopedJoinHandle};
+use std::time::{Duration, Instant};
+
+use super::clients::{Client, Connection, failed};
+use super::nodes::Nodes;
+use super::plan::{Load, Routes, Setup};
+use super::report::Run;
+use crate::lab::error::LINKING_TIME_MAX;
+use crate::lab::summary::statistics::{Samples, Summary};
+
+/// Connections to each node. The usual numbers of threads divide it, and so get equal shares.
+const CONNECTIONS: usize = 48;
+
+/// Clients get up to half of the cores, and a number of threads that divides the connections.
+const CLIENT_THREADS: [usize; 6] = [8, 6, 4, 3, 2, 1];
+
+/// The writes whose convergence is timed. Each has its own thread, so that a slow one delays no other.
+pub(in crate::lab) const PROBES: u32 = 40;
+
+/// What the clients saw.
+struct Served {
+    reads: usize,
+    writes: usize,
+    duration: Duration,
+    ended: Instant,
+    convergence_ms: Summary,
+}
+
+pub(super) fn cores() -> usize {
+    thread::available_parallelism().map_or(1, usize::from)
+}
+
+/// Makes one run, with an empty `folder` for the nodes. Blocks.
+pub(crate) fn measure(setup: Setup, load: &Load, folder: &Path) -> Result<Run, String> {
+    let mut nodes = Nodes::new(folder).map_err(|error| format!("cannot start nodes: {error}"))?;
+    let run = nodes.start(&setup).and_then(|routes| measure_on(&nodes, &routes, setup, load));
+    nodes.check_running().and(run)
+}
+
+fn measure_on(nodes: &Nodes, routes: &Routes, setup: Setup, load: &Load) -> Result<Run, String> {
+    let addresses = nodes.redis_addresses();
+    Client::connect(&addresses, 1)?.replay(load.initial(routes).iter())?;
+    if !nodes.agree_by(Instant::now() + LINKING_TIME_MAX)? {
+        return Err("the keys did not reach all replicas before the load: lower --keys".to_owned());
+    }
+    let before = nodes.thread_nanos();
+    let Served { reads, writes, duration, ended, convergence_ms } =
+        apply(&addresses, routes, setup, load)?;
+    // Replication that lags behind the load is part of its cost.
+    let replicas_equal = nodes.agree_by(ended + load.deadline)?;
+    let busiest_thread_seconds = busiest_seconds(&before, &nodes.thread_nanos());
+    let (operations, seconds) = ((reads + writes) as f64, duration.as_secs_f64());
+    Ok(Run {
+        setup,
+        reads,
+        writes,
+        seconds,
+        ops_per_second: operations / seconds,
+        busiest_thread_seconds,
+        projected_ops_per_second: busiest_thread_seconds.map(|it| operations / it),
+        convergence_ms,
+        replicas_equal,
+    })
+}
+
+fn apply(
+    nodes: &[SocketAddr],
+    routes: &Routes,
+    setup: Setup,
+    load: &Load,
+) -> Result<Served, String> {
+    let (sequence, peers) = (load.sequence(routes, setup.workload), setup.layout.replicas - 1);
+    let threads = CLIENT_THREADS.into_iter().find(|it| 2 * it <= cores()).unwrap_or(1);
+    let connections = CONNECTIONS.next_multiple_of(setup.threads).div_ceil(threads);
+    let clients = (0..threads).map(|_| Client::connect(nodes, connections));
+    let clients = clients.collect::<Result<Vec<_>, _>>()?;
+    let (mut random, mut probes) = (fastrand::Rng::with_seed(load.seed), Vec::new());
+    for key in (0..PROBES).filter(|_| peers > 0).map(|it| format!("probe:{it}")) {
+        let node = routes.choose(&key, &mut random);
+        probes.push((key, node, Connection::open(nodes[node]).map_err(failed(node))?));
+    }
+
+    let start = Instant::now();
+    let end = start + load.duration;
+    thread::scope(|scope| {
+        let clients = Vec::from_iter(clients.into_iter().enumerate().map(|(at, mut client)| {
+            let pipelines = sequence.iter().cycle().skip(at * sequence.len() / threads);
+            scope.spawn(move || client.replay(pipelines.take_while(|_| Instant::now() < end)))
+        }));
+        let probes =
+            Vec::from_iter(probes.into_iter().zip(1..).map(|((key, node, mut connection), at)| {
+                let due = start + load.duration * at / (PROBES + 1);
+                thread::sleep(due.saturating_duration_since(Instant::now()));
+                scope.spawn(move || {
+                    connection.probe(&key, peers, end + load.deadline).map_err(failed(node))
+                })
+            }));
+        let (counts, ended) = (join(clients)?, Instant::now());
+        let times = join(probes)?;
+        let unconfirmed = times.iter().filter(|it| it.is_none()).count();
+        Ok(Served {
+            reads: counts.iter().map(|it| it.0).sum(),
+            writes: counts.iter().map(|it| it.1).sum(),
+            duration: ended - start,
+            ended,
+            convergence_ms: Samples::new(times.into_iter().flatten().collect(), unconfirmed)
+                .summary(),
+        })
+    })
+}
+
+fn join<T>(threads: Vec<ScopedJoinHandle<'_, Result<T, String>>>) -> Result<Vec<T>, String> {
+    threads.into_iter().map(|it| it.join().expect("clients return their errors")).collect()
+}
+
+/// The most CPU time that one thread took between two readings, if the system counts it.
+fn busiest_seconds(before: &BTreeMap<u64, u64>, after: &BTreeMap<u64, u64>) -> Option<f64> {
+    let spent = after.iter().map(|(id, nanos)| nanos.saturating_sub(*before.get(id).unwrap_or(&0)));
+    spent.max().filter(|nanos| *nanos > 0).map(|nanos| nanos as f64 / 1e9)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_busiest_thread_is_the_one_that_ran_most_during_the_load() {
+        let before = BTreeMap::from([(1, 9_000_000_000), (2, 250_000_000), (3, 7)]);
+        let after = BTreeMap::from([(1, 9_100_000_000), (2, 750_000_000), (4, 300_000_000)]);
+        assert_eq!(busiest_seconds(&before, &after), Some(0.5));
+        assert_eq!(busiest_seconds(&before, &before), None);
+        assert_eq!(busiest_seconds(&BTreeMap::new(), &BTreeMap::new()), None);
+    }
+}
