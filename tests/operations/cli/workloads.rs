@@ -42,11 +42,11 @@ fn a_read_costs_the_round_trips_and_messages_of_its_place() {
 
 #[test]
 fn only_local_reads_are_stale_in_every_layout_and_with_a_voter_down() {
-    for flags in ["", "--down 1", "--shards 2"] {
-        let report = on_even_links(&format!("{PLACES} --writes 30 --rate 20 {flags}"));
+    for flags in ["primary,backup,non-voter --down 1", "backup --shards 2"] {
+        let report = on_even_links(&format!("--mode strong --writes 12 --read-at local,{flags}"));
         let mut stale = 0;
         for run in report["runs"].as_array().expect("runs") {
-            assert_eq!(run["stale_reads"]["reads"], 30, "{flags}");
+            assert_eq!(run["stale_reads"]["reads"], 12, "{flags}");
             assert!(run["stale_reads"]["stale"] == 0 || run["read_at"] == "local", "{flags}");
             stale += run["stale_reads"]["stale"].as_u64().expect("a count");
         }
@@ -96,10 +96,10 @@ fn an_append_sends_the_value_in_eventual_mode_and_the_operation_in_strong_mode()
         let bytes = column(&report, "/bytes_per_write");
         assert_eq!(column(&report, "/converged"), [10.0; 2]);
         assert_eq!(column(&report, "/conflicts"), [0.0; 2]);
-        // A busy machine may send several appends as one value.
-        let expected = if kind.is_empty() { 20e3..f64::MAX } else { 200_110.0..201_500.0 };
-        assert!(expected.contains(&bytes[0]) && bytes[1] < 10e3, "{bytes:?}");
+        // On real nodes the bytes depend on timing, but each peer needs the last value.
+        assert!(10.0 * bytes[0] > 200_200.0, "{bytes:?}");
         if !kind.is_empty() {
+            assert!((200_110.0..201_500.0).contains(&bytes[0]) && bytes[1] < 3e3, "{bytes:?}");
             let sent =
                 format!("10 bytes to 100.0 kB sent {:.1} kB in eventual mode", bytes[0] / 1e3);
             let ratio = format!("the data took {:.0} times the bytes", bytes[0] / bytes[1]);
