@@ -105,16 +105,17 @@ impl Endpoint {
         self.address.port.unwrap_or(self.instance.get().port(HTTP_PORT, HTTP_PORT))
     }
 
-    /// What to do if nothing listens at the address.
-    fn cure(&self) -> String {
+    /// What to do if nothing listens at the address, which the command takes as `flag`.
+    pub(super) fn cure(&self, flag: &str) -> String {
         let host = &self.address.host;
         if host != "localhost" && !host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback()) {
             return REMOTE_CURE.to_owned();
         }
         match self.instance.get() {
             Instance::FIRST => {
-                "Start one with `quorumor node`, or name another with --instance N or --http PORT"
-                    .to_owned()
+                format!(
+                    "Start one with `quorumor node`, or name another with --instance N or {flag} PORT"
+                )
             }
             instance => format!("Start it with `quorumor node --instance {instance}`"),
         }
@@ -257,7 +258,7 @@ pub(super) enum FetchError {
     #[error("the node does not answer; check its log and its --http address")]
     Silent,
     #[error(
-        "the server does not speak HTTP or closed the connection: {0}; check the --http address"
+        "the server does not speak HTTP or closed the connection: {0}; use the node's HTTP address"
     )]
     Http(#[from] hyper::Error),
     #[error(
@@ -268,7 +269,7 @@ pub(super) enum FetchError {
     Body(Box<dyn std::error::Error + Send + Sync>),
     #[error("{1}")]
     Refused(StatusCode, String),
-    #[error("the response is not JSON: {0}; check the --http address")]
+    #[error("the response is not JSON: {0}; use the node's HTTP address")]
     Json(#[from] serde_json::Error),
     #[error(transparent)]
     Password(#[from] PasswordError),
@@ -320,7 +321,7 @@ impl Connection {
         let addresses = task::spawn_blocking(look_up).await?;
         let stream =
             TcpStream::connect(&addresses[..]).await.map_err(|error| match error.kind() {
-                io::ErrorKind::ConnectionRefused => FetchError::NoNode(to.cure()),
+                io::ErrorKind::ConnectionRefused => FetchError::NoNode(to.cure("--http")),
                 _ => error.into(),
             })?;
         // The node is asked by its address, whatever name led to it: it takes no other.

@@ -14,7 +14,7 @@
 //! - Without a profile, or with one that changes nothing, none of this is in the way.
 //!
 //! Timers wake some 50 to 100 µs late. [`LEAD`] hands packets over that much early, so that the
-//! mean is right and links of a millisecond can be emulated; what remains is printed by the bench.
+//! mean is right and links of a millisecond can be emulated; [`Emulation::delays`] shows what remains.
 //!
 //! Left out: emulation by the receiver, and a medium shared by several processes.
 
@@ -47,6 +47,8 @@ const LINKS_MAX: usize = 4096;
 const PROFILE_BYTES_MAX: u64 = 4 << 20;
 /// How early packets are handed over, against timers that wake late.
 const LEAD: Duration = Duration::from_micros(60);
+/// How many packets are timed: enough for a steady median.
+const DELAYS_MAX: usize = 1_000;
 
 /// The network around one node. Clones are handles to the same network.
 #[derive(Clone)]
@@ -89,14 +91,15 @@ struct State {
     links: HashMap<SocketAddr, LinkState>,
     /// The link of strangers beyond [`LINKS_MAX`].
     strangers: LinkState,
-    /// Packets on their way, by due time and then by arrival.
-    held: BTreeMap<(Instant, u64), Packet>,
+    /// Packets on their way, by due time and then by arrival, each with when it was sent.
+    held: BTreeMap<(Instant, u64), (Instant, Packet)>,
     held_bytes: usize,
     /// Counts packets, so that equal times keep their order.
     next: u64,
     /// Wakes the task that delivers.
     deliverer: Option<Waker>,
     count: EmulationCount,
+    delays: Vec<(Duration, Duration)>,
 }
 
 impl Emulation {
@@ -119,6 +122,7 @@ impl Emulation {
             next: 0,
             deliverer: None,
             count: EmulationCount::default(),
+            delays: Vec::new(),
         };
         Self(Arc::new(Shared { profile, state: Mutex::new(state) }))
     }
@@ -157,6 +161,7 @@ impl Emulation {
     pub fn begin(&self, at: Instant) {
         let mut state = self.0.state.lock();
         state.start = at;
+        state.delays.clear();
         // Link states remember times by the old zero.
         state.links.clear();
         state.strangers = LinkState::new(self.0.profile.default_link());
@@ -165,6 +170,11 @@ impl Emulation {
     /// What has been done so far.
     pub fn count(&self) -> EmulationCount {
         self.0.state.lock().count
+    }
+
+    /// The planned and the actual delay of the first packets that waited for a timer since [`begin`](Self::begin).
+    pub(crate) fn delays(&self) -> Vec<(Duration, Duration)> {
+        self.0.state.lock().delays.clone()
     }
 
     /// The profile's latency to `address` and back.
@@ -289,23 +299,23 @@ impl State {
             Fate::Drop(DropReason::Cut) => self.count.cut += 1,
             Fate::Drop(DropReason::QueueFull) => self.count.queue_full += 1,
             Fate::Deliver { after, again } => {
-                self.hold(now + after, transmit, contents);
+                self.hold(now, after, transmit, contents);
                 if let Some(again) = again {
                     self.count.duplicated += 1;
-                    self.hold(now + again, transmit, contents);
+                    self.hold(now, again, transmit, contents);
                 }
             }
         }
     }
 
-    fn hold(&mut self, due: Instant, transmit: &Transmit<'_>, contents: &[u8]) {
+    fn hold(&mut self, now: Instant, delay: Duration, transmit: &Transmit<'_>, contents: &[u8]) {
         if self.held_bytes + contents.len() > HELD_BYTES_MAX {
             self.count.queue_full += 1;
             return;
         }
         self.held_bytes += contents.len();
         self.next += 1;
-        self.held.insert((due, self.next), Packet::outgoing(transmit, contents));
+        self.held.insert((now + delay, self.next), (now, Packet::outgoing(transmit, contents)));
     }
 
     /// Takes out what is due by `now`, in order.
@@ -314,8 +324,12 @@ impl State {
         while let Some(first) = self.held.first_entry()
             && first.key().0.saturating_duration_since(now) <= LEAD
         {
-            self.held_bytes -= first.get().bytes.len();
-            due.push(first.remove());
+            let ((at, _), (sent, packet)) = first.remove_entry();
+            if self.delays.len() < DELAYS_MAX && at - sent > LEAD {
+                self.delays.push((at - sent, now.saturating_duration_since(sent)));
+            }
+            self.held_bytes -= packet.bytes.len();
+            due.push(packet);
         }
         due
     }
@@ -397,6 +411,17 @@ mod tests {
         let bytes: Vec<u8> = due.iter().map(|held| held.bytes[0]).collect();
         assert_eq!(bytes, [1, 11, 2]);
         assert_eq!(state.held_bytes, 0);
+    }
+
+    #[test]
+    fn a_late_timer_shows_in_the_delays() {
+        let (late, minute) = (emulation("[default]\nlatency = '60s'"), Duration::from_secs(60));
+        offer(&late, "127.0.0.1:1", &[0; DELAYS_MAX + 1], Some(1));
+        let (due, _) = *late.0.state.lock().held.keys().next().unwrap();
+        late.0.state.lock().take_due(due + 3 * minute);
+        assert_eq!(late.delays(), [(minute, 4 * minute); DELAYS_MAX]);
+        late.begin(Instant::now());
+        assert_eq!(late.delays(), []);
     }
 
     #[test]

@@ -28,6 +28,8 @@ pub struct JournalCounts {
 #[derive(Debug, Default)]
 pub(super) struct Counters {
     counts: Mutex<JournalCounts>,
+    /// The time of all syncs. It changes under the lock of `counts`.
+    sync_time: Mutex<Duration>,
     files: Mutex<Files>,
 }
 
@@ -53,6 +55,12 @@ impl Counters {
         counts.syncs += 1;
         counts.sync_last = took;
         counts.sync_longest = counts.sync_longest.max(took);
+        *self.sync_time.lock() += took;
+    }
+
+    pub(super) fn syncs(&self) -> (u64, Duration) {
+        let counts = self.counts.lock();
+        (counts.syncs, *self.sync_time.lock())
     }
 
     pub(super) fn discard(&self, records: u64) {

@@ -449,6 +449,11 @@ impl Journal {
         self.shared.counters.counts()
     }
 
+    /// The number of syncs so far, and their total time.
+    pub(crate) fn syncs(&self) -> (u64, Duration) {
+        self.shared.counters.syncs()
+    }
+
     /// The directory that it is in.
     pub fn directory(&self) -> &Directory {
         &self.shared.directory

@@ -29,8 +29,16 @@ impl Relay for Endpoint {
                 Err(other_version())
             }
             Err(FetchError::Refused(_, why)) => Err(AttachError::Refused(why)),
-            Err(error) => Err(AttachError::Unreachable(error.to_string())),
+            Err(error) => Err(AttachError::Unreachable(explain(self, error))),
         }
+    }
+}
+
+/// `compare` has no `--http`, so the advice names `--attach`.
+fn explain(endpoint: &Endpoint, error: FetchError) -> String {
+    match error {
+        FetchError::NoNode(_) => FetchError::NoNode(endpoint.cure("--attach")).to_string(),
+        other => other.to_string(),
     }
 }
 
@@ -56,7 +64,8 @@ pub(super) async fn measure(
         (exit, format!("{endpoint}: {error}"))
     };
     let status = client::fetch(endpoint, Method::GET, "/status", Duration::ZERO).await;
-    let status = status.map_err(|error| (error.exit(), format!("{endpoint}: {error}")))?;
+    let status = status
+        .map_err(|error| (error.exit(), format!("{endpoint}: {}", explain(endpoint, error))))?;
     let coordinator = status["node"].as_str().and_then(|id| id.parse().ok());
     let coordinator = coordinator.ok_or_else(|| failed(other_version()))?;
     let shutdown = Shutdown::listen().map_err(|error| (Exit::Failed, error.to_string()))?;

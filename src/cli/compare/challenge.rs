@@ -31,9 +31,9 @@ pub(super) async fn run(options: &Options, challenge: Challenge) -> Exit {
             signals.next().await;
             None
         };
-        let run = async { Some(program::attempt(name, &challenge, topology, seed).await) };
-        let Some(run) = Box::pin(future::or(stop, run)).await else { break };
-        grades.push(Grade::of(&challenge, name, run));
+        let run = async { Some(program::grade(name, &challenge, topology, seed).await) };
+        let Some(grade) = Box::pin(future::or(stop, run)).await else { break };
+        grades.push(grade);
         progress.inc(1);
     }
     progress.finish_and_clear();

@@ -12,7 +12,7 @@ use crate::protocol::profile::topology::Topology;
 use crate::text::{counted, printable, spreadsheet_cell};
 
 /// The keys of a grade or of its sheet. New ones go last, because scripts count the earlier ones.
-const CSV_COLUMNS: [&str; 15] = [
+const CSV_COLUMNS: [&str; 17] = [
     "program",
     "verdict",
     "messages_per_operation",
@@ -28,6 +28,8 @@ const CSV_COLUMNS: [&str; 15] = [
     "topology",
     "seed",
     "reasons",
+    "lost_with_partitions",
+    "warnings",
 ];
 
 const DEFINITIONS: &str = "As in Maelstrom, messages between nodes are divided by broadcasts plus reads, and a \
@@ -48,17 +50,24 @@ impl Sheet {
     pub(crate) fn text(&self) -> String {
         let mut text = String::new();
         write_wrapped(&mut text, "", &self.setting(), "");
-        let names = ["program", "verdict", "msgs/op", "median ms", "max ms", "lost"];
+        let mut names = vec!["program", "verdict", "msgs/op", "median ms", "max ms", "lost"];
         let mut rows: Vec<_> = self.grades.iter().map(row).collect();
         rows.extend(self.challenge.limits.map(|it| {
             let limits = [it.messages_per_operation, it.median_ms, it.max_ms];
             let names = ["(limits)".to_owned(), String::new()].into_iter();
             names.chain(limits.map(|it| format!("< {it}"))).chain(["0".to_owned()]).collect()
         }));
+        if self.challenge.second_run().is_some() {
+            names.push("lost in cuts");
+            let lost = self.grades.iter().map(|it| it.lost_with_partitions).chain([Some(0)]);
+            rows.iter_mut().zip(lost).for_each(|(row, lost)| row.push(or_dash(lost)));
+        }
         text += &format!("\n{}\n\n", table::fitted(&names, &rows, 1, None));
         for grade in &self.grades {
             let overload = grade.figures.filter(|it| it.overloaded).map(|_| OVERLOAD);
-            for remark in grade.reasons.iter().map(String::as_str).chain(overload) {
+            for remark in
+                grade.reasons.iter().chain(&grade.warnings).map(String::as_str).chain(overload)
+            {
                 let lines: Vec<_> = remark.lines().map(printable).collect();
                 text += &format!("{}: {}\n", printable(&grade.program), lines.join("\n  "));
             }
@@ -95,22 +104,28 @@ impl Sheet {
     fn setting(&self) -> String {
         let Challenge { name, nodes, rate, latency_ms, has_partitions, load, .. } = self.challenge;
         format!(
-            "Challenge {name}: {}, topology {}, {latency_ms} ms links{}, {rate} operations/s for {load:?}, seed {}.",
+            "Challenge {name}: {}, topology {}, {latency_ms} ms links{}, {rate} operations/s for {load:?}, seed {}.{}",
             counted(nodes, "node"),
             self.topology,
             if has_partitions { " with partitions" } else { "" },
-            self.seed
+            self.seed,
+            self.challenge
+                .second_run()
+                .map_or("", |_| " A second run cuts links, and counts only lost values.")
         )
     }
 }
 
 fn row(grade: &Grade) -> Vec<String> {
-    let time = |ms: Option<u64>| ms.map_or("-".to_owned(), |it| it.to_string());
     let figures = grade.figures.map_or(["-"; 4].map(str::to_owned), |it| {
         let cost = format!("{:.1}", it.messages_per_operation);
-        [cost, time(it.median_ms), time(it.max_ms), it.lost.to_string()]
+        [cost, or_dash(it.median_ms), or_dash(it.max_ms), it.lost.to_string()]
     });
     [printable(&grade.program), cell(&json!(grade.verdict))].into_iter().chain(figures).collect()
+}
+
+fn or_dash(number: Option<impl ToString>) -> String {
+    number.map_or("-".to_owned(), |it| it.to_string())
 }
 
 /// Stays on one line: of an error it takes the first.
@@ -146,22 +161,27 @@ mod tests {
             false,
         );
         history.messages = 47;
-        let grades = vec![
+        history.warnings.push("remove x".to_owned());
+        let mut grades = vec![
             Grade::of(&challenge, "=a\x1b", Err("n0 ended early.\nIts log".to_owned())),
             Grade::of(&challenge, "b.py", Ok(history)),
         ];
+        grades[1].add_partitions(Ok(History::default()));
         let (sheet, mut csv) =
             (Sheet { challenge, topology: Topology::Grid, seed: 1, grades }, Vec::new());
         sheet.write_csv(&mut csv).unwrap();
         assert_eq!(
             String::from_utf8(csv).unwrap().lines().skip(1).collect::<Vec<_>>(),
             [
-                "'=a\\u{1b},error,,,,,,,,,,3d,grid,1,n0 ended early.",
-                "b.py,fail,23.5,450,450,0,1,1,1,47,false,3d,grid,1,the median latency of 450 ms is not below 400 ms"
+                "'=a\\u{1b},error,,,,,,,,,,3d,grid,1,n0 ended early.,,",
+                "b.py,fail,23.5,450,450,0,1,1,1,47,false,3d,grid,1,the median latency of 450 ms is not below 400 ms,0,remove x"
             ]
         );
         let text = sheet.text().split_whitespace().collect::<Vec<_>>().join(" ");
-        assert!(text.contains("b.py fail 23.5 450 450 0 (limits) < 30 < 400 < 600"), "{text}");
-        assert!(!text.contains('\x1b'), "{text}");
+        assert!(
+            text.contains("b.py fail 23.5 450 450 0 0 (limits) < 30 < 400 < 600 0 0"),
+            "{text}"
+        );
+        assert!(text.contains("b.py: remove x") && !text.contains('\x1b'), "{text}");
     }
 }

@@ -66,9 +66,14 @@ const ALL: [Challenge; 5] = [
 ];
 
 impl Challenge {
-    /// How long one program takes, without its start.
+    /// How long one program takes, without its starts.
     pub(crate) fn duration(&self) -> Duration {
-        self.load + self.recovery
+        self.load + self.recovery + self.second_run().map_or(Duration::ZERO, |it| it.duration())
+    }
+
+    /// An exercise with limits also demands that the solution still survives partitions.
+    pub(in crate::lab) fn second_run(&self) -> Option<Self> {
+        self.limits.map(|_| Self { has_partitions: true, limits: None, ..*self })
     }
 
     pub(crate) fn profile(&self) -> Profile {
@@ -102,7 +107,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_3c_cuts_links_and_they_heal_as_the_load_ends() {
+    fn links_are_cut_in_3c_and_in_second_runs_and_heal_as_the_load_ends() {
+        assert_eq!(ALL.map(|it| it.duration().as_secs()), [30, 30, 30, 60, 60]);
+        for second in ALL.iter().filter_map(Challenge::second_run) {
+            assert_eq!(second.profile().quiet_from(), Some(second.load), "{second}");
+        }
         for challenge in ALL {
             let profile = challenge.profile();
             let healed = if challenge.name == "3c" { challenge.load } else { Duration::ZERO };

@@ -4,6 +4,7 @@
 //! side. All runs in the cluster's current mode come first, so the mode changes at most once and back.
 
 mod clock;
+mod disks;
 mod run;
 mod session;
 mod slowest;
@@ -25,6 +26,7 @@ use crate::server::rpc::probe::{
     Command, Description, LEASE, OPERATIONS_MAX, Structure, Terms, VALUES_BYTES_MAX, Variation,
 };
 use crate::server::rpc::{Request, Responses};
+use disks::Disks;
 use run::{READ_KEYS, Runner};
 use session::Session;
 use slowest::Delays;
@@ -220,6 +222,7 @@ impl Attached<'_> {
         let mut points = self.points(cluster, session.names().len());
         points.sort_by_key(|it| it.configuration.consistency != consistency(mode));
         let (total, mut spreading) = (points.len() * self.config.runs, None);
+        let disks_at_start = Disks::read(session).await?;
         for point in &points {
             if point.configuration.consistency != consistency(mode) {
                 mode = if point.is_strong() { Mode::Strong } else { Mode::Eventual };
@@ -245,7 +248,9 @@ impl Attached<'_> {
             let (mut delays, mut reads) = (Delays::default(), Vec::new());
             for run in 0..self.config.runs {
                 (self.report)(Update::Run { point, total });
+                let before = Disks::read(session).await?;
                 let (recorder, mut observed) = runner.run(run, &mut delays).await?;
+                let disks = Disks::read(session).await?.since(&before);
                 if session.ready().await?.values().any(|it| (it.mode, it.epoch) != (mode, epoch)) {
                     session.ask_all(|_| Command::KeepMode).await?;
                     return Err(AttachError::ModeChanged);
@@ -258,7 +263,9 @@ impl Attached<'_> {
                 let mut point = point.clone();
                 point.configuration.nodes = session.live().len();
                 reads.extend(&observed.reads);
-                into.runs.push(Run::new(&point, run, &recorder, observed));
+                let mut run = Run::new(&point, run, &recorder, observed);
+                disks.note(&mut run);
+                into.runs.push(run);
             }
             let slowest = delays.describe(&session.names());
             let (slowest, reads) =
@@ -267,6 +274,8 @@ impl Attached<'_> {
                 into.notes.push(format!("In {mode} mode with {wanted}: {slowest}. {reads}."));
             }
         }
+        let disks = Disks::read(session).await?.since(&disks_at_start);
+        into.notes.extend(disks.describe(&session.names()));
         Ok(())
     }
 

@@ -31,6 +31,7 @@ pub(crate) struct History {
     invented: Option<(String, usize)>,
     /// Between nodes, until the final reads end.
     pub(in crate::lab) messages: u64,
+    pub(in crate::lab) warnings: Vec<String>,
 }
 
 #[derive(Default)]
@@ -47,11 +48,15 @@ struct Sightings {
 pub(crate) struct Grade {
     pub(in crate::lab) program: String,
     pub(in crate::lab) verdict: Verdict,
-    /// Absent if the program did not run to the end.
+    /// Of the first run; absent if that did not end.
     #[serde(flatten)]
     pub(in crate::lab) figures: Option<Figures>,
     /// Why it did not pass.
     pub(in crate::lab) reasons: Vec<String>,
+    /// The values lost in the second run; `None` unless there was one, and it ended.
+    pub(in crate::lab) lost_with_partitions: Option<usize>,
+    /// What Maelstrom would reject. It does not change the verdict.
+    pub(in crate::lab) warnings: Vec<String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -129,6 +134,11 @@ impl History {
         all.filter_map(|(number, it)| Some((number, it.known.and(it.missing_at)?)))
     }
 
+    fn describe_loss(&self) -> Option<String> {
+        let ((value, node), lost) = (self.lost().next()?, counted(self.lost().count(), "value"));
+        Some(format!("{lost} did not reach every node; for example, n{node} lacks {value}"))
+    }
+
     fn figures(&self) -> Figures {
         let stable = self.values.iter().filter(|it| it.missing_at.is_none());
         let mut latencies: Vec<_> = stable
@@ -154,10 +164,7 @@ impl History {
         if figures.acknowledged == 0 {
             reasons.push("no broadcast got broadcast_ok".to_owned());
         }
-        reasons.extend(self.lost().next().map(|(value, node)| {
-            let lost = counted(figures.lost, "value");
-            format!("{lost} did not reach every node; for example, n{node} lacks {value}")
-        }));
+        reasons.extend(self.describe_loss());
         reasons.extend(self.invented.iter().map(|(value, node)| {
             format!("n{node} returned {value}, which had not been broadcast")
         }));
@@ -182,6 +189,7 @@ impl History {
 impl Grade {
     /// Grades a run, or records the error that ended it.
     pub(crate) fn of(challenge: &Challenge, program: &str, run: Result<History, String>) -> Self {
+        let warnings = run.as_ref().map(|it| it.warnings.clone()).unwrap_or_default();
         let (verdict, figures, reasons) = match run {
             Ok(history) => {
                 let figures = history.figures();
@@ -194,7 +202,27 @@ impl Grade {
             }
             Err(error) => (Verdict::Error, None, vec![error]),
         };
-        Self { program: program.to_owned(), verdict, figures, reasons }
+        Self {
+            program: program.to_owned(),
+            verdict,
+            figures,
+            reasons,
+            lost_with_partitions: None,
+            warnings,
+        }
+    }
+
+    /// Adds the run with partitions, in which only lost values count.
+    pub(in crate::lab) fn add_partitions(&mut self, run: Result<History, String>) {
+        self.lost_with_partitions = run.as_ref().ok().map(|it| it.lost().count());
+        let failure = match run {
+            Ok(history) => history.describe_loss().map(|it| (Verdict::Fail, it)),
+            Err(error) => Some((Verdict::Error, error)),
+        };
+        if let Some((verdict, reason)) = failure {
+            self.verdict = self.verdict.max(verdict);
+            self.reasons.push(format!("with partitions, {reason}"));
+        }
     }
 
     pub(crate) fn worst(all: &[Self]) -> Verdict {
@@ -274,6 +302,27 @@ mod tests {
             let grade = grade(challenge, with_latencies(latencies, messages));
             assert_eq!(grade.reasons.concat(), failed);
             assert_eq!(grade.verdict == Verdict::Pass, failed.is_empty());
+        }
+    }
+
+    #[test]
+    fn the_run_with_partitions_is_judged_on_lost_values_alone() {
+        let slow = || with_latencies([0, 4_000, 5_000], 9_999);
+        let mut lossy = slow();
+        read(&mut lossy, 2, 9_000, &[1], true);
+        let loss = "with partitions, 2 values did not reach every node; for example, n2 lacks 0";
+        for (run, expected) in [
+            (Ok(slow()), (Verdict::Pass, Some(0), "")),
+            (Ok(lossy), (Verdict::Fail, Some(2), loss)),
+            (Err("n1 ended".to_owned()), (Verdict::Error, None, "with partitions, n1 ended")),
+        ] {
+            let mut grade = grade("3d", with_latencies([0, 100, 200], 6));
+            grade.add_partitions(run);
+            assert_eq!(
+                (grade.verdict, grade.lost_with_partitions, &*grade.reasons.concat()),
+                expected
+            );
+            assert_eq!(grade.figures.unwrap().max_ms, Some(200));
         }
     }
 

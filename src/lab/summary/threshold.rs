@@ -150,7 +150,7 @@ impl Threshold {
     /// What it says about `now`, given what the baseline measured for the same configuration.
     pub fn check(&self, now: &Summarised, baseline: Option<&Summarised>) -> Finding {
         let found = self.metric.of(now);
-        if found.is_none() && !self.metric.is_time() {
+        if found.is_none() && !self.metric.is_time() || self.metric.lacks_writes(now) {
             return Finding::Unknown;
         }
         let (found, bound) = match self.bound {
@@ -166,13 +166,23 @@ impl Threshold {
         };
         if self.operator.applies(found, bound) { Finding::Crossed } else { Finding::Kept }
     }
-}
 
-/// The rows to which conditions apply, with their positions. Beside programs, Quorumor's rows are only a reference.
-pub(in crate::lab) fn judged(rows: &[Row]) -> impl Iterator<Item = (usize, &Row)> {
-    let is_program = |row: &Row| row.totals.conditions.program.is_some();
-    let has_programs = rows.iter().any(is_program);
-    rows.iter().enumerate().filter(move |(_, row)| is_program(row) == has_programs)
+    /// The rows to which it applies, with their positions. Beside programs, Quorumor's rows are only a reference, except
+    /// for the metrics that depend on keys and values, which a program does not get.
+    pub(in crate::lab) fn judged<'a>(
+        &self,
+        rows: &'a [Row],
+    ) -> impl Iterator<Item = (usize, &'a Row)> {
+        let is_program = |row: &Row| row.totals.conditions.program.is_some();
+        let judges_all = matches!(self.metric, Metric::BytesPerWrite | Metric::Conflicts)
+            || !rows.iter().any(is_program);
+        // Rows without writes are skipped. If there are no others, they stay, so that the verdict is unknown.
+        let lacks_writes = move |row: &Row| self.metric.lacks_writes(&row.summary);
+        let all_lack = rows.iter().all(lacks_writes);
+        rows.iter().enumerate().filter(move |(_, row)| {
+            (judges_all || is_program(row)) && lacks_writes(row) == all_lack
+        })
+    }
 }
 
 impl Metric {
@@ -199,6 +209,12 @@ impl Metric {
             Metric::BytesPerWrite => summary.bytes_per_write.median,
             Metric::AckedPerSecond => summary.acked_per_second.median,
         }
+    }
+
+    /// Whether it is a time, cost or rate of writes, and the load had none.
+    fn lacks_writes(self, summary: &Summarised) -> bool {
+        summary.writes == 0
+            && !matches!(self, Self::Lost | Self::Diverged | Self::Unfinished | Self::Conflicts)
     }
 
     /// Whether it is a time.
@@ -343,6 +359,18 @@ mod tests {
         run.converge_ms.p99 = None;
         assert_eq!(check("p99>1000000s", run.clone()), Finding::Crossed);
         assert_eq!(check("p99<1000000s", run), Finding::Kept);
+    }
+
+    #[test]
+    fn a_load_without_writes_is_not_judged_on_their_times() {
+        let reads = RunResult { writes: 0, nodes: 5, ..sample_run(0, 1) };
+        let rows = Row::group(&[reads.clone().into(), sample_run(0, 1).into()]);
+        let limit: Threshold = "p99>1ms".parse().unwrap();
+        assert_eq!(limit.judged(&rows).map(|it| it.0).collect::<Vec<_>>(), [1]);
+        assert_eq!(
+            (limit.judged(&rows[..1]).count(), check("p99>1ms", reads)),
+            (1, Finding::Unknown)
+        );
     }
 
     /// Twice as slow as the baseline crosses 1.9x and keeps 2.1x; without a baseline nothing is

@@ -12,11 +12,14 @@ use crate::lab::summary::extras::Measures;
 use crate::lab::summary::finished::Run;
 use crate::lab::summary::result::{RunResult, Summarised, Verdict};
 use crate::lab::summary::saturation::{BUSY_PERCENT_MAX, ISSUE_LAG_MS_MAX, QUEUED_PERCENT_MAX};
+use crate::lab::summary::statistics::Spread;
 use crate::protocol::config::FANOUT_DEFAULT;
 use crate::protocol::gossip::Peers;
 use crate::text::printable;
 
 pub(in crate::lab) const SATURATED: &str = "machine saturated";
+pub(in crate::lab) const SLOW_DISK: &str = "the disk decides the times";
+pub(in crate::lab) const WRONG_DELAY: &str = "The emulated delay is off";
 
 /// With headers, acknowledgements and bursts, this load fills the queue of a shared medium.
 const MEDIUM_PERCENT_MAX: f64 = 60.0;
@@ -85,7 +88,8 @@ pub(in crate::lab) fn of_method(
     summary: &Summarised,
     swept: &[Swept],
 ) -> impl Iterator<Item = String> {
-    let has_few = summary.writes < SAMPLES_MIN && run.detail.conditions.joiner.is_none();
+    let has_few =
+        (1..SAMPLES_MIN).contains(&summary.writes) && run.detail.conditions.joiner.is_none();
     let is_by_stamp =
         run.detail.reached_by == ReachedBy::Stamp && run.detail.conditions.outsider().is_none();
     let all = [
@@ -156,19 +160,43 @@ fn replicas(run: &Run) -> usize {
 
 /// Notes on what the profiles describe and the runs did not meet.
 pub(in crate::lab) fn of_profiles(config: &CompareConfig, runs: &[Run]) -> Vec<String> {
-    missed_partitions(config, runs).chain(absent_nodes(config)).collect()
+    missed_partitions(config, runs)
+        .chain(absent_nodes(config))
+        .chain(wrong_delays(config, runs))
+        .collect()
+}
+
+/// A note for each profile whose delay this machine missed by half or more, in the median run.
+fn wrong_delays(config: &CompareConfig, runs: &[Run]) -> impl Iterator<Item = String> {
+    config.links.iter().filter_map(|links| {
+        let name = links.profile.name();
+        let median = |delay: fn(&Measures) -> Option<f64>| {
+            let own = runs.iter().filter(|it| it.result.profile == name);
+            let delays = own.map(|it| delay(&it.detail.measures)).filter(Option::is_some);
+            Spread::of(&delays.collect::<Vec<_>>()).median
+        };
+        let (planned, measured) = (median(|it| it.delay_planned_ms)?, median(|it| it.delay_measured_ms)?);
+        ((measured - planned).abs() >= planned / 2.0).then(|| {
+            format!(
+                "{WRONG_DELAY}: {} took {} ms instead of {}, because this machine is busy or has coarse timers. \
+                 Use --simulate or slower links.",
+                printable(name),
+                short(measured),
+                short(planned)
+            )
+        })
+    })
 }
 
 /// A note for each profile whose first partition comes after the last write.
 fn missed_partitions(config: &CompareConfig, runs: &[Run]) -> impl Iterator<Item = String> {
     config.links.iter().filter_map(|links| {
         let cut = links.profile.first_cut()?.as_secs_f64();
-        let own =
-            || runs.iter().map(|it| &it.result).filter(|it| it.profile == links.profile.name());
-        if own().any(|it| it.writes as f64 / it.rate > cut) {
+        let own = || runs.iter().filter(|it| it.result.profile == links.profile.name());
+        if own().any(|it| it.operations() as f64 / it.result.rate > cut) {
             return None;
         }
-        let effect = match own().any(|it| it.seconds > cut) {
+        let effect = match own().any(|it| it.result.seconds > cut) {
             true => "The partition met only the writes that were still spreading",
             false => "No partition was met",
         };
@@ -189,4 +217,36 @@ fn absent_nodes(config: &CompareConfig) -> impl Iterator<Item = String> {
             format!("{name} names node {node}, which has no effect in a cluster of {size}.")
         })
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::lab::plan::config::tests::small_config;
+    use crate::lab::summary::result::tests::sample_run;
+
+    #[test]
+    fn a_delay_that_is_off_by_half_in_most_runs_gets_one_note() {
+        let run = |micros| {
+            let mut run = Run::from(sample_run(0, 1));
+            // One stalled packet changes nothing.
+            let packets = [micros, 90_000, micros].map(Duration::from_micros).into_iter();
+            run.detail.measures.note_delays(packets.map(|it| (Duration::from_micros(250), it)));
+            run
+        };
+        for (micros, expected) in [
+            ([1_000, 250, 1_100], Some("lan took 1.00 ms instead of 0.250")),
+            ([375; 3], Some("0.375 ms")),
+            ([125; 3], Some("0.125 ms")),
+            ([374, 250, 5_000], None),
+        ] {
+            // A program's run has no such measure.
+            let runs = [&micros.map(run)[..], &[sample_run(0, 1).into()]].concat();
+            let notes = of_profiles(&small_config(), &runs);
+            assert_eq!(notes.len(), expected.iter().len(), "{notes:?}");
+            assert!(expected.is_none_or(|it| notes[0].contains(it)), "{notes:?}");
+        }
+    }
 }

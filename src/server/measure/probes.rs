@@ -15,7 +15,7 @@ use super::phase::{InFlight, Phase, ProbeKeys, execute};
 use crate::lock::Mutex;
 use crate::msgpack;
 use crate::protocol::cluster::switching::last_epoch;
-use crate::protocol::config::{Strategy, Tuning};
+use crate::protocol::config::{Durability, Strategy, Tuning};
 use crate::protocol::model::database::Database;
 use crate::protocol::model::level::LEVEL_0_3;
 use crate::protocol::operation::{Answer, Argument, Expiry, Keys, Mode, Operation, Text};
@@ -25,7 +25,8 @@ use crate::server::admin::{Admin, ready};
 use crate::server::host::{Recording, wall};
 use crate::server::replica::Replica;
 use crate::server::rpc::probe::{
-    Command, Description, LEASE, OPERATIONS_MAX, Outcome, Refusal, Structure, Terms, Variation,
+    Command, Description, LEASE, OPERATIONS_MAX, Outcome, Refusal, Structure, Syncs, Terms,
+    Variation,
 };
 use crate::task;
 
@@ -97,6 +98,7 @@ impl Probes {
             Command::Poll => return Ok(Outcome::Progress(phase()?.progress(admin))),
             Command::Collect => return Ok(Outcome::Records(Box::new(phase()?.collect(admin)))),
             Command::Level => return Ok(Outcome::Level(home.lock().shard().wire_level())),
+            Command::Syncs => return Ok(Outcome::Syncs(syncs(home))),
             Command::Writes => return Ok(Outcome::Writes(phase()?.writes())),
             Command::Received(writes) => {
                 return Ok(Outcome::Received(phase()?.received(admin, &writes)));
@@ -330,6 +332,13 @@ fn retune(admin: &Admin, spreading: Option<(Strategy, bool)>, variation: &Variat
         shard.retune(Tuning { strategy, eager, interval, fanout, trace });
         shard.use_overlay(variation.overlay.as_ref().unwrap_or(&admin.host.overlay).clone());
     }
+}
+
+/// All replicas of a node share one journal.
+fn syncs(home: &Replica) -> Syncs {
+    let Some(durable) = &home.durable else { return Syncs::default() };
+    let (count, time) = durable.journal.syncs();
+    Syncs { count, time, is_always: durable.durability == Durability::Always }
 }
 
 fn decode(marker: &[u8]) -> Option<(u64, Terms)> {

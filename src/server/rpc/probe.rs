@@ -65,6 +65,17 @@ pub(crate) enum Command {
     Writes,
     /// Returns [`Outcome::Received`] for these writes.
     Received(Vec<Named>),
+    /// Returns [`Outcome::Syncs`]; needs no session.
+    Syncs,
+}
+
+/// The syncs of a node's journal since its start. A node without a directory has none.
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+pub(crate) struct Syncs {
+    pub(crate) count: u64,
+    pub(crate) time: Duration,
+    /// Whether writes wait for them in eventual mode too.
+    pub(crate) is_always: bool,
 }
 
 /// A write of a phase, with its name in the version vectors.
@@ -156,6 +167,7 @@ pub(crate) enum Outcome {
     Writes(Writes),
     /// The number of each write in a shard that the node serves, and when its dot arrived.
     Received(Vec<(usize, Option<Duration>)>),
+    Syncs(Syncs),
 }
 
 /// Why a [`Command`] was not carried out.

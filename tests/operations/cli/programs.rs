@@ -144,13 +144,14 @@ fn a_broken_node_is_named_with_its_line_and_its_standard_error() {
 #[test]
 fn programs_alone_are_judged_and_get_theory_only_for_a_graph_that_they_follow() {
     let flags =
-        "--profiles wan --nodes 5 --writes 10 --topology tree4 --fail-if bytes_per_write>300";
-    let direct = EXAMPLE.replace("in self.topology.get(self.name, [])", "in self.topology");
+        "--profiles wan --nodes 5 --writes 10 --topology tree4 --fail-if messages_per_write>4";
+    let direct = EXAMPLE
+        .replace("in self.topology.get(self.name, [])", "in self.topology.keys() - {self.name}");
     for (source, follows) in
         [(EXAMPLE, true), (&direct.replace("if new and", "if sender[0] == 'c' and"), false)]
     {
         let (code, report, said) = measure(source, &format!("{flags} --loss 0%"));
-        assert!(code == Some(0) && column(&report, "/bytes_per_write")[1] > 300.0, "{said}");
+        assert!(code == Some(0) && column(&report, "/messages_per_write")[1] > 4.0, "{said}");
         let has_theory = |run: usize| report["runs"][run]["hops_p50_ms"].is_number();
         assert_eq!((has_theory(0), has_theory(1)), (follows, true), "{said}");
         assert!(said.contains("broadcasts plus reads"), "{said}");
@@ -158,6 +159,36 @@ fn programs_alone_are_judged_and_get_theory_only_for_a_graph_that_they_follow() 
     let (code, report, said) =
         measure(EXAMPLE, "--profiles lan --nodes 2 --writes 5 --topology total --fail-if p50>0");
     assert_eq!((code, report["crossed"].as_array().map(Vec::len)), (Some(5), Some(1)), "{said}");
+}
+
+#[test]
+fn a_condition_on_bytes_also_judges_quorumor() {
+    // Quorumor sends a value of 100 bytes, and the program a body of about 35.
+    let (code, report, said) =
+        measure(EXAMPLE, "--nodes 2 --writes 5 --fail-if bytes_per_write>100");
+    assert_eq!((code, report["crossed"].as_array().map(Vec::len)), (Some(5), Some(1)), "{said}");
+    assert!(!report["crossed"].to_string().contains("node.py"), "{said}");
+    // The links of `glomers` take 100 ms, and a busy machine can only add to that.
+    let delay = |name: &str| report["runs"][1][name].as_f64();
+    assert!(delay("delay_planned_ms") == Some(100.0) && delay("delay_measured_ms") > Some(99.0));
+}
+
+/// The baseline has another load than today's default, and only the fields of a 0.5.0 report.
+#[test]
+fn a_baseline_of_0_5_0_sets_the_load() {
+    let released: Value =
+        serde_json::from_str(include_str!("../../fixtures/compare-0.5.0.json")).unwrap();
+    let (_, mut report, said) = measure(EXAMPLE, "--nodes 2 --rate 100 --writes 100");
+    for run in report["runs"].as_array_mut().expect(&said) {
+        run.as_object_mut().unwrap().retain(|key, _| released["runs"][0].get(key).is_some());
+    }
+    let folder = tempfile::tempdir().expect("a folder");
+    let baseline = file(&folder, "old.json", &report.to_string(), 0o600);
+    let (code, report, said) = measure(
+        EXAMPLE,
+        &format!("--nodes 2 --baseline {baseline} --fail-if messages_per_write>1x"),
+    );
+    assert_eq!((code, column(&report, "/writes")), (Some(0), vec![100.0; 2]), "{said}");
 }
 
 #[test]

@@ -28,6 +28,22 @@ pub(crate) fn assert_measured(done: &Finished, nodes: usize) -> String {
     report["notes"].to_string()
 }
 
+#[test]
+fn the_sync_time_is_reported_and_the_advice_names_a_flag_of_compare() {
+    let fleet = with_two_up(3, "strong");
+    let done = compare(&fleet.nodes[0]);
+    assert!(assert_measured(&done, 2).contains("A disk sync took"), "{}", done.stderr);
+    let longest = |node: usize| fleet.nodes[node].status()["storage"]["sync_longest_ms"].as_f64();
+    let report: Value = serde_json::from_str(&done.stdout).unwrap();
+    for row in [0, 1] {
+        let sync = report["configurations"][row]["sync_ms"].as_f64();
+        assert!(sync > Some(0.0) && (sync <= longest(0) || sync <= longest(1)), "{sync:?}");
+    }
+    let Finished { status, stderr, .. } = compare(&fleet.nodes[2]);
+    assert_eq!(status.code(), Some(3), "{stderr}");
+    assert!(stderr.contains("--attach PORT") && !stderr.contains("--http"), "{stderr}");
+}
+
 /// Waits until each node is linked with exactly as many peers as there are other nodes.
 pub(crate) fn await_links(nodes: &[NodeProcess]) {
     for node in nodes {

@@ -45,12 +45,13 @@ pub(super) async fn run(
     requests.network.begin(&profile);
     let mut clients = Clients { requests, history: History::default() };
     clients.load(challenge, fastrand::Rng::with_seed(seed)).await?;
-    clients.wait_until(challenge.duration()).await?;
+    clients.wait_until(challenge.load + challenge.recovery).await?;
     (0..challenge.nodes).for_each(|node| clients.read(Operation::FinalRead, node));
     while clients.requests.open().next().is_some() {
         clients.step(Duration::MAX).await?;
     }
     clients.history.messages = clients.requests.network.costs.messages;
+    clients.history.warnings = clients.requests.warnings.into_values().collect();
     Ok(clients.history)
 }
 

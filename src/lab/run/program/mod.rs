@@ -17,7 +17,7 @@ use std::sync::Arc;
 use crate::lab::plan::challenge::Challenge;
 use crate::lab::plan::config::{CompareConfig, Configuration, Consistency, Spreading};
 use crate::lab::plan::point::Point;
-use crate::lab::summary::challenge::History;
+use crate::lab::summary::challenge::{Grade, History};
 use crate::lab::summary::finished::Run;
 use crate::protocol::config::Strategy;
 use crate::protocol::profile::Profile;
@@ -60,8 +60,22 @@ pub(crate) async fn measure(program: &str, point: &Point, run: usize) -> Result<
     }
 }
 
-/// Runs a challenge. Dropping the future kills the processes.
-pub(crate) async fn attempt(
+/// Makes the runs of a challenge, each with new processes. Dropping the future kills them.
+pub(crate) async fn grade(
+    program: &str,
+    challenge: &Challenge,
+    topology: Topology,
+    seed: u64,
+) -> Grade {
+    let mut grade =
+        Grade::of(challenge, program, attempt(program, challenge, topology, seed).await);
+    if let Some(second) = challenge.second_run().filter(|_| grade.figures.is_some()) {
+        grade.add_partitions(attempt(program, &second, topology, seed).await);
+    }
+    grade
+}
+
+async fn attempt(
     program: &str,
     challenge: &Challenge,
     topology: Topology,
@@ -88,7 +102,7 @@ mod tests {
     use futures_lite::future::block_on;
 
     use super::*;
-    use crate::lab::summary::challenge::{Grade, Verdict};
+    use crate::lab::summary::challenge::Verdict;
 
     #[test]
     #[ignore = "needs the optimised build of tests/run"]
@@ -96,10 +110,11 @@ mod tests {
         let example = concat!(env!("CARGO_MANIFEST_DIR"), "/examples/gossip_node.py");
         let grade = |name: &str, load| {
             let (load, recovery) = (Duration::from_secs(load), Duration::from_secs(2));
-            let challenge = Challenge { load, recovery, rate: 40, ..name.parse().unwrap() };
-            Grade::of(&challenge, "", block_on(attempt(example, &challenge, Topology::Line, 1)))
+            let challenge =
+                Challenge { load, recovery, nodes: 5, rate: 40, ..name.parse().unwrap() };
+            block_on(grade(example, &challenge, Topology::Line, 1))
         };
-        let (whole, cut) = (grade("3b", 1), grade("3c", 4));
+        let (whole, cut) = (grade("3b", 1), grade("3e", 3));
         assert_eq!(
             (whole.verdict, cut.verdict),
             (Verdict::Pass, Verdict::Fail),
@@ -108,6 +123,7 @@ mod tests {
         let figures = whole.figures.unwrap();
         // Each value crosses the 4 edges of the line once.
         assert_eq!(figures.messages, 4 * figures.broadcasts as u64);
-        assert!(cut.figures.unwrap().lost > 0, "{cut:?}");
+        assert!(cut.figures.unwrap().lost == 0 && cut.lost_with_partitions > Some(0), "{cut:?}");
+        assert!(whole.warnings.is_empty(), "{whole:?}");
     }
 }

@@ -28,6 +28,8 @@ pub(super) struct Requests<'a, T> {
     open: BTreeMap<u64, Request<T>>,
     /// The kinds of request that some node has answered.
     answered: BTreeSet<&'static str>,
+    /// What Maelstrom would reject, once for each kind of request.
+    pub(super) warnings: BTreeMap<&'static str, String>,
 }
 
 impl<'a, T> Requests<'a, T> {
@@ -51,11 +53,12 @@ impl<'a, T> Requests<'a, T> {
         let mut first = Requests::new(network, patience, remedy);
         first.ask_all("init", |node| json!({ "node_id": names[node], "node_ids": names })).await?;
         first.ask_all("topology", |_| json!({ "topology": topology })).await?;
-        Ok(Self::new(first.network, patience, remedy))
+        Ok(Self { warnings: first.warnings, ..Self::new(first.network, patience, remedy) })
     }
 
     fn new(network: Network<'a>, patience: Duration, remedy: &'static str) -> Self {
-        Self { network, patience, remedy, open: BTreeMap::new(), answered: BTreeSet::new() }
+        let (open, answered, warnings) = Default::default();
+        Self { network, patience, remedy, open, answered, warnings }
     }
 
     pub(super) fn send(&mut self, purpose: T, kind: &'static str, node: usize, mut body: Value) {
@@ -84,7 +87,10 @@ impl<'a, T> Requests<'a, T> {
         };
         // Like Maelstrom's clients, these ignore what answers no open request.
         let request = reply["in_reply_to"].as_f64().and_then(|id| self.open.remove(&(id as u64)));
-        self.answered.extend(request.as_ref().map(|it| it.kind));
+        if let Some(Request { kind, .. }) = request {
+            self.answered.insert(kind);
+            self.warnings.extend(unknown_fields(kind, &reply).map(|it| (kind, it)));
+        }
         Ok(request.map(|it| (it, Some(reply))))
     }
 
@@ -159,6 +165,19 @@ impl<T> Request<T> {
     }
 }
 
+/// Maelstrom checks every reply against a closed schema, except errors and the reply to `init`.
+fn unknown_fields(kind: &str, reply: &Value) -> Option<String> {
+    let fields = reply.as_object().filter(|_| kind != "init" && !is_error(reply))?.keys();
+    let is_known = |field: &str| {
+        matches!((kind, field), (_, "type" | "msg_id" | "in_reply_to") | ("read", "messages"))
+    };
+    let unknown: Vec<_> = fields.map(String::as_str).filter(|it| !is_known(it)).collect();
+    (!unknown.is_empty()).then(|| {
+        let names = excerpt(unknown.join(", ").as_bytes());
+        format!("Maelstrom rejects unknown fields: remove {names} from {kind}_ok")
+    })
+}
+
 pub(super) fn is_error(reply: &Value) -> bool {
     reply["type"] == "error"
 }
@@ -166,4 +185,31 @@ pub(super) fn is_error(reply: &Value) -> bool {
 /// The number of the write that a read returned. Some languages print every number with a fraction.
 pub(super) fn write_number(value: &Value) -> Option<usize> {
     value.as_f64().filter(|it| *it >= 0.0 && it.fract() == 0.0).map(|it| it as usize)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_fields_outside_maelstroms_schemas_are_named() {
+        for (kind, reply, unknown) in [
+            (
+                "read",
+                json!({"type": "read_ok", "msg_id": 1, "in_reply_to": 2, "messages": []}),
+                None,
+            ),
+            ("read", json!({"type": "error", "code": 11}), None),
+            ("init", json!({"type": "init_ok", "node_id": "n1"}), None),
+            (
+                "broadcast",
+                json!({"message": 1, "messages": null}),
+                Some("message, messages from broadcast_ok"),
+            ),
+            ("topology", json!({"\u{1b}": 1}), Some("\\u{1b} from topology_ok")),
+        ] {
+            let warning = unknown_fields(kind, &reply);
+            assert_eq!(warning.as_deref().and_then(|it| it.split("remove ").last()), unknown);
+        }
+    }
 }

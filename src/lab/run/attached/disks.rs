@@ -1,0 +1,143 @@
+//! Times the peers' disk syncs during a run, and says when they decide the writer's wait.
+//!
+//! The journals time their own syncs, so measuring adds none. A majority decides a strong write, so the median peer counts.
+
+use super::session::{ByPeer, Session};
+use super::{AttachError, Relay};
+use crate::lab::format::short;
+use crate::lab::plan::config::Consistency;
+use crate::lab::summary::finished::Run;
+use crate::lab::summary::statistics::milliseconds;
+use crate::lab::summary::warnings::SLOW_DISK;
+use crate::server::rpc::probe::{Command, Outcome, Syncs};
+
+/// A faster sync takes no longer than the rest of a write does.
+const SLOW_SYNC_MS: f64 = 1.0;
+
+/// A strong write waits for the syncs of its own slot and of those before it: 2 to 5 were measured under load.
+const SYNCS_PER_STRONG_WRITE: f64 = 4.0;
+
+/// With `--durability always`, a write waits for the running sync and for its own.
+const SYNCS_PER_EVENTUAL_WRITE: f64 = 2.0;
+
+/// The syncs of each live peer. Empty below wire level 26.
+#[derive(Default)]
+pub(super) struct Disks(ByPeer<Syncs>);
+
+impl Disks {
+    /// Counts from the start of each node.
+    pub(super) async fn read<R: Relay>(session: &Session<'_, R>) -> Result<Self, AttachError> {
+        let mut all = Self::default();
+        if session.is_current {
+            for (peer, (outcome, _)) in session.ask_all(|_| Command::Syncs).await? {
+                if let Outcome::Syncs(syncs) = outcome {
+                    all.0.insert(peer, syncs);
+                }
+            }
+        }
+        Ok(all)
+    }
+
+    pub(super) fn since(&self, earlier: &Self) -> Self {
+        let difference = |(peer, now): (&usize, &Syncs)| {
+            let before = earlier.0.get(peer)?;
+            let count = now.count.checked_sub(before.count)?;
+            Some((*peer, Syncs { count, time: now.time.checked_sub(before.time)?, ..*now }))
+        };
+        Self(self.0.iter().filter_map(difference).collect())
+    }
+
+    /// Records the sync time, with a caveat if syncs explain half of the writer's median wait.
+    pub(super) fn note(&self, run: &mut Run) {
+        run.detail.measures.sync_ms = self.median_ms(|_| true);
+        let (awaited, syncs) = match run.result.consistency {
+            Consistency::Strong => (run.detail.measures.sync_ms, SYNCS_PER_STRONG_WRITE),
+            Consistency::Eventual => (self.median_ms(|it| it.is_always), SYNCS_PER_EVENTUAL_WRITE),
+        };
+        if let Some((sync, wait)) = awaited.zip(run.result.ack_ms.p50)
+            && sync >= SLOW_SYNC_MS
+            && syncs * sync >= wait / 2.0
+        {
+            run.detail.findings.push(format!(
+                "{SLOW_DISK}: writes wait for syncs of {} ms each; test nodes with --durability none leave it out",
+                short(sync)
+            ));
+        }
+    }
+
+    /// Names the slowest disk; `None` if no peer has synced.
+    pub(super) fn describe(&self, names: &[String]) -> Option<String> {
+        let (slowest, peer) = self.means_ms(|_| true).pop().filter(|it| it.0 > 0.0)?;
+        let median = self.median_ms(|_| true).map(|it| format!(" (median peer: {} ms)", short(it)));
+        let (slowest, median) = (short(slowest), median.unwrap_or_default());
+        Some(format!("A disk sync took {slowest} ms at {}, the slowest{median}.", names[peer]))
+    }
+
+    fn median_ms(&self, counts: fn(&Syncs) -> bool) -> Option<f64> {
+        let means = self.means_ms(counts);
+        means.get(means.len() / 2).map(|it| it.0).filter(|it| *it > 0.0)
+    }
+
+    /// Each peer's mean, in rising order. It is 0 if the peer has not synced, or its syncs do not count.
+    fn means_ms(&self, counts: fn(&Syncs) -> bool) -> Vec<(f64, usize)> {
+        let mean = |it: &Syncs| match u32::try_from(it.count) {
+            Ok(count @ 1..) if counts(it) => milliseconds(it.time / count),
+            _ => 0.0,
+        };
+        let mut means: Vec<_> = self.0.iter().map(|(peer, it)| (mean(it), *peer)).collect();
+        means.sort_by(|one, other| one.0.total_cmp(&other.0));
+        means
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::lab::summary::result::tests::sample_run;
+    use crate::lab::summary::row::Row;
+
+    /// Peers that made 10 syncs of these lengths, after 5 of a second each.
+    fn disks(micros: [u64; 3], is_always: bool) -> Disks {
+        let after = |more: u64| {
+            let time = |each| Duration::from_micros(5_000_000 + more * each);
+            let all = micros.map(|each| Syncs { count: 5 + more, time: time(each), is_always });
+            Disks(all.into_iter().enumerate().collect())
+        };
+        after(10).since(&after(0))
+    }
+
+    #[test]
+    fn the_disk_is_blamed_only_where_writes_wait_for_it() {
+        use Consistency::{Eventual, Strong};
+        let slow = [30_000, 200, 22_000];
+        for (mode, is_always, micros, wait, sync, is_blamed) in [
+            (Strong, false, slow, 113.0, Some(22.0), true),
+            (Strong, false, slow, 177.0, Some(22.0), false),
+            (Strong, false, [300, 22_000, 200], 1.7, Some(0.3), false),
+            (Strong, false, [0; 3], 1.0, None, false),
+            (Eventual, false, slow, 33.0, Some(22.0), false),
+            (Eventual, true, slow, 33.0, Some(22.0), true),
+            (Eventual, true, slow, 89.0, Some(22.0), false),
+        ] {
+            let mut run = Run::from(sample_run(0, 1));
+            (run.result.consistency, run.result.ack_ms.p50) = (mode, Some(wait));
+            disks(micros, is_always).note(&mut run);
+            let totals = Row::group(&[run]).remove(0).totals;
+            let caveat = totals.caveats.iter().find(|it| it.starts_with(SLOW_DISK));
+            assert_eq!((totals.measures.sync_ms, caveat.is_some()), (sync, is_blamed), "{wait}");
+            assert!(caveat.is_none_or(|it| it.contains("22.0 ms")), "{caveat:?}");
+        }
+    }
+
+    #[test]
+    fn the_slowest_disk_is_named() {
+        let names = ["ada", "bob", "cyd"].map(str::to_owned);
+        assert_eq!(
+            disks([300, 22_000, 200], false).describe(&names).unwrap(),
+            "A disk sync took 22.0 ms at bob, the slowest (median peer: 0.300 ms)."
+        );
+        assert_eq!(disks([0; 3], false).describe(&names), None);
+    }
+}
