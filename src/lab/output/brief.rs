@@ -68,7 +68,7 @@ pub(super) fn questions(rows: &[Row]) -> Vec<Question<'_>> {
 /// Each is followed by an empty line.
 fn tables(rows: &[Row], columns: usize) -> String {
     layouts::tables(rows, columns).unwrap_or_else(|| match &questions(rows)[..] {
-        [] => of_modes(rows, columns),
+        [] => of_modes(rows, columns.min(TEXT_COLUMNS)),
         questions => questions.iter().map(|it| of_question(it, columns)).collect(),
     })
 }

@@ -667,7 +667,8 @@ mod tests {
         let text = Report::of(&small_config(), measurements, &[], None).brief(200);
         let lines: Vec<_> = text.lines().collect();
         assert!(lines.iter().all(|line| line.len() <= 100), "{text}");
-        assert!(lines[3].contains("lamport") && lines[4].contains("hybrid"), "{text}");
+        let names = Vec::from_iter(lines.iter().filter(|it| it.starts_with("  eventual")));
+        assert!(names[0].contains("lamport") && names[1].contains("hybrid"), "{text}");
         assert!(text.contains("hybrid: machine saturated: busiest thread at 97 %"), "{text}");
         assert!(
             text.rsplit("\n\n")

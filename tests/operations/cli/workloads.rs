@@ -108,6 +108,14 @@ fn an_append_sends_the_value_in_eventual_mode_and_the_operation_in_strong_mode()
     }
 }
 
+#[test]
+#[ignore = "fails on an overloaded machine, where an append in strong mode has cost up to 53 kB"]
+fn real_nodes_send_only_the_operation_of_an_append_in_strong_mode() {
+    let report = compare("--workload append --values 100kb --writes 10 --even");
+    let bytes = column(&report, "/bytes_per_write");
+    assert!(bytes[1] < 10e3, "{bytes:?}");
+}
+
 /// `split` heals after 4 s.
 #[test]
 fn the_load_outlasts_its_faults_by_a_second_unless_it_is_typed() {
