@@ -14,8 +14,13 @@ fn each_number_of_voters_survives_a_minority() {
         let report = compare(&format!("--simulate --voters 3 --writes 20 {flags}"));
         assert_eq!(column(&report, "/acked"), served[0]);
     }
+    // In one of these runs the failed node holds no shard, so the ranges overlap.
     assert_says(
         "--shards 4 --down 0,1 --consistency strong --writes 20 --runs 2",
+        "With 1 down, the share of clients served within 1 s had no clear winner",
+    );
+    assert_says(
+        "--shards 12 --down 0,1 --consistency strong --writes 40 --runs 2",
         "more clients within 1 s with layout replicated or layout both than with layout partitioned",
     );
     let real = compare("--voters 7 --down 3,4 --writes 20");

@@ -22,7 +22,10 @@ fn laptop_away(layout: &[&str], flags: &[&str]) -> Fleet {
     assert!(!refusal.contains(CAUTION), "a majority is warned: {refusal}");
     switch(&fleet.nodes[0], &["strong", "--without=n2"]);
     send(&fleet.nodes[0], "SET office 1; SET both office");
-    fleet.nodes[..2].iter_mut().for_each(NodeProcess::kill);
+    await_mode(&fleet.nodes[1], "strong");
+    fleet.nodes[0].kill();
+    // A non-voter that is killed before it has stored the switch joins the side that it meets first.
+    fleet.nodes[1].end();
     fleet.nodes[2].start_again(flags);
     fleet
 }
