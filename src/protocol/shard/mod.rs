@@ -429,14 +429,17 @@ impl Shard {
                 let has_log = self.has_log();
                 self.writer().receive_push(now, peer, writes, relay, has_log, output);
             }
-            Message::Open { round, hash, fingerprint, digest, wish: interest } => {
+            Message::Open { round, hash, fingerprint, digest, wish: mut interest } => {
+                interest.take = interest.take
+                    && digest.as_ref().is_none_or(|it| self.needs_delta(now, peer, it, output));
                 let with = PeerRound { peer, round };
                 let opening = Opening { hash, fingerprint, digest, interest };
                 if self.gossip.receive_open(&mut self.state, now, with, opening, output) {
                     self.differ(now, peer, hash, output);
                 }
             }
-            Message::Digest { round, digest, wish: interest } => {
+            Message::Digest { round, digest, wish: mut interest } => {
+                interest.take = interest.take && self.needs_delta(now, peer, &digest, output);
                 let with = PeerRound { peer, round };
                 self.gossip.receive_digest(&mut self.state, now, with, digest, interest, output);
             }

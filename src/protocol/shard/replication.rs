@@ -20,6 +20,24 @@ use crate::protocol::wire::event::Distrust;
 use crate::protocol::wire::message::{Interest, RoundId};
 
 impl Shard {
+    /// Whether to answer a digest with a delta. A voter gets none for writes that it takes from the log: an operation of a
+    /// few bytes may have changed a large value.
+    pub(super) fn needs_delta(
+        &mut self,
+        now: Time,
+        peer: NodeId,
+        Digest(theirs): &Digest,
+        output: &mut Output,
+    ) -> bool {
+        let is_supplied =
+            self.strong.log().supplies(&self.state, self.strong.standing(), now, peer, theirs)
+                && self.gossip.peers().live(peer).is_some_and(|link| !link.filling);
+        if is_supplied {
+            self.feed(now, StrongInput::PeerBehind(peer), output);
+        }
+        !is_supplied
+    }
+
     /// Merges one chunk of a delta. After the last one, the sender's whole version vector counts as held, which covers the
     /// writes that it had overwritten.
     pub(crate) fn receive_delta(
@@ -48,7 +66,8 @@ impl Shard {
         let missing = merged.iter().filter(|merge| **merge != Merge::Known).count();
         let with = PeerRound { peer, round };
         if let Some(digest) = digest {
-            let interest = Interest { take: true, give: false };
+            let interest =
+                Interest { take: self.needs_delta(now, peer, &digest, output), give: false };
             self.gossip.receive_digest(&mut self.state, now, with, digest, interest, output);
         }
         let complete = self.gossip.follow_chunk(&self.state, with, chunk, load, missing, output);

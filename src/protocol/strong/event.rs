@@ -53,6 +53,8 @@ pub(crate) enum StrongInput<'a> {
     PeerData(Remote, &'a Handshake),
     /// A delta has shown that a peer is further in the log.
     PeerAhead,
+    /// A digest has shown that a voter lacks only writes that the log will bring it.
+    PeerBehind(NodeId),
     /// A link has come up, or has a new round-trip time.
     LinkUp,
     LinkDown(NodeId),

@@ -113,6 +113,9 @@ impl Turn<'_> {
                 self.step(|it, cx| it.late.note_handshake(cx, from.peer, handshake))
             }
             In::PeerAhead => self.log.hear_of_slots(self.standing, self.standing.ledger.slot + 1),
+            In::PeerBehind(peer) => {
+                self.log.skip_delta(self.state, self.standing, self.now, peer, self.output)
+            }
             In::LinkUp => self.log.retime(self.state, self.gossip.peers(), self.standing, self.now),
             In::LinkDown(peer) => {
                 self.with_requests(|requests, cx| requests.lost_peer(cx, peer));

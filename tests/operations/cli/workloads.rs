@@ -97,7 +97,7 @@ fn an_append_sends_the_value_in_eventual_mode_and_the_operation_in_strong_mode()
         assert_eq!(column(&report, "/converged"), [10.0; 2]);
         assert_eq!(column(&report, "/conflicts"), [0.0; 2]);
         // On real nodes the bytes depend on timing, but each peer needs the last value.
-        assert!(10.0 * bytes[0] > 200_200.0, "{bytes:?}");
+        assert!(10.0 * bytes[0] > 200_200.0 && bytes[1] < 10e3, "{bytes:?}");
         if !kind.is_empty() {
             assert!((200_110.0..201_500.0).contains(&bytes[0]) && bytes[1] < 3e3, "{bytes:?}");
             let sent =
@@ -108,12 +108,16 @@ fn an_append_sends_the_value_in_eventual_mode_and_the_operation_in_strong_mode()
     }
 }
 
+/// On slow links, rounds often find a voter a slot behind. One copy of the value would add 10 kB per write.
 #[test]
-#[ignore = "fails on an overloaded machine, where an append in strong mode has cost up to 53 kB"]
-fn real_nodes_send_only_the_operation_of_an_append_in_strong_mode() {
-    let report = compare("--workload append --values 100kb --writes 10 --even");
-    let bytes = column(&report, "/bytes_per_write");
-    assert!(bytes[1] < 10e3, "{bytes:?}");
+fn rounds_send_a_voter_no_value_that_the_log_gives_it() {
+    let flags = "--simulate --workload append --values 1mb --mode strong --profiles lan,wifi";
+    for more in ["--rate 10,100", "--down 1", "--shards 2 --nodes 3", "--strategies push,pull"] {
+        let report = compare(&format!("{flags} {more}"));
+        let bytes = column(&report, "/bytes_per_write");
+        assert!(bytes.iter().all(|it| *it < 10e3), "{more}: {bytes:?}");
+        assert!(column(&report, "/converged").iter().all(|it| *it == 100.0), "{more}");
+    }
 }
 
 /// `split` heals after 4 s.

@@ -235,6 +235,7 @@ impl Log {
     pub(crate) fn reset(&mut self) {
         (self.progress.primary, self.progress.ahead, self.progress.stuck) = (None, 0, None);
         self.progress.heard.clear();
+        self.progress.followers.clear();
         self.replay = None;
         self.peer_hello.clear();
         self.syncs.gated.clear();

@@ -12,6 +12,7 @@ use crate::protocol::gossip::Peers;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::stamp::Epoch;
 use crate::protocol::model::time::Time;
+use crate::protocol::model::version::VersionVector;
 use crate::protocol::state::Replicated;
 use crate::protocol::strong::{StrongMessage, Voter};
 use crate::protocol::wire::boundary::Output;
@@ -23,6 +24,9 @@ const TELL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a lagging voter waits without progress before it proposes an empty entry.
 const STUCK_MAX: Duration = Duration::from_millis(100);
 
+/// How long rounds skip a lagging voter that has stopped reporting. It may have left the log unnoticed.
+const SKIP_MAX: Duration = TELL_INTERVAL.saturating_mul(2);
+
 /// The most voters whose reports are kept: far more than any voter set has.
 pub(super) const HEARD_MAX: usize = 256;
 
@@ -33,6 +37,8 @@ pub(super) struct Progress {
     latest: Option<(Epoch, NodeId)>,
     /// Each voter's last record number and count of applied slots.
     pub(super) heard: BTreeMap<Voter, (u64, u64)>,
+    /// The voters that followed the log at their last report, and when a round first skipped each since.
+    pub(super) followers: BTreeMap<Voter, Option<Time>>,
     /// The count of applied slots that this voter last reported, and when.
     pub(super) told: (u64, Option<Time>),
     pub(super) primary: Option<Voter>,
@@ -110,7 +116,63 @@ impl Log {
             let heard = heard.entry(voter).or_default();
             *heard = (records.max(heard.0), applied.max(heard.1));
         }
+        let followers = &mut self.progress.followers;
+        if applied == 0 {
+            followers.remove(&voter);
+        } else if followers.insert(voter, None).is_none() {
+            followers.retain(|voter, _| standing.ledger.voter_set.contains_key(voter));
+        }
         self.hear_of_slots(standing, applied);
+    }
+
+    /// Whether the log brings `peer` all that its vector lacks, so that it would discard a delta (see [`Self::sift`]).
+    pub(crate) fn supplies(
+        &self,
+        state: &Replicated,
+        standing: &Standing,
+        now: Time,
+        peer: NodeId,
+        theirs: &VersionVector,
+    ) -> bool {
+        let skipped =
+            standing.ledger.voter_of(peer).and_then(|it| self.progress.followers.get(&it));
+        standing.has_log()
+            && skipped.is_some_and(|since| since.is_none_or(|it| now.since(it) < SKIP_MAX))
+            && matches!(state.vector().minus(theirs)[..], [(origin, _)] if Some(origin) == Self::origin(standing))
+    }
+
+    /// Sends a lagging voter a progress report in place of a delta.
+    pub(crate) fn skip_delta(
+        &mut self,
+        state: &mut Replicated,
+        standing: &Standing,
+        now: Time,
+        peer: NodeId,
+        output: &mut Output,
+    ) {
+        let voter = standing.ledger.voter_of(peer);
+        if let Some(since) = voter.and_then(|it| self.progress.followers.get_mut(&it)) {
+            since.get_or_insert(now);
+        }
+        self.report_to(state, standing, peer, output);
+    }
+
+    /// Sends a member this voter's progress.
+    fn report_to(
+        &mut self,
+        state: &mut Replicated,
+        standing: &Standing,
+        node: NodeId,
+        output: &mut Output,
+    ) {
+        let Some(group) = self.group() else { return };
+        let report = StrongMessage::Applied {
+            from: (group.voter(), group.durable()),
+            slot: self.slots_applied(standing),
+            wall: state.wall(),
+            primary: group.primary(),
+        };
+        self.say(state, node, report, output);
     }
 
     /// Returns true, once, if this voter lags and has made no progress for a while. `is_answered`: it has no proposal
@@ -164,15 +226,13 @@ impl Log {
         if told == slot && !awaits_vote || at.is_some_and(|at| now.since(at) < TELL_INTERVAL) {
             return;
         }
-        let from = (group.voter(), group.durable());
-        let (wall, primary) = (state.wall(), group.primary());
         self.progress.told = (slot, Some(now));
         let voter_set = standing.ledger.voter_set.values().copied();
         let voters = voter_set.filter(|node| *node != state.config().node);
         let others: Vec<_> =
             voters.chain(Self::learners(peers, standing).iter().copied()).collect();
         for node in others {
-            self.say(state, node, StrongMessage::Applied { from, slot, wall, primary }, output);
+            self.report_to(state, standing, node, output);
         }
     }
 
