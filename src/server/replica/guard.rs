@@ -6,7 +6,7 @@
 //! | Thread | If the shard is locked | Holds the lock for |
 //! |---|---|---|
 //! | Redis event loop | Parks the connection (`sharing`) | Consecutive commands for this shard; it unlocks between two clients once 0.5 ms have passed |
-//! | Callers of `Db` | Wait | One command |
+//! | Callers of `Db` | Back off, then wait | One command |
 //! | Status, backup, snapshots, watches, the placement table | Wait: [`Replica::lock`] | One query, or one slice of a long job |
 //! | Links, timers, the journal | Uses the inbox: [`Replica::handle`] | Its own input, and 1 ms of the inbox |
 //! | QUIC event loop | Always uses the inbox, and drains it in a job | What it has read; `net::watchdog` moves the loop to a new thread if that takes long |

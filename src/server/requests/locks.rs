@@ -18,8 +18,12 @@ use crate::server::replica::guard::ShardGuard;
 use crate::server::replica::sharing::Unflushed;
 use crate::storage::Position;
 
-/// How long a batch tries for a lock that another batch may hold: less than it costs to sleep and be woken.
+/// How long an event loop tries for a lock that another loop may hold: less than it costs to sleep and be woken.
 const SPIN_TIME: Duration = Duration::from_micros(20);
+
+/// The pauses in µs between another thread's tries, before it sleeps. The backoff lets a busy holder run many commands in
+/// a row: moving the shard's state to another core's cache can cost as much as a write.
+const BACKOFF_MICROS: [u64; 7] = [2, 4, 8, 16, 32, 64, 128];
 
 /// An event loop, which must not wait for a lock.
 pub(crate) struct EventThread {
@@ -209,18 +213,27 @@ impl<'a> Locks<'a> {
 /// Takes a lock that another thread holds, or has the event loop woken when it is free.
 #[cold]
 fn contend<'a>(thread: Option<&EventThread>, own: Own<'a>, now: Time) -> Option<ShardGuard<'a>> {
+    let Some(thread) = thread else { return Some(lock_with_backoff(own.replica, now)) };
     let began = Instant::now();
-    while thread.is_none_or(|it| it.has_siblings)
-        && !own.usage.was_busy.get()
-        && began.elapsed() < SPIN_TIME
-    {
+    while thread.has_siblings && !own.usage.was_busy.get() && began.elapsed() < SPIN_TIME {
         (0..8).for_each(|_| std::hint::spin_loop());
         if let Some(guard) = own.replica.try_share(now) {
             return Some(guard);
         }
     }
-    let Some(thread) = thread else { return Some(own.replica.share()) };
+
     own.usage.was_busy.set(true);
     own.replica.wake_when_unlocked(&thread.waker);
     own.replica.try_share(now)
+}
+
+fn lock_with_backoff(replica: &Replica, now: Time) -> ShardGuard<'_> {
+    let try_after = |pause| {
+        let until = Instant::now() + Duration::from_micros(pause);
+        while Instant::now() < until {
+            std::hint::spin_loop();
+        }
+        replica.try_share(now)
+    };
+    BACKOFF_MICROS.into_iter().find_map(try_after).unwrap_or_else(|| replica.share())
 }
