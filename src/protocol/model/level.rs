@@ -18,5 +18,8 @@ pub(crate) const LEVEL_0_6: u8 = 25;
 /// The level of 0.7.0.
 pub(crate) const LEVEL_0_7: u8 = 26;
 
+/// The level of 0.8.0.
+pub(crate) const LEVEL_0_8: u8 = 27;
+
 /// The highest level of this build.
-pub(crate) const LEVEL_MAX: u8 = LEVEL_0_7;
+pub(crate) const LEVEL_MAX: u8 = LEVEL_0_8;
