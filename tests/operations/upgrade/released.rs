@@ -18,8 +18,8 @@ use crate::common::{
     Client, Launch, NodeProcess, PROGRAM, Reply, eventually, free_port, quorumor, succeed,
 };
 
-/// The commit of 0.6.0.
-const COMMIT: &str = "6c7c0423";
+/// The commit of 0.7.0.
+const COMMIT: &str = "f9a90be4";
 
 /// One more than the replicas and the voters, so that some shards are held by upgraded nodes only.
 const NODES: usize = 4;
