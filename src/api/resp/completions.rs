@@ -22,6 +22,7 @@ use event_listener::{Event, Listener, listener};
 use mio::net::TcpStream;
 use mio::{Registry, Token as Source, Waker};
 
+use super::notify::Notify;
 use super::reply::Replies;
 use crate::lock::Mutex;
 use crate::protocol::change::Changes;
@@ -60,8 +61,8 @@ pub(super) enum Completion {
     Published(Arc<[Published]>),
     /// Messages for these subscribers only.
     Announced(Vec<Key>, Vec<Published>),
-    /// These keys have changed.
-    Changed(Arc<Changes>),
+    /// These keys have changed, under this setting.
+    Changed(Arc<Changes>, Notify),
     /// Connections were closed from outside. On Windows their sockets do not report that.
     Killed,
     /// The listener is to close: in order, or at once.
@@ -76,7 +77,7 @@ impl Completion {
     fn bytes(&self) -> usize {
         match self {
             Self::Published(messages) => messages.iter().map(Published::bytes).sum(),
-            Self::Changed(changes) => changes.iter().map(|(key, _)| key.len() + 64).sum(),
+            Self::Changed(changes, _) => changes.iter().map(|(key, _)| key.len() + 64).sum(),
             Self::Monitored(_, lines) => lines.len(),
             _ => 0,
         }

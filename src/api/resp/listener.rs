@@ -202,7 +202,7 @@ fn listen(
                 .any(|it| is_event_wanted(&it))
             {
                 let changes = Arc::new(changes);
-                for_changes.offer(|| Completion::Changed(Arc::clone(&changes)));
+                for_changes.offer(|| Completion::Changed(Arc::clone(&changes), notify.snapshot()));
             }
         },
     )

@@ -41,6 +41,11 @@ impl Notify {
         true
     }
 
+    /// The setting as it is now, for changes that an event loop publishes later.
+    pub(super) fn snapshot(&self) -> Self {
+        Self(self.0.load(Ordering::Relaxed).into())
+    }
+
     /// Whether anything is published.
     pub(super) fn is_on(&self) -> bool {
         let flags = self.0.load(Ordering::Relaxed);

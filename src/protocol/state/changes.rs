@@ -4,6 +4,7 @@ use super::Replicated;
 use crate::protocol::command::change::Change;
 use crate::protocol::model::cell::Key;
 use crate::protocol::model::database::is_probe;
+use crate::protocol::model::stamp::Stamp;
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::event::Event;
 
@@ -34,9 +35,10 @@ impl Replicated {
         self.touched.as_mut().map(std::mem::take).unwrap_or_default()
     }
 
-    /// Tells that a key has changed, unless it was not there and is not there now.
+    /// Tells that the write with `stamp` has changed a key, unless it was not there and is not there now.
     pub(crate) fn tell_change(
-        &self,
+        &mut self,
+        stamp: Stamp,
         key: &Key,
         change: Option<Change>,
         was_there: bool,
@@ -52,10 +54,11 @@ impl Replicated {
             return;
         }
         let mut tell = |change| {
-            let event = Event::Changed { key: key.clone(), change };
-            // A command with many fields is one change.
-            if output.events.last() != Some(&event) {
-                output.events.push(event);
+            // A write of many fields is one change, also if a repair brings its cells one by one.
+            let told = Some((stamp, key.clone(), change));
+            if self.told != told {
+                self.told = told;
+                output.events.push(Event::Changed { key: key.clone(), change });
             }
         };
         change.into_iter().for_each(&mut tell);

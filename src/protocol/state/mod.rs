@@ -27,6 +27,7 @@ pub(crate) use durable::Recording;
 pub(crate) use origin::incarnation_after;
 
 pub(crate) use self::memory::OtherLogs;
+use crate::protocol::command::change::Change;
 use crate::protocol::model::cell::{Key, Seen, Write};
 use crate::protocol::model::config::{Config, Durability, Tuning};
 use crate::protocol::model::digest::DigestHash;
@@ -74,6 +75,8 @@ pub(crate) struct Replicated {
     /// Whether eviction can still free memory, in any of them.
     can_evict: bool,
     tells_changes: bool,
+    /// The last change that was told, with its write and key.
+    told: Option<(Stamp, Key, Change)>,
     /// The keys that cells were merged into, while a mirror wants them.
     touched: Option<Vec<Key>>,
     counters: Counters,
@@ -130,6 +133,7 @@ impl Replicated {
             other_logs: OtherLogs::default(),
             can_evict: false,
             tells_changes: false,
+            told: None,
             touched: None,
             counters: Counters::default(),
             now: Time::START,

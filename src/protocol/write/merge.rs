@@ -130,7 +130,7 @@ impl WritePath<'_> {
                         }
                     }
                     if let Some((change, was_there)) = change {
-                        self.state.tell_change(&key, change, was_there, output);
+                        self.state.tell_change(stamp, &key, change, was_there, output);
                     }
                     if self.state.config().trace {
                         output.events.push(Event::Visible { key, stamp, dot });

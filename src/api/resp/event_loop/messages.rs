@@ -14,9 +14,9 @@ impl EventLoop {
             Completion::Announced(keys, messages) => {
                 self.deliver_to(&messages, |key| keys.contains(&key))
             }
-            Completion::Changed(changes) => {
+            Completion::Changed(changes, notify) => {
                 for (key, change) in changes.iter() {
-                    let messages: Vec<_> = self.shared.notify.messages(key, *change).collect();
+                    let messages: Vec<_> = notify.messages(key, *change).collect();
                     self.deliver_to(&messages, |_| true);
                 }
             }
