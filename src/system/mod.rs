@@ -102,6 +102,15 @@ pub(crate) fn bind_udp(address: SocketAddr) -> io::Result<UdpSocket> {
     Ok(socket.into())
 }
 
+/// Whether the next read of a connection would find that it has ended.
+#[cfg(not(target_os = "linux"))]
+pub(crate) fn is_at_end(stream: &mio::net::TcpStream) -> bool {
+    match stream.peek(&mut [0]) {
+        Ok(count) => count == 0,
+        Err(error) => !matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted),
+    }
+}
+
 /// Syncs the directory that contains `path`, so that a new file's name survives a power cut.
 pub(crate) fn sync_parent(path: &Path) -> io::Result<()> {
     use ErrorKind::{InvalidInput, PermissionDenied, Unsupported};

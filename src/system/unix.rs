@@ -24,6 +24,17 @@ use super::Usage;
 /// Whether mio reports a socket as readable again only after a read has returned `WouldBlock`.
 pub(crate) const READS_UNTIL_BLOCKED: bool = false;
 
+/// Whether the other end has closed the connection, or its side of it. Only Linux tells while there are unread bytes.
+pub(crate) fn has_hung_up(stream: &mio::net::TcpStream) -> bool {
+    #[cfg(target_os = "linux")]
+    {
+        let mut polled = [PollFd::new(stream, PollFlags::RDHUP)];
+        poll(&mut polled, Some(&rustix::event::Timespec::default())).is_ok_and(|count| count > 0)
+    }
+    #[cfg(not(target_os = "linux"))]
+    super::is_at_end(stream)
+}
+
 /// Blocks until standard output has lost its reader, as a pipe to `head` does. Returns false if it cannot tell.
 pub(crate) fn await_closed_output() -> bool {
     let output = io::stdout();

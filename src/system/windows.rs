@@ -24,6 +24,7 @@ use windows_sys::Win32::System::Console::{CTRL_BREAK_EVENT, CTRL_C_EVENT, CTRL_L
 
 pub(crate) use calls::{ProcessGroup, owns_console, usage, use_fine_timers};
 
+pub(crate) use super::is_at_end as has_hung_up;
 use super::sddl;
 
 /// Whether mio reports a socket as readable again only after a read has returned `WouldBlock`.

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use futures_lite::future;
 
 use super::clients::Card;
+use super::interrupt::Interruptions;
 use super::waiting::{Attempted, Place, Waiting};
 use crate::protocol::command::context::{Blocked, Context};
 use crate::protocol::command::direct::ArgumentList;
@@ -42,19 +43,26 @@ impl Blocking {
             self.card.waits(true);
             // A task of its own runs to the end, even if the client leaves.
             return Box::pin(task::spawn(async move {
-                node.requests().flush(self.client(), which).await
+                let outcome = node.requests().flush(self.client(), which).await;
+                self.card.waits(false);
+                outcome
             }));
         }
-        let (card, released) = (Arc::clone(&self.card), self.card.released());
+        let mut interruptions = Interruptions::of(&self.card);
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let place = waiting.join(self);
         Box::pin(async move {
-            let unblocked = async {
-                released.await;
-                card.is_released_by_error().then(|| Answer::Misread(UNBLOCKED.into()))
-            };
-            let outcome = finish(&node, &place, since.as_micros() as u64, unblocked).await;
-            outcome.unwrap_or(Outcome::answered(Answer::NilArray))
+            let mut is_error = false;
+            let stopped = async { is_error = interruptions.next().await };
+            if let Some(outcome) = finish(&node, &place, since.as_micros() as u64, stopped).await {
+                drop(interruptions);
+                return outcome;
+            }
+            interruptions.confirm();
+            Outcome::answered(match is_error {
+                true => Answer::Misread(UNBLOCKED.into()),
+                false => Answer::NilArray,
+            })
         })
     }
 
@@ -64,11 +72,6 @@ impl Blocking {
 
     pub(super) fn database(&self) -> Database {
         self.context.database
-    }
-
-    /// Whether nothing more should be popped for the client.
-    pub(super) fn has_gone(&self) -> bool {
-        self.card.has_hung_up() || self.card.is_closing()
     }
 
     /// The command with the arguments that an attempt has fixed.
@@ -125,8 +128,8 @@ pub(super) enum End {
     /// A round that it had not asked for has served it, or has found it gone.
     Attempt(Option<Attempted>),
     Woken,
-    /// A timeout, or `CLIENT UNBLOCK` with its error.
-    Stopped(Option<Answer>),
+    /// A timeout, `CLIENT UNBLOCK` or a closed connection.
+    Stopped,
 }
 
 /// Parks a client after each attempt that finds nothing. `None` if it ends without a result.
@@ -134,7 +137,7 @@ pub(super) async fn finish(
     node: &Node,
     place: &Place,
     since: u64,
-    unblocked: impl Future<Output = Option<Answer>>,
+    unblocked: impl Future<Output = ()>,
 ) -> Option<Outcome> {
     let (began, mut unblocked, mut is_hasty) = (Instant::now(), pin!(unblocked), false);
     let mut outcome = place.outcome().await;
@@ -153,10 +156,13 @@ pub(super) async fn finish(
             if is_woken && is_hasty && was_hasty {
                 task::sleep(RETRY_PAUSE).await;
             }
-            if is_woken && !node.is_closed() { End::Woken } else { End::Stopped(None) }
+            if is_woken && !node.is_closed() { End::Woken } else { End::Stopped }
         };
         let served = async { End::Attempt(place.outcome().await) };
-        let stopped = async { End::Stopped(unblocked.as_mut().await) };
+        let stopped = async {
+            unblocked.as_mut().await;
+            End::Stopped
+        };
         outcome = match future::or(served, future::or(stopped, waiting)).await {
             End::Attempt(outcome) => {
                 // Otherwise the replica would wake this client for the next element, and not the one behind it.
@@ -168,9 +174,7 @@ pub(super) async fn finish(
                 place.wake();
                 place.outcome().await
             }
-            End::Stopped(error) => {
-                return place.leave().await.or(error.map(Outcome::answered));
-            }
+            End::Stopped => return place.leave().await,
         };
     }
 }

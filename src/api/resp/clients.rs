@@ -11,14 +11,18 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering};
 use std::time::Instant;
 
-use event_listener::{Event as Signal, EventListener};
+use async_std::channel::Sender;
+use event_listener::Event as Signal;
 use mio::net::TcpStream;
 
 use super::command::shown;
+use super::interrupt::Unblock;
 use super::parse::{Arguments, integer};
 use super::reply::{Protocol, Replies};
 use crate::lock::Mutex;
+use crate::net::wait;
 use crate::protocol::model::database::Database;
+use crate::protocol::operation::Answer;
 
 /// The longest name or library name that a client may give itself: more than any library sends, and
 /// ten thousand of them are still only megabytes. Redis has no limit.
@@ -33,6 +37,9 @@ pub struct Card {
     connected: Instant,
     stream: TcpStream,
     closing: AtomicBool,
+    has_left: AtomicBool,
+    /// Told when one of those two changes.
+    ending: Signal,
     /// Whether the client has closed its side.
     hung_up: AtomicBool,
     database: AtomicU8,
@@ -42,9 +49,8 @@ pub struct Card {
     queued: AtomicUsize,
     /// Whether its reads are answered by what is here in strong mode as well: `READONLY`.
     reads_locally: AtomicBool,
-    /// Ends its waiting, and whether it is told so.
-    released: Signal,
-    released_by_error: AtomicBool,
+    /// Reaches its blocking command or `WAIT` while that runs, and until the connection is closed.
+    unblocks: Mutex<Option<Sender<Unblock>>>,
     /// To how many channels, patterns and shard channels it has subscribed.
     subscriptions: [AtomicUsize; 3],
     told: Mutex<Told>,
@@ -141,9 +147,11 @@ impl Card {
         self.hung_up.store(true, Ordering::Relaxed);
     }
 
-    /// Whether the client has closed its side, so that nothing more should be popped for it.
-    pub(super) fn has_hung_up(&self) -> bool {
-        self.hung_up.load(Ordering::Relaxed)
+    /// Whether nothing more should be popped for the client. It asks the socket, because the event loop may be busy.
+    pub(super) fn has_gone(&self) -> bool {
+        self.is_closing()
+            || self.hung_up.load(Ordering::Relaxed)
+            || crate::system::has_hung_up(&self.stream)
     }
 
     /// Notes whether the client waits for peers.
@@ -156,18 +164,24 @@ impl Card {
         self.queued.store(queued.map_or(0, |queued| queued + 1), Ordering::Relaxed);
     }
 
-    /// Hears when its waiting is to end.
-    pub(super) fn released(&self) -> EventListener {
-        self.released.listen()
+    pub(super) fn begin_wait(&self, sender: Sender<Unblock>) {
+        let mut unblocks = self.unblocks.lock();
+        *unblocks = (!self.is_closing()).then_some(sender);
     }
 
-    /// Whether the client is told that somebody ended its waiting.
-    pub(super) fn is_released_by_error(&self) -> bool {
-        self.released_by_error.load(Ordering::Acquire)
+    pub(super) fn end_wait(&self) {
+        self.waits(false);
+        self.unblocks.lock().take();
     }
 
+    /// Passes a request to its waiting command. Returns whether it has one.
+    pub(super) fn unblock(&self, request: Unblock) -> bool {
+        self.unblocks.lock().as_ref().is_some_and(|it| it.try_send(request).is_ok())
+    }
+
+    /// A client that has hung up is kept for a moment, but does not count.
     fn is_blocked(&self) -> bool {
-        self.blocked.load(Ordering::Relaxed)
+        self.blocked.load(Ordering::Relaxed) && !self.hung_up.load(Ordering::Relaxed)
     }
 
     fn subscriptions(&self) -> [usize; 3] {
@@ -186,9 +200,24 @@ impl Card {
 
     /// Closes the connection from outside.
     pub fn close(&self) {
-        self.closing.store(true, Ordering::Release);
+        // Each shutdown is an event at the poll.
+        if self.closing.swap(true, Ordering::AcqRel) {
+            return;
+        }
+        self.unblocks.lock().take();
+        self.ending.notify(usize::MAX);
         // An error says that the client has gone already.
         let _ = self.stream.shutdown(Shutdown::Both);
+    }
+
+    /// Completes when the connection is told to close.
+    pub(super) async fn closed(&self) {
+        wait::until(&self.ending, || self.is_closing()).await;
+    }
+
+    /// Completes when the connection has ended, and none of its requests is under way.
+    pub(super) async fn left(&self) {
+        wait::until(&self.ending, || self.has_left.load(Ordering::Acquire)).await;
     }
 
     /// Whether the connection was told to close.
@@ -271,13 +300,14 @@ impl Clients {
             connected: now,
             stream,
             closing: AtomicBool::new(false),
+            has_left: AtomicBool::new(false),
+            ending: Signal::new(),
             hung_up: AtomicBool::new(false),
             database: AtomicU8::new(0),
             blocked: AtomicBool::new(false),
             queued: AtomicUsize::new(0),
             reads_locally: AtomicBool::new(false),
-            released: Signal::new(),
-            released_by_error: AtomicBool::new(false),
+            unblocks: Mutex::default(),
             subscriptions: Default::default(),
             told: Mutex::new(told),
         });
@@ -288,6 +318,8 @@ impl Clients {
     /// Forgets a connection that has ended.
     pub fn leave(&self, card: &Card) {
         self.cards.lock().remove(&card.id);
+        card.has_left.store(true, Ordering::Release);
+        card.ending.notify(usize::MAX);
     }
 
     pub(super) fn find(&self, id: u64) -> Option<Arc<Card>> {
@@ -307,18 +339,6 @@ impl Clients {
     /// How many of them wait for peers.
     pub fn blocked(&self) -> usize {
         self.cards.lock().values().filter(|card| card.is_blocked()).count()
-    }
-
-    /// Ends the waiting of a client, which is told so with an error or answered as if its time were over;
-    /// whether it did wait.
-    pub(super) fn unblock(&self, id: u64, by_error: bool) -> bool {
-        let Some(card) = self.find(id) else { return false };
-        let waits = card.is_blocked();
-        if waits {
-            card.released_by_error.store(by_error, Ordering::Release);
-            card.released.notify(usize::MAX);
-        }
-        waits
     }
 
     /// Answers `CLIENT INFO`.
@@ -354,42 +374,41 @@ impl Clients {
     /// Answers `CLIENT KILL`; `arguments` are what follows `KILL`. Whether the client named itself:
     /// it is closed after its reply.
     pub fn kill(&self, arguments: Arguments<'_>, own: &Card, replies: &mut Replies) -> bool {
-        if arguments.len() == 1 {
-            let wanted = Wanted { address: Some(arguments.at(0)), ..Wanted::default() };
-            let (killed, oneself) = self.close_wanted(&wanted, own);
-            match killed {
-                0 => replies.error("ERR No such client"),
-                _ => replies.ok(),
-            }
-            return oneself;
-        }
-        match Wanted::parse(arguments) {
-            Ok(wanted) => {
-                let (killed, oneself) = self.close_wanted(&wanted, own);
-                replies.count(killed);
-                oneself
-            }
-            Err(error) => {
-                replies.error(error);
-                false
-            }
-        }
+        let killed = self.close_named(arguments, own);
+        killed.answer.write(replies);
+        killed.is_oneself
     }
 
-    fn close_wanted(&self, wanted: &Wanted<'_>, own: &Card) -> (usize, bool) {
-        let cards = self.cards.lock();
-        let mut killed = 0;
-        let mut oneself = false;
-        for card in cards.values().filter(|card| wanted.names(card, own)) {
-            killed += 1;
-            if card.id == own.id {
-                oneself = true;
-            } else {
-                card.close();
-            }
+    /// Closes the other connections that the arguments of `CLIENT KILL` name.
+    pub(super) fn close_named(&self, arguments: Arguments<'_>, own: &Card) -> Killed {
+        let is_address = arguments.len() == 1;
+        let wanted = match is_address {
+            true => Ok(Wanted { address: Some(arguments.at(0)), ..Wanted::default() }),
+            false => Wanted::parse(arguments),
+        };
+        let mut others = Vec::new();
+        if let Ok(wanted) = &wanted {
+            others.extend(self.cards.lock().values().filter(|it| wanted.names(it, own)).cloned());
         }
-        (killed, oneself)
+        let count = others.len();
+        others.retain(|card| card.id != own.id);
+        others.iter().for_each(|card| card.close());
+        let answer = match wanted {
+            Err(error) => Answer::Misread(error.into()),
+            Ok(_) if !is_address => Answer::Integer(count as i64),
+            Ok(_) if count == 0 => Answer::Misread("ERR No such client".into()),
+            Ok(_) => Answer::Ok,
+        };
+        Killed { answer, is_oneself: others.len() < count, others }
     }
+}
+
+/// What `CLIENT KILL` has done.
+pub(super) struct Killed {
+    pub(super) answer: Answer,
+    pub(super) others: Vec<Arc<Card>>,
+    /// Whether the client has named itself.
+    pub(super) is_oneself: bool,
 }
 
 /// Whom `CLIENT KILL` names.

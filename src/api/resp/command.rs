@@ -49,6 +49,9 @@ impl Command {
             self.verb,
             Verb::Wait
                 | Verb::Publish
+                | Verb::ClientKill
+                | Verb::ClientUnblock
+                | Verb::ConfigSet
                 | Verb::OwnStamp
                 | Verb::OwnTrace
                 | Verb::OwnWhy

@@ -185,9 +185,14 @@ impl Connection {
         }
     }
 
-    /// Whether it was waiting for peers when its client went, or was sent away.
+    /// Whether it was waiting for peers when its client went.
     pub(super) fn is_left_asking(&self) -> bool {
-        self.next == Next::Asked && self.hung_up && (!self.is_flushing || self.card.is_closing())
+        self.next == Next::Asked && self.hung_up && !self.is_flushing
+    }
+
+    /// Whether one of its requests may still take effect.
+    pub(super) fn has_requests_under_way(&self) -> bool {
+        self.asking.is_some() || self.outgoing.is_awaited()
     }
 
     /// Reads once, if it is time to read; whether there is something to execute.
@@ -196,6 +201,7 @@ impl Connection {
     /// The connection is of no use any more.
     pub(super) fn read(&mut self, inputs: &Buffers) -> io::Result<bool> {
         match self.next {
+            _ if self.card.is_closing() => return Ok(false),
             Next::Execute => return Ok(true),
             Next::Linger(left) => {
                 self.linger(left, inputs)?;
@@ -300,7 +306,10 @@ impl Connection {
             Pause::Full if self.session.is_holding() => Next::Held,
             Pause::Full => Next::Execute,
             Pause::Wait(wait) => Next::Ask(wait),
-            Pause::Close => Next::Close,
+            Pause::Close => {
+                self.session.end(shared);
+                Next::Close
+            }
         };
         has_published
     }
@@ -331,7 +340,9 @@ impl Connection {
 
     /// Adds a message for a subscriber; whether it is to be closed, because it does not keep up.
     pub(super) fn deliver(&mut self, message: &Replies, outputs: &mut Vec<Vec<u8>>) -> bool {
-        if matches!(self.next, Next::Close | Next::Linger(_) | Next::Leave) {
+        if matches!(self.next, Next::Close | Next::Linger(_) | Next::Leave)
+            || self.card.is_closing()
+        {
             return false;
         }
         self.outgoing.replies(outputs).append(message);
@@ -348,7 +359,6 @@ impl Connection {
     pub(super) fn found(&mut self, found: &Learned, outputs: &mut Vec<Vec<u8>>) {
         if matches!(self.next, Next::Ask(_) | Next::Asked) {
             self.asking = None;
-            self.card.waits(false);
             self.until = None;
             self.session.learn(found, self.outgoing.replies(outputs));
             self.next = Next::Execute;
@@ -364,7 +374,6 @@ impl Connection {
         if self.next == Next::Asked {
             (self.asking, self.until, self.next) = (None, None, Next::Execute);
             self.is_flushing = false;
-            self.card.waits(false);
             self.session.unblocked(outcome, self.outgoing.replies(outputs));
         }
     }
@@ -394,6 +403,9 @@ impl Connection {
         if self.session.precedence.is_feeding() && !self.outgoing.is_awaited() {
             self.session.precedence.end_writes(&shared.waiting);
         }
+        if self.card.is_closing() {
+            return Turn::Drop;
+        }
         let (inputs, waits) = (&shared.inputs, self.outgoing.waits());
         self.outgoing.release(durable);
         let has_effect =
@@ -422,7 +434,6 @@ impl Connection {
             return Turn::Rest;
         }
         match self.next {
-            _ if self.card.is_closing() => Turn::Drop,
             Next::Leave => Turn::Drop,
             Next::Held => Turn::Hold,
             Next::Ask(wait) => Turn::Ask(wait),

@@ -33,6 +33,7 @@ use mio::{Events, Interest, Registry, Token as Source};
 use super::completions::{Completion, Found, Key};
 use super::connection::{Connection, Turn};
 use super::failover;
+use super::interrupt::Interruptions;
 use super::loading::RETRY_INTERVAL;
 use super::session::Wait;
 use super::shared::Shared;
@@ -230,7 +231,6 @@ impl EventLoop {
                 Completion::Killed => {
                     for place in 0..self.connections.len() {
                         if self.connections[place].as_ref().is_some_and(|it| it.card.is_closing()) {
-                            self.stir(place, true, true);
                             self.go_on(place);
                         }
                     }
@@ -315,8 +315,7 @@ impl EventLoop {
         if connection.stirred(readable, hung_up) {
             self.queue(place);
         } else if connection.is_left_asking() {
-            let patience = if connection.card.is_closing() { Duration::ZERO } else { WAIT_LOOK };
-            self.limit(place, Instant::now() + patience);
+            self.limit(place, Instant::now() + WAIT_LOOK);
         }
     }
 
@@ -471,20 +470,20 @@ impl EventLoop {
         let node = self.shared.node().clone();
         let deadline = wait.timeout.and_then(|timeout| Instant::now().checked_add(timeout));
         let (key, completions) = (connection.key(), Arc::clone(&self.shared.thread.completions));
-        let (card, released) = (Arc::clone(&connection.card), connection.card.released());
+        let mut interruptions = Interruptions::of(&connection.card);
         let writes = connection.take_awaited();
-        card.waits(true);
+        connection.card.waits(true);
         connection.asks(task::spawn(async move {
             let find_out =
                 |deadline| Box::pin(writes.find_out(node.requests(), wait.until, deadline));
             let unblocked = async {
-                released.await;
-                match card.is_released_by_error() {
+                match interruptions.next().await {
                     true => Found::Unblocked.into(),
                     false => find_out(Instant::now().checked_add(LAST_LOOK)).await,
                 }
             };
             let found = future::or(find_out(deadline), unblocked).await;
+            interruptions.confirm();
             completions.push(Completion::Found(key, found));
         }));
         if connection.is_left_asking() {
@@ -530,7 +529,15 @@ impl EventLoop {
         }
     }
 
+    /// Closes a connection. It is forgotten only when its requests have ended, which `CLIENT KILL` waits for.
     fn drop_connection(&mut self, place: usize) {
+        match at_place(&mut self.connections, place) {
+            Some(connection) if connection.has_requests_under_way() => connection.card.close(),
+            _ => self.forget(place),
+        }
+    }
+
+    fn forget(&mut self, place: usize) {
         let Some(mut connection) = self.connections.get_mut(place).and_then(Option::take) else {
             return;
         };
@@ -561,7 +568,7 @@ impl EventLoop {
         for place in 0..self.connections.len() {
             let at_rest = self.connections.get(place).and_then(Option::as_ref);
             if at_rest.is_some_and(|connection| connection.is_at_rest()) {
-                self.drop_connection(place);
+                self.forget(place);
             }
         }
         self.free.len() == self.connections.len() || until <= Instant::now()
@@ -578,7 +585,7 @@ impl Drop for EventLoop {
             task::spawn(failover.cancel());
         }
         for place in 0..self.connections.len() {
-            self.drop_connection(place);
+            self.forget(place);
         }
     }
 }

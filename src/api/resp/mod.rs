@@ -21,6 +21,7 @@
 //! - `tls` encrypts connections. `thresholds` holds Redis' encoding settings, and `alternatives` the advice for
 //!   commands that are left out.
 //! - [`reply`] writes replies in either version of the protocol.
+//! - `interrupt` unblocks and kills other clients.
 //! - [`clients`] knows who is connected, [`settings`] what the operator decided, `config` what clients see
 //!   and change of it, `tools` what else those ask who look after a server. [`buffers`] lends memory for
 //!   the moment that a batch takes.
@@ -52,6 +53,7 @@ pub mod describe;
 mod event_loop;
 mod failover;
 mod info;
+mod interrupt;
 mod keys;
 pub mod listener;
 mod loading;

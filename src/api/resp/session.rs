@@ -18,7 +18,7 @@ use super::blocked::{Blocking, UNBLOCKED};
 use super::blocking::{self};
 use super::clients::{Card, NAME_BYTES_MAX, valid_name};
 use super::command::{Command, Flags, Recent, Refusal, Variant, Verb, quoting};
-use super::completions::{Completion, Key};
+use super::completions::Key;
 use super::loading::{Gate, LoadingGate, loading_error};
 use super::ordered::{Ahead, Gathered};
 use super::own::{self, Awaited};
@@ -110,6 +110,8 @@ pub(super) enum Next {
     Wait(Wait),
     /// [`Session::blocking`] is set.
     Block,
+    /// The next command waits for this one's reply.
+    Await,
     Close,
     /// What is under way must be answered first.
     NotYet,
@@ -236,7 +238,7 @@ impl Session {
             }
             match next {
                 Next::Go => {}
-                Next::Block => break Pause::Full,
+                Next::Block | Next::Await => break Pause::Full,
                 Next::Wait(wait) => break Pause::Wait(wait),
                 Next::Close => break Pause::Close,
                 Next::NotYet => {
@@ -541,13 +543,12 @@ impl Session {
             },
             Verb::ClientId => replies.integer(i64::try_from(self.card.id()).unwrap_or(i64::MAX)),
             Verb::ClientInfo => shared.clients().reply_one(&self.card, replies),
-            Verb::ClientKill => {
-                let is_among_them = shared.clients().kill(rest, &self.card, replies);
-                shared.threads.broadcast(|| Completion::Killed);
-                if is_among_them {
-                    return Next::Close;
-                }
+            // The other client's attempt may be waiting for the end of this one's writes.
+            Verb::ClientKill | Verb::ClientUnblock if self.precedence.is_feeding() => {
+                return Next::NotYet;
             }
+            Verb::ClientKill => return self.kill(shared, rest, replies),
+            Verb::ClientUnblock => return self.unblock(shared, arguments, replies),
             Verb::ClientList => shared.clients().reply_list(rest, replies),
             Verb::ClientReply => self.client_reply(rest, replies),
             Verb::ClientSetinfo => self.client_setinfo(rest, replies),

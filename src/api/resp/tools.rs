@@ -70,7 +70,6 @@ pub(super) fn answer(
             replies.array(0);
         }
         Verb::ClientGetredir => replies.integer(-1),
-        Verb::ClientUnblock => unblock(shared, arguments, replies),
         Verb::ClientPause => pause(arguments, replies),
         Verb::ClientUnpause | Verb::MemoryPurge => replies.ok(),
         Verb::MemoryDoctor => replies.verbatim(&doctor(&shared.node().status())),
@@ -90,25 +89,6 @@ fn time(replies: &mut Replies) {
     replies.array(2);
     replies.bulk_integer(now.as_secs());
     replies.bulk_integer(u64::from(now.subsec_micros()));
-}
-
-/// `CLIENT UNBLOCK clientid [TIMEOUT|ERROR]`: whoever waits is answered as if its time were over, or told
-/// that somebody ended its waiting.
-fn unblock(shared: &Shared, arguments: Arguments<'_>, replies: &mut Replies) {
-    let rest = arguments.skip(2);
-    let by_error = match (rest.len(), rest.at(1).to_ascii_lowercase().as_slice()) {
-        (1, _) | (2, b"timeout") => false,
-        (2, b"error") => true,
-        (2, _) => {
-            return replies.error("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR");
-        }
-        _ => return Refusal::Surplus.write(arguments, replies),
-    };
-    let Some(id) = integer(rest.at(0)) else {
-        return replies.error("ERR value is not an integer or out of range");
-    };
-    let unblocked = u64::try_from(id).is_ok_and(|id| shared.clients().unblock(id, by_error));
-    replies.integer(i64::from(unblocked));
 }
 
 /// `CLIENT PAUSE timeout [WRITE|ALL]`, of which only no time at all is granted.

@@ -160,9 +160,10 @@ impl Waiting {
         result
     }
 
-    fn spawn(self: &Arc<Self>, round: Round) {
+    fn spawn(self: &Arc<Self>, mut round: Round) {
         let this = Arc::clone(self);
         task::spawn(async move {
+            round.leave_out_gone();
             let attempts: Vec<_> = round.clients().map(Blocking::attempt).collect();
             let tasks: Vec<_> = attempts.iter().map(|(client, task)| (*client, task)).collect();
             let replies = this.node.requests().submit_all(&tasks).await;
@@ -220,13 +221,13 @@ impl Precedence {
             Verb::Exec => queued.for_each(|call| touched.add(waiting, call)),
             _ => touched.add(waiting, call),
         }
-        if touched.keys.is_empty() && !touched.is_flush {
+        if touched.keys.is_empty() && !touched.concerns_all {
             return true;
         }
         let mut table = waiting.table.lock();
         let databases = || Database::all().filter(|it| touched.spans_databases || *it == database);
         let stored = |key| databases().map(move |it| Name::from(it.stored(key)));
-        let names: Vec<Name> = match touched.is_flush {
+        let names: Vec<Name> = match touched.concerns_all {
             true => table.names(),
             false => touched.keys.iter().copied().flat_map(stored).collect(),
         };
@@ -267,7 +268,7 @@ struct Touched<'a> {
     keys: Vec<&'a [u8]>,
     may_feed: bool,
     spans_databases: bool,
-    is_flush: bool,
+    concerns_all: bool,
 }
 
 impl<'a> Touched<'a> {
@@ -284,7 +285,7 @@ impl<'a> Touched<'a> {
             self.spans_databases |= matches!(command.name, "move" | "copy");
         }
         self.spans_databases |= command.verb == Verb::Select;
-        self.is_flush |= matches!(command.name, "flushall" | "flushdb");
+        self.concerns_all |= matches!(command.name, "flushall" | "flushdb" | "client|unblock");
     }
 }
 

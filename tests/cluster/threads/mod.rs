@@ -6,6 +6,7 @@
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on should stop at once")]
 
 mod connections;
+mod effects;
 mod history;
 mod model;
 mod ordering;
@@ -23,10 +24,14 @@ use crate::harness::Setup;
 const THREADS: usize = 4;
 
 fn start(setup: Setup, size: usize) -> Fleet {
+    start_with_threads(setup, size, THREADS)
+}
+
+fn start_with_threads(setup: Setup, size: usize, threads: usize) -> Fleet {
     let own = setup.flags(size);
     let mut flags = vec!["--discovery=off", "--conditional-writes=local"];
     flags.extend(own.iter().map(String::as_str));
-    let threads = THREADS.to_string();
+    let threads = threads.to_string();
     let fleet = Fleet::launch(PROGRAM.as_ref(), size, &flags, &[("QUORUMOR_THREADS", &threads)]);
     // A single node serves seconds before it reports that it is ready.
     match &fleet.nodes[..] {

@@ -1,4 +1,4 @@
-//! Who waits for which key, and which attempts and commands may run next. No I/O.
+//! Who waits for which key, and which attempts and commands may run next. The table does no I/O.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -84,6 +84,10 @@ struct Line {
 pub(super) struct Round {
     /// Each with whether its waiter was due.
     attempts: BTreeMap<Turn, (Arc<Blocking>, bool)>,
+    /// The waiters that have not had an attempt before.
+    new: BTreeSet<Turn>,
+    /// The waiters whose attempts were left out.
+    gone: Vec<Turn>,
     keys: BTreeSet<Name>,
     /// The last waiter that was taken from each class that has more.
     edges: Vec<(Name, Turn)>,
@@ -103,6 +107,14 @@ pub(super) struct Table {
 }
 
 impl Round {
+    /// Takes out the clients that have gone. A first attempt is made in any case, like any command that has arrived.
+    pub(super) fn leave_out_gone(&mut self) {
+        let gone = self
+            .attempts
+            .extract_if(.., |turn, (client, _)| !self.new.contains(turn) && client.card.has_gone());
+        self.gone.extend(gone.map(|(turn, _)| turn));
+    }
+
     pub(super) fn clients(&self) -> impl Iterator<Item = &Blocking> {
         self.attempts.values().map(|(client, _)| &**client)
     }
@@ -251,6 +263,7 @@ impl Table {
 
     /// Takes the replies to a round's attempts.
     pub(super) fn end_round(&mut self, round: Round, replies: Vec<Outcome>) {
+        round.gone.into_iter().for_each(|turn| self.remove(turn));
         let mut fed = Vec::new();
         for ((turn, (_, was_due)), reply) in round.attempts.into_iter().zip(replies) {
             fed.extend(self.end_attempt(turn, was_due, reply));
@@ -334,13 +347,12 @@ impl Table {
         round
     }
 
-    /// Marks a planned round as under way, without the clients that have gone.
+    /// Marks a planned round as under way.
     fn begin(&mut self, mut round: Round) -> Round {
-        let mut gone = Vec::new();
         for turn in round.attempts.keys() {
             let Some(waiter) = self.waiters.get_mut(turn) else { continue };
-            if !waiter.is_new && waiter.client.has_gone() {
-                gone.push(*turn);
+            if waiter.is_new {
+                round.new.insert(*turn);
             }
             (waiter.is_due, waiter.is_new, waiter.is_trying) = (false, false, true);
             for name in waiter.keys(false) {
@@ -353,10 +365,6 @@ impl Table {
             line.is_skipping = round.skipping.contains(name);
             line.passed_over =
                 if line.due.is_empty() { 0 } else { line.passed_over.saturating_add(1) };
-        }
-        for turn in gone {
-            round.attempts.remove(&turn);
-            self.remove(turn);
         }
         round
     }
