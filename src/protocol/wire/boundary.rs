@@ -1,7 +1,7 @@
 //! The boundary of a shard: what goes in and what comes out.
 //!
 //! The shape is that of etcd's `Ready`: one value in, one value out, and a fixed order in which what
-//! came out is carried out: `append` (make durable), `send` (try, never wait), `reply`, `events`,
+//! came out is carried out: `append` (make durable), `send` (try, never wait), `events`, `reply`,
 //! `wake`. Many inputs may share one output, hence one sync; pushes of several writes to the same
 //! peers are then one message.
 
@@ -229,10 +229,10 @@ pub struct Output {
     pub append: Append,
     /// Messages to be sent.
     pub send: Vec<Send>,
-    /// Answers to requests.
-    pub reply: Vec<(Token, Reply)>,
     /// What happened.
     pub events: Vec<Event>,
+    /// Answers to requests.
+    pub reply: Vec<(Token, Reply)>,
     /// When to come back with [`Input::Wake`]; replaces an earlier time.
     pub wake: Option<Time>,
     /// Unused; kept for programs written against 0.1.0.

@@ -1,4 +1,4 @@
-//! Flushes a shard's output: appends to the journal, sends, replies, reports events and sets the timer, in that order.
+//! Flushes a shard's output: appends to the journal, sends, reports events, replies and sets the timer, in that order.
 //!
 //! A flush runs under the shard's lock, so it only fills queues. It never waits for the disk or a peer.
 
@@ -43,11 +43,12 @@ impl Replica {
         output.send.drain(..).for_each(|send| self.host.send_aside(send));
         self.host.send_packets(shard.take_packets());
         self.advance_samples(shard);
+        // Before the replies, or a client's next command could overtake the notification of its write.
+        self.tell_all(shard, now, output.events.drain(..));
         self.answer(waits, &mut output.reply, shard.answered());
         if let Some(placed) = placed {
             self.send_routed(placed, shard, waits, routed);
         }
-        self.tell_all(shard, now, output.events.drain(..));
         if let Some(lost) = shard.take_losses() {
             self.host.record_losses(shard, lost);
         }
