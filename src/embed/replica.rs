@@ -156,7 +156,7 @@ impl Replica {
     pub(super) fn is_loaded(&self) -> bool {
         match self.node.router().state().admit(Need::Value) {
             ServiceState::Wait(Wait::UnknownMode | Wait::CatchUp) => false,
-            _ => !self.node.home().is_direct() || !self.is_catching_up(),
+            _ => !self.node.home().is_local() || !self.is_catching_up(),
         }
     }
 

@@ -1,6 +1,6 @@
 //! The replication protocol as a deterministic state machine: see [`shard::Shard`]. `docs/tour.md` follows a write through it.
 //!
-//! Its parts, lowest first, are `model`, `store`, `command`, `wire`, `transfer`, `state`, `gossip`, `lifecycle`, `write`,
+//! Its parts, lowest first, are `model`, `store`, `command`, `order`, `wire`, `transfer`, `state`, `gossip`, `lifecycle`, `write`,
 //! `strong`, `shard`, `cluster` and `verdict`. A part imports only parts before it. The modules that programs use are re-exported here.
 
 #![deny(clippy::disallowed_macros, clippy::disallowed_methods, clippy::disallowed_types)]
@@ -11,6 +11,7 @@ pub(crate) mod gossip;
 pub(crate) mod lifecycle;
 pub mod membership;
 pub(crate) mod model;
+pub(crate) mod order;
 pub mod profile;
 pub mod shard;
 mod state;

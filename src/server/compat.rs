@@ -21,6 +21,7 @@ use crate::protocol::operation::{self, Answer, Argument, End, Keys, Moment, Oper
 use crate::protocol::stamp::Dot;
 use crate::protocol::store::Reader;
 use crate::protocol::strong::Refusal;
+use crate::protocol::strong::event::Submission;
 use crate::protocol::time::WallTime;
 use crate::protocol::wire::outcome::{Failure, Outcome, Token};
 use crate::storage::{Position, Stopped};
@@ -143,7 +144,7 @@ impl Node {
 
     /// Whether requests are answered locally: in eventual mode, unless a switch is under way.
     pub fn is_direct(&self) -> bool {
-        self.home().is_direct()
+        self.home().is_local()
     }
 
     /// Whether it is resyncing, and reads show only what has arrived.
@@ -260,7 +261,7 @@ impl ShardGuard<'_> {
         operation: &Operation<'_>,
         moment: Moment,
     ) -> Option<Reply> {
-        self.submit(token, &operation.clone().into(), moment, false).map(Reply::from)
+        self.submit(Submission::new(token, &operation.clone().into(), moment)).map(Reply::from)
     }
 
     /// The same for one that only reads, behind all that was asked for since the shard was locked.
@@ -270,7 +271,9 @@ impl ShardGuard<'_> {
         operation: &Operation<'_>,
         moment: Moment,
     ) -> Option<Reply> {
-        self.submit(token, &operation.clone().into(), moment, true).map(Reply::from)
+        let task = operation.clone().into();
+        self.submit(Submission { in_order: true, ..Submission::new(token, &task, moment) })
+            .map(Reply::from)
     }
 
     /// Answers an operation that only reads by what is here, however old that is.

@@ -46,6 +46,15 @@ fn a_read_without_a_majority_is_caught() {
     is_caught("log", careless(Careless::ReadsAlone), Some(3), &["linearizable"]);
 }
 
+/// `WATCH` goes through the log because of a TTL, and the `GET` behind it asks a majority.
+#[test]
+#[ignore = "needs the optimised build of tests/run"]
+fn a_read_that_overtakes_another_is_caught() {
+    for checker in ["lost-update", "order"] {
+        is_caught("log-brief", careless(Careless::SplitsReads), Some(3), &[checker]);
+    }
+}
+
 /// A write that is answered before it is decided may not come to pass.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]

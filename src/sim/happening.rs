@@ -77,6 +77,8 @@ pub(super) enum Incident {
 pub(super) enum Timer {
     /// The stream's client.
     Stream,
+    /// A client that pipelines, by its number.
+    Pipeline(u32),
     /// A client of a partitioned cluster, by its number.
     Client(u32),
     /// The operator looks at the cluster.

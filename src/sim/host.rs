@@ -4,6 +4,7 @@
 //! replica is the control shard, and `partition` adds the data replicas and the routes. Every output is carried out
 //! in the server's order: append, send, reply, emit events, set the timer.
 
+mod connection;
 mod partition;
 
 use crate::protocol::shard::copies::Copies;
@@ -17,7 +18,7 @@ use std::time::Duration;
 use super::defect::Defect;
 use super::disk::{Disk, SYNC_INTERVAL};
 use super::plan::{ClientRequest, Plan, id_of, wall_at};
-use super::requests::{Command, Prepared, Shape, Told};
+use super::requests::{Command, Shape, Told};
 use super::setup::Setup;
 use crate::protocol::boundary::{Input, Output, Reply, Request};
 use crate::protocol::cluster::layout::CONTROL;
@@ -27,7 +28,7 @@ use crate::protocol::cluster::template::empty_shard;
 use crate::protocol::config::{Config, Durability, HESITATION, VOTERS_DEFAULT};
 use crate::protocol::id::{NodeId, Origin, ShardId};
 use crate::protocol::lifecycle::startup::Launch;
-use crate::protocol::operation::{Mode, Moment};
+use crate::protocol::operation::Mode;
 use crate::protocol::recovery::Recovery;
 use crate::protocol::roster::Site;
 use crate::protocol::shard::Shard;
@@ -36,6 +37,7 @@ use crate::protocol::store::Lost;
 use crate::protocol::strong::SwitchOrder;
 use crate::protocol::time::Time;
 use crate::protocol::wire::level::Levels;
+use connection::Connection;
 use partition::Partition;
 pub(super) use partition::Report;
 
@@ -50,6 +52,8 @@ pub(super) struct Host {
     partition: Option<Box<Partition>>,
     /// How the reply to each open command is read.
     asked: BTreeMap<Token, Shape>,
+    /// The connections whose next command waits for earlier ones.
+    connections: Vec<Connection>,
     /// What waits for a position of the journal.
     waiting: Vec<(usize, ShardId, Deferred)>,
     /// Whether it was told to leave, and so refuses clients' writes.
@@ -126,6 +130,7 @@ impl Host {
             replicas: Vec::new(),
             partition: None,
             asked: BTreeMap::new(),
+            connections: Vec::new(),
             waiting: Vec::new(),
             is_leaving: false,
             transfers: Transfers::default(),
@@ -277,16 +282,7 @@ impl Running<'_> {
         self.input(self.home(), Input::Request(Token(u64::MAX), request));
     }
 
-    /// Takes one client's pipeline.
-    pub(super) fn submit(&mut self, pipeline: Vec<(Token, Command)>) {
-        if self.host.partition.is_some() {
-            return self.route(pipeline);
-        }
-        pipeline.iter().for_each(|(token, command)| self.execute(*token, command));
-        self.finish_pipeline();
-    }
-
-    /// The same for the requests of a plan, which has no layout.
+    /// Takes the requests of a plan, which has no layout. They need not keep their order.
     pub(super) fn request(&mut self, pipeline: &[(Token, ClientRequest)]) {
         for (token, request) in pipeline {
             let Some(Replica { shard, output, .. }) = self.host.replicas.last_mut() else { return };
@@ -300,7 +296,7 @@ impl Running<'_> {
                     let without = without.iter().map(|node| id_of(*node)).collect();
                     ask(Request::Switch(&SwitchOrder { without, ..SwitchOrder::to(*to) }));
                 }
-                request => self.execute(*token, &Command::of(request)),
+                request => self.execute_alone(*token, &Command::of(request)),
             }
         }
         self.finish_pipeline();
@@ -316,6 +312,7 @@ impl Running<'_> {
                 (_, _, Deferred::Reply(token, told)) => {
                     self.effects.released.push(token);
                     self.effects.told.extend(told.map(|told| (token, told)));
+                    self.resume(token);
                 }
                 (_, _, Deferred::Control(token, outcome)) => self.proposed(token, &outcome),
             }
@@ -428,41 +425,6 @@ impl Running<'_> {
         let (wake_at, position) = (wakes.then_some(self.now), self.disk.end());
         let at = self.host.index(id).unwrap_or_else(|at| at);
         self.host.replicas.insert(at, Replica { shard, output, agent, wake_at, position });
-    }
-
-    /// Gives a command its form, and notes how to read the reply.
-    fn prepare(&mut self, token: Token, command: &Command) -> Option<Prepared> {
-        let prepared = command.prepare(self.setup, &mut self.host.rng)?;
-        self.host.asked.insert(token, prepared.shape);
-        Some(prepared)
-    }
-
-    /// Submits a command to the home replica, as the Redis listener does.
-    fn execute(&mut self, token: Token, command: &Command) {
-        let (prepared, wall) = (self.prepare(token, command), wall_at(self.now));
-        let Some(Replica { shard, output, .. }) = self.host.replicas.last_mut() else { return };
-        match prepared.as_ref().and_then(|prepared| prepared.task(wall)) {
-            None => output.reply.push((token, Reply::Nothing)),
-            Some(task) if self.host.is_leaving && task.step.is_write() => {
-                output.reply.push((token, Reply::Unwritable));
-            }
-            Some(task) => {
-                let in_order = self.setup.orders_some_reads
-                    && !task.step.is_write()
-                    && token.0.is_multiple_of(4);
-                let moment = Moment { wall, dice: token.0 };
-                let outcome = (prepared.as_ref().and_then(Prepared::plain_set))
-                    .and_then(|(key, value)| shard.set(self.now, key, value, output))
-                    .or_else(|| shard.submit(self.now, token, &task, moment, in_order, output));
-                shard.answered().extend(outcome.map(|outcome| (token, outcome)));
-            }
-        }
-    }
-
-    fn finish_pipeline(&mut self) {
-        // The listener comes back for pushes that wait for others.
-        self.host.replicas.iter_mut().for_each(|home| home.output.comes_back = true);
-        self.carry_out(self.home());
     }
 
     /// Passes a reply on to its client once the journal is durable up to `position`.

@@ -13,7 +13,7 @@
 //!    `requests` parses clients' commands into tasks, some of them as scripts and transactions.
 //! 4. A `trial` drives the world and shows each step to a judge: `check` for eventual mode, `judged` for a cluster
 //!    with a log, or `partitioned`. The last two judge clients' `records`, with `linearizable`, `periods` and `kept`,
-//!    and a stream (`streams`). The result is a verdict with the command that replays the run; `story` is its trace.
+//!    a stream (`streams`) and `pipelines`. The result is a verdict with the command that replays the run; `story` is its trace.
 //!
 //! An `experiment` runs a world without checkers, to measure how fast writes spread among up to 10,000 nodes.
 //! `absence` compares clusters whose members leave and return with a model of the merge rules, and `load` checks
@@ -52,6 +52,7 @@ pub mod load;
 mod network;
 pub mod partitioned;
 mod periods;
+mod pipelines;
 pub mod plan;
 mod records;
 mod requests;

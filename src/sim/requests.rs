@@ -15,7 +15,7 @@ use crate::protocol::command::parse::{Call, Kept};
 use crate::protocol::command::script::Script;
 use crate::protocol::command::task::{Step, Task};
 use crate::protocol::model::database::Database;
-use crate::protocol::operation::{Answer, Refused};
+use crate::protocol::operation::{Answer, Argument, Keys, Operation, Refused, Version};
 use crate::protocol::stamp::{Dot, Stamp};
 use crate::protocol::strong::Refusal;
 use crate::protocol::time::WallTime;
@@ -40,12 +40,17 @@ static SET_ABSENT: LazyLock<Script> = LazyLock::new(|| {
     )
 });
 
+/// Keys, and the versions that `WATCH` has read.
+pub(super) type Watched = Vec<(&'static str, Version)>;
+
 /// A Redis command, its name first.
 #[derive(Debug)]
 pub(super) struct Command {
     words: Vec<Vec<u8>>,
     /// The commands that follow it in a transaction.
     rest: Vec<Self>,
+    /// The keys that its transaction watches.
+    watched: Watched,
     database: Database,
 }
 
@@ -53,6 +58,7 @@ pub(super) struct Command {
 pub(super) struct Prepared {
     pub(super) shape: Shape,
     calls: Vec<Kept>,
+    watched: Watched,
     script: Option<&'static Script>,
     context: Context,
 }
@@ -83,6 +89,7 @@ impl Command {
         Self {
             words: words.into_iter().map(|word| word.as_ref().to_vec()).collect(),
             rest: Vec::new(),
+            watched: Vec::new(),
             database: Database::DEFAULT,
         }
     }
@@ -96,6 +103,11 @@ impl Command {
     pub(super) fn followed_by(mut self, next: Self) -> Self {
         self.rest.push(next);
         self
+    }
+
+    /// Makes a transaction that aborts if a key has changed.
+    pub(super) fn watching(self, watched: Watched) -> Self {
+        Self { watched, ..self }
     }
 
     /// The command for a request about keys; empty for any other.
@@ -131,14 +143,21 @@ impl Command {
             .chain(&self.rest)
             .map(|it| it.words.iter().map(Vec::as_slice).collect());
         let context = Context { database: self.database, ..Context::default() };
-        Prepared { shape, calls: calls.collect(), script: None, context }
+        Prepared {
+            shape,
+            calls: calls.collect(),
+            watched: self.watched.clone(),
+            script: None,
+            context,
+        }
     }
 
     /// Draws the command's form. `None` if it lacks arguments.
     pub(super) fn prepare(&self, setup: &Setup, rng: &mut fastrand::Rng) -> Option<Prepared> {
         let mut plain = self.plain();
         plain.context.decides_locally = setup.decides_locally;
-        if self.name().starts_with(b"FLUSH") || !self.rest.is_empty() {
+        let is_transaction = !self.rest.is_empty() || !self.watched.is_empty();
+        if self.name().starts_with(b"FLUSH") || self.name() == b"WATCH" || is_transaction {
             return Some(plain);
         }
         let keys: Vec<_> = Call::new(plain.calls[0].arguments()).ok()?.keys()?.collect();
@@ -155,7 +174,7 @@ impl Command {
                 let (eval, script): (&[u8], &'static Script) = match words[..] {
                     [b"INCRBY", ..] if setup.is_always_strong => (b"EVAL", &INCREMENT),
                     [b"SET", _, _, b"NX"] if setup.is_always_strong => (b"EVAL", &SET_ABSENT),
-                    [b"GET" | b"XRANGE", ..] => (b"EVAL_RO", &CALL),
+                    [b"GET" | b"MGET" | b"PTTL" | b"XRANGE", ..] => (b"EVAL_RO", &CALL),
                     _ => (b"EVAL", &CALL),
                 };
                 let count = keys.len().to_string();
@@ -186,23 +205,26 @@ impl Command {
 }
 
 impl Prepared {
-    /// The key and value, if the Redis listener would try its shortcut for a plain `SET`.
-    pub(super) fn plain_set(&self) -> Option<(&[u8], &[u8])> {
-        let [call] = &self.calls[..] else { return None };
-        let words = call.arguments();
-        let is_set = words.len() == 3 && words.at(0).eq_ignore_ascii_case(b"SET");
-        (is_set && self.context.database == Database::DEFAULT).then(|| (words.at(1), words.at(2)))
-    }
-
     /// `None` if an argument is invalid.
     pub(super) fn task(&self, wall: WallTime) -> Option<Task<'_>> {
+        if let [call] = &self.calls[..]
+            && call.arguments().iter().next() == Some(b"WATCH")
+        {
+            let keys = call.arguments().skip(1).iter().map(Argument).collect();
+            return Some(Task::new(
+                self.context,
+                Step::Operation(Operation::Keys(Keys::Versions(keys))),
+            ));
+        }
+        let watched =
+            self.watched.iter().map(|(key, it)| (self.context.database, (*key).into(), *it));
         let steps = self
             .calls
             .iter()
             .map(|call| Call::new(call.arguments()).ok()?.step(wall, self.script)?.ok());
         let mut steps: Vec<_> = steps.collect::<Option<_>>()?;
-        let step = match steps.len() > 1 {
-            true => Step::Batch { watched: Vec::new(), steps },
+        let step = match steps.len() > 1 || !self.watched.is_empty() {
+            true => Step::Batch { watched: watched.collect(), steps },
             false => steps.pop()?,
         };
         Some(Task::new(self.context, step))

@@ -11,6 +11,7 @@ use serde::Serialize;
 use super::check::{Checks, Fault};
 use super::happening::{Happening, Incident, Timer};
 use super::judged::Judged;
+use super::pipelines::Pipelines;
 use super::plan::Plan;
 use super::requests::Told;
 use super::scenario::ENDING_MAX;
@@ -101,6 +102,7 @@ pub(super) struct Trial<'a, J> {
     pub(super) world: World,
     pub(super) judge: J,
     pub(super) streams: Streams,
+    pub(super) pipelines: Pipelines,
     story: Option<&'a mut Story>,
     verdict: Verdict,
 }
@@ -127,7 +129,7 @@ pub(super) trait Judge: Sized {
 
 /// Runs a plan under all checkers; `story` is told what happens.
 ///
-/// Some of the plan's requests are sent as scripts and transactions, and a cluster with a log also gets a stream.
+/// Some of the plan's requests are sent as scripts and transactions, and a cluster with a log also gets a stream and pipelines.
 /// If the seed is a multiple of 16, the nodes are held at the oldest wire level, and with seeds 2, 6, 10, … at the
 /// previous release's.
 pub fn run(plan: Plan, story: Option<&mut Story>) -> Verdict {
@@ -142,9 +144,12 @@ pub fn run(plan: Plan, story: Option<&mut Story>) -> Verdict {
 /// The same for a world that has not begun.
 pub(super) fn conduct<J: Judge>(judge: J, world: World, story: Option<&mut Story>) -> Verdict {
     let verdict = Verdict::new(&world);
-    let mut trial = Trial { world, judge, streams: Streams::default(), story, verdict };
+    let (streams, pipelines) = Default::default();
+    let mut trial = Trial { world, judge, streams, pipelines, story, verdict };
     trial.story.iter_mut().for_each(|story| story.begin(&trial.world));
-    let fault = J::run(&mut trial).err();
+    let fault = J::run(&mut trial).err().or_else(|| {
+        trial.pipelines.check().err().map(|(checker, what)| trial.fault(None, checker, what))
+    });
     let Trial { world, judge, story, mut verdict, .. } = trial;
     story.into_iter().for_each(|story| story.end(&world, fault.as_ref()));
     if verdict.converged_after.is_none() {
@@ -190,6 +195,9 @@ impl<J: Judge> Trial<'_, J> {
         self.world.perform_incident(incident);
         match timer {
             Some(Timer::Stream) => self.streams.send_next(&mut self.world),
+            Some(Timer::Pipeline(client)) => {
+                self.pipelines.send_next(&mut self.world, client as usize)
+            }
             Some(timer) => J::timer(self, timer)?,
             None => {}
         }
@@ -201,6 +209,7 @@ impl<J: Judge> Trial<'_, J> {
             events.filter(|it| matches!(it, Event::Conflict(_))).count() as u64;
         let (now, mut told) = (self.world.now(), std::mem::take(&mut self.world.effects.told));
         told.retain(|(token, told)| !self.streams.takes(now, *token, told));
+        told.retain(|(token, told)| !self.pipelines.takes(&mut self.world, *token, told));
         before?;
         J::after(self, told)
     }

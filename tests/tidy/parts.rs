@@ -10,6 +10,7 @@ const PROTOCOL: &[&str] = &[
     "membership",
     "store",
     "command",
+    "order",
     "wire",
     "transfer",
     "state",

@@ -45,6 +45,8 @@ pub(super) struct Key {
 pub(super) enum Completion {
     /// The shard has answered a request.
     Answer(Token, Outcome),
+    /// The outbox has messages that must leave before the next answer.
+    Publish,
     /// What a client waited for is found out.
     Found(Key, Learned),
     /// A blocking command has ended.

@@ -198,6 +198,7 @@ impl EventLoop {
         for completion in taken.drain(..) {
             match completion {
                 Completion::Answer(token, outcome) => answered.extend(self.fill_in(token, outcome)),
+                Completion::Publish => self.shared.outbox.send(&self.shared),
                 Completion::Found(key, found) => {
                     if let Some(connection) = find(&mut self.connections, key) {
                         connection.found(&found, &mut self.outputs);

@@ -18,6 +18,7 @@ use super::completions::{Completion, Completions};
 use super::event_loop::post::Post;
 use super::event_loop::{COMPLETIONS, EventLoop};
 use super::notify::Notify;
+use super::outbox::Outbox;
 use super::parse::BULK_BYTES_MAX;
 use super::pubsub::Subscriptions;
 use super::rate::Rate;
@@ -94,7 +95,8 @@ impl RespListener {
         let queues = polls.iter().map(|poll| Completions::new(poll.registry(), COMPLETIONS));
         let threads = Arc::new(Threads::new(queues.collect::<io::Result<Vec<_>>>()?.into_iter()));
 
-        let (subscriptions, notify, clients, outbox, watched) = Default::default();
+        let (subscriptions, notify, clients, watched) = Default::default();
+        let outbox = Arc::<Outbox>::default();
         let (slowlog, monitors, thresholds) = Default::default();
         let (inputs, listener) = (Buffers::new(), listen(node, &threads, &subscriptions, &notify));
         let waiting = Waiting::new(node.clone(), Arc::clone(&threads));
@@ -105,7 +107,13 @@ impl RespListener {
                 Arc::clone(&thread.completions),
                 Arc::new(Post::new(Arc::clone(&thread.completions))),
             );
-            let take = move |token, reply| queue.note(Completion::Answer(token, reply));
+            let messages = Arc::clone(&outbox);
+            let take = move |token, mut outcome| {
+                if messages.add_outcome(token, &mut outcome) {
+                    queue.note(Completion::Publish);
+                }
+                queue.note(Completion::Answer(token, outcome));
+            };
             let shared = Shared {
                 thread: Arc::clone(thread),
                 number,

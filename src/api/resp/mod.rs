@@ -38,6 +38,7 @@
 //!
 //! Left out: users other than `default`.
 
+mod ahead;
 mod alternatives;
 mod blocked;
 mod blocking;
@@ -61,7 +62,6 @@ mod mark;
 mod monitor;
 mod notify;
 mod operate;
-mod ordered;
 mod outbox;
 mod outgoing;
 mod own;

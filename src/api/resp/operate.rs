@@ -1,27 +1,23 @@
 //! Commands on keys: from a client's arguments to a task, and from its outcome to the reply.
 
-use serde_bytes::ByteBuf;
-
 use super::command::{Command, Flags, Verb};
-use super::ordered::Kind;
-use super::parse::Kept;
+use super::outbox::published_by;
 use super::reply::{Protocol, Replies};
 use super::session::{Next, Session};
 use super::shared::Shared;
-use super::{keys, pubsub, scripts};
+use super::{keys, scripts};
 use crate::protocol::command::context::Context;
 use crate::protocol::command::parse::{Call, Misread};
 use crate::protocol::command::script::Script;
 use crate::protocol::command::task::{Step, Task};
-use crate::protocol::message::Published;
 use crate::protocol::model::database::Database;
 use crate::protocol::model::level::LEVEL_0_7;
 use crate::protocol::operation::{Answer, Keys, Mode, Operation, Text, When};
+use crate::protocol::order::{self, Access, Path, Place};
 use crate::protocol::wire::outcome::Outcome;
-use crate::server::Node;
 use crate::server::admin::verdict;
 use crate::server::requests::Client;
-use crate::server::requests::batch::{Batch, Busy, Path, Submitted};
+use crate::server::requests::batch::{Batch, Busy, Submitted};
 use crate::server::requests::policy::ConditionalWrites;
 
 /// A fast command with more arguments than this may still take long.
@@ -37,10 +33,10 @@ impl Session {
         call: Call<'_, '_>,
         replies: &mut Replies,
     ) -> Result<Next, Busy> {
-        let kind = Kind::of(call.command);
-        let accepts_stale = kind == Kind::Read && self.card.reads_locally();
-        let path = batch.path(accepts_stale);
-        let Some(gathered) = self.gathered.admit(kind, path, batch.lock_number()) else {
+        let access = Access::of_command(call.command);
+        let accepts_stale = access == Access::Read && self.card.reads_locally();
+        let path = order::path(access, accepts_stale, batch.place());
+        let Some(under_way) = self.under_way.admit(access, path, batch.lock_number()) else {
             return Ok(Next::NotYet);
         };
         let database = self.card.database();
@@ -49,18 +45,19 @@ impl Session {
         let client = Client {
             id: self.card.id(),
             accepts_stale,
-            is_writing: gathered.is_writing(),
+            is_writing: under_way.is_writing(),
             is_brief,
         };
-        if path != Path::Logged
+        if path != Path::Queue
             && database == Database::DEFAULT
             && self.shortcut(batch, client, call, replies)?
         {
             return Ok(Next::Go);
         }
         // After a refusal, what follows has nothing to wait for: reads go on while writes are refused.
-        if self.perform(shared, batch, client, kind, call, replies)? {
-            self.gathered = gathered.selecting(self.card.database() != database);
+        if self.perform(shared, batch, client, access, call, replies)? {
+            self.under_way = under_way;
+            self.under_way.has_select = self.card.database() != database;
         }
         Ok(Next::Go)
     }
@@ -72,17 +69,17 @@ impl Session {
         shared: &Shared,
         batch: &mut Batch<'_>,
         client: Client,
-        kind: Kind,
+        access: Access,
         call: Call<'_, '_>,
         replies: &mut Replies,
     ) -> Result<bool, Busy> {
-        match kind {
-            Kind::Transaction => self.exec(shared, batch, client, replies),
-            Kind::Watch => {
+        match access {
+            Access::Transaction => self.exec(shared, batch, client, replies),
+            Access::Watch => {
                 let context = self.context(batch);
                 self.transaction.watch(shared, batch, client, context, call.arguments, replies)
             }
-            Kind::Read | Kind::Write => {
+            _ => {
                 let submit = |session: &mut Self,
                               batch: &mut Batch<'_>,
                               task: &Task<'_>,
@@ -142,22 +139,25 @@ impl Session {
         Call { command, arguments }: Call<'_, '_>,
         replies: &mut Replies,
     ) -> Result<bool, Busy> {
-        let is_plain = match command.verb {
-            Verb::Mget => batch.path(false) != Path::Routed,
-            verb => verb == Verb::Get || verb == Verb::Set && arguments.len() == 3,
+        let access = match command.verb {
+            Verb::Get => Access::Lookup,
+            // Its keys may be in several shards.
+            Verb::Mget if batch.place() != Place::Remote => Access::Lookup,
+            Verb::Set if arguments.len() == 3 => Access::of_set(arguments.at(1), arguments.at(2)),
+            _ => return Ok(false),
         };
-        let own = is_plain.then(|| batch.local(arguments.at(1), client.accepts_stale));
-        let Some(own) = own.flatten() else { return Ok(false) };
-        match command.verb {
-            Verb::Get => keys::get(batch, own, arguments, replies)?,
-            Verb::Mget => keys::mget(batch, own, arguments, replies)?,
-            _ => {
+        let Some(own) = batch.replica_of(arguments.at(1)) else { return Ok(false) };
+        match order::path(access, client.accepts_stale, own.replica.place()) {
+            Path::Read if command.verb == Verb::Get => keys::get(batch, own, arguments, replies)?,
+            Path::Read => keys::mget(batch, own, arguments, replies)?,
+            Path::Set => {
                 let Some(outcome) = batch.set(own, arguments.at(1), arguments.at(2))? else {
                     return Ok(false);
                 };
                 self.writes.note(&outcome);
                 outcome.write(replies);
             }
+            Path::Execute | Path::Queue | Path::Route => return Ok(false),
         }
         Ok(true)
     }
@@ -173,7 +173,7 @@ impl Session {
         replies: &mut Replies,
     ) -> Result<bool, Busy> {
         if let Step::Operation(Operation::Keys(Keys::All { pattern })) = task.step
-            && batch.path(client.accepts_stale) == Path::Local
+            && order::path(Access::Lookup, client.accepts_stale, batch.place()) == Path::Read
             && !batch.has_siblings()
         {
             keys::keys(batch, task.context.database, &pattern, replies);
@@ -188,36 +188,11 @@ impl Session {
                 verdict::explain(shared.node().admin(), outcome).write(replies);
                 return Ok(false);
             }
-            Submitted::Later(token) if task.step.has_script() => {
-                let node = shared.node().clone();
-                replies.reserve(token, move |mut outcome, replies| {
-                    publish(&node, &published_by(&mut outcome));
-                    outcome.write(replies);
-                });
-            }
             Submitted::Later(token) => {
                 replies.reserve(token, |outcome, replies| outcome.write(replies))
             }
         }
         Ok(true)
-    }
-}
-
-/// Takes the messages that scripts have published out of an outcome.
-pub(super) fn published_by(outcome: &mut Outcome) -> Vec<Published> {
-    let published = outcome.effects.take().into_iter().flat_map(|effects| effects.published);
-    let message = |(channel, message, is_sharded): (ByteBuf, ByteBuf, bool)| {
-        let name: &[u8] = if is_sharded { b"spublish" } else { b"publish" };
-        let kept = Kept::from_iter([name, &channel[..], &message[..]]);
-        pubsub::published(kept.arguments(), &mut Replies::default())
-    };
-    published.filter_map(message).collect()
-}
-
-/// Publishes after the turn has ended. Subscribers at this listener hear it as those at peers do.
-pub(super) fn publish(node: &Node, messages: &[Published]) {
-    if !messages.is_empty() {
-        node.requests().publish(messages, None);
     }
 }
 

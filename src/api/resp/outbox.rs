@@ -1,25 +1,66 @@
 //! Puts the messages that a listener's clients publish into one order, for its subscribers and for the peers.
 //!
-//! A message takes its place when its command is executed, before another event loop can see the client's next command.
-//! It leaves when the turn of any loop ends, and so before its publisher gets the reply.
+//! A message takes its place when its command is executed, or when the shard hands on the outcome of its script or
+//! transaction. Both happen in the shard's order, before another event loop can see the effect. The message leaves before
+//! its publisher gets the reply.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use serde_bytes::ByteBuf;
 
 use super::completions::Completion;
+use super::parse::Kept;
+use super::pubsub;
+use super::reply::Replies;
 use super::shared::Shared;
 use crate::lock::Mutex;
 use crate::protocol::message::Published;
+use crate::protocol::operation::Answer;
+use crate::protocol::wire::outcome::{Outcome, Token};
 
 #[derive(Default)]
 pub(super) struct Outbox {
     messages: Mutex<Vec<Published>>,
     /// Held while messages leave.
     sending: Mutex<()>,
+    /// The `PUBLISH` commands of transactions that have no outcome yet, and whether there are any.
+    promised: Mutex<BTreeMap<Token, Vec<Published>>>,
+    has_promised: AtomicBool,
 }
 
 impl Outbox {
     pub(super) fn add(&self, messages: &mut Vec<Published>) {
         self.messages.lock().append(messages);
+    }
+
+    /// Keeps a transaction's messages until its outcome. Call it before the batch ends.
+    pub(super) fn promise(&self, token: Token, messages: Vec<Published>) {
+        if !messages.is_empty() {
+            let mut promised = self.promised.lock();
+            promised.insert(token, messages);
+            self.has_promised.store(true, Ordering::Release);
+        }
+    }
+
+    /// Adds the messages of a task whose outcome has come later. Returns whether it has any.
+    pub(super) fn add_outcome(&self, token: Token, outcome: &mut Outcome) -> bool {
+        let mut messages = Vec::new();
+        if self.has_promised.load(Ordering::Acquire) {
+            let mut promised = self.promised.lock();
+            let is_executed = matches!(outcome.answer, Ok(Answer::Array(_)));
+            messages = promised.remove(&token).filter(|_| is_executed).unwrap_or_default();
+            self.has_promised.store(!promised.is_empty(), Ordering::Release);
+        }
+        if outcome.effects.is_some() {
+            messages.extend(published_by(outcome));
+        }
+        let has_messages = !messages.is_empty();
+        if has_messages {
+            self.add(&mut messages);
+        }
+        has_messages
     }
 
     /// Returns once all messages so far have left. The caller holds no shard's lock.
@@ -33,4 +74,15 @@ impl Outbox {
             shared.node().requests().publish(&messages, Some(&shared.listener));
         }
     }
+}
+
+/// Takes the messages that scripts have published out of an outcome.
+pub(super) fn published_by(outcome: &mut Outcome) -> Vec<Published> {
+    let published = outcome.effects.take().into_iter().flat_map(|effects| effects.published);
+    let message = |(channel, message, is_sharded): (ByteBuf, ByteBuf, bool)| {
+        let name: &[u8] = if is_sharded { b"spublish" } else { b"publish" };
+        let kept = Kept::from_iter([name, &channel[..], &message[..]]);
+        pubsub::published(kept.arguments(), &mut Replies::default())
+    };
+    published.filter_map(message).collect()
 }

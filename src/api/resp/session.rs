@@ -14,13 +14,13 @@ use std::time::{Duration, Instant};
 
 use smallvec::SmallVec;
 
+use super::ahead::Ahead;
 use super::blocked::{Blocking, UNBLOCKED};
 use super::blocking::{self};
 use super::clients::{Card, NAME_BYTES_MAX, valid_name};
 use super::command::{Command, Flags, Recent, Refusal, Variant, Verb, quoting};
 use super::completions::Key;
 use super::loading::{Gate, LoadingGate, loading_error};
-use super::ordered::{Ahead, Gathered};
 use super::own::{self, Awaited};
 use super::parse::{Arguments, Requests, Trust, integer};
 use super::pubsub::{self, Subscribed, Topic};
@@ -36,11 +36,12 @@ use crate::protocol::command::parse::{Call, Run};
 use crate::protocol::message::Published;
 use crate::protocol::model::database::Database;
 use crate::protocol::operation::Mode;
+use crate::protocol::order::{Place, UnderWay};
 use crate::protocol::stamp::Dot;
 use crate::protocol::store::prefetch::{GROUP, GROUP_MIN};
 use crate::protocol::wire::outcome::Outcome;
 use crate::server::redis::latency::CommandClass;
-use crate::server::requests::batch::{Batch, Busy, Path};
+use crate::server::requests::batch::{Batch, Busy};
 use crate::server::requests::writes::Writes;
 
 pub use super::completions::Found;
@@ -130,7 +131,7 @@ pub struct Session {
     /// The writes that its pending [`Wait`] is about.
     pub(super) awaited: Awaited,
     /// What was submitted in this turn and has no outcome yet.
-    pub(super) gathered: Gathered,
+    pub(super) under_way: UnderWay,
     /// What its present command has published, and whether any of this turn has.
     pub(super) published: Vec<Published>,
     pub(super) has_published: bool,
@@ -163,7 +164,7 @@ impl Session {
             is_copying: false,
             writes: Writes::default(),
             awaited: Awaited::default(),
-            gathered: Gathered::default(),
+            under_way: UnderWay::default(),
             published: Vec::new(),
             has_published: false,
             ahead: Ahead::default(),
@@ -209,7 +210,7 @@ impl Session {
     ) -> Pause {
         let mut executed = 0;
         let mut last = None;
-        self.gathered = Gathered::default();
+        self.under_way = UnderWay::default();
         self.recorder.begin_turn();
         let mut foreseen = 0;
         let pause = loop {
@@ -432,14 +433,14 @@ impl Session {
         let call = Call { command, arguments };
         let may_wait = blocking::may_wait(command, arguments)
             || call.is_async_flush() && batch.requests.router.mode() == Mode::Eventual;
-        if self.gathered.has_select() && (may_wait || command.verb == Verb::Select) {
+        if self.under_way.has_select && (may_wait || command.verb == Verb::Select) {
             return Next::NotYet;
         } else if may_wait {
             self.block(shared, batch, call, replies);
             return if self.blocking.is_some() { Next::Block } else { Next::Go };
         } else if command.is_operation() || matches!(command.verb, Verb::Exec | Verb::Watch) {
             return self.submit(shared, batch, call, replies).unwrap_or_else(|Busy| self.park());
-        } else if !self.gathered.is_empty() && command.looks_at_state() {
+        } else if !self.under_way.is_empty() && command.looks_at_state() {
             return Next::NotYet;
         } else if matches!(command.verb, Verb::Publish | Verb::Info) && batch.ensure_free().is_err()
         {
@@ -593,9 +594,9 @@ impl Session {
         let Some(timeout) = own::timeout(arguments.at(2), replies) else { return Next::Go };
         let dot = self.writes.last().map(|write| write.dot);
         // Routed writes may have gone to different replicas, so the last does not stand for the others.
-        self.awaited.writes = match batch.path(false) {
-            Path::Routed => self.writes.all(),
-            Path::Local | Path::Logged => self.writes.last().into_iter().collect(),
+        self.awaited.writes = match batch.place() {
+            Place::Remote => self.writes.all(),
+            Place::Local | Place::Logged => self.writes.last().into_iter().collect(),
         };
         let until = Until::Peers(dot, usize::try_from(peers).unwrap_or(0));
         Next::Wait(Wait { until, timeout })

@@ -9,15 +9,16 @@
 //! conditional write there.
 //!
 //! Commands that are not about keys are *asides*. The listener answers them when EXEC arrives, and puts their replies
-//! between those of the task. What they publish leaves once the task has been carried out; of a client that has gone by
-//! then, or that wants no replies, nothing is published. Commands that would change the connection's state or the
+//! between those of the task. What they publish leaves once the task has been carried out.
+//! Commands that would change the connection's state or the
 //! node's settings are refused, because a transaction that aborts could not take that back.
 
 use std::sync::Arc;
 
 use super::clients::Card;
 use super::command::{Command, Refusal, Verb, needs_strong};
-use super::operate::{publish, published_by, read};
+use super::operate::read;
+use super::outbox::published_by;
 use super::parse::{Arguments, Kept};
 use super::reply::Replies;
 use super::session::Session;
@@ -321,9 +322,8 @@ impl Session {
         self.card.select(database);
         match submitted {
             Submitted::Later(token) => {
-                let node = shared.node().clone();
-                replies
-                    .reserve(token, move |it, replies| publish(&node, &asides.write(it, replies)));
+                shared.outbox.promise(token, std::mem::take(&mut asides.published));
+                replies.reserve(token, move |it, replies| drop(asides.write(it, replies)));
                 Ok(true)
             }
             Submitted::Done(outcome) => {

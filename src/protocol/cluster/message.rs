@@ -53,6 +53,9 @@ pub(crate) struct Call {
     /// In strong mode, lets the call go to a second replica. Level 24.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) ticket: Option<Box<Ticket>>,
+    /// Tells one client's calls from the others, at the sender.
+    #[serde(skip)]
+    pub(crate) run: u32,
 }
 
 /// How a call is ordered in strong mode.

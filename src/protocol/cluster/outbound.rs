@@ -42,7 +42,8 @@ impl Outbound {
             (false, true) => CallKind::StaleRead,
             (false, false) => CallKind::Read,
         };
-        let call = |task: &Task<'_>| Call { operation: task.encode(false), kind, ticket: None };
+        let call =
+            |task: &Task<'_>| Call { operation: task.encode(false), kind, ticket: None, run: 0 };
         match split {
             Split::Refused(failure) => return Some(Outcome::failed(failure)),
             Split::One(shard) => self.push(client, shard, call(task), Asker { token, part: None }),

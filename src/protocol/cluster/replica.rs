@@ -113,11 +113,11 @@ impl ReplicaAgent {
         self.service.is_serving
     }
 
-    /// Whether the node's clients may use the shard without a batch, if their [route](super::route::Route::is_direct)
+    /// Whether the node's clients may use the shard without a batch, if their [route](super::route::Route::leads_here)
     /// agrees.
     #[inline]
-    pub(crate) fn is_direct(&self, shard: &Shard) -> bool {
-        self.service.is_direct(shard)
+    pub(crate) fn serves_directly(&self, shard: &Shard) -> bool {
+        shard.is_local() && self.service.obstacle(shard, shard.config().node, None).is_none()
     }
 
     pub(crate) fn handle(&mut self, step: &mut Step<'_>, event: Event) {

@@ -129,6 +129,8 @@ struct Pending<T> {
     /// How many calls have come back with their tickets unused.
     returned: usize,
     hedge: Hedge,
+    /// For each run of reads that is answered in parts: the replica that has begun, and the last index that it has answered.
+    readers: BTreeMap<u32, (NodeId, u32)>,
     /// The replicas that have refused the whole batch for lack of a quorum, or cannot tell its outcome.
     isolated: Vec<NodeId>,
     /// Whether a replica has declined it until it has caught up.
@@ -169,7 +171,7 @@ impl<T> Calls<T> {
         }
         self.client = Some((client, first, had_write || is_write));
         self.bytes += call.bytes();
-        self.calls.push(call);
+        self.calls.push(Call { run: first as u32, ..call });
         self.askers.push(Some(asker));
     }
 }
@@ -189,10 +191,23 @@ impl<T> Pending<T> {
             is_in_doubt: false,
             returned: 0,
             hedge: Hedge::default(),
+            readers: BTreeMap::new(),
             isolated: Vec::new(),
             awaits_copy: false,
             excused: None,
         }
+    }
+
+    /// Voids the answer to a read if another replica has answered a part of its run, from a state that may be newer.
+    fn keep_order(&mut self, from: NodeId, index: u32, reply: Reply) -> Reply {
+        let call = self.calls.get(index as usize).filter(|it| it.kind == CallKind::Read);
+        let Some(call) = call.filter(|_| reply.is_executed()) else { return reply };
+        let (reader, last) = self.readers.entry(call.run).or_insert((from, index));
+        if *reader != from {
+            return Reply::Refused(Refusal::NoQuorum);
+        }
+        *last = index.max(*last);
+        reply
     }
 }
 
@@ -229,7 +244,7 @@ impl<T> Route<T> {
 
     /// Whether requests go to the node's own replica, and that has all of the node's recent writes. Clients may then
     /// bypass the route, and report their writes to [`Self::wrote_directly`] before they are answered.
-    pub(crate) fn is_direct(&self, now: Time) -> bool {
+    pub(crate) fn leads_here(&self, now: Time) -> bool {
         self.target(now) == Some(self.me) && self.recent.iter().all(|it| it.holder == self.me)
     }
 
@@ -359,7 +374,9 @@ impl<T> Route<T> {
         }
         self.note_reply(now, from, &pending, &replies);
         out.replies.reserve(replies.len());
+        let is_last_word = is_whole && pending.hedge.second.is_none();
         for (index, reply) in replies {
+            let reply = if is_last_word { reply } else { pending.keep_order(from, index, reply) };
             let Some(mut reply) = pending.settling(from, index, reply) else { continue };
             if !reply.is_executed() && pending.calls[index as usize].ticket.is_some() {
                 if pending.is_in_doubt && reply != Reply::TicketExpired {
@@ -491,8 +508,12 @@ impl<T> Route<T> {
     ) {
         self.pending_bytes -= pending.bytes;
         let mut repeated = Calls::default();
-        for (call, asker) in pending.calls.iter().zip(pending.askers) {
+        for ((index, call), asker) in (0..).zip(pending.calls.iter()).zip(pending.askers) {
             match asker {
+                // A repeat would see a newer state than a later read of the same client has.
+                Some(asker) if pending.readers.get(&call.run).is_some_and(|it| it.1 > index) => {
+                    out.replies.push((asker, Outcome::failed(Refusal::NoQuorum)))
+                }
                 Some(asker) if is_repeated(call) => {
                     repeated.bytes += call.bytes();
                     repeated.calls.push(call.clone());

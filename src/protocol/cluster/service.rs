@@ -8,7 +8,7 @@ use super::layout::Layout;
 use super::message::{Batch, Call, CallKind, Decline, Message, Outgoing};
 use super::replica::Step;
 use super::split;
-use crate::protocol::command::operation::{Moment, Operation, Refused};
+use crate::protocol::command::operation::{Moment, Refused};
 use crate::protocol::command::task::Task;
 use crate::protocol::model::cell::VALUE_BYTES_MAX;
 use crate::protocol::model::id::NodeId;
@@ -90,12 +90,6 @@ impl Service {
         self.open.is_empty()
     }
 
-    /// Whether a batch of this node would be executed and answered at once, if it named no earlier writes.
-    #[inline]
-    pub(super) fn is_direct(&self, shard: &Shard) -> bool {
-        shard.is_local() && self.obstacle(shard, shard.config().node, None).is_none()
-    }
-
     /// Executes a batch, or lets it wait, or declines it.
     pub(super) fn receive(
         &mut self,
@@ -160,7 +154,13 @@ impl Service {
         }
     }
 
-    fn obstacle(&self, shard: &Shard, from: NodeId, batch: Option<&Batch>) -> Option<Decline> {
+    /// Why a batch cannot be executed now. Without one: why no batch of that node can.
+    pub(super) fn obstacle(
+        &self,
+        shard: &Shard,
+        from: NodeId,
+        batch: Option<&Batch>,
+    ) -> Option<Decline> {
         let is_stale =
             || batch.is_some_and(|it| it.calls.iter().any(|call| call.kind == CallKind::StaleRead));
         let state = shard.replica_state();
@@ -225,24 +225,11 @@ impl Service {
         if let Some(why) = step.unwritable.filter(|_| task.step.is_write()) {
             return Some(Outcome::failed(Failure::Unwritable(why.to_owned())));
         }
-        if ticket.is_none()
-            && task.is_local_read(step.shard.is_local(), kind == CallKind::StaleRead)
-        {
-            return Some(task.look(step.shard.store(), moment).into());
-        }
-        if let Some((key, value)) =
-            Operation::plain_set(&call.operation).filter(|_| ticket.is_none())
-            && let Some(outcome) = step.shard.set(step.now, key, value, step.output)
-        {
-            return Some(outcome);
-        }
         self.tokens += 1;
         let (token, in_order) = (Token(TOKEN_MARK | self.tokens), kind == CallKind::OrderedRead);
-        let outcome = step.shard.submit_routed(
-            step.now,
-            Submission { token, task, moment, in_order, ticket },
-            step.output,
-        );
+        let accepts_stale = kind == CallKind::StaleRead;
+        let submission = Submission { token, task, moment, accepts_stale, in_order, ticket };
+        let outcome = step.shard.submit(step.now, submission, step.output);
         if outcome.is_none() {
             self.open.insert(token, caller);
         }
@@ -310,7 +297,7 @@ fn is_unknown_to_voters(shard: &Shard) -> bool {
 /// Whether a read here, now or after a switch, could miss the sender's earlier writes. A strong epoch covers
 /// its own writes and older ones, but not those of replicas that have already left it.
 fn lacks_earlier_writes(shard: &Shard, batch: &Batch) -> bool {
-    let (epoch, is_direct) = (shard.state().epoch(), shard.is_local());
-    let is_covered = !is_direct && epoch.is_strong() && epoch >= batch.epoch;
+    let (epoch, is_local) = (shard.state().epoch(), shard.is_local());
+    let is_covered = !is_local && epoch.is_strong() && epoch >= batch.epoch;
     !is_covered && !batch.after.iter().all(|dot| shard.holds(*dot))
 }

@@ -143,6 +143,15 @@ impl<'a> Step<'a> {
         })
     }
 
+    /// Whether its answer may contain the time that a key has left.
+    pub(crate) fn reads_ttl(&self) -> bool {
+        let is_ttl = |it: &Operation<'_>| matches!(it, Operation::Keys(Keys::TimeToLive { .. }));
+        self.any(|step| match step {
+            Self::Operation(Operation::Batch { operations, .. }) => operations.iter().any(is_ttl),
+            step => matches!(step, Self::Operation(operation) if is_ttl(operation)),
+        })
+    }
+
     /// Whether it may read other keys than those that it names.
     #[inline]
     pub(crate) fn needs_store(&self) -> bool {
@@ -291,15 +300,6 @@ impl<'a> Task<'a> {
             Step::Command(words) if words.is_flush() => Some(Flush::Only(self.context.database)),
             _ => None,
         }
-    }
-
-    /// Whether a replica may answer it from its own data: in eventual mode, or if the client accepts a stale read.
-    #[inline]
-    pub(crate) fn is_local_read(&self, is_direct: bool, accepts_stale: bool) -> bool {
-        let is_allowed = || self.step.refusal(self.context.decides_locally, String::new).is_none();
-        !self.step.is_write()
-            && !matches!(self.step, Step::Wait(_))
-            && if is_direct { is_allowed() } else { accepts_stale }
     }
 
     /// Its first key, for prefetching; `None` unless it is an operation in the default database.

@@ -1,20 +1,21 @@
 //! Where clients' tasks enter a shard.
 //!
-//! [`Shard::submit`] is the fork between the modes. In eventual mode it executes the task at once (`protocol::write`).
-//! Otherwise it hands the task to `strong`, which sends a write through the primary.
+//! [`Shard::submit`] follows the path that `protocol::order` names. In eventual mode it executes the task at once
+//! (`protocol::write`). Otherwise it hands the task to `strong`, which sends a write through the primary.
 
 use std::collections::VecDeque;
 
 use super::Shard;
 use crate::protocol::command::context::Context;
-use crate::protocol::command::operation::{Argument, Moment};
+use crate::protocol::command::operation::{Argument, Moment, Operation, Text};
 use crate::protocol::command::task::{Step, Task};
 use crate::protocol::lifecycle::budget::{Budget, Usage};
 use crate::protocol::lifecycle::restore::{BackedUp, RestoreRefused, Restored, skip_known};
 use crate::protocol::lifecycle::sweep::Sweep;
-use crate::protocol::model::cell::{Key, RESERVED_PREFIX};
+use crate::protocol::model::cell::Key;
 use crate::protocol::model::replica_state::ServiceState;
 use crate::protocol::model::time::{Time, WallTime};
+use crate::protocol::order::{self, Access, Path, Place};
 use crate::protocol::state::why::Why;
 use crate::protocol::store::Cursor;
 use crate::protocol::store::flushed::is_mark;
@@ -23,7 +24,8 @@ use crate::protocol::strong::event::Submission;
 use crate::protocol::strong::requests::Asker;
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::ledger::Call;
-use crate::protocol::wire::outcome::{Answered, Failure, Outcome, Refusal, Token};
+use crate::protocol::wire::outcome::{Answered, Failure, Outcome, Refusal};
+use crate::protocol::write::WritePath;
 
 impl Shard {
     /// Whether requests are answered at once, as of the last input.
@@ -32,60 +34,42 @@ impl Shard {
         self.replica_state().service == ServiceState::Local
     }
 
-    /// Submits a task. Returns its outcome, or `None` if that will appear under `token` in [`Self::answered`].
-    /// With `in_order`, a read waits for the writes that were submitted before it.
+    /// Submits a task. Returns its outcome, or `None` if that will appear under its token in [`Self::answered`].
     #[inline]
     pub(crate) fn submit(
-        &mut self,
-        now: Time,
-        token: Token,
-        task: &Task<'_>,
-        moment: Moment,
-        in_order: bool,
-        output: &mut Output,
-    ) -> Option<Outcome> {
-        self.submit_routed(now, Submission { token, task, moment, in_order, ticket: None }, output)
-    }
-
-    /// The same for a task that may have a ticket.
-    #[inline]
-    pub(crate) fn submit_routed(
         &mut self,
         now: Time,
         submission: Submission<'_>,
         output: &mut Output,
     ) -> Option<Outcome> {
-        let Submission { token, task, moment, ticket, .. } = submission;
+        let Submission { token, task, moment, accepts_stale, ticket, .. } = submission;
         self.state.set_now(now);
-        self.gossip.take_up_pushes(output);
         if self.halted().is_some() {
             return Some(Outcome::failed(Refusal::NoQuorum));
         }
         self.check_time(now, moment.wall, output);
-        if let Step::Wait(wait) = &task.step {
-            let answered = self.strong.answered();
-            self.waiters.add(now, token, task.context.database, wait, answered);
-        } else if self.is_local() && ticket.is_none() {
-            self.state.tick(now);
-            self.is_unsettled = true;
-            let outcome = self.writer().execute(now, task, moment, output);
-            return Some(self.advised(outcome));
-        } else if task.step.has_script()
-            && task.step.is_write()
-            && let Some(conflict) = self.roster.script_conflict(self.wire_level())
-        {
-            // Only the router knows whether another replica may have run it.
-            return Some(Outcome::failed(
-                ticket.map_or(Failure::ScriptConflict(conflict), |_| Failure::TicketUnused),
-            ));
-        } else {
-            self.feed(now, StrongInput::Task(submission), output);
+        // Only the log knows whether another copy of a task with a ticket was applied.
+        let place = ticket.map_or(self.replica_state().service.into(), |_| Place::Logged);
+        match (order::path(Access::of(task), accepts_stale, place), &task.step) {
+            (Path::Read, _) => {
+                let wall = self.expiry.judged_at(&self.state, moment.wall);
+                Some(task.look(self.store(), Moment { wall, ..moment }).into())
+            }
+            (Path::Set, Step::Operation(Operation::Text(Text::Set { key, value, .. }))) => {
+                Some(self.write(now, output, |it, out| it.set(now, key, value, moment.wall, out)))
+            }
+            (Path::Set | Path::Execute, _) => {
+                Some(self.write(now, output, |it, out| it.execute(now, task, moment, out)))
+            }
+            (Path::Queue | Path::Route, _) => {
+                self.queue(now, submission, output);
+                let (_, outcome) = self.answered().pop_if(|(of, _)| *of == token)?;
+                Some(self.advised(outcome))
+            }
         }
-        let (_, outcome) = self.answered().pop_if(|(of, _)| *of == token)?;
-        Some(self.advised(outcome))
     }
 
-    /// A shortcut for a plain `SET` in eventual mode, which skips building a task. On `None`, call [`Self::submit`].
+    /// Takes a plain `SET` on [`Path::Set`] without building a task. On `None` the mode has changed: call [`Self::submit`].
     #[inline]
     pub(crate) fn set(
         &mut self,
@@ -94,15 +78,44 @@ impl Shard {
         value: &[u8],
         output: &mut Output,
     ) -> Option<Outcome> {
-        if !self.is_local() || key.starts_with(RESERVED_PREFIX) {
-            return None;
-        }
         self.state.set_now(now);
+        let wall = self.state.wall();
+        self.is_local()
+            .then(|| self.write(now, output, |it, out| it.set(now, key, value, wall, out)))
+    }
+
+    /// Executes a client's task at this replica alone.
+    #[inline]
+    fn write(
+        &mut self,
+        now: Time,
+        output: &mut Output,
+        write: impl FnOnce(&mut WritePath<'_>, &mut Output) -> Outcome,
+    ) -> Outcome {
         self.gossip.take_up_pushes(output);
         self.state.tick(now);
         self.is_unsettled = true;
-        let outcome = self.writer().set(now, key, value, output);
-        Some(self.advised(outcome))
+        let outcome = write(&mut self.writer(), output);
+        self.advised(outcome)
+    }
+
+    /// Parks a blocked client, or hands a task to strong mode.
+    fn queue(&mut self, now: Time, submission: Submission<'_>, output: &mut Output) {
+        let Submission { token, task, ticket, .. } = submission;
+        self.gossip.take_up_pushes(output);
+        if let Step::Wait(wait) = &task.step {
+            self.waiters.add(now, token, task.context.database, wait, self.strong.answered());
+        } else if task.step.has_script()
+            && task.step.is_write()
+            && let Some(conflict) = self.roster.script_conflict(self.wire_level())
+        {
+            // Only the router knows whether another replica may have run it.
+            let failure =
+                ticket.map_or(Failure::ScriptConflict(conflict), |_| Failure::TicketUnused);
+            self.answered().push((token, Outcome::failed(failure)));
+        } else {
+            self.feed(now, StrongInput::Task(submission), output);
+        }
     }
 
     /// The outcomes that have come later. The caller takes them after [`Self::finish`], and passes them on when it
@@ -196,14 +209,7 @@ impl Shard {
     fn dispatch_own(&mut self, now: Time, step: Step<'_>, output: &mut Output) {
         let operation = Task::new(Context::default(), step).encode(false);
         let moment = Moment { wall: self.state.wall(), dice: 0 };
-        self.feed(
-            now,
-            StrongInput::Call(
-                Asker::Nobody,
-                Call { operation, moment, in_order: false, ticket: None },
-            ),
-            output,
-        );
+        self.feed(now, StrongInput::Call(Asker::Nobody, Call::new(operation, moment)), output);
     }
 
     /// Lets cells and orphans take so much memory, or as much as there is, before clients' writes are refused.

@@ -11,6 +11,7 @@ use crate::protocol::command::operation::{
 use crate::protocol::command::task::Task;
 use crate::protocol::model::cell::RESERVED_PREFIX;
 use crate::protocol::model::time::Time;
+use crate::protocol::strong::event::Submission;
 use crate::protocol::wire::boundary::{Output, Reply, Request};
 use crate::protocol::wire::outcome::{Outcome, Refusal, Token};
 
@@ -68,7 +69,11 @@ impl Shard {
         let own = Token(self.pending.last_key_value().map_or(FIRST_TOKEN, |(last, _)| last.0 + 1));
         let mut task = Task::from(operation);
         task.context.decides_locally = matches!(request, Request::Push { .. });
-        let outcome = self.submit(now, own, &task, moment, in_order, output);
+        let outcome = self.submit(
+            now,
+            Submission { in_order, ..Submission::new(own, &task, moment) },
+            output,
+        );
         if outcome.is_none() {
             self.pending.insert(own, (token, to_reply));
         }

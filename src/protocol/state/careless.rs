@@ -26,6 +26,8 @@ pub(crate) enum Careless {
     ForgetsEarly,
     /// A voter answers reads without asking a majority.
     ReadsAlone,
+    /// A voter sends only some reads of a run through the log.
+    SplitsReads,
     /// A voter answers writes before they are decided.
     AnswersEarly,
     /// A voter says that records are durable before they are.

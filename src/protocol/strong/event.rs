@@ -138,8 +138,17 @@ pub(crate) struct Submission<'a> {
     pub(crate) token: Token,
     pub(crate) task: &'a Task<'a>,
     pub(crate) moment: Moment,
+    /// Whether the replica's own data will do for a read in strong mode.
+    pub(crate) accepts_stale: bool,
     /// Whether a read must follow the writes before it.
     pub(crate) in_order: bool,
     /// Set by the router of another node, which may send the task to a second replica.
     pub(crate) ticket: Option<Ticket>,
+}
+
+impl<'a> Submission<'a> {
+    #[inline]
+    pub(crate) fn new(token: Token, task: &'a Task<'a>, moment: Moment) -> Self {
+        Self { token, task, moment, accepts_stale: false, in_order: false, ticket: None }
+    }
 }

@@ -4,7 +4,7 @@
 //! The voter proposes it (`proposing`), and unless it is the primary itself, the consensus library forwards it there.
 //!
 //! Requests that share an output are batched. One log entry carries the writes, and one query to a majority serves the
-//! reads, except reads that follow a write of the same client. A non-voter forwards requests to a voter (`passing`,
+//! reads (`reads` has the exceptions). A non-voter forwards requests to a voter (`passing`,
 //! `in_flight`, `replies`). The queues are bounded in count, bytes and time.
 //!
 //! Small requests pass other clients' large ones (`queue`), and a large entry travels before it is proposed
@@ -20,7 +20,6 @@ use std::time::Duration;
 
 use super::LOOK_INTERVAL;
 use super::log::Log;
-use super::restoring::Batch;
 #[cfg(test)]
 use crate::protocol::command::operation;
 
@@ -30,7 +29,7 @@ use crate::protocol::model::id::{NodeId, Origin};
 use crate::protocol::model::replica_state::{ServiceState, Wait};
 #[cfg(test)]
 use crate::protocol::model::stamp::{Dot, Stamp};
-use crate::protocol::model::time::{Time, WallTime};
+use crate::protocol::model::time::Time;
 use crate::protocol::model::version::Intervals;
 use crate::protocol::state::Replicated;
 use crate::protocol::strong::late::LateBatch;
@@ -108,6 +107,9 @@ pub(crate) struct Requests {
     late: Option<Outcome>,
     writes: Queue,
     reads: Waiting,
+    /// The number of the run that is being submitted, and whether its reads go through the log.
+    run: u64,
+    logs_run: bool,
     passing: Queue,
     held: VecDeque<(Time, Asker, Call)>,
     /// When bytes last moved that the held requests wait for.
@@ -185,6 +187,7 @@ impl Requests {
 
     /// Later requests may pass those that were queued so far.
     pub(crate) fn end_run(&mut self) {
+        (self.run, self.logs_run) = (self.run + 1, false);
         self.writes.end_run();
         self.passing.end_run();
     }
@@ -249,7 +252,7 @@ impl Requests {
         }
         self.waiting += 1;
         self.waiting_bytes += call.operation.len();
-        Some(call)
+        Some(Call { run: self.run, ..call })
     }
 
     /// Queues a call as the service state requires. Returns the call if it is to run locally now.
@@ -300,10 +303,7 @@ impl Requests {
             ServiceState::Propose if !cx.log.has_quorum(cx.state, cx.peers, cx.standing) => {
                 self.answer(asker, Outcome::failed(Refusal::NoQuorum));
             }
-            ServiceState::Propose if goes_through_the_log(cx.state, &call) => {
-                self.writes.push((asker, call));
-            }
-            ServiceState::Propose => self.reads.push((asker, call)),
+            ServiceState::Propose => self.queue_at_voter(cx, asker, call),
         }
         None
     }
@@ -457,22 +457,4 @@ impl Requests {
 /// Whether a call may change anything.
 fn writes(call: &Call) -> bool {
     Task::decode(&call.operation).map_or(true, |task| task.step.is_write())
-}
-
-/// Whether a call needs a log entry: it writes, must follow earlier writes, or depends on the log's time.
-fn goes_through_the_log(state: &Replicated, call: &Call) -> bool {
-    // In the log an undecodable call would halt every voter. The read path refuses it.
-    let Ok(task) = Task::decode(&call.operation) else {
-        return Batch::decode(&call.operation).is_some()
-            || LateBatch::decode(&call.operation).is_some();
-    };
-    call.in_order || task.step.is_write() || task.step.reads_clock() || meets_ttl(state, &task)
-}
-
-/// Whether a task may read a key that has a TTL.
-fn meets_ttl(state: &Replicated, task: &Task<'_>) -> bool {
-    let store = state.store();
-    let has_ttl = |key: &[u8]| store.reader().look(key, WallTime(0), |it| it.deadline().is_some());
-    store.keys_with_deadline() > 0
-        && (task.step.needs_store() || task.stored_keys().any(|key| has_ttl(&key)))
 }

@@ -94,7 +94,7 @@ impl Batch {
     pub(crate) fn call(&self, moment: Moment) -> Call {
         let mut operation = vec![TAG];
         msgpack::append(&mut operation, self);
-        Call { operation, moment, in_order: true, ticket: None }
+        Call { in_order: true, ..Call::new(operation, moment) }
     }
 
     /// Its cells, grouped by key.

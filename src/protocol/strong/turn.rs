@@ -89,13 +89,14 @@ impl Turn<'_> {
     fn handle(&mut self, input: StrongInput<'_>) {
         use StrongInput as In;
         match input {
-            In::Task(Submission { token, task, moment, in_order, ticket }) => {
+            In::Task(Submission { token, task, moment, in_order, ticket, .. }) => {
                 let (asker, is_full) = (Asker::Client(token), self.state.is_full());
                 if is_full && task.step.may_grow() {
                     return self.requests.answer(asker, Outcome::failed(Refusal::OutOfMemory));
                 }
                 let operation = task.encode_at(self.state.level().get(), is_full);
-                self.dispatch(asker, Call { operation, moment, in_order, ticket });
+                let in_order = in_order && !task.step.is_write();
+                self.dispatch(asker, Call { in_order, ticket, ..Call::new(operation, moment) });
             }
             In::Call(asker, call) => self.dispatch(asker, call),
             In::Switch(token, order) => {

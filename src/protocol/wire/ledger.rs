@@ -144,6 +144,9 @@ pub struct Call {
     pub(crate) in_order: bool,
     #[serde(default)]
     pub(crate) ticket: Option<Ticket>,
+    /// The number of its [run](crate::protocol::order) at this member.
+    #[serde(skip)]
+    pub(crate) run: u64,
 }
 
 /// A [`Call`] as it stands in an entry, whose bytes it borrows: every voter reads every one.
@@ -177,10 +180,14 @@ impl Serialize for Call {
 }
 
 impl Call {
+    pub(crate) fn new(operation: Vec<u8>, moment: Moment) -> Self {
+        Self { operation, moment, in_order: false, ticket: None, run: 0 }
+    }
+
     /// A call that only advances the log's time.
     pub(crate) fn tick(wall: WallTime) -> Self {
         let operation = Operation::Keys(Keys::Delete(Vec::new())).encode();
-        Self { operation, moment: Moment { wall, dice: 0 }, in_order: false, ticket: None }
+        Self::new(operation, Moment { wall, dice: 0 })
     }
 }
 
@@ -202,6 +209,7 @@ impl From<CallRef<'_>> for Call {
             moment: call.moment,
             in_order: call.in_order,
             ticket: call.ticket,
+            run: 0,
         }
     }
 }

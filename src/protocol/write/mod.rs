@@ -19,7 +19,7 @@ use crate::protocol::lifecycle::roster::Roster;
 use crate::protocol::lifecycle::stability::Collection;
 use crate::protocol::model::cell::{Cells, Content, Write};
 use crate::protocol::model::stamp::{Dot, Stamp};
-use crate::protocol::model::time::Time;
+use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::state::Replicated;
 use crate::protocol::state::waiters::Waiters;
 use crate::protocol::store::claim::Claim;
@@ -73,9 +73,10 @@ impl WritePath<'_> {
         now: Time,
         key: &[u8],
         value: &[u8],
+        wall: WallTime,
         output: &mut Output,
     ) -> Outcome {
-        let wall = self.expiry.judged_at(self.state, self.state.wall());
+        let wall = self.expiry.judged_at(self.state, wall);
         let cell = self.state.cell_write(key, Content::from(value), wall);
         outcome(self.write_if_room(now, smallvec![cell], output), Answer::Ok)
     }
@@ -178,7 +179,6 @@ mod tests {
     use crate::protocol::model::config::Config;
     use crate::protocol::model::id::{NodeId, Origin};
     use crate::protocol::model::stamp::Lamport;
-    use crate::protocol::model::time::WallTime;
 
     #[test]
     fn dots_start_over_with_an_incarnation_and_stamps_do_not() {

@@ -84,7 +84,7 @@ impl Router for Unpartitioned {
     }
 
     fn mode(&self) -> Mode {
-        if self.0.home.is_direct() { Mode::Eventual } else { Mode::Strong }
+        if self.0.home.is_local() { Mode::Eventual } else { Mode::Strong }
     }
 
     fn target(&self, _: ShardId) -> Option<NodeId> {

@@ -99,10 +99,10 @@ impl Partition {
         }
     }
 
-    /// The node's replica of a shard, if clients may [bypass its route](Route::is_direct).
+    /// The node's replica of a shard, if clients may [bypass its route](Route::leads_here).
     pub(crate) fn direct_replica(&self, shard: ShardId) -> Option<Arc<Replica>> {
         let replica = self.replicas.get(shard).filter(|it| it.serves_directly())?;
-        self.routes[usize::from(shard.0)].lock().is_direct(self.host.now()).then_some(replica)
+        self.routes[usize::from(shard.0)].lock().leads_here(self.host.now()).then_some(replica)
     }
 
     /// Reports a write that has bypassed its route.

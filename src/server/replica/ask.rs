@@ -19,6 +19,7 @@ use crate::protocol::roster::State;
 use crate::protocol::shard::copies::{Copies, PATIENCE_FIRST, PATIENCE_MAX};
 use crate::protocol::stamp::Dot;
 use crate::protocol::store::Fingerprint;
+use crate::protocol::strong::event::Submission;
 use crate::protocol::strong::{Refusal, SwitchOrder, Switched};
 use crate::protocol::version::VersionVector;
 use crate::protocol::wire::outcome::{Outcome, Token};
@@ -96,7 +97,7 @@ impl Replica {
     /// Executes an operation at this replica, in either mode.
     pub(crate) async fn execute(&self, operation: Operation<'_>) -> Outcome {
         let task = Task::from(operation);
-        self.submit_with(|guard, token| guard.submit(token, &task, moment(), false)).await
+        self.submit_with(|guard, token| guard.submit(Submission::new(token, &task, moment()))).await
     }
 
     /// Has `submit` hand something to the shard, and waits for its outcome.

@@ -27,7 +27,7 @@ impl Replica {
         let is_unwritable = self.durable.as_ref().is_some_and(|it| !it.is_open());
         shard.feed(now, StrongInput::Unwritable(is_unwritable), output);
         if let Some(placed) = placed {
-            self.serves_directly.store(placed.is_direct(shard), Ordering::Release);
+            self.serves_directly.store(placed.serves_directly(shard), Ordering::Release);
         } else {
             self.host.require_level(shard.wire_level());
             // Before a client or peer hears of the first write.
@@ -82,7 +82,7 @@ impl Replica {
 
     /// Sends the batched writes to the peers, and then these messages.
     pub(super) fn send_published(&self, data: &mut Guarded, now: Time, messages: Vec<Published>) {
-        if self.pushes_due.load(Ordering::Acquire) != NEVER || !self.is_direct() {
+        if self.pushes_due.load(Ordering::Acquire) != NEVER || !self.is_local() {
             data.shard.feed(now, StrongInput::SendDecisions, &mut data.output);
             data.output.comes_back = false;
             self.flush(data, now);

@@ -25,11 +25,10 @@ use crate::net::Cork;
 use crate::protocol::boundary::{Input, Output, Reply, Request};
 use crate::protocol::cell::Key;
 use crate::protocol::command::task::{Step, Task};
-use crate::protocol::operation::Moment;
 use crate::protocol::shard::Shard;
 use crate::protocol::stamp::Dot;
 use crate::protocol::store::Kind;
-use crate::protocol::strong::event::StrongInput;
+use crate::protocol::strong::event::{StrongInput, Submission};
 use crate::protocol::time::{Time, WallTime};
 use crate::protocol::wire::outcome::{Failure, Outcome, Token};
 use crate::storage::Position;
@@ -168,23 +167,15 @@ impl<'a> ShardGuard<'a> {
         })
     }
 
-    /// Submits a task. Returns its outcome, unless that goes to whoever waits for `token` later.
-    /// `in_order`: whether a read goes behind the writes under this guard.
+    /// Submits a task. Returns its outcome, unless that goes to whoever waits for its token later.
     #[inline]
-    pub(crate) fn submit(
-        &mut self,
-        token: Token,
-        task: &Task<'_>,
-        moment: Moment,
-        in_order: bool,
-    ) -> Option<Outcome> {
-        let writes = task.step.is_write();
+    pub(crate) fn submit(&mut self, submission: Submission<'_>) -> Option<Outcome> {
+        let (token, writes) = (submission.token, submission.task.step.is_write());
         if writes && let Some(why) = self.replica.unwritable() {
             self.replica.sample_refusal(&self.data.shard, self.now);
             return Some(Outcome::failed(Failure::Unwritable(why)));
         }
-        let outcome = self
-            .change(|shard, now, output| shard.submit(now, token, task, moment, in_order, output));
+        let outcome = self.change(|shard, now, output| shard.submit(now, submission, output));
         match &outcome {
             Some(Outcome { answer: Err(_), .. }) if writes => {
                 self.replica.sample_refusal(&self.data.shard, self.now);

@@ -48,6 +48,7 @@ use crate::protocol::lifecycle::budget::Usage;
 use crate::protocol::message::Envelope;
 use crate::protocol::model::replica_state::ReplicaState;
 use crate::protocol::model::replica_state::ServiceState;
+use crate::protocol::order::Place;
 use crate::protocol::shard::Shard;
 use crate::protocol::store::Reader;
 use crate::task;
@@ -69,7 +70,7 @@ pub(crate) struct Replica {
     shard: Mutex<Guarded>,
     inbox: Inbox,
     sharing: Sharing,
-    /// [`Placed::is_direct`] as of the last flush.
+    /// [`Placed::serves_directly`] as of the last flush.
     serves_directly: AtomicBool,
     /// Its part of the node's memory budget; `None` in the control shard.
     account: Option<Mutex<Usage>>,
@@ -240,7 +241,7 @@ impl Replica {
     /// Whether this node's clients may use a data shard's replica without its route.
     #[inline]
     pub(crate) fn serves_directly(&self) -> bool {
-        self.is_direct() && self.serves_directly.load(Ordering::Acquire)
+        self.is_local() && self.serves_directly.load(Ordering::Acquire)
     }
 
     #[inline]
@@ -254,8 +255,13 @@ impl Replica {
 
     /// Whether it answers requests at once, by itself: in eventual mode, unless a switch is under way.
     #[inline]
-    pub(crate) fn is_direct(&self) -> bool {
+    pub(crate) fn is_local(&self) -> bool {
         self.state().service == ServiceState::Local
+    }
+
+    #[inline]
+    pub(crate) fn place(&self) -> Place {
+        self.state().service.into()
     }
 }
 

@@ -39,9 +39,9 @@ impl Placed {
         !self.is_deleted && self.agent.is_serving()
     }
 
-    /// See [`ReplicaAgent::is_direct`].
-    pub(crate) fn is_direct(&self, shard: &Shard) -> bool {
-        !self.is_deleted && self.agent.is_direct(shard)
+    /// See [`ReplicaAgent::serves_directly`].
+    pub(crate) fn serves_directly(&self, shard: &Shard) -> bool {
+        !self.is_deleted && self.agent.serves_directly(shard)
     }
 }
 

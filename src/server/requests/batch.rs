@@ -1,4 +1,4 @@
-//! The tasks of one turn, of any number of clients, and the decision where each is executed.
+//! The tasks of one turn, of any number of clients. Each takes the path that `protocol::order` names.
 //!
 //! A task for one of the node's own replicas takes the same path in both layouts. A local read needs no lock. Other tasks
 //! lock their shard (`locks`), and share one push and one sync. Routed tasks leave when the batch ends.
@@ -14,8 +14,10 @@ use crate::protocol::cluster::split::{self, Split};
 use crate::protocol::command::task::{Step, Task};
 use crate::protocol::id::ShardId;
 use crate::protocol::operation::{Keys, Moment, Operation};
+use crate::protocol::order::{self, Access, Path, Place};
 use crate::protocol::store::Reader;
 use crate::protocol::store::prefetch::{Glimpse, prefetch};
+use crate::protocol::strong::event::Submission;
 use crate::protocol::time::WallTime;
 use crate::protocol::wire::outcome::{Outcome, Token};
 use crate::server::host::wall;
@@ -28,17 +30,6 @@ const BATCH_COMMANDS_MAX: u64 = 512;
 const BATCH_TIME_MAX: Duration = Duration::from_micros(500);
 /// How often a read is tried without the lock.
 const READ_ATTEMPTS: usize = 2;
-
-/// Where a task is executed.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Path {
-    /// By this node alone, at once.
-    Local,
-    /// Through the replicated log, or by a voter.
-    Logged,
-    /// By the replicas of its shards, which may be this node's.
-    Routed,
-}
 
 /// What became of a task so far.
 pub(crate) enum Submitted {
@@ -97,22 +88,18 @@ impl<'a> Batch<'a> {
         }
     }
 
-    /// Where a task would be executed now. A switch of the mode may change that, unless the shard is locked.
+    /// What is at hand for a task whose keys are not known yet. A switch may change it, unless the shard is locked.
     #[inline]
-    pub(crate) fn path(&self, is_stale_read: bool) -> Path {
-        match self.replicas.partition {
-            Some(_) => Path::Routed,
-            None if is_stale_read || self.requests.home.is_direct() => Path::Local,
-            None => Path::Logged,
-        }
+    pub(crate) fn place(&self) -> Place {
+        self.replicas.partition.map_or_else(|| self.requests.home.place(), |_| Place::Remote)
     }
 
-    /// The replica at this node that would answer a command on `key` at once.
+    /// This node's replica of `key`, unless tasks for it have to be routed.
     #[inline]
-    pub(crate) fn local(&self, key: &[u8], is_stale_read: bool) -> Option<Own<'a>> {
+    pub(crate) fn replica_of(&self, key: &[u8]) -> Option<Own<'a>> {
         match self.replicas.partition {
             Some(partition) => self.replicas.placed(partition.layout.shard_of(key)),
-            None => (self.path(is_stale_read) == Path::Local).then(|| self.replicas.home()),
+            None => Some(self.replicas.home()),
         }
     }
 
@@ -121,7 +108,7 @@ impl<'a> Batch<'a> {
     pub(crate) fn prefetch(&mut self, group: &[Glimpse<'_>]) {
         self.locks.yield_to_siblings();
         prefetch(
-            group.iter().filter_map(|it| Some((&self.local(it.key, false)?.replica.reader, *it))),
+            group.iter().filter_map(|it| Some((&self.replica_of(it.key)?.replica.reader, *it))),
         );
     }
 
@@ -141,9 +128,11 @@ impl<'a> Batch<'a> {
     ) -> Result<Submitted, Busy> {
         let Some(layout) = self.replicas.partition.map(|it| it.layout) else {
             let home = self.replicas.home();
-            return match self.look(home, client, task)? {
-                Some(outcome) => Ok(Submitted::Done(outcome)),
-                None => self.execute(home, client, task, token),
+            return match path(home, client, task) {
+                Path::Read => self.look(home, client, task).map(Submitted::Done),
+                Path::Set | Path::Execute | Path::Queue | Path::Route => {
+                    self.execute(home, client, task, token)
+                }
             };
         };
         let parts = split::split(layout, task, fastrand::u64(..));
@@ -180,10 +169,13 @@ impl<'a> Batch<'a> {
     ) -> Result<Option<Outcome>, Busy> {
         let Some(own) = self.replicas.placed(shard) else { return Ok(None) };
         let task = &*split::confined(layout, shard, Cow::Borrowed(task));
-        let mut outcome = self.look(own, client, task)?;
-        if outcome.is_none() && !matches!(task.step, Step::Wait(_)) && self.may_write(own)? {
-            outcome = self.execute(own, client, task, Token::default)?.outcome();
-        }
+        let mut outcome = match path(own, client, task) {
+            Path::Read => Some(self.look(own, client, task)?),
+            Path::Set | Path::Execute if self.may_write(own)? => {
+                self.execute(own, client, task, Token::default)?.outcome()
+            }
+            _ => None,
+        };
         match &mut outcome {
             Some(outcome) if split::is_scan(task) => split::publish_cursor(layout, shard, outcome),
             Some(outcome) => self.replicas.note(own, outcome),
@@ -199,34 +191,22 @@ impl<'a> Batch<'a> {
         Ok(!own.replica.is_placed || own.replica.serves_directly() && guard.takes_writes())
     }
 
-    /// Answers a task from the replica's own data, if it is a read that allows that.
+    /// Answers a read from the replica's own data.
     #[inline]
-    fn look(
-        &mut self,
-        own: Own<'a>,
-        client: Client,
-        task: &Task<'_>,
-    ) -> Result<Option<Outcome>, Busy> {
-        let is_direct = own.replica.is_direct();
-        if !task.is_local_read(is_direct, client.accepts_stale) {
-            return Ok(None);
-        }
+    fn look(&mut self, own: Own<'a>, client: Client, task: &Task<'_>) -> Result<Outcome, Busy> {
         // Without the lock, a slow read would stop a writer inside the map, and with it that writer's event loop.
         let is_slow = !client.is_brief
             && self.locks.has_siblings()
             && task.stored_keys().any(|key| own.replica.reader.is_slow_to_read(&key));
-        if !is_slow && !task.step.needs_store() {
-            let performed = self.read(
-                own,
-                || task.stored_keys(),
-                |reader, now| task.read(reader, moment(now)),
-            )?;
-            return Ok(performed.map(Outcome::from));
-        } else if is_direct && !is_slow && !own.replica.is_placed {
-            return Ok(None);
+        if !is_slow
+            && !task.step.needs_store()
+            && let Some(performed) =
+                self.read(own, || task.stored_keys(), |reader, now| task.read(reader, moment(now)))?
+        {
+            return Ok(performed.into());
         }
         let (guard, moment) = self.lock_at(own, false)?;
-        Ok(Some(task.look(guard.shard().store(), moment).into()))
+        Ok(task.look(guard.shard().store(), moment).into())
     }
 
     /// Hands a task to the shard.
@@ -245,9 +225,10 @@ impl<'a> Batch<'a> {
         if is_next && !guard.is_direct() {
             guard.change(|shard, _, _| shard.next_client());
         }
-        let in_order = client.is_writing && !task.step.is_write();
         let token = if guard.answers_at_once(task) { Token::default() } else { token() };
-        Ok(Submitted::new(token, guard.submit(token, task, moment, in_order)))
+        let submission =
+            Submission { in_order: client.is_writing, ..Submission::new(token, task, moment) };
+        Ok(Submitted::new(token, guard.submit(submission)))
     }
 
     /// See [`Shard::set`](crate::protocol::shard::Shard::set).
@@ -324,7 +305,7 @@ impl<'a> Batch<'a> {
     #[inline]
     pub(crate) fn count(&mut self, commands: u64) {
         self.commands += commands;
-        if self.commands >= BATCH_COMMANDS_MAX && self.path(false) != Path::Logged {
+        if self.commands >= BATCH_COMMANDS_MAX && self.place() != Place::Logged {
             self.unlock();
         }
     }
@@ -362,6 +343,11 @@ impl<'a> Batch<'a> {
         let guard = self.locks.lock(own, is_brief).ok_or(Busy)?;
         Ok((guard, moment(if has_siblings { wall() } else { self.now })))
     }
+}
+
+#[inline]
+fn path(own: Own<'_>, client: Client, task: &Task<'_>) -> Path {
+    order::path(Access::of(task), client.accepts_stale, own.replica.place())
 }
 
 #[inline]

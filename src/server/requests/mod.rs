@@ -1,6 +1,6 @@
 //! The one way in: a task goes to its shard, and an outcome comes back.
 //!
-//! A [`Batch`] decides whether a task is executed locally, through the log or at another node. The Redis listener
+//! A [`Batch`] sends each task on its path: to the local store, through the log or to another node. The Redis listener
 //! fills one per turn. Everybody else awaits [`Requests::submit`], which is a batch of one.
 //!
 //! - `flush`: an asynchronous flush in slices. `publish`: messages to all peers.

@@ -23,9 +23,9 @@ use crate::protocol::cluster::template::Template;
 use crate::protocol::id::{NodeId, ShardId};
 use crate::protocol::operation::Moment;
 use crate::protocol::shard::Shard;
+use crate::protocol::strong::event::Submission;
 use crate::protocol::time::Time;
 use crate::sim::defect::Defect;
-use crate::sim::requests::Command;
 
 pub(super) struct Partition {
     layout: Layout,
@@ -139,32 +139,31 @@ impl Running<'_> {
         host::follow_link(self, &stored.table, &links, peer);
     }
 
-    /// Sends one client's pipeline, as one batch for each shard.
-    pub(super) fn route(&mut self, mut pipeline: Vec<(Token, Command)>) {
-        if self.setup.has(Defect::ReversesPipelines) {
-            pipeline.reverse();
+    /// Executes a task at the node's own replica if `may_bypass` the route, or adds it to `outbound`. Returns whether
+    /// it was added.
+    pub(super) fn route(
+        &mut self,
+        token: Token,
+        task: &Task<'_>,
+        may_bypass: bool,
+        outbound: &mut Outbound,
+    ) -> bool {
+        let (dice, accepts_stale) = (self.host.rng.u64(..), self.setup.has(Defect::ReadsLocally));
+        let parts = split::split(self.partition().layout, task, dice);
+        if may_bypass
+            && let Split::One(shard) = parts
+            && self.execute_directly(shard, token, task, dice)
+        {
+            return false;
         }
-        let (now, mut outbound, mut has_routed) = (self.now, Outbound::default(), false);
-        let accepts_stale = self.setup.has(Defect::ReadsLocally);
-        for (token, command) in pipeline {
-            let prepared = self.prepare(token, &command);
-            let task = prepared.as_ref().and_then(|prepared| prepared.task(wall_at(now)));
-            let task = task.expect("the simulator's own clients send valid commands");
-            let dice = self.host.rng.u64(..);
-            let parts = split::split(self.partition().layout, &task, dice);
-            if !has_routed
-                && let Split::One(shard) = parts
-                && self.execute_directly(shard, token, &task, dice)
-            {
-                continue;
-            }
-            has_routed = true;
-            if let Some(refusal) =
-                outbound.add(0, accepts_stale, token, (&task, parts), |_, _| None)
-            {
-                self.reply(0, CONTROL, token, refusal.into());
-            }
+        if let Some(refusal) = outbound.add(0, accepts_stale, token, (task, parts), |_, _| None) {
+            self.reply(0, CONTROL, token, refusal.into());
         }
+        true
+    }
+
+    pub(super) fn send_batches(&mut self, outbound: Outbound) {
+        let now = self.now;
         for (shard, calls) in outbound.into_batches() {
             self.with_route(shard, |route, out| route.submit(now, calls, out));
         }
@@ -185,10 +184,10 @@ impl Running<'_> {
         task: &Task<'_>,
         dice: u64,
     ) -> bool {
-        let (now, layout, mut is_direct) = (self.now, self.partition().layout, false);
-        self.with_route(shard, |route, _| is_direct = route.is_direct(now));
-        let Some(replica) = self.host.replica(shard).filter(|_| is_direct) else { return false };
-        if replica.with_agent(now, |agent, step| agent.is_direct(step.shard)) != Some(true) {
+        let (now, layout, mut leads_here) = (self.now, self.partition().layout, false);
+        self.with_route(shard, |route, _| leads_here = route.leads_here(now));
+        let Some(replica) = self.host.replica(shard).filter(|_| leads_here) else { return false };
+        if replica.with_agent(now, |agent, step| agent.serves_directly(step.shard)) != Some(true) {
             return false;
         }
         let (task, moment) = (
@@ -196,7 +195,8 @@ impl Running<'_> {
             Moment { wall: wall_at(now), dice },
         );
         replica.output.comes_back = true;
-        let outcome = replica.shard.submit(now, token, &task, moment, false, &mut replica.output);
+        let outcome =
+            replica.shard.submit(now, Submission::new(token, &task, moment), &mut replica.output);
         let written = outcome.as_ref().and_then(Outcome::last_write);
         replica.shard.answered().extend(outcome.map(|outcome| (token, outcome)));
         if let Some(written) = written {
@@ -215,8 +215,11 @@ impl Running<'_> {
         let (token, task) = (Token(self.partition().tokens), proposal.operation().into());
         let moment = Moment { wall: wall_at(self.now), dice: self.host.rng.u64(..) };
         if let Some(control) = self.host.replica(CONTROL) {
-            let outcome =
-                control.shard.submit(self.now, token, &task, moment, false, &mut control.output);
+            let outcome = control.shard.submit(
+                self.now,
+                Submission::new(token, &task, moment),
+                &mut control.output,
+            );
             control.shard.answered().extend(outcome.map(|outcome| (token, outcome)));
         }
         self.carry_out(CONTROL);

@@ -377,4 +377,17 @@ mod tests {
         let seed = fault.expect("the defect goes unnoticed");
         assert!(scenario.run(seed, None, None).fault.is_none());
     }
+
+    #[test]
+    #[ignore = "needs the optimised build of tests/run"]
+    fn a_lost_update_is_caught() {
+        let scenario = Scenario::named("shards-strong").unwrap();
+        let is_caught = |seed: &u64| {
+            let mut script = scenario.script(*seed, None);
+            script.setup.careless = crate::protocol::shard::Careless::SplitsReads;
+            trial::run(&script, None).fault.is_some_and(|it| it.checker == "lost-update")
+        };
+        let seed = (1..=60).find(is_caught).expect("a seed shows it");
+        assert_eq!(scenario.run(seed, None, None).fault, None);
+    }
 }

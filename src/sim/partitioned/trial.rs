@@ -123,7 +123,7 @@ impl Judge for Partitioned<'_> {
             }
             Timer::Order(number) => trial.order(trial.judge.script.orders[number as usize].1),
             Timer::Client(client) => trial.judge.send_next(&mut trial.world, client as usize),
-            Timer::Stream => {}
+            Timer::Stream | Timer::Pipeline(_) => {}
         }
         Ok(())
     }
@@ -174,6 +174,7 @@ impl Trial<'_, Partitioned<'_>> {
         self.judge.is_loaded = true;
         self.world.begin_load(begin.since(Time::START));
         self.streams.start(&mut self.world);
+        self.pipelines.start(&mut self.world);
         for (number, (after, _)) in script.orders.iter().enumerate() {
             self.world.set_timer(begin + *after, Timer::Order(small(number)));
         }

@@ -12,6 +12,7 @@ everywhere!(
     waiters_are_served_oldest_first_and_before_any_pop,
     each_element_wakes_exactly_one_waiter,
     subscribers_see_a_burst_in_one_order,
+    scripts_and_transactions_publish_in_the_order_of_their_writes,
 );
 
 fn a_pipeline_reads_its_own_writes_across_shards(setup: Setup) {
@@ -115,5 +116,31 @@ fn subscribers_see_a_burst_in_one_order(setup: Setup) {
         let prefix = format!("message news {index}:");
         let own = received[0].iter().filter_map(|it| it.strip_prefix(&prefix)?.parse().ok());
         assert_eq!(own.collect::<Vec<usize>>(), Vec::from_iter(0..EACH));
+    }
+}
+
+/// Half of the clients publish a counter's new value from a script. The others raise it in a transaction, and publish a mark.
+fn scripts_and_transactions_publish_in_the_order_of_their_writes(setup: Setup) {
+    const EACH: usize = 100;
+    const SCRIPT: &str = "EVAL redis.call('PUBLISH','news',redis.call('INCR',KEYS[1])) 1 n";
+    let fleet = start(setup, 1);
+    let mut clients = connect(&fleet.nodes[0], THREADS + 1);
+    let (subscriber, publishers) = clients.split_first_mut().unwrap();
+    ask(subscriber, "SUBSCRIBE news");
+    let sums = concurrently(publishers, |index, client| {
+        let round = |_| match index % 2 {
+            0 => ask(client, SCRIPT),
+            _ => {
+                let publish = format!("PUBLISH news by{index}");
+                pipeline(client, &["MULTI", "INCR n", &publish, "EXEC"]).remove(3)
+            }
+        };
+        (0..EACH).map(round).collect::<Vec<_>>()
+    });
+    for count in 1..=THREADS * EACH {
+        let has_raised = |it: &Vec<String>| it.contains(&format!("{count} 1"));
+        let text =
+            sums.iter().position(has_raised).map_or(count.to_string(), |it| format!("by{it}"));
+        assert_eq!(receive(subscriber), format!("message news {text}"), "message {count}");
     }
 }

@@ -32,7 +32,11 @@ impl Story {
     fn submit(&mut self, calls: &[(u64, CallKind)]) {
         let mut all = Calls::default();
         for (at, (client, kind)) in calls.iter().enumerate() {
-            all.push(*client, Call { operation: Vec::new(), kind: *kind, ticket: None }, at);
+            all.push(
+                *client,
+                Call { operation: Vec::new(), kind: *kind, ticket: None, run: 0 },
+                at,
+            );
         }
         self.0.submit(NOW, all, &mut self.1);
     }
@@ -203,4 +207,39 @@ fn a_hedged_write_is_refused_only_if_neither_replica_can_have_applied_it() {
         };
         assert_eq!(out.replies, [(0, expected.clone()), (1, expected)], "{ends:?}");
     }
+}
+
+/// Client 1 reads twice, and the replica is lost after it has answered only one of those.
+#[test]
+fn a_read_is_not_repeated_after_a_later_one_of_its_client_was_answered() {
+    for (answered, repeated, failed) in [(0, 2, &[][..]), (1, 1, &[0])] {
+        let mut story = Story::new();
+        story.submit(&[(1, CallKind::Read), (1, CallKind::Read), (2, CallKind::Read)]);
+        let (to, batch) = story.sent();
+        story.0.replied(NOW, to, batch.id, vec![(answered, DONE)], &mut story.1);
+        story.place(&[A, B], &[B]);
+        story.0.unlinked(NOW, A, &mut story.1);
+        assert_eq!(story.sent().1.calls.len(), repeated);
+        let errors = story.1.replies.iter().filter(|(_, it)| it.answer.is_err());
+        assert_eq!(Vec::from_iter(errors.map(|(asker, _)| *asker)), failed);
+    }
+}
+
+#[test]
+fn two_replicas_never_share_the_reads_of_one_client() {
+    let mut story = Story::new();
+    story.0.epoch = Epoch(1);
+    story.submit(&[(1, CallKind::Read), (1, CallKind::Read), (2, CallKind::Read)]);
+    let (_, batch) = story.sent();
+    let later = NOW + Duration::from_secs(3);
+    story.0.tick(later, &mut story.1);
+    assert_eq!(story.sent().0, B);
+    let mut settled = |from, indexes: &[u32]| {
+        let replies = indexes.iter().map(|it| (*it, DONE)).collect();
+        story.0.replied(later, from, batch.id, replies, &mut story.1);
+        Vec::from_iter(story.1.replies.drain(..).map(|(asker, it)| (asker, it.answer.is_ok())))
+    };
+    assert_eq!(settled(B, &[0]), [(0, true)]);
+    assert_eq!(settled(A, &[0, 1, 2]), [(2, true)]);
+    assert_eq!(settled(B, &[1, 2]), [(1, true)]);
 }

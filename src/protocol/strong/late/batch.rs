@@ -129,7 +129,7 @@ impl LateBatch {
     pub(super) fn call(&self, wall: WallTime) -> Call {
         let mut operation = vec![TAG];
         msgpack::append(&mut operation, self);
-        Call { operation, moment: Moment { wall, dice: 0 }, in_order: true, ticket: None }
+        Call { in_order: true, ..Call::new(operation, Moment { wall, dice: 0 }) }
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {

@@ -12,7 +12,6 @@ use super::progress::HEARD_MAX;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::state::Replicated;
-use crate::protocol::wire::ledger::Call;
 use crate::protocol::wire::standing::Standing;
 
 /// The smallest difference that counts as a clock being set, rather than as delay.
@@ -98,20 +97,15 @@ impl Log {
         self.progress.told = (u64::MAX, None);
     }
 
-    /// Sets the calls' time for a proposal. If too few clocks are known, each keeps the time of its client's node.
-    pub(crate) fn timed(
+    /// The time that a proposal would get now; `None` if too few clocks are known.
+    pub(crate) fn proposal_time(
         &self,
         state: &Replicated,
         standing: &Standing,
         now: Time,
-        mut calls: Vec<Call>,
-    ) -> Vec<Call> {
-        let most = self.voters_time(state, standing, now);
+    ) -> Option<WallTime> {
+        let most = self.voters_time(state, standing, now)?;
         let limit = standing.ledger.wall.0.saturating_sub(STEP_MILLISECONDS_MIN);
-        let running = most.filter(|most| most.0 < limit).and_then(|_| self.log_time.running(now));
-        if let Some(wall) = running.or(most) {
-            calls.iter_mut().for_each(|call| call.moment.wall = wall);
-        }
-        calls
+        Some(self.log_time.running(now).filter(|_| most.0 < limit).unwrap_or(most))
     }
 }

@@ -3,6 +3,9 @@
 //! If a voter stays silent, its requests go to the next one as well. Reads can be repeated, and a write carries a
 //! [`Ticket`], so the log applies it once. The first result counts. A write is refused only if every voter that was
 //! asked has refused it, because any other may still commit it.
+//!
+//! Long replies travel in several messages, so two voters could each answer a part of one run of reads. The rest of a run
+//! that has a reply therefore counts only from the same voter, or from one that is asked after that reply.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -42,6 +45,8 @@ pub(super) struct Forwarded {
     /// The number of the first request in its message. Requests keep their order only within one message.
     pub(super) message: u64,
     is_large: bool,
+    /// Whether a later read of its run has been answered, so that a repeat would see a newer state than that one.
+    is_overtaken: bool,
     pub(super) sent: Time,
     /// The voters that got this request, and the state of each attempt.
     attempts: SmallVec<[(NodeId, Attempt); 1]>,
@@ -77,9 +82,21 @@ impl Forwarded {
         self.attempts.iter().any(|(_, it)| *it == attempt)
     }
 
+    /// Whether it is a read that follows no write.
+    fn is_query(&self) -> bool {
+        !self.writes && !self.call.in_order
+    }
+
+    /// Stops waiting for other voters' replies to a query. Returns whether any was awaited.
+    fn keep_only(&mut self, voter: NodeId) -> bool {
+        let is_query = self.is_query();
+        let others = self.attempts.iter_mut().filter(|it| it.0 != voter && it.1 == Attempt::Open);
+        others.filter(|_| is_query).map(|it| it.1 = Attempt::Refused).count() > 0
+    }
+
     /// Whether the request is safe to repeat and `voter` has not had it. Late writes have retries of their own.
     fn is_new_to(&self, voter: NodeId) -> bool {
-        (self.call.ticket.is_some() || !self.writes && !self.call.in_order)
+        (self.call.ticket.is_some() || self.is_query() && !self.is_overtaken)
             && self.attempts.iter().all(|(it, _)| *it != voter)
     }
 
@@ -167,7 +184,16 @@ impl InFlight {
             let (sent, attempts) = (now, smallvec![(voter, Attempt::Open)]);
             self.requests.insert(
                 number,
-                Forwarded { asker, call: call.clone(), writes, message, is_large, sent, attempts },
+                Forwarded {
+                    asker,
+                    call: call.clone(),
+                    writes,
+                    message,
+                    is_large,
+                    is_overtaken: false,
+                    sent,
+                    attempts,
+                },
             );
             (number, call)
         });
@@ -245,6 +271,7 @@ impl InFlight {
         let was_open = request.end_attempt(voter, end);
         let may_apply = request.has(Attempt::Open) || request.writes && request.has(Attempt::Lost);
         let is_settled = match reply {
+            Relayed::Executed { .. } if request.is_query() => was_open,
             Relayed::Executed { .. } => request.attempts.iter().any(|(it, _)| *it == voter),
             // A voter takes off a ticket that has expired unused.
             Relayed::Returned(call) if call.ticket != request.call.ticket => was_open,
@@ -261,7 +288,27 @@ impl InFlight {
             *since = now;
         }
         self.bytes -= request.call.operation.len();
-        self.requests.remove(&number).map(|it| (it.asker, it.sent))
+        let request = self.requests.remove(&number)?;
+        if request.is_query() && matches!(reply, Relayed::Executed { .. }) {
+            self.keep_order(voter, number, &request);
+        }
+        Some((request.asker, request.sent))
+    }
+
+    /// Leaves the rest of a run to the voter that has answered its read `number`. Both loops stop at what is already done.
+    fn keep_order(&mut self, voter: NodeId, number: u64, read: &Forwarded) {
+        let is_of_run = |it: &Forwarded| (it.message, it.call.run) == (read.message, read.call.run);
+        let earlier = self.requests.range_mut(..number).rev().map(|(_, it)| it);
+        for request in earlier.take_while(|it| is_of_run(it) && !it.is_overtaken) {
+            request.is_overtaken = true;
+            request.keep_only(voter);
+        }
+        let later = self.requests.range_mut(number..).map(|(_, it)| it);
+        for request in later.take_while(|it| is_of_run(it) && read.attempts.len() > 1) {
+            if request.is_query() && !request.keep_only(voter) {
+                break;
+            }
+        }
     }
 
     /// Ends the attempts at a voter. A small request that this leaves in doubt may go again to the voters that have

@@ -138,7 +138,7 @@ impl Requests {
 
         service: ServiceState,
     ) -> Waiting {
-        self.passing.end_run();
+        self.end_run();
         if !self.take_back(cx) || self.passing.is_empty() {
             return Vec::new();
         }

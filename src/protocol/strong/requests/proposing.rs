@@ -48,7 +48,7 @@ pub(super) struct Draft {
 impl Requests {
     /// Proposes the queued writes, and starts a query for the queued reads.
     pub(crate) fn propose(&mut self, cx: &mut RequestContext<'_>) {
-        self.writes.end_run();
+        self.end_run();
         let large = self.proposed.values().filter(|it| it.is_large).count();
         let small_max = match self.small_bytes() {
             ..BATCH_BYTES => cx.log.pipeline_depth(cx.peers, cx.standing).unwrap_or(ENTRIES_MAX),
@@ -232,9 +232,12 @@ impl Requests {
 }
 
 impl Draft {
-    fn new(cx: &RequestContext<'_>, number: u64, calls: Vec<Call>) -> Self {
+    fn new(cx: &RequestContext<'_>, number: u64, mut calls: Vec<Call>) -> Self {
         let (incarnation, ledger) = (cx.log.incarnation(), &cx.standing.ledger);
-        let calls = cx.log.timed(cx.state, cx.standing, cx.now, calls);
+        // If too few clocks are known, each call keeps the time of its client's node.
+        if let Some(wall) = cx.log.proposal_time(cx.state, cx.standing, cx.now) {
+            calls.iter_mut().for_each(|call| call.moment.wall = wall);
+        }
         let mut code = SharedCode::default();
         let shortened: Vec<_> = calls.iter().map(|call| code.omit(&call.operation)).collect();
         let refs = calls.iter().zip(&shortened).map(|(call, shortened)| CallRef {

@@ -8,28 +8,39 @@
 //! During a reconfiguration, the reader needs a majority of each configuration that has unapplied slots. It cannot miss
 //! an unknown configuration: a known one decided the change, so that slot is below a mark too.
 //!
+//! A read needs a log entry instead if it follows a write of its connection, or depends on the time: the log's clock
+//! advances only with entries. **The other reads of its run then go with it**, or they would overtake it.
+//!
 //! The library's own reads are not used. It numbers them like entries and remembers undecided numbers forever, so its
 //! state would grow with every write after the first read.
 //!
 //! Source: the guide of the crate `quepaxa` on reads, and its proof of them.
 
+use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::log_wait::LogWait;
-use super::{RequestContext, Requests, Waiting};
+use super::{Asker, RequestContext, Requests, Waiting};
 use crate::protocol::command::operation::{Moment, Refused as Declined};
 use crate::protocol::command::task::Task;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::majority::majority_of;
-use crate::protocol::model::time::Time;
+use crate::protocol::model::time::{Time, WallTime};
+#[cfg(test)]
+use crate::protocol::state::Careless;
 use crate::protocol::store::prefetch::GROUP;
-use crate::protocol::wire::ledger::Voter;
+use crate::protocol::strong::late::LateBatch;
+use crate::protocol::strong::restoring::Batch;
+use crate::protocol::wire::ledger::{Call, Voter};
 use crate::protocol::wire::outcome::Outcome;
 use crate::protocol::wire::strong_message::StrongMessage;
 
 /// The retransmission interval of a query: many LAN round trips.
 const ASK_INTERVAL: Duration = Duration::from_millis(250);
+
+/// A TTL that ends within this many milliseconds may have ended in an entry that another voter proposes now.
+const EXPIRY_MARGIN_MILLISECONDS: u64 = 1_000;
 
 /// A quorum query in flight, and the reads that wait for it.
 #[derive(Debug)]
@@ -43,6 +54,41 @@ pub(super) struct Question {
 }
 
 impl Requests {
+    /// Queues a call for the log or for the next query.
+    pub(super) fn queue_at_voter(&mut self, cx: &RequestContext<'_>, asker: Asker, call: Call) {
+        let (is_ordered, is_timed) = match Task::decode(&call.operation) {
+            Ok(task) if call.in_order || task.step.is_write() => (true, false),
+            Ok(task) => (false, self.logs_run || depends_on_time(cx, &task, &OnceCell::new())),
+            // In the log an undecodable call would halt every voter. The query refuses it.
+            Err(_) => {
+                let bytes = &call.operation;
+                (Batch::decode(bytes).is_some() || LateBatch::decode(bytes).is_some(), false)
+            }
+        };
+        #[cfg(test)]
+        let is_ordered = is_ordered || is_timed && cx.state.is_careless(Careless::SplitsReads);
+        if is_ordered {
+            return self.writes.push((asker, call));
+        }
+        self.reads.push((asker, call));
+        if is_timed {
+            let before = self.reads.iter().rposition(|(_, it)| it.run != self.run);
+            let run = self.reads.split_off(before.map_or(0, |at| at + 1));
+            self.logs_run = true;
+            self.log_reads(run);
+        }
+    }
+
+    /// Moves reads to the log for good: if their entry comes to nothing, no query may let them pass each other.
+    fn log_reads(&mut self, reads: impl IntoIterator<Item = (Asker, Call)>) {
+        for (asker, call) in reads {
+            match Task::decode(&call.operation) {
+                Ok(_) => self.writes.push((asker, Call { in_order: true, ..call })),
+                Err(_) => self.answer(asker, Outcome::answered(Declined::Syntax.into())),
+            }
+        }
+    }
+
     /// Starts a query for the queued reads. Reads that arrive meanwhile wait for the next query.
     pub(super) fn ask_marks(&mut self, cx: &mut RequestContext<'_>) {
         if self.question.is_some() || self.reads.is_empty() {
@@ -130,25 +176,56 @@ impl Requests {
         }
     }
 
-    /// Serves reads from the local store.
+    /// Serves reads from the local store, each run from one state.
     pub(super) fn answer_reads(&mut self, cx: &mut RequestContext<'_>, reads: Waiting) {
-        let (wall, mut tasks) = (cx.standing.ledger.wall, Vec::new());
-        for group in reads.chunks(GROUP) {
-            tasks.extend(group.iter().map(|(_, call)| Task::decode(&call.operation).ok()));
-            cx.state.store().prefetch_keys(tasks.iter().flatten().filter_map(Task::first_key));
-            for ((asker, call), task) in group.iter().zip(tasks.drain(..)) {
-                match task {
-                    None => self.answer(*asker, Outcome::answered(Declined::Syntax.into())),
-                    // A slot that was applied since the read arrived may have given its key a TTL.
-                    Some(task) if super::meets_ttl(cx.state, &task) => {
-                        self.writes.push((*asker, call.clone()))
+        let (wall, safe_after, store) =
+            (cx.standing.ledger.wall, OnceCell::new(), cx.state.store());
+        let tasks =
+            Vec::from_iter(reads.iter().map(|(_, call)| Task::decode(&call.operation).ok()));
+        let (mut first, mut prefetched) = (0, 0);
+        for run in reads.chunk_by(|one, next| one.1.run == next.1.run) {
+            let of_run = &tasks[first..first + run.len()];
+            // The time has passed since the run arrived, and a slot may have given one of its keys a TTL.
+            if of_run.iter().flatten().any(|task| depends_on_time(cx, task, &safe_after)) {
+                self.log_reads(run.iter().cloned());
+            } else {
+                for (at, ((asker, call), task)) in (first..).zip(run.iter().zip(of_run)) {
+                    if at >= prefetched {
+                        let group = tasks[at..].iter().take(GROUP).flatten();
+                        store.prefetch_keys(group.filter_map(Task::first_key));
+                        prefetched = at + GROUP;
                     }
-                    Some(task) => {
-                        let performed = task.look(cx.state.store(), Moment { wall, ..call.moment });
-                        self.answer(*asker, performed.into());
-                    }
+                    let outcome = match task {
+                        Some(task) => task.look(store, Moment { wall, ..call.moment }).into(),
+                        None => Outcome::answered(Declined::Syntax.into()),
+                    };
+                    self.answer(*asker, outcome);
                 }
             }
+            first += run.len();
         }
     }
+}
+
+/// Whether a read's answer could differ if the log's clock were current. `safe_after` caches the time after which a TTL
+/// has certainly not ended.
+fn depends_on_time(
+    cx: &RequestContext<'_>,
+    task: &Task<'_>,
+    safe_after: &OnceCell<Option<WallTime>>,
+) -> bool {
+    let (store, wall) = (cx.state.store(), cx.standing.ledger.wall);
+    let is_near = |deadline: WallTime| {
+        let safe_after = safe_after.get_or_init(|| {
+            let now = cx.log.proposal_time(cx.state, cx.standing, cx.now)?.max(wall);
+            Some(WallTime(now.0.saturating_add(EXPIRY_MARGIN_MILLISECONDS)))
+        });
+        safe_after.is_none_or(|it| deadline <= it)
+    };
+    let meets_ttl = || {
+        let mut deadlines = task.stored_keys().filter_map(|key| store.reader().deadline(&key));
+        deadlines.any(|it| it > wall && (task.step.reads_ttl() || is_near(it)))
+    };
+    task.step.reads_clock()
+        || store.keys_with_deadline() > 0 && (task.step.needs_store() || meets_ttl())
 }

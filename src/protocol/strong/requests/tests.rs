@@ -6,7 +6,7 @@ use crate::protocol::model::config::Config;
 use crate::protocol::wire::ledger::Voter;
 
 fn call(bytes: usize) -> Call {
-    Call { operation: vec![0; bytes], moment: Moment::default(), in_order: false, ticket: None }
+    Call::new(vec![0; bytes], Moment::default())
 }
 
 #[test]
@@ -85,4 +85,28 @@ fn a_large_message_goes_to_the_next_voter_whole() {
     assert!(passed.redirect(cx, voters[0], sent[1].0, &voters));
     let (to, messages) = passed.resend(cx, &voters).unwrap();
     assert!(to == voters[1] && messages.eq([sent]));
+}
+
+/// Two voters have got one run of three reads and another client's read, and reply in parts.
+#[test]
+fn two_voters_never_share_a_run_of_reads() {
+    use crate::protocol::command::operation::{Answer, Keys, Operation};
+    let state = &mut Replicated::empty(Config::new(NodeId(1), Origin(1), 1));
+    let (mut passed, voters) = (in_flight::InFlight::default(), [2, 3, 4].map(NodeId));
+    let read = Call::new(Operation::Keys(Keys::Size).encode(), Moment::default());
+    let requests = Vec::from([1, 1, 1, 2].map(|run| (Asker::Nobody, Call { run, ..read.clone() })));
+    let first = passed.send(state, Time::START, voters[0], requests)[0].0;
+    let (peers, standing, log) = (&Peers::default(), &Standing::default(), &mut Log::default());
+    let (now, output) = (Time::START, &mut Output::default());
+    let cx = &RequestContext { state, peers, standing, log, now, output };
+    assert_eq!(passed.resend(cx, &voters).unwrap().0, voters[1]);
+
+    let reply = Relayed::from(Outcome::answered(Answer::Ok));
+    assert!(passed.receive(now, voters[0], first + 1, &reply).is_some());
+    let counts = [0, 2, 3].map(|at| passed.receive(now, voters[1], first + at, &reply).is_some());
+    assert_eq!(counts, [false, false, true]);
+    // A voter that is asked now has a state that is new enough for the last read, and too new for the first.
+    let repeated = passed.resend(cx, &voters).unwrap().1.flatten().map(|(number, _)| number);
+    assert_eq!(Vec::from_iter(repeated), [first + 2]);
+    assert!(passed.receive(now, voters[0], first, &reply).is_some());
 }

@@ -6,6 +6,7 @@ use crate::protocol::command::parse::{Call, Kept};
 use crate::protocol::command::script::Script;
 use crate::protocol::command::task::Task;
 use crate::protocol::model::database::Database;
+use crate::protocol::strong::event::Submission;
 use crate::protocol::wire::declaration::Dialect;
 
 impl Cluster {
@@ -23,7 +24,8 @@ impl Cluster {
             let step = Call::new(arguments).unwrap().step(moment.wall, script.as_ref());
             let (task, shard) =
                 (Task::new(context, step.unwrap().unwrap()), self.shards[at].as_mut().unwrap());
-            let outcome = shard.submit(self.now, Token(token), &task, moment, false, &mut output);
+            let outcome =
+                shard.submit(self.now, Submission::new(Token(token), &task, moment), &mut output);
             output.reply.extend(outcome.map(|it| (Token(token), it.into())));
             self.next += 1;
         }
@@ -98,4 +100,35 @@ fn members_whose_scripts_may_differ_refuse_those_that_write() {
     rebuild(cluster, 2, "windows x86_64", 1);
     assert_eq!(cluster.run(2, 0, script), Answer::Integer(2));
     assert!(cluster.shard(0).roster().script_conflict(21).unwrap().contains("wire level 22"));
+}
+
+/// At the primary, a backup and a non-voter, also after the log has been idle.
+#[test]
+fn a_read_takes_a_slot_only_near_the_end_of_a_ttl() {
+    let mut cluster = Cluster::new(4, strong_with::<3>);
+    // Without this, the nodes have no clocks.
+    cluster.ahead = vec![0; 4];
+    cluster.pass(Duration::from_secs(3));
+    let slots =
+        |cluster: &Cluster| cluster.shards.iter().flatten().map(|it| it.ledger().slot).max();
+    for at in 0..4 {
+        assert_eq!(cluster.run(at, 0, "set|session|v|px|30000"), Answer::Ok);
+        cluster.pass(Duration::from_secs(20));
+        let before = slots(&cluster);
+        let answers = cluster.run_all(at, 0, &["get|session", "exists|session"]);
+        assert_eq!(
+            (answers, slots(&cluster)),
+            (vec![Answer::bulk("v"), Answer::Integer(1)], before)
+        );
+        let Answer::Integer(left) = cluster.run(at, 0, "pttl|session") else { panic!() };
+        assert!((9_000..=10_000).contains(&left), "{left}");
+
+        cluster.pass(Duration::from_millis(left.unsigned_abs() - 200));
+        assert_eq!(cluster.run(at, 0, "get|session"), Answer::bulk("v"));
+        cluster.pass(Duration::from_millis(250));
+        assert_eq!(cluster.run(at, 0, "get|session"), Answer::Nil);
+        cluster.pass(Duration::from_millis(100));
+        let before = slots(&cluster);
+        assert_eq!((cluster.run(at, 0, "get|session"), slots(&cluster)), (Answer::Nil, before));
+    }
 }

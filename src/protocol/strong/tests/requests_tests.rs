@@ -118,8 +118,7 @@ fn what_was_passed_on_is_answered_when_it_is_durable() {
     let peer = Cluster::id(1);
     let shard = cluster.shards[0].as_mut().unwrap();
     let set = Operation::set("key", "value", Expiry::None);
-    let call =
-        Call { operation: set.encode(), moment: Moment::default(), in_order: false, ticket: None };
+    let call = Call::new(set.encode(), Moment::default());
     let mut output = Output::default();
     shard.feed(cluster.now, StrongInput::Call(Asker::Peer(peer, 7), call), &mut output);
     shard.finish(cluster.now, &mut output);

@@ -470,6 +470,7 @@ fn rubbish_is_passed_over() {
         operation: b"\xff\xff".to_vec(),
         moment: Moment::default(),
         in_order: false,
+        run: 0,
         ticket: None,
     };
     let to = cluster.shard(0).standing().voter.unwrap();

@@ -47,7 +47,7 @@ pub(super) fn judge(
     let verdict = verdict::of(admin);
     // In strong mode, a member that is away has no writes of its own.
     let may_be_stale = !verdict.is_serving()
-        || verdict.service == Service::Degraded && replicas.iter().any(|it| it.is_direct());
+        || verdict.service == Service::Degraded && replicas.iter().any(|it| it.is_local());
     Ok(match gaps.first() {
         Some(gap) => Some(format!("the node had only part of the data, because {gap}")),
         None if is_damaged => {

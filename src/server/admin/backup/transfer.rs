@@ -79,7 +79,7 @@ pub(super) fn slice(replica: &Replica, store: StoreId, cursor: &Cursor) -> Resul
 }
 
 async fn describe(replica: &Replica, reads_first: bool) -> Described {
-    if reads_first && !replica.is_direct() && replica.lock().shard().has_quorum() {
+    if reads_first && !replica.is_local() && replica.lock().shard().has_quorum() {
         // Without a quorum a backup has what the replicas have applied.
         let _ = timeout(READ_TIME, replica.execute(Operation::Keys(Keys::Size))).await;
     }

@@ -1,6 +1,7 @@
 //! A replica's appends to the shared journal, and what waits until they are durable.
 
 use std::collections::VecDeque;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use super::lag::Lag;
@@ -25,6 +26,8 @@ type Continuation = Box<dyn FnOnce(&Replica, bool) + Send>;
 #[derive(Default)]
 pub(crate) struct Unsynced {
     tells: Mutex<Tells>,
+    /// Whether a thread is running a continuation.
+    is_answering: AtomicBool,
     /// In the order of their positions.
     continuations: Mutex<VecDeque<(Position, Continuation)>>,
 }
@@ -145,15 +148,21 @@ impl Replica {
         let Some(durable) = &self.durable else { return };
         loop {
             let mut continuations = self.unsynced.continuations.lock();
+            // One thread at a time, so that outcomes keep the shard's order. That thread looks again afterwards.
+            if self.unsynced.is_answering.load(Ordering::SeqCst) {
+                return;
+            }
             let first = continuations.front().map(|(position, _)| *position);
             let Some(result) = first.and_then(|first| durable.journal.is_synced(first)) else {
                 return;
             };
             let front = continuations.pop_front();
+            self.unsynced.is_answering.store(true, Ordering::SeqCst);
             drop(continuations);
             if let Some((_, then)) = front {
                 then(self, result.is_ok());
             }
+            self.unsynced.is_answering.store(false, Ordering::SeqCst);
         }
     }
 

@@ -12,6 +12,7 @@
 //! | resurrection | a deleted value does not return | `outcome` |
 //! | counter | a counter has each acknowledged increment once, and no refused one | `outcome` |
 //! | stream | a stream has each acknowledged entry once, in order | `sim::streams` |
+//! | order, lost-update | in strong mode, no read of a pipeline overtakes another | `sim::pipelines` |
 //! | copies | when a replica is deleted, every serving one has its writes durably, and it has no orphans | `copies` |
 //! | suspicion | only an operator removes a node from the table | `copies` |
 //! | tolerance | whenever a node says "at rest", every shard has all its copies and voters | `status` |

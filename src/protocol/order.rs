@@ -1,0 +1,203 @@
+//! Which path a task takes, and whether it may start beside the tasks that its connection has under way.
+//!
+//! The rule: a shard executes one connection's commands in the order sent. The Redis listener, `Db`, a replica's agent
+//! and the simulator all ask [`path`], and those with connections ask [`UnderWay::admit`]. The one choice left to
+//! others is a voter's, between the log and a quorum query (`strong::requests::reads`).
+//!
+//! The tasks that a connection submits under one hold of a shard's lock are a *run*. The log keeps the order of a run's
+//! writes and of the reads behind them. A run of only reads is answered from one state, or in one log entry.
+
+use super::command::operation::{Expiry, Keys, Operation, Text, When};
+use super::command::parse::{Command, Flags, Verb};
+use super::command::task::{Step, Task};
+use super::model::cell::{KEY_BYTES_MAX, RESERVED_PREFIX, VALUE_BYTES_MAX};
+use super::model::database::Database;
+use super::model::replica_state::ServiceState;
+
+/// What a task does, as far as its path and its order depend on it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Access {
+    /// Reads only the keys that it names, and both modes allow it.
+    Lookup,
+    /// Any other read.
+    Read,
+    /// `SET key value` without options, in the default database.
+    Set,
+    /// Any other write.
+    Write,
+    Watch,
+    Transaction,
+    /// Parks a blocked client.
+    Wait,
+}
+
+/// What the caller has at hand.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Place {
+    /// A replica that answers by itself, as in eventual mode.
+    Local,
+    /// A replica in strong mode, or one that holds requests.
+    Logged,
+    /// Only the route to the task's shard.
+    Remote,
+}
+
+/// How a task is executed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Path {
+    /// At once, from the replica's data, and without its lock if possible.
+    Read,
+    /// At once, as one cell.
+    Set,
+    /// At once, under the replica's lock.
+    Execute,
+    /// Later: the replica queues it for the log, a voter, or a change of its keys.
+    Queue,
+    /// The shard's route takes it to a replica, which decides again.
+    Route,
+}
+
+/// The path of a task. With `accepts_stale`, a replica's own data will do for a read in strong mode.
+#[inline]
+pub(crate) fn path(access: Access, accepts_stale: bool, place: Place) -> Path {
+    match (place, access) {
+        (Place::Remote, _) => Path::Route,
+        (_, Access::Wait) => Path::Queue,
+        (Place::Local, Access::Lookup | Access::Watch) => Path::Read,
+        (Place::Local, Access::Set) => Path::Set,
+        (Place::Local, _) => Path::Execute,
+        (Place::Logged, Access::Lookup | Access::Read) if accepts_stale => Path::Read,
+        (Place::Logged, _) => Path::Queue,
+    }
+}
+
+/// The tasks of one connection that have no outcome yet.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) struct UnderWay {
+    /// The first task, and the hold of the lock that it came in.
+    first: Option<(Access, u64)>,
+    has_watch: bool,
+    /// Whether a transaction has selected a database, which it takes back if it aborts.
+    pub(crate) has_select: bool,
+}
+
+impl Access {
+    /// Judges a command by its row in the table, before its task is built. The task may turn out to be a
+    /// [`Self::Lookup`] or [`Self::Set`], which start under the same conditions.
+    #[inline]
+    pub(crate) fn of_command(command: &Command) -> Self {
+        match command.verb {
+            Verb::Exec => Self::Transaction,
+            Verb::Watch => Self::Watch,
+            _ if command.flags.has(Flags::READONLY) => Self::Read,
+            _ => Self::Write,
+        }
+    }
+
+    /// Judges `SET key value` in the default database. Only the general path knows the errors for bad arguments.
+    #[inline]
+    pub(crate) fn of_set(key: &[u8], value: &[u8]) -> Self {
+        let fits = key.len() <= KEY_BYTES_MAX && value.len() <= VALUE_BYTES_MAX;
+        if fits && !key.starts_with(RESERVED_PREFIX) { Self::Set } else { Self::Write }
+    }
+
+    #[inline]
+    pub(crate) fn of(task: &Task<'_>) -> Self {
+        match &task.step {
+            Step::Wait(_) => Self::Wait,
+            Step::Batch { .. } => Self::Transaction,
+            Step::Operation(Operation::Text(Text::Set {
+                key,
+                value,
+                expiry: Expiry::None,
+                when: When::Always,
+                get: false,
+            })) if task.context.database == Database::DEFAULT => Self::of_set(key, value),
+            step if step.is_write() => Self::Write,
+            step if step.needs_store() => Self::Read,
+            step if step.refusal(task.context.decides_locally, String::new).is_some() => Self::Read,
+            Step::Operation(Operation::Keys(Keys::Versions(_))) => Self::Watch,
+            _ => Self::Lookup,
+        }
+    }
+
+    fn is_write(self) -> bool {
+        matches!(self, Self::Set | Self::Write)
+    }
+}
+
+impl From<ServiceState> for Place {
+    #[inline]
+    fn from(service: ServiceState) -> Self {
+        if service == ServiceState::Local { Self::Local } else { Self::Logged }
+    }
+}
+
+impl UnderWay {
+    /// What is under way once a task has joined; `None` if it has to wait for the outcomes of the others. `hold`
+    /// identifies the present hold of the replica's lock.
+    #[inline]
+    pub(crate) fn admit(self, access: Access, path: Path, hold: u64) -> Option<Self> {
+        let may_join = self.first.is_none_or(|(first, since)| match path {
+            Path::Read | Path::Set | Path::Execute => false,
+            Path::Queue if [first, access].contains(&Access::Transaction) => false,
+            Path::Queue => since == hold && (first.is_write() || !access.is_write()),
+            // Each shard gets its tasks as one run. `EXEC` needs the versions that `WATCH` reads.
+            Path::Route => !(self.has_select || self.has_watch && access == Access::Transaction),
+        });
+        let has_watch = self.has_watch || access == Access::Watch;
+        may_join.then_some(Self { first: self.first.or(Some((access, hold))), has_watch, ..self })
+    }
+
+    #[inline]
+    pub(crate) fn is_empty(self) -> bool {
+        self.first.is_none()
+    }
+
+    /// Whether reads have to keep their place among writes.
+    #[inline]
+    pub(crate) fn is_writing(self) -> bool {
+        self.first.is_some_and(|(first, _)| first.is_write())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const KINDS: [Access; 4] = [Access::Read, Access::Write, Access::Watch, Access::Transaction];
+
+    /// Which of [`KINDS`] may follow `first` in the same hold.
+    fn followers(path: Path, first: Access) -> [bool; 4] {
+        let under_way = UnderWay::default().admit(first, path, 0).unwrap();
+        KINDS.map(|it| under_way.admit(it, path, 0).is_some())
+    }
+
+    #[test]
+    fn in_the_log_reads_follow_reads_or_writes_and_a_transaction_goes_alone() {
+        assert_eq!(followers(Path::Queue, Access::Read), [true, false, true, false]);
+        assert_eq!(followers(Path::Queue, Access::Write), [true, true, true, false]);
+        assert_eq!(followers(Path::Queue, Access::Transaction), [false; 4]);
+        let writing = UnderWay::default().admit(Access::Set, Path::Queue, 0).unwrap();
+        assert_eq!(writing.admit(Access::Write, Path::Queue, 1), None, "of a later hold");
+        assert_eq!(writing.admit(Access::Read, Path::Read, 0), None, "a stale read");
+    }
+
+    #[test]
+    fn a_routed_task_waits_only_for_watch_and_select() {
+        assert_eq!(followers(Path::Route, Access::Transaction), [true; 4]);
+        assert_eq!(followers(Path::Route, Access::Watch), [true, true, true, false]);
+        let selecting = UnderWay::default().admit(Access::Transaction, Path::Route, 0).unwrap();
+        let selecting = UnderWay { has_select: true, ..selecting };
+        assert_eq!(selecting.admit(Access::Read, Path::Route, 0), None);
+    }
+
+    #[test]
+    fn strong_mode_answers_only_stale_reads_at_once() {
+        for access in KINDS.into_iter().chain([Access::Lookup, Access::Set, Access::Wait]) {
+            assert_eq!(path(access, false, Place::Logged), Path::Queue);
+            let is_read = matches!(access, Access::Lookup | Access::Read);
+            assert_eq!(path(access, true, Place::Logged) == Path::Read, is_read);
+        }
+    }
+}

@@ -1,0 +1,123 @@
+//! A client's connection. As in the Redis listener, `protocol::order` says which path each command takes, and which must
+//! wait for the replies to earlier ones.
+
+use std::collections::{BTreeSet, VecDeque};
+
+use super::{Replica, Running};
+use crate::protocol::boundary::Reply;
+use crate::protocol::cluster::outbound::Outbound;
+use crate::protocol::command::task::Task;
+use crate::protocol::operation::Moment;
+use crate::protocol::order::{self, Access, Path, Place, UnderWay};
+use crate::protocol::strong::event::Submission;
+use crate::protocol::wire::outcome::Token;
+use crate::sim::defect::Defect;
+use crate::sim::plan::wall_at;
+use crate::sim::requests::{Command, Prepared};
+
+/// A pipeline that is partly submitted.
+pub(super) struct Connection {
+    awaited: BTreeSet<Token>,
+    rest: VecDeque<(Token, Command)>,
+}
+
+impl Running<'_> {
+    /// Takes one client's pipeline.
+    pub(in crate::sim) fn submit(&mut self, mut pipeline: Vec<(Token, Command)>) {
+        if self.setup.has(Defect::ReversesPipelines) {
+            pipeline.reverse();
+        }
+        if let ([(token, command)], None) = (&pipeline[..], &self.host.partition) {
+            self.execute_alone(*token, command);
+            return self.finish_pipeline();
+        }
+        self.take_turn(pipeline.into());
+    }
+
+    /// Goes on with the connection that has waited for this reply, if it was the last.
+    pub(super) fn resume(&mut self, token: Token) {
+        let is_free = |it: &mut Connection| it.awaited.remove(&token) && it.awaited.is_empty();
+        if let Some(at) = self.host.connections.iter_mut().position(is_free) {
+            let connection = self.host.connections.remove(at);
+            self.take_turn(connection.rest);
+        }
+    }
+
+    /// Submits a command that follows no other to the home replica.
+    pub(super) fn execute_alone(&mut self, token: Token, command: &Command) {
+        let prepared = self.prepare(token, command);
+        match prepared.as_ref().and_then(|it| it.task(wall_at(self.now))) {
+            Some(task) => {
+                let in_order = self.setup.orders_some_reads && token.0.is_multiple_of(4);
+                self.execute(token, &task, in_order);
+            }
+            None => {
+                let home = self.host.replicas.last_mut();
+                home.into_iter().for_each(|it| it.output.reply.push((token, Reply::Nothing)));
+            }
+        }
+    }
+
+    pub(super) fn finish_pipeline(&mut self) {
+        // The listener comes back for pushes that wait for others.
+        self.host.replicas.iter_mut().for_each(|home| home.output.comes_back = true);
+        self.carry_out(self.home());
+    }
+
+    /// Submits the commands that may be under way together.
+    fn take_turn(&mut self, mut rest: VecDeque<(Token, Command)>) {
+        let (mut under_way, mut awaited) = (UnderWay::default(), BTreeSet::new());
+        let mut outbound = Outbound::default();
+        while let Some((token, command)) = rest.front() {
+            let (token, prepared) = (*token, self.prepare(*token, command));
+            let task = prepared.as_ref().and_then(|it| it.task(wall_at(self.now)));
+            let task = task.expect("the simulator's own clients send valid commands");
+            let place = match (&self.host.partition, self.host.home()) {
+                (None, Some(home)) => home.service().into(),
+                _ => Place::Remote,
+            };
+            let access = Access::of(&task);
+            let path = order::path(access, false, place);
+            let Some(joined) = under_way.admit(access, path, 0) else { break };
+            let is_later = match path {
+                Path::Route => self.route(token, &task, under_way.is_empty(), &mut outbound),
+                _ => self.execute(token, &task, joined.is_writing()),
+            };
+            if is_later {
+                under_way = joined;
+                awaited.insert(token);
+            }
+            rest.pop_front();
+        }
+        if !rest.is_empty() {
+            self.host.connections.push(Connection { awaited, rest });
+        }
+        match self.host.partition {
+            Some(_) => self.send_batches(outbound),
+            None => self.finish_pipeline(),
+        }
+    }
+
+    /// Gives a command its form, and notes how to read the reply.
+    fn prepare(&mut self, token: Token, command: &Command) -> Option<Prepared> {
+        let prepared = command.prepare(self.setup, &mut self.host.rng)?;
+        self.host.asked.insert(token, prepared.shape);
+        Some(prepared)
+    }
+
+    /// Submits a task to the home replica. Returns whether its outcome comes later.
+    fn execute(&mut self, token: Token, task: &Task<'_>, in_order: bool) -> bool {
+        let Some(Replica { shard, output, .. }) = self.host.replicas.last_mut() else {
+            return false;
+        };
+        if self.host.is_leaving && task.step.is_write() {
+            output.reply.push((token, Reply::Unwritable));
+            return false;
+        }
+        let moment = Moment { wall: wall_at(self.now), dice: token.0 };
+        let submission = Submission { in_order, ..Submission::new(token, task, moment) };
+        let Some(outcome) = shard.submit(self.now, submission, output) else { return true };
+        shard.answered().push((token, outcome));
+        false
+    }
+}

@@ -1,0 +1,220 @@
+//! Clients that pipeline commands on a few keys in strong mode, and the checkers `order` and `lost-update`.
+//!
+//! They come in bursts, so that they race each other. Their reads take every path: a quorum query, or the log because of
+//! a script, `PTTL` or a TTL that is about to end.
+//! - `order`: two keys only rise, so no reply of a pipeline shows less than an earlier one.
+//! - `lost-update`: one key rises only by `WATCH`, `GET` and a transaction, so no two of those store the same value.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use super::happening::Timer;
+use super::records::text;
+use super::requests::{Command, Told};
+use super::schedule::small;
+use super::world::World;
+use crate::protocol::operation::{Answer, Version};
+use crate::protocol::time::Time;
+use crate::protocol::wire::outcome::Token;
+
+/// The keys share a shard, because only a shard keeps a connection's order.
+const BALANCE: &str = "{pipeline}balance";
+const COUNT: &str = "{pipeline}count";
+const SESSION: &str = "{pipeline}session";
+
+/// The bursts of a run, the clients of a burst, and the pipelines of a client.
+const BURSTS: usize = 3;
+const CLIENTS: usize = 3;
+const ROUNDS: usize = 4;
+
+/// Where these clients' tokens begin: above those of plans and judges, and below the stream's.
+const TOKENS: u64 = 3 << 59;
+
+#[derive(Debug, Default)]
+pub(super) struct Pipelines {
+    clients: Vec<Client>,
+    /// By token.
+    requests: Vec<Request>,
+}
+
+#[derive(Debug, Default)]
+struct Client {
+    node: Option<usize>,
+    rounds: usize,
+    /// The first request of its last pipeline, and how many replies it waits for.
+    first: usize,
+    awaited: usize,
+}
+
+#[derive(Debug)]
+struct Request {
+    client: usize,
+    /// The first request of its pipeline.
+    first: usize,
+    kind: Kind,
+    answer: Option<Answer>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Kind {
+    Get(&'static str),
+    /// `MGET` of the key and the session.
+    GetWithSession(&'static str),
+    Increment,
+    Ttl,
+    /// Sets the session's TTL in milliseconds.
+    Renew(u32),
+    Watch,
+    /// A watched transaction that sets the balance.
+    Store(i64),
+}
+
+impl Pipelines {
+    /// Schedules the bursts, unless the cluster may leave strong mode.
+    pub(super) fn start(&mut self, world: &mut World) {
+        if !world.setup.is_always_strong {
+            return;
+        }
+        for _ in 0..BURSTS {
+            let at = Time::START + world.plan().warm_up + world.up_to(world.plan().faults_end);
+            for _ in 0..CLIENTS {
+                let at = at + world.up_to(Duration::from_millis(5));
+                world.set_timer(at, Timer::Pipeline(small(self.clients.len())));
+                self.clients.push(Client::default());
+            }
+        }
+    }
+
+    pub(super) fn send_next(&mut self, world: &mut World, client: usize) {
+        let node = self.clients[client].node.or_else(|| world.any_node(None));
+        let Some(node) = node.filter(|it| world.is_responsive(*it)) else { return };
+        let commands = match self.transaction(client) {
+            _ if world.now() >= world.faults_end() => return,
+            Some(transaction) => vec![transaction],
+            None if self.clients[client].rounds == ROUNDS => return,
+            None => {
+                self.clients[client].rounds += 1;
+                let kinds = draw(world.network.rng(), self.clients[client].node.is_none());
+                kinds.into_iter().map(|kind| (kind, kind.command())).collect()
+            }
+        };
+        let first = self.requests.len();
+        let rounds = self.clients[client].rounds;
+        self.clients[client] = Client { node: Some(node), rounds, first, awaited: commands.len() };
+        let request =
+            |(kind, _): &(Kind, Command)| Request { client, first, kind: *kind, answer: None };
+        self.requests.extend(commands.iter().map(request));
+        let tokens = (first as u64..).map(|it| Token(TOKENS + it));
+        let pipeline = tokens.zip(commands.into_iter().map(|(_, it)| it)).collect();
+        world.with_host(node, |host| host.submit(pipeline));
+    }
+
+    /// Records a reply. Returns false if it is another client's.
+    pub(super) fn takes(&mut self, world: &mut World, token: Token, told: &Told) -> bool {
+        let own = token.0.checked_sub(TOKENS).and_then(|it| self.requests.get_mut(it as usize));
+        let Some(request) = own else { return false };
+        if let Told::Answer(answer, _) = told {
+            request.answer = Some(answer.clone());
+        }
+        self.clients[request.client].awaited -= 1;
+        if self.clients[request.client].awaited == 0 {
+            world.set_timer(world.now(), Timer::Pipeline(small(request.client)));
+        }
+        true
+    }
+
+    /// Returns the checker that objects, and why.
+    pub(super) fn check(&self) -> Result<(), (&'static str, String)> {
+        let mut stored = BTreeSet::new();
+        for request in &self.requests {
+            if let (Kind::Store(value), Some(Answer::Array(_))) = (request.kind, &request.answer)
+                && !stored.insert(value)
+            {
+                return Err((
+                    "lost-update",
+                    format!("two transactions raised {BALANCE} to {value}"),
+                ));
+            }
+        }
+        for pipeline in self.requests.chunk_by(|one, next| one.first == next.first) {
+            for key in [BALANCE, COUNT] {
+                let seen = Vec::from_iter(pipeline.iter().filter_map(|it| it.sees(key)));
+                if seen.windows(2).any(|pair| pair[0].1 > pair[1].0) {
+                    return Err(("order", format!("{key} fell within the pipeline {pipeline:?}")));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// The transaction that follows the client's last pipeline, if that has watched and read the balance.
+    fn transaction(&self, client: usize) -> Option<(Kind, Command)> {
+        let Client { node: Some(_), first, .. } = self.clients[client] else { return None };
+        let [Request { kind: Kind::Watch, answer: Some(Answer::Array(versions)), .. }, read, ..] =
+            &self.requests[first..]
+        else {
+            return None;
+        };
+        let version = |it: &Answer| match it {
+            Answer::Integer(version) => Version(version.cast_unsigned()),
+            _ => Version::default(),
+        };
+        let watched = [BALANCE, SESSION].into_iter().zip(versions.iter().map(version));
+        let store = Kind::Store(read.sees(BALANCE)?.1 + 1);
+        Some((store, store.command().watching(watched.collect())))
+    }
+}
+
+impl Request {
+    /// The value of `key` before and after it.
+    fn sees(&self, key: &str) -> Option<(i64, i64)> {
+        let shown = match (self.kind, self.answer.as_ref()?) {
+            (Kind::Increment, Answer::Integer(sum)) if key == COUNT => {
+                return Some((sum - 1, *sum));
+            }
+            (Kind::Get(read), answer) if read == key => answer,
+            (Kind::GetWithSession(read), Answer::Array(all)) if read == key => all.first()?,
+            _ => return None,
+        };
+        match shown {
+            Answer::Bulk(digits) => text(digits).parse().ok().map(|it| (it, it)),
+            Answer::Nil => Some((0, 0)),
+            _ => None,
+        }
+    }
+}
+
+impl Kind {
+    fn command(self) -> Command {
+        match self {
+            Self::Get(key) => Command::new(["GET", key]),
+            Self::GetWithSession(key) => Command::new(["MGET", key, SESSION]),
+            Self::Increment => Command::new(["INCRBY", COUNT, "1"]),
+            Self::Ttl => Command::new(["PTTL", SESSION]),
+            Self::Renew(ttl) => Command::new(["SET", SESSION, "v", "PX", &ttl.to_string()]),
+            Self::Watch => Command::new(["WATCH", BALANCE, SESSION]),
+            Self::Store(value) => Command::new(["SET", BALANCE, &value.to_string()]),
+        }
+    }
+}
+
+/// A random pipeline. A client's first one renews the session.
+fn draw(rng: &mut fastrand::Rng, is_first: bool) -> Vec<Kind> {
+    if is_first {
+        let ttl = [100, 900, 900, 3_600_000][rng.usize(..4)];
+        return vec![Kind::Renew(ttl), Kind::Increment, Kind::Get(COUNT)];
+    } else if rng.bool() {
+        return vec![Kind::Watch, Kind::Get(BALANCE)];
+    }
+    let length = rng.usize(2..7);
+    let kind = |_| {
+        let key = [BALANCE, COUNT][rng.usize(..2)];
+        match rng.u8(..8) {
+            0 => Kind::Ttl,
+            1 => Kind::Increment,
+            2..4 => Kind::GetWithSession(key),
+            _ => Kind::Get(key),
+        }
+    };
+    (0..length).map(kind).collect()
+}
