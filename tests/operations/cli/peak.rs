@@ -8,6 +8,7 @@ use serde_json::Value;
 
 use super::questions::{column, compare};
 use super::refuses;
+use crate::common::fixtures::fixture;
 use crate::common::{eventually, quorumor, succeed};
 
 const SMALL: &str = "--peak --quick --keys 20 --values 8 --deadline 1m";
@@ -56,6 +57,19 @@ fn a_saved_report_gives_the_same_page_and_table() {
     }
     fs::write(folder.path().join("a.json"), report.to_string()).unwrap();
     assert!(!run("report a.json").contains('\x1b') && !read("a.html").contains("<script"));
+}
+
+#[test]
+fn a_released_report_is_drawn_and_its_fields_are_still_written() {
+    let file = fixture("peak-0.7.0.json");
+    let released: Value = serde_json::from_slice(&fs::read(&file).unwrap()).unwrap();
+    let page = succeed(quorumor().args(["report", "--html", "-"]).arg(file));
+    assert!(page.contains("--peak") && page.contains("equal"), "{page}");
+    let current = compare(&format!("{SMALL} --nodes 1"));
+    for (old, new) in [(&released, &current), (&released["runs"][0], &current["runs"][0])] {
+        let lost = old.as_object().unwrap().keys().find(|name| new.get(name).is_none());
+        assert_eq!(lost, None);
+    }
 }
 
 #[test]

@@ -30,6 +30,9 @@ const WITH_TREE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/com
 const WITH_CUT: &str =
     concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/compare-0.6.0-split.json");
 
+/// Written by release 0.7.0, in format 7.
+const BY_DOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/compare-0.7.0.json");
+
 /// Most writes are issued during the cut, from 1 s to 4 s, and many lose a conflict.
 const CUT: &str = "compare --simulate --consistency eventual --strategies eager+push-pull --profiles split \
     --topology tree3 --keys 2 --writes 100 --rate 25 --runs 1";
@@ -119,7 +122,10 @@ fn ratios_to_an_older_report_use_its_definition() {
         let ratio = page.split("data-title=\"Time from issue to all\">").nth(1).expect("a ratio");
         assert!((0.7..1.5).contains(&ratio[..4].parse::<f64>().expect("a number")), "{files:?}");
     }
-    assert!(!output(CUT, &["--baseline", &json]).contains(NOTE));
+    let released = fixture("compare-0.7.0-split.json").display().to_string();
+    for baseline in [&json, &released] {
+        assert!(!output(CUT, &["--baseline", baseline, "--fail-if", "p50>1.5x"]).contains(NOTE));
+    }
 }
 
 #[test]
@@ -165,7 +171,7 @@ fn a_released_report_is_drawn_and_compared() {
     let page = output("report --html -", &[RELEASED, RELEASED]);
     assert_eq!(page.matches("<figure>").count(), 3);
     assert!(page.contains("no plot data") && page.contains(">1.00</td>"));
-    for file in [WITH_PLOTS, WITH_CONDITION, WITH_FAULT, WITH_VOTERS, WITH_TREE] {
+    for file in [WITH_PLOTS, WITH_CONDITION, WITH_FAULT, WITH_VOTERS, WITH_TREE, BY_DOT] {
         let page = output("report --html -", &[file, file]);
         assert!(page.matches("<figure>").count() > 3);
         assert!(!page.contains("no plot data") && page.contains(">1.00</td>"));
@@ -178,8 +184,9 @@ fn exported_tables_keep_their_released_columns() {
     let flags = "compare --simulate --consistency eventual --strategies push-pull --profiles lan \
         --down 1@50ms --nodes 3 --writes 20 --runs 1 --export";
     output(flags, &[&folder.path().display().to_string()]);
-    for (release, name) in
-        ["0.4.0", "0.5.0", "0.6.0"].map(|it| [(it, "rows.csv"), (it, "writes.csv")]).concat()
+    for (release, name) in ["0.4.0", "0.5.0", "0.6.0", "0.7.0"]
+        .map(|it| [(it, "rows.csv"), (it, "writes.csv")])
+        .concat()
     {
         let [released, current] = [&*fixture(release), folder.path()].map(|folder| {
             let text = fs::read_to_string(folder.join(name)).expect("a table");

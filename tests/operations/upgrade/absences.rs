@@ -157,10 +157,12 @@ fn late_writes_survive(layout: Layout) {
 fn late_writes_and_tickets_survive() {
     late_writes_survive(("late", &[], "0.5.0"));
     late_writes_survive(("late", &[], "0.6.0"));
+    late_writes_survive(("late", &[], "0.7.0"));
 }
 
 #[test]
 fn late_writes_and_tickets_survive_with_shards() {
     late_writes_survive(("sharded-late", SHARDS, "0.5.0"));
     late_writes_survive(("sharded-late", SHARDS, "0.6.0"));
+    late_writes_survive(("sharded-late", SHARDS, "0.7.0"));
 }

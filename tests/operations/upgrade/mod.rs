@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on should stop at once")]
 
 mod absences;
+mod conflicts;
 mod released;
 
 use std::sync::atomic::{AtomicBool, Ordering};
