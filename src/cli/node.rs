@@ -267,21 +267,22 @@ async fn open(settings: &Settings) -> Result<Opened, Exit> {
         clients_max: settings.max_clients.map_or(CLIENTS_MAX, NonZeroUsize::get),
         ..RespSettings::default()
     };
-    let room = crate::system::client_files();
-    if room < guard.clients_max {
-        log::warn!(
-            "the limit on open files allows only {room} Redis clients; `ulimit -n` raises it"
-        );
-    }
+    let (clients_max, threads) = (guard.clients_max, settings.threads.unwrap_or(1));
     let address = settings.resp();
-    let resp = RespListener::open_with(
-        node.clone(),
-        address,
-        guard,
-        tls.clone(),
-        settings.threads.unwrap_or(1),
-    )
-    .map_err(|error| taken("--resp", &with_sources(&error)))?;
+    let resp = RespListener::open_with(node.clone(), address, guard, tls.clone(), threads)
+        .map_err(|error| taken("--resp", &with_sources(&error)))?;
+    match crate::system::client_files() {
+        0 => {
+            return Err(Exit::Failed.because(format!(
+                "the limit on open files has no room for clients beside {threads} threads; \
+                 lower --threads, or raise the limit with `ulimit -n`"
+            )));
+        }
+        room if room < clients_max => log::warn!(
+            "the limit on open files allows only {room} Redis clients; `ulimit -n` raises it"
+        ),
+        _ => {}
+    }
     let address = settings.http();
     let http =
         HttpListener::open_with_access(node.clone(), address, access).await.map_err(|error| {

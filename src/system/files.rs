@@ -7,6 +7,9 @@ use super::open_files_max;
 /// The number of [`ClientFile`]s.
 static TAKEN: AtomicUsize = AtomicUsize::new(0);
 
+/// The sum of all [`ExtraFiles`].
+static EXTRA: AtomicUsize = AtomicUsize::new(0);
+
 /// Counts one connection against [`client_files`] until it is dropped.
 #[derive(Debug)]
 pub(crate) struct ClientFile(());
@@ -25,6 +28,22 @@ impl Drop for ClientFile {
     }
 }
 
+/// Takes files out of [`client_files`] until it is dropped, for a need that the reserve does not cover.
+pub(crate) struct ExtraFiles(usize);
+
+impl ExtraFiles {
+    pub(crate) fn take(count: usize) -> Self {
+        EXTRA.fetch_add(count, Ordering::Relaxed);
+        Self(count)
+    }
+}
+
+impl Drop for ExtraFiles {
+    fn drop(&mut self) {
+        EXTRA.fetch_sub(self.0, Ordering::Relaxed);
+    }
+}
+
 /// How many files clients cannot take. A quarter of them keeps HTTP reachable, and the rest is for storage and the links.
 pub(crate) fn reserved_files() -> usize {
     (files() / 10).clamp(120, 1024).min(files() / 2)
@@ -32,7 +51,7 @@ pub(crate) fn reserved_files() -> usize {
 
 /// How many clients the limit on open files has room for.
 pub(crate) fn client_files() -> usize {
-    files() - reserved_files()
+    (files() - reserved_files()).saturating_sub(EXTRA.load(Ordering::Relaxed))
 }
 
 fn files() -> usize {

@@ -22,7 +22,7 @@ use std::time::Duration;
 
 use socket2::{Domain, Protocol, Socket, Type};
 
-pub(crate) use files::{ClientFile, client_files, reserved_files};
+pub(crate) use files::{ClientFile, ExtraFiles, client_files, reserved_files};
 #[cfg(unix)]
 pub(crate) use unix::*;
 #[cfg(windows)]

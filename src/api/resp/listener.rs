@@ -28,6 +28,7 @@ use super::tls::Tls;
 use super::waiting::Waiting;
 use crate::protocol::message::Published;
 use crate::server::{Listener, Node};
+use crate::system::ExtraFiles;
 
 pub use super::shared::Shared;
 
@@ -35,6 +36,9 @@ pub use super::shared::Counters;
 
 #[deprecated(note = "renamed to `RespListener`")]
 pub use RespListener as Door;
+
+/// An event loop's poll, the copy of it that registers sockets, and its waker.
+const FILES_PER_LOOP: usize = 3;
 
 /// Says why a listener could not be opened.
 #[derive(Debug, thiserror::Error)]
@@ -92,6 +96,8 @@ impl RespListener {
         let polls = (0..count + usize::from(count > 1))
             .map(|_| Poll::new())
             .collect::<io::Result<Vec<_>>>()?;
+        // The reserve covers one loop.
+        let files = Arc::new(ExtraFiles::take(FILES_PER_LOOP * (polls.len() - 1)));
         let queues = polls.iter().map(|poll| Completions::new(poll.registry(), COMPLETIONS));
         let threads = Arc::new(Threads::new(queues.collect::<io::Result<Vec<_>>>()?.into_iter()));
 
@@ -148,9 +154,9 @@ impl RespListener {
         node.redis().add_listener(Arc::<Shared>::downgrade(&this.shared));
         for ((shared, post), poll) in loops.into_iter().zip(polls) {
             let event_loop = EventLoop::new(shared, poll.registry().try_clone()?, socket.take())?;
-            let ending = ending.clone();
+            let held = (Arc::clone(&files), ending.clone());
             thread::Builder::new().name("redis-door".to_owned()).spawn(move || {
-                let _ending = ending;
+                let _held = held;
                 post.hold(event_loop, poll);
             })?;
         }

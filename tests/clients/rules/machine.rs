@@ -18,23 +18,32 @@ fn a_deleted_directory_takes_no_write(setup: Setup) {
     assert!(node.get("/ready").starts_with("HTTP/1.1 503"));
 }
 
-fn limited(limit: &str) -> NodeProcess {
+fn limited(limit: &str, more: &[&str]) -> NodeProcess {
     let script = format!("ulimit {limit} 256 && exec \"$0\" \"$@\"");
     let through = ["sh", "-c", &script].map(str::to_owned).into();
-    let arguments = ["listen", "resp", "http"].map(|it| format!("--{it}=127.0.0.1:0")).into();
+    let addresses = ["listen", "resp", "http"].map(|it| format!("--{it}=127.0.0.1:0"));
+    let arguments = addresses.into_iter().chain(more.iter().map(|it| (*it).to_owned())).collect();
     NodeProcess::launch(Launch { name: "few".into(), through, arguments, ..Launch::default() })
 }
 
 #[test]
 fn a_low_soft_limit_on_open_files_is_raised() {
-    let node = limited("-Sn");
+    let node = limited("-Sn", &[]);
     let mut clients: Vec<_> = (0..300).map(|_| node.client()).collect();
     assert!(clients.iter_mut().all(|it| it.ask(&["PING"]).text() == "PONG"));
 }
 
 #[test]
 fn surplus_clients_leave_files_for_storage() {
-    let node = limited("-n");
+    check_surplus_clients(&limited("-n", &[]));
+}
+
+#[test]
+fn the_files_of_threads_come_out_of_the_clients_share() {
+    check_surplus_clients(&limited("-n", &["--threads=32"]));
+}
+
+fn check_surplus_clients(node: &NodeProcess) {
     let mut writer = node.client();
     let _idle = [(node.resp, 260), (node.http, 100)]
         .map(|(at, count)| (0..count).map(|_| TcpStream::connect(at).unwrap()).collect::<Vec<_>>());
