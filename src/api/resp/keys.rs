@@ -22,9 +22,9 @@ pub(super) fn get<'a>(
     let read = batch.read(
         own,
         || [key],
-        |reader, now| {
+        |reader, limit, now| {
             replies.truncate(start);
-            reader.text(key, now, |text| match text {
+            reader.text_within(limit, key, now, |text| match text {
                 Text::Is(value) => replies.bulk(value),
                 Text::Nothing => replies.null(),
                 Text::Another => replies.error(Refused::WrongKind.to_string()),
@@ -45,12 +45,12 @@ pub(super) fn mget<'a>(
     let fits = batch.read(
         own,
         || arguments.skip(1).iter(),
-        |reader, now| {
+        |reader, limit, now| {
             replies.truncate(start);
             replies.array(arguments.len() - 1);
             arguments.skip(1).iter().all(|key| {
-                reader.string(key, now, |value| replies.bulk_or_null(value));
-                replies.len() - start <= ANSWER_BYTES_MAX
+                reader.text_within(limit, key, now, |text| replies.bulk_or_null(text.string()));
+                !limit.is_exceeded() && replies.len() - start <= ANSWER_BYTES_MAX
             })
         },
     );

@@ -25,7 +25,7 @@ use crate::protocol::model::cell::Cells;
 use crate::protocol::model::database::Database;
 use crate::protocol::model::id::Origin;
 use crate::protocol::model::level::{LEVEL_0_3, LEVEL_0_4, LEVEL_0_7, LEVEL_MAX};
-use crate::protocol::store::{Reader, Store};
+use crate::protocol::store::{Extent, Limit, Reader, Store};
 
 /// Starts an encoded task: MessagePack's `false`, which starts no operation and no restore batch.
 const TAG: u8 = 0xc2;
@@ -380,12 +380,18 @@ impl<'a> Task<'a> {
 
     /// Answers it without the shard's lock; `None` if it writes or needs more than the keys that it names.
     #[inline]
-    pub(crate) fn read(&self, reader: &Reader, moment: Moment) -> Option<Performed> {
+    pub(crate) fn read(&self, reader: &Reader, limit: &Limit, moment: Moment) -> Option<Performed> {
         if self.step.is_write() || self.step.needs_store() {
             return None;
         }
         let mut cx = Execution::new(reader, None, moment, Mode::Strong, Origin(0).into());
         cx.context = self.context;
+        let extent = || match &self.step {
+            Step::Operation(operation) => operation.extent(),
+            Step::Command(words) => words.extent(),
+            _ => Extent::Whole(0),
+        };
+        cx.limit = limit.is_on().then(|| (limit, extent()));
         Some(self.finish(cx))
     }
 

@@ -269,6 +269,12 @@ impl Cells {
         }
     }
 
+    /// Whether a read by this order finds it ready. `elements` is how many elements of a list show.
+    pub(super) fn has_order(&self, by: Order, elements: usize) -> bool {
+        let Form::Many(many) = &self.0 else { return true };
+        by == Order::Place && many.list.len() == elements || many.orders.has(by)
+    }
+
     /// The `live` elements of a list that show, if no other cell lies between them.
     pub(super) fn elements(&self, live: usize) -> Option<Range<'_>> {
         let (order, places) = match &self.0 {

@@ -36,6 +36,8 @@ pub(super) struct Fields {
     adds_again: u32,
     /// The bytes of all names and values.
     pub(super) bytes: usize,
+    /// No name and value have had more than 2 to the power of this many bytes.
+    longest_bits: u8,
 
     /// Whether the books list the key as shared.
     pub(super) is_listed: bool,
@@ -55,13 +57,25 @@ impl Fields {
         for (field, cell) in &all {
             let of_role = Role::of(field);
             fields.live[of_role.index()] += u32::from(Self::counts(field, cell));
-            fields.bytes += bytes_of(field, cell);
+            fields.add_bytes(bytes_of(field, cell));
             if of_role == Role::Set && cell.shows() {
                 let member = role::set_prefix_of(field);
                 fields.adds_again += u32::from(last_add.replace(member) == Some(member));
             }
         }
         Self { cells: Cells::sorted(all), ..fields }
+    }
+
+    /// Counts the name and value of one cell.
+    #[inline]
+    pub(super) fn add_bytes(&mut self, bytes: usize) {
+        self.bytes += bytes;
+        self.longest_bits = self.longest_bits.max((usize::BITS - bytes.leading_zeros()) as u8);
+    }
+
+    /// An upper bound for the name and value of any one cell.
+    pub(super) fn cell_bytes_max(&self) -> usize {
+        self.bytes.min(1 << self.longest_bits)
     }
 
     fn count_adds_again(&mut self) {
@@ -126,7 +140,7 @@ impl Fields {
     pub(super) fn insert(&mut self, field: Field, cell: Cell, hasher: &FixedState) -> bool {
         self.turn(&field, false, Self::counts(&field, &cell));
 
-        self.bytes += bytes_of(&field, &cell);
+        self.add_bytes(bytes_of(&field, &cell));
         self.cells.insert(field, cell, hasher, record::is_small(self.cells.len() + 1, self.bytes))
     }
 
@@ -148,7 +162,8 @@ impl Fields {
     pub(super) fn replace(&mut self, field: &[u8], at: At, cell: Cell) {
         let (counts, bytes) = (Self::counts(field, &cell), bytes_of(field, &cell));
         if let Some(old) = self.cells.replace(at, cell) {
-            self.bytes = self.bytes + bytes - bytes_of(field, &old);
+            self.add_bytes(bytes);
+            self.bytes -= bytes_of(field, &old);
             self.turn(field, Self::counts(field, &old), counts);
         }
     }

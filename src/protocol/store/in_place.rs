@@ -165,8 +165,9 @@ impl Books {
         let Some(old) = old.filter(|it| it.shows() && it.is_followed_by(new)) else { return false };
 
         fields.sum.add(self.succeed(key, field, [old.brief(), new.brief()], slot.home(at.place())));
-        fields.bytes = fields.bytes + new.brief().value_bytes() - old.brief().value_bytes();
-        let next = old.followed_by(new);
+        let (next, old_bytes) = (old.followed_by(new), old.brief().value_bytes());
+        fields.add_bytes(field.len() + new.brief().value_bytes());
+        fields.bytes -= field.len() + old_bytes;
         if let Some((old, next)) = fields.cells.replace(at, next).zip(fields.cells.at_mut(at)) {
             next.move_into(old.content);
         }

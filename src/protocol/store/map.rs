@@ -3,6 +3,9 @@
 //! Keys are spread by hash over 256 partitions, which a `DashMap` locks. A table that grows thus rehashes only 1/256 of
 //! the keys. The writer changes a key through a [`Locked`].
 //!
+//! `DashMap` admits readers past a waiting writer, so overlapping reads could keep it out for ever. A writer that has to
+//! wait therefore closes a gate, which readers pass before a read, when they hold no guard.
+//!
 //! A key has the same partition at every node, so that `SCAN` needs no index (`scan`). Only the tables are seeded.
 
 use std::borrow::Cow;
@@ -11,6 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use dashmap::DashMap;
+use dashmap::mapref::entry::Entry as MapEntry;
 use dashmap::mapref::one::{MappedRefMut, Ref, RefMut};
 use foldhash::fast::FixedState;
 
@@ -21,9 +25,13 @@ use super::locked::{GuardMut, Locked, Slots};
 use super::partition::{Handle, Partition, Stored};
 use super::scan::Position;
 use super::view::View;
+use crate::lock::Mutex;
 
 /// How many locks the partitions share. The default of four per core would let a few readers stop the writer.
 const LOCKS: usize = 32;
+
+/// How often the writer tries a lock before it closes the gate: a few microseconds, in which most reads end.
+const TRIES_MAX: usize = 100;
 
 pub(super) struct Map {
     partitions: DashMap<u8, Partition, FixedState>,
@@ -31,6 +39,9 @@ pub(super) struct Map {
     /// Whether a flush hides keys; see `flushed`.
     has_marks: AtomicBool,
     pub(super) changes: Arc<Changes>,
+    /// The writer holds the gate and sets the flag while it waits for readers.
+    gate: Mutex<()>,
+    is_writer_waiting: AtomicBool,
 }
 
 /// An entry, with its partition locked for reading.
@@ -42,7 +53,16 @@ pub(super) struct Guard<'a> {
 impl Map {
     pub(super) fn new(hasher: FixedState) -> Self {
         let partitions = DashMap::with_hasher_and_shard_amount(hasher.clone(), LOCKS);
-        Self { partitions, hasher, has_marks: false.into(), changes: Arc::default() }
+        let (has_marks, changes, gate, is_writer_waiting) = Default::default();
+        Self { partitions, hasher, has_marks, changes, gate, is_writer_waiting }
+    }
+
+    /// Waits while the writer waits for other readers. The caller must hold no guard.
+    #[inline]
+    pub(super) fn let_writer_pass(&self) {
+        if self.is_writer_waiting.load(Ordering::Relaxed) {
+            drop(self.gate.lock());
+        }
     }
 
     #[inline]
@@ -72,8 +92,11 @@ impl Map {
         Some(Guard { handle: partition.find(hash, key)?, partition })
     }
 
-    /// A key's partition, locked for reading, and its hash; `None` if that would wait.
+    /// A key's partition, locked for reading, and its hash; `None` if that would wait or delay the writer.
     pub(super) fn partition(&self, key: &[u8]) -> Option<(Ref<'_, u8, Partition>, u64)> {
+        if self.is_writer_waiting.load(Ordering::Relaxed) {
+            return None;
+        }
         let (number, hash) = self.locate(key);
         Some((self.partitions.try_get(&number).try_unwrap()?, hash))
     }
@@ -93,9 +116,25 @@ impl Map {
     /// Locks a partition for a change of `key`.
     #[inline]
     fn write(&self, number: u8, key: &[u8]) -> RefMut<'_, u8, Partition> {
-        let mut partition = self.partitions.entry(number).or_default();
+        let entry = self.partitions.try_entry(number).unwrap_or_else(|| self.await_readers(number));
+        let mut partition = entry.or_default();
         partition.changed_at = self.changes.mark(is_mark(key));
         partition
+    }
+
+    #[cold]
+    fn await_readers(&self, number: u8) -> MapEntry<'_, u8, Partition> {
+        let try_again = |_| {
+            std::hint::spin_loop();
+            self.partitions.try_entry(number)
+        };
+        (0..TRIES_MAX).find_map(try_again).unwrap_or_else(|| {
+            let _gate = self.gate.lock();
+            self.is_writer_waiting.store(true, Ordering::Relaxed);
+            let entry = self.partitions.entry(number);
+            self.is_writer_waiting.store(false, Ordering::Relaxed);
+            entry
+        })
     }
 
     /// No change of `key` has a later mark than this.

@@ -35,6 +35,7 @@ mod homes;
 mod in_place;
 pub(crate) mod index;
 pub(crate) mod last_use;
+mod limit;
 mod loan;
 mod locked;
 mod losses;
@@ -89,6 +90,8 @@ use view::{CellView, View};
 
 pub(super) use changes::Several;
 pub(super) use draft::Draft;
+pub(super) use limit::Extent;
+pub(crate) use limit::Limit;
 pub(super) use loan::Loan;
 pub(crate) use losses::Lost;
 pub(super) use ordered::Ordered;

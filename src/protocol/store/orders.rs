@@ -111,6 +111,11 @@ impl Orders {
         &made.names
     }
 
+    /// Whether one of the whole orders is made.
+    pub(super) fn has(&self, by: Order) -> bool {
+        ALL.iter().zip(&self.whole).any(|(it, order)| *it == by && order.get().is_some())
+    }
+
     /// Those that are made and may have this field, without what nobody reads by any more: keeping it up would cost more than making it
     /// again.
     #[inline]

@@ -12,7 +12,7 @@ use super::map::Guard;
 use super::partition::Stored;
 use super::usage::Recency;
 use super::view::View;
-use super::{Kind, Map, Several, Shown, Text};
+use super::{Extent, Kind, Limit, Map, Several, Shown, Text};
 use crate::protocol::model::cell::{Content, Field, Key, Seen};
 use crate::protocol::model::id::Origin;
 use crate::protocol::model::replica_state::SharedState;
@@ -55,6 +55,7 @@ impl Reader {
     /// part of one. Answers [`None`] if a write of several cells came in between.
     #[inline]
     pub fn undivided<T>(&self, read: impl FnOnce(&Self) -> T) -> Option<T> {
+        self.map.let_writer_pass();
         let before = self.map.changes.count();
         let found = before.is_multiple_of(2).then(|| read(self));
         found.filter(|_| !self.map.changes.has_several_after(before))
@@ -72,6 +73,7 @@ impl Reader {
         K: IntoIterator<Item: AsRef<[u8]>>,
     {
         let (changes, map) = (&self.map.changes, &self.map);
+        map.let_writer_pass();
         let before = changes.count();
         let found = read(self);
         let is_intact = before.is_multiple_of(2) && changes.count() == before
@@ -86,6 +88,18 @@ impl Reader {
     /// come back to the store. Who asks twice may be answered from before and after a write.
     #[inline]
     pub fn text<T>(&self, key: &[u8], now: WallTime, read: impl FnOnce(Text<'_>) -> T) -> T {
+        self.text_within(&Limit::new(false), key, now, read)
+    }
+
+    /// The same, but it finds nothing if that would exceed the limit.
+    #[inline]
+    pub(crate) fn text_within<T>(
+        &self,
+        limit: &Limit,
+        key: &[u8],
+        now: WallTime,
+        read: impl FnOnce(Text<'_>) -> T,
+    ) -> T {
         match self.map.unflushed(key) {
             Some(entry) => {
                 self.usage.count_read(&entry);
@@ -94,7 +108,8 @@ impl Reader {
                 {
                     return read(Text::Is(value));
                 }
-                self.shown(Some(&entry.view()), now).read_text(read)
+                let view = limit.admits(entry.stored(), Extent::STRING).then(|| entry.view());
+                self.shown(view.as_ref(), now).read_text(read)
             }
             None => read(Text::Nothing),
         }
@@ -103,10 +118,7 @@ impl Reader {
     /// Like [`Reader::text`], but a key of another type reads as `None`.
     #[inline]
     pub fn string<T>(&self, key: &[u8], now: WallTime, read: impl FnOnce(Option<&[u8]>) -> T) -> T {
-        self.text(key, now, |text| match text {
-            Text::Is(text) => read(Some(text)),
-            Text::Nothing | Text::Another => read(None),
-        })
+        self.text(key, now, |text| read(text.string()))
     }
 
     /// Whether `key` shows anything.
@@ -130,16 +142,6 @@ impl Reader {
         entry.is_some_and(|it| it.view().field_count() > super::footprint::LARGE_FIELDS)
     }
 
-    /// Whether reading all of `key` may take longer than about 0.1 ms.
-    pub(crate) fn is_slow_to_read(&self, key: &[u8]) -> bool {
-        const FIELDS_MAX: usize = 2_000;
-        const BYTES_MAX: usize = 512 << 10;
-        self.map.get(key).as_ref().map(Guard::view).is_some_and(|it| {
-            let bytes = it.string().map_or(0, <[u8]>::len) + it.fields().map_or(0, |it| it.bytes);
-            it.field_count() > FIELDS_MAX || bytes > BYTES_MAX
-        })
-    }
-
     /// What kind of value `key` shows.
     pub fn kind(&self, key: &[u8], now: WallTime) -> Option<Kind> {
         self.map.unflushed(key)?.view().kind(now)
@@ -160,7 +162,21 @@ impl Reader {
         now: WallTime,
         read: impl FnOnce(Shown<'_>) -> T,
     ) -> T {
+        self.look_within(None, key, now, read)
+    }
+
+    /// The same, but it finds nothing if a read of that extent would exceed the limit.
+    #[inline]
+    pub(in crate::protocol) fn look_within<T>(
+        &self,
+        limit: Option<(&Limit, Extent)>,
+        key: &[u8],
+        now: WallTime,
+        read: impl FnOnce(Shown<'_>) -> T,
+    ) -> T {
         let entry = self.map.unflushed(key).inspect(|entry| self.usage.count_read(entry));
+        let entry = entry
+            .filter(|it| limit.is_none_or(|(limit, extent)| limit.admits(it.stored(), extent)));
         read(self.shown(entry.as_ref().map(Guard::view).as_ref(), now))
     }
 

@@ -41,6 +41,9 @@ pub enum Kind {
     Other,
 }
 
+pub(super) const KINDS: [Kind; 6] =
+    [Kind::Text, Kind::Hash, Kind::Set, Kind::List, Kind::Sorted, Kind::Other];
+
 impl Kind {
     /// Redis' word for it.
     pub fn name(self) -> &'static str {
@@ -77,6 +80,14 @@ pub enum Text<'a> {
     Another,
 }
 
+impl<'a> Text<'a> {
+    /// `None` also for a value of another kind.
+    #[inline]
+    pub(crate) fn string(self) -> Option<&'a [u8]> {
+        if let Self::Is(string) = self { Some(string) } else { None }
+    }
+}
+
 /// One key as a command sees it at its moment.
 #[derive(Clone, Copy)]
 pub(in crate::protocol) struct Shown<'a> {
@@ -90,7 +101,7 @@ pub(in crate::protocol) struct Shown<'a> {
 impl View<'_> {
     /// What it shows at `now`.
     pub(super) fn kind(&self, now: WallTime) -> Option<Kind> {
-        use Kind::{Hash, List, Other, Set, Sorted, Text};
+        use Kind::Text;
         let has_string = self.string().is_some();
         if self.deadline().is_some_and(|deadline| deadline <= now.0) {
             return None;
@@ -98,11 +109,10 @@ impl View<'_> {
             return has_string.then_some(Text);
         }
         let shows = |kind: &Kind| self.live(kind.role()) > 0 || *kind == Text && has_string;
-        let kinds = [Text, Hash, Set, List, Sorted, Other];
-        let mut shown = kinds.into_iter().filter(shows);
+        let mut shown = KINDS.into_iter().filter(shows);
         match shown.next() {
             one if matches!(self, Self::Packed(_)) || shown.next().is_none() => one,
-            _ => kinds.into_iter().filter(shows).max_by_key(|kind| self.greatest(*kind)),
+            _ => KINDS.into_iter().filter(shows).max_by_key(|kind| self.greatest(*kind)),
         }
     }
 

@@ -265,7 +265,7 @@ impl Phase {
     fn stamps(&self, admin: &Admin) -> Vec<Option<Stamp>> {
         let stamp = |name: Vec<u8>| {
             let key = self.keys.database.stored(&name);
-            admin.replicas.of_key(&name)?.read(&key, |reader| Some(reader.stamp(&key)?.0))
+            admin.replicas.of_key(&name)?.read(&key, |reader, _| Some(reader.stamp(&key)?.0))
         };
         self.keys.all().map(stamp).collect()
     }

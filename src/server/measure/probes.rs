@@ -350,7 +350,7 @@ fn stored_marker(replica: &Replica) -> Option<(Database, (u64, Terms))> {
         let key = database.stored(MARKER);
         Some((
             database,
-            replica.read(&key, |reader| reader.string(&key, wall(), |it| decode(it?)))?,
+            replica.read(&key, |reader, _| reader.string(&key, wall(), |it| decode(it?)))?,
         ))
     })
 }

@@ -14,7 +14,7 @@
 //!
 //! One command is never interrupted, so a `FLUSHALL` can hold the lock for seconds. That is why nothing that keeps a link
 //! alive waits for it. No thread holds it across an `.await` or a disk sync. Eviction holds several shards' locks, and
-//! cannot deadlock because it gives up. Local reads usually need no lock: see [`Replica::read`].
+//! cannot deadlock because it gives up. Only slow local reads need the lock, and they alternate with writers (`turns`).
 
 use std::sync::MutexGuard;
 use std::time::{Duration, Instant};

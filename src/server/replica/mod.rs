@@ -19,6 +19,7 @@ mod recorder;
 pub(crate) mod sharing;
 mod tell;
 mod timers;
+pub(crate) mod turns;
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -50,7 +51,7 @@ use crate::protocol::model::replica_state::ReplicaState;
 use crate::protocol::model::replica_state::ServiceState;
 use crate::protocol::order::Place;
 use crate::protocol::shard::Shard;
-use crate::protocol::store::Reader;
+use crate::protocol::store::{Limit, Reader};
 use crate::task;
 
 /// The state that a node has for each shard that it holds.
@@ -70,6 +71,7 @@ pub(crate) struct Replica {
     shard: Mutex<Guarded>,
     inbox: Inbox,
     sharing: Sharing,
+    pub(crate) turns: turns::Turns,
     /// [`Placed::serves_directly`] as of the last flush.
     serves_directly: AtomicBool,
     /// Its part of the node's memory budget; `None` in the control shard.
@@ -124,6 +126,7 @@ impl Replica {
             host,
             inbox: Inbox::default(),
             sharing: Sharing::default(),
+            turns: turns::Turns::default(),
             serves_directly: AtomicBool::new(false),
             account: has_data.then(Mutex::default),
             wake_at: AtomicU64::new(NEVER),
@@ -229,12 +232,17 @@ impl Replica {
             .then(|| self.refuses_writes().unwrap_or_else(|| "the node is stopping".to_owned()))
     }
 
-    /// Reads a key at one instant. It takes the lock only if the key is being written.
+    /// Reads a key at one instant. It takes the lock only if the read is slow or the key is being written.
     #[inline]
-    pub(crate) fn read<T>(&self, key: &[u8], mut read: impl FnMut(&Reader) -> T) -> T {
-        self.reader.snapshot(|| [key], &mut read).unwrap_or_else(|| {
+    pub(crate) fn read<T>(&self, key: &[u8], read: impl Fn(&Reader, &Limit) -> T) -> T {
+        let limit = Limit::new(true);
+        let found = self.reader.snapshot(|| [key], |reader| read(reader, &limit));
+        found.filter(|_| !limit.is_exceeded()).unwrap_or_else(|| {
+            self.turns.await_writers(&self.host);
             let _guard = self.lock();
-            read(&self.reader)
+            let found = read(&self.reader, &Limit::new(false));
+            self.turns.end_read(self.host.now());
+            found
         })
     }
 

@@ -15,8 +15,8 @@ use crate::protocol::command::task::{Step, Task};
 use crate::protocol::id::ShardId;
 use crate::protocol::operation::{Keys, Moment, Operation};
 use crate::protocol::order::{self, Access, Path, Place};
-use crate::protocol::store::Reader;
 use crate::protocol::store::prefetch::{Glimpse, prefetch};
+use crate::protocol::store::{Limit, Reader};
 use crate::protocol::strong::event::Submission;
 use crate::protocol::time::WallTime;
 use crate::protocol::wire::outcome::{Outcome, Token};
@@ -129,7 +129,7 @@ impl<'a> Batch<'a> {
         let Some(layout) = self.replicas.partition.map(|it| it.layout) else {
             let home = self.replicas.home();
             return match path(home, client, task) {
-                Path::Read => self.look(home, client, task).map(Submitted::Done),
+                Path::Read => self.look(home, task).map(Submitted::Done),
                 Path::Set | Path::Execute | Path::Queue | Path::Route => {
                     self.execute(home, client, task, token)
                 }
@@ -170,7 +170,7 @@ impl<'a> Batch<'a> {
         let Some(own) = self.replicas.placed(shard) else { return Ok(None) };
         let task = &*split::confined(layout, shard, Cow::Borrowed(task));
         let mut outcome = match path(own, client, task) {
-            Path::Read => Some(self.look(own, client, task)?),
+            Path::Read => Some(self.look(own, task)?),
             Path::Set | Path::Execute if self.may_write(own)? => {
                 self.execute(own, client, task, Token::default)?.outcome()
             }
@@ -193,19 +193,14 @@ impl<'a> Batch<'a> {
 
     /// Answers a read from the replica's own data.
     #[inline]
-    fn look(&mut self, own: Own<'a>, client: Client, task: &Task<'_>) -> Result<Outcome, Busy> {
-        // Without the lock, a slow read would stop a writer inside the map, and with it that writer's event loop.
-        let is_slow = !client.is_brief
-            && self.locks.has_siblings()
-            && task.stored_keys().any(|key| own.replica.reader.is_slow_to_read(&key));
-        if !is_slow
-            && !task.step.needs_store()
-            && let Some(performed) =
-                self.read(own, || task.stored_keys(), |reader, now| task.read(reader, moment(now)))?
+    fn look(&mut self, own: Own<'a>, task: &Task<'_>) -> Result<Outcome, Busy> {
+        let read = |reader: &Reader, limit: &Limit, now| task.read(reader, limit, moment(now));
+        if !task.step.needs_store()
+            && let Some(performed) = self.read(own, || task.stored_keys(), read)?
         {
             return Ok(performed.into());
         }
-        let (guard, moment) = self.lock_at(own, false)?;
+        let (guard, moment) = self.lock_to_read(own)?;
         Ok(task.look(guard.shard().store(), moment).into())
     }
 
@@ -221,7 +216,7 @@ impl<'a> Batch<'a> {
         self.locks.lock(own, client.is_brief).ok_or(Busy)?;
         self.uses += 1;
         let is_next = std::mem::replace(&mut self.client, client.id) != client.id;
-        let (guard, moment) = self.lock_at(own, true)?;
+        let (guard, moment) = self.lock_at(own)?;
         if is_next && !guard.is_direct() {
             guard.change(|shard, _, _| shard.next_client());
         }
@@ -247,32 +242,42 @@ impl<'a> Batch<'a> {
         Ok(outcome.inspect(|it| self.replicas.note(own, it)))
     }
 
-    /// Reads some keys of a replica at one instant. It takes the lock only if other threads keep changing them.
+    /// Reads some keys of a replica at one instant. It takes the lock only if the read is slow, or other threads keep
+    /// changing the keys.
     #[inline]
     pub(crate) fn read<T, K>(
         &mut self,
         own: Own<'a>,
         keys: impl Fn() -> K,
-        mut read: impl FnMut(&Reader, WallTime) -> T,
+        mut read: impl FnMut(&Reader, &Limit, WallTime) -> T,
     ) -> Result<T, Busy>
     where
         K: IntoIterator<Item: AsRef<[u8]>>,
     {
         self.locks.yield_to_siblings();
         let (reader, has_siblings) = (&own.replica.reader, self.locks.has_siblings());
+        let limit = Limit::new(!self.locks.is_only_loop());
         for _ in 0..READ_ATTEMPTS {
             let expired = reader.expired_reads();
-            match reader
-                .snapshot(&keys, |it| read(it, if has_siblings { wall() } else { self.now }))
-            {
+            match reader.snapshot(&keys, |it| {
+                read(it, &limit, if has_siblings { wall() } else { self.now })
+            }) {
+                _ if limit.is_exceeded() => break,
                 // Another loop may be renewing the key, in a command that began before it expired.
                 Some(_) if has_siblings && reader.expired_reads() != expired => break,
                 Some(found) => return Ok(found),
                 None => {}
             }
         }
-        let (_, moment) = self.lock_at(own, false)?;
-        Ok(read(reader, moment.wall))
+        let (_, moment) = self.lock_to_read(own)?;
+        Ok(read(reader, &Limit::new(false), moment.wall))
+    }
+
+    /// Like [`Self::lock_at`] for a read, which lets a waiting writer go first.
+    fn lock_to_read(&mut self, own: Own<'a>) -> Result<(&mut ShardGuard<'a>, Moment), Busy> {
+        let has_siblings = self.locks.has_siblings();
+        let guard = self.locks.lock_to_read(own).ok_or(Busy)?;
+        Ok((guard, moment(if has_siblings { wall() } else { self.now })))
     }
 
     /// Whether other event loops serve the same listener.
@@ -334,13 +339,9 @@ impl<'a> Batch<'a> {
 
     /// Locks a replica, and then reads the time.
     #[inline]
-    fn lock_at(
-        &mut self,
-        own: Own<'a>,
-        is_brief: bool,
-    ) -> Result<(&mut ShardGuard<'a>, Moment), Busy> {
+    fn lock_at(&mut self, own: Own<'a>) -> Result<(&mut ShardGuard<'a>, Moment), Busy> {
         let has_siblings = self.locks.has_siblings();
-        let guard = self.locks.lock(own, is_brief).ok_or(Busy)?;
+        let guard = self.locks.lock(own, true).ok_or(Busy)?;
         Ok((guard, moment(if has_siblings { wall() } else { self.now })))
     }
 }

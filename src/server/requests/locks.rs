@@ -16,6 +16,7 @@ use crate::server::placement::partition::Partition;
 use crate::server::replica::Replica;
 use crate::server::replica::guard::ShardGuard;
 use crate::server::replica::sharing::Unflushed;
+use crate::server::replica::turns::Turns;
 use crate::storage::Position;
 
 /// How long an event loop tries for a lock that another loop may hold: less than it costs to sleep and be woken.
@@ -62,11 +63,20 @@ pub(crate) struct Own<'a> {
     usage: &'a Usage,
 }
 
+/// Why a batch wants a lock. Whatever is no local read counts as a write.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    Read,
+    Write,
+}
+
 /// A batch's lock, and what it has yet to flush.
 pub(super) struct Locks<'a> {
     replicas: &'a OwnReplicas<'a>,
     thread: Option<&'a EventThread>,
     held: Option<(Own<'a>, ShardGuard<'a>)>,
+    /// Whether the held lock has served a read.
+    has_read: bool,
     /// When the first lock was taken since the last flush.
     since: Option<Time>,
     /// How often a lock was given up.
@@ -122,7 +132,7 @@ impl Own<'_> {
 
 impl<'a> Locks<'a> {
     pub(super) fn new(replicas: &'a OwnReplicas<'a>, thread: Option<&'a EventThread>) -> Self {
-        Self { replicas, thread, held: None, since: None, unlocks: 0, waits: None }
+        Self { replicas, thread, held: None, has_read: false, since: None, unlocks: 0, waits: None }
     }
 
     #[inline]
@@ -130,16 +140,65 @@ impl<'a> Locks<'a> {
         self.thread.is_some_and(|it| it.has_siblings)
     }
 
+    /// Whether the batch is a listener's only event loop, whose clients wait for each other anyway.
+    #[inline]
+    pub(super) fn is_only_loop(&self) -> bool {
+        self.thread.is_some_and(|it| !it.has_siblings)
+    }
+
     /// Locks a replica. `None` if an event loop would have to wait, and is woken instead.
     /// Unless the work `is_brief`, other batches' output is flushed before it.
     #[inline]
     pub(super) fn lock(&mut self, own: Own<'a>, is_brief: bool) -> Option<&mut ShardGuard<'a>> {
-        self.lock_as(self.thread, own, is_brief)
+        self.lock_as(self.thread, own, is_brief, Purpose::Write)
+    }
+
+    /// The same for a read, which must not pass a writer that has waited for the last one.
+    pub(super) fn lock_to_read(&mut self, own: Own<'a>) -> Option<&mut ShardGuard<'a>> {
+        self.yield_to_siblings();
+        let Replica { turns, host, .. } = own.replica;
+        while !self.holds(own) {
+            if !turns.is_for_writers(host) {
+                self.lock_as(self.thread, own, true, Purpose::Read)?;
+                // The turn may have passed while this thread waited.
+                if !turns.is_for_writers(host) {
+                    break;
+                }
+            }
+            self.leave();
+            match self.thread {
+                // The writer may be a client of this loop, and may also have gone.
+                Some(thread) => {
+                    thread.waker.wake_by_ref();
+                    std::thread::yield_now();
+                    return None;
+                }
+                None => turns.await_writers(host),
+            }
+        }
+        self.has_read = true;
+        self.lock_as(self.thread, own, false, Purpose::Read)
+    }
+
+    #[inline]
+    fn holds(&self, own: Own<'a>) -> bool {
+        self.held.as_ref().is_some_and(|(held, _)| std::ptr::eq(held.replica, own.replica))
+    }
+
+    /// Takes the guard, to unlock it.
+    #[inline]
+    fn take(&mut self) -> Option<(Own<'a>, ShardGuard<'a>)> {
+        let (own, guard) = self.held.take()?;
+        self.unlocks += 1;
+        if std::mem::take(&mut self.has_read) {
+            own.replica.turns.end_read(own.replica.host.now());
+        }
+        Some((own, guard))
     }
 
     /// Waits for the lock, even on an event loop.
     pub(super) fn wait_for(&mut self, own: Own<'a>) -> &mut ShardGuard<'a> {
-        self.lock_as(None, own, false).expect("it has waited")
+        self.lock_as(None, own, false, Purpose::Write).expect("it has waited")
     }
 
     #[inline]
@@ -148,11 +207,16 @@ impl<'a> Locks<'a> {
         thread: Option<&EventThread>,
         own: Own<'a>,
         is_brief: bool,
+        purpose: Purpose,
     ) -> Option<&mut ShardGuard<'a>> {
-        if !self.held.as_ref().is_some_and(|(held, _)| std::ptr::eq(held.replica, own.replica)) {
+        if !self.holds(own) {
             self.leave();
             let now = *self.since.get_or_insert_with(|| own.replica.host.now());
-            let guard = own.replica.try_share(now).or_else(|| contend(thread, own, now))?;
+            let guard =
+                own.replica.try_share(now).or_else(|| contend(thread, own, now, purpose))?;
+            if purpose == Purpose::Write {
+                own.replica.turns.begin_write();
+            }
             self.held = Some((own, guard));
         }
         let (_, guard) = self.held.as_mut()?;
@@ -175,8 +239,7 @@ impl<'a> Locks<'a> {
     /// Unlocks, and leaves the flush for later.
     #[inline]
     fn leave(&mut self) {
-        if let Some((Own { usage, .. }, guard)) = self.held.take() {
-            self.unlocks += 1;
+        if let Some((Own { usage, .. }, guard)) = self.take() {
             usage.unflushed.set(guard.leave(usage.unflushed.get()));
         }
     }
@@ -193,8 +256,7 @@ impl<'a> Locks<'a> {
             return self.waits;
         }
         let batches_pushes = self.thread.is_some();
-        if let Some((own, guard)) = self.held.take() {
-            self.unlocks += 1;
+        if let Some((own, guard)) = self.take() {
             let has_left = own.usage.unflushed.get().is_some();
             self.waits = self.waits.max(guard.finish_batch(batches_pushes, has_left));
         }
@@ -212,8 +274,14 @@ impl<'a> Locks<'a> {
 
 /// Takes a lock that another thread holds, or has the event loop woken when it is free.
 #[cold]
-fn contend<'a>(thread: Option<&EventThread>, own: Own<'a>, now: Time) -> Option<ShardGuard<'a>> {
-    let Some(thread) = thread else { return Some(lock_with_backoff(own.replica, now)) };
+fn contend<'a>(
+    thread: Option<&EventThread>,
+    own: Own<'a>,
+    now: Time,
+    purpose: Purpose,
+) -> Option<ShardGuard<'a>> {
+    let turns = Some(&own.replica.turns).filter(|_| purpose == Purpose::Write);
+    let Some(thread) = thread else { return Some(lock_with_backoff(own.replica, now, turns)) };
     let began = Instant::now();
     while thread.has_siblings && !own.usage.was_busy.get() && began.elapsed() < SPIN_TIME {
         (0..8).for_each(|_| std::hint::spin_loop());
@@ -223,11 +291,12 @@ fn contend<'a>(thread: Option<&EventThread>, own: Own<'a>, now: Time) -> Option<
     }
 
     own.usage.was_busy.set(true);
+    turns.inspect(|it| it.note_parked());
     own.replica.wake_when_unlocked(&thread.waker);
     own.replica.try_share(now)
 }
 
-fn lock_with_backoff(replica: &Replica, now: Time) -> ShardGuard<'_> {
+fn lock_with_backoff<'a>(replica: &'a Replica, now: Time, turns: Option<&Turns>) -> ShardGuard<'a> {
     let try_after = |pause| {
         let until = Instant::now() + Duration::from_micros(pause);
         while Instant::now() < until {
@@ -235,5 +304,8 @@ fn lock_with_backoff(replica: &Replica, now: Time) -> ShardGuard<'_> {
         }
         replica.try_share(now)
     };
-    BACKOFF_MICROS.into_iter().find_map(try_after).unwrap_or_else(|| replica.share())
+    BACKOFF_MICROS.into_iter().find_map(try_after).unwrap_or_else(|| match turns {
+        Some(turns) => turns.while_blocked(|| replica.share()),
+        None => replica.share(),
+    })
 }

@@ -11,6 +11,7 @@ mod history;
 mod model;
 mod ordering;
 mod snapshots;
+mod starvation;
 
 use std::sync::Barrier;
 use std::{env, thread};
@@ -28,9 +29,13 @@ fn start(setup: Setup, size: usize) -> Fleet {
 }
 
 fn start_with_threads(setup: Setup, size: usize, threads: usize) -> Fleet {
+    launch(setup, size, threads, &[])
+}
+
+fn launch(setup: Setup, size: usize, threads: usize, more: &[&str]) -> Fleet {
     let own = setup.flags(size);
     let mut flags = vec!["--discovery=off", "--conditional-writes=local"];
-    flags.extend(own.iter().map(String::as_str));
+    flags.extend(own.iter().map(String::as_str).chain(more.iter().copied()));
     let threads = threads.to_string();
     let fleet = Fleet::launch(PROGRAM.as_ref(), size, &flags, &[("QUORUMOR_THREADS", &threads)]);
     // A single node serves seconds before it reports that it is ready.

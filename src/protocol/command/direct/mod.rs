@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use super::operation::{Answer, Argument, Execution, Operation, Why, perform_allowed};
 use super::parse::Done;
 use super::parse::{Arguments, Asked, Call, Command, Flags, Kept, Misread, Run, served};
+use crate::protocol::store::Extent;
 
 /// A command's name and arguments.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -41,6 +42,14 @@ impl<'a> ArgumentList<'a> {
     pub(crate) fn reads_clock(&self) -> bool {
         let is = |name: &[u8]| self.0.first().is_some_and(|word| word.eq_ignore_ascii_case(name));
         is(b"xpending") || is(b"xinfo") || is(b"time")
+    }
+
+    /// How much of its keys it touches, if it is a read.
+    pub(super) fn extent(&self) -> Extent {
+        match self.command().map(|it| it.name) {
+            Some("xlen" | "bitfield_ro") => Extent::HEADER,
+            _ => Extent::Whole(0),
+        }
     }
 
     pub(crate) fn is_flush(&self) -> bool {

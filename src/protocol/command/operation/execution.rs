@@ -20,7 +20,7 @@ use crate::protocol::model::stamp::Dot;
 use crate::protocol::model::time::WallTime;
 use crate::protocol::store::Version;
 use crate::protocol::store::scan::Position;
-use crate::protocol::store::{Kind, Reader, Shown, Store};
+use crate::protocol::store::{Extent, Kind, Limit, Reader, Shown, Store};
 
 /// How many bytes of values a batch may write: a few dozen bytes can ask for a value of the longest kind, so a short
 /// batch could ask for more than any memory.
@@ -32,6 +32,8 @@ pub(in crate::protocol::command) struct Execution<'a> {
     pub(in crate::protocol::command) effects: Effects,
     /// The work of the scripts so far.
     pub(in crate::protocol::command) work: u64,
+    /// For a read without the shard's lock.
+    pub(in crate::protocol::command) limit: Option<(&'a Limit, Extent)>,
     reader: &'a Reader,
     store: Option<&'a Store>,
     now: WallTime,
@@ -72,6 +74,7 @@ impl<'a> Execution<'a> {
             context: Context::default(),
             effects: Effects::default(),
             work: 0,
+            limit: None,
             reader,
             store,
             now: moment.wall,
@@ -314,7 +317,7 @@ impl<'a> Execution<'a> {
     fn look_stored<T>(&self, key: &[u8], read: impl FnOnce(Shown<'_>) -> T) -> T {
         match self.staging.as_ref().and_then(|staging| staging.copy_of(key, &self.cells)) {
             Some(draft) => draft.look(self.now, read),
-            None => self.reader.look(key, self.now, read),
+            None => self.reader.look_within(self.limit, key, self.now, read),
         }
     }
 

@@ -25,6 +25,7 @@
 mod answer;
 mod events;
 mod execution;
+mod extent;
 mod hashes;
 mod keys;
 #[cfg(test)]

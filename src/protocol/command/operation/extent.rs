@@ -1,0 +1,131 @@
+//! How much of its keys a read touches. One that is not listed here may touch all of them.
+
+use super::{By, Hash, Keys, Lists, Operation, Sets, Sorted, Text};
+use crate::protocol::store::{Extent, Order};
+
+impl Operation<'_> {
+    pub(in crate::protocol::command) fn extent(&self) -> Extent {
+        match self {
+            Self::Keys(
+                Keys::Exists(_)
+                | Keys::Type(_)
+                | Keys::TimeToLive { .. }
+                | Keys::ExpireTime { .. }
+                | Keys::Inside { .. }
+                | Keys::Versions(_),
+            )
+            | Self::Text(Text::Length(_) | Text::GetBit { .. })
+            | Self::Hash(Hash::Size(_) | Hash::Exists(..) | Hash::Length(..))
+            | Self::Sets(Sets::Size(_) | Sets::Contains(..) | Sets::ContainsMany(..))
+            | Self::Lists(Lists::Length(_))
+            | Self::Sorted(Sorted::Size(_) | Sorted::Score(..)) => Extent::HEADER,
+
+            Self::Text(Text::Get(_) | Text::GetMany(_)) => Extent::STRING,
+            Self::Text(
+                Text::GetRange { start, end, .. }
+                | Text::CountBits { range: Some((start, end)), .. },
+            ) => span(*start, *end).map_or(Extent::STRING, Extent::Text),
+
+            Self::Hash(Hash::Get(..)) => Extent::Named(1),
+            Self::Hash(Hash::GetMany(_, names)) | Self::Sorted(Sorted::Scores(_, names)) => {
+                Extent::Named(names.len())
+            }
+
+            Self::Lists(Lists::Index(..)) => Extent::Ordered(Order::Place, 1),
+            Self::Lists(Lists::Range(_, start, end)) => ordered(Order::Place, span(*start, *end)),
+            Self::Sorted(Sorted::Rank { .. } | Sorted::Count(_, By::Score(..))) => {
+                Extent::Ordered(Order::Score, 0)
+            }
+            Self::Sorted(Sorted::Range { by: By::Rank(start, end), .. }) => {
+                ordered(Order::Score, span(*start, *end))
+            }
+            Self::Sorted(Sorted::Range { by: By::Score(..), limit: Some((_, count)), .. }) => {
+                ordered(Order::Score, usize::try_from(*count).ok())
+            }
+
+            Self::Hash(Hash::Random { count: Some(count @ ..0), .. })
+            | Self::Sets(Sets::Random(_, Some(count @ ..0)))
+            | Self::Sorted(Sorted::Random { count: Some(count @ ..0), .. }) => {
+                Extent::Whole(usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX))
+            }
+            _ => Extent::Whole(0),
+        }
+    }
+}
+
+/// The most positions from `start` to `end`, if both count from the same end.
+fn span(start: i64, end: i64) -> Option<usize> {
+    let length = usize::try_from(end.checked_sub(start)?).ok()?.checked_add(1)?;
+    ((start < 0) == (end < 0)).then_some(length)
+}
+
+fn ordered(by: Order, cells: Option<usize>) -> Extent {
+    cells.map_or(Extent::Whole(0), |cells| Extent::Ordered(by, cells))
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::protocol::command::context::Context;
+    use crate::protocol::command::operation::{Mode, Moment};
+    use crate::protocol::command::parse::{Call, Kept};
+    use crate::protocol::command::task::Task;
+    use crate::protocol::model::id::Origin;
+    use crate::protocol::model::stamp::{Epoch, Lamport, Stamp};
+    use crate::protocol::model::time::WallTime;
+    use crate::protocol::store::{Limit, Store};
+
+    const MOMENT: Moment = Moment { wall: WallTime(1), dice: 7 };
+
+    fn with_task<T>(command: &str, run: impl FnOnce(&Task<'_>) -> T) -> T {
+        let kept: Kept = command.split(' ').map(str::as_bytes).collect();
+        let call = Call::new(kept.arguments()).ok().unwrap();
+        run(&Task::new(Context::default(), call.step(MOMENT.wall, None).unwrap().ok().unwrap()))
+    }
+
+    fn store_of(commands: &[String]) -> Store {
+        let (mut store, mut seq) = (Store::new(1), 0);
+        for command in commands {
+            let execute =
+                |it: &Task<'_>| it.execute(&store, MOMENT, Mode::Strong, Origin(1), false);
+            for cell in with_task(command, execute).cells {
+                seq += 1;
+                let stamp = Stamp { epoch: Epoch(0), lamport: Lamport(seq), origin: Origin(1) };
+                store.merge(stamp, seq, cell);
+            }
+        }
+        store
+    }
+
+    fn is_slow(store: &Store, command: &str, is_limited: bool) -> bool {
+        let limit = Limit::new(is_limited);
+        with_task(command, |task| task.read(store.reader(), &limit, MOMENT).unwrap());
+        limit.is_exceeded()
+    }
+
+    #[test]
+    fn a_read_is_slow_by_the_data_that_it_touches() {
+        let pairs: String = (0..3_000).map(|n| format!(" {n} {n}")).collect();
+        let long = "x".repeat(600_000);
+        let store = store_of(&[
+            format!("SET long {long}"),
+            "SADD few a b".to_owned(),
+            format!("HSET wide{pairs}"),
+            format!("HSET deep{pairs}"),
+            format!("HSET deep 1 {long}"),
+            format!("RPUSH list{pairs}"),
+            format!("ZADD zset{pairs}"),
+        ]);
+        let quick = "STRLEN long, GETRANGE long 5 9, GETBIT long 9, BITFIELD_RO long GET u8 0, TTL long, GET wide, \
+            SMEMBERS few, HGET wide 1, HLEN deep, HSTRLEN deep 1, LINDEX list -1, LRANGE list 0 9, ZSCORE zset 1";
+        let slow = "GET long, MGET few long, BITCOUNT long, GETRANGE long 0 -1, BITPOS long 0, HGET deep 1, \
+            HGETALL wide, SRANDMEMBER few -5000, LRANGE list 0 5000, LPOS list x, ZRANGE zset 0 -1";
+        quick.split(", ").for_each(|it| assert!(!is_slow(&store, it, true), "{it}"));
+        slow.split(", ").for_each(|it| assert!(is_slow(&store, it, true), "{it}"));
+
+        // The first of these that may be slow sorts the members for all.
+        let ranked = ["ZRANK zset 5", "ZCOUNT zset 1 9", "ZRANGE zset 0 9"];
+        assert_eq!(ranked.map(|it| is_slow(&store, it, true)), [true; 3]);
+        assert!(!is_slow(&store, ranked[0], false));
+        assert_eq!(ranked.map(|it| is_slow(&store, it, true)), [false; 3]);
+    }
+}

@@ -1,0 +1,110 @@
+//! Keeps slow reads out of the map unless they hold the shard's lock.
+//!
+//! A read locks its key's partition, and a writer of that partition would block its whole thread. So a read without the
+//! shard's lock has a [`Limit`]. Where it would exceed that, it finds nothing, and its caller repeats it under the lock.
+
+use std::cell::Cell;
+
+use super::entry::Entry;
+use super::orders::Order;
+use super::partition::Stored;
+use super::shown::KINDS;
+use crate::protocol::model::role::Role;
+
+/// How much a read may touch in one key: about 0.1 ms of work.
+const CELLS_MAX: usize = 2_000;
+const BYTES_MAX: usize = 512 << 10;
+
+/// Whether a read may be slow, and whether it would have been.
+pub(crate) struct Limit {
+    is_on: bool,
+    is_exceeded: Cell<bool>,
+}
+
+/// How much of a key a read touches at most.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::protocol) enum Extent {
+    /// So many bytes of a string. With 0, only what any key has at hand: its type, size, TTL and single names.
+    Text(usize),
+    /// So many cells, found by name.
+    Named(usize),
+    /// So many cells, found in an order that the first such read has to build.
+    Ordered(Order, usize),
+    /// All of it, or so many cells if repetitions make that more.
+    Whole(usize),
+}
+
+impl Limit {
+    #[inline]
+    pub(crate) fn new(is_on: bool) -> Self {
+        Self { is_on, is_exceeded: Cell::new(false) }
+    }
+
+    #[inline]
+    pub(in crate::protocol) fn is_on(&self) -> bool {
+        self.is_on
+    }
+
+    /// Whether a read was cut short, so that its result is wrong.
+    #[inline]
+    pub(crate) fn is_exceeded(&self) -> bool {
+        self.is_exceeded.get()
+    }
+
+    #[inline]
+    pub(super) fn admits(&self, key: Stored<'_>, extent: Extent) -> bool {
+        let is_slow = self.is_on
+            && match key {
+                Stored::Packed(..) => {
+                    !matches!(extent, Extent::Ordered(..)) && extent.cells() > CELLS_MAX
+                }
+                Stored::Unpacked(entry, _) => extent.is_slow(entry),
+            };
+        if is_slow {
+            self.is_exceeded.set(true);
+        }
+        !is_slow
+    }
+}
+
+impl Extent {
+    pub(in crate::protocol) const HEADER: Self = Self::Text(0);
+    pub(in crate::protocol) const STRING: Self = Self::Text(usize::MAX);
+
+    #[inline]
+    fn cells(self) -> usize {
+        match self {
+            Self::Text(_) => 0,
+            Self::Named(cells) | Self::Ordered(_, cells) | Self::Whole(cells) => cells,
+        }
+    }
+
+    fn is_slow(self, entry: &Entry) -> bool {
+        let string = entry.view().string().map_or(0, <[u8]>::len);
+        let string_read = match self {
+            Self::Text(bytes) => bytes.min(string),
+            Self::Whole(_) => string,
+            Self::Named(_) | Self::Ordered(..) => 0,
+        };
+        let Some(fields) = entry.fields.as_deref() else { return string_read > BYTES_MAX };
+        let is_large = fields.cells.len() > CELLS_MAX || fields.bytes > BYTES_MAX;
+        let walks_all = || match self {
+            Self::Whole(_) => true,
+            Self::Ordered(by, _) if !fields.cells.has_order(by, fields.live(Role::List)) => true,
+            // Among concurrent writes of several types, only the stamps of all cells tell which shows.
+            _ => {
+                let kinds = KINDS.iter().filter(|kind| fields.live(kind.role()) > 0).count();
+                kinds + usize::from(entry.view().string().is_some()) > 1
+            }
+        };
+        // A range ends with the key.
+        let cells = match self {
+            Self::Ordered(_, cells) => cells.min(fields.cells.len()),
+            _ => self.cells(),
+        };
+        string_read > BYTES_MAX
+            || cells > CELLS_MAX
+            || cells.saturating_mul(fields.cell_bytes_max()) > BYTES_MAX
+            || is_large && walks_all()
+    }
+}

@@ -1,0 +1,67 @@
+//! Lets a waiting writer have a shard's lock before the next slow read.
+//!
+//! The lock is not fair: a thread that unlocks takes it again before a sleeping one has woken. So a read that ends while
+//! a writer waits reserves the lock for writers. The first of them ends the reservation, so reads are not starved either.
+//! All of this only decides who goes first, and so needs no memory ordering.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::time::Duration;
+
+use crate::protocol::time::Time;
+use crate::server::host::Host;
+
+/// How long readers wait for a writer, whose client may have gone: enough for its thread to wake on a busy machine.
+const RESERVATION_TIME: Duration = Duration::from_millis(5);
+
+#[derive(Default)]
+pub(crate) struct Turns {
+    /// Whether an event loop has parked a writer since the last write.
+    has_parked: AtomicBool,
+    /// How many writers' threads sleep on the lock.
+    blocked: AtomicUsize,
+    /// The end of the reservation in nanoseconds, or 0.
+    reserved_until: AtomicU64,
+}
+
+impl Turns {
+    pub(crate) fn note_parked(&self) {
+        self.has_parked.store(true, Relaxed);
+    }
+
+    /// Counts a writer while it waits in `lock`.
+    pub(crate) fn while_blocked<T>(&self, lock: impl FnOnce() -> T) -> T {
+        self.blocked.fetch_add(1, Relaxed);
+        let guard = lock();
+        self.blocked.fetch_sub(1, Relaxed);
+        guard
+    }
+
+    /// A writer has the lock. Those that are still parked will be woken, and say so again.
+    #[inline]
+    pub(crate) fn begin_write(&self) {
+        if self.has_parked.load(Relaxed) || self.reserved_until.load(Relaxed) > 0 {
+            self.has_parked.store(false, Relaxed);
+            self.reserved_until.store(0, Relaxed);
+        }
+    }
+
+    /// A reader is about to unlock.
+    pub(crate) fn end_read(&self, now: Time) {
+        if self.has_parked.swap(false, Relaxed) || self.blocked.load(Relaxed) > 0 {
+            self.reserved_until.store((now + RESERVATION_TIME).as_nanos(), Relaxed);
+        }
+    }
+
+    /// Whether readers have to leave the lock alone.
+    pub(crate) fn is_for_writers(&self, host: &Host) -> bool {
+        let until = self.reserved_until.load(Relaxed);
+        until > 0 && host.now().as_nanos() < until
+    }
+
+    /// Waits until they no longer have to.
+    pub(crate) fn await_writers(&self, host: &Host) {
+        while self.is_for_writers(host) {
+            std::thread::yield_now();
+        }
+    }
+}
