@@ -130,16 +130,22 @@ fn text(conflicts: Vec<Conflict>, dropped: u64) -> String {
             if database == 0 { String::new() } else { format!(" in database {database}") };
         let why = match (winner.epoch > loser.epoch, winner.lamport == loser.lamport) {
             (true, _) => ", after a mode switch",
-            (_, true) => ", a tie that the higher id wins",
+            (_, true) => ", a tie that a random number decides",
             _ => "",
         };
         let [won, lost] = [&winner, &loser].map(Side::command);
         let width = won.chars().count().max(lost.chars().count()).min(40);
+        let note = match loser.change.as_str() {
+            "incrby" => {
+                "\n        That is all that this node had added, also before the conflict: do not add it again."
+            }
+            _ => "",
+        };
         let (key, ago) = (shown(key), age(ago_ms));
         let [by_winner, by_loser] = [winner, loser].map(|it| printable(&it.stamp_text));
         let _ = writeln!(
             text,
-            "{key}{database}, {ago} ago\n  won   {won:width$}  {by_winner}{why}\n  lost  {lost:width$}  {by_loser}"
+            "{key}{database}, {ago} ago\n  won   {won:width$}  {by_winner}{why}\n  lost  {lost:width$}  {by_loser}{note}"
         );
     }
     match (count, dropped) {
@@ -169,6 +175,9 @@ impl Side {
             (_, "none", None) => return "(the key expired)".to_owned(),
             (_, "expire", Some(value)) if let Some(at) = deadline(value) => {
                 return format!("EXPIRE at {at}");
+            }
+            (_, "incrby", Some(total)) => {
+                return format!("increments with a total of {}", shown(total.clone()));
             }
             _ => {}
         }

@@ -407,15 +407,24 @@ async function makeConflict(dashboard, quorumor, [near, far], key, password = ""
   await dashboard.act(dashboard.peer(far), "Cut off");
   await expect(dashboard.verdict).toHaveText("1 of 2 in view");
   await expect(dashboard.alerts).toContainText(`No contact with ${far}`);
-  await dashboard.write(near, key, key);
+  await dashboard.write(near, key, `${key.slice(0, 200)} here`);
   const response = await dashboard.page.request.post(`${quorumor.programs[1].url}/dashboard/write`, {
     headers: { "X-Quorumor": "1", Authorization: `Basic ${Buffer.from(`:${password}`).toString("base64")}` },
-    data: { peer: far, key, value: key },
+    data: { peer: far, key, value: `${key.slice(0, 200)} there` },
   });
   await expect(response).toBeOK();
   await dashboard.button("Heal all links").click();
   await expect(dashboard.verdict).toHaveText("Both agree");
 }
+
+test("a conflict on a very long key takes a short row", async ({ page, quorumor }) => {
+  const first = await startNode(quorumor, "a", "ada", ["--allow-faults"]);
+  await startNode(quorumor, "b", "bob", ["--allow-faults", "--peer", first.address]);
+  const dashboard = await Dashboard.open(page, first.url, "Both agree");
+  await makeConflict(dashboard, quorumor, ["ada", "bob"], "long key ".repeat(6000));
+  const row = await dashboard.panel("Conflicts").getByRole("listitem").boundingBox();
+  expect(row.height).toBeLessThan(800);
+});
 
 test("markup in names, keys and values stays text, and long text fits", async ({ page, quorumor }) => {
   const names = [MARKUP, `<b>שלום</b>${"W".repeat(40)}`];
@@ -429,7 +438,7 @@ test("markup in names, keys and values stays text, and long text fits", async ({
   await makeConflict(dashboard, quorumor, names, key);
   const conflict = dashboard.panel("Conflicts").getByRole("listitem");
   for (const text of [key, ...names]) await expect(conflict).toContainText(text);
-  await expect(conflict.locator(".value")).toHaveText([key, key]);
+  await expect(conflict.locator(".value")).toContainText([key, key]);
   await expect((await dashboard.inspect(key)).first().locator(".value")).toContainText(MARKUP);
   await dashboard.peer(names[0]).click();
   await expect(page.locator("#menu-title")).toHaveText(MARKUP);

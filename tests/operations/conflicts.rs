@@ -105,7 +105,8 @@ fn a_lost_value_is_listed_until_it_is_cleared(setup: Setup) {
     );
     std::fs::write(&file, "damaged").unwrap();
     fleet.nodes[2].start_again(&[]);
-    assert!(fleet.nodes[2].output().contains("conflicts are lost, but no data"));
+    let output = fleet.nodes[2].output();
+    assert!(output.contains("conflicts are lost, but no data") && !output.contains("salvage"));
 }
 
 /// A node that was left out hands over its late writes, and then gets new replicas.
@@ -130,7 +131,9 @@ fn a_writer_keeps_its_name_when_its_replica_is_replaced() {
 #[test]
 fn hidden_large_and_expiring_values() {
     let picture = "p".repeat(1_500_000);
-    let lost: [&[&str]; 7] = [
+    let lost: [&[&str]; 9] = [
+        &["SET", "equal", "v"],
+        &["INCRBY", "total", "7"],
         &["SET", "type", "text"],
         &["SADD", "ttl", "l"],
         &["SET", "number", "1"],
@@ -139,7 +142,9 @@ fn hidden_large_and_expiring_values() {
         &["SET", "b", &picture],
         &["SET", "c", &picture],
     ];
-    let won: [&[&str]; 6] = [
+    let won: [&[&str]; 8] = [
+        &["SET", "equal", "v"],
+        &["SET", "total", "0"],
         &["HSET", "type", "f", "v"],
         &["SADD", "ttl", "o"],
         &["EXPIRE", "ttl", "9000"],
@@ -159,9 +164,18 @@ fn hidden_large_and_expiring_values() {
     found.sort();
     assert_eq!(
         found,
-        ["a set set", "b set set", "c set set", "session hset hset", "type hset set"]
+        [
+            "a set set",
+            "b set set",
+            "c set set",
+            "session hset hset",
+            "total set incrby",
+            "type hset set"
+        ]
     );
     assert!(run(node, &["conflicts", "session"]).contains("secret"));
+    let total = run(node, &["conflicts", "total"]);
+    assert!(total.contains(r#"a total of "7""#) && total.contains("do not add it"), "{total}");
     node.ask(&["PEXPIRE", "session", "1"]);
     eventually("the values to go", || {
         (!run(node, &["conflicts"]).contains("secret")).then_some(())

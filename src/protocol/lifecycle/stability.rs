@@ -22,9 +22,8 @@
 //! Of a tombstone that a writer has collected its write cannot say that it had been seen. Where the
 //! tombstone still stands, the two would look concurrent, and a lost update be told that is none. But
 //! before a node collects, it reports to everybody it is linked with that it holds what goes. Nothing
-//! was lost if the writer had reported so before it wrote, and says that it found nothing in the cell:
-//! then the tombstone had stood there, or something that beat it, which is in the report and would
-//! have beaten it here as well. A report that comes after the write, as when pushes are dropped or the
+//! was lost if the writer had reported so before it wrote, or if the tombstone was stable here.
+//! A report that comes after the write, as when pushes are dropped or the
 //! write takes another way, leaves the false alarm: a number that is one too high, and nothing else.
 //!
 //! Left out: passing rows on for others. Every member asks every other one, which is n² reports per
@@ -330,9 +329,12 @@ impl Collection {
         }
     }
 
-    /// Whether the writer of the cell `by`, who found nothing there, had collected this deletion, which
-    /// still stands here.
+    /// Whether the writer of the cell `by` had this deletion, which still stands here. Having collected it, the write cannot say so.
     pub(crate) fn had_collected(&self, state: &Replicated, by: Dot, deletion: Dot) -> bool {
+        // Every member had it before any write that arrives now. Rows do not outlast a fold or a restart, but these do.
+        if state.fold_holds(deletion) || state.horizon().contains(deletion) {
+            return true;
+        }
         let mut rows = self.rows.values().filter(|row| row.origin == by.origin);
         rows.any(|row| {
             let reported_before = row.vector.contains(deletion) && !row.vector.contains(by);

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BinaryHeap, VecDeque};
 
 use serde::{Deserialize, Serialize};
+use twox_hash::XxHash3_64;
 
 use super::cell::{Content, Field, Key};
 use super::role::{self, Role};
@@ -72,6 +73,8 @@ pub(crate) struct ConflictRecords {
     by_key: BTreeMap<Key, VecDeque<Record>>,
     bytes: usize,
     next_number: u64,
+    /// The latest TTLs that have lost, by the hash of their keys. A value may arrive after its TTL.
+    lost_ttls: VecDeque<(u64, Stamp, WallTime)>,
     /// No value expires before this.
     next_expiry: Option<WallTime>,
     /// How many records there was no room for.
@@ -134,6 +137,17 @@ impl Record {
 }
 
 impl ConflictRecords {
+    /// Takes a TTL that has lost. It applies to the key's lost values with lower stamps, whoever wrote them.
+    pub(crate) fn add_ttl(&mut self, key: &Key, stamp: Stamp, end: WallTime) {
+        let losers = self.by_key.get_mut(key).into_iter().flatten().map(|it| &mut it.loser);
+        for loser in losers.filter(|it| it.stamp <= stamp) {
+            loser.expires = earlier(loser.expires, Some(end));
+        }
+        self.next_expiry = earlier(self.next_expiry, Some(end));
+        self.lost_ttls.truncate(KEYS_MAX - 1);
+        self.lost_ttls.push_front((XxHash3_64::oneshot(key), stamp, end));
+    }
+
     /// Adds a record as the newest, and stays within the bounds for this `memory_limit`.
     pub(crate) fn add(&mut self, mut record: Record, memory_limit: Option<usize>) {
         let records = self.by_key.entry(record.key.clone()).or_default();
@@ -148,24 +162,18 @@ impl ConflictRecords {
             self.bytes -= if is_outdated { it.bytes() } else { 0 };
             !is_outdated
         });
-        // A TTL that lost belongs to its writer's earlier values, and needs no record beside that of its own write.
         let (stamp, deadline) = (record.loser.stamp, record.loser.deadline());
-        for loser in records.iter_mut().map(|it| &mut it.loser) {
-            if loser.stamp.origin == stamp.origin && loser.stamp <= stamp {
-                loser.expires = earlier(loser.expires, deadline);
-            }
-        }
-        self.next_expiry = earlier(self.next_expiry, deadline);
+        let hash = XxHash3_64::oneshot(&record.key);
+        let ttls = self.lost_ttls.iter().filter(|(of, at, _)| *of == hash && *at >= stamp);
+        record.loser.expires = earlier(record.loser.expires, ttls.map(|(.., end)| *end).min());
+        // A TTL needs no record beside that of its own write.
         let is_twin = |it: &Record| {
             it.loser.stamp == stamp && it.loser.deadline().is_some() != deadline.is_some()
         };
         match records.iter().position(is_twin) {
             Some(_) if deadline.is_some() => return,
             Some(at) => {
-                if let Some(ttl) = records.remove(at) {
-                    self.bytes -= ttl.bytes();
-                    record.loser.expires = earlier(record.loser.expires, ttl.loser.deadline());
-                }
+                self.bytes -= records.remove(at).map_or(0, |it| it.bytes());
             }
             None if records.len() == RECORDS_PER_KEY => {
                 self.bytes -= records.pop_front().map_or(0, |it| it.bytes());
@@ -374,13 +382,34 @@ mod tests {
         ttl.loser.content = Content::from(&role::deadline_value(50)[..]);
         for order in [[&string, &ttl], [&ttl, &string]] {
             let mut records = ConflictRecords::default();
-            order.into_iter().for_each(|it| records.add(it.clone(), None));
+            for record in order {
+                let Record { key, loser, .. } = record;
+                loser.deadline().into_iter().for_each(|end| records.add_ttl(key, loser.stamp, end));
+                records.add(record.clone(), None);
+            }
             assert!(!records.expire(WallTime(49)));
             assert_eq!(losers(&records, "k"), [(1, None)]);
             assert!(records.expire(WallTime(50)));
             let [Record { winner, loser, .. }] = &records.clear(None)[..] else { panic!() };
             assert_eq!((loser.content.value(), loser.omitted), (None, Some(Omitted::Expired)));
             assert_eq!((winner.content.value(), records.bytes), (Some(&[2; 3][..]), 0));
+        }
+    }
+
+    #[test]
+    fn a_value_goes_with_a_ttl_that_another_node_gave_it() {
+        let (value, later) = (record("k", 1, 3), record("k", 5, 3));
+        let stamp = Stamp { lamport: Lamport(2), origin: Origin(3), ..value.loser.stamp };
+        for ttl_at in 0..3 {
+            let mut records = ConflictRecords::default();
+            for (at, record) in [Some(&value), Some(&later), None].into_iter().enumerate() {
+                if at == ttl_at {
+                    records.add_ttl(&value.key, stamp, WallTime(50));
+                }
+                record.into_iter().for_each(|it| records.add(it.clone(), None));
+            }
+            assert!(records.expire(WallTime(50)));
+            assert_eq!(losers(&records, "k"), [(5, None), (1, Some(Omitted::Expired))]);
         }
     }
 

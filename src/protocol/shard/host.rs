@@ -140,7 +140,8 @@ impl Shard {
 
     #[inline]
     pub(crate) fn take_losses(&mut self) -> Option<Lost> {
-        self.state.store_mut().take_losses()
+        let now = self.state.wall();
+        self.state.store_mut().take_losses(now)
     }
 
     pub(crate) fn take_notices(&mut self) -> Vec<Notice> {

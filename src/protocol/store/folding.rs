@@ -71,6 +71,8 @@ impl Store {
         fold: &Fold,
         mut record: impl FnMut(Stamp, u64, &CellWrite),
     ) {
+        // These merges are no writes, so nothing loses in them.
+        let records_losses = std::mem::take(&mut self.books.losses.is_on);
         for slot in std::mem::take(&mut self.books.shared) {
             let Some(key) = self.key_at(slot) else { continue };
             let groups = self.groups(&key, fold);
@@ -90,6 +92,7 @@ impl Store {
                 self.books.shared.extend(fields.is_listed.then_some(slot));
             }
         }
+        self.books.losses.is_on = records_losses;
     }
 
     /// The cells of a key that can become one. An end covers counts by what their writers knew, so those stay apart.
@@ -136,7 +139,8 @@ impl Store {
         self.provenances = Provenances::default();
     }
 
-    /// Takes dropped origins out of what the live cells in these slots remember as seen.
+    /// Takes dropped origins out of what the live cells in these slots remember as seen. A cell that is newer than the fold
+    /// keeps them until the next one: a member may still hold what it has replaced, and would take that for a conflict.
     pub(in crate::protocol) fn prune_seen(&mut self, slots: Range<usize>, fold: &Fold) {
         for slot in slots {
             let remembers = |it: &Guard<'_>| match it.view() {
@@ -146,8 +150,11 @@ impl Store {
             let Some(guard) = self.entry_in(slot).filter(remembers) else { continue };
             let entry = guard.unpacked();
             let (key, provenances) = (entry.key.clone(), &mut Provenances::default());
-            let pruned =
-                entry.cells().filter(|(_, cell)| cell.shows()).filter_map(|(field, cell)| {
+            let is_held = |dot| fold.terms.cut.contains(dot) || fold.holds(dot);
+            let pruned = entry
+                .cells()
+                .filter(|(_, cell)| cell.shows() && is_held(cell.dot()))
+                .filter_map(|(field, cell)| {
                     // The rank of an add depends on what it has seen of its owner.
                     let owner = role::owner(&key, field);
                     let is_dropped = |origin: Origin| Some(origin) != owner && fold.drops(origin);

@@ -1,24 +1,28 @@
 //! Captures the two cells of a conflict while a merge still has both.
 //!
-//! More pairs count as conflicts than are captured here. A record needs a value that is affected, and proof that its
-//! writer and the winner's had not seen each other. A write that only arrives after its successor has none.
+//! A record means that a reader lost something. It needs all of these, so more pairs count as conflicts than are recorded:
+//! 1. Two writes met. A fold and a replay of the journal are no writes.
+//! 2. Provably, neither writer had seen the other. A write that only arrives after its successor has no record.
+//! 3. After the whole input, a read lacks the effect of one of them (`readings`).
 
+use super::Store;
 use super::version::Cell;
-use super::{Kind, Store};
+use super::view::CellView;
 use crate::protocol::model::cell::{Field, Key, SEEN_DOTS_MAX};
 use crate::protocol::model::conflict::{RECORDS_PER_KEY, Record, Side};
-use crate::protocol::model::number;
-use crate::protocol::model::role::Role;
-use crate::protocol::model::stamp::Dot;
+use crate::protocol::model::stamp::{Dot, Stamp};
 use crate::protocol::model::time::WallTime;
+
+/// The most cells that are compared with a read, of those that one write has replaced.
+const PAIRS_PER_WRITE_MAX: usize = 1_024;
 
 /// A cell with its field.
 type Named<'a> = (&'a [u8], &'a Cell);
 
-/// The records that merges have made since they were last taken.
+/// The concurrent writes that merges have found since they were last taken.
 #[derive(Default)]
 pub(super) struct Losses {
-    is_on: bool,
+    pub(super) is_on: bool,
     pub(super) records: Vec<Record>,
     skipped: u64,
 }
@@ -30,38 +34,35 @@ pub(crate) struct Lost {
     pub(crate) records: Vec<(Record, bool)>,
     /// The losers beyond [`RECORDS_PER_KEY`] that one write has replaced.
     pub(crate) skipped: u64,
+    /// The TTLs that have lost, with or without a record. They apply to the lost values before them.
+    pub(crate) ttls: Vec<(Key, Stamp, WallTime)>,
 }
 
 impl Losses {
+    /// Notes a cell that a concurrent one has replaced. Where a delete replaces a delete, nothing is lost.
     #[cold]
     pub(super) fn note(&mut self, key: &Key, winner: Named<'_>, loser: Named<'_>) {
+        if winner.1.shows() || loser.1.shows() {
+            self.note_pair(key, winner, loser);
+        }
+    }
+
+    fn note_pair(&mut self, key: &Key, high: Named<'_>, low: Named<'_>) {
         // A full list has forgotten its lowest dots.
-        let seen = winner.1.seen();
+        let seen = high.1.seen();
         let may_be_seen = seen.entries().len() >= SEEN_DOTS_MAX
-            && seen.iter().all(|it| it.seq >= loser.1.dot().seq);
-        let has_value = winner.1.shows() || loser.1.shows();
-        if !self.is_on
-            || may_be_seen
-            || !has_value
-            || key.is_internal()
-            || Role::of(loser.0) == Role::End
-        {
+            && seen.iter().all(|it| it.seq >= low.1.dot().seq);
+        if !self.is_on || may_be_seen || key.is_internal() {
             return;
         }
-        let earlier = self.records.iter().nth_back(RECORDS_PER_KEY - 1);
-        if earlier.is_some_and(|it| it.winner.dot() == winner.1.dot()) {
+        let earlier = self.records.iter().nth_back(PAIRS_PER_WRITE_MAX - 1);
+        if earlier.is_some_and(|it| it.winner.dot() == high.1.dot()) {
             self.skipped += 1;
             return;
         }
-        let (winner, loser) = (side(winner), side(loser));
-        self.records.push(Record {
-            key: key.clone(),
-            winner,
-            loser,
-            was_held: true,
-            at: WallTime(0),
-            number: 0,
-        });
+        let [winner, loser] = [high, low].map(|(field, cell)| side(field, cell));
+        let (key, at) = (key.clone(), WallTime(0));
+        self.records.push(Record { key, winner, loser, was_held: true, at, number: 0 });
     }
 
     /// Completes the records from `first` on, which the cell `new` has caused. Their key had this `deadline` before.
@@ -79,7 +80,11 @@ impl Losses {
     }
 }
 
-fn side((field, cell): Named<'_>) -> Side {
+pub(super) fn side_of(cell: CellView<'_>) -> Side {
+    side(&cell.field(), &cell.unpack())
+}
+
+fn side(field: &[u8], cell: &Cell) -> Side {
     Side {
         stamp: cell.stamp(),
         seq: cell.dot().seq,
@@ -100,11 +105,11 @@ impl Store {
     /// Withdraws the record of a cell that the last merge has replaced.
     pub(in crate::protocol) fn withdraw_loss(&mut self, loser: Dot) {
         let records = &mut self.books.losses.records;
-        let latest = records.len().saturating_sub(RECORDS_PER_KEY)..;
+        let latest = records.len().saturating_sub(PAIRS_PER_WRITE_MAX)..;
         records.extract_if(latest, |it| it.loser.dot() == loser).for_each(drop);
     }
 
-    /// Records a pair of cells that both stay, if the TTL or type of one hides the other.
+    /// Notes a pair of cells that both stay, if they are provably concurrent.
     pub(super) fn note_rival(&mut self, key: &Key, field: &[u8], rival: Dot) {
         let (Some(entry), Some(home)) = (self.map.get(key), self.books.index.home(rival)) else {
             return;
@@ -115,52 +120,38 @@ impl Store {
         };
         let mut pair = [kept, (field, new)];
         pair.sort_by_key(|(_, cell)| cell.stamp());
-        let is_number = |(field, cell): &Named<'_>| {
-            Role::of(field) == Role::Count
-                || field.is_empty() && cell.content.value().and_then(number::integer).is_some()
-        };
-        let hides = pair.iter().all(|(_, cell)| cell.shows()) && !pair.iter().all(is_number);
-        if hides && self.books.are_concurrent(kept.1, new) {
-            self.books.losses.note(key, pair[1], pair[0]);
+        if self.books.are_concurrent(kept.1, new) {
+            self.books.losses.note_pair(key, pair[1], pair[0]);
         }
     }
 
-    /// Takes the records, and completes them from their keys as the whole input has left them.
+    /// Takes the records of the pairs of which a read at `now` lacks one.
     #[inline]
-    pub(in crate::protocol) fn take_losses(&mut self) -> Option<Lost> {
-        if self.books.losses.records.is_empty() {
-            return None;
-        }
-        let Losses { records, skipped, .. } = &mut self.books.losses;
-        let (records, skipped) = (std::mem::take(records), std::mem::take(skipped));
-        let complete = |mut record: Record| {
-            self.complete(&mut record);
-            let is_own = self.books.witness.wrote(record.loser.dot());
-            (record, is_own)
-        };
-        Some(Lost { records: records.into_iter().map(complete).collect(), skipped })
+    pub(in crate::protocol) fn take_losses(&mut self, now: WallTime) -> Option<Lost> {
+        (!self.books.losses.records.is_empty()).then(|| self.judge_pairs(now))
     }
 
-    fn complete(&self, Record { key, winner, loser, .. }: &mut Record) {
-        let Some(entry) = self.map.get(key) else { return };
-        let entry = entry.view();
-        // Where both cells stay, a TTL applies whatever its stamp, and the key's latest cell decides its type.
-        if loser.field != winner.field
-            && entry.cell(&loser.field).is_some_and(|it| it.dot() == loser.dot())
-        {
-            let role =
-                |it: &Side| if it.field.is_whole_key() { Role::Count } else { Role::of(&it.field) };
-            let shown = entry.kind(WallTime(0)).map(Kind::role);
-            if loser.deadline().is_some()
-                || shown == Some(role(loser)) && winner.deadline().is_none()
-            {
-                std::mem::swap(winner, loser);
+    #[cold]
+    fn judge_pairs(&mut self, now: WallTime) -> Lost {
+        let Losses { records, skipped, .. } = &mut self.books.losses;
+        let (pairs, unjudged) = (std::mem::take(records), std::mem::take(skipped));
+        let (mut lost, mut of_write) = (Lost::default(), (None, 0));
+        for pair in pairs {
+            let stamp = pair.loser.stamp;
+            let ttl =
+                pair.loser.deadline().filter(|_| self.deadline_stamp(&pair.key) != Some(stamp));
+            lost.ttls.extend(ttl.map(|end| (pair.key.clone(), stamp, end)));
+            let write = Some(pair.winner.dot());
+            let Some(record) = self.judge(pair, now) else { continue };
+            of_write = (write, if of_write.0 == write { of_write.1 + 1 } else { 1 });
+            if of_write.1 > RECORDS_PER_KEY {
+                lost.skipped += 1;
+            } else {
+                let is_own = self.books.witness.wrote(record.loser.dot());
+                lost.records.push((record, is_own));
             }
         }
-        let deadline = entry.deadline().map(WallTime);
-        winner.expires = deadline.or(winner.expires);
-        if !winner.field.is_whole_key() {
-            loser.expires = loser.expires.or(deadline);
-        }
+        lost.skipped += if lost.records.is_empty() { 0 } else { unjudged };
+        lost
     }
 }

@@ -48,6 +48,7 @@ mod partition;
 mod places;
 pub(crate) mod prefetch;
 mod reader;
+mod readings;
 mod record;
 mod removal;
 mod rivals;

@@ -272,8 +272,8 @@ impl Cell {
 
     /// Whether the writer of this version had seen `other`. It had seen all of earlier epochs, unless `other` `is_late`.
     fn has_seen(&self, other: &Self, is_late: impl FnOnce() -> bool) -> bool {
-        let own = self.origin() == other.origin() && self.seq() > other.seq();
-        own || self.provenance.epoch > other.provenance.epoch && !is_late()
+        self.origin() == other.origin()
+            || self.provenance.epoch > other.provenance.epoch && !is_late()
             || self.seen().contains(other.dot())
     }
 

@@ -70,7 +70,6 @@ impl WritePath<'_> {
             self.expiry.clear(self.state, self.gossip, &cell.key, output);
             let append = &mut output.append;
             let mark = append.mark();
-            let saw_nothing = cell.seen.is_empty();
             let lost = keeps_records.then(|| cell.seen.clone());
             if keeps_records {
                 // Journal it now, because the store takes the cell. The record is corrected below if it loses.
@@ -120,8 +119,8 @@ impl WritePath<'_> {
             match merged {
                 Merged::Won { lost } => {
                     for loser in lost {
-                        let forgotten = loser.is_deletion && saw_nothing;
-                        if !forgotten || !self.collection.had_collected(self.state, dot, loser.dot)
+                        if !loser.is_deletion
+                            || !self.collection.had_collected(self.state, dot, loser.dot)
                         {
                             let (high, low) = (stamp.max(loser.stamp), stamp.min(loser.stamp));
                             self.state.conflict(key.clone(), field.clone(), high, low, output);

@@ -18,7 +18,7 @@ use crate::protocol::model::database::Database;
 use crate::server::host::{Host, wall};
 use crate::server::replica::list::Replicas;
 use crate::server::rpc::member::{RecordsPage, RecordsQuery, Version};
-use crate::storage::Directory;
+use crate::storage::{Directory, StorageError};
 use crate::task;
 use crate::text::{printable, quoted_start};
 
@@ -29,8 +29,10 @@ const BLOB_BYTES_MAX: usize = 2 * BYTES_MAX;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// The pause after a save grows with the file, so that steady conflicts write at most this much.
-const SAVED_BYTES_PER_SECOND: usize = 500_000;
+/// The pause after a save grows with the file, so that steady conflicts write at most this much. It has a limit, because an
+/// expired value must leave the disk within a minute.
+const SAVED_BYTES_PER_SECOND: u64 = 10_000;
+const SAVE_PAUSE_MAX: Duration = Duration::from_secs(55);
 
 /// The pause between two log lines doubles up to this while conflicts go on.
 const REPORT_PAUSE_MAX: Duration = Duration::from_secs(300);
@@ -51,6 +53,8 @@ pub(crate) struct ConflictFile {
     replicas: Arc<Replicas>,
     /// `None` without a data directory, and once the node is closed.
     directory: Mutex<Option<Directory>>,
+    /// When the next periodic save is due.
+    saves_at: Mutex<Instant>,
 }
 
 impl ConflictFile {
@@ -69,7 +73,7 @@ impl ConflictFile {
             }
             Some(Ok(None)) | None => {}
         }
-        Self { replicas, directory: Mutex::new(directory) }
+        Self { replicas, directory: Mutex::new(directory), saves_at: Mutex::new(Instant::now()) }
     }
 
     /// Saves the records and lets go of the directory. Blocks.
@@ -82,36 +86,32 @@ impl ConflictFile {
         &self.replicas.home.host
     }
 
-    /// Writes the file if the records have changed, and returns its size. Blocks.
-    fn save(&self) -> Result<usize, String> {
+    /// Writes the file if the records have changed. Blocks.
+    fn save(&self) -> Result<(), String> {
         let directory = self.directory.lock();
         if !std::mem::take(&mut self.host().conflicts.lock().is_changed) {
-            return Ok(0);
+            return Ok(());
         }
         name_writers(&self.replicas);
-        let Some(directory) = &*directory else { return Ok(0) };
+        let Some(directory) = &*directory else { return Ok(()) };
         let saved = {
             let kept = &self.host().conflicts.lock().records;
             let records = kept.newest_first(None).into_iter().rev().cloned().collect();
             Saved { records, dropped: kept.dropped }
         };
         let bytes = rmp_serde::to_vec_named(&saved).expect("numbers and bytes can be encoded");
-        directory.write_blob_up_to(BLOB, &bytes, BLOB_BYTES_MAX).map(|()| bytes.len()).map_err(
-            |error| {
-                self.host().conflicts.lock().is_changed = true;
-                format!("cannot save the records of conflicts: {error}")
-            },
-        )
+        let written = directory.write_blob_up_to(BLOB, &bytes, BLOB_BYTES_MAX);
+        let pause = written.as_ref().map_or(SAVE_PAUSE_MAX, |()| save_pause(bytes.len()));
+        *self.saves_at.lock() = Instant::now() + pause;
+        written.map_err(|error| {
+            self.host().conflicts.lock().is_changed = true;
+            format!("cannot save the records of conflicts: {error}")
+        })
     }
 
-    /// Returns the pause before the next save.
-    fn save_or_warn(&self) -> Duration {
-        match self.save() {
-            Ok(bytes) => Duration::from_secs((bytes / SAVED_BYTES_PER_SECOND) as u64),
-            Err(error) => {
-                log::warn!("{error}");
-                Duration::from_secs(60)
-            }
+    fn save_or_warn(&self) {
+        if let Err(error) = self.save() {
+            log::warn!("{error}");
         }
     }
 
@@ -123,12 +123,22 @@ impl ConflictFile {
             conflicts.is_changed |= !conflicts.records.clear(key).is_empty() || dropped > 0;
         }
         let file = Arc::clone(self);
-        task::spawn_blocking(move || file.save().map(drop)).await
+        task::spawn_blocking(move || file.save()).await
     }
 }
 
+fn save_pause(bytes: usize) -> Duration {
+    SAVE_PAUSE_MAX.min(Duration::from_secs(bytes as u64 / SAVED_BYTES_PER_SECOND))
+}
+
 fn read(directory: &Directory) -> Result<Option<Saved>, String> {
-    let bytes = directory.read_blob_up_to(BLOB, BLOB_BYTES_MAX).map_err(|it| it.to_string())?;
+    let bytes = directory.read_blob_up_to(BLOB, BLOB_BYTES_MAX).map_err(|error| match error {
+        // The usual advice is about the whole directory, which is not affected.
+        StorageError::Damaged { path, .. } => {
+            format!("{} is damaged, and is replaced", path.display())
+        }
+        error => error.to_string(),
+    })?;
     let decode =
         |bytes: Vec<u8>| msgpack::decode_named(&bytes).map_err(|it| format!("{BLOB}.blob: {it}"));
     bytes.map(decode).transpose()
@@ -184,7 +194,7 @@ pub(crate) fn page(replicas: &Replicas, query: &RecordsQuery) -> RecordsPage {
 
 /// Expires, reports and saves the records until the node closes.
 pub(crate) async fn keep_saved(file: Weak<ConflictFile>) {
-    let (mut saves_at, mut reports_at, mut pause) = (Instant::now(), Instant::now(), INTERVAL);
+    let (mut reports_at, mut pause) = (Instant::now(), INTERVAL);
     loop {
         tick(INTERVAL).await;
         let Some(file) = file.upgrade().filter(|it| !it.host().is_closed()) else { return };
@@ -202,8 +212,8 @@ pub(crate) async fn keep_saved(file: Weak<ConflictFile>) {
             Some(None) => pause = INTERVAL,
             None => {}
         }
-        if is_changed && now >= saves_at {
-            saves_at = now + task::spawn_blocking(move || file.save_or_warn()).await;
+        if is_changed && now >= *file.saves_at.lock() {
+            task::spawn_blocking(move || file.save_or_warn()).await;
         }
     }
 }

@@ -58,7 +58,8 @@ pub struct ConflictWrite {
     pub change: &'static str,
     /// The field of a hash, or the member of a set or sorted set.
     pub field: Option<Vec<u8>>,
-    /// The value, if it has one. A score, a count and the end of a TTL (in Unix milliseconds) are decimal.
+    /// The value, if it has one. A score, a count and the end of a TTL (in Unix milliseconds) are decimal. A count is its
+    /// node's total, with increments that did not lose, so it must not be added again.
     pub value: Option<Vec<u8>>,
     /// Why the value is missing or incomplete.
     pub omitted: Option<Omitted>,

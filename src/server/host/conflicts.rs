@@ -25,15 +25,13 @@ pub(crate) struct Conflicts {
 
 impl Host {
     /// Keeps what a replica has just seen lose.
-    pub(crate) fn record_losses(&self, shard: &Shard, Lost { records, skipped }: Lost) {
+    pub(crate) fn record_losses(&self, shard: &Shard, Lost { records, skipped, ttls }: Lost) {
         let (now, limit) = (wall(), self.memory.limit());
         let conflicts = &mut *self.conflicts.lock();
+        conflicts.is_changed |= !records.is_empty() || !ttls.is_empty();
+        ttls.iter().for_each(|(key, stamp, end)| conflicts.records.add_ttl(key, *stamp, *end));
         for (mut record, is_own) in records {
             record.at = now;
-            // Until a TTL ends, the write that it applies to has lost nothing.
-            if record.winner.deadline() > Some(now) && record.loser.has_value() {
-                continue;
-            }
             if is_own && record.loser.has_value() {
                 let count = conflicts.unreported.as_ref().map_or(0, |(count, _)| *count);
                 conflicts.unreported = Some((count + 1, record.key.clone()));
@@ -44,6 +42,5 @@ impl Host {
             conflicts.records.add(record, limit);
         }
         conflicts.records.dropped += skipped;
-        conflicts.is_changed = true;
     }
 }

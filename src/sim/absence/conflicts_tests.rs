@@ -12,6 +12,7 @@ use std::time::Duration;
 use super::lan::{Conditions, DAYS, HOME, Lan, OFFICE, SECOND, SERVERS};
 use crate::protocol::cell::{Content, Field};
 use crate::protocol::cluster::layout::Layout;
+use crate::protocol::model::conflict::Record;
 use crate::protocol::operation::Mode;
 use crate::protocol::shard::Shard;
 use crate::protocol::stamp::{Dot, Stamp};
@@ -47,6 +48,8 @@ struct History {
 pub(super) struct Witness {
     keys: BTreeMap<String, History>,
     layout: Option<Layout>,
+    /// What all nodes have recorded.
+    pub(super) records: Vec<Record>,
 }
 
 fn covers((_, field): &Name, (_, other): &Name) -> bool {
@@ -92,6 +95,7 @@ impl History {
 impl Witness {
     pub(super) fn observe(&mut self, world: &World, node: usize) {
         let records = Vec::from_iter(world.effects.lost.iter().flat_map(|it| &it.records));
+        self.records.extend(records.iter().map(|(it, _)| it.clone()));
         for (key, history) in &mut self.keys {
             let id = self.layout.unwrap_or(Layout::ONE).shard_of(key.as_bytes());
             let Some((.., shard)) = world.replicas().find(|it| (it.0, it.1) == (node, id)) else {

@@ -34,6 +34,8 @@ mod progress;
 mod random;
 #[cfg(test)]
 mod random_tests;
+#[cfg(test)]
+mod records_tests;
 mod redis;
 #[cfg(test)]
 mod stories_tests;

@@ -11,6 +11,7 @@ import { versionLines } from "./inspect.js";
 /** @typedef {{key: string, database: number, winner: Write, loser: Write, seen_at: string, ago_ms: number}} Conflict */
 
 const SHOWN_MAX = 20;
+const TEXT_LENGTH_MAX = 256;
 const REFRESH_MS = 1000;
 const RETRY_MS = 10_000;
 
@@ -34,7 +35,7 @@ export class ConflictsPanel {
     this.#rows = new KeyedList(byId("conflict-list"), (identity) => {
       /** @type {Conflict} */
       const { key, database, winner, loser } = JSON.parse(identity);
-      const button = html("button", "key", isolated(key));
+      const button = html("button", "key", isolated(start(key)));
       button.title = "Inspect this key";
       button.onclick = () => onInspect(key);
       button.disabled = database > 0;
@@ -86,15 +87,24 @@ export class ConflictsPanel {
   }
 }
 
+/** A key or field can have 64 kB. @param {string} text */
+function start(text) {
+  const characters = [...text];
+  return characters.length > TEXT_LENGTH_MAX ? `${characters.slice(0, TEXT_LENGTH_MAX).join("")}…` : text;
+}
+
 /** What a write did: a string's value, or else the command with its field and value. @param {Write} write */
 function writeLine({ change, field, value, omitted }) {
   const line = html("p", "written");
   if (omitted === "expired") line.append(html("span", "hint", "No longer known: its TTL has ended"));
   else if (change === "none" && value === null) line.append(html("span", "hint", "The key expired"));
-  else {
+  else if (change === "incrby") {
+    const advice = html("span", "hint", "(also from before the conflict: do not add it again)");
+    line.append(html("span", "hint", "This node's total"), " ", html("code", "value", isolated(value ?? "")), " ", advice);
+  } else {
     if (change !== "set") line.append(html("span", "hint", change.toUpperCase()), " ");
     const shown = change === "expire" ? new Date(Number(value)).toLocaleString() : value;
-    for (const text of [field, shown]) if (text !== null) line.append(html("code", "value", isolated(text)), " ");
+    for (const text of [field, shown]) if (text !== null) line.append(html("code", "value", isolated(start(text))), " ");
     if (omitted) line.append(html("span", "hint", "shortened"));
   }
   return line;

@@ -1,0 +1,116 @@
+//! Decides which of two concurrent writes a reader has lost, if any. The winner is what a read shows instead.
+
+use super::losses::side_of;
+use super::shown::Shown;
+use super::view::{CellView, View};
+use super::{Kind, Store};
+use crate::protocol::model::conflict::{Record, Side};
+use crate::protocol::model::number;
+use crate::protocol::model::role::{self, Role};
+use crate::protocol::model::stamp::Dot;
+use crate::protocol::model::time::WallTime;
+
+/// The longest list that is searched for an element with the value of a deleted one.
+const SEARCHED_ELEMENTS_MAX: usize = 1_024;
+
+/// A key as a read finds it.
+struct Reading<'a> {
+    entry: &'a View<'a>,
+    shown: Shown<'a>,
+}
+
+impl Store {
+    /// Turns a pair of concurrent writes into the record of a loss. `None` if a read shows the effects of both.
+    pub(super) fn judge(&self, mut pair: Record, now: WallTime) -> Option<Record> {
+        let Some(entry) = self.map.get(&pair.key) else { return Some(pair) };
+        let entry = &entry.view();
+        // An expiry takes something from a write only if the other write has set that TTL.
+        let has_ttl = pair.winner.deadline().or(pair.loser.deadline()).is_some();
+        let reading = Reading {
+            entry,
+            shown: Shown::of(Some(entry), if has_ttl { now } else { WallTime(0) }),
+        };
+        if reading.shows(&pair.loser) {
+            if !reading.keeps(&pair.loser) || reading.shows(&pair.winner) {
+                return None;
+            }
+            std::mem::swap(&mut pair.winner, &mut pair.loser);
+            pair.was_held = !pair.was_held;
+        }
+        pair.winner = reading.winner(pair.winner, &pair.loser)?;
+        let deadline = entry.deadline().map(WallTime);
+        pair.winner.expires = deadline.or(pair.winner.expires);
+        if !pair.winner.field.is_whole_key() {
+            pair.loser.expires = pair.loser.expires.or(deadline);
+        }
+        Some(pair)
+    }
+}
+
+impl Reading<'_> {
+    /// Whether the store still has the write's cell.
+    fn keeps(&self, side: &Side) -> bool {
+        self.entry.cell(&side.field).is_some_and(|it| it.dot() == side.dot())
+    }
+
+    /// Whether a read shows the write's effect, whichever cell has it.
+    fn shows(&self, Side { field, content, .. }: &Side) -> bool {
+        let (entry, kind, value) = (self.entry, self.shown.kind(), content.value());
+        if field.is_whole_key() {
+            let Some(value) = value else { return kind.is_none() };
+            let is_base = entry.live(Role::Count) == 0 || number::integer(value).is_some();
+            return kind == Some(Kind::Text) && entry.string() == Some(value) && is_base;
+        }
+        let of_role = Role::of(field);
+        let is_of_type = kind.map(Kind::role) == Some(of_role);
+        let held = entry.cell(field).and_then(|it| it.value());
+        match (of_role, value) {
+            (Role::End, _) => true,
+            (Role::Deadline, _) => kind.is_none() || held == value,
+            (Role::Set, _) => {
+                (is_of_type && self.shown.has_member(role::set_prefix_of(field))) == value.is_some()
+            }
+            (_, None) => !is_of_type || held.is_none(),
+            _ if !is_of_type => false,
+            (Role::Count, _) => held.is_some(),
+            // A list that was deleted and written again has its elements at other positions.
+            (Role::List, _) if entry.cell(field).is_none() => {
+                entry.live(Role::List) <= SEARCHED_ELEMENTS_MAX
+                    && entry.elements(Role::List).any(|it| it.value() == value)
+            }
+            _ => held == value,
+        }
+    }
+
+    /// What a read shows instead of `loser`, which has met `other`. `None` if the loser's own writer has caused that.
+    fn winner(&self, other: Side, loser: &Side) -> Option<Side> {
+        let Some(kind) = self.shown.kind() else { return Some(other) };
+        let is_shown = |cell: &CellView<'_>| {
+            let field = cell.field();
+            cell.shows()
+                && kind.role() == if field.is_whole_key() { Role::Count } else { Role::of(&field) }
+        };
+        let is_concurrent = |cell: &CellView<'_>| {
+            let ((seen, known), dot) = (cell.context(), loser.dot());
+            let successor = Dot { seq: dot.seq.saturating_add(1), ..dot };
+            let is_rewritten = loser.content.value().is_none() && known.contains(successor);
+            cell.dot().origin != dot.origin && !seen.contains(dot) && !is_rewritten
+        };
+        let fits = |cell: &CellView<'_>| is_shown(cell) && is_concurrent(cell);
+        if self.keeps(loser) {
+            let met = self.entry.cell(&other.field).filter(|it| !it.field().is_whole_key());
+            let elements = std::iter::once_with(|| self.entry.elements(kind.role())).flatten();
+            return met
+                .into_iter()
+                .chain(elements)
+                .chain(self.entry.whole())
+                .find(fits)
+                .map(side_of);
+        }
+        // The other writer has deleted the key, and may have written the loser's element again.
+        let is_delete = other.field.is_whole_key() && other.content.value().is_none();
+        let again = self.entry.cell(&loser.field).filter(|it| is_delete && fits(it));
+        let again = again.filter(|it| it.dot().origin == other.stamp.origin);
+        Some(again.map_or(other, side_of))
+    }
+}

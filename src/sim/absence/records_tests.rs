@@ -1,0 +1,238 @@
+//! A record of a conflict means that a reader lost something. These tests judge records by what whole reads return.
+
+use std::collections::BTreeMap;
+
+use super::command::{Contents, Type};
+use super::lan::{Conditions, DAYS, HOME, Lan, OFFICE, SECOND, SERVERS};
+use super::oracle::{contents, serving};
+use super::stories_tests::LAPTOP;
+use crate::protocol::change::Told;
+use crate::protocol::cluster::layout::Layout;
+use crate::protocol::model::conflict::Side;
+use crate::sim::records::text;
+
+const NODES: usize = SERVERS + 2;
+
+/// What a key holds before the cut.
+const BEFORE: [&str; 7] =
+    ["", "SET old", "INCRBY 100", "HSET f old g old", "SADD old", "RPUSH old", "ZADD 9 m"];
+
+/// What one side then does. `#` is 1 at the laptop and 2 at the office.
+const WRITES: [&str; 13] = [
+    "SET same",
+    "SET v#",
+    "SET #",
+    "INCRBY #000",
+    "DEL",
+    "HSET f same",
+    "HSET f v#",
+    "HSET f# v",
+    "HDEL f",
+    "SADD m#",
+    "RPUSH e#",
+    "ZADD 5 m",
+    "ZADD # m",
+];
+
+fn lan(layout: Option<Layout>, seed: u64) -> Lan {
+    Lan::new(Conditions { layout, seed, is_hurried: true, ..Conditions::default() })
+}
+
+fn layouts() -> [Option<Layout>; 2] {
+    [None, Layout::new(2, NODES).ok()]
+}
+
+impl Lan {
+    /// Sends commands that lack their key.
+    fn write(&mut self, node: usize, key: &str, commands: &[&str]) {
+        for command in commands.iter().filter(|it| !it.is_empty()) {
+            let (name, rest) = command.split_once(' ').unwrap_or((command, ""));
+            self.unmodelled(node, &[format!("{name} {key} {rest}").trim_end()]);
+        }
+    }
+
+    fn read(&self, node: usize, key: &str) -> Contents {
+        let (_, shard) = serving(&self.world, key).find(|(at, _)| *at == node).unwrap();
+        contents(shard, key, self.wall())
+    }
+
+    /// For each key, the commands of each record: "winner > loser".
+    fn listed(&self) -> BTreeMap<String, Vec<String>> {
+        let name = |side: &Side| Told::of(&side.field, &side.content).change;
+        let distinct = self.witness.records.iter().map(|it| ((it.key.clone(), it.loser.dot()), it));
+        let mut listed = BTreeMap::<_, Vec<_>>::new();
+        for ((key, _), it) in BTreeMap::from_iter(distinct) {
+            let pair = format!("{} > {}", name(&it.winner), name(&it.loser));
+            listed.entry(text(&key)).or_default().push(pair);
+        }
+        listed
+    }
+}
+
+/// Whether a reader of `read` sees the effect of a command.
+fn shows(read: &Contents, command: &str) -> bool {
+    let has = |of, item: &str| read.of == Some(of) && read.value.split(' ').any(|it| it == item);
+    let number = read.value.parse::<i64>().ok().filter(|_| read.of == Some(Type::String));
+    let is_part = |part: i64| number.is_some_and(|it| it / 1_000 & part != 0);
+    match Vec::from_iter(command.split(' '))[..] {
+        ["SET", value] => {
+            has(Type::String, value) || number.is_some_and(|it| Ok(it % 1_000) == value.parse())
+        }
+        ["INCRBY", by] => is_part(by.parse::<i64>().unwrap() / 1_000),
+        ["DEL"] => read.of.is_none(),
+        ["HSET", field, value] => has(Type::Hash, &format!("{field}={value}")),
+        ["HDEL", field] => {
+            read.of != Some(Type::Hash) || !read.value.contains(&format!("{field}="))
+        }
+        ["SADD", member] => has(Type::Set, member),
+        ["RPUSH", element] => has(Type::List, element),
+        ["ZADD", score, member] => has(Type::Sorted, &format!("{member}={score}")),
+        _ => unreachable!("{command}"),
+    }
+}
+
+/// Every pair of writes meets on every type of key, after restarts and a fold.
+fn assert_lists_what_readers_lost(layout: Option<Layout>, ahead: usize) {
+    let mut lan = lan(layout, 1);
+    let pairs = WRITES.into_iter().flat_map(|one| WRITES.map(|other| [one, other]));
+    let cases = Vec::from_iter(pairs.flat_map(|pair| BEFORE.map(|before| (before, pair))));
+    let key = |number: usize| format!("k{number}");
+    for (number, (before, _)) in cases.iter().enumerate() {
+        lan.write(number % NODES, &key(number), &[before]);
+    }
+    [0, LAPTOP].into_iter().for_each(|node| lan.restart(node));
+    lan.pass(DAYS);
+    lan.leave(&[LAPTOP]);
+    (0..5_000).for_each(|it| lan.write(ahead, &format!("busy{}", it % 16), &["SET 1"]));
+    let mut written = Vec::new();
+    for (number, (_, pair)) in cases.iter().enumerate() {
+        let sides = [(LAPTOP, pair[0].replace('#', "1")), (0, pair[1].replace('#', "2"))];
+        written.push(sides.map(|(node, command)| {
+            let before = lan.read(node, &key(number));
+            lan.write(node, &key(number), &[&command]);
+            (lan.read(node, &key(number)) != before).then_some(command)
+        }));
+    }
+    lan.restart(0);
+    lan.meet();
+    let (listed, mut faults, mut lost) = (lan.listed(), Vec::new(), 0);
+    for (number, ((before, _), sides)) in cases.iter().zip(&written).enumerate() {
+        let read = lan.read(1, &key(number));
+        let name = |it: &str| it.split(' ').next().unwrap().to_lowercase();
+        let expected = match sides {
+            [Some(one), Some(other)] => [(one, other), (other, one)]
+                .into_iter()
+                .filter(|(_, loser)| !shows(&read, loser))
+                .map(|(winner, loser)| format!("{} > {}", name(winner), name(loser)))
+                .collect(),
+            _ => Vec::new(),
+        };
+        lost += expected.len();
+        let found = listed.get(&key(number)).cloned().unwrap_or_default();
+        if found != expected {
+            faults.push(format!("{before}: {sides:?} reads {read:?}, and lists {found:?}"));
+        }
+    }
+    assert!(faults.is_empty() && lost > 200, "{lost} lost\n{}", faults.join("\n"));
+}
+
+#[test]
+fn a_write_is_listed_exactly_if_a_reader_misses_it() {
+    assert_lists_what_readers_lost(None, 0);
+}
+
+#[test]
+#[ignore = "needs the optimised build of tests/run"]
+fn the_same_is_listed_whoever_is_ahead_and_with_shards() {
+    let [plain, sharded] = layouts();
+    for (layout, ahead) in [(plain, LAPTOP), (sharded, 0), (sharded, LAPTOP)] {
+        assert_lists_what_readers_lost(layout, ahead);
+    }
+}
+
+#[test]
+fn a_script_that_ran_on_both_sides_lists_only_its_difference() {
+    let fields = String::from_iter((0..12).map(|it| format!(" f{it} v")));
+    let [hash, other] = ["v", "edited"].map(|last| format!("HSET{fields} last {last}"));
+    let rows: [(&str, &[&str], &[&str]); 5] = [
+        ("string", &["DEL", "SET v"], &["DEL", "SET v"]),
+        ("hash", &["DEL", &hash], &["DEL", &hash]),
+        ("set", &["DEL", "SADD a b"], &["DEL", "SADD a b"]),
+        ("edited", &["DEL", &other], &["DEL", &hash]),
+        ("hidden", &["SET text"], &["HDEL f0", "HSET f1 new"]),
+    ];
+    let mut lan = lan(None, 1);
+    rows.iter().for_each(|(key, ..)| lan.write(1, key, &[&hash]));
+    lan.meet();
+    lan.leave(&[LAPTOP]);
+    (0..200).for_each(|_| lan.write(0, "busy", &["SET 1"]));
+    for (key, laptop, office) in rows {
+        lan.write(LAPTOP, key, laptop);
+        lan.write(0, key, office);
+    }
+    lan.meet();
+    let expected = [("edited", "hset > hset"), ("hidden", "hset > set")];
+    let expected = expected.map(|(key, pair)| (key.to_owned(), vec![pair.to_owned()]));
+    assert_eq!(lan.listed(), BTreeMap::from(expected));
+}
+
+/// Each write reaches all that are present before the next. A laptop that is away writes nothing.
+fn one_writer_at_a_time(seed: u64) -> (u64, BTreeMap<String, Vec<String>>) {
+    let (mut lan, mut rng) =
+        (lan(layouts()[seed as usize % 2], seed), fastrand::Rng::with_seed(seed));
+    for step in 0..400 {
+        let (node, laptop) = (rng.usize(..NODES), rng.usize(SERVERS..NODES));
+        let draw = rng.u8(..100);
+        match draw {
+            0..84 if lan.places[node] == OFFICE => {
+                let command =
+                    WRITES[rng.usize(..WRITES.len())].replace('#', &(1 + step % 7).to_string());
+                let command = if rng.u8(..5) == 0 { "DEL" } else { &command };
+                let key = format!("k{}", rng.u8(..6));
+                eprintln!("DIAG {seed}    {key} {command}");
+                lan.write(node, &key, &[command]);
+                lan.pass(SECOND / [20, 20, 1][rng.usize(..3)]);
+            }
+            0..84 => {}
+            84..88 => lan.carry(&[laptop], HOME),
+            88..91 => lan.meet(),
+            91..97 => {
+                lan.restart(node);
+                lan.pass(3 * SECOND);
+            }
+            _ => lan.pass(DAYS / 2),
+        }
+    }
+    lan.meet();
+    assert_eq!(lan.verdict().fault.map(|it| it.what), None);
+    (lan.verdict().conflicts, lan.listed())
+}
+
+#[test]
+#[ignore = "needs the optimised build of tests/run"]
+fn one_writer_at_a_time_causes_no_conflict() {
+    let found = (0..12).map(|seed| (seed, one_writer_at_a_time(seed)));
+    let found = Vec::from_iter(found.filter(|(_, it)| *it != (0, BTreeMap::new())));
+    assert_eq!(found, []);
+}
+
+#[test]
+fn restarts_and_folds_invent_no_conflict() {
+    let mut lan = lan(None, 1);
+    lan.write(LAPTOP, "note", &["SET old"]);
+    for _ in 0..3 {
+        lan.write(LAPTOP, "count", &["INCRBY 1"]);
+        lan.restart(LAPTOP);
+        lan.meet();
+    }
+    lan.pass(DAYS);
+    assert!(lan.world.shard(0).unwrap().state().fold().is_some());
+    lan.carry(&[LAPTOP], HOME);
+    lan.pass(2 * SECOND);
+    lan.write(0, "note", &["SET new"]);
+    lan.pass(SECOND);
+    (0..SERVERS + 2).filter(|it| *it != LAPTOP).for_each(|node| lan.restart(node));
+    lan.pass(3 * SECOND);
+    lan.meet();
+    assert_eq!((lan.verdict().conflicts, lan.listed()), (0, BTreeMap::new()));
+}
