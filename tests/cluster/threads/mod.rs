@@ -10,6 +10,7 @@ mod effects;
 mod history;
 mod model;
 mod ordering;
+mod pipelines;
 mod snapshots;
 mod starvation;
 
