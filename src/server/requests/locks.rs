@@ -155,7 +155,6 @@ impl<'a> Locks<'a> {
 
     /// The same for a read, which must not pass a writer that has waited for the last one.
     pub(super) fn lock_to_read(&mut self, own: Own<'a>) -> Option<&mut ShardGuard<'a>> {
-        self.yield_to_siblings();
         let Replica { turns, host, .. } = own.replica;
         while !self.holds(own) {
             if !turns.is_for_writers(host) {
