@@ -2,7 +2,7 @@
 //!
 //! Without a layout the list has one entry, the *home* replica, which takes all requests. With a layout the home
 //! replica is the control shard, and `partition` adds the data replicas and the routes. Every output is carried out
-//! in the server's order: append, send, reply, emit events, set the timer.
+//! in the server's order: append, send, emit events, reply, set the timer.
 
 mod connection;
 mod partition;

@@ -54,41 +54,24 @@ impl Session {
         {
             return Ok(Next::Go);
         }
-        // After a refusal, what follows has nothing to wait for: reads go on while writes are refused.
-        if self.perform(shared, batch, client, access, call, replies)? {
-            self.under_way = under_way;
-            self.under_way.has_select = self.card.database() != database;
-        }
-        Ok(Next::Go)
-    }
-
-    /// Submits the request's task. Returns whether its reply comes later.
-    #[inline]
-    fn perform(
-        &mut self,
-        shared: &Shared,
-        batch: &mut Batch<'_>,
-        client: Client,
-        access: Access,
-        call: Call<'_, '_>,
-        replies: &mut Replies,
-    ) -> Result<bool, Busy> {
-        match access {
+        let is_later = match access {
             Access::Transaction => self.exec(shared, batch, client, replies),
             Access::Watch => {
                 let context = self.context(batch);
                 self.transaction.watch(shared, batch, client, context, call.arguments, replies)
             }
-            _ => {
-                let submit = |session: &mut Self,
-                              batch: &mut Batch<'_>,
-                              task: &Task<'_>,
-                              replies: &mut Replies| {
+            _ => self
+                .with_task(shared, batch, call, replies, |session, batch, task, replies| {
                     session.operate(shared, batch, client, task, replies)
-                };
-                self.with_task(shared, batch, call, replies, submit).unwrap_or(Ok(false))
-            }
+                })
+                .unwrap_or(Ok(false)),
+        };
+        // After a refusal, what follows has nothing to wait for: reads go on while writes are refused.
+        if is_later? {
+            self.under_way = under_way;
+            self.under_way.has_select = self.card.database() != database;
         }
+        Ok(Next::Go)
     }
 
     /// What this connection adds to a task.

@@ -24,7 +24,6 @@ use super::{Guarded, Replica};
 use crate::net::Cork;
 use crate::protocol::boundary::{Input, Output, Reply, Request};
 use crate::protocol::cell::Key;
-use crate::protocol::command::task::{Step, Task};
 use crate::protocol::shard::Shard;
 use crate::protocol::stamp::Dot;
 use crate::protocol::store::Kind;
@@ -185,12 +184,6 @@ impl<'a> ShardGuard<'a> {
             None => {}
         }
         outcome
-    }
-
-    /// Whether a task's outcome is certain to come at once, so that it needs no token.
-    #[inline]
-    pub(crate) fn answers_at_once(&self, task: &Task<'_>) -> bool {
-        self.is_direct() && !matches!(task.step, Step::Wait(_))
     }
 
     /// See [`Shard::set`].

@@ -217,10 +217,12 @@ impl<'a> Batch<'a> {
         self.uses += 1;
         let is_next = std::mem::replace(&mut self.client, client.id) != client.id;
         let (guard, moment) = self.lock_at(own)?;
-        if is_next && !guard.is_direct() {
+        // The mode cannot change while the lock is held.
+        let is_queued = !guard.is_direct() || matches!(task.step, Step::Wait(_));
+        if is_next && is_queued {
             guard.change(|shard, _, _| shard.next_client());
         }
-        let token = if guard.answers_at_once(task) { Token::default() } else { token() };
+        let token = if is_queued { token() } else { Token::default() };
         let submission =
             Submission { in_order: client.is_writing, ..Submission::new(token, task, moment) };
         Ok(Submitted::new(token, guard.submit(submission)))
