@@ -92,9 +92,8 @@ impl Node {
     pub fn get(&self, key: impl AsRef<[u8]>) -> Option<Vec<u8>> {
         let (key, now) = (key.as_ref(), wall());
         let replica = self.replicas().of_key(key)?;
-        replica.read(key, |reader, limit| {
-            reader.text_within(limit, key, now, |it| it.string().map(<[u8]>::to_vec))
-        })
+        // A large value takes no lock either: a listener's callback, which runs under that lock, may call this.
+        replica.read(key, |reader, _| reader.string(key, now, |value| value.map(<[u8]>::to_vec)))
     }
 
     /// Reads at one instant, so that no write is seen in part. `read` may be called more than once.
