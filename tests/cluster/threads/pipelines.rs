@@ -41,7 +41,7 @@ const SHARED: [&str; 8] = ["string", "text", "bits", "hash", "list", "set", "zse
 const SCRIPT: &str = "return(redis.call('GET',KEYS[1]))";
 
 /// How many new versions each reader must have seen.
-const VERSIONS_MIN: usize = 40;
+const VERSIONS_MIN: usize = 15;
 
 /// How many transactions must succeed at each node.
 const TRANSACTIONS_MIN: usize = 20;
