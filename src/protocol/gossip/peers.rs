@@ -22,6 +22,7 @@ use std::time::Duration;
 use crate::protocol::model::digest::DigestHash;
 use crate::protocol::model::id::{NodeId, Origin};
 use crate::protocol::model::slack::Slack;
+use crate::protocol::model::stamp::Dot;
 use crate::protocol::model::time::Time;
 use crate::protocol::model::version::VersionVector;
 use crate::protocol::wire::member::Clearance;
@@ -179,6 +180,12 @@ impl Peers {
     /// Whether a live peer has had a handshake from this origin.
     pub(crate) fn knows(&self, peer: NodeId, origin: Origin) -> bool {
         self.live(peer).is_some_and(|link| link.knows_as == Some(origin))
+    }
+
+    /// Whether a peer held both dots when its link opened, as far as [`Peer::held`] tells.
+    pub(crate) fn held_both(&self, one: Dot, other: Dot) -> bool {
+        let mut links = self.ids().filter_map(|peer| self.live(peer));
+        links.any(|link| link.held.contains(one) && link.held.contains(other))
     }
 
     /// A live peer, to be changed.

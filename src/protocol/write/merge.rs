@@ -119,12 +119,16 @@ impl WritePath<'_> {
             match merged {
                 Merged::Won { lost } => {
                     for loser in lost {
-                        if !loser.is_deletion
-                            || !self.collection.had_collected(self.state, dot, loser.dot)
-                        {
+                        let was_seen = loser.is_deletion
+                            && self.collection.had_collected(self.state, dot, loser.dot);
+                        if !was_seen {
                             let (high, low) = (stamp.max(loser.stamp), stamp.min(loser.stamp));
                             self.state.conflict(key.clone(), field.clone(), high, low, output);
-                        } else {
+                        }
+                        // Only the first replica to get both knows whether the writer had collected the delete.
+                        if was_seen
+                            || loser.is_deletion && self.gossip.peers().held_both(dot, loser.dot)
+                        {
                             self.state.store_mut().withdraw_loss(loser.dot);
                         }
                     }
