@@ -73,7 +73,7 @@ impl Lan {
 fn shows(read: &Contents, command: &str) -> bool {
     let has = |of, item: &str| read.of == Some(of) && read.value.split(' ').any(|it| it == item);
     let number = read.value.parse::<i64>().ok().filter(|_| read.of == Some(Type::String));
-    let is_part = |part: i64| number.is_some_and(|it| it / 1_000 & part != 0);
+    let is_part = |part: i64| number.is_some_and(|it| (it / 1_000) & part != 0);
     match Vec::from_iter(command.split(' '))[..] {
         ["SET", value] => {
             has(Type::String, value) || number.is_some_and(|it| Ok(it % 1_000) == value.parse())
