@@ -288,6 +288,7 @@ pub(super) fn tls_configs(
     secret: &Secret,
     second: Option<&Secret>,
     identity: &NodeIdentity,
+    has_aes: bool,
 ) -> Result<TlsConfigs, IdentityError> {
     let tls = |error: &dyn fmt::Display| IdentityError::Tls(error.to_string());
     let authorities = std::iter::once(secret).chain(second).map(Secret::authority);
@@ -302,7 +303,7 @@ pub(super) fn tls_configs(
         roots.add(authority.der().clone()).map_err(|error| tls(&error))?;
     }
     let roots = Arc::new(roots);
-    let provider = crypto();
+    let provider = crypto(has_aes);
 
     let verifier = rustls::server::WebPkiClientVerifier::builder_with_provider(
         Arc::clone(&roots),
@@ -317,6 +318,8 @@ pub(super) fn tls_configs(
         .with_single_cert(chain.clone(), private_key())
         .map_err(|error| tls(&error))?;
     server.alpn_protocols = vec![ALPN.to_vec()];
+    // So the side without AES instructions decides, whichever of the two dials.
+    server.ignore_client_order = !has_aes;
     server.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
     server.send_tls13_tickets = 0;
     server.max_early_data_size = 0;
@@ -338,7 +341,7 @@ pub(super) fn tls_configs(
 pub(super) fn tls_of_a_stranger(secret: &Secret) -> rustls::ClientConfig {
     let mut roots = rustls::RootCertStore::empty();
     roots.add(secret.authority().unwrap().der().clone()).unwrap();
-    let mut client = rustls::ClientConfig::builder_with_provider(crypto())
+    let mut client = rustls::ClientConfig::builder_with_provider(crypto(true))
         .with_protocol_versions(&[&rustls::version::TLS13])
         .unwrap()
         .with_root_certificates(roots)
@@ -356,14 +359,15 @@ pub(super) fn node_id_of_certificate(der: &CertificateDer<'_>) -> Result<NodeId,
     Ok(node_id_of_key(&certificate.subject_public_key_info()))
 }
 
-/// The cryptography in use: ring's, with AES-128 first, which is the fastest where the processor
-/// helps and strong enough everywhere.
-fn crypto() -> Arc<CryptoProvider> {
-    let cipher_suites = vec![
+/// The cryptography in use: ring's, with the fastest cipher first. That is AES-128 on a processor that `has_aes`
+/// instructions, and ChaCha20 on others.
+fn crypto(has_aes: bool) -> Arc<CryptoProvider> {
+    let mut cipher_suites = vec![
         provider::cipher_suite::TLS13_AES_128_GCM_SHA256,
         provider::cipher_suite::TLS13_AES_256_GCM_SHA384,
-        provider::cipher_suite::TLS13_CHACHA20_POLY1305_SHA256,
     ];
+    let at = if has_aes { cipher_suites.len() } else { 0 };
+    cipher_suites.insert(at, provider::cipher_suite::TLS13_CHACHA20_POLY1305_SHA256);
     // rustls deprecates this because ring has no post-quantum key exchange.
     #[allow(deprecated, reason = "the only constructor of the ring provider")]
     let defaults = provider::default_provider();
@@ -590,5 +594,26 @@ mod tests {
         let key_of = |secret: &Secret| secret.authority().unwrap().key().serialize_der();
         assert_eq!(key_of(&Secret([1; 32])), key_of(&Secret([1; 32])));
         assert_ne!(key_of(&Secret([1; 32])), key_of(&Secret([2; 32])));
+    }
+
+    #[test]
+    fn a_link_uses_chacha20_if_either_side_lacks_aes_instructions() {
+        use rustls::CipherSuite::{TLS13_AES_128_GCM_SHA256, TLS13_CHACHA20_POLY1305_SHA256};
+        let (secret, identity) = (Secret::generate().unwrap(), NodeIdentity::fresh().unwrap());
+        let configs = |has_aes| tls_configs(&secret, None, &identity, has_aes).unwrap();
+        for (dials, accepts) in [(true, true), (true, false), (false, true), (false, false)] {
+            let name = SERVER_NAME.try_into().unwrap();
+            let client = rustls::ClientConnection::new(configs(dials).client.into(), name);
+            let mut hello = Vec::new();
+            client.unwrap().write_tls(&mut hello).unwrap();
+            let mut server = rustls::ServerConnection::new(configs(accepts).server.into()).unwrap();
+            server.read_tls(&mut hello.as_slice()).unwrap();
+            server.process_new_packets().unwrap();
+            let expected = match dials && accepts {
+                true => TLS13_AES_128_GCM_SHA256,
+                false => TLS13_CHACHA20_POLY1305_SHA256,
+            };
+            assert_eq!(server.negotiated_cipher_suite().unwrap().suite(), expected);
+        }
     }
 }

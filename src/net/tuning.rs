@@ -114,7 +114,7 @@ pub(super) fn quic_configs(
     identity: &NodeIdentity,
     emulated: bool,
 ) -> Result<QuicConfigs, IdentityError> {
-    let tls = tls_configs(secret, second, identity)?;
+    let tls = tls_configs(secret, second, identity, crate::system::has_aes_instructions())?;
     let no_suite =
         |error: quinn::crypto::rustls::NoInitialCipherSuite| IdentityError::Tls(error.to_string());
     let client = Arc::new(QuicClientConfig::try_from(tls.client).map_err(no_suite)?);
