@@ -325,6 +325,7 @@ fn is_portable(file: &str, text: &str) -> Vec<String> {
     }
     if room_of(file).is_some_and(|room| room != "system") && !file.contains("tests") {
         banned.extend(["std::os::", "target_os", "(unix)", "(windows)", "rustix::", "windows_sys"]);
+        banned.extend([".sync_all(", ".sync_data("]);
     }
     let code = without_tests(&code(text));
     banned.retain(|word| code.contains(word));

@@ -188,10 +188,11 @@ impl Target {
     fn finish(mut self) -> Result<(), Failed> {
         let (finished, path) = match &mut self {
             Self::File { file, temporary, path } => {
-                let renamed = file.sync_all().and_then(|()| system::rename(&*temporary, &*path));
+                let renamed =
+                    system::sync_all(file).and_then(|()| system::rename(&*temporary, &*path));
                 if renamed.is_ok() {
                     // Windows stores a rename with the file, and Unix with its directory.
-                    file.sync_all()
+                    system::sync_all(file)
                         .and_then(|()| system::sync_parent(path))
                         .map_err(|source| Failed::Sync { path: path.clone(), source })?;
                 }

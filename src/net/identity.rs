@@ -167,7 +167,7 @@ impl Secret {
         let write = || -> std::io::Result<()> {
             let mut file = system::create_secret(path)?;
             file.write_all(self.to_file_text().as_bytes())?;
-            file.sync_all()?;
+            system::sync_all(&file)?;
             system::sync_parent(path)
         };
         write().map_err(|source| IdentityError::File {

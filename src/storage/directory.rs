@@ -502,7 +502,7 @@ pub(super) fn set_aside(directory: &Path, names: &[&str]) -> Result<PathBuf, Sto
 fn write_whole(path: &Path, bytes: &[u8]) -> Result<(), StorageError> {
     let temporary = with_new_suffix(path);
     let result = create_private(&temporary).and_then(|mut file| {
-        let written = file.write_all(bytes).and_then(|()| file.sync_all());
+        let written = file.write_all(bytes).and_then(|()| system::sync_all(&file));
         written.map_err(|source| StorageError::io("write", &temporary, source))
     });
     let result = result.and_then(|()| {

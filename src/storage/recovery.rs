@@ -25,6 +25,7 @@ use super::frame::{
 };
 use super::segment::{Ending, is_shortened, is_zero, number_in, scan, segment_path, snapshot_path};
 use super::snapshot::{header_error, read_snapshot};
+use crate::system;
 
 /// The longest segment: the longest record needs no more, and files are read as a whole.
 pub const SEGMENT_BYTES_MAX: usize = PAYLOAD_BYTES_MAX + (1 << 20);
@@ -573,13 +574,13 @@ fn end_segment(directory: &Directory, number: u64, at: usize) -> Result<u64, Sto
     let end = frame::whole(Kind::Closed, &[], salt, at as u64, at as u32);
     let write = || {
         let mut file = OpenOptions::new().write(true).open(&path)?;
-        file.sync_all()?;
+        system::sync_all(&file)?;
         file.seek(SeekFrom::Start(at as u64))?;
         file.write_all(&end)?;
         // A short file without its end would be taken for one that somebody has shortened.
-        file.sync_data()?;
+        system::sync_data(&file)?;
         file.set_len((at + end.len()) as u64)?;
-        file.sync_all()?;
+        system::sync_all(&file)?;
         Ok((at + end.len()) as u64)
     };
     write().map_err(|source| StorageError::io("end", &path, source))

@@ -143,7 +143,7 @@ impl Segment {
     /// Makes durable what was written.
     pub(super) fn sync(&mut self) -> io::Result<()> {
         if self.synced < self.used {
-            self.file.sync_data()?;
+            system::sync_data(&self.file)?;
             // A file that the next start will not find syncs without an error.
             if self.is_gone() {
                 return Err(io::Error::other(
@@ -197,14 +197,14 @@ fn fill(mut file: &File, header: &FileHeader, bytes: usize) -> io::Result<()> {
         unsynced += piece.len();
         if unsynced >= step {
             let began = Instant::now();
-            file.sync_data()?;
+            system::sync_data(file)?;
             unsynced = 0;
             if began.elapsed() >= SLOW_SYNC {
                 step *= 2;
             }
         }
     }
-    file.sync_all()?;
+    system::sync_all(file)?;
     io::Seek::seek(&mut file, io::SeekFrom::Start(header.len() as u64))?;
     Ok(())
 }

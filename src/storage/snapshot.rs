@@ -29,6 +29,7 @@ use super::journal::{Journal, Position};
 use super::recovery::{Skipped, note};
 use super::segment::{number_in, snapshot_path};
 use super::window::Window;
+use crate::system;
 
 /// Frames are gathered up to this many bytes before they are written.
 const BUFFER_BYTES: usize = 1 << 20;
@@ -119,7 +120,8 @@ impl SnapshotWriter {
         let footer = [self.frames.to_le_bytes(), self.offset.to_le_bytes()].concat();
         self.push(Kind::Footer, &footer);
         self.flush()?;
-        self.file.sync_all().map_err(|source| StorageError::io("sync", &self.temporary, source))?;
+        system::sync_all(&self.file)
+            .map_err(|source| StorageError::io("sync", &self.temporary, source))?;
         crate::system::rename(&self.temporary, &self.path)
             .map_err(|source| StorageError::io("rename", &self.path, source))?;
         self.finished = true;
@@ -144,7 +146,7 @@ impl SnapshotWriter {
         self.buffer.clear();
         self.buffer.shrink_to(BUFFER_BYTES);
         if self.offset - self.synced >= SYNC_EVERY_BYTES {
-            self.file.sync_data().map_err(io_error)?;
+            system::sync_data(&self.file).map_err(io_error)?;
             self.synced = self.offset;
         }
         Ok(())

@@ -13,6 +13,7 @@ use std::time::Duration;
 use nix::sys::resource::{UsageWho, getrusage};
 use nix::sys::time::{TimeVal, TimeValLike};
 use rustix::event::{PollFd, PollFlags, poll};
+use rustix::io::Errno;
 use rustix::process::{Resource, Rlimit, geteuid, getrlimit, setrlimit};
 use socket2::Socket;
 
@@ -110,7 +111,27 @@ pub(crate) fn state_directory() -> Option<PathBuf> {
 
 /// Makes the creations, renames and deletions in a directory durable.
 pub(crate) fn sync_directory(path: &Path) -> io::Result<()> {
-    File::open(path)?.sync_all()
+    sync_all(&File::open(path)?)
+}
+
+/// Makes a file's content and metadata durable.
+pub(crate) fn sync_all(file: &File) -> io::Result<()> {
+    file.sync_all().or_else(|error| fall_back_to_fsync(file, error))
+}
+
+/// Makes a file's content and length durable.
+pub(crate) fn sync_data(file: &File) -> io::Result<()> {
+    file.sync_data().or_else(|error| fall_back_to_fsync(file, error))
+}
+
+/// On macOS, Rust syncs with `F_FULLFSYNC`, which some file systems lack, such as SMB. Any other error stands: a second
+/// sync could succeed although the data is lost.
+fn fall_back_to_fsync(file: &File, error: io::Error) -> io::Result<()> {
+    let unsupported = [Errno::NOTSUP, Errno::OPNOTSUPP, Errno::NOTTY, Errno::INVAL];
+    match Errno::from_io_error(&error).is_some_and(|it| unsupported.contains(&it)) {
+        true => Ok(rustix::io::retry_on_intr(|| rustix::fs::fsync(file))?),
+        false => Err(error),
+    }
 }
 
 /// Binds a socket that shares the port of `group`, and receives only what arrives for it on one interface.
@@ -223,4 +244,19 @@ impl Drop for ProcessGroup {
 /// Tells a file from another that has taken its path.
 pub(crate) fn file_id(file: &std::fs::Metadata) -> u64 {
     file.ino()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failed_sync_is_repeated_only_if_it_was_not_supported() {
+        let file = tempfile::tempfile().unwrap();
+        fall_back_to_fsync(&file, Errno::NOTSUP.into()).unwrap();
+        for code in [Errno::IO, Errno::NOSPC] {
+            let error = fall_back_to_fsync(&file, code.into()).unwrap_err();
+            assert_eq!(Errno::from_io_error(&error), Some(code));
+        }
+    }
 }

@@ -176,6 +176,16 @@ pub(crate) fn rename(from: impl AsRef<Path>, to: impl AsRef<Path>) -> io::Result
     OpenOptions::new().write(true).open(to).map_or(Ok(()), |file| file.sync_all())
 }
 
+/// Makes a file's content and metadata durable.
+pub(crate) fn sync_all(file: &File) -> io::Result<()> {
+    file.sync_all()
+}
+
+/// Makes a file's content and length durable.
+pub(crate) fn sync_data(file: &File) -> io::Result<()> {
+    file.sync_data()
+}
+
 /// Makes the creations, renames and deletions in a directory durable.
 pub(crate) fn sync_directory(path: &Path) -> io::Result<()> {
     // `FlushFileBuffers` needs write access, and only this flag opens a directory.

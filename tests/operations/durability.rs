@@ -299,6 +299,22 @@ fn none_keeps_nothing_but_the_others_do() {
     });
 }
 
+/// Here `fdatasync` stands in for the `F_FULLFSYNC` of macOS, which an SMB share refuses.
+#[test]
+fn a_sync_that_is_not_supported_falls_back_to_fsync() {
+    crate::common::needs::require("strace");
+    let words = |line: &str| line.split(' ').map(str::to_owned).collect();
+    let node = NodeProcess::launch(Launch {
+        name: "mac".to_owned(),
+        through: words(
+            "strace -D -f -qq -o /dev/null --trace=fdatasync --inject=fdatasync:error=EOPNOTSUPP",
+        ),
+        arguments: words("--listen 127.0.0.1:0 --resp 0 --http 0 --durability always"),
+        ..Launch::default()
+    });
+    assert_eq!(node.ask(&["SET", "k", "v"]).text(), "OK");
+}
+
 /// Two processes never share a directory; the second is told who has it.
 #[test]
 fn a_directory_has_one_owner() {
