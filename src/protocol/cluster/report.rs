@@ -42,7 +42,8 @@ pub(crate) struct Condition {
 pub(crate) struct ReplicaReport {
     pub(crate) keys: usize,
     pub(crate) cells: usize,
-    pub(crate) memory_bytes: usize,
+    /// A 32-bit node has to decode more than 4 GiB.
+    pub(crate) memory_bytes: u64,
     pub(crate) orphans: usize,
     pub(crate) summary: (DigestHash, Fingerprint),
     /// The progress of a long transfer to it.
@@ -84,7 +85,7 @@ impl ReplicaReport {
         Self {
             keys: shard.store().keys_shown(wall),
             cells: shard.store().cells(),
-            memory_bytes: shard.memory_bytes(),
+            memory_bytes: shard.memory_bytes() as u64,
             orphans: strong.orphans,
             summary: shard.summary(),
             percent: shard.progress().map(|it| it.percent()),

@@ -50,6 +50,7 @@ pub(crate) async fn serve(
             Done::Cleared
         }
         Command::Survey { dot, enough, within } => {
+            let enough = usize::try_from(enough).unwrap_or(usize::MAX);
             Done::Surveyed(replica.survey(dot, enough, within.min(SURVEY_TIME)).await)
         }
         Command::Hold(dot, within) => {

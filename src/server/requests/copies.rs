@@ -204,7 +204,7 @@ impl Requests {
         let replica = self.router.target(shard)?;
         let call = async {
             let _permit = self.surveys.0.acquire().await;
-            let survey = Command::Survey { dot, enough, within: within() };
+            let survey = Command::survey(dot, enough, within());
             self.home.host.command(replica, Some(shard), survey).await
         };
         let limit = time_left(deadline).saturating_add(GRACE_TIME).min(CALL_TIME);

@@ -50,7 +50,8 @@ pub(crate) enum Command {
     /// Asks a replica's peers about a write, until `enough` replicas hold it.
     Survey {
         dot: Dot,
-        enough: usize,
+        /// Up to 0.7.0, a 64-bit node sends `u64::MAX` for all.
+        enough: u64,
         within: Duration,
     },
     /// Waits at most this long for a write.
@@ -263,6 +264,11 @@ impl Command {
         check_size(bytes.len()).map(|()| Self::Execute(bytes.into()))
     }
 
+    /// A survey that a 32-bit node of any release can decode.
+    pub(crate) fn survey(dot: Dot, enough: usize, within: Duration) -> Self {
+        Self::Survey { dot, enough: u32::try_from(enough).unwrap_or(u32::MAX).into(), within }
+    }
+
     /// How long a caller waits for the result.
     pub(crate) fn time_limit(&self) -> Duration {
         match self {
@@ -361,5 +367,17 @@ mod tests {
         assert_eq!(fields(&Snapshot::default()), 18);
         let replicas = [(ShardId(3), ReplicaSnapshot::default())].into();
         assert_eq!(fields(&Snapshot { replicas, ..Snapshot::default() }), 19);
+    }
+
+    #[test]
+    fn a_survey_of_all_replicas_fits_32_bits() {
+        #[derive(Deserialize)]
+        enum Narrow {
+            Survey(Dot, u32, Duration),
+        }
+        let dot = Dot { origin: Origin(1), seq: 1 };
+        let bytes = rmp_serde::to_vec(&Command::survey(dot, usize::MAX, Duration::ZERO)).unwrap();
+        let Narrow::Survey(asked, enough, within) = rmp_serde::from_slice(&bytes).unwrap();
+        assert_eq!((asked, enough, within), (dot, u32::MAX, Duration::ZERO));
     }
 }

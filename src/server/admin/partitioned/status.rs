@@ -191,8 +191,9 @@ fn share(
     shards: &[ShardStatus],
     node: NodeId,
 ) -> NodeShare {
-    let sum = |figure: fn(&ReplicaReport) -> usize| {
-        reports.0.get(&node).map(|report| report.replicas.values().map(figure).sum::<usize>())
+    let sum = |figure: fn(&ReplicaReport) -> u64| {
+        let sum = reports.0.get(&node)?.replicas.values().map(figure).sum::<u64>();
+        Some(usize::try_from(sum).unwrap_or(usize::MAX))
     };
     let id = node.to_string();
     NodeShare {
@@ -202,7 +203,7 @@ fn share(
         leaving: overview.is_draining(node),
         replicas: overview.shards_of(node).len(),
         primaries: shards.iter().filter(|shard| shard.primary.as_ref() == Some(&id)).count(),
-        keys: sum(|it| it.keys),
+        keys: sum(|it| it.keys as u64),
         memory_bytes: sum(|it| it.memory_bytes),
         node: id,
     }
