@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr, TcpListener, UdpSocket};
 use listeners::{Listener, Protocol, SocketState};
 
 use super::{Finding, Health};
-use crate::net::discovery::{Interface, comes_back, interfaces};
+use crate::net::discovery::{Interface, comes_back, interfaces, lan_indexes};
 use crate::system::{self, advice};
 
 /// The port of multicast DNS.
@@ -124,8 +124,10 @@ pub(super) fn cards(listen: SocketAddr) -> Vec<Finding> {
         )];
     }
     let probes = Vec::from_iter(found.iter().map(multicast));
-    // One working interface is enough: every Mac has some that refuse multicast.
-    let works = probes.iter().flatten().any(|it| it.health == Health::Ok);
+    // One working LAN is enough: every Mac has interfaces that refuse multicast.
+    let lans = lan_indexes(&found);
+    let on_lan = found.iter().zip(&probes).filter(|(card, _)| lans.contains(&card.index));
+    let works = on_lan.flat_map(|(_, probes)| probes).any(|it| it.health == Health::Ok);
     let excuse = |it: Finding| match works && it.health != Health::Ok {
         true => Finding::ok(it.check, format!("{}; discovery uses another interface", it.what)),
         false => it,

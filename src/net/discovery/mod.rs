@@ -49,8 +49,8 @@ use crate::task;
 pub(super) use browse::browse;
 use message::{ADDRESSES_MAX, Announcement, Heard, PACKET_BYTES_MAX, Tag};
 use sockets::Via;
-pub(crate) use sockets::comes_back;
 pub use sockets::{Interface, interfaces};
+pub(crate) use sockets::{comes_back, lan_indexes};
 
 /// How often the network cards are looked at.
 const LOOK_INTERVAL: Duration = Duration::from_secs(5);
@@ -339,6 +339,7 @@ impl Net {
         seen: Vec<Interface>,
         trouble: Option<String>,
     ) -> bool {
+        let lans = lan_indexes(&seen);
         let mut state = self.inner.discovery.0.lock();
         if state.left {
             return false;
@@ -346,9 +347,10 @@ impl Net {
         state.channels = ears.iter().map(|(channel, _)| Arc::clone(channel)).collect();
         let renumbered = state.interfaces != seen;
         state.interfaces = seen;
-        // One working interface is enough: every Mac has some that refuse multicast.
-        let failing = state.channels.iter().all(|it| it.trouble().is_some());
-        let trouble = trouble.or_else(|| state.channels.first()?.trouble());
+        // One working LAN is enough: every Mac has interfaces that refuse multicast.
+        let on_lan = || state.channels.iter().filter(|it| lans.contains(&it.index));
+        let failing = on_lan().all(|it| it.trouble().is_some());
+        let trouble = on_lan().find_map(|it| it.trouble()).or(trouble);
         let new = failing && state.state != DiscoveryState::Failing;
         state.state = if failing { DiscoveryState::Failing } else { DiscoveryState::On };
         state.trouble = trouble.filter(|_| failing);

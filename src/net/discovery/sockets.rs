@@ -26,6 +26,10 @@ const INTERFACES_MAX: usize = 64;
 /// How long a question of ours may take to come back to us.
 const PROBE_MAX: Duration = Duration::from_secs(1);
 
+/// How the names of tunnels, and of the bridges of containers and virtual machines, begin.
+const VIRTUAL_NAMES: &str = "utun tun tap wg ppp ipsec tailscale zt awdl llw anpi bridge1 docker br- veth cni cali \
+    flannel podman lxc lxd incus virbr vmnet vboxnet vEthernet VMware VirtualBox";
+
 /// A network card that is up, with its addresses.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Interface {
@@ -63,6 +67,24 @@ pub fn interfaces() -> io::Result<Vec<Interface>> {
         }
     }
     Ok(found)
+}
+
+/// The indexes of the `cards` that most likely lead to the LAN. Only on those does multicast have to work.
+///
+/// Real cards come before virtual ones, and then those with more than a link-local address.
+pub(crate) fn lan_indexes(cards: &[Interface]) -> Vec<u32> {
+    let all = if_addrs::get_if_addrs().unwrap_or_default();
+    let rank = |card: &Interface| {
+        let is_virtual = VIRTUAL_NAMES.split(' ').any(|it| card.name.starts_with(it))
+            || all.iter().any(|it| it.index == Some(card.index) && it.is_p2p());
+        let is_link_local = |address: &IpAddr| match address {
+            IpAddr::V4(ip) => ip.is_link_local(),
+            IpAddr::V6(ip) => ip.is_unicast_link_local(),
+        };
+        (is_virtual, card.addresses.iter().all(is_link_local))
+    };
+    let best = cards.iter().map(rank).min();
+    cards.iter().filter(|card| Some(rank(card)) == best).map(|card| card.index).collect()
 }
 
 impl Interface {

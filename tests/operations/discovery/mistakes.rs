@@ -59,13 +59,23 @@ fn a_service_runs_below_a_closed_home_and_root_leaves_it_no_files() {
     assert!(files.all(|file| file.unwrap().metadata().unwrap().uid() == 999));
 }
 
-/// Like a Mac, ada has an interface that refuses IPv6 multicast. Bob can send no multicast at all.
+/// Like a Mac, ada has an interface that refuses IPv6 multicast. Bob can send none on his LAN, but has an idle
+/// tunnel and a container bridge.
 #[test]
-fn multicast_is_a_warning_only_if_no_interface_works() {
+fn multicast_is_a_warning_only_if_no_lan_works() {
     require("nft");
     let mut world = lan(&["bob"]);
     world.machine("ada", &[("lan", "10.77.0.2/24"), ("lan", "fe80::2/64")]);
-    for (machine, only) in [("ada", "meta nfproto ipv6"), ("bob", "")] {
+    for line in [
+        "link add utun0 type veth peer name docker0",
+        "addr add 10.8.0.2/24 dev utun0",
+        "addr add 172.17.0.1/16 dev docker0",
+        "link set utun0 up",
+        "link set docker0 up",
+    ] {
+        super::ip(&world.namespace("bob"), line);
+    }
+    for (machine, only) in [("ada", "meta nfproto ipv6"), ("bob", "oifname eth0")] {
         succeed(world.on(machine, "nft".as_ref()).arg(format!(
             "add table inet t; add chain inet t out {{ type filter hook output priority 0; }}; \
              add rule inet t out {only} udp dport 5353 drop"
