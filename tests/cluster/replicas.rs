@@ -102,6 +102,25 @@ fn a_restarted_writer_keeps_its_name_and_an_absent_one_is_marked() {
 }
 
 #[test]
+fn in_strong_mode_replicas_agree_while_a_key_is_written() {
+    for layout in [&[][..], &["--shards=2", "--replicas=3"]] {
+        let fleet = Fleet::start(3, &[&["--consistency=strong"], layout].concat());
+        fleet.await_ready();
+        run(&fleet.nodes[0], &["call", "INCR", "k"]);
+        await_exit(0, || command(&fleet.nodes[0], &["get", "k", "--all"]));
+        std::thread::scope(|scope| {
+            let looks = scope.spawn(|| {
+                (0..15).for_each(|_| drop(run(&fleet.nodes[0], &["get", "k", "--all"])));
+            });
+            let mut client = fleet.nodes[1].client();
+            while !looks.is_finished() {
+                client.ask(&["INCR", "k"]);
+            }
+        });
+    }
+}
+
+#[test]
 fn without_eager_push_a_write_waits_for_a_round() {
     for layout in [&[][..], &["--shards=2", "--replicas=2"]] {
         let fleet = Fleet::start(2, &[&["--eager=off", "--interval=500ms"], layout].concat());

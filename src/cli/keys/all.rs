@@ -80,6 +80,7 @@ fn lines(replicas: &[Replica]) -> Vec<String> {
         let mark = match replica.state.as_str() {
             "differs" if looks_same(replica) => "differs in its TTL or in what is not shown",
             "differs" => "differs",
+            "trailing" => "is applying newer writes",
             "unsure" => "may differ in what is not shown",
             _ => replica.error.as_deref().unwrap_or_default(),
         };

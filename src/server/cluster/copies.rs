@@ -2,12 +2,23 @@
 //!
 //! Two replicas agree if the same writes make up what they show. Equal values from different writes do not: one of
 //! those writes has yet to arrive. A missing key is the same everywhere, whether or not its deletion is remembered.
+//!
+//! In strong mode, a replica that applies the log a moment after the others is no disagreement.
 
+use std::time::{Duration, Instant};
+
+use async_io::Timer;
+use async_std::future::timeout;
 use serde::Serialize;
 
 use super::{Cluster, Peer};
+use crate::protocol::operation::Mode;
 use crate::protocol::stamp::Stamp;
 use crate::server::rpc::member::{Inspection, PeerError, Version};
+
+/// How long a replica in strong mode gets to apply what another has, and the pause between two looks.
+const APPLY_TIME: Duration = Duration::from_secs(2);
+const LOOK_PAUSE: Duration = Duration::from_millis(20);
 
 /// A key at one replica.
 #[derive(Debug)]
@@ -25,6 +36,8 @@ pub(crate) struct KeyCopy {
 pub(crate) enum Likeness {
     Same,
     Differs,
+    /// In strong mode: it has caught up with the newest copy of the first look, but the key keeps changing.
+    Trailing,
     /// The previews are equal but incomplete, and the wire level has no fingerprints.
     Unsure,
     Silent,
@@ -33,7 +46,19 @@ pub(crate) enum Likeness {
 impl Cluster {
     /// The copies of `key`, in the order of [`Cluster::inspect`].
     pub(crate) async fn copies(&self, key: &[u8]) -> Vec<KeyCopy> {
-        compared(self.inspect_peers(key, None).await)
+        let deadline = Instant::now() + APPLY_TIME;
+        let first = compared(self.inspect_peers(key, None).await);
+        let is_strong = self.nodes().iter().any(|node| node.router().mode() == Mode::Strong);
+        let differs = |copies: &[KeyCopy]| copies.iter().any(|it| it.likeness == Likeness::Differs);
+        let mut latest: Option<Vec<KeyCopy>> = None;
+        while is_strong && differs(latest.as_ref().unwrap_or(&first)) && Instant::now() < deadline {
+            Timer::after(LOOK_PAUSE).await;
+            let left = deadline.saturating_duration_since(Instant::now());
+            if let Ok(results) = timeout(left, Box::pin(self.inspect_peers(key, None))).await {
+                latest = Some(excuse_trailing(&first, compared(results)));
+            }
+        }
+        latest.unwrap_or(first)
     }
 
     /// A stamp of `key` with its writer, if a node in this process holds the key's shard.
@@ -65,6 +90,18 @@ fn compared(results: Vec<(Peer, Result<Inspection, PeerError>)>) -> Vec<KeyCopy>
     results.into_iter().zip(verdicts).map(copy).collect()
 }
 
+/// Marks the `later` copies that have changed since the `first` look, and are at least as new as any was then.
+fn excuse_trailing(first: &[KeyCopy], mut later: Vec<KeyCopy>) -> Vec<KeyCopy> {
+    let newest = first.iter().filter_map(|it| stamp(it.result.as_ref().ok()?)).max();
+    for copy in later.iter_mut().filter(|it| it.likeness == Likeness::Differs) {
+        let has_changed = first.iter().any(|it| it.peer == copy.peer && it.result != copy.result);
+        if has_changed && copy.result.as_ref().is_ok_and(|it| stamp(it) >= newest) {
+            copy.likeness = Likeness::Trailing;
+        }
+    }
+    later
+}
+
 fn compare(one: &Inspection, other: &Inspection) -> Likeness {
     let same_if = |is_same| if is_same { Likeness::Same } else { Likeness::Differs };
     match (one.kind.as_str(), one.fingerprint.zip(other.fingerprint)) {
@@ -85,7 +122,7 @@ fn stamp(copy: &Inspection) -> Option<Stamp> {
 
 #[cfg(test)]
 mod tests {
-    use super::Likeness::{Differs, Same, Silent, Unsure};
+    use super::Likeness::{Differs, Same, Silent, Trailing, Unsure};
     use super::*;
     use crate::protocol::id::{NodeId, Origin};
     use crate::protocol::stamp::{Epoch, Lamport};
@@ -118,6 +155,27 @@ mod tests {
             assert!(copies.iter().map(|it| it.likeness).eq(expected), "{copies:?}");
             let is_one_group = !expected.iter().any(|it| matches!(it, Differs | Silent));
             assert_eq!(copies[0].group == copies[1].group, is_one_group, "{copies:?}");
+        }
+    }
+
+    #[test]
+    fn only_a_replica_that_catches_up_is_trailing() {
+        let look = |stamps: [u64; 2]| {
+            let copy = |(id, lamport)| {
+                let peer = Peer { id: NodeId(id), name: String::new(), presence: Presence::Up };
+                (peer, Ok(held("string", lamport, Some(lamport)).unwrap()))
+            };
+            compared((0..).zip(stamps).map(copy).collect())
+        };
+        for (later, expected) in [
+            ([5, 5], [Same, Same]),
+            ([7, 5], [Same, Trailing]),
+            ([7, 3], [Same, Differs]),
+            ([7, 4], [Same, Differs]),
+            ([5, 7], [Differs, Same]),
+        ] {
+            let copies = excuse_trailing(&look([5, 3]), look(later));
+            assert!(copies.iter().map(|it| it.likeness).eq(expected), "{copies:?}");
         }
     }
 

@@ -216,7 +216,8 @@ pub(in crate::api::http) async fn inspect(cluster: &Cluster, body: Incoming) -> 
             "losers": found.iter().flat_map(|it| &it.losers).map(version).collect::<Value>(),
         })
     });
-    let agree = !copies.is_empty() && copies.iter().all(|it| it.likeness == Likeness::Same);
+    let agrees = |it: &KeyCopy| matches!(it.likeness, Likeness::Same | Likeness::Trailing);
+    let agree = !copies.is_empty() && copies.iter().all(agrees);
     let (shard, peers) = (cluster.shard_of(&key).map(|shard| shard.0), rows.collect::<Value>());
     Ok(json(StatusCode::OK, &json!({ "agree": agree, "shard": shard, "peers": peers })))
 }
