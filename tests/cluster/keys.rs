@@ -189,7 +189,7 @@ fn a_refusal_keeps_its_code_unless_the_pipeline_had_an_effect() {
     });
     eventually("the shard to be down", || {
         let reply = client.ask(&["GET", down]).text();
-        (reply.starts_with("CLUSTERDOWN") && reply.contains("Start n1")).then_some(())
+        (reply.starts_with("CLUSTERDOWN") && reply.contains("or start n1")).then_some(())
     });
     for (refused, count, last, code) in [
         ("GET", 400, "PING".to_owned(), "CLUSTERDOWN "),

@@ -72,6 +72,22 @@ fn a_flag_on_one_healthy_node_asks_for_a_second_restart() {
 }
 
 #[test]
+fn without_eager_push_a_node_is_in_sync_only_after_a_round() {
+    for layout in [&[][..], &["--shards=2", "--replicas=2"]] {
+        let start = |interval| Fleet::start(2, &[&["--eager=off", interval], layout].concat());
+        let fleet = start("--interval=1h");
+        fleet.await_ready();
+        run(&fleet.nodes[0], &["set", "k", "v"]);
+        let waits = "Linked with 1 peer, eventual mode: recent writes may wait for a round.";
+        await_verdict(&fleet.nodes[0], waits);
+
+        let fleet = start("--interval=100ms");
+        run(&fleet.nodes[0], &["set", "k", "v"]);
+        await_verdict(&fleet.nodes[0], "In sync with 1 peer, eventual mode.");
+    }
+}
+
+#[test]
 fn the_first_voter_to_restart_names_the_others() {
     for layout in [&[][..], &["--shards=2", "--replicas=3"]] {
         let mut fleet = Fleet::start(3, &[layout, &["--consistency=strong"]].concat());
@@ -87,8 +103,8 @@ fn the_first_voter_to_restart_names_the_others() {
         assert_refuses(
             &fleet.nodes[0],
             code,
-            "Not serving: 1 of 3 voters is up.",
-            "Start n1 or n2.",
+            "Not serving: 1 of 3 voters is reachable.",
+            "Check this node's network, or start n1 or n2.",
         );
         assert_eq!(fleet.nodes[0].status()["holding"][0]["reason"], "own-vote");
         fleet.nodes[2].start_again(&[]);
@@ -109,8 +125,8 @@ fn a_voter_that_loses_its_quorum_refuses_with_the_verdict() {
     assert_refuses(
         &fleet.nodes[0],
         "NOQUORUM",
-        "Not serving: 1 of 3 voters is up.",
-        "Start n1 or n2.",
+        "Not serving: 1 of 3 voters is reachable.",
+        "Check this node's network, or start n1 or n2.",
     );
 }
 
@@ -127,8 +143,8 @@ fn the_first_replica_of_a_shard_to_restart_names_the_others() {
     assert_refuses(
         node,
         "CLUSTERDOWN NOQUORUM",
-        "Not serving: 1 of 3 voters is up.",
-        "Start n1 or n2.",
+        "Not serving: 1 of 3 voters is reachable.",
+        "Check this node's network, or start n1 or n2.",
     );
 }
 
@@ -136,7 +152,7 @@ fn the_first_replica_of_a_shard_to_restart_names_the_others() {
 fn the_first_node_with_shards_says_how_many_it_needs() {
     let node = NodeProcess::start_with("first", &[], &["--shards=4"]);
     let situation =
-        "Not serving: a cluster with --shards 4 --replicas 3 needs 3 nodes, and 1 is up.";
+        "Not serving: a cluster with --shards 4 --replicas 3 needs 3 nodes, and 1 is reachable.";
     assert_refuses(&node, "CLUSTERDOWN", situation, "Start 2 more nodes.");
 }
 

@@ -95,7 +95,7 @@ fn a_watch_says_when_the_quorum_is_lost() {
     let watch = Watch::start(&fleet.nodes[0], &[]);
     fleet.nodes[1..].iter_mut().for_each(NodeProcess::end);
     let gap = watch.read_until("out", r#""gap""#, 1);
-    assert!(gap.contains("1 of 3 voters is up"), "{gap}");
+    assert!(gap.contains("1 of 3 voters is reachable"), "{gap}");
     fleet.nodes[1].start_again(&[]);
     watch.read_until("out", r#""resumed""#, 1);
 }

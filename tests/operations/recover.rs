@@ -285,7 +285,9 @@ fn a_survivor_without_a_disk_recovers_once_the_quorum_is_lost() {
     let refused = try_run(&node, &["recover"]);
     assert_eq!(refused.status.code(), Some(7), "{}", refused.stderr);
     drop(others);
-    eventually("the verdict", || ask(&node, "GET k").contains("1 of 3 voters is up").then_some(()));
+    eventually("the verdict", || {
+        ask(&node, "GET k").contains("1 of 3 voters is reachable").then_some(())
+    });
     wait_for_warning(&node, "`quorumor recover`");
     run(&node, &["recover"]);
     assert_eq!(ask(&node, "APPEND k v"), "2");

@@ -75,6 +75,8 @@ pub(crate) struct Peer {
     pub(crate) reported: Option<DigestHash>,
     /// How many writes it lacked when it last said what it holds, and when that was.
     pub(crate) lacked: Option<(u64, Time)>,
+    /// How many of this node's dots it held then.
+    pub(crate) shared_dots: u64,
 }
 
 /// The live peers and the order in which they are met.
@@ -126,6 +128,7 @@ impl Peer {
             is_stale: false,
             reported: None,
             lacked: None,
+            shared_dots: 0,
         }
     }
 }

@@ -85,13 +85,25 @@ impl Gossip {
         peer: NodeId,
         output: &mut Output,
     ) {
+        let strategy = state.config().strategy;
+        self.open_round_by(strategy, state, now, peer, output);
+    }
+
+    /// Like [`Self::open_round`], whatever this node's own strategy is.
+    pub(crate) fn open_round_by(
+        &mut self,
+        strategy: Strategy,
+        state: &mut Replicated,
+        now: Time,
+        peer: NodeId,
+        output: &mut Output,
+    ) {
         if self.is_filling(state, peer) {
             return;
         }
         let round = RoundId(state.rng().u64(..));
         let short = state.vector().ranges() <= INLINE_RANGES_MAX;
         let digest = short.then(|| self.tell(state, peer, round));
-        let strategy = state.config().strategy;
         let take = strategy.takes() && self.may_ask(state, peer, now);
         let interest = Interest { take, give: strategy.gives() };
         let (hash, fingerprint) = state.summary();
@@ -128,7 +140,7 @@ impl Gossip {
         // A resyncing peer needs a delta even if it is empty.
         let filling = self.peers.live(peer).is_some_and(|it| it.filling);
         if ours.0 == hash && !filling {
-            self.note_lag(now, peer, 0);
+            self.note_lag(state, now, peer, 0);
             state.counters_mut().rounds_equal += 1;
             if ours.1 == fingerprint {
                 self.repair.agrees(peer);
@@ -149,9 +161,10 @@ impl Gossip {
         false
     }
 
-    fn note_lag(&mut self, now: Time, peer: NodeId, writes: u64) {
+    fn note_lag(&mut self, state: &Replicated, now: Time, peer: NodeId, writes: u64) {
         if let Some(link) = self.peers.live_mut(peer) {
             link.lacked = Some((writes, now));
+            link.shared_dots = state.vector().dots().saturating_sub(writes);
         }
     }
 
@@ -159,6 +172,14 @@ impl Gossip {
     /// was; `None` if it has not yet.
     pub(crate) fn lag(&self, peer: NodeId) -> Option<(u64, Time)> {
         self.peers.live(peer)?.lacked
+    }
+
+    /// How many of this node's writes `peer` may lack: those that it lacked at [`Self::lag`], and all since.
+    pub(crate) fn lag_max(&self, state: &Replicated, peer: NodeId) -> u64 {
+        let link = self.peers.live(peer);
+        let lacked = link.and_then(|it| it.lacked).map_or(0, |(writes, _)| writes);
+        // A fold takes dots out of the vector.
+        state.vector().dots().saturating_sub(link.map_or(0, |it| it.shared_dots)).max(lacked)
     }
 
     /// This node's digest, which `peer` may answer with a delta.
@@ -197,7 +218,7 @@ impl Gossip {
         }
         // An empty digest may ask for a full comparison, so it says nothing about the peer's lag.
         if !theirs.is_empty() {
-            self.note_lag(now, peer, state.vector().without(&theirs).dots());
+            self.note_lag(state, now, peer, state.vector().without(&theirs).dots());
         }
         // If the peer offers writes that we lack, it needs our digest to select them.
         let lacks = !state.vector().covers(&theirs) && self.may_ask(state, peer, now);

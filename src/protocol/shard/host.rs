@@ -7,6 +7,7 @@ use crate::protocol::gossip::Gossip;
 use crate::protocol::gossip::overlay::Overlay;
 use crate::protocol::lifecycle::eviction::Eviction;
 use crate::protocol::lifecycle::roster::Roster;
+use crate::protocol::model::config::Strategy;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::stamp::Dot;
 use crate::protocol::model::time::Time;
@@ -56,13 +57,18 @@ impl Shard {
         self.gossip.always_push_upkeep();
     }
 
-    /// Opens a round at once if only rounds carry clients' writes, for a node that cannot wait for the next.
+    /// Hands a peer what it lacks at once if only rounds carry clients' writes, for a node that cannot wait.
     pub(crate) fn hasten_round(&mut self, now: Time, output: &mut Output) {
         let peer = self.peers().find(|peer| self.is_open_to(*peer));
         if let Some(peer) = peer.filter(|_| !self.config().eager && self.exchanges().0 == 0) {
             self.state.set_now(now);
-            self.gossip.open_round(&mut self.state, now, peer, output);
+            self.gossip.open_round_by(Strategy::Push, &mut self.state, now, peer, output);
         }
+    }
+
+    /// How many of this replica's writes a peer may lack, as far as rounds have told.
+    pub(crate) fn lag_max(&self, peer: NodeId) -> u64 {
+        self.gossip.lag_max(&self.state, peer)
     }
 
     pub(crate) fn use_overlay(&mut self, overlay: Overlay) {

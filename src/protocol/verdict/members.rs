@@ -25,6 +25,8 @@ pub(super) struct Members {
     pub(super) absent: Vec<NodeId>,
     /// The linked peers with which a handshake or a bulk transfer is under way.
     pub(super) syncing: Vec<NodeId>,
+    /// Whether only rounds carry writes, and none has yet shown that every linked peer has them all.
+    awaits_round: bool,
     /// The linked peers that serve as another cluster.
     separate: Vec<NodeId>,
 }
@@ -35,14 +37,7 @@ impl Members {
         let up = BTreeSet::from_iter(peers().chain([home.config().node]));
         let active = home.members().filter(|(_, member)| member.state == State::Active);
         let absent = active.map(|(node, _)| node).filter(|node| !up.contains(node)).collect();
-        let lags = |peer| {
-            home.lag(peer)
-                .is_some_and(|(writes, at)| writes >= LAG_WRITES && now.since(at) < LAG_TIME)
-        };
-        let source = home.progress().map(|it| it.from);
-        let syncing = peers()
-            .filter(|it| !home.is_open_to(*it) || lags(*it) || source == Some(*it))
-            .collect();
+        let syncing = peers().filter(|it| !home.is_open_to(*it)).collect();
         let mut names =
             BTreeMap::from_iter(home.members().map(|(node, it)| (node, it.name.clone())));
         let mut separate = Vec::new();
@@ -50,7 +45,24 @@ impl Members {
             names.extend(name.map(|name| (node, name)));
             separate.push(node);
         }
-        Self { names, up, absent, syncing, separate }
+        let mut members = Self { names, up, absent, syncing, awaits_round: false, separate };
+        members.add_lag(home, now);
+        members
+    }
+
+    /// Notes how far one replica and its peers are apart.
+    pub(super) fn add_lag(&mut self, replica: &Shard, now: Time) {
+        let source = replica.progress().map(|it| it.from);
+        let needs_rounds = !replica.config().eager && !replica.has_log();
+        for peer in replica.peers() {
+            let lags = replica
+                .lag(peer)
+                .is_some_and(|(writes, at)| writes >= LAG_WRITES && now.since(at) < LAG_TIME);
+            if (lags || source == Some(peer)) && !self.syncing.contains(&peer) {
+                self.syncing.push(peer);
+            }
+            self.awaits_round |= needs_rounds && replica.lag_max(peer) > 0;
+        }
     }
 
     /// Names the peers of another cluster, if any are linked.
@@ -70,16 +82,18 @@ impl Members {
     /// The verdict on a node without any finding.
     pub(super) fn summary(&self, mode: &str) -> (Service, String, Option<Step>) {
         let (linked, absent) = (self.up.len() - 1, self.absent.len());
+        let relation = if self.awaits_round { "Linked" } else { "In sync" };
         let opening = match (linked, absent) {
             (0, _) => "Serving alone".to_owned(),
             _ if !self.syncing.is_empty() => {
                 format!("Syncing with {}", self.listed(&self.syncing, "and"))
             }
-            (_, 0) => format!("In sync with {}", counted(linked, "peer")),
-            _ => format!("In sync with {linked} of {} peers", linked + absent),
+            (_, 0) => format!("{relation} with {}", counted(linked, "peer")),
+            _ => format!("{relation} with {linked} of {} peers", linked + absent),
         };
         if absent == 0 {
-            return (Service::Normal, format!("{opening}, {mode}"), None);
+            let rest = if self.awaits_round { ": recent writes may wait for a round" } else { "" };
+            return (Service::Normal, format!("{opening}, {mode}{rest}"), None);
         }
         let (who, verb) = (self.listed(&self.absent, "and"), is_or_are(absent));
         (Service::Degraded, format!("{opening}, {mode}: {who} {verb} unreachable"), None)

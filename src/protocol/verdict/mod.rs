@@ -36,7 +36,7 @@ pub(crate) enum Service {
 /// What an operator should do next.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Step {
-    /// Start so many of these members.
+    /// Start so many of these members, or repair the network to them. A node cannot tell which it takes.
     Start(usize, Vec<NodeId>),
     /// Start so many nodes that are not members yet.
     Add(usize),
@@ -69,6 +69,7 @@ struct Finding {
 /// Collects the facts about a node. Each call needs only one replica's lock.
 pub(crate) struct Judge {
     members: Members,
+    now: Time,
     /// `None` while the shards switch.
     mode: Option<Mode>,
     /// How many shards a partitioned cluster has.
@@ -92,12 +93,13 @@ impl Judge {
         };
         findings.splice(..0, members.split().map(|it| (None, it)));
         let caution = home.split_caution().filter(|_| home.awaits_strong());
-        Self { members, mode, shards, findings, caution }
+        Self { members, now, mode, shards, findings, caution }
     }
 
     /// Adds a replica that serves a shard of a partitioned cluster. It knows its voters better than the table does.
     pub(crate) fn add_replica(&mut self, replica: &Shard) {
         let shard = Some(replica.config().shard);
+        self.members.add_lag(replica, self.now);
         self.findings.retain(|(of, _)| *of != shard);
         self.findings.extend(replica::judge(replica, &self.members).map(|it| (shard, it)));
     }
@@ -154,7 +156,13 @@ impl Judge {
 
     fn advice(&self, step: &Step) -> String {
         match step {
-            Step::Start(count, nodes) => format!("Start {}.", self.members.choice(*count, nodes)),
+            Step::Start(count, nodes) => {
+                let who = self.members.choice(*count, nodes);
+                match self.members.up.len() {
+                    1 => format!("Check this node's network, or start {who}."),
+                    _ => format!("Start or reconnect {who}."),
+                }
+            }
             Step::Add(count) => format!("Start {}.", counted(*count, "more node")),
             Step::Restart(count, nodes, to) => format!(
                 "Restart {} with `--consistency {to}`, or run `quorumor mode {to}`.",
@@ -184,16 +192,17 @@ impl Finding {
         Self { service: Service::Blocked, what: what.into(), step }
     }
 
-    /// `needed` of `all` must be up, and `absent` are not.
+    /// `needed` of `all` must be reachable, and `absent` are not.
     fn too_few(noun: &str, all: usize, needed: usize, absent: Vec<NodeId>) -> Self {
         let up = all.saturating_sub(absent.len());
-        let what = format!("{up} of {} {} up", counted(all, noun), is_or_are(up));
+        let what = format!("{up} of {} {} reachable", counted(all, noun), is_or_are(up));
         Self::blocked(what, Step::start(needed.saturating_sub(up), absent))
     }
 
     /// Something needs `missing` more nodes than the `up` that there are.
     fn too_small(what: &str, up: usize, missing: usize) -> Self {
-        let what = format!("{what} needs {} nodes, and {up} {} up", up + missing, is_or_are(up));
+        let what =
+            format!("{what} needs {} nodes, and {up} {} reachable", up + missing, is_or_are(up));
         Self::blocked(what, Some(Step::Add(missing)))
     }
 

@@ -51,7 +51,7 @@ pub(super) fn quorum(shard: &Shard, members: &Members) -> Option<Finding> {
         // The links suffice, so a voter has lost its vote, or has yet to greet this replica.
         let voters = || shard.ledger().voter_set.values().copied();
         let (absent, has_lost) = (members.absent_among(voters()), shard.knows_lost_votes());
-        let what = "too few of the voters that are up still have their votes";
+        let what = "too few of the reachable voters still have their votes";
         let step = Step::start(absent.len(), absent).unwrap_or(RECOVER);
         (has_lost && voters().count() > 1).then(|| Finding::blocked(what, Some(step)))
     })
