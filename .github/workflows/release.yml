@@ -15,14 +15,15 @@ env:
 jobs:
   build:
     strategy:
+      fail-fast: false
       matrix:
         include:
           # Debian 12 sets the oldest glibc that the archives run on, and has a mingw that links Rust's library.
-          - os: ubuntu-24.04
-            container: rust:1.95-bookworm
-            targets: x86_64-unknown-linux-gnu aarch64-unknown-linux-gnu x86_64-pc-windows-gnu
-          - os: macos-15
-            targets: aarch64-apple-darwin x86_64-apple-darwin
+          - { target: x86_64-unknown-linux-gnu, os: ubuntu-24.04, container: "rust:1.95-bookworm" }
+          - { target: aarch64-unknown-linux-gnu, os: ubuntu-24.04, container: "rust:1.95-bookworm" }
+          - { target: x86_64-pc-windows-gnu, os: ubuntu-24.04, container: "rust:1.95-bookworm" }
+          - { target: aarch64-apple-darwin, os: macos-15 }
+          - { target: x86_64-apple-darwin, os: macos-15 }
     runs-on: ${{ matrix.os }}
     container: ${{ matrix.container }}
     steps:
@@ -30,14 +31,17 @@ jobs:
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
       - name: Test what differs between platforms
         run: "cargo test --locked --lib -- system:: script::tests::portable"
-      - run: examples/deploy/release.sh ${{ matrix.targets }}
+      - run: examples/deploy/release.sh ${{ matrix.target }}
+      - name: Start the archive's program
+        run: tests/tools/cross ${{ matrix.target }} exec tests/tools/smoke target/dist/quorumor-*
       - uses: actions/upload-artifact@v7
         with:
-          name: ${{ matrix.os }}
+          name: ${{ matrix.target }}
           path: target/dist/quorumor-*
 
   publish:
-    if: github.ref_type == 'tag'
+    # A target that fails costs only its own archive.
+    if: ${{ !cancelled() && github.ref_type == 'tag' }}
     needs: build
     runs-on: ubuntu-24.04
     permissions:
