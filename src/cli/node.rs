@@ -2,6 +2,7 @@
 
 mod banner;
 pub(super) mod earlier;
+mod notify;
 pub(super) mod occupied;
 pub(super) mod siblings;
 
@@ -127,9 +128,10 @@ pub async fn run(args: NodeArgs) -> Exit {
     {
         return Exit::Failed.because(format!("cannot write {}: {error}", path.display()));
     }
-    if let Err(error) = crate::system::notify_started() {
-        log::warn!("cannot tell the service manager that the node has started: {error}");
-    }
+    let notifies = Box::pin(async {
+        notify::when_started(&opened.node).await;
+        future::pending().await
+    });
     let joins = Box::pin(async {
         match occasion.invites {
             true => invite::first(&opened.http, &opened.node, &settings, Guest::Node).await,
@@ -138,7 +140,7 @@ pub async fn run(args: NodeArgs) -> Exit {
         future::pending().await
     });
     let stop = future::or(
-        shutdown.requested(),
+        future::or(shutdown.requested(), notifies),
         future::or(joins, reload_tls(reloads, &opened, &settings)),
     );
     let exit = wait_for_end(&opened.node, stop).await;

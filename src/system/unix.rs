@@ -44,10 +44,24 @@ pub(crate) fn await_closed_output() -> bool {
         && polled[0].revents().intersects(PollFlags::ERR | PollFlags::HUP)
 }
 
-/// Tells systemd that the service has started. Does nothing without `NOTIFY_SOCKET`.
+/// The socket on which systemd waits for [`notify_started`], if it does.
 #[cfg(feature = "cli")]
-pub(crate) fn notify_started() -> io::Result<()> {
-    sd_notify::notify(&[sd_notify::NotifyState::Ready])
+pub(crate) fn service_manager() -> Option<std::ffi::OsString> {
+    std::env::var_os("NOTIFY_SOCKET")
+}
+
+/// Tells systemd that the service has started. By `sd_notify(3)`, a leading `@` names an abstract socket.
+#[cfg(feature = "cli")]
+pub(crate) fn notify_started(socket: &OsStr) -> io::Result<()> {
+    use std::os::unix::net::{SocketAddr, UnixDatagram};
+    let address = match socket.as_encoded_bytes() {
+        #[cfg(target_os = "linux")]
+        [b'@', name @ ..] => {
+            <SocketAddr as std::os::linux::net::SocketAddrExt>::from_abstract_name(name)?
+        }
+        _ => SocketAddr::from_pathname(socket)?,
+    };
+    UnixDatagram::unbound()?.send_to_addr(b"READY=1\n", &address).map(drop)
 }
 
 /// Opens a file that only this account can access, if it has to be created.

@@ -104,9 +104,15 @@ fn on_console_event(event: u32) {
     }
 }
 
-/// Does nothing: the node does not run as a Windows service.
+/// None: the node does not run as a Windows service.
 #[cfg(feature = "cli")]
-pub(crate) fn notify_started() -> io::Result<()> {
+pub(crate) fn service_manager() -> Option<std::ffi::OsString> {
+    None
+}
+
+/// Does nothing, as there is no [`service_manager`].
+#[cfg(feature = "cli")]
+pub(crate) fn notify_started(_socket: &std::ffi::OsStr) -> io::Result<()> {
     Ok(())
 }
 

@@ -28,6 +28,7 @@ mod metrics;
 mod operator;
 mod recover;
 mod shards;
+mod stopping;
 mod toggle;
 mod undo;
 mod upgrade;

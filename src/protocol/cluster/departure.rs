@@ -101,7 +101,8 @@ pub(crate) fn holds_up_voters(replica: &Shard, now: Time) -> bool {
         || replica.is_changing_voters(now)
 }
 
-fn is_last_copy(overview: &Overview, placement: &Placement) -> bool {
+/// Whether this node has the only serving replica of a shard.
+pub(crate) fn is_last_copy(overview: &Overview, placement: &Placement) -> bool {
     let serving = placement.serving().filter(|node| !overview.gone.contains(node));
     placement.is_open && serving.eq([overview.me])
 }

@@ -1,6 +1,7 @@
-//! Hands data and votes over to peers before a node stops.
+//! Hands data and votes over to peers before a node stops, and says what is left.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use async_std::task;
@@ -8,6 +9,7 @@ use async_std::task;
 use super::members::Members;
 use crate::protocol::id::NodeId;
 use crate::server::replica::Replica;
+use crate::text::counted;
 
 /// How long a stopping node waits for a transfer to begin: three rounds at the default interval.
 const IDLE_TIME: Duration = Duration::from_secs(3);
@@ -18,13 +20,25 @@ const TRANSFER_BYTES_MIN: u64 = 32 << 10;
 /// How long a stopping voter waits for the removal of voters that stopped before it.
 const SHRINK_TIME: Duration = Duration::from_secs(10);
 
-/// How long peers get to confirm before a stopping node checks its links again.
+/// How long peers get to confirm, beside two round trips, before a stopping node checks its links again.
 const CONFIRM_TIME: Duration = Duration::from_millis(250);
 
+/// What became of a stopping replica's data.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Handover {
+    /// A peer holds all of it.
+    Confirmed,
+    /// No peer has confirmed that, and the best may lack so many writes.
+    Unconfirmed(u64),
+    /// There was no peer to keep it.
+    Alone,
+}
+
 /// Drains the home replica. An in-memory one passes its vote on if the others cannot decide without it.
-pub(super) async fn home(members: &Members, deadline: Instant) {
+pub(super) async fn home(members: &Members, deadline: Instant) -> Handover {
     let home = &members.home;
-    if copy_out(home, deadline).await
+    let handover = copy_out(home, deadline).await;
+    if handover == Handover::Confirmed
         && home.durable.is_none()
         && is_needed_for_quorum(home)
         && let Err(error) = members.leave(patience(deadline)).await
@@ -37,6 +51,42 @@ pub(super) async fn home(members: &Members, deadline: Instant) {
         task::sleep(CONFIRM_TIME / 10).await;
     }
     rest(home).await;
+    handover
+}
+
+/// Logs what stops with this node, given the outcome for each of its data replicas.
+pub(super) fn report(home: &Replica, outcomes: &[(Arc<Replica>, Handover)]) {
+    let (mut keys, mut writes, mut orphans) = (0, 0, 0);
+    for (replica, handover) in outcomes {
+        let guard = replica.lock();
+        orphans += guard.shard().orphans().count();
+        if *handover != Handover::Confirmed {
+            keys += guard.shard().store().keys_live();
+        }
+        if let Handover::Unconfirmed(count) = handover {
+            writes += count;
+        }
+    }
+    if home.durable.is_none() {
+        for (count, noun) in [(keys, "key"), (orphans, "orphan")].into_iter().filter(|it| it.0 > 0)
+        {
+            log::warn!(
+                "stopping with what may be the last copy of {}: no peer has confirmed another, and this node \
+                 has no data directory",
+                counted(count, noun)
+            );
+        }
+    } else if writes > 0 {
+        log::warn!(
+            "stopping although the peers may lack up to {}, which the data directory keeps until the next start",
+            counted(writes, "write")
+        );
+    } else if keys > 0 && home.lock().shard().roster().actives().count() > 1 {
+        log::info!(
+            "stopping with the last reachable copy of {}, which the data directory keeps",
+            counted(keys, "key")
+        );
+    }
 }
 
 /// How long a stopping node waits until it has left the roster.
@@ -59,13 +109,19 @@ pub(super) async fn rest(replica: &Replica) {
     }
 }
 
-/// Waits until peers have what this replica holds. Returns false if it gave up.
-pub(super) async fn copy_out(replica: &Replica, deadline: Instant) -> bool {
-    let is_volatile = replica.durable.is_none();
-    let vector = replica.lock().shard().vector().clone();
-    let mut idle_until = Instant::now() + if is_volatile { IDLE_TIME } else { Duration::ZERO };
-    let (mut has_waited, mut sent) = (false, bytes_sent(replica));
-    while replica.lock().shard().peers().next().is_some() {
+/// Waits until a peer has what this replica holds, for as long as data is moving.
+pub(super) async fn copy_out(replica: &Replica, deadline: Instant) -> Handover {
+    let (vector, has_open_link) = {
+        let guard = replica.lock();
+        (guard.shard().vector().clone(), guard.shard().startup_view().has_open_link)
+    };
+    // Only a node without a disk waits for a handshake.
+    let waits = has_open_link || replica.durable.is_none();
+    let mut idle_until = Instant::now() + if waits { IDLE_TIME } else { Duration::ZERO };
+    let (mut handover, mut sent) = (Handover::Alone, bytes_sent(replica));
+    let mut has_waited = false;
+    while let Some(writes) = least_lag(replica) {
+        handover = Handover::Unconfirmed(writes);
         // An exchange ends when its last chunk is queued, which on a slow link is long before it arrives.
         let sent_now = bytes_sent(replica);
         let is_transferring = sent_now.iter().any(|(peer, bytes)| {
@@ -75,22 +131,25 @@ pub(super) async fn copy_out(replica: &Replica, deadline: Instant) -> bool {
             (idle_until, sent) = (Instant::now() + IDLE_TIME, sent_now);
         }
         if Instant::now() >= idle_until.min(deadline) {
-            if has_waited {
-                log::warn!(
-                    "stopping although no peer has confirmed a full copy of this node's data"
-                );
-            }
-            return false;
-        }
-        if replica.is_copied(&vector, || Instant::now() + CONFIRM_TIME).await {
             break;
+        }
+        let round_trip = replica.host.net().peers().iter().map(|it| it.round_trip).max();
+        let patience = CONFIRM_TIME + 2 * round_trip.unwrap_or_default();
+        if replica.is_copied(&vector, || deadline.min(Instant::now() + patience)).await {
+            return Handover::Confirmed;
         }
         if !std::mem::replace(&mut has_waited, true) {
             let left = deadline.saturating_duration_since(Instant::now());
             log::info!("handing data over to a peer before stopping, for at most {left:.0?}");
         }
     }
-    true
+    handover
+}
+
+/// How many writes the most complete peer may lack; `None` without a peer.
+fn least_lag(replica: &Replica) -> Option<u64> {
+    let guard = replica.lock();
+    guard.shard().peers().map(|peer| guard.shard().lag_max(peer)).min()
 }
 
 /// Whether this node is one of fewer than three voters and has a peer to take over.

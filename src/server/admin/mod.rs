@@ -14,7 +14,7 @@ pub(super) mod members;
 pub(super) mod mode;
 pub(crate) mod orphans;
 pub(crate) mod partitioned;
-pub(super) mod ready;
+pub(crate) mod ready;
 pub(crate) mod recover;
 pub(super) mod status;
 pub(super) mod unpartitioned;

@@ -32,6 +32,22 @@ const HALT_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long after its start a node without a first peer is not ready. There may be none.
 const UNMET_SECONDS_MAX: f64 = 2.0;
 
+/// Whether a node has met its peers and has all the data that it can get, but lacks a quorum. That may take the
+/// start of another node.
+#[cfg(feature = "cli")]
+pub(crate) fn lacks_quorum(admin: &Admin) -> bool {
+    use crate::protocol::lifecycle::startup::Unready;
+    use crate::protocol::verdict::Service;
+    let home = &admin.replicas.home;
+    let stage = home.lock().shard().unready(home.host.now());
+    let is_copying = |it: &Arc<Replica>| it.lock().shard().startup_view().is_catching_up;
+    let is_frozen = admin.procedures.overview().is_some_and(|it| !it.has_quorum);
+    !matches!(stage, Some(Unready::Alone | Unready::Linking))
+        && (is_frozen || super::verdict::of(admin).service == Service::Blocked)
+        && blocked(home).is_none()
+        && !admin.replicas.all().iter().any(is_copying)
+}
+
 /// Why the node is not ready. It is ready when nothing waits for an operator, its start-up has ended, and each
 /// replica that it serves from can answer.
 pub(crate) async fn unready(admin: &Admin) -> Option<String> {

@@ -65,7 +65,10 @@ impl Procedures for SingleShard {
     }
 
     fn drain(&self, deadline: Instant) -> Running<'_, ()> {
-        Box::pin(drain::home(&self.members, deadline))
+        Box::pin(async move {
+            let (home, handover) = (&self.members.home, drain::home(&self.members, deadline).await);
+            drain::report(home, &[(Arc::clone(home), handover)]);
+        })
     }
 
     fn restore<'a>(

@@ -224,8 +224,8 @@ impl Node {
     /// Hands over to a linked peer what only this node has, for at most `within`. Call it before
     /// [`Node::close`], after clients have stopped writing.
     ///
-    /// A node with a data directory only finishes running transfers. An in-memory node also waits for one
-    /// to begin, and passes its vote on if the others cannot decide without it.
+    /// It waits while data is moving, and logs what no peer has confirmed. An in-memory node also
+    /// passes its vote on if the others cannot decide without it.
     /// In a partitioned cluster it moves a shard's only copy to another node, if there is one.
     ///
     /// A node that has handed everything over tells the others, who then leave it out of their majorities.

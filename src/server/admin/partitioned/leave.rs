@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use async_io::Timer;
 use async_std::future::timeout;
+use futures_util::future::join_all;
 
 use super::Partitioned;
 use super::notices::listed;
@@ -14,7 +15,7 @@ use crate::protocol::cluster::overview::Overview;
 use crate::protocol::cluster::planner;
 use crate::protocol::cluster::table::Table;
 use crate::protocol::id::ShardId;
-use crate::server::admin::drain;
+use crate::server::admin::drain::{self, Handover};
 use crate::server::admin::members::LeaveError;
 use crate::server::placement::Router as _;
 use crate::server::placement::table::TableError;
@@ -160,13 +161,23 @@ impl Partitioned {
         self.await_copies(deadline).await;
         let spawn = |replica: Arc<Replica>| {
             task::spawn(async move {
-                drain::copy_out(&replica, deadline).await;
+                let handover = drain::copy_out(&replica, deadline).await;
                 drain::rest(&replica).await;
+                (replica, handover)
             })
         };
-        for copy in self.replicas.data().into_iter().map(spawn).collect::<Vec<_>>() {
-            copy.await;
+        let copies: Vec<_> = self.replicas.data().into_iter().map(spawn).collect();
+        let mut outcomes = join_all(copies).await;
+        let overview = self.partition.overview();
+        for (replica, handover) in &mut outcomes {
+            match overview.table().placement(replica.id) {
+                Some(it) if it.role(overview.me).is_none() => *handover = Handover::Confirmed,
+                // A replica that is still joining does not keep the shard alive.
+                Some(it) if departure::is_last_copy(&overview, it) => *handover = Handover::Alone,
+                _ => {}
+            }
         }
+        drain::report(&self.replicas.home, &outcomes);
         if self.host.stopping.is_leaving() {
             // The node holds no data any more, so it may stop whether or not this finishes.
             let _ = timeout(drain::patience(deadline), self.host.stopping.left()).await;

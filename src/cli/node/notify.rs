@@ -1,0 +1,61 @@
+//! Tells the service manager when a node has started, and so when the next one may be restarted.
+//!
+//! A node with a data directory has its data and its vote as soon as it listens. One without has to get both from its
+//! peers first, or a rolling restart would lose everything.
+
+use std::time::{Duration, Instant};
+
+use async_io::Timer;
+
+use crate::server::Node;
+use crate::server::admin::{ready, verdict};
+use crate::system;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// How long a quorum must be missing before the node gives up on it. Peers dial it again within that time.
+const QUORUM_TIME: Duration = Duration::from_secs(10);
+
+/// How often a node that keeps the service manager waiting says why.
+const REPORT_INTERVAL: Duration = Duration::from_secs(15);
+
+/// Notifies the service manager, if there is one, once the node has started.
+pub(super) async fn when_started(node: &Node) {
+    let Some(socket) = system::service_manager() else { return };
+    if node.config().storage.is_none()
+        && let Some(lack) = await_ready(node).await
+    {
+        let verdict = verdict::of(node.admin());
+        log::warn!(
+            "telling the service manager that this node has started, although {lack}. {verdict}"
+        );
+    }
+    if let Err(error) = system::notify_started(&socket) {
+        log::warn!("cannot tell the service manager that the node has started: {error}");
+    }
+}
+
+/// Waits until the node is ready, or only another node's start can help it. Returns what it still lacks.
+async fn await_ready(node: &Node) -> Option<&'static str> {
+    let (mut stuck_since, mut next_report) = (None, Instant::now() + REPORT_INTERVAL);
+    loop {
+        let unready = node.unready().await;
+        if unready.is_none() && node.waits_to_begin().is_some() {
+            return Some("it has no vote, because the cluster waits for more nodes");
+        } else if ready::lacks_quorum(node.admin()) {
+            if stuck_since.get_or_insert_with(Instant::now).elapsed() >= QUORUM_TIME {
+                return Some("a quorum is missing");
+            }
+        } else if let Some(why) = unready {
+            stuck_since = None;
+            if Instant::now() >= next_report {
+                log::info!("the service manager waits until this node is ready; {why}");
+                next_report = Instant::now() + REPORT_INTERVAL;
+            }
+        } else {
+            let is_alone = node.config().expects_peers && node.home().peers().next().is_none();
+            return is_alone.then_some("it has met no peer");
+        }
+        Timer::after(POLL_INTERVAL).await;
+    }
+}
