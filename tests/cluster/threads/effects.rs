@@ -32,6 +32,14 @@ fn block(worker: &mut Client, operator: &mut Client) {
     await_info(operator, "blocked_clients", 1);
 }
 
+/// Lets a node find all that `send` sends at the same time, where it can be paused.
+fn at_once(_node: &NodeProcess, send: impl FnOnce()) {
+    #[cfg(unix)]
+    _node.while_paused(send);
+    #[cfg(not(unix))]
+    send();
+}
+
 fn an_unblocked_worker_takes_no_job(setup: Setup) {
     with_any_threads(setup, |node, operator| {
         let (mut worker, id) = with_id(node);
@@ -73,7 +81,7 @@ fn a_killed_client_writes_no_more(setup: Setup) {
             assert_eq!(pipeline(operator, &[&*kill, "RPUSH jobs a", "LPOP jobs"]), ["1", "1", "a"]);
 
             let [(mut one, first), (mut other, second)] = [(); 2].map(|()| with_id(node));
-            node.while_paused(|| {
+            at_once(node, || {
                 send(&mut one, &[format!("CLIENT KILL ID {second}"), "QUIT".to_owned()]);
                 send(&mut other, &[format!("CLIENT KILL ID {first}"), "QUIT".to_owned()]);
             });
