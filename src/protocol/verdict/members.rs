@@ -26,7 +26,7 @@ pub(super) struct Members {
     /// The linked peers with which a handshake or a bulk transfer is under way.
     pub(super) syncing: Vec<NodeId>,
     /// Whether only rounds carry writes, and none has yet shown that every linked peer has them all.
-    awaits_round: bool,
+    pub(super) awaits_round: bool,
     /// The linked peers that serve as another cluster.
     separate: Vec<NodeId>,
 }

@@ -56,6 +56,8 @@ pub(crate) struct Verdict {
     pub(crate) step: Option<Step>,
     /// The step as a sentence, or empty.
     pub(crate) advice: String,
+    /// The situation without the wait for a round, which comes and goes with every write.
+    pub(crate) lasting: String,
 }
 
 /// What is wrong with one replica or shard.
@@ -105,7 +107,7 @@ impl Judge {
     }
 
     /// `unwritable` says why the journal takes no writes.
-    pub(crate) fn conclude(self, unwritable: Option<&str>) -> Verdict {
+    pub(crate) fn conclude(mut self, unwritable: Option<&str>) -> Verdict {
         let mode = self.mode.map_or("switching the mode".to_owned(), |it| format!("{it} mode"));
         let (service, situation, step) = match (self.worst(), unwritable) {
             (Some((scope, it)), _) if it.service >= Service::Waiting => {
@@ -116,6 +118,9 @@ impl Judge {
             (Some((_, it)), None) => (it.service, format!("Serving, {mode}: {}", it.what), it.step),
             (None, None) => self.members.summary(&mode),
         };
+        let is_summary = self.findings.is_empty() && unwritable.is_none();
+        self.members.awaits_round = false;
+        let lasting = if is_summary { self.members.summary(&mode).1 } else { situation.clone() };
         let advice = match (step.as_ref().map(|it| self.advice(it)), self.caution) {
             (Some(advice), Some(caution)) => format!("{advice} {caution}."),
             (advice, _) => advice.unwrap_or_default(),
@@ -125,6 +130,7 @@ impl Judge {
             situation: format!("{}.", situation.trim_end_matches('.')),
             step,
             advice,
+            lasting,
         }
     }
 

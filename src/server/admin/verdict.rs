@@ -62,14 +62,15 @@ pub(crate) async fn keep_logged(admin: Weak<Admin>) {
         let Some(admin) = admin.upgrade().filter(|it| !it.host.is_closed()) else { return };
         let verdict = of(&admin);
         admin.replicas.alert_watches(&mut clock, verdict.is_serving());
-        if last.as_ref() != Some(&verdict) {
+        let news = Some((verdict.service, verdict.lasting.clone(), verdict.advice.clone()));
+        if last != news {
             let level = if verdict.service == Service::Blocked {
                 log::Level::Warn
             } else {
                 log::Level::Info
             };
             log::log!(level, "{verdict}");
-            last = Some(verdict);
+            last = news;
         }
     }
 }
