@@ -49,7 +49,7 @@ async fn await_ready(node: &Node) -> Option<&'static str> {
         } else if let Some(why) = unready {
             stuck_since = None;
             if Instant::now() >= next_report {
-                log::info!("the service manager waits until this node is ready; {why}");
+                log::warn!("the service manager waits until this node is ready; {why}");
                 next_report = Instant::now() + REPORT_INTERVAL;
             }
         } else {
