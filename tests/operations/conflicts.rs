@@ -127,6 +127,26 @@ fn a_writer_keeps_its_name_when_its_replica_is_replaced() {
     assert!(run(node, &["conflicts"]).contains(" at n2\n"));
 }
 
+/// The delete and the equal values arrive in separate pushes.
+#[test]
+fn a_script_that_runs_at_two_linked_nodes_lists_only_its_difference() {
+    let fleet = Setup { is_partitioned: false, is_strong: false }.start(2, &["--allow-faults"]);
+    let [first, second] = &fleet.nodes[..] else { unreachable!() };
+    run(first, &["link", "set", "n0", "n1", "--latency", "1s"]);
+    let mut clients = [first.client(), second.client()];
+    (0..20).for_each(|_| drop(clients[1].ask(&["SET", "busy", "1"])));
+    for (client, last) in clients.iter_mut().zip(["edited", "v"]) {
+        client.ask(&["HSET", "user", "a", "1"]);
+        client.ask(&["DEL", "user"]);
+        // Longer than writes wait to share a push.
+        std::thread::sleep(std::time::Duration::from_millis(50));
+        client.ask(&["HSET", "user", "a", "1", "b", "2", "last", last]);
+    }
+    run(first, &["status", "--wait-converged", "60s"]);
+    let lost = Vec::from_iter(listed(first, &[]).iter().map(|it| it["loser"]["field"].clone()));
+    assert!(lost.iter().all(|it| it == "last"), "{lost:?}");
+}
+
 /// Both cells stay in the first three keys. Only another type hides a value at once.
 #[test]
 fn hidden_large_and_expiring_values() {

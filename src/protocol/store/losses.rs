@@ -9,7 +9,7 @@ use super::Store;
 use super::version::Cell;
 use super::view::CellView;
 use crate::protocol::model::cell::{Field, Key, SEEN_DOTS_MAX};
-use crate::protocol::model::conflict::{RECORDS_PER_KEY, Record, Side};
+use crate::protocol::model::conflict::{Record, Side};
 use crate::protocol::model::stamp::{Dot, Stamp};
 use crate::protocol::model::time::WallTime;
 
@@ -32,7 +32,7 @@ pub(super) struct Losses {
 pub(crate) struct Lost {
     /// Each record, and whether this replica wrote its loser.
     pub(crate) records: Vec<(Record, bool)>,
-    /// The losers beyond [`RECORDS_PER_KEY`] that one write has replaced.
+    /// The losers beyond [`PAIRS_PER_WRITE_MAX`] that one write has replaced.
     pub(crate) skipped: u64,
     /// The TTLs that have lost, with or without a record. They apply to the lost values before them.
     pub(crate) ttls: Vec<(Key, Stamp, WallTime)>,
@@ -135,23 +135,18 @@ impl Store {
     fn judge_pairs(&mut self, now: WallTime) -> Lost {
         let Losses { records, skipped, .. } = &mut self.books.losses;
         let (pairs, unjudged) = (std::mem::take(records), std::mem::take(skipped));
-        let (mut lost, mut of_write) = (Lost::default(), (None, 0));
+        let mut lost = Lost::default();
         for pair in pairs {
             let stamp = pair.loser.stamp;
             let ttl =
                 pair.loser.deadline().filter(|_| self.deadline_stamp(&pair.key) != Some(stamp));
             lost.ttls.extend(ttl.map(|end| (pair.key.clone(), stamp, end)));
-            let write = Some(pair.winner.dot());
-            let Some(record) = self.judge(pair, now) else { continue };
-            of_write = (write, if of_write.0 == write { of_write.1 + 1 } else { 1 });
-            if of_write.1 > RECORDS_PER_KEY {
-                lost.skipped += 1;
-            } else {
+            if let Some(record) = self.judge(pair, now) {
                 let is_own = self.books.witness.wrote(record.loser.dot());
                 lost.records.push((record, is_own));
             }
         }
-        lost.skipped += if lost.records.is_empty() { 0 } else { unjudged };
+        lost.skipped = if lost.records.is_empty() { 0 } else { unjudged };
         lost
     }
 }

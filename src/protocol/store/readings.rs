@@ -3,7 +3,7 @@
 use super::losses::side_of;
 use super::shown::Shown;
 use super::view::{CellView, View};
-use super::{Kind, Store};
+use super::{Kind, Reader, Store};
 use crate::protocol::model::conflict::{Record, Side};
 use crate::protocol::model::number;
 use crate::protocol::model::role::{self, Role};
@@ -12,6 +12,9 @@ use crate::protocol::model::time::WallTime;
 
 /// The longest list that is searched for an element with the value of a deleted one.
 const SEARCHED_ELEMENTS_MAX: usize = 1_024;
+
+/// TTLs that end within this many milliseconds of each other are the same to a reader.
+const SAME_TTL_MILLISECONDS: u64 = 1_000;
 
 /// A key as a read finds it.
 struct Reading<'a> {
@@ -30,6 +33,13 @@ impl Store {
             entry,
             shown: Shown::of(Some(entry), if has_ttl { now } else { WallTime(0) }),
         };
+        // The TTL goes with the value that was replaced, which has a record if it differs.
+        if pair.loser.deadline().is_some()
+            && pair.winner.field.is_whole_key()
+            && entry.deadline().is_some()
+        {
+            return None;
+        }
         if reading.shows(&pair.loser) {
             if !reading.keeps(&pair.loser) || reading.shows(&pair.winner) {
                 return None;
@@ -44,6 +54,15 @@ impl Store {
             pair.loser.expires = pair.loser.expires.or(deadline);
         }
         Some(pair)
+    }
+}
+
+impl Reader {
+    /// Whether a read shows the effect of a record's loser by now.
+    pub(crate) fn shows_loser(&self, record: &Record) -> bool {
+        let Some(entry) = self.map.get(&record.key) else { return false };
+        let entry = &entry.view();
+        Reading { entry, shown: Shown::of(Some(entry), WallTime(0)) }.shows(&record.loser)
     }
 }
 
@@ -66,7 +85,12 @@ impl Reading<'_> {
         let held = entry.cell(field).and_then(|it| it.value());
         match (of_role, value) {
             (Role::End, _) => true,
-            (Role::Deadline, _) => kind.is_none() || held == value,
+            (Role::Deadline, _) => {
+                let ends = held
+                    .zip(value)
+                    .map(|(held, own)| role::deadline(held).abs_diff(role::deadline(own)));
+                kind.is_none() || held == value || ends.is_some_and(|it| it < SAME_TTL_MILLISECONDS)
+            }
             (Role::Set, _) => {
                 (is_of_type && self.shown.has_member(role::set_prefix_of(field))) == value.is_some()
             }

@@ -15,6 +15,7 @@ use crate::net::tick;
 use crate::protocol::cell::Key;
 use crate::protocol::model::conflict::{BYTES_MAX, Record, START_BYTES};
 use crate::protocol::model::database::Database;
+use crate::protocol::time::WallTime;
 use crate::server::host::{Host, wall};
 use crate::server::replica::list::Replicas;
 use crate::server::rpc::member::{RecordsPage, RecordsQuery, Version};
@@ -78,6 +79,7 @@ impl ConflictFile {
 
     /// Saves the records and lets go of the directory. Blocks.
     pub(crate) fn close(&self) {
+        settle(&self.replicas, Duration::ZERO);
         self.save_or_warn();
         self.directory.lock().take();
     }
@@ -117,6 +119,7 @@ impl ConflictFile {
 
     /// Drops the records of one key or of all, also from the file.
     pub(crate) async fn clear(self: &Arc<Self>, key: Option<&Key>) -> Result<(), String> {
+        settle(&self.replicas, Duration::ZERO);
         {
             let conflicts = &mut *self.host().conflicts.lock();
             let dropped = conflicts.records.dropped;
@@ -156,10 +159,21 @@ fn name_writers(replicas: &Replicas) {
     };
     let names = BTreeMap::from_iter(unnamed.into_iter().filter_map(name));
     let conflicts = &mut *conflicts.lock();
-    let noted = std::mem::take(&mut conflicts.writers);
+    let noted = conflicts.take_writers();
     for (_, stamp, writer) in conflicts.records.unnamed() {
         *writer = names.get(&stamp.origin).cloned().or_else(|| noted.get(&stamp.origin)?.clone());
     }
+}
+
+/// Lists the values that a delete replaced at least `age` ago, unless they are back.
+fn settle(replicas: &Replicas, age: Duration) {
+    let (host, now) = (&replicas.home.host, wall().0);
+    let until =
+        WallTime(if age.is_zero() { u64::MAX } else { now.saturating_sub(age.as_millis() as u64) });
+    let is_back =
+        |it: &Record| replicas.of_key(&it.key).is_some_and(|at| at.reader.shows_loser(it));
+    let limit = host.memory.limit();
+    host.conflicts.lock().settle(until, limit, is_back);
 }
 
 /// Removes the values whose TTL has ended. A key can get its TTL after the conflict.
@@ -172,6 +186,7 @@ fn expire(replicas: &Replicas) {
 
 /// A page of this node's records, newest first.
 pub(crate) fn page(replicas: &Replicas, query: &RecordsQuery) -> RecordsPage {
+    settle(replicas, Duration::ZERO);
     name_writers(replicas);
     expire(replicas);
     let (now, conflicts) = (wall(), replicas.home.host.conflicts.lock());
@@ -199,6 +214,7 @@ pub(crate) async fn keep_saved(file: Weak<ConflictFile>) {
         tick(INTERVAL).await;
         let Some(file) = file.upgrade().filter(|it| !it.host().is_closed()) else { return };
         let now = Instant::now();
+        settle(&file.replicas, INTERVAL);
         expire(&file.replicas);
         let (is_changed, lost) = {
             let conflicts = &mut *file.host().conflicts.lock();

@@ -5,10 +5,14 @@ use std::collections::BTreeMap;
 use super::{Host, wall};
 use crate::protocol::cell::Key;
 use crate::protocol::id::Origin;
-use crate::protocol::model::conflict::ConflictRecords;
+use crate::protocol::model::conflict::{ConflictRecords, Record};
 use crate::protocol::shard::Shard;
 use crate::protocol::store::Lost;
+use crate::protocol::time::WallTime;
 use crate::server::rpc::member::Version;
+
+/// The most bytes of records that wait for a second look.
+const DOUBTED_BYTES_MAX: usize = 1 << 20;
 
 /// Its lock is taken after a shard's, never before.
 #[derive(Default)]
@@ -16,11 +20,50 @@ pub(crate) struct Conflicts {
     pub(crate) records: ConflictRecords,
     /// The writers of the newest records. They are looked up at once, because a replica that is leaving may be deleted
     /// right after it has seen its writes lose.
-    pub(crate) writers: BTreeMap<Origin, Option<String>>,
+    writers: BTreeMap<Origin, Option<String>>,
+    /// Values that a delete has just replaced, each with whether this node wrote it. The delete's writer may be writing the
+    /// same value again, as a set-up script does, so they wait for a second look.
+    doubted: Vec<(Record, bool)>,
+    doubted_bytes: usize,
     /// Whether the records differ from their file.
     pub(crate) is_changed: bool,
     /// How many values that this node wrote have lost since it last said so, and the key of the latest.
     pub(crate) unreported: Option<(u64, Key)>,
+}
+
+impl Conflicts {
+    /// Takes a second look at the doubted records from up to `until`, and keeps those whose value is still missing.
+    pub(crate) fn settle(
+        &mut self,
+        until: WallTime,
+        limit: Option<usize>,
+        is_back: impl Fn(&Record) -> bool,
+    ) {
+        for (record, is_own) in Vec::from_iter(self.doubted.extract_if(.., |it| it.0.at <= until)) {
+            self.doubted_bytes -= record.bytes();
+            if !is_back(&record) {
+                self.add(record, is_own, limit);
+            }
+        }
+    }
+
+    /// The names that were looked up. They stay while a doubted record may need them.
+    pub(crate) fn take_writers(&mut self) -> BTreeMap<Origin, Option<String>> {
+        if self.doubted.is_empty() {
+            std::mem::take(&mut self.writers)
+        } else {
+            self.writers.clone()
+        }
+    }
+
+    fn add(&mut self, record: Record, is_own: bool, limit: Option<usize>) {
+        if is_own && record.loser.has_value() {
+            let count = self.unreported.as_ref().map_or(0, |(count, _)| *count);
+            self.unreported = Some((count + 1, record.key.clone()));
+        }
+        self.records.add(record, limit);
+        self.is_changed = true;
+    }
 }
 
 impl Host {
@@ -28,18 +71,20 @@ impl Host {
     pub(crate) fn record_losses(&self, shard: &Shard, Lost { records, skipped, ttls }: Lost) {
         let (now, limit) = (wall(), self.memory.limit());
         let conflicts = &mut *self.conflicts.lock();
-        conflicts.is_changed |= !records.is_empty() || !ttls.is_empty();
+        conflicts.is_changed |= !ttls.is_empty();
         ttls.iter().for_each(|(key, stamp, end)| conflicts.records.add_ttl(key, *stamp, *end));
         for (mut record, is_own) in records {
             record.at = now;
-            if is_own && record.loser.has_value() {
-                let count = conflicts.unreported.as_ref().map_or(0, |(count, _)| *count);
-                conflicts.unreported = Some((count + 1, record.key.clone()));
-            }
             for origin in [record.winner.stamp.origin, record.loser.stamp.origin] {
                 conflicts.writers.entry(origin).or_insert_with(|| Version::name(shard, origin));
             }
-            conflicts.records.add(record, limit);
+            let is_deleted = record.winner.field.is_whole_key() && !record.winner.has_value();
+            if is_deleted && conflicts.doubted_bytes + record.bytes() <= DOUBTED_BYTES_MAX {
+                conflicts.doubted_bytes += record.bytes();
+                conflicts.doubted.push((record, is_own));
+            } else {
+                conflicts.add(record, is_own, limit);
+            }
         }
         conflicts.records.dropped += skipped;
     }

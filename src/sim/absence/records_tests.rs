@@ -154,7 +154,8 @@ fn the_same_is_listed_whoever_is_ahead_and_with_shards() {
 fn a_script_that_ran_on_both_sides_lists_only_its_difference() {
     let fields = String::from_iter((0..12).map(|it| format!(" f{it} v")));
     let [hash, other] = ["v", "edited"].map(|last| format!("HSET{fields} last {last}"));
-    let rows: [(&str, &[&str], &[&str]); 5] = [
+    let rows: [(&str, &[&str], &[&str]); 6] = [
+        ("session", &["SET v EX 9000"], &["SET v EX 8000"]),
         ("string", &["DEL", "SET v"], &["DEL", "SET v"]),
         ("hash", &["DEL", &hash], &["DEL", &hash]),
         ("set", &["DEL", "SADD a b"], &["DEL", "SADD a b"]),
