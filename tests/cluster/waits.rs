@@ -16,9 +16,13 @@ fn findings(node: &NodeProcess, check: &str) -> Vec<serde_json::Value> {
     all.filter(|it| it["check"] == check).map(|it| it["health"].clone()).collect()
 }
 
-fn await_verdict(node: &NodeProcess, sentence: &str) {
+fn await_status(node: &NodeProcess, sentence: &str) {
     eventually(sentence, || (node.status()["verdict"]["text"] == sentence).then_some(()));
     assert_eq!(run(node, &["status"]).lines().next(), Some(sentence));
+}
+
+fn await_verdict(node: &NodeProcess, sentence: &str) {
+    await_status(node, sentence);
     eventually("the log to say it", || node.output().contains(sentence).then_some(()));
 }
 
@@ -71,6 +75,7 @@ fn a_flag_on_one_healthy_node_asks_for_a_second_restart() {
     await_verdict(&fleet.nodes[0], "In sync with 2 peers, strong mode.");
 }
 
+/// The log does not follow this difference, which comes and goes with every write.
 #[test]
 fn without_eager_push_a_node_is_in_sync_only_after_a_round() {
     for layout in [&[][..], &["--shards=2", "--replicas=2"]] {
@@ -79,11 +84,11 @@ fn without_eager_push_a_node_is_in_sync_only_after_a_round() {
         fleet.await_ready();
         run(&fleet.nodes[0], &["set", "k", "v"]);
         let waits = "Linked with 1 peer, eventual mode: recent writes may wait for a round.";
-        await_verdict(&fleet.nodes[0], waits);
+        await_status(&fleet.nodes[0], waits);
 
         let fleet = start("--interval=100ms");
         run(&fleet.nodes[0], &["set", "k", "v"]);
-        await_verdict(&fleet.nodes[0], "In sync with 1 peer, eventual mode.");
+        await_status(&fleet.nodes[0], "In sync with 1 peer, eventual mode.");
     }
 }
 

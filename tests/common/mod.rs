@@ -31,7 +31,7 @@ use std::time::{Duration, Instant};
 use std::{fs, io, thread};
 
 #[cfg(unix)]
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 
 /// How long anything may take on a machine that is busy with other tests. A test that passes takes
 /// milliseconds; only one that fails waits this long.
@@ -371,12 +371,10 @@ impl NodeProcess {
     /// Pauses it during `action`. A copy of its directory needs that: `cp` fails on a file that is renamed meanwhile.
     #[cfg(unix)]
     pub(crate) fn while_paused<T>(&self, action: impl FnOnce() -> T) -> T {
-        let id = self.id().to_string();
         self.signal(Signal::STOP);
-        eventually("all threads to stop", || {
-            let states = succeed(Command::new("ps").args(["-Lo", "state=", "-p", &id]));
-            states.lines().all(|state| state == "T").then_some(())
-        });
+        // The parent hears of a stop only when all threads have stopped.
+        let change = waitpid(Some(Pid::from_child(&self.child)), WaitOptions::UNTRACED);
+        assert!(matches!(change, Ok(Some((_, status))) if status.stopped()), "{change:?}");
         let result = action();
         self.signal(Signal::CONT);
         result
