@@ -71,6 +71,8 @@ pub struct EmulationCount {
 
 struct Shared {
     profile: Profile,
+    /// The zero of time for the port.
+    created: Instant,
     state: Mutex<State>,
 }
 
@@ -81,6 +83,7 @@ struct Medium {
 }
 
 struct State {
+    port: Option<LinkState>,
     medium: Option<Arc<Medium>>,
     /// The zero of the profile's timetable.
     start: Instant,
@@ -110,6 +113,7 @@ impl Emulation {
         let places = profile.addresses().iter().map(|(address, node)| (canonical(*address), *node));
         let medium = |wire| Arc::new(Medium { start: Instant::now(), wire: Mutex::new(wire) });
         let state = State {
+            port: profile.port(me),
             medium: profile.medium().map(medium),
             start: Instant::now(),
             me,
@@ -124,7 +128,7 @@ impl Emulation {
             count: EmulationCount::default(),
             delays: Vec::new(),
         };
-        Self(Arc::new(Shared { profile, state: Mutex::new(state) }))
+        Self(Arc::new(Shared { profile, created: Instant::now(), state: Mutex::new(state) }))
     }
 
     /// Sends over the same medium as another node's emulation, if there is one.
@@ -153,7 +157,7 @@ impl Emulation {
     /// This node has another number of the profile from now on; tell where the others are as well.
     pub fn renumber(&self, me: usize) {
         let mut state = self.0.state.lock();
-        state.me = me;
+        (state.me, state.port) = (me, self.0.profile.port(me));
         state.links.clear();
     }
 
@@ -287,14 +291,14 @@ impl State {
             &mut self.strangers
         };
         self.count.offered += 1;
-        let turn =
-            |it: &Medium| it.wire.lock().fate(it.start.elapsed(), contents.len(), &mut self.rng);
-        match link.fate_behind(
-            self.medium.as_deref().map(turn),
-            since,
-            contents.len(),
-            &mut self.rng,
-        ) {
+        let fate = {
+            let mut medium = self.medium.as_ref().map(|it| it.wire.lock());
+            let medium_now = self.medium.as_ref().map_or(since, |it| it.start.elapsed());
+            let port_now = now.saturating_duration_since(shared.created);
+            let wires = [(self.port.as_mut(), port_now), (medium.as_deref_mut(), medium_now)];
+            link.fate_behind(wires, since, contents.len(), &mut self.rng)
+        };
+        match fate {
             Fate::Drop(DropReason::Loss) => self.count.lost += 1,
             Fate::Drop(DropReason::Cut) => self.count.cut += 1,
             Fate::Drop(DropReason::QueueFull) => self.count.queue_full += 1,

@@ -82,6 +82,8 @@ pub(super) struct Network {
     /// Which node is number 0 there, and the other way round.
     first: usize,
     medium: Option<LinkState>,
+    /// By the numbers of the description.
+    ports: Vec<Option<LinkState>>,
     links: Sparse<Option<LinkState>>,
     cut: Sparse<bool>,
     pairs: Sparse<Pair>,
@@ -93,16 +95,18 @@ pub(super) struct Network {
 
 impl Network {
     pub(super) fn new(plan: &Plan, rng: fastrand::Rng) -> Self {
+        let profile = match &plan.wires {
+            Wires::Profile(profile) => Some(profile),
+            Wires::Uniform(_) => None,
+        };
         Self {
             nodes: plan.nodes,
             wires: plan.wires.clone(),
             delivery: plan.delivery,
             begin: Time::START + plan.warm_up,
             first: 0,
-            medium: match &plan.wires {
-                Wires::Profile(profile) => profile.medium(),
-                Wires::Uniform(_) => None,
-            },
+            medium: profile.and_then(|it| it.medium()),
+            ports: (0..plan.nodes).map(|node| profile?.port(node)).collect(),
             links: Sparse::default(),
             cut: Sparse::default(),
             pairs: Sparse::default(),
@@ -275,13 +279,11 @@ impl Network {
         if self.cut[self.index(from, to)] {
             return Fate::Drop(DropReason::Cut);
         }
-        let at = self.described_time(now);
-        // The generator is lent out, because the link is part of this network, too.
-        let mut rng = std::mem::replace(&mut self.rng, fastrand::Rng::with_seed(0));
-        let turn = self.medium.as_mut().map(|it| it.fate(now.since(Time::START), bytes, &mut rng));
-        let fate = self.link(now, from, to).fate_behind(turn, at, bytes, &mut rng);
-        self.rng = rng;
-        fate
+        self.link(now, from, to);
+        let (at, index, port) = (self.described_time(now), self.index(from, to), self.part(from));
+        let wires = [self.ports[port].as_mut(), self.medium.as_mut()];
+        let link = self.links[index].as_mut().expect("made just now");
+        link.fate_behind(wires.map(|it| (it, now.since(Time::START))), at, bytes, &mut self.rng)
     }
 
     fn send_once(&mut self, now: Time, parcel: Parcel, schedule: &mut Schedule) -> Sending {

@@ -256,9 +256,14 @@ fn most_open_files_are_for_clients() {
     eventually("room", || command(&node, &["call", "PING"]).status.success().then_some(()));
 }
 
-/// Before 0.4.0, seeds counted up and `wifi` had no shared medium.
+/// Before 0.4.0, seeds counted up and `wifi` had no shared medium. Before 0.8.0, `lan` had no ports.
 #[test]
 fn an_old_baseline_is_compared_with_the_same_experiment() {
+    assert_baseline_keeps_its_model("wifi", include_str!("../../netconfig/wifi.toml"), "\nmedium");
+    assert_baseline_keeps_its_model("lan", include_str!("../../netconfig/lan.toml"), "\nport");
+}
+
+fn assert_baseline_keeps_its_model(name: &str, profile: &str, new_key: &str) {
     let folder = tempfile::tempdir().unwrap();
     let compare = |more: &str| {
         let line = format!(
@@ -268,16 +273,16 @@ fn an_old_baseline_is_compared_with_the_same_experiment() {
         succeed(quorumor().args(line.split(' ')).current_dir(&folder));
         parse(&fs::read_to_string(folder.path().join("new.json")).unwrap())["runs"].take()
     };
-    let wifi = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/netconfig/wifi.toml"));
-    fs::write(folder.path().join("old.toml"), wifi.replace("\nmedium", "\n#")).unwrap();
+    fs::write(folder.path().join("old.toml"), profile.replace(new_key, "\n#")).unwrap();
     let old = [0, 1].map(|number| {
         let mut run =
             compare(&format!("--profiles old.toml --runs 1 --seed {}", number + 1))[0].take();
-        (run["run"], run["profile"]) = (json!(number), json!("wifi"));
+        (run["run"], run["profile"]) = (json!(number), json!(name));
         run
     });
     fs::write(folder.path().join("old.json"), json!({ "runs": old }).to_string()).unwrap();
-    let new = compare("--profiles wifi --runs 2 --baseline old.json --fail-if p99>1.2x");
+    let new =
+        compare(&format!("--profiles {name} --runs 2 --baseline old.json --fail-if p99>1.2x"));
     for (number, old) in old.iter().enumerate() {
         assert_eq!(new[number]["converge_ms"], old["converge_ms"]);
     }

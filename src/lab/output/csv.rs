@@ -64,7 +64,7 @@ const LATER_COLUMNS: [&[&str]; 2] = [
     &["program", "voters_wanted", "voters", "voters_down"],
 ];
 
-/// The columns that format 7 adds, after those of `issue_to_all_ms`.
+/// The columns that formats 7 and 8 add, after those of `issue_to_all_ms`.
 const LAST_COLUMNS: &[&str] = &[
     "workload",
     "read_at",
@@ -74,6 +74,7 @@ const LAST_COLUMNS: &[&str] = &[
     "delay_planned_ms",
     "delay_measured_ms",
     "sync_ms",
+    "port_mbit",
 ];
 
 const PERCENTILE_NAMES: [&str; 6] = ["p50", "p90", "p99", "max", "n", "censored"];

@@ -321,11 +321,12 @@ impl Report {
         crate::lab::output::csv::write(&self.runs, &self.details, self.format_version(), to)
     }
 
-    /// An earlier reader would take runs that differ only in their conditions for repetitions, and times by dots for
-    /// times by stamps.
+    /// An earlier reader would take runs that differ only in their conditions for repetitions, times by dots for
+    /// times by stamps, and a profile with ports for its namesake without.
     fn format_version(&self) -> u32 {
         let needs = |detail: &Detail| match &detail.conditions {
-            _ if detail.reached_by == ReachedBy::Dot => FORMAT_VERSION,
+            _ if detail.measures.port_mbit.is_some() => FORMAT_VERSION,
+            _ if detail.reached_by == ReachedBy::Dot => 7,
             it if matches!(it.topology, Topology::Tree3 | Topology::Tree4) => 6,
             it if it.program.is_some() || it.voters_wanted.is_some() => 5,
             it if it.classic || it.faults.is_some() || it.store.is_some() => 4,

@@ -10,7 +10,7 @@ use super::plan::Setup;
 use super::run::cores;
 use crate::lab::format::{median, wrapped};
 use crate::lab::summary::baseline::FILE_BYTES_MAX;
-use crate::lab::summary::saved::{FORMAT_VERSION, ReadError};
+use crate::lab::summary::saved::ReadError;
 use crate::lab::summary::statistics::{Spread, Summary};
 use crate::text::{self, counted, printable};
 
@@ -75,7 +75,7 @@ pub(in crate::lab) struct Row {
 impl Report {
     pub(crate) fn new(command: String) -> Self {
         Self {
-            format_version: FORMAT_VERSION,
+            format_version: 7,
             kind: KIND.to_owned(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             command,

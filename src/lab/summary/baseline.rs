@@ -17,6 +17,7 @@ use crate::lab::plan::point::Point;
 use crate::lab::summary::finished::{Detail, Measurements, Run};
 use crate::lab::summary::result::{RunResult, Summarised, grouped, summarised};
 use crate::lab::summary::statistics::{Spread, ratio};
+use crate::protocol::profile::{Ports, Profile};
 use crate::text;
 
 /// Fewer writes than this, over all runs of a configuration, are too few: below it nearest rank
@@ -139,6 +140,14 @@ impl Baseline {
         if profile.name() == "wifi" && self.runs.iter().any(lacks_medium) {
             Arc::make_mut(profile).medium = None;
             notes.push("As in the baseline, each wifi link has its own 50 Mbit/s. Without --baseline, all links share them.");
+        }
+        let lacks_port = |old: &Run| {
+            old.result.profile == profile.name() && old.detail.measures.port_mbit.is_none()
+        };
+        let is_builtin = Profile::builtin_names().any(|it| it == profile.name());
+        if is_builtin && profile.ports.lowest().is_some() && self.runs.iter().any(lacks_port) {
+            Arc::make_mut(profile).ports = Ports::default();
+            notes.push("As in the baseline, each link has its own 1 Gbit/s. Without --baseline, a node's links share one port.");
         }
         notes
     }

@@ -11,7 +11,7 @@ use crate::lab::summary::row::Row;
 use crate::text;
 
 /// The latest version of the JSON and CSV formats. Reports without one have version 1.
-pub(in crate::lab) const FORMAT_VERSION: u32 = 7;
+pub(in crate::lab) const FORMAT_VERSION: u32 = 8;
 
 /// The results of one `compare` command.
 #[derive(Debug)]

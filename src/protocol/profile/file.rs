@@ -20,8 +20,8 @@ use serde::de::{Deserializer, SeqAccess, Visitor};
 use serde::{Deserialize, de};
 
 use super::{
-    Between, Cut, Ends, Groups, Link, LinkChange, NodeRange, Nodes, Override, Partition, Profile,
-    ProfileError,
+    Between, Cut, Ends, Groups, Link, LinkChange, NodeRange, Nodes, Override, Partition, Ports,
+    Profile, ProfileError,
 };
 
 /// No link on or off this planet that QUIC's default timers survive is slower than this.
@@ -43,6 +43,9 @@ struct FileText {
     description: String,
     nodes: Option<usize>,
     medium: Option<Rate>,
+    port: Option<Rate>,
+    #[serde(default)]
+    ports: BTreeMap<String, Rate>,
     #[serde(default, deserialize_with = "faults")]
     down: Vec<String>,
     #[serde(default)]
@@ -119,6 +122,7 @@ pub(super) fn parse(name: &str, text: &str) -> Result<Profile, ProfileError> {
         ("partition", file.partition.len()),
         ("edges", file.edges.len()),
         ("down", file.down.len()),
+        ("ports", file.ports.len()),
     ];
     for (key, count) in counts {
         if count > TABLES_MAX {
@@ -144,7 +148,14 @@ pub(super) fn parse(name: &str, text: &str) -> Result<Profile, ProfileError> {
         file.edges.iter().map(|pair| check.edge(pair, &groups)).collect::<Result<_, _>>()?;
     check.jitter_of_overrides(&default, &overrides)?;
     let faults = file.down.iter().map(|it| it.parse()).collect::<Result<_, String>>();
+    let ports = file.ports.into_iter().map(|(name, Rate(rate))| {
+        Ok((check.nodes(&format!("ports.{name}"), &NodesText(vec![name]), &groups)?, rate))
+    });
     Ok(Profile {
+        ports: Ports {
+            default: file.port.and_then(|Rate(rate)| rate),
+            named: ports.collect::<Result<_, ProfileError>>()?,
+        },
         medium: file.medium.and_then(|Rate(rate)| rate),
         faults: faults.map_err(|why| check.refuse("down", why))?,
         name: name.to_owned(),

@@ -163,19 +163,20 @@ impl LinkState {
         &self.link
     }
 
-    /// [`Self::fate`] for a packet that first has to wait for its turn on a shared `medium`.
-    pub(crate) fn fate_behind(
+    /// [`Self::fate`] for a packet that first waits for its turn on shared `wires`: its sender's port, and the medium.
+    /// Each comes with the time on its own clock, and the slowest decides.
+    pub(crate) fn fate_behind<'a>(
         &mut self,
-        medium: Option<Fate>,
+        wires: impl IntoIterator<Item = (Option<&'a mut Self>, Duration)>,
         now: Duration,
         bytes: usize,
         rng: &mut fastrand::Rng,
     ) -> Fate {
-        let wait = match medium {
-            Some(dropped @ Fate::Drop(_)) => return dropped,
-            Some(Fate::Deliver { after, .. }) => after,
-            None => Duration::ZERO,
-        };
+        let mut wait = Duration::ZERO;
+        for fate in wires.into_iter().filter_map(|(wire, now)| Some(wire?.fate(now, bytes, rng))) {
+            let Fate::Deliver { after, .. } = fate else { return fate };
+            wait = wait.max(after);
+        }
         match self.fate(now + wait, bytes, rng) {
             Fate::Deliver { after, again } => {
                 Fate::Deliver { after: wait + after, again: again.map(|it| wait + it) }

@@ -5,6 +5,7 @@
 //! nodes = 6                         # cluster size, if the user names none
 //! edges = [[0, "1-2"], [2, "3-5"]]  # who gossips with whom; without it, everybody
 //! medium = "50 Mbit/s"              # shared by all links
+//! port = "1 Gbit/s"                 # what one node sends, over all its links
 //! down = ["primary@1s+2s"]          # who fails in a comparison, when and for how long
 //!
 //! [addresses]                       # where they live, if each is a process of its own
@@ -13,6 +14,9 @@
 //! [groups]                          # names for sets of nodes
 //! upstairs = "0-2"
 //! downstairs = "3-5"
+//!
+//! [ports]                           # nodes with another port
+//! downstairs = "100 Mbit/s"
 //!
 //! [default]                         # every link, unless overridden below
 //! latency = "300us"                 # one way, mean
@@ -53,10 +57,12 @@ use std::time::Duration;
 mod fault;
 mod file;
 mod link;
+mod ports;
 pub(crate) mod topology;
 
 pub(crate) use fault::Fault;
 pub use link::{Cut, DropReason, Fate, Link, LinkState, QUEUE_WAIT_DEFAULT};
+pub(crate) use ports::Ports;
 
 /// The profiles compiled into the program, so that `--profile lan` works anywhere.
 const BUILTIN: [(&str, &str); 8] = [
@@ -83,6 +89,7 @@ pub struct Profile {
     edges: Vec<Ends>,
     /// The bytes per second that all links share.
     pub(crate) medium: Option<std::num::NonZeroU64>,
+    pub(crate) ports: Ports,
     pub(crate) faults: Vec<Fault>,
 }
 
@@ -229,6 +236,7 @@ impl Profile {
             && self.overrides.is_empty()
             && self.partitions.is_empty()
             && self.medium.is_none()
+            && self.ports.lowest().is_none()
     }
 
     /// What links do unless overridden, and what a link to an unknown node does.
@@ -259,19 +267,27 @@ impl Profile {
 
     /// The idle wire that every packet crosses before its own link, if the links share one.
     pub(crate) fn medium(&self) -> Option<LinkState> {
-        let wire =
-            Link { bandwidth: Some(self.medium?), queue: self.default.queue, ..Link::default() };
-        Some(LinkState::new(Arc::new(wire)))
+        self.medium.map(|rate| self.wire(rate))
     }
 
-    /// The highest node that an edge, link or partition names.
+    /// The idle wire that all packets of a node cross before their links, if its rate is limited.
+    pub(crate) fn port(&self, node: usize) -> Option<LinkState> {
+        self.ports.rate(node).map(|rate| self.wire(rate))
+    }
+
+    fn wire(&self, rate: std::num::NonZeroU64) -> LinkState {
+        let wire = Link { bandwidth: Some(rate), queue: self.default.queue, ..Link::default() };
+        LinkState::new(Arc::new(wire))
+    }
+
+    /// The highest node that an edge, link, port or partition names.
     pub(crate) fn last_named(&self) -> Option<usize> {
         let cut = self.partitions.iter().map(|it| match &it.between {
             Between::Groups(groups) => groups.iter().filter_map(Nodes::last_named).max(),
             Between::Ends(ends) => ends.last_named(),
         });
         let ends = self.overrides.iter().map(|it| &it.ends).chain(&self.edges);
-        ends.map(Ends::last_named).chain(cut).max()?
+        ends.map(Ends::last_named).chain(cut).chain([self.ports.last_named()]).max()?
     }
 
     /// The latency that all links have, if they have the same.
@@ -426,10 +442,23 @@ mod tests {
         assert_eq!(profile.quiet_from(), Some(6000 * MS));
     }
 
+    #[test]
+    fn a_node_has_the_lowest_port_that_names_it_or_else_the_default() {
+        let profile = parse(
+            "port = '8 kbit/s'\n[groups]\nold = [2, 3]\n\
+             [ports]\n1-2 = 'unlimited'\nold = '24 kbit/s'\n3 = '16 kbit/s'",
+        );
+        let rates = [0, 1, 2, 3].map(|node| profile.ports.rate(node).map(u64::from));
+        assert_eq!(rates, [Some(1_000), None, Some(3_000), Some(2_000)]);
+        assert!(!profile.is_transparent() && profile.last_named() == Some(3));
+    }
+
     /// Each mistake is refused with the file, the key or line, and what would be allowed.
     #[test]
     fn mistakes_are_explained() {
-        let cases: [(&str, &[&str]); 16] = [
+        let cases: [(&str, &[&str]); 18] = [
+            ("port = 7400", &["line 2", "a rate in quotes"]),
+            ("[ports]\nmoon = '1 Mbit/s'", &["`ports.moon`", "even"]),
             ("delay = '1ms'", &["delay", "line 2", "nodes", "partition"]),
             ("[default]\nlatancy = '1ms'", &["latancy", "line 3", "latency", "bandwidth"]),
             ("[default]\nlatency = 5", &["line 3", "a time with its unit", "1.5ms"]),

@@ -10,7 +10,7 @@ fn classic_push_takes_the_rounds_of_the_textbook() {
     let report = compare(
         "--simulate --strategies classic-push --nodes 16,200 --fanout 1,3 --writes 20 --rate 10",
     );
-    assert_eq!(report["format_version"], 7);
+    assert_eq!(report["format_version"], 8);
     let cases = [(16.0, 1.0), (16.0, 3.0), (200.0, 1.0), (200f64, 3.0)];
     for (ms, (n, fanout)) in column(&report, P50).into_iter().zip(cases) {
         let formula = n.log(fanout + 1.0) + n.ln() / fanout;
@@ -80,6 +80,19 @@ fn all_links_share_the_medium() {
         ));
         // Four copies of each value, at a megabyte per second.
         assert!(column(&report, "/seconds")[0] >= 1.6, "{kind}");
+    }
+}
+
+#[test]
+fn the_links_of_a_node_share_its_port() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let profile = file(&folder, "p.toml", "description = ''\nport = '8 Mbit/s'", 0o600);
+    for kind in KINDS {
+        let report = compare(&format!(
+            "--profiles {profile} --down 0 --consistency eventual --writes 5 --rate 5 --values 20kb --interval 1m {kind}"
+        ));
+        // Four copies, at a megabyte per second.
+        assert!(column(&report, P50)[0] >= 80.0, "{kind}");
     }
 }
 

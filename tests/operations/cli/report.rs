@@ -142,7 +142,7 @@ fn stale_reads_are_measured_in_both_modes() {
 fn plot_data_is_bounded() {
     let report =
         compare("--simulate --consistency eventual --profiles lan --nodes 30 --writes 1000");
-    assert_eq!(report["format_version"], 7);
+    assert_eq!(report["format_version"], 8);
     let bytes = report["runs"][0]["plots"].to_string().len();
     assert!((1_000..12_000).contains(&bytes), "{bytes}");
 }

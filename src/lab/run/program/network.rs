@@ -42,6 +42,7 @@ pub(super) struct Network<'a> {
     start: Instant,
     /// By sender and receiver. Empty until the load begins.
     links: Vec<LinkState>,
+    ports: Vec<Option<LinkState>>,
     medium: Option<LinkState>,
     random: fastrand::Rng,
     /// Receivers and lines, by their time of arrival and their id.
@@ -63,6 +64,7 @@ impl<'a> Network<'a> {
             nodes,
             start: Instant::now(),
             links: Vec::new(),
+            ports: Vec::new(),
             medium: None,
             random: fastrand::Rng::with_seed(seed),
             held: BTreeMap::new(),
@@ -80,6 +82,7 @@ impl<'a> Network<'a> {
         self.deliver();
         let link = |at: usize| LinkState::new(profile.link(at / self.nodes, at % self.nodes));
         self.links = (0..self.nodes * self.nodes).map(link).collect();
+        self.ports = (0..self.nodes).map(|node| profile.port(node)).collect();
         (self.medium, self.start, self.costs) =
             (profile.medium(), Instant::now(), Costs::default());
     }
@@ -183,8 +186,8 @@ impl<'a> Network<'a> {
         self.costs.bytes += bytes as u64;
         let fate = match self.links.get_mut(from * self.nodes + to).filter(|_| from != to) {
             Some(link) => {
-                let turn = self.medium.as_mut().map(|it| it.fate(now, bytes, &mut self.random));
-                link.fate_behind(turn, now, bytes, &mut self.random)
+                let wires = [(self.ports[from].as_mut(), now), (self.medium.as_mut(), now)];
+                link.fate_behind(wires, now, bytes, &mut self.random)
             }
             None => Fate::Deliver { after: Duration::ZERO, again: None },
         };
