@@ -87,17 +87,22 @@ def running(command: list[str | Path], output: Path, folder: Path) -> Iterator[s
 
 
 @contextmanager
+def member(options: Options, at: int, flags: list[str]) -> Iterator[Node]:
+    """Node number `at`, which dials those before it."""
+    with tempfile.TemporaryDirectory() as name:
+        folder, port = Path(name), options.port + 3 * at
+        own = [f"--{flag}=127.0.0.1:{port + step}" for step, flag in enumerate(("listen", "resp", "http"))]
+        peers = [f"--peer=127.0.0.1:{it}" for it in range(options.port, port, 3)]
+        command: list[str | Path] = [options.program, "node", f"--name=n{at}", "--discovery=off", "--ready-file=ready"]
+        with running([*command, *own, *peers, *flags], folder / "log", folder) as process:
+            wait_until((folder / "ready").exists)
+            yield Node(process, port + 1, port + 2)
+
+
+@contextmanager
 def cluster(options: Options, size: int, flags: list[str]) -> Iterator[list[Node]]:
     with ExitStack() as stack:
-        nodes, peers = [], list[str]()
-        for at in range(size):
-            folder, port = Path(stack.enter_context(tempfile.TemporaryDirectory())), options.port + 3 * at
-            own = [f"--{flag}=127.0.0.1:{port + step}" for step, flag in enumerate(("listen", "resp", "http"))]
-            command: list[str | Path] = [options.program, "node", f"--name=n{at}", "--discovery=off", "--ready-file=ready"]
-            process = stack.enter_context(running([*command, *own, *peers, *flags], folder / "log", folder))
-            wait_until((folder / "ready").exists)
-            nodes.append(Node(process, port + 1, port + 2))
-            peers.append(f"--peer=127.0.0.1:{port}")
+        nodes = [stack.enter_context(member(options, at, flags)) for at in range(size)]
         for node in nodes:
             with closing(Client(node.resp)) as client:
                 wait_until(lambda: client.ask("DBSIZE") == ":0")
@@ -152,6 +157,32 @@ def peak(options: Options) -> None:
     for mode, layout, third in itertools.product(MODES, LAYOUTS, ("up", "slow", "off")):
         flags = [f"--consistency={mode}", *LAYOUTS[layout]]
         row([mode, layout, third], [peak_once(options, flags, third) for _ in range(options.runs)])
+
+
+def join_once(options: Options, flags: list[str], source: str) -> tuple[float, ...]:
+    flags = [*flags, "--max-memory=100MiB", "--maxmemory-policy=allkeys-lru"]
+
+    def write(_: int) -> list[str | bytes]:
+        return ["SET", os.urandom(8).hex(), os.urandom(8) + PICTURE[8:]]
+
+    with cluster(options, 3, flags) as nodes:
+        with closing(Client(nodes[0].resp)) as client:
+            assert all(client.ask(*write(number)) == "+OK" for number in range(700))
+        with member(options, 3, flags) as joiner:
+            if source == "dies":
+                log = Path(f"/proc/{joiner.process.pid}/cwd/log")
+                wait_until(lambda: "sync from n" in log.read_text())
+                nodes.pop(int(log.read_text().partition("sync from n")[2][0])).process.kill()
+            repeat(nodes[0], write, 2 * options.seconds)
+            return joiner.mebibytes("VmHWM"), max(node.mebibytes("VmHWM") for node in nodes)
+
+
+def join(options: Options) -> None:
+    print("Three full nodes with `--max-memory 100MiB` and `allkeys-lru`. A fourth joins while a client writes new values of 200 kB.\n")
+    heading("Mode", "Layout", "Source of the full sync", "Peak of the new node, MiB", "Peak of the others, MiB")
+    for mode, (layout, source) in itertools.product(MODES, (("plain", "stays"), ("plain", "dies"), ("16 shards", "stays"))):
+        flags = [f"--consistency={mode}", *LAYOUTS[layout]]
+        row([mode, layout, source], [join_once(options, flags, source) for _ in range(options.runs)])
 
 
 def flush_once(options: Options, flags: list[str], value: bytes) -> tuple[float, ...]:
@@ -231,13 +262,13 @@ def row(names: list[str], runs: list[tuple[float, ...]]) -> None:
 
 
 def main() -> None:
-    parts = {part.__name__: part for part in (peak, flush, mirrors)}
+    parts = {part.__name__: part for part in (peak, join, flush, mirrors)}
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("program", type=Path)
     parser.add_argument("parts", nargs="*", help=f"any of {', '.join(parts)}")
     parser.add_argument("--seconds", type=float, default=10, help="the length of each load")
     parser.add_argument("--runs", type=int, default=1)
-    parser.add_argument("--port", type=int, default=17400, help="the first of 9 loopback ports")
+    parser.add_argument("--port", type=int, default=17400, help="the first of 12 loopback ports")
     given = parser.parse_args()
     for name in given.parts or parts:
         parts[name](Options(given.program.resolve(), given.seconds, given.runs, given.port))

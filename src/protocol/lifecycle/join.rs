@@ -27,11 +27,20 @@ use crate::protocol::store::claim::{CLAIMS_KEY, Claim, Purgeable};
 use crate::protocol::wire::ledger::Ledger;
 use verdict::{Sides, Verdict, is_live_count};
 
+/// Which new cells of clients are merged as they come. The others are journaled in one step, which takes their memory again.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) enum Streamed {
+    #[default]
+    Nothing,
+    /// Those of keys of which an interrupted copy has brought nothing.
+    NewKeys,
+    All,
+}
+
 /// A peer's cells, as far as they have come.
 #[derive(Debug, Default)]
 pub(crate) struct FullCopy {
-    /// Whether new cells of clients are merged as they come.
-    is_streamed: bool,
+    streamed: Streamed,
     /// The dots of those that this replica holds too.
     shared: VersionVector,
     /// The live counts among them. If one is incremented before the join, the peer must not seem to have deleted it.
@@ -118,8 +127,8 @@ impl Plan {
 }
 
 impl FullCopy {
-    pub(crate) fn new(is_streamed: bool) -> Self {
-        Self { is_streamed, ..Self::default() }
+    pub(crate) fn new(streamed: Streamed) -> Self {
+        Self { streamed, ..Self::default() }
     }
 
     /// Takes the writes of a chunk, and returns those that are to be merged at once.
@@ -131,9 +140,11 @@ impl FullCopy {
             *latest = (*latest).max((last.seq, stamp.lamport));
             let dots = (write.seq..=last.seq).map(|seq| Dot { seq, ..last });
             let is_new = |(dot, cell): (Dot, &CellWrite)| {
-                !cell.key.is_reserved() && !state.context().contains(dot)
+                !cell.key.is_reserved()
+                    && !state.context().contains(dot)
+                    && (self.streamed == Streamed::All || !state.store().has_cells(&cell.key))
             };
-            if self.is_streamed && dots.clone().zip(&write.cells).all(is_new) {
+            if self.streamed != Streamed::Nothing && dots.clone().zip(&write.cells).all(is_new) {
                 self.shared.insert_all(stamp.origin, write.seq, last.seq);
                 streamed.push(write);
                 continue;

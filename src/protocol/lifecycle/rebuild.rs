@@ -9,7 +9,7 @@
 
 use std::time::Duration;
 
-use super::join::{FullCopy, Obstacle, Peer, Plan, Trust, plan};
+use super::join::{FullCopy, Obstacle, Peer, Plan, Streamed, Trust, plan};
 use super::roster::Roster;
 use crate::protocol::gossip::Gossip;
 use crate::protocol::gossip::delta::PATIENCE;
@@ -196,8 +196,13 @@ impl Resync {
         self.heard = state.now();
         if self.copy.is_none() {
             // A replica without data takes the cells as they come, and refuses requests until it has all.
-            let need = self.need.as_mut().filter(|_| !state.store().has_data());
-            self.copy = Some((round, FullCopy::new(need.is_some())));
+            let streamed = match self.need {
+                Some(_) if !state.store().has_data() => Streamed::All,
+                Some(need) if need.is_partial => Streamed::NewKeys,
+                _ => Streamed::Nothing,
+            };
+            self.copy = Some((round, FullCopy::new(streamed)));
+            let need = self.need.as_mut().filter(|_| streamed == Streamed::All);
             if let Some(need) = need.filter(|need| !need.is_partial) {
                 need.is_partial = true;
                 state.record_again(output);
@@ -306,4 +311,36 @@ fn take_turn(last: &mut Option<Time>, now: Time) -> bool {
         *last = Some(now);
     }
     is_due
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::model::cell::{CellWrite, Content, Field, Seen, Write};
+    use crate::protocol::model::config::Config;
+    use crate::protocol::model::id::Origin;
+    use crate::protocol::model::stamp::{Epoch, Lamport, Stamp};
+    use crate::protocol::shard::Shard;
+
+    #[test]
+    fn after_an_interrupted_copy_only_known_keys_wait_for_the_join() {
+        let mut shard =
+            Shard::new(Config { roster: false, ..Config::new(NodeId(1), Origin(1), 1) });
+        let output = &mut Output::default();
+        shard.take_set(b"known", b"v", output);
+        let writes = [(1, "known"), (2, "new")].map(|(seq, key)| {
+            let stamp = Stamp { epoch: Epoch(0), lamport: Lamport(seq), origin: Origin(2) };
+            let (field, content) = (Field::whole_key(), Content::Value([1].into()));
+            Write::new(
+                stamp,
+                seq,
+                [CellWrite { key: key.into(), field, content, seen: Seen::default() }],
+            )
+        });
+        for (is_partial, streamed) in [(true, &writes[1..]), (false, &writes[..0])] {
+            let mut resync = Resync::resumed(Some(Need::resumed(false, is_partial)));
+            let copy = resync.copy_of(shard.state(), shard.gossip(), RoundId(1), output).unwrap();
+            assert_eq!(copy.add(shard.state(), writes.to_vec()), streamed);
+        }
+    }
 }

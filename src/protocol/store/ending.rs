@@ -246,6 +246,11 @@ impl Store {
         entry.map(|it| it.view().cells().map(|cell| cell.dot()).collect()).unwrap_or_default()
     }
 
+    /// Whether a key has any cell, also a tombstone.
+    pub(in crate::protocol) fn has_cells(&self, key: &[u8]) -> bool {
+        self.map.get(key).is_some()
+    }
+
     /// Takes out the cells of a key with stamps up to `last`: they count as displaced.
     pub(in crate::protocol) fn forget(&mut self, key: &Key, last: Stamp) {
         let mut entry = self.map.open(&mut self.slots, key);
