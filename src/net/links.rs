@@ -63,6 +63,14 @@ impl Net {
         self.inner.links.read().get(&peer).map(|link| link.level)
     }
 
+    /// Whether the link to `peer` crosses a real or emulated network, and no relay.
+    pub(crate) fn joins_ports(&self, peer: NodeId) -> bool {
+        self.inner.links.read().get(&peer).is_some_and(|link| {
+            link.route.is_none()
+                && (self.inner.emulation.is_some() || !link.address.ip().is_loopback())
+        })
+    }
+
     /// The peers whose links have at least this wire level, in ascending order.
     pub(crate) fn peers_speaking(&self, level: u8) -> Vec<NodeId> {
         let links = self.inner.links.read();

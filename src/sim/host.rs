@@ -8,6 +8,7 @@ mod connection;
 mod partition;
 
 use crate::protocol::shard::copies::Copies;
+use crate::protocol::transfer::stripes::STRIPES_MAX;
 use crate::protocol::transfer::{Packet, Transfers};
 use crate::protocol::wire::outcome::{Outcome, Token};
 use std::collections::BTreeMap;
@@ -247,7 +248,9 @@ impl Running<'_> {
     pub(super) fn link(&mut self, peer: usize, round_trip: Option<Duration>) {
         let peer = id_of(peer);
         match round_trip {
-            Some(round_trip) => self.host.transfers.link_up(peer, round_trip, self.setup.level),
+            Some(round_trip) => {
+                self.host.transfers.link_up(peer, self.setup.link(&self.plan.wires, round_trip))
+            }
             None => self.host.transfers.link_down(peer),
         }
         let input = round_trip.map_or(Input::PeerDown(peer), |it| Input::PeerUp(peer, it));
@@ -258,6 +261,12 @@ impl Running<'_> {
     }
 
     pub(super) fn assume_links(&mut self, ids: Arc<Vec<NodeId>>, round_trip: Duration) {
+        // Only stripes need a link before its first message.
+        if ids.len() <= STRIPES_MAX + 1 {
+            for peer in ids.iter().filter(|it| **it != id_of(self.host.number)) {
+                self.host.transfers.link_up(*peer, self.setup.link(&self.plan.wires, round_trip));
+            }
+        }
         if let Some(Replica { shard, .. }) = self.host.replicas.last_mut() {
             shard.assume_links(ids, round_trip);
         }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::defect::Defect;
-use super::plan::Plan;
+use super::plan::{Plan, Wires};
 use crate::protocol::clock::Clock;
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::cluster::table::Stored;
@@ -13,6 +13,7 @@ use crate::protocol::operation::Mode;
 use crate::protocol::overlay::Overlay;
 #[cfg(test)]
 use crate::protocol::shard::Careless;
+use crate::protocol::transfer::LinkFacts;
 
 /// One trial in this many holds its nodes at the oldest wire level.
 const OLDEST_LEVEL_EVERY: u64 = 16;
@@ -74,6 +75,11 @@ pub(super) struct Setup {
 }
 
 impl Setup {
+    pub(super) fn link(&self, wires: &Wires, round_trip: Duration) -> LinkFacts {
+        let is_loopback = matches!(wires, Wires::Profile(it) if it.is_transparent());
+        LinkFacts { round_trip, level: self.level, is_direct: !is_loopback }
+    }
+
     /// For a measurement: nothing happens that the plan does not name.
     pub(super) fn plain(plan: &Plan) -> Self {
         Self {

@@ -11,3 +11,4 @@ mod returns;
 mod scenarios;
 mod scripted;
 mod sentences;
+mod stripes;

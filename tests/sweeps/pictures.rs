@@ -261,6 +261,29 @@ fn requests_of_a_primary_end_after_its_outage_beside_a_stream() -> Result<(), Br
     Ok(())
 }
 
+/// The primary misses up to three pictures, of 0.4 s each on one port. The mean wait includes up to 0.5 s until it dials.
+#[test]
+fn a_primary_serves_soon_after_its_outage_beside_a_stream() -> Result<(), Broken> {
+    let mut waits = Vec::new();
+    for setup in [Setup::STRONG, Setup::SHARDS] {
+        let mut cluster = setup.start(3, 3, Links::ports(20).profile())?;
+        for lead in [1_000, 3_300, 5_600, 8_900] {
+            let primary = cluster.primary().unwrap();
+            cluster.start_writer((primary + 1) % 3, MB, SECOND);
+            cluster.pass(lead * MS)?;
+            cluster.cut_off_while_writing(primary)?;
+            cluster.pass(3 * SECOND)?;
+            cluster.bring_back(primary)?;
+            let returned = cluster.now();
+            cluster.await_replies()?;
+            waits.push(cluster.now().since(returned));
+            cluster.settle()?;
+        }
+    }
+    assert!(waits.iter().sum::<Duration>() / waits.len() as u32 <= 1_200 * MS, "{waits:?}");
+    Ok(())
+}
+
 /// Overwrites one key with 500 kB ten times a second, which is 4 times what the medium carries to two nodes.
 fn overwrite_for(cluster: &mut Cluster, key: &mut Key, seconds: u32) -> Result<(), Broken> {
     for _ in 0..10 * seconds {

@@ -27,7 +27,7 @@ impl fmt::Debug for Broken {
     }
 }
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug)]
 pub(crate) struct Setup {
     pub(crate) mode: Mode,
     pub(crate) is_partitioned: bool,

@@ -88,7 +88,7 @@ impl Overlay {
         self.is_classic.then(|| Time::from_nanos((now.as_nanos() / step + 1) * step))
     }
 
-    fn is_plain(&self) -> bool {
+    pub(super) fn is_plain(&self) -> bool {
         self.graph.is_none() && self.rumor.is_none()
     }
 

@@ -3,6 +3,8 @@
 //! `peers` decides who sends to whom. A *leg* is one message's receivers: in a small cluster, all peers. In a large one, a
 //! *hub* relays to others, and batches writes per leg until the relay window closes.
 //!
+//! A large value skips the hubs if its receivers can exchange it in stripes.
+//!
 //! A write is pushed at once, unless pushes already leave at their highest sustained rate. It then waits for the next
 //! one, or until 256 KiB are waiting.
 //!
@@ -12,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Gossip;
-use super::peers::Leg;
+use super::peers::{Leg, Peers};
 use crate::protocol::model::cell::Write;
 use crate::protocol::model::config::Config;
 use crate::protocol::model::id::NodeId;
@@ -21,6 +23,7 @@ use crate::protocol::model::time::Time;
 use crate::protocol::state::Careless;
 use crate::protocol::state::{Merge, Replicated};
 use crate::protocol::transfer::VALUE_BYTES_MIN;
+use crate::protocol::transfer::stripes::STRIPED_BYTES_MIN;
 use crate::protocol::wire::boundary::{Lane, Output, PUSH_BYTES_MAX, Send, Sender};
 use crate::protocol::wire::message::{Message, Span};
 
@@ -191,11 +194,20 @@ impl Gossip {
         if self.overlay.rumor.is_some() {
             return self.tell_rumor(state, write, output);
         }
+        if let Some(bytes) = self.bytes_to_stripe(write) {
+            let all: Arc<[_]> = self.peers.receivers().collect();
+            let striped = state.transfers().forwarders(&all, bytes).len();
+            if striped > 0 && all.len() - striped < Peers::hubs(all.len(), state.config().fanout) {
+                return self.push_to(state, &all, write, output);
+            }
+        }
         let (legs, window) = self.route(state.config());
         let sender = state.sender();
         for leg in legs.iter() {
             if leg.gathers {
                 self.pushes.gather(now, window, leg, write, sender, output);
+            } else if leg.relay.is_none() {
+                self.push_to(state, &leg.to, write, output);
             } else {
                 sender.push(&leg.to, leg.relay, write.clone(), output);
             }
@@ -249,6 +261,18 @@ impl Gossip {
         output: &mut Output,
     ) {
         state.sender().push(to, None, write.clone(), output);
+        // A write of that size gets a message of its own.
+        const { assert!(STRIPED_BYTES_MIN > PUSH_BYTES_MAX) };
+        if let Some((bytes, send)) = self.bytes_to_stripe(write).zip(output.send.last_mut()) {
+            send.forwarders = state.transfers().forwarders(to, bytes);
+        }
+    }
+
+    /// The size of a write's largest value, if that may travel in stripes. In an overlay they would take forbidden links.
+    #[inline]
+    fn bytes_to_stripe(&self, write: &Write) -> Option<usize> {
+        let largest = write.cells.iter().filter_map(|it| Some(it.content.value()?.len())).max();
+        largest.filter(|bytes| *bytes >= STRIPED_BYTES_MIN && self.overlay.is_plain())
     }
 }
 

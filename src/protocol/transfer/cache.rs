@@ -113,6 +113,11 @@ impl Cache {
         self.parts.get(&name).map(|it| Arc::clone(&it.part))
     }
 
+    /// The peers that have named a part, or were offered it.
+    pub(super) fn holders(&self, name: Name) -> &[NodeId] {
+        self.parts.get(&name).map_or(&[], |it| &it.peers)
+    }
+
     /// A part with this length and checksum. The caller compares the bytes.
     pub(super) fn candidate(&self, probe: Name) -> Option<Arc<Part>> {
         let (_, cached) = self.parts.range(probe..).next().filter(|(name, _)| name.fits(probe))?;

@@ -1,12 +1,14 @@
 //! The wire format of transfers: a mark, then MessagePack.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::activity::RequestIds;
 use super::cache::Name;
+use super::stripes::Striping;
 use crate::msgpack;
 use crate::protocol::model::id::ShardId;
 
@@ -39,7 +41,10 @@ pub(super) enum Frame {
     /// Answers `Want` for parts that the sender no longer has. Its messages that name them are lost.
     Gone(Vec<Name>),
     /// Frees a part of the window, and may cancel a part. Lost: the mark expires.
-    Ack { mark: u64, unwanted: Option<Name> },
+    Ack {
+        mark: u64,
+        unwanted: Option<Name>,
+    },
     /// The receiver has all parts of this offer. Lost: the offer expires.
     Done(u64),
     /// The sender's bytes for these shards are moving. Repeated while they are.
@@ -50,6 +55,15 @@ pub(super) enum Frame {
     Busy,
     /// The sender will not send the parts of these offers. Lost: the receiver asks for them again. Level 26.
     Withdrawn(BTreeSet<u64>),
+    /// An offer whose receivers exchange its large parts. Level 27.
+    Striped(Offer, Striping),
+    /// Asks the sender of this offer for a range of a part. Repeated after a stall. Level 27.
+    WantRange(u64, Name, Range<usize>),
+    /// Asks a forwarder for its stripe, or cancels that with an empty range. Lost: the stripe lags. Level 27.
+    Forward(Name, Range<usize>),
+    /// Asks for an `Echo` of this time, in nanoseconds on the sender's clock. Repeated. Level 27.
+    Ping(u64),
+    Echo(u64),
 }
 
 /// A message with some of its parts.

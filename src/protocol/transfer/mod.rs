@@ -10,17 +10,21 @@
 //!
 //! - `outline`, `frame`: cutting messages, and the wire format.
 //! - `cache`: the parts that this node has.
-//! - `sending`, `window`: offers, pieces and flow control on one link.
+//! - `sending`, `queue`, `window`: offers, pieces and flow control on one link.
 //! - `receiving`: parked messages, and the parts that they wait for.
+//! - `stripes`, `echo`: on a switch, receivers pass the pieces of a part on to each other. Wire level 27.
 //! - `activity`: the work that requests may be waiting for.
 //! - `view`: what one shard asks about its transfers.
 
 mod activity;
 mod cache;
+mod echo;
 mod frame;
 mod outline;
+mod queue;
 mod receiving;
 mod sending;
+pub(crate) mod stripes;
 #[cfg(test)]
 mod tests;
 mod view;
@@ -31,6 +35,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use smallvec::{SmallVec, smallvec};
 
 use crate::lock::Mutex;
 use crate::protocol::model::id::{NodeId, ShardId};
@@ -46,6 +51,7 @@ pub(crate) use receiving::Arrived;
 use receiving::Receiving;
 pub(crate) use sending::Receipt;
 use sending::Sending;
+use stripes::Routes;
 pub(crate) use view::{REPORT_INTERVAL, ShardTransfers};
 use window::{QUEUE_TIME, QueueDelay};
 
@@ -64,6 +70,16 @@ const WAIT_MAX: Duration = Duration::from_secs(300);
 /// A node's transfers in both directions. Clones share their state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Transfers(Arc<Mutex<State>>);
+
+/// What the transport knows about a link.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LinkFacts {
+    /// Without queues.
+    pub(crate) round_trip: Duration,
+    pub(crate) level: u8,
+    /// Whether it runs from this node's port to the peer's: not through a relay, and not within one machine.
+    pub(crate) is_direct: bool,
+}
 
 /// A frame to send.
 #[derive(Debug)]
@@ -92,9 +108,9 @@ struct State {
 }
 
 impl Transfers {
-    /// Notes a link with its wire level, or its new round trip without queues.
-    pub(crate) fn link_up(&self, peer: NodeId, round_trip: Duration, level: u8) {
-        self.0.lock().links.entry(peer).or_default().set_link(round_trip, level);
+    /// Notes a link or its new round trip.
+    pub(crate) fn link_up(&self, peer: NodeId, facts: LinkFacts) {
+        self.0.lock().links.entry(peer).or_default().set_link(facts);
     }
 
     /// Drops the messages to and from a peer.
@@ -128,7 +144,11 @@ impl Transfers {
     ) -> Option<(Bytes, Receipt)> {
         let (frame, receipt) = {
             let State { cache, links, .. } = &mut *self.0.lock();
-            links.entry(to).or_default().offer(now, to, outline, cache)?
+            let forwarders = match outline.kind {
+                Kind::Log => stripes::holders(links, cache, to, outline),
+                _ => outline.forwarders.clone(),
+            };
+            links.entry(to).or_default().offer(now, to, outline, forwarders, cache)?
         };
         Some((frame.encode(), receipt))
     }
@@ -144,20 +164,42 @@ impl Transfers {
         let State { cache, links, receiving, activity, queue } = &mut *self.0.lock();
         let link = links.entry(from).or_default();
         link.set_queue_delay(queue.at(now));
+        let mut unblocked: SmallVec<[NodeId; 1]> = smallvec![from];
         match frame {
             Frame::Offer(offer) => {
-                receiving.offer(now, (from, link.stall()), offer, cache, &mut actions)
+                receiving.offer(now, (from, link), (offer, Routes::default()), cache, &mut actions)
+            }
+            Frame::Striped(offer, striping) => {
+                let offer = (offer, striping.routes(links));
+                receiving.offer(now, (from, &links[&from]), offer, cache, &mut actions)
             }
             Frame::Piece(piece) => {
+                let waiting =
+                    links.iter_mut().filter_map(|(to, it)| it.resume(piece.name).then_some(*to));
+                unblocked.extend(waiting);
                 queue.observe(now, QUEUE_TIME);
                 receiving.piece(now, from, piece, cache, &mut actions);
             }
             Frame::Gone(names) => receiving.gone(now, from, &names, &mut actions),
             Frame::Want(parts) => {
-                let gone = link.want(now, parts, cache);
+                let is_gone = |(name, offset): &(Name, usize)| {
+                    !link.want(now, (*name, *offset..name.bytes), None, cache)
+                };
+                let gone = Vec::from_iter(parts.into_iter().filter(is_gone).map(|(name, _)| name));
                 if !gone.is_empty() {
                     actions.say(from, &Frame::Gone(gone));
                 }
+            }
+            Frame::WantRange(offer, name, range) => {
+                if !link.want(now, (name, range), Some(offer), cache) {
+                    actions.say(from, &Frame::Gone(vec![name]));
+                }
+            }
+            Frame::Forward(name, range) => link.forward(now, name, range),
+            Frame::Ping(sent) => actions.say(from, &Frame::Echo(sent)),
+            Frame::Echo(sent) => {
+                link.note_echo(now.since(Time::from_nanos(sent)));
+                actions.ping_next(now, links);
             }
             Frame::Ack { mark, unwanted } => {
                 if let Some(delay) = link.acknowledge(now, mark, unwanted) {
@@ -170,10 +212,13 @@ impl Transfers {
             Frame::Busy => drop(activity.busy.insert(Some(from), now)),
             Frame::Withdrawn(offers) => receiving.withdrawn(from, &offers),
         }
-        while let Some(piece) = link.next_piece(now) {
-            let lane = Lane::Exchange { round: PIECES, last: false };
-            actions.send.push(Packet { to: from, lane, bytes: Frame::Piece(piece).encode() });
-            queue.observe(now, QUEUE_TIME);
+        for to in unblocked {
+            let link = links.entry(to).or_default();
+            while let Some(piece) = link.next_piece(now, cache, receiving) {
+                let lane = Lane::Exchange { round: PIECES, last: false };
+                actions.send.push(Packet { to, lane, bytes: Frame::Piece(piece).encode() });
+                queue.observe(now, QUEUE_TIME);
+            }
         }
         Ok(actions)
     }
@@ -193,7 +238,8 @@ impl Transfers {
         let State { cache, links, receiving, activity, .. } = &mut *self.0.lock();
         let mut actions = Actions::default();
         receiving.tick(now, &mut actions);
-        links.values_mut().for_each(|link| link.tick(now));
+        links.values_mut().for_each(|link| link.tick(now, receiving));
+        actions.ping_next(now, links);
         cache.sweep(now);
         for (peer, link) in links.iter() {
             activity.note_pending(now, &link.moving_requests(now, Kind::Request));
@@ -228,7 +274,9 @@ impl Transfers {
     #[cfg(any(test, feature = "cli"))]
     pub(crate) fn is_idle(&self) -> bool {
         let state = self.0.lock();
-        state.cache.is_empty() && state.receiving.is_empty()
+        state.cache.is_empty()
+            && state.receiving.is_empty()
+            && state.links.values().all(Sending::is_empty)
     }
 }
 
@@ -240,6 +288,14 @@ impl Packet {
 }
 
 impl Actions {
+    /// Pings go one at a time, so that they do not delay each other.
+    fn ping_next(&mut self, now: Time, links: &mut BTreeMap<NodeId, Sending>) {
+        if let Some(peer) = links.iter_mut().find_map(|(peer, it)| it.take_ping().then_some(*peer))
+        {
+            self.say(peer, &Frame::Ping(now.as_nanos()));
+        }
+    }
+
     fn say(&mut self, to: NodeId, frame: &Frame) {
         self.send.push(Packet::control(to, frame));
     }

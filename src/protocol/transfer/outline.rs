@@ -11,10 +11,10 @@ use memchr::memmem;
 use rmp::Marker;
 
 use super::activity::RequestIds;
-use super::cache::Part;
+use super::cache::{Name, Part};
 use super::frame::Kind;
 use crate::protocol::command::operation::Operation;
-use crate::protocol::model::id::ShardId;
+use crate::protocol::model::id::{NodeId, ShardId};
 use crate::protocol::model::stamp::Dot;
 use crate::protocol::wire::boundary::Lane;
 
@@ -48,6 +48,8 @@ pub(crate) struct Outline {
     /// Each part after the inline bytes that precede it.
     pub(super) parts: Vec<(Bytes, Arc<Part>)>,
     pub(super) tail: Bytes,
+    /// The receivers that exchange its large parts.
+    pub(super) forwarders: Vec<NodeId>,
 }
 
 /// Chooses the parts of a message, from front to back. Slices must lie within the message unless stated otherwise.
@@ -62,6 +64,15 @@ pub(crate) struct Cutter<'a> {
 }
 
 impl Outline {
+    pub(super) fn names(&self) -> impl Iterator<Item = Name> {
+        self.parts.iter().map(|(_, part)| part.name)
+    }
+
+    /// Lets these receivers exchange its large parts; see [`super::ShardTransfers::forwarders`].
+    pub(crate) fn striped(self, forwarders: &[NodeId]) -> Self {
+        Self { forwarders: forwarders.to_vec(), ..self }
+    }
+
     /// The lane of its offer. Gossip keeps that of the `whole` message, whose stream it may end.
     pub(crate) fn lane(&self, whole: Lane) -> Lane {
         if matches!(self.kind, Kind::Push | Kind::Delta) { whole } else { Lane::Vote }
@@ -148,6 +159,7 @@ impl<'a> Cutter<'a> {
             bytes: message.len(),
             parts,
             tail: message.slice(done..),
+            forwarders: Vec::new(),
         }
     }
 

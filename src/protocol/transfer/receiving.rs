@@ -1,9 +1,10 @@
 //! The receiving side: messages that are parked until their parts have arrived.
 //!
 //! Each missing part is fetched from one of the peers whose messages name it. If that peer stalls or is lost, the next
-//! one continues at the same offset.
+//! one sends the rest. That peer is the part's *source*; forwarders only save it work.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,7 +12,8 @@ use bytes::Bytes;
 
 use super::cache::{Cache, Name, Part, lifetime};
 use super::frame::{Frame, Kind, Offer, Piece, Segment};
-use super::sending::{CLIENT_BYTES_MAX, OFFERS_MAX};
+use super::sending::{CLIENT_BYTES_MAX, OFFERS_MAX, Sending};
+use super::stripes::{Assembly, Routes};
 use super::{Actions, WAIT_MAX};
 use crate::protocol::model::id::{NodeId, ShardId};
 use crate::protocol::model::time::Time;
@@ -21,6 +23,9 @@ const MESSAGE_BYTES_MAX: usize = 72 << 20;
 
 /// The most bytes that parked messages hold or have asked for, not counting parts that they share.
 const PARKED_BYTES_MAX: usize = 2 * CLIENT_BYTES_MAX;
+
+/// How long the last pieces of a stripe may stay away before the next tick asks the source for them.
+const FORWARDER_PATIENCE: Duration = Duration::from_millis(100);
 
 /// A complete message.
 #[derive(Debug)]
@@ -46,6 +51,7 @@ struct Parked {
     from: NodeId,
     /// The silence after which its sender has stalled. Other peers are asked after half of it.
     stall: Duration,
+    knows_stripes: bool,
     lifetime: Duration,
     since: Time,
     /// Its share of `parked_bytes`.
@@ -57,7 +63,7 @@ struct Parked {
 
 #[derive(Debug)]
 struct Fetch {
-    bytes: Vec<u8>,
+    assembly: Assembly,
     source: NodeId,
     began: Time,
     /// When it was last asked for, or got a piece.
@@ -107,7 +113,31 @@ impl Parked {
     }
 }
 
+impl Fetch {
+    /// The source's offer, if ranges can be asked for under it.
+    fn striped_offer(&self, parked: &BTreeMap<u64, Parked>) -> Option<u64> {
+        let waiters = self.waiters.iter().filter_map(|key| parked.get(key));
+        let mut own = waiters.filter(|it| it.from == self.source && it.knows_stripes);
+        own.find_map(|it| it.offer.id).filter(|_| self.assembly.is_striped())
+    }
+
+    /// The ranges that are due from the source.
+    fn due(&self) -> impl Iterator<Item = Range<usize>> {
+        self.assembly.open().filter(|it| it.forwarder.is_none()).map(|it| it.missing.clone())
+    }
+
+    /// When it began or grew, or its source last sent any piece.
+    fn moved(&self, heard: &BTreeMap<NodeId, Time>) -> Time {
+        let grown = self.assembly.grown();
+        heard.get(&self.source).map_or(grown, |at| grown.max(*at))
+    }
+}
+
 impl Receiving {
+    pub(super) fn assembly(&self, name: Name) -> Option<&Assembly> {
+        self.fetches.get(&name).map(|it| &it.assembly)
+    }
+
     #[cfg(any(test, feature = "cli"))]
     pub(super) fn is_empty(&self) -> bool {
         self.parked.is_empty()
@@ -116,8 +146,8 @@ impl Receiving {
     pub(super) fn offer(
         &mut self,
         now: Time,
-        (from, stall): (NodeId, Duration),
-        mut offer: Offer,
+        (from, link): (NodeId, &Sending),
+        (mut offer, routes): (Offer, Routes),
         cache: &mut Cache,
         actions: &mut Actions,
     ) {
@@ -144,19 +174,30 @@ impl Receiving {
             missing.insert(name);
             present.extend(part);
         }
+        let (stall, knows_stripes) = (link.stall(), link.knows_stripes());
         let (lifetime, parts) = (lifetime(length, stall), BTreeMap::new());
-        let mut parked = Parked { from, stall, lifetime, since: now, bytes, offer, parts, missing };
+        let mut parked = Parked {
+            from,
+            stall,
+            knows_stripes,
+            lifetime,
+            since: now,
+            bytes,
+            offer,
+            parts,
+            missing,
+        };
         for part in present {
             parked.add(now, &part, cache);
             self.complete(now, &part, cache, actions);
         }
         match parked.missing.is_empty() {
             true => parked.deliver(actions),
-            false => self.park(now, parked, actions),
+            false => self.park(now, parked, &routes, actions),
         }
     }
 
-    fn park(&mut self, now: Time, mut parked: Parked, actions: &mut Actions) {
+    fn park(&mut self, now: Time, mut parked: Parked, routes: &Routes, actions: &mut Actions) {
         let fetch = parked.missing.last().and_then(|name| self.fetches.get(name));
         let mut others =
             fetch.into_iter().flat_map(|it| &it.waiters).filter_map(|key| self.parked.get(key));
@@ -179,20 +220,53 @@ impl Receiving {
         let mut wanted = Vec::new();
         for name in &parked.missing {
             let fetch = self.fetches.entry(*name).or_insert_with(|| {
-                wanted.push((*name, 0));
+                wanted.push(*name);
                 parked.bytes += name.bytes;
-                let (bytes, waiters) = Default::default();
-                Fetch { bytes, source: parked.from, began: now, asked: now, waiters }
+                let (assembly, waiters) = (Assembly::new(now, name.bytes, routes), BTreeSet::new());
+                Fetch { assembly, source: parked.from, began: now, asked: now, waiters }
             });
             fetch.waiters.insert(self.last_key);
         }
-        if !wanted.is_empty() {
-            actions.say(parked.from, &Frame::Want(wanted));
-        }
+        let source = parked.from;
         self.parked_bytes += parked.bytes;
         self.parked.insert(self.last_key, parked);
+        self.ask(source, &wanted, actions);
+        for name in wanted {
+            for stripe in self.assembly(name).into_iter().flat_map(Assembly::open) {
+                if let Some(forwarder) = stripe.forwarder {
+                    actions.say(forwarder, &Frame::Forward(name, stripe.missing.clone()));
+                }
+            }
+        }
         if replaces_source {
             self.tick(now, actions);
+        }
+    }
+
+    /// Asks a source for what is due of these parts. One that knows no stripes sends everything from the first gap on.
+    fn ask(&self, source: NodeId, names: &[Name], actions: &mut Actions) {
+        let mut whole = Vec::new();
+        for (name, fetch) in names.iter().filter_map(|it| self.fetches.get_key_value(it)) {
+            if let Some(offer) = fetch.striped_offer(&self.parked) {
+                fetch.due().for_each(|it| actions.say(source, &Frame::WantRange(offer, *name, it)));
+            } else {
+                whole.extend(fetch.assembly.open().map(|it| (*name, it.missing.start)).min());
+            }
+        }
+        if !whole.is_empty() {
+            actions.say(source, &Frame::Want(whole));
+        }
+    }
+
+    /// Keeps the source busy while a forwarder lags.
+    fn dismiss_laggard(&mut self, now: Time, name: Name, actions: &mut Actions) {
+        if let Some(fetch) = self.fetches.get_mut(&name)
+            && let Some(offer) = fetch.striped_offer(&self.parked)
+            && let Some((laggard, rest)) = fetch.assembly.dismiss_laggard(now, FORWARDER_PATIENCE)
+        {
+            fetch.asked = now;
+            actions.say(laggard, &Frame::Forward(name, rest.end..rest.end));
+            actions.say(fetch.source, &Frame::WantRange(offer, name, rest));
         }
     }
 
@@ -208,21 +282,23 @@ impl Receiving {
         let fetch = self.fetches.get_mut(&name);
         self.heard.insert(from, now);
         if let Some(mark) = mark {
-            let unwanted = fetch.as_ref().is_none_or(|it| it.source != from).then_some(name);
+            let is_wanted = |it: &Fetch| {
+                it.source == from || it.assembly.open().any(|it| it.forwarder == Some(from))
+            };
+            let unwanted = (!fetch.as_deref().is_some_and(is_wanted)).then_some(name);
             actions.say(from, &Frame::Ack { mark, unwanted });
         }
         let Some(fetch) = fetch else { return };
-        let Some(known) = fetch.bytes.len().checked_sub(offset) else {
+        if !fetch.assembly.add(now, offset, &bytes) {
             return;
-        };
+        }
         fetch.asked = now;
-        fetch.bytes.reserve_exact(name.bytes - fetch.bytes.len());
-        fetch.bytes.extend_from_slice(bytes.get(known..).unwrap_or_default());
-        if fetch.bytes.len() >= name.bytes {
-            match Part::received(name, std::mem::take(&mut fetch.bytes).into()) {
-                Some(part) => self.complete(now, &part, cache, actions),
-                None => self.gone(now, from, &[name], actions),
-            }
+        let (source, is_striped) = (fetch.source, fetch.assembly.is_striped());
+        match fetch.assembly.finish(now).map(|bytes| Part::received(name, bytes)) {
+            Some(Some(part)) => self.complete(now, &part, cache, actions),
+            Some(None) if is_striped => self.ask(source, &[name], actions),
+            Some(None) => self.gone(now, source, &[name], actions),
+            None => self.dismiss_laggard(now, name, actions),
         }
     }
 
@@ -283,14 +359,14 @@ impl Receiving {
                 }
             }
             fetch.asked = now;
-            wanted.entry(fetch.source).or_default().push((fetch.began, *name, fetch.bytes.len()));
+            wanted.entry(fetch.source).or_default().push((fetch.began, *name));
         }
         for (peer, mut parts) in wanted {
             parts.sort_unstable();
-            actions.say(
-                peer,
-                &Frame::Want(parts.into_iter().map(|(_, name, offset)| (name, offset)).collect()),
-            );
+            self.ask(peer, &Vec::from_iter(parts.into_iter().map(|(_, name)| name)), actions);
+        }
+        for name in Vec::from_iter(self.fetches.keys().copied()) {
+            self.dismiss_laggard(now, name, actions);
         }
     }
 
@@ -298,8 +374,7 @@ impl Receiving {
     pub(super) fn moving(&self, now: Time) -> impl Iterator<Item = (ShardId, Kind)> {
         self.parked.values().filter_map(move |parked| {
             let fetch = self.fetches.get(parked.missing.last()?)?;
-            let moved =
-                self.heard.get(&fetch.source).map_or(fetch.began, |at| fetch.began.max(*at));
+            let moved = fetch.moved(&self.heard);
             (now.since(moved) < parked.stall / 2).then_some((parked.offer.shard, parked.offer.kind))
         })
     }

@@ -4,18 +4,25 @@
 //! travel is finished, or a key that is overwritten faster than the link carries it would never arrive.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use super::STALL;
+use bytes::Bytes;
+
 use super::activity::RequestIds;
 use super::cache::{Cache, Name, Part, lifetime};
+use super::echo::{DISTANT_ROUND_TRIP, Echoes};
 use super::frame::{Frame, Kind, Offer, Piece, Segment};
 use super::outline::{LARGE_BYTES, Outline, Subject};
-use super::window::Window;
+use super::queue::{Queue, Queued};
+use super::receiving::Receiving;
+use super::stripes::{STRIPED_BYTES_MIN, Striping};
+use super::window::{QUEUE_TIME, Window};
+use super::{LinkFacts, STALL};
 use crate::protocol::model::id::{NodeId, ShardId};
-use crate::protocol::model::level::LEVEL_0_7;
+use crate::protocol::model::level::{LEVEL_0_7, LEVEL_0_8};
 use crate::protocol::model::share::Share;
 use crate::protocol::model::stamp::Dot;
 use crate::protocol::model::time::Time;
@@ -38,6 +45,10 @@ pub(super) const OFFERS_MAX: usize = 16_384;
 /// How long an offer stays open on an idle link. The peer may be fetching its parts elsewhere.
 const OFFER_TIME: Duration = Duration::from_secs(30);
 
+/// A piece of a stripe may arrive twice, so it has at most this fraction of its part, or else these bytes.
+const PIECE_DIVISOR: usize = 32;
+const SHORT_PIECE_BYTES: usize = 16 << 10;
+
 /// Says whether a peer has all parts of a staged entry.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Receipt(Arc<AtomicBool>);
@@ -46,19 +57,18 @@ pub(crate) struct Receipt(Arc<AtomicBool>);
 pub(super) struct Sending {
     /// The link's wire level.
     level: u8,
+    is_direct: bool,
+    echoes: Echoes,
     window: Window,
     queue_delay: Duration,
     offers: BTreeMap<u64, Open>,
     offered_bytes: usize,
-    /// The parts to send, with the next offset, by the order of their requests.
-    queue: BTreeMap<u64, (Arc<Part>, usize)>,
-    /// Their keys in `queue`, the shortest part first.
-    queued: BTreeMap<Name, u64>,
+    queue: Queue,
     /// The parts that only one push has named, and of which nothing was sent.
     untouched: BTreeSet<Name>,
-    /// Whether the last piece passed an older part.
-    has_passed: bool,
+    /// Numbers offers and requests. `ticked_id` is its value at the last tick.
     last_id: u64,
+    ticked_id: u64,
     /// When the peer last acknowledged bytes, or asked for some while none were queued.
     moved: Option<Time>,
 }
@@ -70,7 +80,7 @@ struct Open {
     kind: Kind,
     subject: Subject,
     /// Keeps the parts in the cache.
-    _parts: Vec<Arc<Part>>,
+    parts: Vec<Arc<Part>>,
     /// The parts that the peer will probably ask for.
     new: Vec<Name>,
     sent: Time,
@@ -95,8 +105,40 @@ impl Receipt {
 }
 
 impl Sending {
-    pub(super) fn set_link(&mut self, round_trip: Duration, level: u8) {
+    pub(super) fn set_link(&mut self, LinkFacts { round_trip, level, is_direct }: LinkFacts) {
         (self.window.round_trip, self.level) = (round_trip, level);
+        self.is_direct = is_direct;
+        self.echoes.observe(round_trip);
+    }
+
+    pub(super) fn knows_stripes(&self) -> bool {
+        self.level >= LEVEL_0_8
+    }
+
+    pub(super) fn allows_stripes(&self) -> bool {
+        self.knows_stripes() && self.is_direct
+    }
+
+    pub(super) fn is_near(&self) -> bool {
+        self.allows_stripes() && self.window.round_trip < DISTANT_ROUND_TRIP
+    }
+
+    /// Whether the peer seems to have a port of its own, so that its help gains time.
+    pub(super) fn suits_stripes(&self) -> bool {
+        self.is_near() && self.echoes.was_quick()
+    }
+
+    pub(super) fn take_ping(&mut self) -> bool {
+        self.allows_stripes() && self.echoes.take_turn()
+    }
+
+    pub(super) fn note_echo(&mut self, round_trip: Duration) {
+        self.echoes.observe(round_trip);
+    }
+
+    /// Whether a whole copy takes so little time that stripes would only add round trips.
+    pub(super) fn is_quick_with(&self, bytes: usize) -> bool {
+        bytes <= self.window.bytes_in(QUEUE_TIME / 2)
     }
 
     /// Whether the peer knows the frames `Pending`, `Busy` and `Withdrawn`.
@@ -113,6 +155,11 @@ impl Sending {
         STALL + 4 * (self.window.round_trip + self.queue_delay)
     }
 
+    #[cfg(any(test, feature = "cli"))]
+    pub(super) fn is_empty(&self) -> bool {
+        self.queue.len() == 0
+    }
+
     pub(super) fn has_offers(&self) -> bool {
         !self.offers.is_empty()
     }
@@ -126,6 +173,7 @@ impl Sending {
         now: Time,
         to: NodeId,
         outline: &Outline,
+        forwarders: Vec<NodeId>,
         cache: &mut Cache,
     ) -> Option<(Frame, Receipt)> {
         let Outline { shard, kind, .. } = *outline;
@@ -143,6 +191,10 @@ impl Sending {
             (self.room(), lifetime(outline.bytes, self.stall()), kind == Kind::Stage);
         let (mut segments, mut named, mut new, mut carried) =
             (Vec::new(), Vec::new(), Vec::new(), 0);
+        let own = forwarders.iter().position(|it| *it == to && self.knows_stripes());
+        // Other receivers count on this one's stripe, so it takes no whole copy.
+        let room =
+            if own.is_some() && kind != Kind::Log { room.min(STRIPED_BYTES_MIN - 1) } else { room };
         for (before, part) in &outline.parts {
             let (cached, name) = (cache.keep(now, part, lifetime), part.name);
             let is_new = cached.share_with(to);
@@ -168,13 +220,18 @@ impl Sending {
             (is_stage || !new.is_empty() || outline.bytes - carried > LARGE_BYTES).then(|| {
                 self.last_id += 1;
                 let (subject, receipt) = (outline.subject.clone(), receipt.clone());
-                let open = Open { shard, kind, subject, _parts: named, new, sent: now, receipt };
+                let open = Open { shard, kind, subject, parts: named, new, sent: now, receipt };
                 self.offered_bytes += open.new_bytes();
                 self.offers.insert(self.last_id, open);
                 self.last_id
             });
         let mark = self.window.send(now, carried, self.window.bytes() / 2);
-        Some((Frame::Offer(Offer { id, mark, shard, kind, segments }), receipt))
+        let offer = Offer { id, mark, shard, kind, segments };
+        let frame = match own {
+            Some(own) => Frame::Striped(offer, Striping { forwarders, own }),
+            None => Frame::Offer(offer),
+        };
+        Some((frame, receipt))
     }
 
     /// Whether the offers that no request waits for take `bytes_max`, without the largest of them.
@@ -192,52 +249,92 @@ impl Sending {
         if used < 2 * window { window.saturating_sub(used).max(CARRIED_BYTES_MIN) } else { 0 }
     }
 
-    /// Queues parts. Returns those that are gone.
+    /// Queues a range of a part, unless that is gone. A stripe takes the rank of its `offer`, ahead of later values.
     pub(super) fn want(
         &mut self,
         now: Time,
-        parts: Vec<(Name, usize)>,
+        (name, range): (Name, Range<usize>),
+        offer: Option<u64>,
         cache: &Cache,
-    ) -> Vec<Name> {
-        if self.queue.is_empty() {
+    ) -> bool {
+        let part = cache.get(name).filter(|_| !range.is_empty() && range.end <= name.bytes);
+        let Some(part) = part else { return false };
+        self.enqueue(now, (name, range), offer, Some(part));
+        true
+    }
+
+    /// Queues a stripe of another node's part, behind all parts of this node. An empty range cancels it.
+    pub(super) fn forward(&mut self, now: Time, name: Name, range: Range<usize>) {
+        if range.is_empty() {
+            self.queue.remove((name, range.end));
+        } else {
+            self.enqueue(now, (name, range), Some(u64::MAX), None);
+        }
+    }
+
+    fn enqueue(
+        &mut self,
+        now: Time,
+        (name, range): (Name, Range<usize>),
+        offer: Option<u64>,
+        part: Option<Arc<Part>>,
+    ) {
+        // Whole parts are bounded by the cache. A range that is dropped here is asked for again.
+        if offer.is_some() && self.queue.len() >= OFFERS_MAX {
+            return;
+        }
+        if self.queue.is_idle() {
             self.moved = Some(now);
         }
-        let mut gone = Vec::new();
-        for (name, offset) in parts {
-            let Some(part) = cache.get(name).filter(|_| offset < name.bytes) else {
-                gone.push(name);
+        self.last_id += 1;
+        let rank = (offer.unwrap_or(self.last_id), self.last_id);
+        let is_stripe = offer.is_some();
+        self.queue.insert((name, range.end), Queued { rank, next: range.start, is_stripe, part });
+    }
+
+    /// Notes that more of a part has arrived. Returns whether the peer waits for it.
+    pub(super) fn resume(&mut self, name: Name) -> bool {
+        self.queue.resume(name)
+    }
+
+    /// The next piece that is here and fits the window.
+    pub(super) fn next_piece(
+        &mut self,
+        now: Time,
+        cache: &Cache,
+        receiving: &Receiving,
+    ) -> Option<Piece> {
+        while self.window.in_flight() < self.window.bytes() {
+            let (key @ (name, end), queued) = self.queue.front()?;
+            let (offset, is_stripe) = (queued.next, queued.is_stripe);
+            let part = queued.part.clone().or_else(|| cache.get(name));
+            let here = match &part {
+                Some(part) => part.bytes.get(offset..end),
+                None => receiving.assembly(name).and_then(|it| it.after(offset)),
+            };
+            let Some(here) = here else {
+                self.queue.suspend(key);
                 continue;
             };
-            self.last_id += 1;
-            self.queue.insert(*self.queued.entry(name).or_insert(self.last_id), (part, offset));
+            let rest = here.len().min(end - offset);
+            let (length, mark) = if is_stripe {
+                let bytes_max = SHORT_PIECE_BYTES.max(name.bytes / PIECE_DIVISOR);
+                let piece = self.window.stripe_piece(bytes_max)?;
+                let length = if rest < piece + piece / 2 { rest } else { piece };
+                (length, Some(self.window.send_stripe(now, length)))
+            } else {
+                let piece = self.window.bytes() / 4;
+                (rest.min(piece), self.window.send(now, rest.min(piece), piece))
+            };
+            let bytes = match &part {
+                Some(part) => part.bytes.slice_ref(&here[..length]),
+                None => Bytes::copy_from_slice(&here[..length]),
+            };
+            self.untouched.remove(&name);
+            self.queue.advance(key, offset + length);
+            return Some(Piece { name, offset, mark, bytes });
         }
-        gone
-    }
-
-    /// The next piece that fits the window: of the oldest part, or in turn with it, of a much shorter one.
-    pub(super) fn next_piece(&mut self, now: Time) -> Option<Piece> {
-        let (oldest, (part, _)) = self.queue.first_key_value()?;
-        if self.window.in_flight() >= self.window.bytes() {
-            return None;
-        }
-        let (shortest, key) = self.queued.first_key_value()?;
-        self.has_passed = !self.has_passed && 4 * shortest.bytes <= part.name.bytes;
-        let key = if self.has_passed { *key } else { *oldest };
-        let ((part, next), bytes_max) = (self.queue.get_mut(&key)?, self.window.bytes() / 4);
-        let (name, offset) = (part.name, *next);
-        *next = name.bytes.min(offset + bytes_max);
-        let bytes = part.bytes.slice(offset..*next);
-        self.untouched.remove(&name);
-        if *next == name.bytes {
-            self.dequeue(name);
-        }
-        Some(Piece { name, offset, mark: self.window.send(now, bytes.len(), bytes_max), bytes })
-    }
-
-    fn dequeue(&mut self, name: Name) {
-        if let Some(key) = self.queued.remove(&name) {
-            self.queue.remove(&key);
-        }
+        None
     }
 
     /// Returns how long the bytes were queued, if that exceeds the aim.
@@ -248,7 +345,7 @@ impl Sending {
         unwanted: Option<Name>,
     ) -> Option<Duration> {
         self.moved = Some(now);
-        unwanted.into_iter().for_each(|name| self.dequeue(name));
+        unwanted.into_iter().for_each(|name| self.queue.remove_part(name));
         self.window.acknowledge(now, mark)
     }
 
@@ -275,7 +372,7 @@ impl Sending {
         shard: ShardId,
         is_kept: impl Fn(Dot) -> bool,
     ) -> BTreeSet<u64> {
-        let waits = |name: &Name| self.untouched.contains(name) && self.queued.contains_key(name);
+        let waits = |name: &Name| self.untouched.contains(name) && self.queue.contains(*name);
         let is_stale = |(_, it): &(&u64, &Open)| {
             it.shard == shard
                 && !it.new.is_empty()
@@ -284,7 +381,10 @@ impl Sending {
         };
         let stale = BTreeSet::from_iter(self.offers.iter().filter(is_stale).map(|(id, _)| *id));
         for id in &stale {
-            self.close(*id).into_iter().flat_map(|it| it.new).for_each(|name| self.dequeue(name));
+            self.close(*id)
+                .into_iter()
+                .flat_map(|it| it.new)
+                .for_each(|name| self.queue.remove_part(name));
         }
         stale
     }
@@ -297,6 +397,12 @@ impl Sending {
     /// Whether the peer is taking bytes.
     pub(super) fn is_moving(&self, now: Time) -> bool {
         self.moved.is_some_and(|at| now.since(at) < self.stall())
+    }
+
+    /// Whether the peer is taking bytes, and has yet to get this part.
+    pub(super) fn is_moving_part(&self, now: Time, name: Name) -> bool {
+        let mut offered = self.offers.values().flat_map(|it| &it.parts);
+        self.is_moving(now) && (self.queue.contains(name) || offered.any(|it| it.name == name))
     }
 
     /// The open offers, if the peer is taking bytes.
@@ -316,12 +422,15 @@ impl Sending {
         all
     }
 
-    pub(super) fn tick(&mut self, now: Time) {
+    pub(super) fn tick(&mut self, now: Time, receiving: &Receiving) {
+        let recent = std::mem::replace(&mut self.ticked_id, self.last_id);
+        self.queue.sweep(recent, |name| receiving.assembly(name).is_some());
+        self.echoes.tick();
         self.window.expire(now, 3 * self.stall());
         if self.moved.is_some_and(|at| now.since(at) >= OFFER_TIME) {
-            (self.queue, self.queued) = Default::default();
+            self.queue = Queue::default();
         }
-        while self.queue.is_empty()
+        while self.queue.is_idle()
             && let Some((&id, oldest)) = self.offers.first_key_value()
             && now.since(oldest.sent) >= OFFER_TIME
         {

@@ -11,10 +11,12 @@ use crate::protocol::model::stamp::Dot;
 
 const SHARD: ShardId = ShardId(0);
 
-/// Three nodes. A frame takes 1 ms, and node 0 gets the messages.
+const NODES: usize = 5;
+
+/// A frame takes 1 ms. Node 0 gets the messages, or pushes one to all.
 #[derive(Default)]
 struct Mesh {
-    nodes: [Transfers; 3],
+    nodes: [Transfers; NODES],
     now: Time,
     frames: VecDeque<(usize, usize, Bytes)>,
     bytes: usize,
@@ -29,6 +31,26 @@ impl Mesh {
         let (frame, receipt) = self.nodes[from].offer(self.now, NodeId(0), &outline).unwrap();
         self.frames.push_back((from, 0, frame));
         receipt
+    }
+
+    /// Links all nodes, and lets the receivers exchange the message where their links allow it.
+    fn push(&mut self, message: &Bytes, facts: impl Fn(usize, usize) -> LinkFacts) {
+        for (one, other) in (0..NODES).flat_map(|one| (0..one).map(move |other| (other, one))) {
+            self.nodes[one].link_up(NodeId(other as u128), facts(one, other));
+            self.nodes[other].link_up(NodeId(one as u128), facts(one, other));
+        }
+        let (writer, receivers) = (&self.nodes[0], Vec::from_iter((1..NODES as u128).map(NodeId)));
+        let forwarders = ShardTransfers::new(writer, SHARD).forwarders(&receivers, message.len());
+        let mut cutter = Cutter::new(SHARD, Kind::Push, message);
+        cutter.replies(message);
+        let outline = writer.outline(cutter.end().unwrap()).striped(&forwarders);
+        for to in receivers {
+            self.frames.push_back((
+                0,
+                to.0 as usize,
+                writer.offer(self.now, to, &outline).unwrap().0,
+            ));
+        }
     }
 
     /// Runs until all memory is free. `fate` gives the frames that arrive in place of one.
@@ -47,7 +69,7 @@ impl Mesh {
                 }
             }
             self.now = self.now + TICK;
-            (0..3).for_each(|node| self.send(node, self.nodes[node].tick(self.now)));
+            (0..NODES).for_each(|node| self.send(node, self.nodes[node].tick(self.now)));
             assert!(self.now < deadline, "the transfers do not end");
         }
     }
@@ -55,6 +77,10 @@ impl Mesh {
     fn send(&mut self, from: usize, packets: Vec<Packet>) {
         self.frames.extend(packets.into_iter().map(|it| (from, it.to.0 as usize, it.bytes)));
     }
+}
+
+fn link(level: u8) -> LinkFacts {
+    LinkFacts { round_trip: Duration::ZERO, level, is_direct: true }
 }
 
 fn value(seed: u64, bytes: usize) -> Bytes {
@@ -123,15 +149,128 @@ fn an_offered_message_arrives_intact_although_other_frames_are_lost_repeated_or_
             (0..6).map(|number| message(number, &rng.choose_multiple(values.clone(), 2))),
         );
         messages.iter().for_each(|it| _ = mesh.offer(rng.usize(1..3), it));
-        mesh.run(|_, frame| match (Frame::decode(&frame).unwrap(), rng.u8(..30)) {
-            (Frame::Offer(_), _) | (_, 3..) => vec![frame],
-            (_, 0) => vec![],
-            (_, 1) => vec![frame.clone(), frame],
-            (_, 2) => vec![frame.slice(..rng.usize(..frame.len()))],
-        });
+        mesh.run(|_, frame| mangle(frame, &mut rng));
         mesh.arrived.sort();
         assert!(mesh.arrived == messages, "seed {seed}");
     }
+}
+
+fn mangle(frame: Bytes, rng: &mut fastrand::Rng) -> Vec<Bytes> {
+    match (Frame::decode(&frame).unwrap(), rng.u8(..30)) {
+        (Frame::Offer(_) | Frame::Striped(..), _) | (_, 3..) => vec![frame],
+        (_, 0) => vec![],
+        (_, 1) => vec![frame.clone(), frame],
+        (_, 2) => vec![frame.slice(..rng.usize(..frame.len()))],
+    }
+}
+
+#[test]
+fn stripes_arrive_intact_although_frames_are_lost_repeated_or_cut_short() {
+    for seed in 0..10 {
+        let (mut mesh, mut rng) = (Mesh::default(), fastrand::Rng::with_seed(seed));
+        let values = [value(1, rng.usize(100_000..300_000)), value(2, rng.usize(9_000..150_000))];
+        let message = message(0, &values);
+        mesh.push(&message, |_, _| link(27));
+        mesh.run(|_, frame| mangle(frame, &mut rng));
+        assert!(mesh.arrived == vec![message; NODES - 1], "seed {seed}");
+    }
+}
+
+/// Node 4 is of 0.7.0, and a relay joins 1 and 2. So the writer sends a copy, three stripes, and two of them again.
+#[test]
+fn old_peers_and_relayed_links_carry_no_stripes() {
+    let (mut mesh, mut sent) = (Mesh::default(), [0; NODES]);
+    let message = message(0, &[value(1, 900_000)]);
+    mesh.push(&message, |one, other| LinkFacts {
+        is_direct: (one, other) != (1, 2),
+        ..link(if other == 4 { 26 } else { 27 })
+    });
+    mesh.run(|from, frame| {
+        match Frame::decode(&frame).unwrap() {
+            Frame::Piece(piece) => sent[from] += piece.bytes.len(),
+            Frame::Want(_) | Frame::Ack { .. } | Frame::Done(_) => {}
+            other => assert_ne!(from, 4, "{other:?}"),
+        }
+        vec![frame]
+    });
+    assert!(mesh.arrived == vec![message; NODES - 1]);
+    assert_eq!(sent, [2_400_000, 300_000, 300_000, 600_000, 0]);
+}
+
+#[test]
+fn only_a_quick_echo_makes_a_quiet_link_carry_stripes() {
+    let (node, peers) = (Transfers::default(), [1, 2, 3].map(NodeId));
+    let quiet = LinkFacts { round_trip: Duration::from_millis(6), ..link(27) };
+    peers.iter().for_each(|it| node.link_up(*it, quiet));
+    let forwarders = || ShardTransfers::new(&node, SHARD).forwarders(&peers, 1_000_000);
+    assert_eq!(forwarders(), []);
+    let (mut now, mut pings) = (at(1), node.tick(at(1)));
+    while let Some(Packet { to, bytes, .. }) = pings.pop() {
+        let echo = Transfers::default().receive(at(9), NodeId(0), &bytes).unwrap().send;
+        now = now + Duration::from_millis(if to == peers[1] { 5 } else { 1 });
+        pings = node.receive(now, to, &echo[0].bytes).unwrap().send;
+    }
+    assert_eq!(forwarders(), [peers[0], peers[2]]);
+    assert_eq!((0..1_000).flat_map(|_| node.tick(now)).count(), 13);
+}
+
+#[test]
+fn a_part_that_a_forwarder_damages_comes_from_its_source() {
+    let (mut mesh, message) = (Mesh::default(), message(0, &[value(1, 200_000)]));
+    mesh.push(&message, |_, _| link(27));
+    mesh.run(|from, frame| match Frame::decode(&frame).unwrap() {
+        Frame::Piece(piece) if from == 1 => {
+            vec![Frame::Piece(Piece { bytes: value(2, piece.bytes.len()), ..piece }).encode()]
+        }
+        _ => vec![frame],
+    });
+    assert!(mesh.arrived == vec![message; NODES - 1]);
+}
+
+#[test]
+fn only_a_near_voter_fetches_missed_entries_from_the_other_holders() {
+    let (node, message) = (Transfers::default(), message(0, &[value(1, 200_000)]));
+    let mut cutter = Cutter::new(SHARD, Kind::Log, &message);
+    cutter.replies(&message);
+    let outline = node.outline(cutter.end().unwrap());
+    let is_striped = [(1, 0), (2, 80), (3, 6)].map(|(peer, ms)| {
+        node.link_up(NodeId(peer), LinkFacts { round_trip: Duration::from_millis(ms), ..link(27) });
+        let (frame, _) = node.offer(at(1), NodeId(peer), &outline).unwrap();
+        matches!(Frame::decode(&frame), Ok(Frame::Striped(..)))
+    });
+    assert_eq!(is_striped, [false, false, true]);
+}
+
+#[test]
+fn an_entry_is_on_its_way_only_while_its_own_parts_move() {
+    let (node, peer) = (Transfers::default(), NodeId(1));
+    let mut shard = ShardTransfers::new(&node, SHARD);
+    let [own, other] = [1, 2].map(|seed| {
+        let operation = Operation::set("key", &value(seed, 200_000)[..], Expiry::None).encode();
+        shard.outline(&message(0, &[operation.into()]), &[]).unwrap()
+    });
+    shard.stage(at(1), peer, &own).unwrap();
+    let want = Transfers::default().receive(at(1), NodeId(0), &shard.take_packets()[0].bytes);
+    node.receive(at(1), peer, &want.unwrap().send[0].bytes).unwrap();
+    let moves = [(&own, 1), (&other, 1), (&own, 9)]
+        .map(|(it, now)| shard.is_sending_parts(it, peer, at(now)));
+    assert_eq!(moves, [true, false, false]);
+}
+
+#[test]
+fn nothing_stays_of_stripes_whose_writer_dies_halfway() {
+    let (mut mesh, mut sent) = (Mesh::default(), 0);
+    mesh.push(&message(0, &[value(1, 400_000)]), |_, _| link(27));
+    let nodes = mesh.nodes.clone();
+    mesh.run(|from, frame| {
+        sent += if from == 0 { frame.len() } else { 0 };
+        if sent > 200_000 {
+            nodes.iter().for_each(|it| it.link_down(NodeId(0)));
+            (1..NODES).for_each(|it| nodes[0].link_down(NodeId(it as u128)));
+        }
+        Vec::from_iter((from != 0 || sent <= 200_000).then_some(frame))
+    });
+    assert!(mesh.arrived.is_empty() && mesh.now < at(5), "{:?}", mesh.now);
 }
 
 #[test]
@@ -156,7 +295,8 @@ fn a_value_is_the_same_part_in_every_command() {
     ];
     for operation in operations {
         let entry = message(0, &[operation.encode().into()]);
-        let outline = ShardTransfers::new(&Transfers::default(), SHARD).outline(&entry).unwrap();
+        let outline =
+            ShardTransfers::new(&Transfers::default(), SHARD).outline(&entry, &[]).unwrap();
         assert!(outline.parts.iter().map(|(_, part)| &part.bytes).eq([&value]));
     }
 }
@@ -186,7 +326,7 @@ fn a_forwarded_request_is_excused_by_its_own_report_or_a_busy_peer() {
         .into_iter()
         .chain([(&there, asker, 26), (&there, old, 25)])
     {
-        node.link_up(peer, Duration::ZERO, level);
+        node.link_up(peer, link(level));
         node.receive(at(10), peer, &Frame::Moving([SHARD].into()).encode()).unwrap();
     }
     let [ours, mut theirs] = [&here, &there].map(|it| ShardTransfers::new(it, SHARD));
@@ -206,7 +346,7 @@ fn a_forwarded_request_is_excused_by_its_own_report_or_a_busy_peer() {
 #[test]
 fn an_overwritten_push_is_withdrawn_unless_it_has_begun_or_is_named_again() {
     let mut mesh = Mesh::default();
-    mesh.nodes[1].link_up(NodeId(0), Duration::ZERO, 26);
+    mesh.nodes[1].link_up(NodeId(0), link(26));
     let messages = Vec::from_iter((0..4).map(|it| message(0, &[value(it, 500_000)])));
     for (seq, message) in (0..).zip(&messages) {
         let cells = Subject::Cells([Dot { origin: Origin(1), seq }].into());

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::activity::{GRACE, RequestIds};
 use super::frame::Frame;
 use super::window::BYTES_FIRST;
-use super::{Cutter, Kind, Outline, Packet, Receipt, State, Transfers, WAIT_MAX};
+use super::{Cutter, Kind, Outline, Packet, Receipt, State, Transfers, WAIT_MAX, stripes};
 use crate::protocol::model::id::{NodeId, ShardId};
 use crate::protocol::model::stamp::Dot;
 use crate::protocol::model::time::Time;
@@ -128,6 +128,16 @@ impl ShardTransfers {
         self.ask(|state, _| state.links.get(&peer).is_some_and(|it| it.is_moving(now)))
     }
 
+    /// Whether a peer is taking this node's bytes, and has yet to get a part of `outline`.
+    pub(crate) fn is_sending_parts(&self, outline: &Outline, peer: NodeId, now: Time) -> bool {
+        self.ask(|state, _| {
+            state
+                .links
+                .get(&peer)
+                .is_some_and(|link| outline.names().any(|it| link.is_moving_part(now, it)))
+        })
+    }
+
     /// What the node's transfers, of any shard, may add to a round trip now.
     pub(crate) fn delay(&self, now: Time) -> Duration {
         self.ask(|state, _| state.queue.at(now))
@@ -138,12 +148,19 @@ impl ShardTransfers {
         self.ask(|state, _| state.links.get(&peer).map_or(BYTES_FIRST, |it| it.window_bytes()))
     }
 
+    /// Those of the `receivers` that should exchange a value of `bytes` among themselves, if any.
+    pub(crate) fn forwarders(&self, receivers: &[NodeId], bytes: usize) -> Vec<NodeId> {
+        self.ask(|state, _| stripes::forwarders(&state.links, receivers, bytes))
+    }
+
     /// Prepares a log entry for [`Self::stage`].
-    pub(crate) fn outline(&self, entry: &Bytes) -> Option<Outline> {
+    pub(crate) fn outline(&self, entry: &Bytes, voters: &[NodeId]) -> Option<Outline> {
         let (transfers, shard) = self.node.as_ref()?;
         let mut cutter = Cutter::new(*shard, Kind::Stage, entry);
         cutter.entry(entry);
-        Some(transfers.outline(cutter.end()?))
+        let outline = transfers.outline(cutter.end()?);
+        let largest = outline.names().map(|it| it.bytes).max()?;
+        Some(outline.striped(&self.forwarders(voters, largest)))
     }
 
     /// Sends an entry to a peer's memory.

@@ -20,6 +20,14 @@ pub(super) const BYTES_FIRST: usize = 64 << 10;
 /// Twice QUIC's stream window.
 const BYTES_MAX: usize = 2 << 20;
 
+/// A piece of a stripe has these bytes, and what its link delivers in this time. All links of a node carry stripes at
+/// once, and a forwarder can only pass on whole pieces, so they are short. The fixed share evens out the links' rates.
+const PIECE_SHARE_BYTES: usize = 3 << 10;
+const PIECE_TIME: Duration = Duration::from_millis(6);
+
+/// The seconds per byte that a new link is taken to need: a tenth of a port of 20 Mbit/s.
+const PACE_FIRST: f32 = 4e-6;
+
 /// The longest queue that timers allow for. A longer delay is more likely a peer that was suspended.
 const DELAY_MAX: Duration = Duration::from_secs(1);
 
@@ -56,6 +64,8 @@ pub(super) struct Window {
     /// The bytes since the last mark, and when the first of them was sent.
     unmarked: (usize, Time),
     last_mark: u64,
+    /// The smoothed seconds per byte, beside whatever else this node sends.
+    pace: f32,
 }
 
 #[derive(Debug)]
@@ -65,6 +75,9 @@ struct Mark {
     sent: Time,
     /// The bytes in flight when it was sent, its own included.
     behind: usize,
+    /// Whether most of its bytes left at once, so that its time shows the link's rate.
+    is_sample: bool,
+    is_stripe: bool,
 }
 
 impl Default for Window {
@@ -76,6 +89,7 @@ impl Default for Window {
             marked_bytes: 0,
             unmarked: (0, Time::START),
             last_mark: 0,
+            pace: PACE_FIRST,
         }
     }
 }
@@ -89,6 +103,23 @@ impl Window {
         self.marked_bytes
     }
 
+    /// What the link has lately delivered in this time.
+    pub(super) fn bytes_in(&self, time: Duration) -> usize {
+        (time.as_secs_f32() / self.pace) as usize
+    }
+
+    /// The size of the next piece of a stripe, up to `bytes_max`. `None` while two are in flight.
+    pub(super) fn stripe_piece(&self, bytes_max: usize) -> Option<usize> {
+        let piece = self.bytes_in(PIECE_TIME).saturating_add(PIECE_SHARE_BYTES).min(bytes_max);
+        let in_flight: usize = self.marks.iter().filter(|it| it.is_stripe).map(|it| it.bytes).sum();
+        (in_flight < piece + piece / 2).then_some(piece)
+    }
+
+    /// Counts a piece of a stripe, and returns its mark.
+    pub(super) fn send_stripe(&mut self, now: Time, bytes: usize) -> u64 {
+        self.mark(now, bytes, bytes >= PIECE_SHARE_BYTES, true)
+    }
+
     /// Counts sent bytes. Returns a mark for the peer to acknowledge once `mark_bytes` were sent in quick succession.
     pub(super) fn send(&mut self, now: Time, bytes: usize, mark_bytes: usize) -> Option<u64> {
         if now.since(self.unmarked.1) > 5 * QUEUE_TIME {
@@ -98,7 +129,11 @@ impl Window {
         if self.unmarked.0 < mark_bytes {
             return None;
         }
-        let (bytes, _) = std::mem::replace(&mut self.unmarked, (0, now));
+        let (all, _) = std::mem::replace(&mut self.unmarked, (0, now));
+        Some(self.mark(now, all, bytes > all / 2, false))
+    }
+
+    fn mark(&mut self, now: Time, bytes: usize, is_sample: bool, is_stripe: bool) -> u64 {
         self.marked_bytes += bytes;
         self.last_mark += 1;
         self.marks.push_back(Mark {
@@ -106,8 +141,10 @@ impl Window {
             bytes,
             sent: now,
             behind: self.marked_bytes,
+            is_sample,
+            is_stripe,
         });
-        Some(self.last_mark)
+        self.last_mark
     }
 
     /// Returns how long the bytes were queued, if that exceeds the aim.
@@ -121,6 +158,9 @@ impl Window {
         let bytes =
             if took <= goal { self.bytes.max(fitting) } else { (3 * self.bytes + fitting) / 4 };
         self.bytes = bytes.clamp(BYTES_MIN, BYTES_MAX);
+        if mark.is_sample {
+            self.pace = (3.0 * self.pace + took.as_secs_f32() / mark.behind as f32) / 4.0;
+        }
         (took > goal).then(|| took - self.round_trip)
     }
 

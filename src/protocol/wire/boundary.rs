@@ -213,6 +213,8 @@ pub struct Send {
     pub envelope: Envelope,
     /// About how many bytes of writes it has.
     bytes: usize,
+    /// The peers that exchange its large values among themselves.
+    pub(crate) forwarders: Vec<NodeId>,
 }
 
 impl Send {
@@ -362,7 +364,7 @@ impl Sender {
     }
 
     fn wrap(self, to: Arc<[NodeId]>, lane: Lane, message: Message, bytes: usize) -> Send {
-        Send { to, lane, envelope: self.envelope(message), bytes }
+        Send { to, lane, envelope: self.envelope(message), bytes, forwarders: Vec::new() }
     }
 
     pub(crate) fn envelope(self, message: Message) -> Envelope {

@@ -14,7 +14,7 @@ use crate::protocol::message::{Envelope, Message, Scope, WIRE_VERSION};
 use crate::protocol::model::level::LEVEL_0_6;
 use crate::protocol::shard::cutting::cut;
 use crate::protocol::stamp::Epoch;
-use crate::protocol::transfer::{Cutter, Packet};
+use crate::protocol::transfer::{Cutter, LinkFacts, Packet};
 
 /// Longer messages are not copied out of the buffer that they were encoded in.
 const SCRATCH_BYTES_MAX: usize = 64 << 10;
@@ -27,12 +27,19 @@ const DRAIN_MAX: Duration = Duration::from_secs(1);
 
 impl Host {
     pub(super) fn send_one(&self, send: Send) {
-        self.send_on(&send.to, link_of(send.lane), Some(send.lane), send.envelope);
+        self.send_on(
+            &send.to,
+            link_of(send.lane),
+            Some(send.lane),
+            &send.forwarders,
+            send.envelope,
+        );
     }
 
     /// Tells the transfers of a new link, or of its present round trip.
     pub(in crate::server) fn note_link(&self, net: &Net, peer: NodeId, round_trip: Duration) {
-        self.transfers.link_up(peer, round_trip, net.level(peer).unwrap_or_default());
+        let (level, is_direct) = (net.level(peer).unwrap_or_default(), net.joins_ports(peer));
+        self.transfers.link_up(peer, LinkFacts { round_trip, level, is_direct });
     }
 
     /// Sends frames of transfers.
@@ -71,11 +78,18 @@ impl Host {
 
     /// Sends a message to each peer at the level of its link.
     pub(in crate::server) fn send(&self, to: &[NodeId], link: Link, envelope: Envelope) {
-        self.send_on(to, link, None, envelope);
+        self.send_on(to, link, None, &[], envelope);
     }
 
     /// A shard's message has a `lane`, and may travel as a transfer.
-    fn send_on(&self, to: &[NodeId], link: Link, lane: Option<Lane>, mut envelope: Envelope) {
+    fn send_on(
+        &self,
+        to: &[NodeId],
+        link: Link,
+        lane: Option<Lane>,
+        forwarders: &[NodeId],
+        mut envelope: Envelope,
+    ) {
         let Some(net) = self.net.get() else { return };
         let only_level = Some(self.levels.max).filter(|max| *max == self.levels.min);
         let (kind, mut encoded) = (envelope.message.kind(), None);
@@ -87,7 +101,7 @@ impl Host {
             let (frame, outline) = encoded.get_or_insert_with(|| {
                 let frame = frame(&envelope);
                 let cutter = (level >= LEVEL_0_6).then(|| cut(&envelope, &frame)).flatten();
-                let outline = cutter.map(|it| self.transfers.outline(it));
+                let outline = cutter.map(|it| self.transfers.outline(it).striped(forwarders));
                 (frame, outline.zip(lane))
             });
             let (link, frame) = match outline {

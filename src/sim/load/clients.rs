@@ -106,13 +106,24 @@ impl Requests {
         Key { first: key.first, ..self.new_key(bytes) }
     }
 
-    /// Whether every replica has an acknowledged write's value, and whether each would confirm it to `WAIT`.
-    pub(super) fn copies(&self, world: &World, key: Key) -> (bool, bool) {
-        let Outcome::Answered(_, Some(dot)) = self.all[key.number].1 else { return (false, false) };
+    /// Whether every replica would confirm an acknowledged write to `WAIT`.
+    pub(super) fn is_confirmed(&self, world: &World, key: Key) -> bool {
+        let Outcome::Answered(_, Some(dot)) = self.all[key.number].1 else { return false };
         let shard = world.shard_of(&key.name());
-        let replicas = || world.placed_replicas().filter(|(_, id, _)| *id == shard);
-        let has_value = replicas().all(|(.., it)| it.store().stamp(dot).is_some());
-        (has_value, replicas().all(|(.., it)| it.holds(dot)))
+        world.placed_replicas().filter(|(_, id, _)| *id == shard).all(|(.., it)| it.holds(dot))
+    }
+
+    /// The nodes whose replica lacks a write's value; all replicas until it is acknowledged.
+    pub(super) fn lacking(&self, world: &World, key: Key) -> Vec<usize> {
+        let dot = match self.all[key.number].1 {
+            Outcome::Answered(_, dot) => dot,
+            _ => None,
+        };
+        let shard = world.shard_of(&key.name());
+        let replicas = world.placed_replicas().filter(|(_, id, _)| *id == shard);
+        let lacking =
+            replicas.filter(|(.., it)| dot.and_then(|dot| it.store().stamp(dot)).is_none());
+        lacking.map(|(node, ..)| node).collect()
     }
 
     pub(super) fn ask(&mut self, request: Request) -> (Token, Command) {

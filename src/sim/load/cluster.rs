@@ -57,8 +57,9 @@ pub struct Conditions {
     pub layout: Option<Layout>,
     /// Decides everything that is random.
     pub seed: u64,
+    /// `--wire-level`.
+    pub level: u8,
     pub(super) name: &'static str,
-    pub(super) level: u8,
     profile: Profile,
 }
 
@@ -184,12 +185,25 @@ impl Cluster {
 
     /// Whether every replica has the value of this acknowledged write.
     pub fn has_arrived(&self, key: Key) -> bool {
-        self.requests.copies(&self.world, key).0
+        self.lacking(key).is_empty()
+    }
+
+    /// The running nodes whose replica lacks the value of this write; all replicas until it is acknowledged.
+    pub fn lacking(&self, key: Key) -> Vec<usize> {
+        self.requests.lacking(&self.world, key)
+    }
+
+    /// Waits until a write is at the replicas of all healthy nodes.
+    pub(super) fn await_copies(&mut self, key: Key) -> Result<(), Fault> {
+        self.wait(REQUEST_TIME_MAX, |it| {
+            let late = it.lacking(key).into_iter().find(|node| it.owed[*node] == Owed::Answer);
+            Ok(late.map(|node| format!("node {node} lacks a value of {} bytes", key.bytes)))
+        })
     }
 
     /// Whether every replica would confirm this write to `WAIT`, also if it was overwritten.
     pub fn is_confirmed(&self, key: Key) -> bool {
-        self.requests.copies(&self.world, key).1
+        self.requests.is_confirmed(&self.world, key)
     }
 
     /// Sends a `GET` from a new client.
@@ -235,16 +249,27 @@ impl Cluster {
     /// Kills a node.
     pub fn crash(&mut self, node: usize) {
         self.note(format!("node {node} crashes"));
-        self.world.perform(Happening::Act(Act::Crash(node)));
+        self.halt(node, Act::Crash(node));
+    }
+
+    /// Stops a node's process, which keeps its memory.
+    pub fn freeze(&mut self, node: usize) {
+        self.note(format!("node {node} freezes"));
+        self.halt(node, Act::Pause(node));
+    }
+
+    fn halt(&mut self, node: usize, act: Act) {
+        self.world.perform(Happening::Act(act));
         self.clients.retain(|_, client| client.node != node);
         self.set_owed(node, Owed::Nothing);
     }
 
-    /// Brings back a node that was cut off or killed. It may refuse requests until [`Cluster::settle`].
+    /// Brings back a node that was cut off, frozen or killed. It may refuse requests until [`Cluster::settle`].
     pub fn bring_back(&mut self, node: usize) -> Result<(), Fault> {
         self.note(format!("node {node} returns"));
         self.set_owed(node, Owed::AnswerOrRefusal);
-        self.step(node, |world| world.perform(Happening::Act(Act::Restart(node))))
+        let act = if self.world.is_paused(node) { Act::Resume(node) } else { Act::Restart(node) };
+        self.step(node, |world| world.perform(Happening::Act(act)))
     }
 
     /// Switches the mode without the nodes that are away, and waits for that.

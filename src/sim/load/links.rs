@@ -7,19 +7,38 @@ use crate::protocol::profile::Profile;
 pub struct Links {
     rate: u32,
     is_shared: bool,
+    has_ports: bool,
     is_wireless: bool,
     slow: Option<(usize, u32)>,
+    other_port: Option<(usize, u32)>,
 }
 
 impl Links {
     /// Each direction between two nodes has this rate.
     pub fn switched(rate: u32) -> Self {
-        Self { rate, is_shared: false, is_wireless: false, slow: None }
+        Self {
+            rate,
+            is_shared: false,
+            has_ports: false,
+            is_wireless: false,
+            slow: None,
+            other_port: None,
+        }
     }
 
     /// All nodes together have this rate.
     pub fn shared(rate: u32) -> Self {
         Self { is_shared: true, ..Self::switched(rate) }
+    }
+
+    /// Each node sends at this rate, over all its links.
+    pub fn ports(rate: u32) -> Self {
+        Self { has_ports: true, ..Self::switched(rate) }
+    }
+
+    /// Lets one node send at another rate.
+    pub fn with_port(self, node: usize, rate: u32) -> Self {
+        Self { other_port: Some((node, rate)), ..self }
     }
 
     /// Gives the links to and from one node another rate.
@@ -41,13 +60,19 @@ impl Links {
         if self.is_shared {
             text += &format!("medium = '{} Mbit/s'\n", self.rate);
         }
-        text += &format!("[default]\nbandwidth = '{} Mbit/s'\n", self.rate);
+        text += &match self.has_ports {
+            true => format!("port = '{} Mbit/s'\n[default]\n", self.rate),
+            false => format!("[default]\nbandwidth = '{} Mbit/s'\n", self.rate),
+        };
         text += match self.is_wireless {
             true => "latency = '3ms'\njitter = '2ms'\nloss = '0.5%'\n",
             false => "latency = '250us'\n",
         };
         if let Some((node, rate)) = self.slow {
             text += &format!("[[link]]\nfrom = {node}\nto = '*'\nbandwidth = '{rate} Mbit/s'\n");
+        }
+        if let Some((node, rate)) = self.other_port {
+            text += &format!("[ports]\n{node} = '{rate} Mbit/s'\n");
         }
         Profile::parse("links", &text).expect("the rates are in range")
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 use std::time::Duration;
 
-use crate::protocol::profile::Profile;
+use crate::protocol::profile::{Ports, Profile};
 use crate::protocol::time::Time;
 use crate::sim::world::World;
 
@@ -27,6 +27,7 @@ pub(super) struct Meter {
     since: Time,
     /// In bytes per second.
     medium: Option<NonZeroU64>,
+    ports: Ports,
     slowest: Option<NonZeroU64>,
     /// The directions between two nodes, times the shards.
     channels: usize,
@@ -35,8 +36,15 @@ pub(super) struct Meter {
     pub(super) sent: usize,
     /// By receiver.
     pub(super) received: Vec<usize>,
-    /// When each link, and the medium under `None`, has carried what it was given.
-    free_at: BTreeMap<Option<(usize, usize)>, Time>,
+    /// When each wire has carried what it was given.
+    free_at: BTreeMap<Wire, Time>,
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Wire {
+    Link(usize, usize),
+    Port(usize),
+    Medium,
 }
 
 impl Meter {
@@ -47,7 +55,8 @@ impl Meter {
         Self {
             since: Time::START,
             medium,
-            slowest: rates.chain(medium).min(),
+            ports: profile.ports.clone(),
+            slowest: rates.chain(medium).chain(profile.ports.lowest()).min(),
             channels: nodes * (nodes - 1) * shards,
             requests: 0,
             offered: 0,
@@ -73,10 +82,11 @@ impl Meter {
         for (from, to, bytes) in world.carried.replace(Vec::new()).unwrap_or_default() {
             self.occupy(
                 world.now(),
-                Some((from, to)),
+                Wire::Link(from, to),
                 time_at(world.network.described(from, to).bandwidth, bytes),
             );
-            self.occupy(world.now(), None, time_at(self.medium, bytes));
+            self.occupy(world.now(), Wire::Port(from), time_at(self.ports.rate(from), bytes));
+            self.occupy(world.now(), Wire::Medium, time_at(self.medium, bytes));
             self.received[to] += bytes;
             self.sent += bytes;
         }
@@ -123,8 +133,8 @@ impl Meter {
         self.received.len() - 1
     }
 
-    fn occupy(&mut self, now: Time, link: Option<(usize, usize)>, time: Duration) {
-        let free_at = self.free_at.entry(link).or_default();
+    fn occupy(&mut self, now: Time, wire: Wire, time: Duration) {
+        let free_at = self.free_at.entry(wire).or_default();
         *free_at = now.max(*free_at) + time;
     }
 }

@@ -8,10 +8,11 @@
 //! those that the nodes send.
 //! - Each request at a healthy node gets its answer. During an overload, and at a returning node, it may be refused.
 //! - Switches and returns finish, and every replica then has the acknowledged writes and no refused one.
+//! - A picture reaches the healthy nodes although a node fails that passes it on.
 //! - The traffic stays within a few copies of the values, and ends. Service is normal 3 s later.
 //!
 //! # What is left out
-//! Congestion control, priorities, memory, and a rate for each sender: a shared medium stands in for that.
+//! Congestion control, priorities, packet headers and memory.
 
 mod clients;
 mod cluster;

@@ -3,6 +3,7 @@
 //! A seed draws the links, the size of a picture, and a few episodes. Every node has clients with small requests
 //! during an episode, and the cluster comes to rest after it. Some runs end with an outage beside a steady stream of
 //! pictures. Runs at the previous release's wire level do not, as a voter there loses the replies in skipped slots.
+//! Odd seeds end with the fault of a node that forwards a picture, and half of them have ports of unequal rates.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -72,6 +73,7 @@ struct Script {
     mode: Mode,
     bytes: usize,
     has_stream: bool,
+    loses_forwarder: bool,
 }
 
 impl Scenario {
@@ -86,7 +88,10 @@ impl Scenario {
         // Drawn even if it is not used, so that a replay with `--nodes` is the same run.
         let drawn = [3, 4, 5, 5][rng.usize(..4)];
         let (nodes, level) = (nodes.unwrap_or(drawn).max(3), recent_level(seed));
-        let mut conditions = Conditions::new(nodes, draw_links(&mut rng, nodes).profile());
+        let has_ports = seed % 4 == 1;
+        let links =
+            if has_ports { draw_ports(&mut rng, nodes) } else { draw_links(&mut rng, nodes) };
+        let mut conditions = Conditions::new(nodes, links.profile());
         (conditions.name, conditions.seed, conditions.level) = (self.name, seed, level);
         let voters = if nodes >= 5 && rng.bool() { 5 } else { 3 };
         match self.is_partitioned {
@@ -99,6 +104,7 @@ impl Scenario {
             mode: if rng.u8(..4) == 0 { Mode::Eventual } else { Mode::Strong },
             bytes: PICTURE_BYTES[rng.usize(..PICTURE_BYTES.len())],
             has_stream: level >= LEVEL_0_7,
+            loses_forwarder: seed % 2 == 1,
             rng,
         };
         let fault = script.run().err();
@@ -114,6 +120,11 @@ fn draw_links(rng: &mut fastrand::Rng, nodes: usize) -> Links {
         0 => links.with_slow(rng.usize(..nodes), RATES[0].max(rate / 10)),
         _ => links,
     }
+}
+
+fn draw_ports(rng: &mut fastrand::Rng, nodes: usize) -> Links {
+    let [rate, other] = [(); 2].map(|()| RATES[rng.usize(..RATES.len())]);
+    Links::ports(rate).with_port(rng.usize(..nodes), other)
 }
 
 impl Script {
@@ -134,7 +145,28 @@ impl Script {
             self.outage_in_stream()?;
             self.cluster.settle()?;
         }
+        if self.loses_forwarder {
+            self.forwarder_fault()?;
+            self.cluster.settle()?;
+        }
         Ok(())
+    }
+
+    /// A receiver fails during the time of one copy. The others must get the picture before it returns.
+    fn forwarder_fault(&mut self) -> Result<(), Fault> {
+        self.bytes = self.bytes.clamp(STREAM_BYTES / 5, STREAM_BYTES);
+        self.begin("a forwarder's fault");
+        let writer = self.rng.usize(..self.nodes);
+        let lost = (writer + self.rng.usize(1..self.nodes)) % self.nodes;
+        let key = self.cluster.set(writer, self.bytes)?;
+        let copy = self.cluster.transfer_time(self.bytes) / (self.nodes as u32 - 1);
+        self.cluster.pass(copy.mul_f64(self.rng.f64()))?;
+        [Cluster::crash, Cluster::freeze, Cluster::cut_off][self.rng.usize(..3)](
+            &mut self.cluster,
+            lost,
+        );
+        self.cluster.await_copies(key)?;
+        self.cluster.bring_back(lost)
     }
 
     /// The primary loses its network for a few seconds. Its clients' requests must end while the stream goes on.

@@ -49,7 +49,8 @@ impl World {
             return;
         }
         let (kind, frame) = (envelope.message.kind(), Bytes::from(codec::encode(&envelope)));
-        let outline = self.outline(from, cut(&envelope, &frame));
+        let outline =
+            self.outline(from, cut(&envelope, &frame)).map(|it| it.striped(&send.forwarders));
         let lane = outline.as_ref().map_or(send.lane, |it| it.lane(send.lane));
         let payload = Arc::new(Payload::new(envelope, frame, self.plan.encode));
         for to in send.to.iter().map(|id| number_of(*id)) {
@@ -73,7 +74,10 @@ impl World {
     fn offer(&mut self, from: usize, to: usize, outline: &Outline) -> Option<Cargo> {
         let transfers = &self.host(from).filter(|_| self.nodes[from].sees[to] != 0)?.transfers;
         // A node is not told of the links that a large world assumes.
-        transfers.link_up(id_of(to), self.network.round_trip(from, to), self.setup.level);
+        transfers.link_up(
+            id_of(to),
+            self.setup.link(&self.plan.wires, self.network.round_trip(from, to)),
+        );
         Some(Cargo::Transfer(transfers.offer(self.now, id_of(to), outline)?.0))
     }
 

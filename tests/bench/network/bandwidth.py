@@ -188,6 +188,7 @@ class Case:
 def cases(seconds: float) -> Iterator[Case]:
     for clients, size in ((1, 10), (32, 2), (16, 20), (1, 200)):
         yield Case("primary", f"{clients} × {size} kB", seconds, partial(steady, clients, size * KB, seconds))
+    yield Case("pictures", "2 × 1 MB", 2 * seconds, partial(steady, 2, MB, 2 * seconds))
     for clients, size in ((16, 20), (1, 200)):
         run = partial(steady, clients, size * KB, seconds, at_backup=True)
         yield Case("backup", f"{clients} × {size} kB at a backup", seconds, run)

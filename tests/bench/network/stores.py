@@ -15,6 +15,7 @@ from pathlib import Path
 HOSTS = [f"10.77.0.{number}" for number in range(1, 6)]
 VALUE = b"x" * 100
 PATIENCE = 180
+VOTERS_MAX = 5
 
 
 class ReplyError(OSError):
@@ -134,10 +135,10 @@ class Quorumor(Store):
             until(lambda: all(map(self.has_formed, self.hosts)))
 
     def has_formed(self, host: str) -> bool:
-        """Whether all hosts vote, at the highest wire level."""
+        """Whether all voters have joined, at the highest wire level."""
         status, shards = self.status(host), self.status(host, "/shards?within=0s")
         wire, voters = status["wire"], [it for it in status["strong"]["voters"] if not it["joins"]]
-        all_vote = shards["at_rest"] if shards["partitioned"] else len(voters) == len(self.hosts)
+        all_vote = shards["at_rest"] if shards["partitioned"] else len(voters) == min(len(self.hosts), VOTERS_MAX)
         return all_vote and all(it["level"] == wire["max"] for it in [wire, *wire.get("shards", [])])
 
     def command(self, host: str) -> str:

@@ -96,6 +96,18 @@ fn the_links_of_a_node_share_its_port() {
     }
 }
 
+/// One copy takes 400 ms. In a ring of 5, the writer sends two, and the farthest nodes get theirs after that.
+#[test]
+fn a_picture_travels_in_stripes_only_in_the_mesh() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let profile = file(&folder, "p.toml", "description = ''\nport = '20 Mbit/s'", 0o600);
+    let report = compare(&format!(
+        "--simulate --profiles {profile} --topology mesh,ring --consistency eventual --writes 1 --values 1mb --interval 1m"
+    ));
+    let times = column(&report, P50);
+    assert!((400.0..500.0).contains(&times[0]) && times[1] > 1_100.0, "{times:?}");
+}
+
 #[test]
 fn a_size_sweep_is_exported_with_its_keys_and_its_command() {
     let folder = tempfile::tempdir().expect("a folder");

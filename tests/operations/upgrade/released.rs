@@ -252,7 +252,8 @@ fn upgrade(mode: &str, layout: &[&str]) {
     // One cluster of unoptimized nodes under load is enough for a small machine.
     static TURN: Mutex<()> = Mutex::new(());
     let _turn = TURN.lock();
-    let mut nodes = start_released(&[&["--consistency", mode], layout].concat());
+    // Links within one machine carry stripes only if they are emulated.
+    let mut nodes = start_released(&[&["--consistency", mode, "--profile=lan"], layout].concat());
     let writers: Vec<_> = nodes.iter().map(|it| Writer::start(it.resp, mode == "strong")).collect();
     let (old, new) = (RELEASED.as_path(), Path::new(PROGRAM));
     // The fourth step is a rollback, when only one other node still runs the release.

@@ -13,6 +13,7 @@ use crate::protocol::command::script::SharedCode;
 #[cfg(test)]
 use crate::protocol::state::Careless;
 use crate::protocol::strong::group::Refused;
+use crate::protocol::transfer::Outline;
 use crate::protocol::wire::ledger::{Call, CallRef, Entry};
 use crate::protocol::wire::outcome::{Outcome, Refusal};
 
@@ -35,6 +36,8 @@ pub(super) struct Proposed {
     pub(super) askers: Vec<Asker>,
     /// The entry, while the log has it and this voter has applied every slot since.
     watched: Option<Bytes>,
+    /// Its parts, if it was staged. The majority that has them need not include the primary.
+    outline: Option<Outline>,
 }
 
 /// An entry that the log has not seen yet.
@@ -97,7 +100,8 @@ impl Requests {
     pub(crate) fn propose_staged(&mut self, cx: &mut RequestContext<'_>) {
         let ready =
             self.staged.extract_if(.., |_, (staging, _)| staging.advance(cx, &mut self.stragglers));
-        for (number, (_, draft)) in Vec::from_iter(ready) {
+        for (number, (staging, draft)) in Vec::from_iter(ready) {
+            self.proposed.entry(number).and_modify(|it| it.outline = Some(staging.into_outline()));
             self.send_to_primary(cx, number, draft);
         }
     }
@@ -150,7 +154,13 @@ impl Requests {
         for (number, _) in self.staged.iter().filter(|(_, (it, _))| it.is_moving(cx)) {
             self.proposed.entry(*number).and_modify(|it| it.wait.excuse(cx.now));
         }
+        let primary = cx.log.primary().and_then(|it| cx.standing.node_of(it));
         let is_over = |_: &u64, it: &mut Proposed| {
+            if let Some((outline, primary)) = it.outline.as_ref().zip(primary)
+                && cx.state.transfers().is_sending_parts(outline, primary, cx.now)
+            {
+                it.wait.excuse(cx.now);
+            }
             it.slot.is_some_and(|slot| slot < cx.standing.ledger.slot) || it.wait.is_over(cx, delay)
         };
         for (number, entry) in self.proposed.extract_if(.., is_over) {
@@ -190,6 +200,7 @@ impl Requests {
             is_large,
             askers,
             watched: None,
+            outline: None,
         };
         self.proposed.insert(number, proposed);
         let Some(staging) = staging else { return self.send_to_primary(cx, number, draft) };

@@ -48,14 +48,18 @@ impl Staging {
         if entry.len() < VALUE_BYTES_MIN || !cx.state.uses_transfers() {
             return None;
         }
-        let transfers = cx.state.transfers();
+        let (transfers, voters) = (cx.state.transfers(), linked_voters(cx));
         let fits =
             |voter: &&NodeId| inline_bytes + entry.len() <= transfers.window_bytes(**voter) / 2;
-        if 1 + linked_voters(cx).iter().filter(fits).count() >= cx.standing.ledger.majority() {
+        if 1 + voters.iter().filter(fits).count() >= cx.standing.ledger.majority() {
             return None;
         }
-        let (outline, receipts) = (transfers.outline(entry)?, BTreeMap::new());
+        let (outline, receipts) = (transfers.outline(entry, &voters)?, BTreeMap::new());
         Some(Self { outline, receipts, began: cx.now, retry_at: cx.now + RETRY, ready_at: None })
+    }
+
+    pub(super) fn into_outline(self) -> Outline {
+        self.outline
     }
 
     /// Whether the entry is on its way to a voter, or a majority has it.

@@ -1,0 +1,184 @@
+//! Lets the receivers of a large part exchange it, so that its sender's port carries one copy instead of one each.
+//!
+//! The part has one *stripe* per receiver. A receiver fetches its own stripe from the sender, and each other stripe from
+//! that stripe's *forwarder*, which passes on every piece as it arrives. No byte takes more than two hops.
+//!
+//! A receiver that has nothing left to fetch from the sender moves the stripe that lags most there. So a forwarder that
+//! is slow, busy, unreachable or dead costs the sender about one more copy in all, and nobody waits for a slow receiver.
+//!
+//! The routes are those of Mutualcast (Li, Chou and Zhang, 2005), with equal shares.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::cache::Cache;
+use super::outline::Outline;
+use super::sending::Sending;
+use crate::protocol::model::id::NodeId;
+use crate::protocol::model::time::Time;
+
+/// The smallest part that is striped. Below it, the requests for stripes cost too much.
+pub(crate) const STRIPED_BYTES_MIN: usize = 96 << 10;
+
+/// The most receivers that exchange a part. Each pair of them has pieces in flight.
+pub(crate) const STRIPES_MAX: usize = 64;
+
+/// A stripe lags if more than this fraction is missing when the sender has nothing left to send.
+const LAG_DIVISOR: usize = 4;
+
+/// Who forwards which stripe of a message's large parts.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Striping {
+    pub(super) forwarders: Vec<NodeId>,
+    /// The receiver's place among them.
+    pub(super) own: usize,
+}
+
+/// The same without the forwarders that this node cannot fetch from. The default has no stripes.
+#[derive(Debug, Default)]
+pub(super) struct Routes {
+    forwarders: Vec<Option<NodeId>>,
+    own: usize,
+}
+
+/// A part that is arriving. One that is not striped has a single stripe.
+#[derive(Debug)]
+pub(super) struct Assembly {
+    length: usize,
+    /// Empty until the first piece.
+    bytes: Vec<u8>,
+    stripes: Vec<Stripe>,
+}
+
+/// A range of a part, which arrives from front to back.
+#[derive(Debug)]
+pub(super) struct Stripe {
+    start: usize,
+    pub(super) missing: Range<usize>,
+    /// `None` if it comes from the part's source.
+    pub(super) forwarder: Option<NodeId>,
+    grown: Time,
+}
+
+/// The receivers that are to exchange a part of `bytes`. Empty if that would gain nothing.
+pub(super) fn forwarders(
+    links: &BTreeMap<NodeId, Sending>,
+    receivers: &[NodeId],
+    bytes: usize,
+) -> Vec<NodeId> {
+    if bytes < STRIPED_BYTES_MIN || receivers.len() > STRIPES_MAX {
+        return Vec::new();
+    }
+    let linked = receivers.iter().filter_map(|peer| links.get_key_value(peer));
+    let able = linked.filter(|(_, link)| link.suits_stripes());
+    let gains = able.clone().filter(|(_, link)| !link.is_quick_with(bytes)).count() >= 2;
+    able.filter(|_| gains).map(|(peer, _)| *peer).collect()
+}
+
+/// The forwarders for a voter that has missed log entries: itself, and the peers that should still have them cached.
+pub(super) fn holders(
+    links: &BTreeMap<NodeId, Sending>,
+    cache: &Cache,
+    to: NodeId,
+    outline: &Outline,
+) -> Vec<NodeId> {
+    let large = outline.names().filter(|it| it.bytes >= STRIPED_BYTES_MIN);
+    let suits =
+        |peer: &&NodeId| **peer != to && links.get(peer).is_some_and(Sending::suits_stripes);
+    let holders = BTreeSet::from_iter(large.flat_map(|it| cache.holders(it)).filter(suits));
+    if holders.is_empty() || !links.get(&to).is_some_and(Sending::is_near) {
+        return Vec::new();
+    }
+    [&to].into_iter().chain(holders).copied().take(STRIPES_MAX).collect()
+}
+
+impl Striping {
+    pub(super) fn routes(self, links: &BTreeMap<NodeId, Sending>) -> Routes {
+        let Self { forwarders, own } = self;
+        let usable = |(at, peer)| {
+            (at != own && links.get(&peer).is_some_and(Sending::allows_stripes)).then_some(peer)
+        };
+        let forwarders = forwarders.into_iter().take(STRIPES_MAX).enumerate().map(usable).collect();
+        Routes { forwarders, own }
+    }
+}
+
+impl Assembly {
+    /// This node's own stripe comes first, as other receivers wait for it.
+    pub(super) fn new(now: Time, length: usize, Routes { forwarders, own }: &Routes) -> Self {
+        let count = if length < STRIPED_BYTES_MIN { 1 } else { forwarders.len().max(1) };
+        let edge = |at: usize| length.min(at * length.div_ceil(count));
+        let stripe = |at| Stripe {
+            start: edge(at),
+            missing: edge(at)..edge(at + 1),
+            forwarder: forwarders.get(at).copied().flatten().filter(|_| count > 1),
+            grown: now,
+        };
+        let stripes = (0..count).map(|at| stripe((at + own % count) % count)).collect();
+        Self { length, bytes: Vec::new(), stripes }
+    }
+
+    pub(super) fn is_striped(&self) -> bool {
+        self.stripes.len() > 1
+    }
+
+    /// When it began, or last got bytes.
+    pub(super) fn grown(&self) -> Time {
+        self.stripes.iter().map(|it| it.grown).max().unwrap_or_default()
+    }
+
+    /// The stripes that are incomplete.
+    pub(super) fn open(&self) -> impl Iterator<Item = &Stripe> {
+        self.stripes.iter().filter(|it| !it.missing.is_empty())
+    }
+
+    /// Adds the bytes that continue a stripe, whoever has sent them. Returns whether there were any.
+    pub(super) fn add(&mut self, now: Time, offset: usize, bytes: &[u8]) -> bool {
+        let (piece, mut has_grown) = (offset..offset.saturating_add(bytes.len()), false);
+        self.bytes.resize(self.length, 0);
+        for stripe in self.stripes.iter_mut().filter(|it| piece.contains(&it.missing.start)) {
+            let (start, end) = (stripe.missing.start, stripe.missing.end.min(piece.end));
+            self.bytes[start..end].copy_from_slice(&bytes[start - offset..end - offset]);
+            (stripe.missing.start, stripe.grown) = (end, now);
+            has_grown |= start < end;
+        }
+        has_grown
+    }
+
+    /// The bytes from `offset` on that have arrived.
+    pub(super) fn after(&self, offset: usize) -> Option<&[u8]> {
+        let stripe =
+            self.stripes.iter().find(|it| (it.start..it.missing.start).contains(&offset))?;
+        self.bytes.get(offset..stripe.missing.start)
+    }
+
+    /// Takes the part if it is complete. If it is then found damaged, all of it has to come from a source.
+    pub(super) fn finish(&mut self, now: Time) -> Option<Bytes> {
+        let is_complete = self.open().next().is_none();
+        is_complete.then(|| {
+            std::mem::replace(self, Self::new(now, self.length, &Routes::default())).bytes.into()
+        })
+    }
+
+    /// If nothing is due from the source, moves the longest stripe there that lags or has been silent for `patience`.
+    /// Returns its forwarder, and what is missing.
+    pub(super) fn dismiss_laggard(
+        &mut self,
+        now: Time,
+        patience: Duration,
+    ) -> Option<(NodeId, Range<usize>)> {
+        if self.open().any(|it| it.forwarder.is_none()) {
+            return None;
+        }
+        let lags = |it: &&mut Stripe| {
+            it.missing.len() > (it.missing.end - it.start) / LAG_DIVISOR
+                || !it.missing.is_empty() && now.since(it.grown) >= patience
+        };
+        let stripe = self.stripes.iter_mut().filter(lags).max_by_key(|it| it.missing.len())?;
+        Some((stripe.forwarder.take()?, stripe.missing.clone()))
+    }
+}

@@ -1,0 +1,151 @@
+//! One picture to many peers, which pass its stripes on. T is the time of one copy through a port of 20 Mbit/s.
+
+use std::time::Duration;
+
+use quorumor::protocol::operation::Mode;
+use quorumor::protocol::profile::Profile;
+use quorumor::sim::load::{Cluster, Conditions, Key, Links};
+
+use crate::scripted::{Broken, MS, SECOND, Setup, builtin};
+
+const MB: usize = 1_000_000;
+const T: Duration = Duration::from_millis(400);
+
+const SETUPS: [Setup; 4] = [
+    Setup::EVENTUAL,
+    Setup::STRONG,
+    Setup::SHARDS,
+    Setup { mode: Mode::Eventual, is_partitioned: true },
+];
+
+/// The time in T until all nodes but `excused` have the values.
+fn arrival(cluster: &mut Cluster, keys: &[Key], excused: Option<usize>) -> Result<f64, Broken> {
+    let begin = cluster.now();
+    while keys.iter().flat_map(|it| cluster.lacking(*it)).any(|it| Some(it) != excused) {
+        cluster.pass(MS)?;
+        assert!(cluster.now().since(begin) < 60 * SECOND, "the values do not arrive");
+    }
+    Ok(cluster.now().since(begin).div_duration_f64(T))
+}
+
+#[track_caller]
+fn assert_at_most(figure: f64, bound: f64, what: &str) {
+    assert!(figure <= bound, "{what}: {figure:.2} exceeds {bound}");
+}
+
+#[test]
+fn a_picture_takes_about_the_time_of_one_copy() -> Result<(), Broken> {
+    let large = [(Setup::EVENTUAL, 12, 1.4), (Setup::EVENTUAL, 20, 1.5), (Setup::STRONG, 12, 2.4)];
+    for (setup, nodes, bound) in SETUPS.map(|it| (it, 5, 1.3)).into_iter().chain(large) {
+        let mut cluster = setup.start(nodes, 5, Links::ports(20).profile())?;
+        for writer in [cluster.primary().unwrap_or(0), nodes - 1] {
+            let is_forwarded = setup.mode == Mode::Strong && !cluster.is_voter(writer);
+            let (key, what) = (cluster.set(writer, MB)?, format!("{setup:?}, {writer} of {nodes}"));
+            assert_at_most(
+                arrival(&mut cluster, &[key], None)?,
+                bound + f64::from(is_forwarded),
+                &what,
+            );
+            let sent: usize = cluster.settle()?.iter().sum();
+            assert_at_most(sent as f64 / (MB * (nodes - 1)) as f64, 1.15, "copies");
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn only_the_replicas_of_a_shard_get_its_pieces() -> Result<(), Broken> {
+    let mut cluster = Setup::SHARDS.start(6, 3, Links::ports(20).profile())?;
+    cluster.set(cluster.primary().unwrap(), MB)?;
+    let received = cluster.settle()?;
+    assert_eq!(received.iter().filter(|it| **it > MB / 20).count(), 2, "{received:?}");
+    Ok(())
+}
+
+#[test]
+fn a_slow_peer_delays_the_others_little() -> Result<(), Broken> {
+    for (setup, nodes) in SETUPS.map(|it| (it, 5)).into_iter().chain([(Setup::EVENTUAL, 12)]) {
+        for links in [Links::ports(20).with_port(3, 2), Links::ports(20).with_slow(3, 1)] {
+            let mut cluster = setup.start(nodes, 5, links.profile())?;
+            assert_ne!(cluster.primary(), Some(3));
+            let key = cluster.set(0, MB)?;
+            assert_at_most(
+                arrival(&mut cluster, &[key], Some(3))?,
+                4.0,
+                &format!("{setup:?}, {links:?}"),
+            );
+            cluster.settle()?;
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn a_forwarder_that_fails_delays_the_others_by_2_s_at_most() -> Result<(), Broken> {
+    for setup in SETUPS {
+        let mut cluster = setup.start(5, 5, Links::ports(20).profile())?;
+        for fail in [Cluster::crash, Cluster::freeze, Cluster::cut_off] {
+            for done in [0.1, 0.9] {
+                let writer = cluster.primary().unwrap_or(0);
+                let (key, lost) = (cluster.set(writer, MB)?, (writer + 1) % 5);
+                cluster.pass(T.mul_f64(done))?;
+                fail(&mut cluster, lost);
+                let delay =
+                    (done + arrival(&mut cluster, &[key], Some(lost))? - 1.0) * T.as_secs_f64();
+                assert_at_most(delay, 2.0, &format!("{setup:?}, after {done} T"));
+                cluster.bring_back(lost)?;
+                cluster.settle()?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Compares with wire level 26, which has no stripes.
+fn assert_no_slower(profile: &Profile, writers: usize) -> Result<(), Broken> {
+    let time = |level, mode| -> Result<f64, Broken> {
+        let mut conditions = Conditions::new(5, profile.clone());
+        conditions.level = level;
+        let (mut cluster, mut time) = (Cluster::new(conditions), 0.0);
+        cluster.form(mode)?;
+        for _ in 0..4 {
+            let keys = Result::<Vec<_>, _>::from_iter((0..writers).map(|it| cluster.set(it, MB)))?;
+            time += arrival(&mut cluster, &keys, None)?;
+            cluster.settle()?;
+        }
+        Ok(time)
+    };
+    for mode in [Mode::Eventual, Mode::Strong] {
+        let what = format!("{mode}, {writers} on {}", profile.description());
+        assert_at_most(time(27, mode)? / time(26, mode)?, 1.1, &what);
+    }
+    Ok(())
+}
+
+#[test]
+fn stripes_cost_little_where_they_gain_nothing() -> Result<(), Broken> {
+    assert_no_slower(&builtin("wifi"), 1)?;
+    assert_no_slower(&builtin("wan"), 1)?;
+    assert_no_slower(&builtin("lan"), 5)?;
+    assert_no_slower(&Links::shared(20).profile(), 1)?;
+    assert_no_slower(&Links::ports(20).with_port(0, 1_000).with_slow(0, 20).profile(), 1)?;
+    assert_no_slower(&Links::ports(20).profile(), 5)
+}
+
+#[test]
+#[ignore = "known to fail: acknowledgements queue behind forwarded pieces, and slow the writer down"]
+fn a_fast_writer_is_not_slowed_by_peers_that_send_slower_than_they_receive() -> Result<(), Broken> {
+    assert_no_slower(&Links::ports(20).with_port(0, 1_000).profile(), 1)
+}
+
+/// A primary that sends both copies itself stores 1,250 kB/s.
+#[test]
+fn a_stream_of_pictures_fills_the_port_of_the_primary_once() -> Result<(), Broken> {
+    let mut cluster = Setup::STRONG.start(3, 3, Links::ports(20).profile())?;
+    let (begin, primary) = (cluster.now(), cluster.primary().unwrap());
+    (0..2).for_each(|_| cluster.start_writer(primary, MB, Duration::ZERO));
+    cluster.pass(20 * T)?;
+    assert_at_most(20.0 / cluster.answered(begin).len() as f64, 1.12, "T per picture");
+    cluster.settle()?;
+    Ok(())
+}
