@@ -264,23 +264,24 @@ fn an_old_baseline_is_compared_with_the_same_experiment() {
 }
 
 fn assert_baseline_keeps_its_model(name: &str, profile: &str, new_key: &str) {
-    let folder = tempfile::tempdir().unwrap();
+    let folder = tempfile::tempdir().expect("a folder");
     let compare = |more: &str| {
         let line = format!(
             "compare --simulate --consistency eventual --strategies eager+push-pull --nodes 3 \
              --writes 50 --json new.json {more}"
         );
         succeed(quorumor().args(line.split(' ')).current_dir(&folder));
-        parse(&fs::read_to_string(folder.path().join("new.json")).unwrap())["runs"].take()
+        parse(&fs::read_to_string(folder.path().join("new.json")).expect("a report"))["runs"].take()
     };
-    fs::write(folder.path().join("old.toml"), profile.replace(new_key, "\n#")).unwrap();
+    fs::write(folder.path().join("old.toml"), profile.replace(new_key, "\n#")).expect("a profile");
     let old = [0, 1].map(|number| {
         let mut run =
             compare(&format!("--profiles old.toml --runs 1 --seed {}", number + 1))[0].take();
         (run["run"], run["profile"]) = (json!(number), json!(name));
         run
     });
-    fs::write(folder.path().join("old.json"), json!({ "runs": old }).to_string()).unwrap();
+    fs::write(folder.path().join("old.json"), json!({ "runs": old }).to_string())
+        .expect("a baseline");
     let new =
         compare(&format!("--profiles {name} --runs 2 --baseline old.json --fail-if p99>1.2x"));
     for (number, old) in old.iter().enumerate() {

@@ -22,7 +22,7 @@ use crate::protocol::model::id::NodeId;
 use crate::protocol::model::time::Time;
 
 /// The smallest part that is striped. Below it, the requests for stripes cost too much.
-pub(crate) const STRIPED_BYTES_MIN: usize = 96 << 10;
+pub(crate) const STRIPED_BYTES_MIN: usize = 128 << 10;
 
 /// The most receivers that exchange a part. Each pair of them has pieces in flight.
 pub(crate) const STRIPES_MAX: usize = 64;

@@ -74,6 +74,7 @@ struct Script {
     bytes: usize,
     has_stream: bool,
     loses_forwarder: bool,
+    is_partitioned: bool,
 }
 
 impl Scenario {
@@ -105,6 +106,7 @@ impl Scenario {
             bytes: PICTURE_BYTES[rng.usize(..PICTURE_BYTES.len())],
             has_stream: level >= LEVEL_0_7,
             loses_forwarder: seed % 2 == 1,
+            is_partitioned: self.is_partitioned,
             rng,
         };
         let fault = script.run().err();
@@ -154,6 +156,11 @@ impl Script {
 
     /// A receiver fails during the time of one copy. The others must get the picture before it returns.
     fn forwarder_fault(&mut self) -> Result<(), Fault> {
+        // Only a ticket of strong mode lets a router repeat a write whose replica has failed.
+        if self.is_partitioned && self.mode == Mode::Eventual {
+            self.switch(Mode::Strong)?;
+            self.cluster.settle()?;
+        }
         self.bytes = self.bytes.clamp(STREAM_BYTES / 5, STREAM_BYTES);
         self.begin("a forwarder's fault");
         let writer = self.rng.usize(..self.nodes);
