@@ -15,8 +15,8 @@
 //!   [`Operation::needs_order`] names are refused, and the others write such cells that merging them
 //!   loses no update that need not be lost.
 //! - What one mode has written the other reads: the modes differ in which cells they write and not in
-//!   what cells mean. A number, for example, is a string plus what origins have counted since: strong
-//!   mode writes only the string.
+//!   what cells mean. A number, for example, is a string plus what origins have counted since. Strong
+//!   mode writes a count too, or the string if a count would overflow or an older wire level requires it.
 //! - A refused operation changes nothing.
 //!
 //! One file for each kind of value, with its operations and what they do; `execution` is where they read
