@@ -33,8 +33,8 @@ use crate::lab::plan::config::{
     CompareConfig, Consistency, Links, NODES_ASSUMED, NODES_QUICK, Spreading,
 };
 use crate::lab::plan::workload::Arrivals;
+use crate::lab::results::finished::Measurements;
 use crate::lab::summary::baseline::Baseline;
-use crate::lab::summary::finished::Measurements;
 use crate::lab::summary::saved::Comparison;
 use crate::lab::summary::threshold::Threshold;
 use crate::net::{NetError, load_profile};

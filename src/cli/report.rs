@@ -8,9 +8,8 @@ use super::Exit;
 use super::compare::{COLUMNS_USUAL, columns, is_dash, same_file};
 use super::exit::print;
 use super::settings::parse;
-use crate::lab::output::brief;
-use crate::lab::output::html;
-use crate::lab::peak;
+use crate::lab::output::{brief, html};
+use crate::lab::summary::peak;
 use crate::lab::summary::ratios::Ratios;
 use crate::lab::summary::saved::{Comparison, ReadError};
 use crate::text::printable;
@@ -80,8 +79,7 @@ fn render(args: &ReportArgs) -> Result<(String, String), String> {
         match Comparison::read(path) {
             // A pipe cannot be read twice.
             Err(error @ ReadError::Format(_)) if path.is_file() => {
-                let report =
-                    peak::report::Report::read(path).unwrap_or(Err(error)).map_err(unreadable)?;
+                let report = peak::Report::read(path).unwrap_or(Err(error)).map_err(unreadable)?;
                 if args.second.is_some() {
                     return Err(format!(
                         "{} is from --peak: give it as the only file",

@@ -1,7 +1,5 @@
 //! Numbers, lists and paragraphs as reports print them.
 
-use crate::lab::summary::statistics::Spread;
-
 pub(in crate::lab) fn number(number: Option<f64>) -> String {
     number.map_or("-".to_owned(), short)
 }
@@ -28,14 +26,6 @@ pub(in crate::lab) fn share(percent: f64) -> String {
         ..=0.0 | 100.0.. => plain(percent),
         _ => short(percent.clamp(0.001, 99.9)),
     }
-}
-
-pub(in crate::lab) fn median(spread: Spread) -> String {
-    number(spread.median)
-}
-
-pub(in crate::lab) fn range(spread: Spread) -> String {
-    format!("{}..{}", number(spread.min), number(spread.max))
 }
 
 /// A factor above 1 as one says it: `1.04 times`, `3.6 times`, `455 times`.

@@ -1,4 +1,4 @@
-//! The parts inside `protocol/` and `server/`: which may import which.
+//! The parts inside `protocol/`, `server/` and `lab/`: which may import which.
 
 use crate::source::{self, code, paths, without_tests};
 use crate::{files, from_root, judge, modules_of, none};
@@ -40,6 +40,9 @@ const SERVER: &[&str] = &[
     "cluster",
 ];
 
+/// The parts of `lab/`, lowest first.
+const LAB: &[&str] = &["error", "format", "table", "plan", "results", "run", "summary", "output"];
+
 /// The product's files below a folder.
 fn product_files(folder: &str) -> Vec<String> {
     let is_test = |file: &String| file.ends_with("tests.rs") || file.ends_with("laws.rs");
@@ -71,6 +74,11 @@ fn protocol_parts_import_downward_only() {
 #[test]
 fn server_parts_import_downward_only() {
     none(judge(&product_files("src/server"), |file, text| import_downward(SERVER, file, text)));
+}
+
+#[test]
+fn lab_stages_import_downward_only() {
+    none(judge(&product_files("src/lab"), |file, text| import_downward(LAB, file, text)));
 }
 
 #[test]

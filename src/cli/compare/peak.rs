@@ -14,11 +14,11 @@ use crate::cli::Exit;
 use crate::cli::exit::json_text;
 use crate::cli::settings::parse;
 use crate::lab::output::html;
-use crate::lab::peak::plan::{Load, Setup, clusters};
-use crate::lab::peak::report::Report;
-use crate::lab::peak::run;
 use crate::lab::plan::config::Consistency;
 use crate::lab::plan::mix::Mix;
+use crate::lab::plan::peak::{Load, Setup, clusters};
+use crate::lab::run::peak;
+use crate::lab::summary::peak::Report;
 use crate::server::Layout;
 use crate::system::{Signal, Signals};
 use crate::task;
@@ -163,7 +163,8 @@ impl Plan {
                     let folder = tempfile::tempdir()
                         .map_err(|it| format!("cannot create a temporary directory: {it}"))?;
                     let path = folder.path().to_owned();
-                    let run = task::spawn_blocking(move || run::measure(setup, &load, &path)).await;
+                    let run =
+                        task::spawn_blocking(move || peak::measure(setup, &load, &path)).await;
                     report.runs.push(run.map_err(|why| format!("{setup}: {why}"))?);
                     progress.inc(1);
                 }

@@ -11,16 +11,15 @@ use super::{
     distinct, out_of_bounds,
 };
 use crate::cli::settings::parse;
-use crate::lab::plan::axes::Axes;
-use crate::lab::plan::axes::Down;
+use crate::lab::plan::axes::{Axes, Down};
 use crate::lab::plan::config::{CompareConfig, Consistency};
-use crate::lab::plan::defaults::{adopt_load, writes_through_faults};
+use crate::lab::plan::defaults::writes_through_faults;
 use crate::lab::plan::mix::Mix;
 use crate::lab::plan::point::{Guarantee, Point};
 use crate::lab::plan::read_at::ReadAt;
 use crate::lab::run::outages::victims;
 use crate::lab::run::outside::Store;
-use crate::lab::summary::baseline::Baseline;
+use crate::lab::summary::baseline::{Baseline, adopt_load};
 use crate::protocol::profile::topology::Topology;
 use crate::server::Layout;
 use crate::system;

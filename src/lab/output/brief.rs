@@ -1,12 +1,14 @@
 //! The short report for a terminal: a table that fits 80 columns, and the result in a few lines.
 
-use crate::lab::format::{median, wrapped};
+use crate::lab::format::wrapped;
+use crate::lab::output::layouts;
 use crate::lab::output::report::TEXT_COLUMNS;
-use crate::lab::output::{layouts, table};
+use crate::lab::summary::criteria::median;
 use crate::lab::summary::question::{Question, Topic};
 use crate::lab::summary::row::{Row, all_caveats, split_by};
 use crate::lab::summary::saved::Comparison;
 use crate::lab::summary::{method, sentence};
+use crate::lab::table;
 use crate::text::printable;
 
 /// The most lines under the table, including the empty one. More than that goes unread.

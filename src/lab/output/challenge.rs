@@ -5,9 +5,9 @@ use std::io;
 use serde_json::{Value, json};
 
 use crate::lab::output::report::write_wrapped;
-use crate::lab::output::table;
 use crate::lab::plan::challenge::Challenge;
-use crate::lab::summary::challenge::Grade;
+use crate::lab::results::challenge::Grade;
+use crate::lab::table;
 use crate::protocol::profile::topology::Topology;
 use crate::text::{counted, printable, spreadsheet_cell};
 
@@ -146,7 +146,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::lab::summary::challenge::History;
+    use crate::lab::results::challenge::History;
 
     #[test]
     fn each_program_has_one_line_with_its_own_figures() {

@@ -4,9 +4,9 @@ use std::io;
 
 use serde_json::Value;
 
-use crate::lab::summary::finished::Detail;
-use crate::lab::summary::result::RunResult;
-use crate::lab::summary::statistics::Summary;
+use crate::lab::results::finished::Detail;
+use crate::lab::results::result::RunResult;
+use crate::lab::results::statistics::Summary;
 use crate::text::spreadsheet_cell;
 
 /// `details` is parallel to `runs`.

@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crate::lab::output::html;
-use crate::lab::summary::finished::Run;
+use crate::lab::results::finished::Run;
+use crate::lab::results::statistics::milliseconds;
 use crate::lab::summary::saved::Comparison;
-use crate::lab::summary::statistics::milliseconds;
 use crate::text::spreadsheet_cell;
 
 const WRITES: &str = "writes.csv";

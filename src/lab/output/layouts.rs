@@ -3,8 +3,40 @@
 use std::fmt::Write as _;
 
 use crate::lab::format::wrapped;
-use crate::lab::summary::layouts::panel::Panel;
+use crate::lab::summary::panel::Panel;
 use crate::lab::summary::row::Row;
+
+/// The terms of a layout comparison. They follow the general ones.
+pub(super) const DEFINITIONS: &[(&str, &str)] = &[
+    (
+        "layout",
+        "replicated: every node holds every key; partitioned: one copy of each shard; both: several \
+         copies of each shard. Writes go to a random node, which forwards them if it lacks the \
+         shard. Times to all and the verdict cover the replicas of each key's shard. With shards, stale \
+         reads are real reads of extra writes in both modes",
+    ),
+    (
+        "memory",
+        "the bytes that a node's stores count for keys, values and their metadata at the end of \
+         the run; not the memory of the process, which all nodes share",
+    ),
+    (
+        "message kinds",
+        "replication: pushes, and in strong mode all messages of the logs, including their periodic \
+         reports; forwarding: requests to a node that \
+         holds the shard, and their replies; rounds: anti-entropy and all else, which each replica \
+         sends at any write rate",
+    ),
+    (
+        "keys available",
+        "the share of keys whose shard is still served after f nodes fail at once: by any live \
+         replica in eventual mode, by a majority of its voters in strong mode. Computed from the \
+         real placement, voters and key counts; failover pauses do not count. The mean is exact \
+         over all sets of f nodes. The worst case tries every set if there are at most 20,000; \
+         otherwise it is the result of a greedy search, marked ≤ unless it is known to be exact. \
+         Over runs, the mean is averaged and the worst case is the lowest",
+    ),
+];
 
 pub(super) const LEGEND: &str = "Writes go to a random node, which forwards them if it lacks the shard. Keys \
     available: computed from the real placement, over all sets of nodes that fail at once. A shard \

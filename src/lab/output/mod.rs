@@ -7,4 +7,3 @@ pub(crate) mod export;
 pub(crate) mod html;
 mod layouts;
 pub mod report;
-pub(super) mod table;

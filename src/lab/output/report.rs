@@ -12,26 +12,23 @@ use std::io;
 use serde::ser::SerializeStruct;
 use serde::{Deserialize, Serialize};
 
-use crate::lab::format::{median, plain, range, short, wrapped};
-use crate::lab::output::brief;
-use crate::lab::output::table;
+use crate::lab::format::{plain, short, wrapped};
+use crate::lab::output::{brief, layouts};
 use crate::lab::plan::config::CompareConfig;
 use crate::lab::plan::point::Conditions;
-use crate::lab::plan::sweep::Swept;
-use crate::lab::run::record::ReachedBy;
+use crate::lab::results::finished::{Detail, Measurements, Run};
+use crate::lab::results::record::ReachedBy;
+use crate::lab::results::result::{RunResult, Summarised, Verdict};
 use crate::lab::summary::baseline::{Baseline, Match, RUNS_CLEAR, SAMPLES_MIN};
-use crate::lab::summary::criteria::{CATCH_UP, CATCH_UP_BYTES, TO_ALL};
-use crate::lab::summary::finished::{Detail, Measurements, Run};
-use crate::lab::summary::layouts;
+use crate::lab::summary::criteria::{CATCH_UP, CATCH_UP_BYTES, TO_ALL, median, range};
 use crate::lab::summary::lists::List;
-use crate::lab::summary::method;
 use crate::lab::summary::ratios::{self, Pair, change};
-use crate::lab::summary::result::{RunResult, Summarised, Verdict};
 use crate::lab::summary::row::{Row, Totals};
 use crate::lab::summary::saved::{Comparison, FORMAT_VERSION, failure};
-use crate::lab::summary::sentence;
+use crate::lab::summary::sweep::Swept;
 use crate::lab::summary::threshold::{Finding, Threshold};
-use crate::lab::summary::warnings;
+use crate::lab::summary::{method, sentence, warnings};
+use crate::lab::table;
 use crate::protocol::profile::topology::Topology;
 use crate::text::printable;
 
@@ -274,8 +271,8 @@ impl Report {
     /// [`Report::text`], with or without the definitions.
     pub(crate) fn wide(&self, columns: Option<usize>, has_definitions: bool) -> String {
         let mut text = format!("{}\n\n", self.measured(columns));
-        if let Some(tables) = super::layouts::tables(&self.rows, text_columns(columns)) {
-            text += &(tables + &wrapped(super::layouts::LEGEND, "", text_columns(columns)) + "\n");
+        if let Some(tables) = layouts::tables(&self.rows, text_columns(columns)) {
+            text += &(tables + &wrapped(layouts::LEGEND, "", text_columns(columns)) + "\n");
         }
         self.write_questions(&mut text, columns);
         self.write_baseline(&mut text, columns);
@@ -546,7 +543,7 @@ impl Report {
             config.rate,
             config.keys,
             config.value_bytes,
-            short(crate::lab::summary::statistics::milliseconds(config.interval)),
+            short(crate::lab::results::statistics::milliseconds(config.interval)),
             if config.simulate { ", in virtual time" } else { ", real QUIC links" },
             config.deadline.as_secs_f64(),
             method::batching(&self.rows),
@@ -633,7 +630,7 @@ pub(in crate::lab) fn write_wrapped(text: &mut String, head: &str, paragraph: &s
 mod tests {
     use super::*;
     use crate::lab::plan::config::tests::small_config;
-    use crate::lab::summary::result::tests::sample_run;
+    use crate::lab::results::result::tests::sample_run;
 
     fn report(runs: Vec<RunResult>, fail_if: &str, baseline: Option<Baseline>) -> Report {
         let thresholds = match fail_if {

@@ -11,14 +11,13 @@ use crate::lab::plan::config::{
 use crate::lab::plan::mix::Mix;
 use crate::lab::plan::point::{Guarantee, Joiner, Point};
 use crate::lab::plan::read_at::ReadAt;
+use crate::lab::plan::shape::Shape;
 use crate::lab::plan::workload::VALUE_BYTES_DISTINCT;
-use crate::lab::run::program;
-use crate::lab::summary::layouts::Shape;
 use crate::protocol::clock::Clock;
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::config::Strategy;
-use crate::protocol::profile::Fault;
 use crate::protocol::profile::topology::Topology;
+use crate::protocol::profile::{Fault, Profile};
 use crate::system::advice::quoted;
 use crate::text::printable;
 
@@ -125,7 +124,7 @@ impl Axes {
             config.links.iter().flat_map(|it| it.nodes.iter().map(move |nodes| (it, *nodes)))
         {
             points.extend(
-                self.programs.iter().map(|it| program::point(it, config, &links.profile, nodes)),
+                self.programs.iter().map(|it| program_point(it, config, &links.profile, nodes)),
             );
             for (at, method) in methods.iter().enumerate() {
                 for level in
@@ -266,6 +265,25 @@ impl Axes {
         let has_guarantee = self.levels.iter().any(|level| level.guarantee.is_some());
         self.mixes.is_empty() && (has_guarantee || !self.read_at.is_empty())
     }
+}
+
+/// The experiment with a program. Its mode and strategy are placeholders.
+fn program_point(
+    command: &str,
+    config: &CompareConfig,
+    profile: &Arc<Profile>,
+    nodes: usize,
+) -> Point {
+    let spreading = Spreading { eager: true, strategy: Strategy::PushPull };
+    let configuration = Configuration {
+        consistency: Consistency::Eventual,
+        spreading,
+        profile: Arc::clone(profile),
+        nodes,
+    };
+    let mut point = Point::new(config, &configuration);
+    point.conditions.program = Some(command.to_owned());
+    point
 }
 
 fn or_else<T: Copy, U: Copy + Into<T>>(list: &[T], otherwise: &[U]) -> Vec<T> {

@@ -10,7 +10,7 @@ use crate::lab::format::plain;
 use crate::lab::plan::config::{CompareConfig, Configuration, Consistency};
 use crate::lab::plan::mix::Mix;
 use crate::lab::plan::read_at::ReadAt;
-use crate::lab::summary::layouts::Shape;
+use crate::lab::plan::shape::Shape;
 use crate::protocol::clock::Clock;
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::config::VOTERS_DEFAULT;

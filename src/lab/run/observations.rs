@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::lab::plan::point::Point;
 use crate::lab::plan::workload::{PlannedWrite, Workload, key_number};
-use crate::lab::run::record::{ReachedBy, Recorder};
+use crate::lab::results::record::{ReachedBy, Recorder};
 use crate::lock::Mutex;
 use crate::protocol::event::Event;
 use crate::protocol::id::ShardId;

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::lab::plan::placement::Placement;
 use crate::lab::plan::point::Point;
+use crate::lab::results::placement::Placement;
 use crate::lab::run::testbed::Testbed;
 use crate::lock::Mutex;
 use crate::protocol::profile::Fault;

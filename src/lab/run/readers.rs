@@ -1,8 +1,8 @@
 //! Chooses the node that serves a read with `--read-at`.
 
-use crate::lab::plan::placement::Holders;
 use crate::lab::plan::read_at::ReadAt;
-use crate::lab::run::testbed::Hosts;
+use crate::lab::results::hosts::Hosts;
+use crate::lab::results::placement::Holders;
 
 /// The running nodes that have the role now. During a failover, the backups stand in for the primary. A local read in a
 /// shard without backups goes to any replica.

@@ -1,13 +1,10 @@
 //! What an experiment needs of a cluster in this process, whether its nodes are real or simulated.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use crate::lab::error::MeasureError;
-use crate::protocol::cluster::table::Stored;
-use crate::protocol::id::{NodeId, ShardId};
+use crate::lab::results::hosts::Hosts;
 use crate::protocol::operation::Answer;
-use crate::protocol::shard::Shard;
 use crate::protocol::time::Time;
 use crate::protocol::wire::outcome::Written;
 
@@ -38,32 +35,6 @@ pub(super) fn value_in(answer: Answer) -> Option<Option<Vec<u8>>> {
         Answer::Bulk(value) => Some(Some(value)),
         Answer::Nil => Some(None),
         _ => None,
-    }
-}
-
-/// Nodes to look into, by number. Each method gives `None` for a node that does not run.
-pub(in crate::lab) trait Hosts {
-    /// How many nodes there are, running or not.
-    fn size(&self) -> usize;
-
-    fn id(&self, node: usize) -> Option<NodeId>;
-
-    /// The placement that a node of a partitioned cluster follows.
-    fn table(&self, node: usize) -> Option<Arc<Stored>>;
-
-    fn look<T>(
-        &self,
-        node: usize,
-        shard: ShardId,
-        look: impl FnOnce(&Shard, Time) -> T,
-    ) -> Option<T>;
-
-    fn running(&self) -> Vec<usize> {
-        (0..self.size()).filter(|node| self.id(*node).is_some()).collect()
-    }
-
-    fn number(&self, id: NodeId) -> Option<usize> {
-        (0..self.size()).find(|node| self.id(*node) == Some(id))
     }
 }
 

@@ -13,10 +13,13 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use crate::lab::plan::axes::Axes;
+use crate::lab::plan::config::CompareConfig;
+use crate::lab::plan::mix::Mix;
 use crate::lab::plan::point::Point;
-use crate::lab::summary::finished::{Detail, Measurements, Run};
-use crate::lab::summary::result::{RunResult, Summarised, grouped, summarised};
-use crate::lab::summary::statistics::{Spread, ratio};
+use crate::lab::results::finished::{Detail, Measurements, Run};
+use crate::lab::results::result::{RunResult, Summarised, grouped, summarised};
+use crate::lab::results::statistics::{Spread, ratio};
 use crate::protocol::profile::{Ports, Profile};
 use crate::text;
 
@@ -184,6 +187,43 @@ impl Baseline {
     }
 }
 
+/// Takes each number of the load from the baseline's runs of the same kind, unless it is typed or one of them has it
+/// already. Returns the flags that changed, with their values.
+pub(crate) fn adopt_load(
+    config: &mut CompareConfig,
+    axes: &Axes,
+    baseline: &[Run],
+    is_typed: impl Fn(&str) -> bool,
+) -> Vec<String> {
+    let is_alike = |run: &&Run| {
+        let conditions = &run.detail.conditions;
+        conditions.joiner.is_none() == axes.missed.is_empty()
+            && conditions.workload.map_or(axes.mixes.is_empty(), |it| axes.mixes.contains(&it))
+    };
+    let mut changed = Vec::new();
+    let mut adopt = |flag: &str, own: f64, of: &dyn Fn(&Run) -> Option<f64>| {
+        // A report with only the stable fields has 0 for the others.
+        let told = || baseline.iter().filter(is_alike).filter_map(of).filter(|it| *it > 0.0);
+        let other = told().next().filter(|_| !is_typed(flag) && told().all(|it| it != own));
+        changed.extend(other.map(|it| format!("--{flag} {it}")));
+        other.unwrap_or(own)
+    };
+    let writes = |run: &Run| axes.missed.is_empty().then(|| run.operations() as f64);
+    let keys = |run: &Run| {
+        let conditions = &run.detail.conditions;
+        let is_chosen = axes.programs.is_empty()
+            && conditions.store.is_none()
+            && conditions.workload != Some(Mix::Append);
+        is_chosen.then_some(run.result.keys as f64)
+    };
+    let values = |run: &Run| Some(run.result.value_bytes as f64);
+    config.writes = adopt("writes", config.writes as f64, &writes) as usize;
+    config.rate = adopt("rate", config.rate, &|run| Some(run.result.rate));
+    config.keys = adopt("keys", config.keys as f64, &keys) as usize;
+    config.value_bytes = adopt("values", config.value_bytes as f64, &values) as usize;
+    changed
+}
+
 /// Whether two profile names are paths to the same file.
 fn same_file(one: &str, other: &str) -> bool {
     let resolve = |name: &str| text::expand_home(name.into()).canonicalize().ok();
@@ -220,7 +260,7 @@ impl Change {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::lab::summary::result::tests::sample_run;
+    use crate::lab::results::result::tests::sample_run;
 
     fn p50(summary: &Summarised) -> Spread {
         summary.converge_ms.p50

@@ -1,15 +1,13 @@
 //! The numbers by which rows are compared.
 
-use crate::lab::format::share;
-use crate::lab::summary::convergence;
-use crate::lab::summary::inversions::Inversions;
-use crate::lab::summary::row::pooled;
+use crate::lab::results::convergence;
+use crate::lab::results::inversions::Inversions;
+use crate::lab::summary::row::{Row, pooled};
 use crate::text::counted;
 use bytesize::ByteSize;
 
-use crate::lab::format::short;
-use crate::lab::summary::row::Row;
-use crate::lab::summary::statistics::Spread;
+use crate::lab::format::{number, share, short};
+use crate::lab::results::statistics::Spread;
 
 /// A p99 is a finding if it is this many times the median, and long enough for a person to notice.
 const TAIL_FACTOR: f64 = 5.0;
@@ -119,6 +117,14 @@ pub(in crate::lab) const CATCH_UP: Metric =
     metric("Time to agree", "ms", |row| row.spread(|it| it.catch_up_ms));
 pub(in crate::lab) const CATCH_UP_BYTES: Metric =
     metric("Traffic", "B", |row| row.spread(|it| it.catch_up_bytes));
+
+pub(in crate::lab) fn median(spread: Spread) -> String {
+    number(spread.median)
+}
+
+pub(in crate::lab) fn range(spread: Spread) -> String {
+    format!("{}..{}", number(spread.min), number(spread.max))
+}
 
 impl Metric {
     /// Infinite if it was not reached; `None` if it was not measured.

@@ -1,8 +1,8 @@
 //! The curves of a row over all its plotted runs, each run with the same weight. A point is a time in ms and a percentage.
 
-use crate::lab::summary::finished::Run;
-use crate::lab::summary::plots::Plots;
-use crate::lab::summary::result::Percentiles;
+use crate::lab::results::finished::Run;
+use crate::lab::results::plots::Plots;
+use crate::lab::results::result::Percentiles;
 use crate::lab::summary::row::Row;
 
 pub(in crate::lab) fn acknowledged(row: &Row) -> Vec<(f64, f64)> {

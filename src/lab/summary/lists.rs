@@ -2,8 +2,8 @@
 
 use std::cmp::Reverse;
 
-use crate::lab::plan::sweep::Swept;
 use crate::lab::summary::row::{Row, split_by};
+use crate::lab::summary::sweep::Swept;
 use crate::text::{counted, printable};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,11 +1,9 @@
 //! Says how a comparison was measured, for the terminal and the HTML report.
 
-use crate::lab::format::number;
-use crate::lab::format::short;
-use crate::lab::plan::sweep::Swept;
-use crate::lab::summary::extras::Measures;
-use crate::lab::summary::row::Row;
-use crate::lab::summary::row::split_by;
+use crate::lab::format::{number, short};
+use crate::lab::results::extras::Measures;
+use crate::lab::summary::row::{Row, split_by};
+use crate::lab::summary::sweep::Swept;
 use crate::lab::summary::workloads;
 use crate::text::counted;
 

@@ -3,15 +3,14 @@
 use std::collections::BTreeSet;
 
 use crate::lab::plan::mix::Mix;
-use crate::lab::plan::sweep::Swept;
-use crate::lab::summary::criteria::EVERYWHERE;
 use crate::lab::summary::criteria::{
-    AVAILABLE, BYTES, CATCH_UP, CATCH_UP_BYTES, CONFLICTS, LONGEST_WAIT, MEMORY, MESSAGES, MISSED,
-    Metric, OLDER_WON, OPERATION_MESSAGES, READER, REPAIRED, RESOLUTION, ROUNDS, STALE, SURVIVED,
-    TAIL, THROUGHPUT, TO_ALL, WORST, WRITER,
+    AVAILABLE, BYTES, CATCH_UP, CATCH_UP_BYTES, CONFLICTS, EVERYWHERE, LONGEST_WAIT, MEMORY,
+    MESSAGES, MISSED, Metric, OLDER_WON, OPERATION_MESSAGES, READER, REPAIRED, RESOLUTION, ROUNDS,
+    STALE, SURVIVED, TAIL, THROUGHPUT, TO_ALL, WORST, WRITER,
 };
 use crate::lab::summary::lists::List;
 use crate::lab::summary::row::{Row, split_by};
+use crate::lab::summary::sweep::Swept;
 
 const SIZE: List = List::Number(Swept::Nodes);
 

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use crate::lab::output::table;
 use crate::lab::plan::point::Conditions;
 use crate::lab::summary::baseline::Change;
 use crate::lab::summary::criteria::{
     BYTES, CATCH_UP, CATCH_UP_BYTES, Metric, TAIL, TO_ALL, WRITER,
 };
 use crate::lab::summary::row::Row;
+use crate::lab::table;
 
 /// The note on ratios of which only one side is timed by dots.
 pub(in crate::lab) const BY_STAMP: &str = "The ratios use the definition of reports before version 7 on both sides: a \

@@ -5,8 +5,8 @@ use std::path::Path;
 
 use serde::Deserialize;
 
+use crate::lab::results::finished::Measurements;
 use crate::lab::summary::baseline::FILE_BYTES_MAX;
-use crate::lab::summary::finished::Measurements;
 use crate::lab::summary::row::Row;
 use crate::text;
 

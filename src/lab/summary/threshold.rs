@@ -21,9 +21,9 @@
 use std::fmt;
 use std::str::FromStr;
 
-use crate::lab::summary::result::Summarised;
+use crate::lab::results::result::Summarised;
+use crate::lab::results::statistics::{Spread, ratio};
 use crate::lab::summary::row::Row;
-use crate::lab::summary::statistics::{Spread, ratio};
 
 /// A condition under which a comparison fails.
 #[derive(Debug, Clone, PartialEq)]
@@ -189,7 +189,7 @@ impl Metric {
     /// Its value for a configuration; `None` if it was not reached.
     pub fn of(self, summary: &Summarised) -> Option<f64> {
         let column =
-            |percentiles: &crate::lab::summary::result::Percentiles, percentile| -> Spread {
+            |percentiles: &crate::lab::results::result::Percentiles, percentile| -> Spread {
                 match percentile {
                     Percentile::P50 => percentiles.p50,
                     Percentile::P90 => percentiles.p90,
@@ -317,8 +317,8 @@ impl fmt::Display for Threshold {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::lab::summary::result::tests::sample_run;
-    use crate::lab::summary::result::{RunResult, summarised};
+    use crate::lab::results::result::tests::sample_run;
+    use crate::lab::results::result::{RunResult, summarised};
 
     fn check(condition: &str, run: RunResult) -> Finding {
         let condition: Threshold = condition.parse().unwrap();

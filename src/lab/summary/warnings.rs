@@ -4,21 +4,20 @@
 
 use crate::lab::format::short;
 use crate::lab::plan::config::CompareConfig;
-use crate::lab::plan::sweep::Swept;
+use crate::lab::results::extras::Measures;
+use crate::lab::results::finished::Run;
+use crate::lab::results::record::ReachedBy;
+use crate::lab::results::result::{RunResult, Summarised, Verdict};
+use crate::lab::results::saturation::{BUSY_PERCENT_MAX, ISSUE_LAG_MS_MAX, QUEUED_PERCENT_MAX};
+use crate::lab::results::statistics::Spread;
 use crate::lab::run::outside::WRITERS_MIN;
-use crate::lab::run::record::ReachedBy;
 use crate::lab::summary::baseline::SAMPLES_MIN;
-use crate::lab::summary::extras::Measures;
-use crate::lab::summary::finished::Run;
-use crate::lab::summary::result::{RunResult, Summarised, Verdict};
-use crate::lab::summary::saturation::{BUSY_PERCENT_MAX, ISSUE_LAG_MS_MAX, QUEUED_PERCENT_MAX};
-use crate::lab::summary::statistics::Spread;
+use crate::lab::summary::sweep::Swept;
 use crate::protocol::config::FANOUT_DEFAULT;
 use crate::protocol::gossip::Peers;
 use crate::text::printable;
 
 pub(in crate::lab) const SATURATED: &str = "machine saturated";
-pub(in crate::lab) const SLOW_DISK: &str = "the disk decides the times";
 pub(in crate::lab) const WRONG_DELAY: &str = "The emulated delay is off";
 
 /// With headers, acknowledgements and bursts, this load fills the queue of a shared medium.
@@ -225,7 +224,7 @@ mod tests {
 
     use super::*;
     use crate::lab::plan::config::tests::small_config;
-    use crate::lab::summary::result::tests::sample_run;
+    use crate::lab::results::result::tests::sample_run;
 
     #[test]
     fn a_delay_that_is_off_by_half_in_most_runs_gets_one_note() {

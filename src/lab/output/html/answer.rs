@@ -4,11 +4,11 @@ use super::Figure;
 use super::axis::Axis;
 use super::chart::{Chart, HALF, Mark, Pen, THIRD, WIDE};
 use super::graph::Drawing;
-use crate::lab::plan::sweep::Swept;
+use crate::lab::results::plots::outages;
 use crate::lab::summary::criteria::{self, Metric};
-use crate::lab::summary::plots::outages;
 use crate::lab::summary::question::{Curve, Question, Topic};
 use crate::lab::summary::row::Row;
+use crate::lab::summary::sweep::Swept;
 
 pub(super) struct Answer {
     pub(super) title: String,

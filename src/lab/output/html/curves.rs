@@ -3,8 +3,8 @@
 use super::axis::Axis;
 use super::chart::{Chart, HALF, Mark, Pen};
 use super::{Figure, Series};
+use crate::lab::results::result::Percentiles;
 use crate::lab::summary::distributions;
-use crate::lab::summary::result::Percentiles;
 use crate::lab::summary::row::split_by;
 
 const SINCE_ISSUE: &str = "Time since issue (ms, log scale)";

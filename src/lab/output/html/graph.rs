@@ -2,7 +2,7 @@
 
 use std::f64::consts::TAU;
 
-use crate::lab::summary::plots::GRAPH_NODES_MAX;
+use crate::lab::results::plots::GRAPH_NODES_MAX;
 use crate::lab::summary::row::Row;
 use crate::protocol::profile::topology::{Topology, grid_width};
 

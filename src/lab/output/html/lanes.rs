@@ -4,7 +4,7 @@ use super::axis::Axis;
 use super::chart::{Chart, Mark, Pen, THIRD};
 use super::{Figure, Series};
 use crate::lab::format::short;
-use crate::lab::summary::plots::{Propagation, Timeline};
+use crate::lab::results::plots::{Propagation, Timeline};
 use crate::protocol::overlay::Carrier;
 
 /// The timeline, median write and worst write of the first run.

@@ -3,8 +3,8 @@
 use super::axis::{Axis, tick};
 use super::chart::{Chart, HALF, Mark, Pen};
 use super::{Figure, Series};
-use crate::lab::summary::availability::Availability;
-use crate::lab::summary::layouts::panel::Panel;
+use crate::lab::results::availability::Availability;
+use crate::lab::summary::panel::Panel;
 use crate::lab::summary::row::{Row, split_by};
 
 /// The panels of one network and cluster size.

@@ -17,17 +17,16 @@ use askama::Template;
 
 use self::answer::Answer;
 use self::chart::Pen;
-use crate::lab::format::{median, range};
 use crate::lab::output::report::definitions;
-use crate::lab::summary::layouts::footprint::PLOTTED_RUNS_MAX;
-use crate::lab::summary::layouts::panel::Panel;
-use crate::lab::summary::method;
-use crate::lab::summary::plots::Plots;
+use crate::lab::results::footprint::PLOTTED_RUNS_MAX;
+use crate::lab::results::plots::Plots;
+use crate::lab::summary::criteria::{median, range};
+use crate::lab::summary::panel::Panel;
 use crate::lab::summary::question::Question;
 use crate::lab::summary::ratios::Ratios;
 use crate::lab::summary::row::{Row, all_caveats, split_by};
 use crate::lab::summary::saved::Comparison;
-use crate::lab::summary::sentence;
+use crate::lab::summary::{method, sentence};
 use crate::text::printable;
 
 /// The report of one comparison, or of two side by side.

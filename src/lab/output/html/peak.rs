@@ -5,10 +5,10 @@ use askama::Template;
 use super::Figure;
 use super::axis::Axis;
 use super::chart::{Chart, HALF, Mark, Pen, THIRD};
-use crate::lab::peak::report::{COLUMNS, Report, Row};
-use crate::lab::peak::run::PROBES;
-use crate::lab::peak::sentence::varies;
+use crate::lab::run::peak::PROBES;
+use crate::lab::summary::peak::{COLUMNS, Report, Row};
 use crate::lab::summary::row::split_by;
+use crate::lab::summary::sentence::peak::varies;
 use crate::text::counted;
 
 #[derive(Template)]

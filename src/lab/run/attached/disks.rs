@@ -6,10 +6,11 @@ use super::session::{ByPeer, Session};
 use super::{AttachError, Relay};
 use crate::lab::format::short;
 use crate::lab::plan::config::Consistency;
-use crate::lab::summary::finished::Run;
-use crate::lab::summary::statistics::milliseconds;
-use crate::lab::summary::warnings::SLOW_DISK;
+use crate::lab::results::finished::Run;
+use crate::lab::results::statistics::milliseconds;
 use crate::server::rpc::probe::{Command, Outcome, Syncs};
+
+const SLOW_DISK: &str = "the disk decides the times";
 
 /// A faster sync takes no longer than the rest of a write does.
 const SLOW_SYNC_MS: f64 = 1.0;
@@ -95,7 +96,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::lab::summary::result::tests::sample_run;
+    use crate::lab::results::result::tests::sample_run;
     use crate::lab::summary::row::Row;
 
     /// Peers that made 10 syncs of these lengths, after 5 of a second each.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::session::ByPeer;
-use crate::lab::run::record::History;
+use crate::lab::results::record::History;
 
 /// Enough for a steady median.
 const SAMPLES_PER_LINK_MAX: usize = 1_000;

@@ -10,7 +10,7 @@ use super::network::Network;
 use super::processes::{Failure, excerpt};
 use super::requests::{Requests, is_error, write_number};
 use crate::lab::plan::challenge::Challenge;
-use crate::lab::summary::challenge::History;
+use crate::lab::results::challenge::History;
 use crate::protocol::profile::topology::Topology;
 
 /// After this, the outcome of an operation is unknown, and its client goes on.

@@ -13,9 +13,9 @@ use super::readings::Readings;
 use super::requests::{Request, Requests, is_error};
 use crate::lab::plan::point::Point;
 use crate::lab::plan::workload::PlannedWrite;
-use crate::lab::summary::finished::Run;
-use crate::lab::summary::result::Costs;
-use crate::lab::summary::saturation::LoadMeter;
+use crate::lab::results::finished::Run;
+use crate::lab::results::result::Costs;
+use crate::lab::results::saturation::LoadMeter;
 
 /// The pause between two polls of a node, for each node of the cluster. It grows with the values that a read returns.
 const POLL_PAUSE: Duration = Duration::from_micros(400);

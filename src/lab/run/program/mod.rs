@@ -12,15 +12,10 @@ mod processes;
 mod readings;
 mod requests;
 
-use std::sync::Arc;
-
 use crate::lab::plan::challenge::Challenge;
-use crate::lab::plan::config::{CompareConfig, Configuration, Consistency, Spreading};
 use crate::lab::plan::point::Point;
-use crate::lab::summary::challenge::{Grade, History};
-use crate::lab::summary::finished::Run;
-use crate::protocol::config::Strategy;
-use crate::protocol::profile::Profile;
+use crate::lab::results::challenge::{Grade, History};
+use crate::lab::results::finished::Run;
 use crate::protocol::profile::topology::Topology;
 use clients::Clients;
 use network::Network;
@@ -29,25 +24,6 @@ use processes::Processes;
 /// The longest line of a node. It grows with the writes, since a read returns all of them.
 const LINE_BYTES: usize = 1 << 20;
 const LINE_BYTES_PER_WRITE: usize = 32;
-
-/// The experiment with a program. Its mode and strategy are placeholders.
-pub(in crate::lab) fn point(
-    command: &str,
-    config: &CompareConfig,
-    profile: &Arc<Profile>,
-    nodes: usize,
-) -> Point {
-    let spreading = Spreading { eager: true, strategy: Strategy::PushPull };
-    let configuration = Configuration {
-        consistency: Consistency::Eventual,
-        spreading,
-        profile: Arc::clone(profile),
-        nodes,
-    };
-    let mut point = Point::new(config, &configuration);
-    point.conditions.program = Some(command.to_owned());
-    point
-}
 
 /// Makes run number `run`. Dropping the future kills the processes.
 pub(crate) async fn measure(program: &str, point: &Point, run: usize) -> Result<Run, String> {
@@ -102,7 +78,7 @@ mod tests {
     use futures_lite::future::block_on;
 
     use super::*;
-    use crate::lab::summary::challenge::Verdict;
+    use crate::lab::results::challenge::Verdict;
 
     #[test]
     #[ignore = "needs the optimised build of tests/run"]

@@ -12,7 +12,7 @@ use serde_json::Value;
 use serde_json::value::RawValue;
 
 use super::processes::{Failure, Processes, excerpt};
-use crate::lab::summary::result::Costs;
+use crate::lab::results::result::Costs;
 use crate::protocol::profile::topology::Graph;
 use crate::protocol::profile::{Fate, LinkState, Profile};
 

@@ -8,11 +8,11 @@ use super::processes::excerpt;
 use super::requests::write_number;
 use crate::lab::plan::point::Point;
 use crate::lab::plan::workload::PlannedWrite;
+use crate::lab::results::finished::Run;
+use crate::lab::results::record::{NodeEnd, Observed, Recorder};
+use crate::lab::results::result::{Costs, Verdict};
+use crate::lab::results::staleness::Read;
 use crate::lab::run::outside::STAMP;
-use crate::lab::run::record::{NodeEnd, Observed, Recorder};
-use crate::lab::summary::finished::Run;
-use crate::lab::summary::result::{Costs, Verdict};
-use crate::lab::summary::staleness::Read;
 use crate::text::counted;
 
 /// The most nodes that a finding names.

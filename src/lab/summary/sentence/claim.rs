@@ -1,12 +1,12 @@
 //! Chooses the figure by which the values of a list are compared, and the words for it.
 
-use crate::lab::plan::sweep::Swept;
 use crate::lab::summary::criteria::{
     AVAILABLE, CATCH_UP, EVERYWHERE, LONGEST_WAIT, MISSED, Metric, OLDER_WON, READER, ROUNDS,
     STALE, TAIL, TO_ALL,
 };
 use crate::lab::summary::lists::List;
 use crate::lab::summary::row::Row;
+use crate::lab::summary::sweep::Swept;
 
 pub(super) struct Claim {
     pub(super) metric: Metric,

@@ -3,10 +3,10 @@
 use super::claim::Claim;
 use super::ranking::{beats, ratio, winners_and_loser};
 use crate::lab::format::{listed, multiple, short, times};
-use crate::lab::plan::sweep::Swept;
 use crate::lab::summary::criteria::{MESSAGES, Metric, READER, STALE, TO_ALL, WRITER};
 use crate::lab::summary::lists::List;
 use crate::lab::summary::row::{Row, split_by};
+use crate::lab::summary::sweep::Swept;
 
 /// The most rows that are named as equally good.
 const NAMED_MAX: usize = 4;

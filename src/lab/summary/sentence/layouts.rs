@@ -5,8 +5,8 @@
 use super::contrast::Contrast;
 use super::ranking::{beats, ratio};
 use crate::lab::format::{listed, plain, times};
+use crate::lab::plan::shape::Scheme;
 use crate::lab::summary::criteria::{MEMORY, SURVIVED, THROUGHPUT};
-use crate::lab::summary::layouts::Scheme;
 use crate::lab::summary::lists::List;
 use crate::lab::summary::row::Row;
 

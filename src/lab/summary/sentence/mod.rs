@@ -6,6 +6,7 @@
 mod claim;
 mod contrast;
 mod layouts;
+pub(in crate::lab) mod peak;
 pub(in crate::lab) mod ranking;
 
 use self::contrast::{Contrast, label};

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::lab::run::record::Trace;
+use crate::lab::results::record::Trace;
 
 /// How many overwrites lost to a write that they should have replaced.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,7 +52,7 @@ impl Inversions {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::lab::run::record::tests::{ms, trace};
+    use crate::lab::results::record::tests::{ms, trace};
 
     /// The second write overlaps the first, the third loses to it, the fourth wins, and the fifth
     /// has another key.

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::lab::plan::config::Consistency;
 use crate::lab::plan::mix::{Mix, Zipf};
-use crate::lab::summary::layouts::{Scheme, Shape};
+use crate::lab::plan::shape::{Scheme, Shape};
 use crate::server::Layout;
 use crate::text::counted;
 
@@ -44,19 +44,19 @@ pub(crate) struct Load {
 }
 
 /// The nodes that hold each key.
-pub(super) struct Routes {
-    pub(super) layout: Option<Layout>,
+pub(in crate::lab) struct Routes {
+    pub(in crate::lab) layout: Option<Layout>,
     /// By shard.
-    pub(super) replicas: Vec<Vec<usize>>,
+    pub(in crate::lab) replicas: Vec<Vec<usize>>,
 }
 
 /// Encoded requests that are sent to a node at once.
 #[derive(Debug, Default)]
-pub(super) struct Pipeline {
-    pub(super) node: usize,
-    pub(super) bytes: Vec<u8>,
-    pub(super) reads: usize,
-    pub(super) writes: usize,
+pub(in crate::lab) struct Pipeline {
+    pub(in crate::lab) node: usize,
+    pub(in crate::lab) bytes: Vec<u8>,
+    pub(in crate::lab) reads: usize,
+    pub(in crate::lab) writes: usize,
 }
 
 /// Each layout with each of the sizes that has enough nodes for its copies.
@@ -81,7 +81,7 @@ impl fmt::Display for Setup {
 
 impl Routes {
     /// A random replica of the key.
-    pub(super) fn choose(&self, key: &str, random: &mut fastrand::Rng) -> usize {
+    pub(in crate::lab) fn choose(&self, key: &str, random: &mut fastrand::Rng) -> usize {
         let shard = self.layout.map_or(0, |it| usize::from(it.shard_of(key.as_bytes()).0));
         self.replicas[shard][random.usize(..self.replicas[shard].len())]
     }
@@ -89,12 +89,12 @@ impl Routes {
 
 impl Load {
     /// Writes each key once.
-    pub(super) fn initial(&self, routes: &Routes) -> Vec<Pipeline> {
+    pub(in crate::lab) fn initial(&self, routes: &Routes) -> Vec<Pipeline> {
         self.encode(routes, (0..self.keys).map(|key| (key, false)))
     }
 
     /// The requests that clients repeat.
-    pub(super) fn sequence(&self, routes: &Routes, workload: Mix) -> Vec<Pipeline> {
+    pub(in crate::lab) fn sequence(&self, routes: &Routes, workload: Mix) -> Vec<Pipeline> {
         let (keys, mut random) = (Zipf::new(self.keys), fastrand::Rng::with_seed(self.seed).fork());
         let length = self.requests.min(SEQUENCE_BYTES_MAX / self.value_bytes.max(1));
         let draw = || (keys.sample(&mut random), random.f64() < workload.read_share());

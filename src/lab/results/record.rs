@@ -29,9 +29,9 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::lab::plan::workload::PlannedWrite;
-use crate::lab::summary::result::Costs;
-use crate::lab::summary::staleness::Read;
-use crate::lab::summary::statistics::Samples;
+use crate::lab::results::result::Costs;
+use crate::lab::results::staleness::Read;
+use crate::lab::results::statistics::Samples;
 use crate::lock::Mutex;
 use crate::protocol::digest::DigestHash;
 use crate::protocol::model::id::{NodeId, ShardId};

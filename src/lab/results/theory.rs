@@ -286,7 +286,7 @@ fn other_than(node: usize, nodes: usize, random: &mut fastrand::Rng) -> usize {
     partner + usize::from(partner >= node)
 }
 
-/// The percentile by nearest rank (see [`crate::lab::summary::statistics`]) of numbers, of which there are some.
+/// The percentile by nearest rank (see [`crate::lab::results::statistics`]) of numbers, of which there are some.
 fn percentile(numbers: &mut [f64], percent: usize) -> f64 {
     numbers.sort_unstable_by(f64::total_cmp);
     numbers[(numbers.len() * percent).div_ceil(100).max(1) - 1]

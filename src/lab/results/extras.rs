@@ -6,11 +6,10 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::lab::plan::point::Point;
-use crate::lab::run::record::{History, Observed};
-use crate::lab::summary::result::rounded;
-use crate::lab::summary::statistics::Samples;
-use crate::lab::summary::statistics::{Spread, milliseconds};
-use crate::lab::summary::theory;
+use crate::lab::results::record::{History, Observed};
+use crate::lab::results::result::rounded;
+use crate::lab::results::statistics::{Samples, Spread, milliseconds};
+use crate::lab::results::theory;
 use crate::protocol::overlay::Carrier;
 
 /// How many writes of a run count: replicas keep a limited number of arrivals.
@@ -39,7 +38,7 @@ pub(in crate::lab) struct Measures {
     /// Seen from outside, by how much an arrival may be timed late: at the median and at p99.
     pub(in crate::lab) resolution_p50_ms: Option<f64>,
     pub(in crate::lab) resolution_p99_ms: Option<f64>,
-    /// See [`crate::lab::summary::saturation::Load`].
+    /// See [`crate::lab::results::saturation::Load`].
     pub(in crate::lab) queued_percent: Option<f64>,
     /// The latency of every link, as theory assumes it.
     pub(in crate::lab) latency_ms: Option<f64>,

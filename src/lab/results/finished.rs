@@ -5,17 +5,17 @@
 use serde::{Deserialize, Serialize};
 
 use crate::lab::plan::point::{Conditions, Point};
-use crate::lab::run::record::{Observed, ReachedBy, Recorder, Trace};
-use crate::lab::summary::convergence::{ByStamp, Convergence};
-use crate::lab::summary::extras::Measures;
-use crate::lab::summary::inversions::Inversions;
-use crate::lab::summary::layouts::footprint::PLOTTED_RUNS_MAX;
-use crate::lab::summary::layouts::{Footprint, Shape};
-use crate::lab::summary::plots::Plots;
-use crate::lab::summary::result::{RunResult, Verdict};
-use crate::lab::summary::staleness::{StaleReads, Staleness};
-use crate::lab::summary::statistics::milliseconds;
-use crate::lab::summary::theory::Model;
+use crate::lab::plan::shape::Shape;
+use crate::lab::results::convergence::{ByStamp, Convergence};
+use crate::lab::results::extras::Measures;
+use crate::lab::results::footprint::{Footprint, PLOTTED_RUNS_MAX};
+use crate::lab::results::inversions::Inversions;
+use crate::lab::results::plots::Plots;
+use crate::lab::results::record::{Observed, ReachedBy, Recorder, Trace};
+use crate::lab::results::result::{RunResult, Verdict};
+use crate::lab::results::staleness::{StaleReads, Staleness};
+use crate::lab::results::statistics::milliseconds;
+use crate::lab::results::theory::Model;
 use crate::protocol::clock::Clock;
 use crate::protocol::config::FANOUT_DEFAULT;
 use crate::protocol::profile::topology::Topology;
@@ -51,7 +51,7 @@ pub(crate) struct Detail {
     pub(crate) clock: Clock,
     /// Error bound of times between two machines; present only in attached runs.
     pub(crate) clock_error_ms: Option<f64>,
-    /// Load of the measuring machine; see [`crate::lab::summary::saturation`].
+    /// Load of the measuring machine; see [`crate::lab::results::saturation`].
     pub(in crate::lab) busy_percent: Option<f64>,
     pub(in crate::lab) stale_reads: Option<StaleReads>,
     pub(in crate::lab) inversions: Option<Inversions>,

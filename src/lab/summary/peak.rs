@@ -6,12 +6,14 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::plan::Setup;
-use super::run::cores;
-use crate::lab::format::{median, wrapped};
+use crate::lab::format::wrapped;
+use crate::lab::plan::peak::Setup;
+use crate::lab::results::peak::Run;
+use crate::lab::results::statistics::Spread;
+use crate::lab::run::peak::cores;
 use crate::lab::summary::baseline::FILE_BYTES_MAX;
+use crate::lab::summary::criteria::median;
 use crate::lab::summary::saved::ReadError;
-use crate::lab::summary::statistics::{Spread, Summary};
 use crate::text::{self, counted, printable};
 
 /// Tells this report from the others of `compare --json`.
@@ -45,21 +47,6 @@ pub(crate) struct Report {
     /// Why not all runs were made.
     pub(crate) error: Option<String>,
     pub(crate) runs: Vec<Run>,
-}
-
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct Run {
-    #[serde(flatten)]
-    pub(super) setup: Setup,
-    pub(super) reads: usize,
-    pub(super) writes: usize,
-    pub(super) seconds: f64,
-    pub(super) ops_per_second: f64,
-    pub(super) busiest_thread_seconds: Option<f64>,
-    pub(super) projected_ops_per_second: Option<f64>,
-    /// It has no samples if each key has one copy.
-    pub(super) convergence_ms: Summary,
-    pub(super) replicas_equal: bool,
 }
 
 /// The runs of one setup.
@@ -166,12 +153,6 @@ impl Report {
             });
         }
         rows
-    }
-}
-
-impl Run {
-    fn has_converged(&self) -> bool {
-        self.replicas_equal && self.convergence_ms.censored == 0
     }
 }
 

@@ -2,7 +2,7 @@
 
 use crate::lab::format::plain;
 use crate::lab::plan::config::Consistency;
-use crate::lab::summary::finished::Run;
+use crate::lab::results::finished::Run;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::lab) enum Swept {

@@ -5,7 +5,7 @@ use std::io::{self, BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
-use super::plan::Pipeline;
+use crate::lab::plan::peak::Pipeline;
 
 /// A node that is silent for this long has failed: it refuses a request after 5 s.
 pub(super) const SILENCE_MAX: Duration = Duration::from_secs(15);

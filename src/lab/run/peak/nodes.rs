@@ -14,9 +14,9 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::clients::{connect, failed, name};
-use super::plan::{Routes, Setup};
 use crate::lab::error::LINKING_TIME_MAX;
 use crate::lab::plan::config::Consistency;
+use crate::lab::plan::peak::{Routes, Setup};
 use crate::protocol::config::VOTERS_DEFAULT;
 use crate::server::ShardsStatus;
 use crate::system::{self, ProcessGroup};

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use bytesize::ByteSize;
 
-use super::Footprint;
-use crate::lab::format::{median, short};
-use crate::lab::summary::availability::Availability;
-use crate::lab::summary::criteria::{MESSAGES, OPERATION_MESSAGES, SURVIVED, THROUGHPUT};
-use crate::lab::summary::result::{Percentiles, Verdict};
+use crate::lab::format::short;
+use crate::lab::results::availability::Availability;
+use crate::lab::results::footprint::Footprint;
+use crate::lab::results::result::{Percentiles, Verdict};
+use crate::lab::summary::criteria::{MESSAGES, OPERATION_MESSAGES, SURVIVED, THROUGHPUT, median};
 use crate::lab::summary::row::{Row, split_by};
 use crate::text::counted;
 

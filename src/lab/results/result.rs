@@ -11,9 +11,9 @@
 use serde::{Deserialize, Serialize};
 
 use crate::lab::plan::config::{Configuration, Consistency, Spreading};
-use crate::lab::run::record::Measured;
-use crate::lab::summary::statistics::{Spread, Summary};
-use crate::lab::summary::theory::RoundsExpected;
+use crate::lab::results::record::Measured;
+use crate::lab::results::statistics::{Spread, Summary};
+use crate::lab::results::theory::RoundsExpected;
 use crate::protocol::config::Strategy;
 use crate::text::printable;
 
@@ -112,7 +112,7 @@ pub struct RunResult {
     #[serde(default)]
     pub rounds_expected: Option<RoundsExpected>,
     /// Of the writes that were issued those acknowledged within
-    /// [`AVAILABLE_WITHIN`](crate::lab::run::record::AVAILABLE_WITHIN), in per cent.
+    /// [`AVAILABLE_WITHIN`](crate::lab::results::record::AVAILABLE_WITHIN), in per cent.
     #[serde(default)]
     pub available_percent: f64,
     /// The longest time without any acknowledgement, from the first issue on.
@@ -248,7 +248,7 @@ impl RunResult {
     ) -> Self {
         let result = Self::without_theory(config, configuration, run, fanout, measured, costs);
         let expected = || {
-            crate::lab::summary::theory::rounds_expected(result.strategy, result.nodes, config.seed)
+            crate::lab::results::theory::rounds_expected(result.strategy, result.nodes, config.seed)
         };
         Self { rounds_expected: result.relies_on_rounds().then(expected), ..result }
     }
@@ -277,7 +277,7 @@ impl RunResult {
             eager,
             profile: configuration.profile.name().to_owned(),
             nodes: configuration.nodes,
-            interval_ms: crate::lab::summary::statistics::milliseconds(config.interval),
+            interval_ms: crate::lab::results::statistics::milliseconds(config.interval),
             fanout,
             writes: measured.writes,
             acked: measured.acked,
@@ -304,7 +304,7 @@ impl RunResult {
             available_percent: rounded(
                 100.0 * measured.in_time as f64 / measured.writes.max(1) as f64,
             ),
-            gap_ms: crate::lab::summary::statistics::milliseconds(measured.gap),
+            gap_ms: crate::lab::results::statistics::milliseconds(measured.gap),
             acked_per_second: match measured.span.as_secs_f64() {
                 0.0 => 0.0,
                 seconds => rounded(measured.acked as f64 / seconds),
@@ -396,7 +396,7 @@ impl Percentiles {
 
 /// Puts the runs of each configuration together, in the order in which each first occurs.
 pub fn grouped(runs: &[RunResult]) -> Vec<Vec<&RunResult>> {
-    crate::lab::run::record::groups_of(runs, |first, run| first.same_configuration(run))
+    crate::lab::results::record::groups_of(runs, |first, run| first.same_configuration(run))
 }
 
 /// The summary of each configuration, in the order in which each first occurs.

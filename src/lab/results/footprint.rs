@@ -2,12 +2,13 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Shape, Traffic};
-use crate::lab::plan::placement::{Holders, Placement};
-use crate::lab::run::record::Measured;
-use crate::lab::summary::availability::Availability;
-use crate::lab::summary::result::{RunResult, Verdict, rounded};
-use crate::lab::summary::statistics::Spread;
+use super::traffic::Traffic;
+use crate::lab::plan::shape::Shape;
+use crate::lab::results::availability::Availability;
+use crate::lab::results::placement::{Holders, Placement};
+use crate::lab::results::record::Measured;
+use crate::lab::results::result::{RunResult, Verdict, rounded};
+use crate::lab::results::statistics::Spread;
 
 /// The `layout` object of a run, or of all runs of a configuration.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -46,7 +47,7 @@ pub(in crate::lab) struct ShardResult {
     pub(in crate::lab) replicas: Vec<usize>,
     pub(super) voters: Vec<usize>,
     pub(super) keys: usize,
-    pub(super) verdict: Verdict,
+    pub(in crate::lab) verdict: Verdict,
 }
 
 impl Footprint {

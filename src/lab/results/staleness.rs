@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::lab::run::record::History;
-use crate::lab::summary::statistics::milliseconds;
+use crate::lab::results::record::History;
+use crate::lab::results::statistics::milliseconds;
 
 /// An answered read of an acknowledged write, at another peer.
 #[derive(Debug, Clone, Copy)]
@@ -91,7 +91,7 @@ impl Staleness {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::lab::run::record::tests::{ms, trace};
+    use crate::lab::results::record::tests::{ms, trace};
 
     /// Of four other peers, one has the write before the acknowledgement, one 2 ms after it, one
     /// 20 ms after it, and one never.

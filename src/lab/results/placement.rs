@@ -1,18 +1,16 @@
 //! Which nodes hold and vote for each shard of a cluster in this process.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
-use crate::lab::run::testbed::Hosts;
-use crate::lab::summary::availability::{Availability, Quorum, after_failures};
+use crate::lab::results::availability::{Availability, Quorum, after_failures};
+use crate::lab::results::hosts::Hosts;
 use crate::protocol::cluster::layout::CONTROL;
-use crate::protocol::cluster::table::{Stored, Table};
+use crate::protocol::cluster::table::Table;
 use crate::protocol::id::{NodeId, ShardId};
 use crate::protocol::lifecycle::startup::Unready;
 use crate::protocol::operation::Mode;
 use crate::protocol::shard::Shard;
 use crate::protocol::strong::Posture;
-use crate::protocol::time::Time;
 use crate::server::Node;
 
 /// The replicas, voters and key count of every shard. A node's number is its index in the slice that was read.
@@ -157,29 +155,4 @@ fn settled_replicas(hosts: &(impl Hosts + ?Sized), table: &Table) -> Option<Vec<
         && loads().max()? < loads().min()? + 2;
     let numbers = |ids: &mut dyn Iterator<Item = NodeId>| ids.map(|id| hosts.number(id)).collect();
     is_settled.then(|| table.shards.iter().map(|it| numbers(&mut it.serving())).collect())?
-}
-
-impl Hosts for [Node] {
-    fn size(&self) -> usize {
-        self.len()
-    }
-
-    fn id(&self, node: usize) -> Option<NodeId> {
-        Some(self.get(node)?.id())
-    }
-
-    fn table(&self, node: usize) -> Option<Arc<Stored>> {
-        self.get(node).filter(|node| node.layout().is_some()).map(|node| node.router().table())
-    }
-
-    fn look<T>(
-        &self,
-        node: usize,
-        shard: ShardId,
-        look: impl FnOnce(&Shard, Time) -> T,
-    ) -> Option<T> {
-        let replica = self.get(node)?.replicas().get(shard)?;
-        let guard = replica.lock();
-        Some(look(guard.shard(), replica.host.now()))
-    }
 }

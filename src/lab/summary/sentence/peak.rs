@@ -1,9 +1,9 @@
 //! The result of `--peak` in one sentence: a ratio, and the convergence time as its price.
 
-use super::plan::Setup;
-use super::report::{Report, Row, rate};
 use crate::lab::format::{listed, short};
-use crate::lab::summary::statistics::{Spread, ratio};
+use crate::lab::plan::peak::Setup;
+use crate::lab::results::statistics::{Spread, ratio};
+use crate::lab::summary::peak::{Report, Row, rate};
 use crate::text::{counted, printable};
 
 impl Report {

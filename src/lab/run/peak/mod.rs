@@ -1,4 +1,10 @@
-//! One run: start the nodes, write every key, apply the load, and wait until the replicas are equal.
+//! One run of `--peak`: start the nodes, write every key, apply the load, and wait until the replicas are equal.
+//!
+//! Nodes on one machine share its cores, so more of them cannot be faster there. They run as processes, and the CPU time
+//! of the busiest thread gives a projection for a core per thread. `tests/bench/projection.py` checks that projection.
+
+mod clients;
+mod nodes;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -6,12 +12,12 @@ use std::path::Path;
 use std::thread::{self, ScopedJoinHandle};
 use std::time::{Duration, Instant};
 
-use super::clients::{Client, Connection, failed};
-use super::nodes::Nodes;
-use super::plan::{Load, Routes, Setup};
-use super::report::Run;
+use self::clients::{Client, Connection, failed};
+use self::nodes::Nodes;
 use crate::lab::error::LINKING_TIME_MAX;
-use crate::lab::summary::statistics::{Samples, Summary};
+use crate::lab::plan::peak::{Load, Routes, Setup};
+use crate::lab::results::peak::Run;
+use crate::lab::results::statistics::{Samples, Summary};
 
 /// Connections to each node. The usual numbers of threads divide it, and so get equal shares.
 const CONNECTIONS: usize = 48;
@@ -31,7 +37,7 @@ struct Served {
     convergence_ms: Summary,
 }
 
-pub(super) fn cores() -> usize {
+pub(in crate::lab) fn cores() -> usize {
     thread::available_parallelism().map_or(1, usize::from)
 }
 

@@ -6,9 +6,9 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::lab::plan::point::{Conditions, Point};
-use crate::lab::run::record::{AVAILABLE_WITHIN, History, Measured, Observed, Route};
-use crate::lab::summary::result::rounded;
-use crate::lab::summary::statistics::{Samples, milliseconds};
+use crate::lab::results::record::{AVAILABLE_WITHIN, History, Measured, Observed, Route};
+use crate::lab::results::result::rounded;
+use crate::lab::results::statistics::{Samples, milliseconds};
 use crate::protocol::overlay::Carrier;
 use crate::protocol::profile::Profile;
 

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::lab::run::record::{Measured, Trace};
-use crate::lab::summary::finished::Run;
-use crate::lab::summary::result::Percentiles;
-use crate::lab::summary::statistics::{Samples, Summary, milliseconds};
+use crate::lab::results::finished::Run;
+use crate::lab::results::record::{Measured, Trace};
+use crate::lab::results::result::Percentiles;
+use crate::lab::results::statistics::{Samples, Summary, milliseconds};
 
 /// So many of a run's slowest times are all kept. Beyond them, a rank is off by at most this fraction of itself.
 const EXACT_RANKS: usize = 64;

@@ -1,0 +1,60 @@
+//! Read access to the nodes of a cluster in this process.
+
+use std::sync::Arc;
+
+use crate::protocol::cluster::table::Stored;
+use crate::protocol::id::{NodeId, ShardId};
+use crate::protocol::shard::Shard;
+use crate::protocol::time::Time;
+use crate::server::Node;
+
+/// Nodes to look into, by number. Each method gives `None` for a node that does not run.
+pub(in crate::lab) trait Hosts {
+    /// How many nodes there are, running or not.
+    fn size(&self) -> usize;
+
+    fn id(&self, node: usize) -> Option<NodeId>;
+
+    /// The placement that a node of a partitioned cluster follows.
+    fn table(&self, node: usize) -> Option<Arc<Stored>>;
+
+    fn look<T>(
+        &self,
+        node: usize,
+        shard: ShardId,
+        look: impl FnOnce(&Shard, Time) -> T,
+    ) -> Option<T>;
+
+    fn running(&self) -> Vec<usize> {
+        (0..self.size()).filter(|node| self.id(*node).is_some()).collect()
+    }
+
+    fn number(&self, id: NodeId) -> Option<usize> {
+        (0..self.size()).find(|node| self.id(*node) == Some(id))
+    }
+}
+
+impl Hosts for [Node] {
+    fn size(&self) -> usize {
+        self.len()
+    }
+
+    fn id(&self, node: usize) -> Option<NodeId> {
+        Some(self.get(node)?.id())
+    }
+
+    fn table(&self, node: usize) -> Option<Arc<Stored>> {
+        self.get(node).filter(|node| node.layout().is_some()).map(|node| node.router().table())
+    }
+
+    fn look<T>(
+        &self,
+        node: usize,
+        shard: ShardId,
+        look: impl FnOnce(&Shard, Time) -> T,
+    ) -> Option<T> {
+        let replica = self.get(node)?.replicas().get(shard)?;
+        let guard = replica.lock();
+        Some(look(guard.shard(), replica.host.now()))
+    }
+}

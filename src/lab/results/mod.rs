@@ -1,0 +1,20 @@
+//! What one run records, and the figures that follow from it. JSON reports hold these types.
+
+pub mod availability;
+pub(crate) mod challenge;
+pub(super) mod convergence;
+pub(super) mod extras;
+pub(crate) mod finished;
+pub(super) mod footprint;
+pub(super) mod hosts;
+pub(super) mod inversions;
+pub(super) mod peak;
+pub mod placement;
+pub(super) mod plots;
+pub mod record;
+pub mod result;
+pub(super) mod saturation;
+pub(crate) mod staleness;
+pub mod statistics;
+pub mod theory;
+pub(super) mod traffic;
