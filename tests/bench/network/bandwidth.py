@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Strong mode beside etcd on full links: three voters that each send at 20 Mbit/s.
 
-Needs root, iproute2, nftables, and `etcd` on the PATH. Prints a Markdown table, whose terms docs/performance.md explains.
+Needs root, iproute2, nftables, and `etcd` on the PATH. Prints a Markdown table, whose terms docs/figures.md explains.
 """
 
 import argparse

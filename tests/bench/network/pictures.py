@@ -2,7 +2,7 @@
 """The time until all peers have one value of 1 MB, if every host sends at 20 Mbit/s.
 
 Needs root, iproute2, nftables, and for the part `peers`, `valkey-server` on the PATH. Prints Markdown tables, whose terms
-docs/performance.md explains.
+docs/figures.md explains.
 """
 
 import argparse

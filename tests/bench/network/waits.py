@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """How long clients wait beside other work: an outage in a stream of large values, a hot key, and long commands.
 
-Needs root, iproute2 and nftables. Prints a Markdown table, whose terms docs/performance.md explains.
+Needs root, iproute2 and nftables. Prints a Markdown table, whose terms docs/figures.md explains.
 """
 
 import argparse
