@@ -253,7 +253,9 @@ impl Replica {
     /// Whether a peer's message is dropped because the disk is behind. Rounds and the log's repair bring it again.
     /// A voter that the majority needs never gets that far behind, because each slot waits for its sync.
     pub(super) fn sheds(&self, message: &Message) -> bool {
-        message.brings_writes() && self.is_crowded() || is_consensus(message) && self.fills_queue(2)
+        let is_paced = matches!(message, Message::Delta { chunk, .. } if chunk.number > 0);
+        message.brings_writes() && !is_paced && self.is_crowded()
+            || is_consensus(message) && self.fills_queue(2)
     }
 
     /// Whether what waits for the disk fills its share so many `times`.

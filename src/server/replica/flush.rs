@@ -40,7 +40,7 @@ impl Replica {
             let sends = if self.host.net().is_offline() { &[][..] } else { &output.send };
             self.recorder.handled(now, shard, sends);
         }
-        output.send.drain(..).for_each(|send| self.host.send_aside(send));
+        output.send.drain(..).for_each(|send| self.send_paced(send));
         self.host.send_packets(shard.take_packets());
         self.advance_samples(shard);
         // Before the replies, or a client's next command could overtake the notification of its write.

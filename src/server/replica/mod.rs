@@ -5,6 +5,7 @@
 pub(crate) mod advice;
 pub(crate) mod ask;
 pub(crate) mod convergence;
+mod credits;
 pub(crate) mod durable;
 pub(crate) mod eviction;
 mod flush;
@@ -70,6 +71,7 @@ pub(crate) struct Replica {
     /// Use [`Replica::lock`] or [`Replica::handle`].
     shard: Mutex<Guarded>,
     inbox: Inbox,
+    credits: credits::HeldCredits,
     sharing: Sharing,
     pub(crate) turns: turns::Turns,
     /// [`Placed::serves_directly`] as of the last flush.
@@ -125,6 +127,7 @@ impl Replica {
             heard: Signal::new(),
             host,
             inbox: Inbox::default(),
+            credits: credits::HeldCredits::default(),
             sharing: Sharing::default(),
             turns: turns::Turns::default(),
             serves_directly: AtomicBool::new(false),

@@ -43,17 +43,7 @@ fn a_stalled_disk_holds_writes_at_the_share_of_the_limit_but_no_reads_or_deletes
     let listener = open_at(&node, Settings::default());
     let [mut writer, mut other] = [(); 2].map(|()| Client::to(&listener));
 
-    // The journal's thread blocks after its next sync.
-    let (resume, resumed) = async_std::channel::bounded::<()>(1);
-    let (stalled, stalls) = std::sync::mpsc::channel();
-    let _stall = node.when_journaled(move || {
-        if std::thread::current().name() == Some("journal-sync") {
-            let _ = (stalled.send(()), resumed.recv_blocking());
-        }
-    });
-    node.enter().set(b"k", b"1");
-    node.home().sync();
-    stalls.recv_timeout(PATIENCE).unwrap();
+    let stall = stall_disk(&node);
     node.enter().set(b"large", &vec![0; 9 << 20]);
     assert!(node.is_crowded());
     writer.send("SET k 2\r\n");
@@ -63,8 +53,46 @@ fn a_stalled_disk_holds_writes_at_the_share_of_the_limit_but_no_reads_or_deletes
     other.send("DEL large\r\n");
     until("the delete", || node.get("large").is_none());
     assert_eq!(node.get("k").as_deref(), Some(&b"1"[..]));
-    drop(resume);
+    drop(stall);
     writer.hears("+OK\r\n", "the held write");
     other.hears(":1\r\n", "the delete").says("GET k", "$1\r\n2\r\n");
     task::block_on(node.close());
+}
+
+#[test]
+fn a_delta_waits_for_a_stalled_disk_and_then_goes_on() {
+    let folder = tempfile::tempdir().unwrap();
+    let [source, node] = [None, Some(StorageConfig::new(folder.path()))].map(|storage| {
+        let mut config = NodeConfig::new("test", NodeIdentity::fresh().unwrap());
+        (config.storage, config.memory_bytes_max) = (storage, Some(100 << 20));
+        task::block_on(Node::start(config)).unwrap()
+    });
+    for key in 128..=255 {
+        source.enter().set(&[key], &vec![key; 200_000]);
+    }
+    let stall = stall_disk(&node);
+    node.dial(source.address());
+    until("a full queue", || node.is_crowded());
+    // Time for the chunks that are under way.
+    std::thread::sleep(Duration::from_millis(500));
+    assert!(node.status().keys < 90, "{}", node.status().keys);
+    drop(stall);
+    until("all keys", || node.status().keys == 129 && node.status().fill.is_none());
+    assert_eq!(node.status().counters.deltas_given_up, 0);
+    [source, node].iter().for_each(|it| task::block_on(it.close()));
+}
+
+/// Sets `k`, and blocks the journal's thread after that sync until the result is dropped.
+fn stall_disk(node: &Node) -> impl Sized + use<> {
+    let (resume, resumed) = async_std::channel::bounded::<()>(1);
+    let (stalled, stalls) = std::sync::mpsc::channel();
+    let hook = node.when_journaled(move || {
+        if std::thread::current().name() == Some("journal-sync") {
+            let _ = (stalled.send(()), resumed.recv_blocking());
+        }
+    });
+    node.enter().set(b"k", b"1");
+    node.home().sync();
+    stalls.recv_timeout(PATIENCE).unwrap();
+    (resume, hook)
 }

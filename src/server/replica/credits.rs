@@ -1,0 +1,33 @@
+//! Slows a delta of several chunks to the pace of the disk, by holding back its credits.
+//!
+//! Dropping a chunk would stall the delta for 10 s, and a full sync would then start again.
+
+use super::Replica;
+use crate::lock::Mutex;
+use crate::protocol::boundary::{Lane, Send};
+use crate::protocol::wire::message::Message;
+use crate::task;
+
+/// The credits that wait for the disk, and the later messages of their rounds, in order.
+#[derive(Default)]
+pub(super) struct HeldCredits(Mutex<Vec<Send>>);
+
+impl Replica {
+    pub(super) fn send_paced(&self, send: Send) {
+        let Lane::Exchange { round, .. } = send.lane else { return self.host.send_aside(send) };
+        let mut held = self.credits.0.lock();
+        let is_ahead =
+            |it: &Send| matches!(it.lane, Lane::Exchange { round: own, .. } if own == round);
+        let is_credit = matches!(send.envelope.message, Message::Credit { .. });
+        if !(is_credit && self.is_crowded() || held.iter().any(is_ahead)) {
+            return self.host.send_aside(send);
+        }
+        held.push(send);
+        if let (1, Some(replica)) = (held.len(), self.this.upgrade()) {
+            task::spawn(async move {
+                replica.uncrowded().await;
+                replica.credits.0.lock().drain(..).for_each(|it| replica.host.send_aside(it));
+            });
+        }
+    }
+}
