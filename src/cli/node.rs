@@ -120,6 +120,7 @@ pub async fn run(args: NodeArgs) -> Exit {
         Ok(opened) => opened,
         Err(exit) => return exit,
     };
+    purge_at_once_if_tight(opened.node.config().memory_bytes_max);
     siblings::announce(&opened.node, &settings);
     // A node does not end because nobody reads its banner.
     print(&banner::text(&opened, &settings, &occasion, earlier::replace(&settings)));
@@ -155,6 +156,16 @@ pub async fn run(args: NodeArgs) -> Exit {
     }
     opened.node.close().await;
     exit
+}
+
+/// Beside large values, about 50 MB of freed memory await the allocator's purge. A small limit leaves no room for them.
+fn purge_at_once_if_tight(limit: Option<usize>) {
+    const TIGHT_BYTES_MAX: usize = 200 << 20;
+    if limit.is_some_and(|it| it <= TIGHT_BYTES_MAX)
+        && std::env::var_os("MIMALLOC_PURGE_DELAY").is_none()
+    {
+        mimalloc::option_set(mimalloc::sys::mi_option_purge_delay, 0);
+    }
 }
 
 /// Gathers the settings from the flags, the file and the data directory.
