@@ -272,6 +272,11 @@ fn an_old_copy_votes_under_another_number() {
     let (told, ()) = strong_clients::watch(&nodes_of(&site), &load(), |watch| {
         let goes_on = || assert!(watch.goes_on_within(GOES_ON_WITHIN), "a client waits for ever");
         nodes[0].while_paused(|| copy(&site.data(0), &site.data(3)));
+        // The copy is old only once the others have seen a later vote. They also go on without this voter.
+        for _ in 0..3 {
+            votes(&nodes[0]);
+            takes_writes(&nodes[0]);
+        }
         goes_on();
         nodes[0].kill();
         goes_on();
