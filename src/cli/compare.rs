@@ -9,6 +9,9 @@
 mod attach;
 mod challenge;
 pub(super) mod dashboard;
+mod lecture;
+mod load;
+mod named;
 mod options;
 mod peak;
 mod plan;
@@ -27,15 +30,10 @@ use super::Exit;
 use super::exit::{print, with_sources};
 use super::settings::parse;
 use crate::lab::output::export::Export;
-use crate::lab::output::html;
-use crate::lab::output::report::{Outcome, Report};
 use crate::lab::plan::config::{
     CompareConfig, Consistency, Links, NODES_ASSUMED, NODES_QUICK, Spreading,
 };
 use crate::lab::plan::workload::Arrivals;
-use crate::lab::results::finished::Measurements;
-use crate::lab::summary::baseline::Baseline;
-use crate::lab::summary::saved::Comparison;
 use crate::lab::summary::threshold::Threshold;
 use crate::net::{NetError, load_profile};
 use crate::sim::experiment;
@@ -115,7 +113,8 @@ pub struct CompareArgs {
     #[arg(long)]
     pub even: bool,
 
-    /// Number of distinct keys. Fewer keys cause more conflicts.
+    /// Number of distinct keys. Conflicts count the writes discarded for a concurrent one, so in a partition only
+    /// each side's last write to a key counts.
     #[arg(long, value_name = "N", default_value_t = 1_000)]
     pub keys: usize,
 
@@ -362,70 +361,23 @@ pub async fn run(args: CompareArgs) -> Exit {
 }
 
 /// Like [`run`], with all flags.
-pub(super) async fn run_with(options: Options) -> Exit {
-    if options.more.peak {
-        return peak::run(&options).await;
-    }
-    if let Some(challenge) = options.more.challenge {
-        return challenge::run(&options, challenge).await;
-    }
-    options.lists.ambiguous.iter().for_each(|line| eprintln!("{line}"));
-    // Read before the minutes of measuring, so that a wrong name is known at once.
-    let baseline = match options.args.baseline.as_deref().map(Baseline::read).transpose() {
-        Ok(baseline) => baseline,
-        Err(error) => return Exit::Usage.because(with_sources(&error)),
+pub(super) async fn run_with(typed: Options) -> Exit {
+    typed
+        .lists
+        .ambiguous
+        .iter()
+        .chain(&named::hint_at_order(&typed))
+        .for_each(|it| eprintln!("{it}"));
+    let options = match typed.question().map(|it| named::with_defaults(it, &typed)) {
+        Some(Ok(options)) => options,
+        Some(Err(error)) => return Exit::Usage.because(error),
+        None if typed.more.question.is_some() => return lecture::run(&typed).await,
+        None => typed,
     };
-    let args = &options.args;
-    let mut plan = match Plan::of(&options, baseline.as_ref()) {
-        Ok(plan) => plan,
-        Err(error) => return Exit::Usage.because(error),
-    };
-    if let Err(error) = check_outputs(&options) {
-        return Exit::Usage.because(error);
-    }
-    let mut measurements = Measurements::default();
-    let mut export = match options.more.export.as_deref().map(Export::create).transpose() {
-        Ok(export) => export,
-        Err(error) => return Exit::Usage.because(export_failed(error)),
-    };
-
-    let mut failed = match options.endpoint() {
-        Some(endpoint) => attach::measure(&endpoint, &mut plan, &mut measurements).await.err(),
-        None => runs::measure(&plan, baseline.as_ref(), &mut measurements, export.as_mut())
-            .await
-            .err()
-            .map(|error| (Exit::Failed, error)),
-    };
-    if let (Some((exit, error)), true) = (&failed, measurements.runs.is_empty()) {
-        return exit.because(error);
-    }
-    if cfg!(debug_assertions) && !args.simulate {
-        measurements.notes.push(UNOPTIMISED.into());
-    }
-    if failed.is_some() {
-        measurements
-            .notes
-            .push("The comparison is incomplete; only completed runs are shown.".into());
-    }
-    let exported =
-        measurements.runs.iter_mut().try_for_each(|run| Export::take(export.as_mut(), run));
-    let report = Report::of(&plan.config, measurements, &args.fail_if, baseline.as_ref());
-    let written = match write_report(&options, &report) {
-        Ok(written) => written,
-        Err(error) => return Exit::Failed.because(error),
-    };
-    if let Err(error) =
-        exported.and(export.map_or(Ok(()), |it| it.finish(&Comparison::of(&report))))
-    {
-        failed.get_or_insert((Exit::Failed, export_failed(error)));
-    }
-    if let Some((exit, error)) = failed {
-        return exit.because(format!("{error}\nThe table shows the completed runs."));
-    }
-    match report.outcome() {
-        Outcome::Ok => written,
-        Outcome::Failed => Exit::NotConverged,
-        Outcome::TooFewSamples => Exit::TooFewSamples,
+    match options.more.challenge {
+        _ if options.more.peak => peak::run(&options).await,
+        Some(challenge) => challenge::run(&options, challenge).await,
+        None => load::run(&options).await,
     }
 }
 
@@ -468,16 +420,6 @@ pub(super) fn same_file(one: &Path, other: &Path) -> bool {
 pub(super) fn columns(output: impl IsTerminal) -> Option<usize> {
     let size = || terminal_size::terminal_size().map(|(width, _)| usize::from(width.0));
     output.is_terminal().then(|| size().unwrap_or(COLUMNS_USUAL))
-}
-
-fn write_report(options: &Options, report: &Report) -> Result<Exit, String> {
-    let text = |columns| match columns {
-        Some(columns) if !options.more.wide => report.brief(columns),
-        None if options.more.short => report.brief(COLUMNS_USUAL),
-        _ => report.wide(columns, options.more.wide),
-    };
-    let html = || html::render(&[Comparison::of(report)]);
-    write_outputs(options, &text, &|| report.json(), &|to| report.write_csv(to), &html)
 }
 
 /// Writes the text for the terminal's width, and what else was asked for.

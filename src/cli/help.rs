@@ -1,6 +1,12 @@
-//! Groups the commands and a node's flags in the help, and cuts `-h` to one screen.
+//! Groups the commands and the flags in the help, and cuts `-h` to one screen.
 
 use clap::{Arg, Command};
+
+use super::compare::COLUMNS_USUAL;
+use crate::lab::format::wrapped;
+
+/// Where the description of a command begins.
+const INDENT: &str = "               ";
 
 const ABOUT: &str = "\
 Quorumor is a replicated key-value store for a LAN.
@@ -13,12 +19,12 @@ Start here:
 ";
 
 const EXIT_CODES: &str = "\
-Exit codes: 0 ok, 1 failed, 2 usage, 3 unreachable, 4 not found, 5 not converged or a threshold was
-crossed, 6 wrong mode or no quorum, 7 refused, 8 too few samples for a verdict. QUORUMOR_LOG=debug logs more detail.
+Exit codes: 0 ok, 1 failed, 2 usage, 3 unreachable, 4 not found, 5 not converged
+or a threshold was crossed, 6 wrong mode or no quorum, 7 refused, 8 too few
+samples for a verdict. QUORUMOR_LOG=debug logs more detail.
 ";
 
-const MORE: &str =
-    "`quorumor COMMAND -h` shows a command's main options, and --help shows everything.\n";
+const MORE: &str = "`quorumor COMMAND -h` shows a command's main options, and --help shows all.\n";
 
 /// A heading with its commands or flags.
 type Group = (&'static str, &'static [&'static str]);
@@ -76,6 +82,23 @@ const NODE_FLAGS: [Group; 8] = [
     ),
 ];
 
+const COMPARE_FLAGS: [Group; 8] = [
+    ("Runs", &["quick", "simulate", "runs", "seed", "deadline"]),
+    ("Cluster", &["nodes", "consistency", "voters", "clock", "shards", "replicas"]),
+    ("Gossip", &["strategies", "interval", "fanout", "topology"]),
+    ("Network and faults", &["profiles", "loss", "down", "missed"]),
+    (
+        "Load",
+        &["writes", "rate", "even", "keys", "values", "workload", "read-at", "peak", "threads"],
+    ),
+    (
+        "Running servers and your own node",
+        &["attach", "instance", "password-file", "against", "program", "challenge"],
+    ),
+    ("Output", &["html", "json", "csv", "export", "short", "wide"]),
+    ("Checks", &["fail-if", "baseline"]),
+];
+
 /// The flags that `-h` shows, for the commands that have more than fit a screen.
 const MAIN_FLAGS: [Group; 4] = [
     ("node", &["create", "join", "instance", "name", "peer", "consistency", "shards"]),
@@ -90,7 +113,10 @@ pub(super) fn arrange(program: Command) -> Command {
         if flag.get_long() == Some("consistency") { flag.visible_alias("mode") } else { flag }
     };
     let program = program.mut_subcommands(|command| match command.get_name() {
-        "node" | "doctor" => group_flags(command.mut_args(alias)),
+        "node" | "doctor" => group_flags(command.mut_args(alias), &NODE_FLAGS),
+        "compare" => {
+            group_flags(command.mut_args(alias), &COMPARE_FLAGS).max_term_width(COLUMNS_USUAL)
+        }
         _ => command.mut_args(alias),
     });
     let mut text = format!("{ABOUT}\nUsage: quorumor <COMMAND> [OPTIONS]\n");
@@ -98,7 +124,8 @@ pub(super) fn arrange(program: Command) -> Command {
         text += &format!("\n{heading}:\n");
         for command in names.iter().filter_map(|name| program.find_subcommand(name)) {
             let about = command.get_about().map(ToString::to_string).unwrap_or_default();
-            text += &format!("  {:<12} {about}\n", command.get_name());
+            let about = wrapped(&format!("{INDENT}{about}"), INDENT, COLUMNS_USUAL);
+            text += &format!("  {:<12} {}", command.get_name(), about.trim_start());
         }
     }
     program
@@ -121,12 +148,12 @@ pub(super) fn shorten(program: Command) -> Command {
 }
 
 /// clap lists the headings in the order of their first flags, and `mut_arg` moves a flag to the end.
-fn group_flags(command: Command) -> Command {
+fn group_flags(command: Command, groups: &[Group]) -> Command {
     let flags =
-        NODE_FLAGS.iter().flat_map(|(heading, flags)| flags.iter().map(move |it| (*heading, *it)));
+        groups.iter().flat_map(|(heading, flags)| flags.iter().map(move |it| (*heading, *it)));
     flags.enumerate().fold(command, |command, (order, (heading, long))| {
         let flag = command.get_arguments().find(|it| it.get_long() == Some(long));
-        let id = flag.expect("both commands have a node's flags").get_id().clone();
+        let id = flag.expect("the groups name the command's flags").get_id().clone();
         command.mut_arg(id, |it| it.help_heading(heading).display_order(order))
     })
 }
@@ -136,7 +163,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_command_and_every_flag_of_a_node_has_a_heading() {
+    fn every_command_and_every_flag_of_node_and_compare_has_a_heading() {
         let program = crate::cli::program();
         let mut listed =
             Vec::from_iter(COMMANDS.iter().flat_map(|(_, names)| names.iter().copied()));
@@ -144,8 +171,13 @@ mod tests {
         listed.sort_unstable();
         all.sort_unstable();
         assert_eq!(listed, all);
-        let mut flags = program.find_subcommand("node").unwrap().get_arguments();
-        assert_eq!(flags.find(|it| it.get_help_heading().is_none()), None);
+        for name in ["node", "compare"] {
+            let mut flags = program.find_subcommand(name).unwrap().get_arguments();
+            assert_eq!(
+                flags.find(|it| !it.is_positional() && it.get_help_heading().is_none()),
+                None
+            );
+        }
     }
 
     #[test]

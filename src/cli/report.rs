@@ -8,10 +8,10 @@ use super::Exit;
 use super::compare::{COLUMNS_USUAL, columns, is_dash, same_file};
 use super::exit::print;
 use super::settings::parse;
+use crate::lab::output::html::handout;
 use crate::lab::output::{brief, html};
-use crate::lab::summary::peak;
 use crate::lab::summary::ratios::Ratios;
-use crate::lab::summary::saved::{Comparison, ReadError};
+use crate::lab::summary::saved::{Comparison, File, Saved};
 use crate::text::printable;
 
 #[derive(Debug, Args)]
@@ -76,20 +76,20 @@ fn render(args: &ReportArgs) -> Result<(String, String), String> {
     let mut comparisons = Vec::new();
     for path in args.inputs() {
         let unreadable = |error| format!("cannot read {}: {error}", path.display());
-        match Comparison::read(path) {
-            // A pipe cannot be read twice.
-            Err(error @ ReadError::Format(_)) if path.is_file() => {
-                let report = peak::Report::read(path).unwrap_or(Err(error)).map_err(unreadable)?;
-                if args.second.is_some() {
-                    return Err(format!(
-                        "{} is from --peak: give it as the only file",
-                        path.display()
-                    ));
-                }
-                return Ok((html::peak::render(&report), report.text(columns)));
+        let alone = match File::read(path).map_err(unreadable)? {
+            File::Report(Saved::Load(comparison)) => {
+                let name = printable(&path.display().to_string());
+                comparisons.push(Comparison { name, ..comparison });
+                continue;
             }
-            comparison => comparisons.push(comparison.map_err(unreadable)?),
-        }
+            File::Report(Saved::Peak(report)) => (handout::peak(&report), report.text(columns)),
+            File::Lecture(lecture, reports) => {
+                (handout::lecture(&lecture, &reports), brief::lecture(&lecture, &reports, columns))
+            }
+        };
+        return args.second.is_none().then_some(alone).ok_or_else(|| {
+            format!("{} is from --peak or lecture: give it as the only file", path.display())
+        });
     }
     let text = |it: &Comparison| {
         format!(

@@ -9,11 +9,13 @@ use serde_json::Value;
 
 use super::Exit;
 use super::client::{Credentials, Endpoint, HttpAddress, await_node, fetch};
+use super::compare::COLUMNS_USUAL;
 use super::exit::print;
 use super::instance::InstanceFlag;
 use super::mode::strong_text;
 use super::settings::parse;
 use crate::api::http::WITHIN_MAX;
+use crate::lab::format::wrapped;
 use crate::text::{counted, printable, short_id};
 
 /// Shows the status of a running node.
@@ -192,11 +194,16 @@ fn status_text(status: &Value) -> String {
         let relay =
             relayed.find(|it| it["node"] == peer["node"]).and_then(|it| it["through"].as_str());
         let way = relay.map(|name| format!(" through {}", printable(name))).unwrap_or_default();
-        lines.push(format!(
-            "  {:<12} {:<22} round trip {round_trip:.2} ms{way}{behind}{filling}",
-            text("name"),
-            text("address")
-        ));
+        let place = format!("  {:<12} {:<21} ", text("name"), text("address"));
+        let state = format!("round trip {round_trip:.2} ms{way}{behind}{filling}");
+        lines.push(match place.chars().count() + state.chars().count() {
+            ..=COLUMNS_USUAL => place + &state,
+            _ => format!(
+                "{}\n{}",
+                place.trim_end(),
+                wrapped(&format!("    {state}"), "    ", COLUMNS_USUAL).trim_end()
+            ),
+        });
     }
     let known = status.get("liveness").and_then(Value::as_array).cloned().unwrap_or_default();
     for peer in known {

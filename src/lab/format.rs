@@ -28,6 +28,19 @@ pub(in crate::lab) fn share(percent: f64) -> String {
     }
 }
 
+/// A whole number with thousands separators.
+pub(in crate::lab) fn grouped(number: Option<f64>) -> String {
+    let mut text = number.map_or("-".to_owned(), |it| format!("{it:.0}"));
+    for at in (1..text.len().saturating_sub(2)).rev().step_by(3) {
+        text.insert(at, ',');
+    }
+    text
+}
+
+pub(in crate::lab) fn bytes(count: f64) -> String {
+    bytesize::ByteSize(count as u64).display().si().to_string()
+}
+
 /// A factor above 1 as one says it: `1.04 times`, `3.6 times`, `455 times`.
 pub(in crate::lab) fn times(factor: f64) -> String {
     let places = match factor {
@@ -69,7 +82,7 @@ pub(in crate::lab) fn listed(items: impl IntoIterator<Item = String>, conjunctio
 }
 
 /// A paragraph, broken between words, with a final line break. Lines after the first begin with `indent`.
-pub(in crate::lab) fn wrapped(paragraph: &str, indent: &str, columns: usize) -> String {
+pub(crate) fn wrapped(paragraph: &str, indent: &str, columns: usize) -> String {
     let mut text = paragraph[..paragraph.len() - paragraph.trim_start().len()].to_owned();
     let (mut column, mut gap) = (text.len(), "");
     let mut words = paragraph.split_whitespace().peekable();

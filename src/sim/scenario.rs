@@ -492,7 +492,8 @@ fn quic(draft: &mut Draft) {
 /// What real nodes face in a comparison: links as a built-in profile has them, partitions included,
 /// until the faults end; and some nodes freeze and die.
 fn netconfig(draft: &mut Draft) {
-    let names: Vec<_> = Profile::builtin_names().collect();
+    // A further profile would change what every seed stands for.
+    let names: Vec<_> = Profile::builtin_names().take(8).collect();
     let name = names[draft.random.usize(..names.len())];
     draft.profile = Some(Profile::builtin(name).expect("listed as built in"));
     draft.plan.delivery = Delivery::Reliable;

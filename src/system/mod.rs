@@ -77,6 +77,24 @@ pub(crate) fn thread_nanos(process: impl fmt::Display) -> BTreeMap<u64, [u64; 2]
     threads.into_iter().flatten().flatten().filter_map(read).collect()
 }
 
+/// The unit of CPU times in `/proc`.
+const TICK_NANOS: u64 = 10_000_000;
+
+/// The CPU time of a process, with that of its ended threads. Only Linux reports it here.
+pub(crate) fn process_nanos(process: u32) -> Option<u64> {
+    let text = fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
+    let user_and_system = text.rsplit_once(')')?.1.split_whitespace().skip(11).take(2);
+    user_and_system.map(|it| Some(it.parse::<u64>().ok()? * TICK_NANOS)).sum()
+}
+
+/// The time that processes and the hypervisor took on all cores, and all their time. Only Linux reports it here.
+pub(crate) fn machine_nanos() -> Option<[u64; 2]> {
+    let text = fs::read_to_string("/proc/stat").ok()?;
+    let ticks = Vec::from_iter(text.split_whitespace().skip(1).take(8).flat_map(str::parse::<u64>));
+    let [user, nice, system, _, _, _, _, stolen] = ticks[..] else { return None };
+    Some([user + nice + system + stolen, ticks.iter().sum()].map(|it| it * TICK_NANOS))
+}
+
 /// The memory of the machine, or of the container if that has less. Only Linux reports it here.
 pub(crate) fn memory_bytes() -> Option<u64> {
     let number = |path: &str, at: usize| {

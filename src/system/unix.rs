@@ -221,10 +221,16 @@ pub(crate) struct ProcessGroup(Child);
 
 impl ProcessGroup {
     pub(crate) fn new() -> io::Result<Self> {
+        Self::with_folder(Path::new(""))
+    }
+
+    /// Also removes a temporary folder at the end.
+    pub(crate) fn with_folder(folder: &Path) -> io::Result<Self> {
+        // A process may add a file during the first attempt.
+        let script = r#"trap '' HUP INT TERM TTIN TTOU; read -r line
+            [ -z "$1" ] || rm -rf -- "$1" || rm -rf -- "$1"; kill -KILL 0"#;
         let mut leader = Command::new("/bin/sh");
-        leader
-            .args(["-c", "trap '' HUP INT TERM TTIN TTOU; read -r line; kill -KILL 0"])
-            .process_group(0);
+        leader.args(["-c", script, "sh"]).arg(folder).process_group(0);
         leader.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().map(Self)
     }
 

@@ -29,24 +29,19 @@ const LISTS: [(&str, &str, &str); 14] = [
 const EXCLUSIVE: [[&str; 2]; 3] =
     [["failures", "missed writes"], ["voters", "missed writes"], ["voters", "layout"]];
 
-/// The words for a figure, and its title in the model.
-const FIGURES: [(&str, &str); 13] = [
-    ("within 1 s", "Served in 1 s"),
-    ("more writes to all", "On every node"),
-    ("share of writes", "On every node"),
-    ("catch up", "Time to agree"),
-    ("caught up", "Time to agree"),
-    ("older writes", "Older won"),
-    ("rumors missed", "Nodes missed"),
-    ("longest wait", "Longest wait"),
-    ("slowest write", "Longest wait"),
-    ("stale reads", "Stale reads"),
-    ("p99", "p99 from issue to all"),
-    ("fewer rounds", "Rounds"),
-    ("number of rounds", "Rounds"),
+/// The words for the figure of a sweep, and its title in the model.
+const FIGURES: [(&str, &str); 7] = [
+    ("the time to catch up ", "Time to agree"),
+    ("nodes missed ", "Nodes missed"),
+    ("longest wait ", "Longest wait"),
+    ("of stale reads ", "Stale reads"),
+    ("p99 time to reach all nodes ", "p99 from issue to all"),
+    ("number of rounds ", "Rounds"),
+    ("the time to reach all nodes ", TO_ALL),
 ];
 
 const TO_ALL: &str = "Time from issue to all";
+const SERVED: &str = "Served in 1 s";
 const MESSAGES: &str = "Messages per write";
 
 /// A row's value in a list, from the JSON of its first run. `None` if it does not depend on the list.
@@ -98,66 +93,177 @@ fn varying(rows: &[Row]) -> Vec<&'static str> {
         .collect()
 }
 
-/// Checks every sentence, and that each list but the default profiles has one.
+/// Checks the figures of every sentence, and that nothing undone goes unsaid.
 pub(crate) fn check_answer(screen: &str, rows: &[Row], flags: &str) {
-    let paragraphs = ["<p class=\"answer\">", "<p class=\"defaults small\">"];
-    let text = paragraphs.map(|it| between(screen, it, "</p>").concat()).join(" ");
+    let text = between(screen, "<p class=\"answer\">", "</p>").concat();
     let context = format!("{flags}: {text}");
-    let (mut compared, mut set, mut undone) = (Vec::new(), Vec::new(), 0);
     let conflicts = rows.iter().map(|row| row.value("Conflicts")).fold(0.0, f64::max);
     assert_eq!(text.contains("Conflicts discarded"), conflicts > 0.0, "{context}");
+    let (mut undone, mut answer) = ([0; 2], Vec::new());
     for sentence in text.trim().trim_end_matches('.').split(". ") {
-        if let Some(rest) = sentence.strip_prefix("At worst") {
-            undone = check_outage(rest, rows, &context);
+        assert!(sentence.split(' ').filter(|it| *it != "%").count() <= 30, "{context}");
+        if sentence.starts_with("Over all runs") {
+            for part in items(sentence).skip(1).filter(|it| !it.ends_with("diverged")) {
+                let count: usize = part.split(' ').next().unwrap().parse().unwrap();
+                undone[usize::from(!part.ends_with("no acknowledgement"))] += count;
+            }
         } else if let Some(rest) = sentence.strip_prefix("Conflicts discarded ") {
-            let held = between(rest, "(", ")").concat();
-            let row = rows.iter().find(|row| is_at(&held, "", row, rows)).expect(&context);
-            let figure = rest.trim_start_matches("up to ");
-            assert!(shows(figure, conflicts) && shows(figure, row.value("Conflicts")), "{context}");
-        } else if let Some(rest) = sentence.strip_prefix("Rounds alone took ") {
-            check_rounds_alone(rest, set[0], rows, &context);
-            compared.push("strategy");
-        } else if let Some((scope, rest)) = sentence.split_once("he fullest node held ") {
-            assert!(compared.is_empty(), "layouts come first: {context}");
-            set = along("layout", scope, rows);
-            check_each(rest, "Memory, fullest node", &set, &context);
-            for factor in between(rest, "(", " less)") {
-                let [all, part] = [0, 1].map(|at| set[at].value("Memory, fullest node"));
-                assert!(is_factor(factor, all / part), "{context}");
-            }
-            compared.push("layout");
-        } else if let Some(rest) = sentence.strip_prefix("They served ") {
-            check_each(rest, "Writes per second", &set, &context);
-        } else if let Some(rest) = sentence.strip_prefix("All keys survive ") {
-            let (own, other) = rest.split_once("; in ").unwrap_or((rest, ""));
-            check_each(own, "Failures survived", &set, &context);
-            if let Some((mode, counts)) = other.split_once(" mode ") {
-                let twins: Vec<_> = set.iter().map(|it| twin(it, "mode", mode, rows)).collect();
-                check_each(counts, "Failures survived", &twins, &context);
-            }
+            assert!(shows(rest.trim_start_matches("up to "), conflicts), "{context}");
+        } else if let Some(rest) = sentence.strip_prefix("At worst, ") {
+            let least = rows.iter().map(|it| it.value(SERVED)).fold(100.0, f64::min);
+            assert!(shows(rest, least), "{context}");
         } else {
-            let sentence = sentence.to_lowercase();
-            let title = FIGURES.iter().find(|it| sentence.contains(it.0)).map_or(TO_ALL, |it| it.1);
-            // Wherever writes were refused, the first figure is the availability.
-            let is_refused = rows.iter().any(|row| row.counts()[0] > 0);
-            assert!(!is_refused || !compared.is_empty() || title == "Served in 1 s", "{context}");
-            let named =
-                |list| values(list, rows).iter().filter(|it| mentions(&sentence, it)).count();
-            let list = varying(rows).into_iter().find(|list| named(*list) > 1).expect(&context);
-            assert!(list != "layout" || title == "Served in 1 s", "{context}");
-            set = along(list, &sentence, rows);
-            check_contrast(&sentence, list, title, &set, &context);
-            compared.push(list);
+            answer.push(sentence[..1].to_lowercase() + &sentence[1..]);
         }
     }
-    let wanted =
-        varying(rows).into_iter().filter(|it| *it != "profile" || flags.contains("--profiles"));
-    assert_eq!(BTreeSet::from_iter(compared), wanted.collect(), "{context}");
-    assert_eq!(
-        Some(undone),
-        rows.iter().map(|it| it.counts()[0] + it.counts()[1]).max(),
-        "{context}"
-    );
+    let counts = [0, 1].map(|at| rows.iter().map(|it| it.counts()[at]).sum::<usize>());
+    assert_eq!(undone, counts, "{context}");
+    assert!(answer.len() <= 3 && (!answer.is_empty() || counts != [0; 2]), "{context}");
+    for sentence in &answer {
+        assert!(is_true(sentence, &answer[0], rows), "{sentence}: {context}");
+    }
+}
+
+/// The `first` sentence of an answer names the values that all of them hold.
+fn is_true(sentence: &str, first: &str, rows: &[Row]) -> bool {
+    let after = |words: &str| sentence.split_once(words).map(|it| it.1);
+    // Of each list, the rows that this sentence names, or else the first, or else all.
+    let mut set = Vec::from_iter(rows);
+    for list in varying(rows) {
+        let names = |text: &&str| values(list, rows).iter().any(|it| mentions(text, it));
+        if let Some(text) = [sentence, first, "eager+push-pull"].into_iter().find(names) {
+            set.retain(|row| value(list, row).is_none_or(|it| mentions(text, &it)));
+        }
+    }
+    let one = |list, wanted: &str| {
+        *set.iter().find(|it| value(list, it).as_deref() == Some(wanted)).unwrap()
+    };
+    let each = |text: &str, title, set: &[&Row]| {
+        items(text).count() == set.len()
+            && items(text).zip(set).all(|(text, row)| shows(text, row.value(title)))
+    };
+    if let Some((rest, title)) = FIGURES.iter().find_map(|it| Some((after(it.0)?, it.1))) {
+        is_sweep(sentence, rest, title, rows)
+    } else if sentence.contains(" than strong (") || sentence.contains(" than eventual (") {
+        let mut pair = ["eventual", "strong"].map(|it| one("mode", it));
+        pair.rotate_left(usize::from(sentence.contains("than eventual")));
+        let is_priced = match after(", but ") {
+            Some(it) if it.starts_with("took") => {
+                is_factor(it, pair[0].value(MESSAGES) / pair[1].value(MESSAGES))
+            }
+            Some(it) => shows(&it.replacen("reads", "100", 1), pair[0].value("Stale reads")),
+            None => true,
+        };
+        is_priced && is_contrast(sentence.split(", but").next().unwrap(), TO_ALL, pair)
+    } else if let Some(rest) = after("rounds alone took ") {
+        is_rounds_alone(rest, one("mode", "eventual"), rows)
+    } else if let Some(rest) = after("served within 1 s was ") {
+        each(rest, SERVED, &set)
+    } else if sentence.contains(" mode reached all nodes in ")
+        || sentence.contains("did not converge")
+    {
+        set.iter().all(|row| {
+            let time =
+                after(&format!("{} mode reached all nodes in ", value("mode", row).unwrap()));
+            time.map_or(!row.is_complete(), |it| shows(it, row.value(TO_ALL)))
+        })
+    } else if let Some(rest) = after("the fullest node held ") {
+        set.retain(|it| value("mode", it) == value("mode", &rows[0]));
+        each(rest, "Memory, fullest node", &set)
+    } else if let Some(rest) = after("all keys survive ") {
+        each(rest, "Failures survived", &set)
+    } else if let Some(rest) = after("the older write won ") {
+        let shares = [rest, after(", and ").unwrap()];
+        let hybrid = one("clock", "hybrid");
+        shows(shares[0], twin(hybrid, "clock", "lamport", rows).value("Older won"))
+            && shows(shares[1], hybrid.value("Older won"))
+    } else if let Some(rest) = after("after missing ") {
+        let missed = rest.split(' ').next().unwrap().to_owned() + " missed";
+        let back = one("missed writes", &missed);
+        is_contrast(sentence, "Time to agree", [back, twin(back, "joiner", "new node", rows)])
+    } else if sentence.contains("did not finish its work") {
+        set.iter().any(|it| !it.is_complete())
+    } else if sentence.contains(", losing ") {
+        let mut faulty = set.iter().filter(|it| it.runs[0].0["faults"].is_string());
+        match ["up to ", "pause (", "waiting "].into_iter().find_map(after) {
+            Some(wait) => {
+                shows(wait, faulty.map(|it| it.value("Longest wait")).fold(0.0, f64::max))
+            }
+            None => faulty.any(|it| sentence.contains(&format!("left {} write", it.counts()[0]))),
+        }
+    } else if let Some((voters, rest)) =
+        sentence.split_once(" voter").filter(|_| !sentence.contains("2f+1"))
+    {
+        let down = rest
+            .split(" failure")
+            .next()
+            .unwrap()
+            .trim_start_matches(|it: char| !it.is_ascii_digit());
+        items(voters).zip(items(down)).all(|(voters, down)| {
+            let is_it = |row: &&Row| {
+                let run = &row.runs[0].0;
+                [&run["voters_wanted"], &run["down"]].map(ToString::to_string) == [voters, down]
+                    && run["faults"].is_null()
+            };
+            let found = Vec::from_iter(rows.iter().filter(is_it).map(Row::is_complete));
+            !found.is_empty() && found.contains(&false) == rest.contains("stopped")
+        })
+    } else if sentence.contains("nothing is ranked") {
+        varying(rows).len() > 1
+    } else {
+        // The unit tests of the questions cover the verdicts, which have no figure.
+        !sentence.replace("2f+1", "").contains(|it: char| it.is_ascii_digit())
+    }
+}
+
+fn items(text: &str) -> impl Iterator<Item = &str> {
+    text.split(", ").flat_map(|it| it.split(" and "))
+}
+
+/// Whether it has both figures, and their ratio exactly if the runs lie apart. Under 1 % may be rounded away.
+fn is_contrast(sentence: &str, title: &str, mut pair: [&Row; 2]) -> bool {
+    let figures = between(sentence, "(", ")")[0].split(" against ");
+    let are_shown = figures.zip(pair).all(|(text, row)| shows(text, row.value(title)));
+    pair.sort_by(|one, other| one.value(title).total_cmp(&other.value(title)));
+    let [low, high] = pair;
+    are_shown
+        && match sentence.contains(" times ") {
+            true => {
+                is_apart(1.0, title, pair)
+                    && is_factor(sentence, high.value(title) / low.value(title))
+            }
+            false => !is_apart(1.01, title, pair) || !low.is_complete() || !high.is_complete(),
+        }
+}
+
+fn is_apart(margin: f64, title: &str, [low, high]: [&Row; 2]) -> bool {
+    low.range(title)[1] * margin < high.range(title)[0]
+}
+
+/// Whether it names the extremes among the complete rows of one list.
+fn is_sweep(sentence: &str, claim: &str, title: &str, rows: &[Row]) -> bool {
+    let is_named = |list: &&str| values(list, rows).iter().any(|it| mentions(claim, it));
+    let list = varying(rows).into_iter().find(is_named).unwrap_or("mode");
+    let mut set = along(list, sentence, rows);
+    set.retain(|it| it.is_complete() && !it.value(title).is_nan());
+    set.sort_by(|one, other| one.value(title).total_cmp(&other.value(title)));
+    let (low, high) = (set[0], set[set.len() - 1]);
+    let names = |text: &str, row: &Row| {
+        let mut alike = set.iter().filter(|it| (it.value(title) - row.value(title)).abs() < 1e-3);
+        alike.any(|it| mentions(text, &value(list, it).unwrap()))
+    };
+    if let [_, highest, lowest] = Vec::from_iter(claim.split(" as "))[..] {
+        return names(highest, high)
+            && names(lowest, low)
+            && is_contrast(claim, title, [high, low]);
+    }
+    let figures =
+        claim.trim_start_matches("was ").trim_start_matches("showed no clear difference: ");
+    items(figures).count() == set.len().min(2)
+        && items(figures)
+            .zip([low, high])
+            .all(|(text, row)| shows(text, row.value(title)) && names(text, row))
+        && (!is_apart(1.01, title, [low, high]) || low.value(title) == 0.0)
 }
 
 fn mentions(text: &str, value: &str) -> bool {
@@ -202,24 +308,10 @@ fn is_factor(text: &str, factor: f64) -> bool {
         <= 0.5 * 0.1_f64.powi(places as i32) + 0.005 * factor
 }
 
-/// Whether `text` is the lowest and the highest figure of `rows`.
-fn spans(text: &str, title: &str, rows: &[&Row]) -> bool {
-    let (low, high) = text.split_once(" to ").unwrap_or((text, text));
-    let end =
-        |pick: fn(f64, f64) -> f64| rows.iter().map(|it| it.value(title)).reduce(pick).unwrap();
-    shows(low, end(f64::min)) && shows(high, end(f64::max))
-}
-
-fn check_each(text: &str, title: &str, set: &[&Row], context: &str) {
-    let figures: Vec<_> = text.split(", ").flat_map(|it| it.split(" and ")).collect();
-    let is_right = figures.iter().zip(set).all(|(text, row)| shows(text, row.value(title)));
-    assert!(is_right && figures.len() == set.len(), "{title}: {context}");
-}
-
-fn check_rounds_alone(text: &str, eager: &Row, rows: &[Row], context: &str) {
+fn is_rounds_alone(text: &str, eager: &Row, rows: &[Row]) -> bool {
     let rounds = twin(eager, "strategy", "push-pull", rows);
-    assert!(shows(text, rounds.value(TO_ALL)), "{context}");
-    let Some((_, price)) = text.split_once(", with ") else { return };
+    let has_time = shows(text, rounds.value(TO_ALL));
+    let Some((_, price)) = text.split_once(", with ") else { return has_time };
     let factor = rounds.value(MESSAGES) / eager.value(MESSAGES);
     let mut fractions =
         "half third quarter fifth sixth seventh eighth ninth tenth".split(' ').zip(2..);
@@ -228,83 +320,7 @@ fn check_rounds_alone(text: &str, eager: &Row, rows: &[Row], context: &str) {
         None if price.contains('%') => shows(price, 100.0 * factor),
         None => is_factor(price, factor),
     };
-    assert!(is_right, "{factor}: {context}");
-}
-
-/// A sentence names winners exactly if their runs lie apart from the loser's, and gives their figures and ratio.
-fn check_contrast(sentence: &str, list: &str, title: &str, set: &[&Row], context: &str) {
-    let is_share = ["Served in 1 s", "On every node"].contains(&title);
-    let beats_by = |margin: f64, one: &Row, other: &Row| {
-        let (low, high) = if is_share { (other, one) } else { (one, other) };
-        low.range(title)[1] * margin < high.range(title)[0]
-    };
-    let key = |row: &Row| if is_share { -row.value(title) } else { row.value(title) };
-    let best = set.iter().min_by(|one, other| key(one).total_cmp(&key(other))).unwrap();
-    // A difference of under 1 % may be rounded away.
-    let is_clear_loser =
-        |row: &&Row| set.iter().all(|it| beats_by(1.01, best, it) || beats_by(1.01, it, row));
-    let named = |text: &str| -> Vec<&Row> {
-        set.iter().copied().filter(|row| mentions(text, &value(list, row).unwrap())).collect()
-    };
-    let Some((claim, rest)) = sentence.split_once(" than ") else {
-        let (_, figures) =
-            sentence.split_once("no clear winner: ").or(sentence.split_once(" was ")).unwrap();
-        assert!(spans(figures, title, set) && named(figures).len() == set.len(), "{context}");
-        return assert!(!set.iter().any(is_clear_loser), "{sentence}: {context}");
-    };
-    let (winners, loser) = (named(claim), named(rest.split('(').next().unwrap())[0]);
-    for row in set {
-        let is_right = match winners.iter().any(|it| std::ptr::eq(*it, *row)) {
-            true => beats_by(1.0, row, loser) && !beats_by(1.01, best, row),
-            false => {
-                beats_by(1.0, best, row) && !(is_clear_loser(row) && key(row) > key(loser) + 1e-3)
-            }
-        };
-        assert!(is_right, "{:?} in {sentence}: {context}", value(list, row));
-    }
-    let has_figures = |text: &str, title, rows: &[&Row]| {
-        let figures = text.split(['(', ')', ';']).nth(1).unwrap().split_once(" against ").unwrap();
-        spans(figures.0, title, rows) && shows(figures.1, loser.value(title))
-    };
-    assert!(has_figures(rest, title, &winners), "{sentence}: {context}");
-    let ratio =
-        winners.iter().map(|it| loser.value(title) / it.value(title)).fold(f64::INFINITY, f64::min);
-    let has_ratio = !between(rest, "(", ")")[0].contains('%')
-        && winners.iter().chain([&loser]).all(|it| it.is_complete() && it.value(title).is_normal());
-    assert_eq!(claim.contains(" times "), has_ratio, "{sentence}: {context}");
-    assert!(!has_ratio || is_factor(claim, ratio), "{ratio}: {context}");
-
-    let Some((_, price)) = rest.split_once(", but ") else { return };
-    let (title, is_right) = match price.split(' ').next().unwrap() {
-        "took" => {
-            let least = winners.iter().map(|it| it.value(MESSAGES)).fold(f64::INFINITY, f64::min);
-            (MESSAGES, is_factor(price, least / loser.value(MESSAGES)))
-        }
-        "writers" | "readers" => {
-            for part in price.split(" and ") {
-                let title =
-                    if part.starts_with("writers") { "Writer's wait" } else { "Reader's wait" };
-                assert!(has_figures(part, title, &named(part)), "{part}: {context}");
-            }
-            return;
-        }
-        "reads" => ("Stale reads", spans("100", "Stale reads", &winners)),
-        _ => ("Stale reads", spans(price, "Stale reads", &winners)),
-    };
-    let is_clear = winners.iter().all(|it| it.range(title)[0] > loser.range(title)[1]);
-    assert!(is_right && is_clear, "{price}: {context}");
-}
-
-/// Returns how many writes the named row left undone.
-fn check_outage(sentence: &str, rows: &[Row], context: &str) -> usize {
-    let (held, text) = sentence.split_once("), ").unwrap_or(("", sentence));
-    let row = rows.iter().find(|row| is_at(held, "", row, rows)).expect(context);
-    let [refused, missing, all] = row.counts();
-    for (count, what) in [(refused, "were refused"), (missing, "did not reach")] {
-        let words = format!(" {count} of {all} writes {what}");
-        assert_eq!(format!(" {text}").contains(&words), count > 0, "{words}: {context}");
-    }
-    refused + missing
+    has_time && is_right
 }
 
 /// Checks some of the [`LISTS`], alone and with each later one.
@@ -324,37 +340,40 @@ fn check_lists(some: Range<usize>) {
 }
 
 #[test]
-fn lists_of_clusters_have_their_best_and_worst() {
+fn lists_of_clusters_get_true_answers() {
     check_lists(0..3);
 }
 
 #[test]
-fn lists_of_sizes_and_settings_have_their_best_and_worst() {
+fn lists_of_sizes_and_settings_get_true_answers() {
     check_lists(3..7);
 }
 
 #[test]
-fn lists_of_conditions_have_their_best_and_worst() {
+fn lists_of_conditions_get_true_answers() {
     check_lists(7..LISTS.len());
 }
 
 #[test]
-fn the_chosen_list_comes_before_the_default_ones_and_refusals_before_both() {
+fn the_rows_choose_the_question() {
     for (flags, opening) in [
-        ("--strategies push,pull,push-pull --nodes 6", "push-pull than with"),
-        ("--profiles lan,wan,wifi", "sooner on lan than on wan"),
-        ("--nodes 3,6", "3 nodes or 6 nodes"),
-        ("--nodes 4 --profiles split --rate 5 --clock lamport,hybrid", "eventual mode served more"),
-        ("--strategies rumor:1,rumor:3 --nodes 12 --interval 1s", "fewer nodes with rumor:3"),
-        ("--voters 3,5", "With 2 down, the cluster served more clients within 1 s with 5 voters"),
-        ("--shards 4", "the fullest node held"),
+        ("", "On lan with 5 nodes, eventual mode reached"),
+        ("--strategies push,pull,push-pull --nodes 6", "as with push-pull"),
+        ("--profiles lan,wan,wifi", "as high on wan as on lan"),
+        ("--nodes 3,6", "with 3 nodes"),
+        (
+            "--nodes 4 --profiles split --rate 5 --keys 2 --clock lamport,hybrid",
+            "the older write won",
+        ),
+        ("--strategies rumor:1,rumor:3 --nodes 12 --interval 1s", "share of nodes missed"),
+        ("--voters 3,5", "3 and 5 voters survived 1 and 2 failures"),
+        ("--down 0,primary@20ms", "losing the primary paused"),
+        ("--shards 4", "The fullest node held"),
+        ("--loss 0%,5% --rate 50,100", "nothing is ranked"),
     ] {
         let (screen, rows) = compare(&format!("{flags} --writes 20 --runs 1"));
         let first = between(&screen, "<p class=\"answer\">", ". ")[0];
         assert!(first.contains(opening), "{flags}: {first}");
-        // There the sizes follow from the voters, and have no sentence.
-        if !flags.contains("voters") {
-            check_answer(&screen, &rows, flags);
-        }
+        check_answer(&screen, &rows, flags);
     }
 }

@@ -41,7 +41,8 @@ const SERVER: &[&str] = &[
 ];
 
 /// The parts of `lab/`, lowest first.
-const LAB: &[&str] = &["error", "format", "table", "plan", "results", "run", "summary", "output"];
+const LAB: &[&str] =
+    &["error", "format", "table", "plan", "results", "run", "summary", "questions", "output"];
 
 /// The product's files below a folder.
 fn product_files(folder: &str) -> Vec<String> {

@@ -1,9 +1,10 @@
 //! All flags of `quorumor compare`: [`CompareArgs`], whose fields are fixed, and the later ones.
 
+use std::ffi::OsString;
 use std::path::PathBuf;
 
 use clap::parser::ValueSource;
-use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches, value_parser};
+use clap::{Arg, ArgAction, ArgGroup, ArgMatches, Args, Command, FromArgMatches, value_parser};
 
 use super::CompareArgs;
 use crate::cli::client::{Credentials, Endpoint, HttpAddress};
@@ -22,6 +23,7 @@ use crate::protocol::strong::VOTERS_MAX;
 #[command(mut_arg("strategies", |arg| arg.value_parser(value_parser!(Method)).help(STRATEGIES_HELP)))]
 #[command(mut_arg("instance", |arg| arg.env(None).requires("attach")))]
 #[command(mut_args(with_lists))]
+#[command(group(ArgGroup::new("scaling").args(["peak", "question"]).multiple(true)))]
 pub(crate) struct Options {
     // First, because it takes its values out before `args` reads the rest.
     #[command(flatten)]
@@ -60,6 +62,8 @@ pub(super) struct Lists {
     pub(super) ambiguous: Vec<String>,
     /// The ids of the flags on the command line.
     pub(super) typed: Vec<String>,
+    /// Each of their values as an argument, after the flag's name.
+    pub(super) words: Vec<(String, OsString)>,
 }
 
 impl FromArgMatches for Lists {
@@ -89,6 +93,7 @@ impl FromArgMatches for Lists {
         let ids = matches.ids().map(ToString::to_string);
         let typed =
             ids.filter(|id| matches.value_source(id) == Some(ValueSource::CommandLine)).collect();
+        let words = typed_words(matches);
         let axes = Axes {
             levels: matches.remove_many("consistency").into_iter().flatten().collect(),
             methods: matches.remove_many("strategies").into_iter().flatten().collect(),
@@ -97,12 +102,29 @@ impl FromArgMatches for Lists {
             rates: given(matches, "rate"),
             ..Axes::default()
         };
-        Ok(Self { axes, ambiguous, typed })
+        Ok(Self { axes, ambiguous, typed, words })
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
         Self::from_arg_matches(matches).map(|lists| *self = lists)
     }
+}
+
+fn typed_words(matches: &ArgMatches) -> Vec<(String, OsString)> {
+    let mut words = Vec::new();
+    for flag in Options::augment_args(Command::new("compare")).get_arguments() {
+        let id = flag.get_id().as_str();
+        let is_typed = matches.value_source(id) == Some(ValueSource::CommandLine);
+        let Some(long) = flag.get_long().filter(|_| is_typed) else { continue };
+        for value in matches.get_raw(id).into_iter().flatten() {
+            let mut word = OsString::from(format!("--{long}"));
+            if flag.get_action().takes_values() {
+                word.extend(["=".as_ref(), value]);
+            }
+            words.push((long.to_owned(), word));
+        }
+    }
+    words
 }
 
 impl Args for Lists {
@@ -117,6 +139,11 @@ impl Args for Lists {
 
 #[derive(Debug, Clone, Default, Args)]
 pub(super) struct More {
+    /// A question to answer. Flags override its defaults.
+    #[arg(value_name = "NAME", value_parser = super::named::names())]
+    #[arg(conflicts_with_all = ["program", "against"])]
+    pub(super) question: Option<String>,
+
     /// Write a self-contained report with charts to FILE, or to standard output if it is -.
     #[arg(long, value_name = "FILE", value_parser = parse::path())]
     pub(super) html: Option<PathBuf>,
@@ -150,7 +177,7 @@ pub(super) struct More {
 
     /// With --peak: the threads that serve each node's clients, such as 1,2.
     #[arg(long, value_name = "LIST", value_delimiter = ',', value_parser = parse::threads)]
-    #[arg(requires = "peak")]
+    #[arg(requires = "scaling")]
     pub(super) threads: Vec<usize>,
 
     /// Clocks that stamp writes: lamport, hybrid. Strong mode runs with the first only.
@@ -260,7 +287,7 @@ impl From<CompareArgs> for Options {
         ];
         let typed = load.into_iter().flatten().map(str::to_owned).collect();
         Self {
-            lists: Lists { axes: Axes { levels, ..Axes::default() }, ambiguous: Vec::new(), typed },
+            lists: Lists { axes: Axes { levels, ..Axes::default() }, typed, ..Lists::default() },
             args,
             more: More::default(),
         }
@@ -270,6 +297,11 @@ impl From<CompareArgs> for Options {
 impl Options {
     pub(super) fn is_typed(&self, id: &str) -> bool {
         self.lists.typed.iter().any(|it| it == id)
+    }
+
+    /// The names of the flags on the command line.
+    pub(super) fn flags(&self) -> impl Iterator<Item = &str> {
+        self.lists.words.iter().map(|it| it.0.as_str())
     }
 
     /// The node to attach to, if any.

@@ -3,7 +3,6 @@
 use std::fmt::Display;
 use std::time::Duration;
 
-use clap::{Args, Command};
 use futures_lite::{StreamExt, future};
 
 use super::{
@@ -65,13 +64,10 @@ struct Plan {
 }
 
 pub(super) async fn run(options: &Options) -> Exit {
-    let plan = match Plan::of(options).and_then(|plan| check_outputs(options).map(|()| plan)) {
-        Ok(plan) => plan,
+    let report = match measure(options).await {
+        Ok(report) => report,
         Err(error) => return Exit::Usage.because(error),
     };
-    let mut report = Report::new(plan.command.clone());
-    report.notes.clone_from(&plan.notes);
-    report.error = plan.measure(&mut report).await.err();
     if let (Some(error), true) = (&report.error, report.runs.is_empty()) {
         return Exit::Failed.because(error);
     }
@@ -80,7 +76,7 @@ pub(super) async fn run(options: &Options) -> Exit {
         &|columns| report.text(columns.unwrap_or(COLUMNS_USUAL)),
         &|| json_text(&report),
         &|to| report.write_csv(to),
-        &|| html::peak::render(&report),
+        &|| html::handout::peak(&report),
     );
     match (&written, &report.error) {
         (Err(error), _) | (_, Some(error)) => Exit::Failed.because(error),
@@ -88,6 +84,17 @@ pub(super) async fn run(options: &Options) -> Exit {
         (Ok(_), None) => Exit::NotConverged
             .because("the replicas did not converge in time; --deadline gives them more time"),
     }
+}
+
+/// Fails only for a mistake in the flags. Other errors are in the report.
+pub(super) async fn measure(options: &Options) -> Result<Report, String> {
+    let mut plan = Plan::of(options).map_err(|it| options.explain(&it))?;
+    check_outputs(options)?;
+    options.name_command(&mut plan.command);
+    let mut report = Report::new(plan.command.clone(), options.more.question.clone());
+    report.notes.clone_from(&plan.notes);
+    report.error = plan.measure(&mut report).await.err();
+    Ok(report)
 }
 
 impl Plan {
@@ -196,11 +203,7 @@ fn notes(setups: &[Setup]) -> Vec<String> {
 }
 
 fn check_flags(options: &Options) -> Result<(), String> {
-    let command = Options::augment_args(Command::new("compare"));
-    let typed = command.get_arguments().filter(|it| options.is_typed(it.get_id().as_str()));
-    if let Some(flag) =
-        typed.filter_map(|it| it.get_long()).find(|it| *it != "peak" && !FLAGS.contains(it))
-    {
+    if let Some(flag) = options.flags().find(|it| *it != "peak" && !FLAGS.contains(it)) {
         return Err(format!(
             "--peak cannot be used with --{flag}: leave one out. It takes --{}",
             FLAGS.join(", --")

@@ -49,7 +49,7 @@ pub(super) async fn measure(
     results.command = Some(plan.command_line());
     results.notes.extend(plan.notes.clone());
     let (runs, expected) = (plan.points.len() * plan.config.runs, plan.expected_duration());
-    if expected >= LONG {
+    if expected >= LONG && results.question.is_none() {
         let minutes = counted(expected.as_secs().saturating_add(30) / 60, "minute");
         eprintln!("{runs} runs will take roughly {minutes}. Ctrl-C keeps the finished ones.");
     }

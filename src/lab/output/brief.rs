@@ -3,50 +3,71 @@
 use crate::lab::format::wrapped;
 use crate::lab::output::layouts;
 use crate::lab::output::report::TEXT_COLUMNS;
+use crate::lab::questions::choice::Findings;
+use crate::lab::questions::throughput;
+use crate::lab::questions::view::View;
 use crate::lab::summary::criteria::median;
-use crate::lab::summary::question::{Question, Topic};
+use crate::lab::summary::lecture::Lecture;
+use crate::lab::summary::method;
 use crate::lab::summary::row::{Row, all_caveats, split_by};
-use crate::lab::summary::saved::Comparison;
-use crate::lab::summary::{method, sentence};
+use crate::lab::summary::saved::{Comparison, Saved};
 use crate::lab::table;
 use crate::text::printable;
 
-/// The most lines under the table, including the empty one. More than that goes unread.
-const LINES_MAX: usize = 8;
-
 /// The short report of a comparison from a file.
 pub(crate) fn saved(comparison: &Comparison, columns: usize) -> String {
-    text(&comparison.rows, &comparison.notes, "", "The page has more.", columns)
+    let Comparison { rows, question, notes, .. } = comparison;
+    text(rows, question.as_deref(), notes, "", "The page has more.", columns)
 }
 
-/// The tables, including that of a `baseline`, the result, and a `hint` where to find more.
-///
-/// The result loses its last sentences if it is too long. Notes are never cut: without room they go above the tables.
+/// Each question with its answer.
+pub(crate) fn lecture(lecture: &Lecture, reports: &[Saved], columns: usize) -> String {
+    let (mut text, columns) = (String::new(), columns.min(TEXT_COLUMNS));
+    for report in reports {
+        let (title, answer, notes) = match report {
+            Saved::Load(it) => {
+                let Findings { text, views } = Findings::of(&it.rows, it.question.as_deref());
+                let mut notes = Vec::from_iter(method::sample(&it.rows));
+                let is_saturated = it.rows.iter().any(|row| row.totals.saturated);
+                notes.extend(is_saturated.then(|| "The machine was saturated in some.".to_owned()));
+                notes.extend(it.notes.clone());
+                (views.first().map(View::title).unwrap_or_default(), text, notes)
+            }
+            Saved::Peak(it) => {
+                let (question, answer) = throughput::ask(it, &it.rows());
+                (question.title.to_owned(), answer, it.all_notes())
+            }
+        };
+        text += &wrapped(&title, "", columns);
+        for paragraph in [answer, printable(&notes.join(" "))].iter().filter(|it| !it.is_empty()) {
+            text += &wrapped(&format!("  {paragraph}"), "  ", columns);
+        }
+        text.push('\n');
+    }
+    text + &all_notes(&[], &lecture.notes, columns)
+}
+
+/// The tables, including that of a `baseline`, the notes, the result, and a `hint` where to find more.
 pub(super) fn text(
     rows: &[Row],
+    question: Option<&str>,
     notes: &[String],
     baseline: &str,
     hint: &str,
     columns: usize,
 ) -> String {
-    let tables = tables(rows, columns) + baseline;
+    let findings = Findings::of(rows, question);
+    let tables = tables(rows, &findings.views, columns);
     let columns = columns.min(TEXT_COLUMNS);
-    let footer = |start: &str| wrapped(&format!("{start} {hint}"), "", columns);
-    let sample = footer(&method::sample(rows).unwrap_or_default());
-    let fits = |text: String| text.lines().count() < LINES_MAX;
-    let mut sentences = sentence::answer(rows).concat();
-    while sentences.len() > 1 && !fits(result(&sentences, columns) + &sample) {
-        sentences.pop();
-    }
-    let (result, notes) = (result(&sentences, columns), all_notes(rows, notes, columns));
-    match notes.is_empty() || fits(format!("{result}{notes}{sample}")) {
-        true => format!("{tables}{result}{notes}{sample}"),
-        false => format!("{notes}\n{tables}{result}{}", footer("Mind the notes above the table.")),
-    }
+    let footer =
+        wrapped(&format!("{} {hint}", method::sample(rows).unwrap_or_default()), "", columns);
+    let notes = all_notes(rows, notes, columns);
+    let gap = if notes.is_empty() { "" } else { "\n" };
+    format!("{tables}{baseline}{notes}{gap}{}{footer}", result(&findings.text, columns))
 }
 
-pub(super) fn result(sentences: &[String], columns: usize) -> String {
-    let mut text = sentences.join(" ");
+pub(super) fn result(answer: &str, columns: usize) -> String {
+    let mut text = answer.to_owned();
     if let Some(initial) = text.get_mut(..1) {
         initial.make_ascii_lowercase();
     }
@@ -59,28 +80,24 @@ pub(super) fn all_notes(rows: &[Row], notes: &[String], columns: usize) -> Strin
     all.map(|note| wrapped(&printable(&note), "  ", columns)).collect()
 }
 
-/// The questions that go beyond modes and strategies.
-pub(super) fn questions(rows: &[Row]) -> Vec<Question<'_>> {
-    let mut all = Question::all(rows);
-    let first = all.first().map(|it| it.topic);
-    all.retain(|it| it.is_specific() && (it.topic != Topic::Modes || Some(it.topic) == first));
-    all
-}
-
 /// Each is followed by an empty line.
-fn tables(rows: &[Row], columns: usize) -> String {
-    layouts::tables(rows, columns).unwrap_or_else(|| match &questions(rows)[..] {
-        [] => of_modes(rows, columns.min(TEXT_COLUMNS)),
-        questions => questions.iter().map(|it| of_question(it, columns)).collect(),
-    })
+fn tables(rows: &[Row], views: &[View<'_>], columns: usize) -> String {
+    let general = layouts::tables(rows, columns).or_else(|| {
+        views
+            .first()
+            .is_none_or(View::is_general)
+            .then(|| of_modes(rows, columns.min(TEXT_COLUMNS)))
+    });
+    let specific = views.iter().filter(|it| !it.is_general()).map(|it| of_view(it, columns));
+    general.into_iter().chain(specific).collect()
 }
 
-fn of_question(question: &Question<'_>, columns: usize) -> String {
-    let metrics = question.metrics();
+fn of_view(view: &View<'_>, columns: usize) -> String {
+    let metrics = view.metrics();
     let titles: Vec<_> = metrics.iter().map(|it| it.title).collect();
-    let line = |row: &&Row| (question.name(row), metrics.iter().map(|it| it.text(row)).collect());
-    let lines: Vec<_> = question.rows.iter().map(line).collect();
-    wrapped(&question.title(), "", columns) + &table::compact(&titles, &lines, columns) + "\n"
+    let line = |row: &&Row| (view.name(row), metrics.iter().map(|it| it.text(row)).collect());
+    let lines: Vec<_> = view.rows.iter().map(line).collect();
+    wrapped(&view.title(), "", columns) + &table::compact(&titles, &lines, columns) + "\n"
 }
 
 fn of_modes(rows: &[Row], columns: usize) -> String {

@@ -75,6 +75,7 @@ const LAST_COLUMNS: &[&str] = &[
     "delay_measured_ms",
     "sync_ms",
     "port_mbit",
+    "zipf_ranks",
 ];
 
 const PERCENTILE_NAMES: [&str; 6] = ["p50", "p90", "p99", "max", "n", "censored"];

@@ -6,4 +6,5 @@ pub(super) mod csv;
 pub(crate) mod export;
 pub(crate) mod html;
 mod layouts;
+mod peak;
 pub mod report;

@@ -16,6 +16,7 @@ use crate::lab::format::{plain, short, wrapped};
 use crate::lab::output::{brief, layouts};
 use crate::lab::plan::config::CompareConfig;
 use crate::lab::plan::point::Conditions;
+use crate::lab::questions::choice::Findings;
 use crate::lab::results::finished::{Detail, Measurements, Run};
 use crate::lab::results::record::ReachedBy;
 use crate::lab::results::result::{RunResult, Summarised, Verdict};
@@ -27,7 +28,7 @@ use crate::lab::summary::row::{Row, Totals};
 use crate::lab::summary::saved::{Comparison, FORMAT_VERSION, failure};
 use crate::lab::summary::sweep::Swept;
 use crate::lab::summary::threshold::{Finding, Threshold};
-use crate::lab::summary::{method, sentence, warnings};
+use crate::lab::summary::{method, warnings};
 use crate::lab::table;
 use crate::protocol::profile::topology::Topology;
 use crate::text::printable;
@@ -68,7 +69,7 @@ pub const DEFINITIONS: &[(&str, &str)] = &[
     (
         "conflicts",
         "writes that were discarded for a concurrent write to the same key, whose writer had not seen \
-         them. A share is of the writes of all runs, and a count is that of the worst run",
+         them. In a partition, only each side's last write to a key counts. A share is of the writes of all runs, and a count is that of the worst run",
     ),
     (
         "verdict",
@@ -128,6 +129,7 @@ pub struct Report {
     pub version: &'static str,
     /// What the words mean.
     pub definitions: Vec<(&'static str, &'static str)>,
+    question: Option<String>,
     config: CompareConfig,
     baseline: Option<Vec<Option<Match>>>,
     /// Each of `rows` with the baseline's row.
@@ -158,7 +160,7 @@ impl Serialize for Report {
         let rows = self.configurations.iter().enumerate();
         let rows: Vec<Extended<'_, _, Totals>> =
             rows.map(|(at, base)| Extended { base, more: totals(at) }).collect();
-        let mut report = serializer.serialize_struct("Report", 10)?;
+        let mut report = serializer.serialize_struct("Report", 11)?;
         report.serialize_field("verdict", &self.verdict)?;
         report.serialize_field("runs", &runs)?;
         report.serialize_field("configurations", &rows)?;
@@ -169,6 +171,7 @@ impl Serialize for Report {
         report.serialize_field("definitions", &self.definitions)?;
         report.serialize_field("notes", &self.notes)?;
         report.serialize_field("format_version", &self.format_version())?;
+        report.serialize_field("question", &self.question)?;
         report.end()
     }
 }
@@ -212,7 +215,7 @@ impl Report {
         thresholds: &[Threshold],
         baseline: Option<&Baseline>,
     ) -> Self {
-        let Measurements { runs, mut notes, command } = measurements;
+        let Measurements { runs, mut notes, command, question } = measurements;
         notes.extend(warnings::of_profiles(config, &runs));
         let rows = Row::group(&runs);
         let (runs, details): (Vec<_>, _) =
@@ -242,6 +245,7 @@ impl Report {
             command: command.unwrap_or_else(|| config.command_line()),
             version: env!("CARGO_PKG_VERSION"),
             definitions: definitions(&rows),
+            question,
             config: config.clone(),
             baseline: matches,
             pairs,
@@ -287,7 +291,14 @@ impl Report {
         self.write_baseline(&mut baseline, Some(columns.min(TEXT_COLUMNS)));
         self.write_findings(&mut findings);
         let hint = "--wide and --html FILE show more.";
-        let mut text = brief::text(&self.rows, &self.notes, &baseline, hint, columns);
+        let mut text = brief::text(
+            &self.rows,
+            self.question.as_deref(),
+            &self.notes,
+            &baseline,
+            hint,
+            columns,
+        );
         text.extend(findings.lines().map(|line| wrapped(line, "  ", columns.min(TEXT_COLUMNS))));
         text
     }
@@ -319,10 +330,12 @@ impl Report {
     }
 
     /// An earlier reader would take runs that differ only in their conditions for repetitions, times by dots for
-    /// times by stamps, and a profile with ports for its namesake without.
+    /// times by stamps, and corrected profiles and workloads for their namesakes.
     fn format_version(&self) -> u32 {
         let needs = |detail: &Detail| match &detail.conditions {
-            _ if detail.measures.port_mbit.is_some() => FORMAT_VERSION,
+            _ if detail.measures.port_mbit.or(detail.measures.zipf_ranks).is_some() => {
+                FORMAT_VERSION
+            }
             _ if detail.reached_by == ReachedBy::Dot => 7,
             it if matches!(it.topology, Topology::Tree3 | Topology::Tree4) => 6,
             it if it.program.is_some() || it.voters_wanted.is_some() => 5,
@@ -421,8 +434,12 @@ impl Report {
         table::fitted(&names, &rows, if modes { 5 } else { 4 }, columns)
     }
 
+    fn findings(&self) -> Findings<'_> {
+        Findings::of(&self.rows, self.question.as_deref())
+    }
+
     fn write_questions(&self, text: &mut String, columns: Option<usize>) {
-        for question in brief::questions(&self.rows) {
+        for question in self.findings().views.iter().filter(|it| !it.is_general()) {
             let metrics = question.metrics();
             let names: Vec<_> = [""].into_iter().chain(metrics.iter().map(|it| it.title)).collect();
             let line = |row: &&Row| {
@@ -558,7 +575,7 @@ impl Report {
         if has_definitions && self.configurations.iter().any(|found| found.theory_ms.is_some()) {
             *text += &wrapped(&format!("  {DEFINITION_THEORY}."), "    ", columns);
         }
-        let result = brief::result(&sentence::answer(&self.rows).concat(), columns);
+        let result = brief::result(&self.findings().text, columns);
         let _ = writeln!(text, "{}\n{result}", brief::all_notes(&self.rows, &self.notes, columns));
         let _ = writeln!(text, "Seed {}, version {}. Repeat with:", self.seed, self.version);
         let _ = writeln!(text, "  {}", self.command);
@@ -571,6 +588,7 @@ impl Comparison {
         let failures = report.crossed.iter().map(|it| failure(&it.condition, &it.configuration));
         Self {
             name: String::new(),
+            question: report.question.clone(),
             rows: report.rows.clone(),
             notes: report.notes.iter().cloned().chain(failures).collect(),
             command: report.command.clone(),
@@ -654,56 +672,26 @@ mod tests {
         }
     }
 
-    /// The short report fits 100 columns, keeps clocks apart, marks the saturated row and ends with
+    /// The short report fits 100 columns, keeps strategies apart, marks the saturated row and ends with
     /// the result.
     #[test]
     fn the_brief_report_fits_and_marks_saturation() {
         let mut runs = vec![Run::from(sample_run(0, 1)), Run::from(sample_run(0, 1_000))];
-        runs[1].detail.clock = "hybrid".parse().unwrap();
+        runs[1].result.strategy = "push".parse().unwrap();
         runs[1].detail.busy_percent = Some(97.0);
         let measurements = Measurements { runs, ..Measurements::default() };
         let text = Report::of(&small_config(), measurements, &[], None).brief(200);
         let lines: Vec<_> = text.lines().collect();
         assert!(lines.iter().all(|line| line.len() <= 100), "{text}");
         let names = Vec::from_iter(lines.iter().filter(|it| it.starts_with("  eventual")));
-        assert!(names[0].contains("lamport") && names[1].contains("hybrid"), "{text}");
-        assert!(text.contains("hybrid: machine saturated: busiest thread at 97 %"), "{text}");
+        assert!(names[0].contains("push-pull") && names[1].contains("push "), "{text}");
+        assert!(text.contains("push: machine saturated: busiest thread at 97 %"), "{text}");
         assert!(
-            text.rsplit("\n\n")
-                .next()
-                .unwrap()
-                .starts_with("Result: writes reached all nodes 1000 times sooner with lamport"),
+            text.rsplit("\n\n").next().unwrap().starts_with(
+                "Result: the time to reach all nodes was 1000 times as high with eager+push as"
+            ),
             "{text}"
         );
-    }
-
-    /// Each run's median is 100 ms times its factor.
-    #[test]
-    fn overlapping_runs_have_no_winner() {
-        let cases: [(&[&[_]], _); 6] = [
-            (
-                &[&[1, 2, 3], &[4, 7, 9]],
-                "3.5 times sooner with 2 nodes than with 3 nodes (200 against 700 ms).",
-            ),
-            (&[&[1, 2, 4], &[4, 7, 9]], "no clear winner: 200 to 700 ms with 2 nodes or 3 nodes."),
-            (
-                &[&[1, 3], &[2, 4], &[9, 9]],
-                "at least 3.0 times sooner with 2 nodes or 3 nodes than with 4 nodes",
-            ),
-            (&[&[1, 3], &[2, 6], &[5, 9]], "no clear winner: 200 to 700 ms"),
-            (&[&[10], &[12]], "no clear winner: 1000 to 1200 ms"),
-            (&[&[13], &[10]], "1.3 times sooner with 3 nodes than with 2 nodes"),
-        ];
-        for (sizes, words) in cases {
-            let runs = sizes.iter().zip(2..).flat_map(|(factors, nodes)| {
-                factors
-                    .iter()
-                    .enumerate()
-                    .map(move |(run, it)| RunResult { nodes, ..sample_run(run, *it) })
-            });
-            let [result, _] = sentence::answer(&report(runs.collect(), "", None).rows);
-            assert!(result[0].contains(words), "{result:?}");
-        }
     }
 
     #[test]

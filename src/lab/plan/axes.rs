@@ -8,7 +8,7 @@ use std::time::Duration;
 use crate::lab::plan::config::{
     CompareConfig, Configuration, Consistency, Spreading, joined, spaceless,
 };
-use crate::lab::plan::mix::Mix;
+use crate::lab::plan::mix::{Mix, YCSB_RANKS};
 use crate::lab::plan::point::{Guarantee, Joiner, Point};
 use crate::lab::plan::read_at::ReadAt;
 use crate::lab::plan::shape::Shape;
@@ -174,6 +174,8 @@ impl Axes {
             .collect();
         vary(&mut points, &absences, all, |it, (joiner, missed)| {
             (it.conditions.joiner, it.config.writes) = (Some(joiner), missed);
+            // Both joiners get the same role, beside the same voters.
+            it.has_latecomer = joiner == Joiner::New || it.is_strong() && self.layout.is_none();
         });
         vary(&mut points, &self.intervals, is_tunable, |it, interval| {
             it.config.interval = interval
@@ -196,6 +198,7 @@ impl Axes {
         for point in &mut points {
             point.has_non_voter = self.read_at.contains(&ReadAt::NonVoter);
             point.configuration.nodes += usize::from(point.has_non_voter);
+            point.zipf_ranks = point.conditions.has_readers().then_some(YCSB_RANKS);
             point.conditions.reads_back = self.reads_back();
             if self.reads_back() || point.conditions.has_readers() {
                 point.config.value_bytes = point.config.value_bytes.max(VALUE_BYTES_DISTINCT);

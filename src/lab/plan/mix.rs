@@ -1,7 +1,7 @@
 //! The named workloads, and the skewed choice of their keys.
 //!
 //! `ycsb-a`, `ycsb-b` and `ycsb-c` follow Cooper et al. 2010, "Benchmarking Cloud Serving Systems with YCSB", table 2.
-//! A record here is one string, not 10 fields.
+//! A record here is one string of 100 bytes by default, where YCSB's has 10 such fields.
 
 use std::fmt;
 
@@ -16,11 +16,16 @@ pub(in crate::lab) const APPENDED: &[u8] = b"0123456789";
 /// YCSB's skew.
 const ZIPF_EXPONENT: f64 = 0.99;
 
+/// How many ranks YCSB draws from, whatever the number of keys.
+pub(super) const YCSB_RANKS: f64 = 1e10;
+
+const HASHED_RANKS_MIN: usize = 10_000;
+
 /// A value of `--workload`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Mix {
-    /// 50 % reads, of Zipfian keys.
+    /// 50 % reads, of Zipfian keys. YCSB's own records are 10 times the default --values.
     YcsbA,
     /// 95 % reads.
     YcsbB,
@@ -41,11 +46,23 @@ impl Mix {
         }
     }
 
+    /// Names it in an answer.
+    pub(in crate::lab) fn phrase(self) -> String {
+        match self {
+            Self::YcsbC => "for reads".to_owned(),
+            _ => format!("at {:.0} % writes", 100.0 * (1.0 - self.read_share())),
+        }
+    }
+
     /// Turns the planned `SET`s of a workload into this mix's writes and reads, each numbered from 0. The share of
     /// reads is exact, so that all runs have the same number of writes.
-    pub(in crate::lab) fn divide(self, workload: &Workload) -> [Vec<PlannedWrite>; 2] {
+    pub(in crate::lab) fn divide(
+        self,
+        workload: &Workload,
+        ranks: Option<f64>,
+    ) -> [Vec<PlannedWrite>; 2] {
         let mut random = fastrand::Rng::with_seed(workload.seed).fork();
-        let (zipf, mut writes) = (Zipf::new(workload.keys), workload.plan());
+        let (zipf, mut writes) = (Zipf::new(workload.keys, ranks), workload.plan());
         for operation in &mut writes {
             match self {
                 Self::Append => (operation.node, operation.key) = (0, 0),
@@ -68,7 +85,7 @@ impl fmt::Display for Mix {
     }
 }
 
-/// Draws key number k, from 0, with a probability proportional to 1 / (k + 1)^0.99.
+/// Draws rank r with a probability proportional to 1 / r^0.99, and returns its key.
 #[derive(Debug, Clone)]
 pub(crate) struct Zipf {
     /// The weight of each key plus those of all before it.
@@ -76,12 +93,21 @@ pub(crate) struct Zipf {
 }
 
 impl Zipf {
-    pub(crate) fn new(keys: usize) -> Self {
-        let sums = (1..=keys).scan(0.0, |sum, rank| {
-            *sum += (rank as f64).powf(-ZIPF_EXPONENT);
-            Some(*sum)
-        });
-        Self { sums: sums.collect() }
+    /// Hashes so many `ranks` onto the keys. Without them each key has one rank, as in reports before version 8.
+    pub(crate) fn new(keys: usize, ranks: Option<f64>) -> Self {
+        let weight = |rank: usize| (rank as f64).powf(-ZIPF_EXPONENT);
+        let mut weights = Vec::from_iter((1..=keys).map(weight));
+        if let Some(ranks) = ranks {
+            // The later ranks are so many and so light that each key gets an equal share of their integral.
+            let hashed = keys.max(HASHED_RANKS_MIN);
+            let integral =
+                |rank: f64| (rank + 0.5).powf(1.0 - ZIPF_EXPONENT) / (1.0 - ZIPF_EXPONENT);
+            weights.fill((integral(ranks) - integral(hashed as f64)) / keys as f64);
+            let mut hash = fastrand::Rng::with_seed(0);
+            (1..=hashed).for_each(|rank| weights[hash.usize(..keys)] += weight(rank));
+        }
+        (1..keys).for_each(|key| weights[key] += weights[key - 1]);
+        Self { sums: weights }
     }
 
     pub(crate) fn sample(&self, random: &mut fastrand::Rng) -> usize {
@@ -94,13 +120,18 @@ impl Zipf {
 mod tests {
     use super::*;
 
-    /// The weights 1, 0.5035, 0.3370 and 0.2535 add up to 2.094. 600 is about 4 standard deviations.
+    /// The weights 1 and 0.503 are shares of 26.47 with YCSB's ranks, where each key gets about 0.1 % more from later
+    /// ranks, and of 7.73 with 1,000 ranks.
     #[test]
-    fn keys_are_drawn_by_rank() {
-        let (zipf, mut random, mut counts) = (Zipf::new(4), fastrand::Rng::with_seed(1), [0u32; 4]);
-        (0..100_000).for_each(|_| counts[zipf.sample(&mut random)] += 1);
-        for (count, expected) in counts.into_iter().zip([47_756, 24_044, 16_094, 12_106]) {
-            assert!(count.abs_diff(expected) < 600, "{counts:?}");
+    fn the_hottest_of_1000_keys_get_the_shares_of_their_ranks() {
+        for (ranks, expected) in [(Some(YCSB_RANKS), [39_000, 20_000]), (None, [129_400, 65_100])] {
+            let (zipf, mut random) = (Zipf::new(1_000, ranks), fastrand::Rng::with_seed(1));
+            let mut counts = [0u32; 1_000];
+            (0..1_000_000).for_each(|_| counts[zipf.sample(&mut random)] += 1);
+            counts.sort_unstable();
+            for (count, expected) in counts.into_iter().rev().zip(expected) {
+                assert!(count.abs_diff(expected) < 1_200, "{count} with {ranks:?}");
+            }
         }
     }
 }

@@ -7,7 +7,7 @@ use std::{fmt, iter};
 use serde::{Deserialize, Serialize};
 
 use crate::lab::plan::config::Consistency;
-use crate::lab::plan::mix::{Mix, Zipf};
+use crate::lab::plan::mix::{Mix, YCSB_RANKS, Zipf};
 use crate::lab::plan::shape::{Scheme, Shape};
 use crate::server::Layout;
 use crate::text::counted;
@@ -95,7 +95,8 @@ impl Load {
 
     /// The requests that clients repeat.
     pub(in crate::lab) fn sequence(&self, routes: &Routes, workload: Mix) -> Vec<Pipeline> {
-        let (keys, mut random) = (Zipf::new(self.keys), fastrand::Rng::with_seed(self.seed).fork());
+        let (keys, mut random) =
+            (Zipf::new(self.keys, Some(YCSB_RANKS)), fastrand::Rng::with_seed(self.seed).fork());
         let length = self.requests.min(SEQUENCE_BYTES_MAX / self.value_bytes.max(1));
         let draw = || (keys.sample(&mut random), random.f64() < workload.read_share());
         self.encode(routes, iter::repeat_with(draw).take(length))
@@ -149,7 +150,6 @@ mod tests {
     }
 
     /// Redis Cluster puts `key:0` and `key:1` into the lower half of the slots, and `key:2` and `key:3` into the upper.
-    /// By Zipf's law, the first two get 71.8 % of the requests.
     #[test]
     fn requests_go_to_the_replicas_of_their_keys_in_the_workloads_proportions() {
         let (duration, deadline) = Default::default();
@@ -165,7 +165,9 @@ mod tests {
             writes += pipeline.writes;
         }
         assert!(writes.abs_diff(5_000) < 300, "{writes}");
-        for (count, expected) in requests.into_iter().zip([35_900, 50_000, 14_100]) {
+        let (keys, mut random) = (Zipf::new(4, Some(YCSB_RANKS)), fastrand::Rng::with_seed(2));
+        let lower = (0..500_000).filter(|_| keys.sample(&mut random) < 2).count() / 10;
+        for (count, expected) in requests.into_iter().zip([lower, 50_000, 50_000 - lower]) {
             assert!(count.abs_diff(expected) < 600, "{requests:?}");
         }
     }

@@ -34,6 +34,10 @@ pub(crate) struct Point {
     pub(in crate::lab) has_distinct_keys: bool,
     /// Whether one of the nodes was added so as not to vote.
     pub(in crate::lab) has_non_voter: bool,
+    /// Whether the last node joins after the others have formed the cluster, and so does not vote.
+    pub(in crate::lab) has_latecomer: bool,
+    /// The ranks that a YCSB workload hashes onto its keys.
+    pub(in crate::lab) zipf_ranks: Option<f64>,
 }
 
 /// The axes that [`Configuration`] lacks, as JSON holds them.
@@ -131,6 +135,8 @@ impl Point {
             shape: None,
             has_distinct_keys: false,
             has_non_voter: false,
+            has_latecomer: false,
+            zipf_ranks: None,
             conditions: Conditions { topology, ..Conditions::default() },
         };
         configuration.profile.faults.iter().for_each(|fault| point.add_fault(*fault));
@@ -159,9 +165,9 @@ impl Point {
         self.shape.and_then(Shape::layout)
     }
 
-    /// The nodes that form the cluster. A new one comes on top.
+    /// The nodes that form the cluster.
     pub(in crate::lab) fn founders(&self) -> usize {
-        self.configuration.nodes - usize::from(self.conditions.joiner == Some(Joiner::New))
+        self.configuration.nodes - usize::from(self.has_latecomer)
     }
 
     pub(in crate::lab) fn voters(&self) -> usize {

@@ -32,6 +32,8 @@ pub(crate) struct History {
     /// Between nodes, until the final reads end.
     pub(in crate::lab) messages: u64,
     pub(in crate::lab) warnings: Vec<String>,
+    /// Malformed replies, which fail the run.
+    pub(in crate::lab) mistakes: Vec<String>,
 }
 
 #[derive(Default)]
@@ -160,7 +162,7 @@ impl History {
     }
 
     fn reasons(&self, challenge: &Challenge, figures: &Figures) -> Vec<String> {
-        let mut reasons = Vec::new();
+        let mut reasons = self.mistakes.clone();
         if figures.acknowledged == 0 {
             reasons.push("no broadcast got broadcast_ok".to_owned());
         }

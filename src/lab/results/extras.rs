@@ -46,6 +46,8 @@ pub(in crate::lab) struct Measures {
     pub(in crate::lab) medium_percent: Option<f64>,
     /// The lowest rate of the profile's ports, in Mbit/s.
     pub(in crate::lab) port_mbit: Option<f64>,
+    /// The ranks that a YCSB workload hashed onto its keys.
+    pub(in crate::lab) zipf_ranks: Option<f64>,
     /// The median delay of packets on emulated links: as the profile asked, and as this machine kept it.
     pub(in crate::lab) delay_planned_ms: Option<f64>,
     pub(in crate::lab) delay_measured_ms: Option<f64>,
@@ -81,6 +83,7 @@ impl Measures {
             .map(|it| it.get() as f64 * point.config.issuing().as_secs_f64().max(1.0));
         measures.medium_percent =
             budget.map(|it| (100.0 * observed.costs.bytes as f64 / it).round());
+        measures.zipf_ranks = point.zipf_ranks;
         let port = point.configuration.profile.ports.lowest();
         measures.port_mbit = port.map(|it| it.get() as f64 * 8.0 / 1e6);
         if let Some(k) = point.conditions.rumor {

@@ -30,6 +30,8 @@ pub(crate) struct Measurements {
     pub(crate) notes: Vec<String>,
     /// The command that repeats the comparison; `None`: that of the `CompareConfig`.
     pub(crate) command: Option<String>,
+    /// The name of the question that was asked.
+    pub(crate) question: Option<String>,
 }
 
 /// One run of one configuration.

@@ -18,6 +18,8 @@ pub(crate) struct Run {
     /// It has no samples if each key has one copy.
     pub(in crate::lab) convergence_ms: Summary,
     pub(in crate::lab) replicas_equal: bool,
+    /// The share of the machine's cores that other processes took.
+    pub(in crate::lab) others_percent: Option<f64>,
 }
 
 impl Run {

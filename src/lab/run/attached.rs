@@ -17,7 +17,6 @@ use crate::lab::plan::axes::{Axes, Method};
 use crate::lab::plan::config::{CompareConfig, Consistency, Links, Spreading};
 use crate::lab::plan::point::Point;
 use crate::lab::results::finished::{Measurements, Run};
-use crate::lab::results::staleness::Read;
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::id::NodeId;
 use crate::protocol::operation::Mode;
@@ -245,7 +244,7 @@ impl Attached<'_> {
                 variation,
                 layout,
             };
-            let (mut delays, mut reads) = (Delays::default(), Vec::new());
+            let mut delays = Delays::default();
             for run in 0..self.config.runs {
                 (self.report)(Update::Run { point, total });
                 let before = Disks::read(session).await?;
@@ -262,17 +261,14 @@ impl Attached<'_> {
                 }
                 let mut point = point.clone();
                 point.configuration.nodes = session.live().len();
-                reads.extend(&observed.reads);
                 let mut run = Run::new(&point, run, &recorder, observed);
                 disks.note(&mut run);
                 into.runs.push(run);
             }
-            let slowest = delays.describe(&session.names());
-            let (slowest, reads) =
-                (slowest.as_deref().unwrap_or("no write spread"), summarize(&reads));
-            if !self.axes.is_focused() {
-                into.notes.push(format!("In {mode} mode with {wanted}: {slowest}. {reads}."));
-            }
+            let slowest = delays.describe(&session.names()).filter(|_| !self.axes.is_focused());
+            let name =
+                if self.axes.methods.len() > 1 { format!(" with {wanted}") } else { String::new() };
+            into.notes.extend(slowest.map(|it| format!("In {mode} mode{name}: {it}.")));
         }
         let disks = Disks::read(session).await?.since(&disks_at_start);
         into.notes.extend(disks.describe(&session.names()));
@@ -339,22 +335,6 @@ impl Attached<'_> {
     /// Tells of a step that does not belong in the report.
     fn notify(&self, sentence: &str) {
         (self.report)(Update::Notice(sentence));
-    }
-}
-
-fn summarize(reads: &[Read]) -> String {
-    let stale = reads.iter().filter(|read| read.stale).map(|read| read.after);
-    let latest = reads.iter().map(|read| read.after).max().unwrap_or_default().as_secs_f64() * 1e3;
-    let count = format!(
-        "Of the GETs that were delayed by up to {latest:.1} ms, unlike reads right at the acknowledgement, {} of {} were stale",
-        stale.clone().count(),
-        reads.len()
-    );
-    match stale.max().map(|last| last.as_secs_f64() * 1e3) {
-        Some(ms) => {
-            format!("{count}; the last stale one began {ms:.2} ms after the acknowledgement")
-        }
-        None => format!("None of {} GETs delayed by up to {latest:.1} ms was stale", reads.len()),
     }
 }
 

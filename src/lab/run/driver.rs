@@ -53,6 +53,11 @@ pub(in crate::lab) async fn measure(
         clients.preload().await;
         until(bed, deadline, || agree(bed, &placement).then_some(())).await;
         if joiner == Joiner::Returning {
+            if point.has_latecomer {
+                bed.start(last).await?;
+                let joined = || Placement::read(bed).filter(|it| agree(bed, it));
+                until(bed, FORMING_TIME_MAX, joined).await.ok_or(RunError::NotLoaded)?;
+            }
             bed.stop(last).await;
         }
     }

@@ -39,7 +39,7 @@ impl Notes {
         writers.sort_unstable();
         let mut workload = point.config.workload(writers.len(), run);
         let [mut plan, mut reads] = match point.conditions.workload {
-            Some(mix) => mix.divide(&workload),
+            Some(mix) => mix.divide(&workload, point.zipf_ranks),
             None => [workload.plan(), Vec::new()],
         };
         for write in plan.iter_mut().chain(&mut reads) {

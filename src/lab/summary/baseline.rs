@@ -14,9 +14,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::lab::plan::axes::Axes;
-use crate::lab::plan::config::CompareConfig;
+use crate::lab::plan::config::{CompareConfig, Consistency};
 use crate::lab::plan::mix::Mix;
-use crate::lab::plan::point::Point;
+use crate::lab::plan::point::{Joiner, Point};
 use crate::lab::results::finished::{Detail, Measurements, Run};
 use crate::lab::results::result::{RunResult, Summarised, grouped, summarised};
 use crate::lab::results::statistics::{Spread, ratio};
@@ -151,6 +151,23 @@ impl Baseline {
         if is_builtin && profile.ports.lowest().is_some() && self.runs.iter().any(lacks_port) {
             Arc::make_mut(profile).ports = Ports::default();
             notes.push("As in the baseline, each link has its own 1 Gbit/s. Without --baseline, a node's links share one port.");
+        }
+        let details = || self.runs.iter().map(|it| &it.detail);
+        if details().any(|it| it.conditions.has_readers() && it.measures.zipf_ranks.is_none())
+            && point.zipf_ranks.take().is_some()
+        {
+            notes.push("As in the baseline, the hottest keys get more of the load than in YCSB. Without --baseline, they get the same.");
+        }
+        let had_voter = |Run { result, detail, .. }: &Run| {
+            (result.consistency, result.nodes) == (Consistency::Strong, point.configuration.nodes)
+                && detail.conditions.joiner == Some(Joiner::Returning)
+                && detail.measures.voters.is_none_or(|it| it > point.voters())
+        };
+        if point.conditions.joiner == Some(Joiner::Returning)
+            && self.runs.iter().any(had_voter)
+            && std::mem::take(&mut point.has_latecomer)
+        {
+            notes.push("As in the baseline, the returning node votes. Without --baseline it does not, like the new node.");
         }
         notes
     }

@@ -1,13 +1,11 @@
 //! The numbers by which rows are compared.
 
+use crate::lab::format::{bytes, number, share, short};
 use crate::lab::results::convergence;
 use crate::lab::results::inversions::Inversions;
+use crate::lab::results::statistics::Spread;
 use crate::lab::summary::row::{Row, pooled};
 use crate::text::counted;
-use bytesize::ByteSize;
-
-use crate::lab::format::{number, share, short};
-use crate::lab::results::statistics::Spread;
 
 /// A p99 is a finding if it is this many times the median, and long enough for a person to notice.
 const TAIL_FACTOR: f64 = 5.0;
@@ -23,7 +21,11 @@ pub(in crate::lab) struct Metric {
     tail: Option<&'static Metric>,
 }
 
-const fn metric(title: &'static str, unit: &'static str, of: fn(&Row) -> Spread) -> Metric {
+pub(in crate::lab) const fn metric(
+    title: &'static str,
+    unit: &'static str,
+    of: fn(&Row) -> Spread,
+) -> Metric {
     Metric { title, unit, of, theory: |_| None, tail: None }
 }
 
@@ -153,7 +155,7 @@ impl Metric {
         match self.value(row) {
             Some(f64::INFINITY) => "not reached".to_owned(),
             None => "-".to_owned(),
-            Some(bytes) if self.unit == "B" => ByteSize(bytes as u64).display().si().to_string(),
+            Some(count) if self.unit == "B" => bytes(count),
             Some(count) if self.unit == "node" => counted(count as usize, self.unit),
             Some(percent) if self.unit == "%" => format!("{} %", share(percent)),
             Some(0.0) => format!("0 {}", self.unit).trim_end().to_owned(),

@@ -4,7 +4,6 @@ use crate::lab::format::{number, short};
 use crate::lab::results::extras::Measures;
 use crate::lab::summary::row::{Row, split_by};
 use crate::lab::summary::sweep::Swept;
-use crate::lab::summary::workloads;
 use crate::text::counted;
 
 /// The error bound of an attached comparison.
@@ -78,7 +77,8 @@ pub(in crate::lab) fn batching(rows: &[Row]) -> &'static str {
 }
 
 fn load(rows: &[Row]) -> String {
-    workloads::load(rows).unwrap_or_else(|| counted(rows[0].runs[0].result.writes, "write"))
+    let noun = rows[0].totals.conditions.workload.map_or("write", |_| "operation");
+    counted(rows[0].runs[0].operations(), noun)
 }
 
 fn programs(rows: &[Row]) -> Option<String> {

@@ -2,9 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use bytesize::ByteSize;
-
-use crate::lab::format::short;
+use crate::lab::format::bytes;
 use crate::lab::results::availability::Availability;
 use crate::lab::results::footprint::Footprint;
 use crate::lab::results::result::{Percentiles, Verdict};
@@ -44,7 +42,6 @@ impl<'a> Panel<'a> {
     }
 
     pub(in crate::lab) fn lines(&self) -> Vec<Line> {
-        let bytes = |bytes: f64| ByteSize(bytes as u64).display().si().to_string();
         let times = |it: Percentiles| format!("{} / {}", median(it.p50), median(it.p99));
         let part = |line| Line { is_part: true, ..line };
         let has_reads = self.columns[0].0.totals.conditions.counts_reads();
@@ -85,26 +82,6 @@ impl<'a> Panel<'a> {
         lines
     }
 
-    /// What each layout costs and survives.
-    pub(in crate::lab) fn sentences(&self) -> Vec<String> {
-        let sentence = |(row, it): &(&Row, &Footprint)| {
-            format!(
-                "{}: the fullest node holds {} % of the keys, and a write takes {} messages \
-                 besides the rounds{}. {}",
-                it.shape,
-                percent(it.mean().keys_percent_max),
-                short(it.mean().replication_per_write + it.mean().forwarding_per_write),
-                if row.totals.conditions.counts_reads() {
-                    ", including those of reads"
-                } else {
-                    ""
-                },
-                tolerance(&it.availability, row.summary.nodes),
-            )
-        };
-        self.columns.iter().map(sentence).collect()
-    }
-
     /// The shards whose verdict is not ok.
     pub(in crate::lab) fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
@@ -127,24 +104,6 @@ impl<'a> Panel<'a> {
     ) -> Line {
         let cells = self.columns.iter().map(|(row, it)| cell(row, it)).collect();
         Line { label: label.to_owned(), cells, is_part: false }
-    }
-}
-
-/// How many failures cost no key, and what the next one can cost.
-fn tolerance(availability: &[Availability], size: usize) -> String {
-    let Some(first) = availability.iter().find(|it| it.worst_percent < 100.0) else {
-        return "No key was written.".to_owned();
-    };
-    let left = worst(first);
-    match first.failures.saturating_sub(1) {
-        0 => format!("One failure can leave {left} % of the keys available."),
-        safe if first.failures == size => {
-            format!("All keys stay available with any {} down.", nodes(safe))
-        }
-        safe => format!(
-            "All keys stay available with any {} down; one more can leave {left} %.",
-            nodes(safe)
-        ),
     }
 }
 

@@ -5,6 +5,8 @@ use std::path::Path;
 
 use serde::Deserialize;
 
+use super::lecture::{self, Lecture};
+use super::peak;
 use crate::lab::results::finished::Measurements;
 use crate::lab::summary::baseline::FILE_BYTES_MAX;
 use crate::lab::summary::row::Row;
@@ -13,15 +15,27 @@ use crate::text;
 /// The latest version of the JSON and CSV formats. Reports without one have version 1.
 pub(in crate::lab) const FORMAT_VERSION: u32 = 8;
 
-/// The results of one `compare` command.
+/// What `compare --json` writes.
+pub(crate) enum File {
+    Report(Saved),
+    Lecture(Lecture, Vec<Saved>),
+}
+
+pub(crate) enum Saved {
+    Load(Comparison),
+    Peak(peak::Report),
+}
+
+/// The results of a comparison at a fixed rate.
 #[derive(Debug)]
 pub(crate) struct Comparison {
     /// The file that it was read from, if any.
     pub(crate) name: String,
+    pub(crate) question: Option<String>,
     pub(crate) rows: Vec<Row>,
     pub(crate) notes: Vec<String>,
     pub(crate) command: String,
-    pub(in crate::lab) version: String,
+    pub(crate) version: String,
 }
 
 /// Why a file cannot be used as a comparison.
@@ -44,6 +58,7 @@ pub(crate) enum ReadError {
 #[serde(default, expecting = "a JSON object")]
 struct Header {
     format_version: u32,
+    kind: String,
     version: String,
     crossed: Vec<Failure>,
 }
@@ -54,22 +69,43 @@ struct Failure {
     configuration: String,
 }
 
-impl Comparison {
-    /// Reads what `compare --json` wrote.
+impl File {
     pub(crate) fn read(path: &Path) -> Result<Self, ReadError> {
         let json = text::read(path, FILE_BYTES_MAX)?;
-        let Header { format_version, version, crossed } = serde_json::from_str(&json)?;
-        if format_version > FORMAT_VERSION {
-            return Err(ReadError::Newer(format_version));
+        if Header::parse(&json)?.kind != lecture::KIND {
+            return Saved::parse(&json).map(Self::Report);
         }
-        let Measurements { runs, mut notes, command } = serde_json::from_str(&json)?;
+        let lecture: Lecture = serde_json::from_str(&json)?;
+        let reports = Some(lecture.reports()?).filter(|it| !it.is_empty());
+        Ok(Self::Lecture(lecture, reports.ok_or(ReadError::Empty)?))
+    }
+}
+
+impl Saved {
+    pub(super) fn parse(json: &str) -> Result<Self, ReadError> {
+        let Header { kind, version, crossed, .. } = Header::parse(json)?;
+        if kind == peak::KIND {
+            let report: peak::Report = serde_json::from_str(json)?;
+            return (!report.runs.is_empty()).then_some(Self::Peak(report)).ok_or(ReadError::Empty);
+        }
+        let Measurements { runs, mut notes, command, question } = serde_json::from_str(json)?;
         if runs.is_empty() {
             return Err(ReadError::Empty);
         }
         notes.extend(crossed.iter().map(|it| failure(&it.condition, &it.configuration)));
-        let name = text::printable(&path.display().to_string());
         let command = command.unwrap_or_else(|| "(not recorded)".to_owned());
-        Ok(Self { name, rows: Row::group(&runs), notes, command, version })
+        let (name, rows) = (String::new(), Row::group(&runs));
+        Ok(Self::Load(Comparison { name, question, rows, notes, command, version }))
+    }
+}
+
+impl Header {
+    fn parse(json: &str) -> Result<Self, ReadError> {
+        let header: Self = serde_json::from_str(json)?;
+        match header.format_version {
+            ..=FORMAT_VERSION => Ok(header),
+            newer => Err(ReadError::Newer(newer)),
+        }
     }
 }
 

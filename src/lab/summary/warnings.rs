@@ -18,7 +18,8 @@ use crate::protocol::gossip::Peers;
 use crate::text::printable;
 
 pub(in crate::lab) const SATURATED: &str = "machine saturated";
-pub(in crate::lab) const WRONG_DELAY: &str = "The emulated delay is off";
+pub(in crate::lab) const FEW_WRITES: &str = "p99 is only its slowest write";
+const WRONG_DELAY: &str = "The emulated delay is off";
 
 /// With headers, acknowledgements and bursts, this load fills the queue of a shared medium.
 const MEDIUM_PERCENT_MAX: f64 = 60.0;
@@ -98,7 +99,7 @@ pub(in crate::lab) fn of_method(
                 .to_owned()
         }),
         has_few.then(|| {
-            format!("with fewer than {SAMPLES_MIN} writes in a run, p99 is only its slowest write")
+            format!("with fewer than {SAMPLES_MIN} writes in a run, {FEW_WRITES}")
         }),
         lag(summary)
             .filter(|_| lacks_connections(run, summary))

@@ -65,7 +65,7 @@ pub use link::{Cut, DropReason, Fate, Link, LinkState, QUEUE_WAIT_DEFAULT};
 pub(crate) use ports::Ports;
 
 /// The profiles compiled into the program, so that `--profile lan` works anywhere.
-const BUILTIN: [(&str, &str); 8] = [
+const BUILTIN: [(&str, &str); 9] = [
     ("loopback", include_str!("../../../netconfig/loopback.toml")),
     ("lan", include_str!("../../../netconfig/lan.toml")),
     ("wifi", include_str!("../../../netconfig/wifi.toml")),
@@ -74,6 +74,7 @@ const BUILTIN: [(&str, &str); 8] = [
     ("split", include_str!("../../../netconfig/split.toml")),
     ("primary", include_str!("../../../netconfig/primary.toml")),
     ("glomers", include_str!("../../../netconfig/glomers.toml")),
+    ("narrow", include_str!("../../../netconfig/narrow.toml")),
 ];
 
 /// A network: its default link, the links that differ, and when which of them are cut.

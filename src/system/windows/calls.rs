@@ -77,6 +77,11 @@ impl ProcessGroup {
         Ok(Self(job))
     }
 
+    /// A job object removes no files, so the folder is left to its owner.
+    pub(crate) fn with_folder(_folder: &std::path::Path) -> io::Result<Self> {
+        Self::new()
+    }
+
     /// A command for `program`. Pass its process to [`Self::adopt`].
     pub(crate) fn command(&self, program: impl AsRef<OsStr>) -> Command {
         let mut command = Command::new(program);

@@ -29,7 +29,8 @@ fn a_row_that_missed_the_deadline_is_not_the_best() {
         text("--strategies eager+push --fanout 1,4 --profiles wan --writes 20 --deadline 100ms");
     assert!(
         text.contains("fan-out 1 (incomplete)")
-            && text.contains("with fan-out 4 than with fan-out 1"),
+            && text
+                .contains("ms with fan-out 4. The cluster did not finish its work with fan-out 1."),
         "{text}"
     );
 }
@@ -38,11 +39,11 @@ fn a_row_that_missed_the_deadline_is_not_the_best() {
 fn the_answer_names_an_outage_and_no_loser_of_a_tie() {
     assert_says(
         "--runs 1 --writes 40 --down 0,3",
-        "served more clients within 1 s with 0 down than with 3 down (100 against 0 %).",
+        "finish its work with 3 down. Over all runs in strong mode, 40 writes got no acknowledgement.",
     );
     assert_says(
         "--runs 1 --writes 40 --consistency strong --down 3,4",
-        "served within 1 s was 0 % with 3 down or 4 down.",
+        "Result: the cluster did not finish its work with 3 down, nor in 1 other row. Over all runs, 80 writes got no acknowledgement.",
     );
 }
 
@@ -51,15 +52,15 @@ fn the_result_names_the_writes_that_were_left_undone() {
     for (flags, words) in [
         (
             "--strategies push --interval 20ms,1h --deadline 1s",
-            "60 of 60 writes did not reach every node",
+            "60 writes did not reach every node",
         ),
         (
             "--consistency strong --profiles split --rate 5 --deadline 1ms",
-            "of 60 writes were refused",
+            "writes got no acknowledgement",
         ),
         (
             "--shards 3 --profiles split --rate 5 --deadline 1ms --consistency strong",
-            "of 60 writes were refused",
+            "writes got no acknowledgement",
         ),
     ] {
         let text = text(&format!("{flags} --writes 20"));
@@ -200,13 +201,11 @@ fn an_incomplete_row_has_no_ratio() {
 fn classic_rounds_stand_beside_ours_with_a_formula_only_where_it_holds() {
     assert_says(
         "--writes 5 --strategies classic-push,eager+push,push",
-        "times sooner with eager+push than",
+        "push as with eager+push (",
     );
     let slow = text("--writes 5 --strategies classic-push --profiles wan --interval 20ms");
-    let rounds = slow
-        .rsplit("rounds to reach all nodes was ")
-        .next()
-        .and_then(|it| it.split(" with ").next());
+    let rounds =
+        slow.rsplit("number of rounds was ").next().and_then(|it| it.split(" with ").next());
     assert!(rounds.is_some_and(|it| it.parse::<f64>().is_ok()), "{slow}");
 }
 

@@ -4,6 +4,7 @@
 mod experiments;
 mod honesty;
 mod import;
+mod lecture;
 mod peak;
 mod programs;
 mod questions;
@@ -311,7 +312,7 @@ fn short_help_fits_a_screen_and_long_help_has_everything() {
     let help = |words: &[&str]| finish(quorumor().args(words).env("COLUMNS", "100")).stdout;
     let (short, long) = (help(&["-h"]), help(&["--help"]));
     assert!(short.lines().count() <= 24, "{short}");
-    let rows = long.split_once("Usage:").unwrap().1.lines();
+    let rows = long.split_once("Usage:").unwrap().1.lines().filter(|it| !it.starts_with("   "));
     let names = Vec::from_iter(rows.filter_map(|row| row.strip_prefix("  ")?.split(' ').next()));
     assert!(names.len() > 20, "{long}");
     for name in names {

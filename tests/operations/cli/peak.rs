@@ -45,7 +45,7 @@ fn a_saved_report_gives_the_same_page_and_table() {
     let table = run(&format!(
         "compare {SMALL} --threads 1,2 --workload ycsb-c --json a.json --csv a.csv --html b.html"
     ));
-    assert!(table.contains("Result: 2 threads are projected to serve ycsb-c"), "{table}");
+    assert!(table.contains("Result: 2 threads in place of 1 were"), "{table}");
     assert_eq!((run("report a.json"), read("a.html")), (table, read("b.html")));
 
     let mut report: Value = serde_json::from_str(&read("a.json")).unwrap();
@@ -96,7 +96,7 @@ fn flags_that_would_have_no_effect_are_refused() {
 }
 
 #[test]
-fn no_node_outlives_the_command_and_a_dead_node_fails_it() {
+fn no_node_or_folder_outlives_the_command_and_a_dead_node_fails_it() {
     let read = |path: String| fs::read_to_string(path).unwrap_or_default();
     let is_node = |id: &i32| read(format!("/proc/{id}/cmdline")).contains("--ready-file");
     for kills_node in [false, true] {
@@ -118,5 +118,6 @@ fn no_node_outlives_the_command_and_a_dead_node_fails_it() {
         let output = compare.wait_with_output().unwrap();
         assert_eq!(output.status.code(), kills_node.then_some(1), "{output:?}");
         eventually("the nodes' end", || (!nodes.iter().any(is_node)).then_some(()));
+        assert_eq!(fs::read_dir(&folder).unwrap().count(), 0);
     }
 }

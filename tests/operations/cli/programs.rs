@@ -89,7 +89,7 @@ fn wrong_values_are_reported_with_an_example() {
         ("read", "self.values.discard(3)", "is missing at n1."),
         ("broadcast", "reply.update(type='error', code=11, text='busy')", "at n1 got {"),
         ("broadcast", "return", "at n1 got no reply"),
-        ("read", "reply['messages'].append(-1)", "1 node held data that the writes do not explain"),
+        ("read", "reply['messages'].append(-1)", "1 node diverged"),
     ] {
         let (code, _, said) = measure(
             &with_fault(kind, statement),

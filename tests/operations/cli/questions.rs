@@ -198,9 +198,12 @@ fn session_and_majority_lie_between_the_modes() {
 
 #[test]
 fn a_returning_voter_fetches_the_missed_writes_once() {
-    let report = compare("--simulate --missed 3000 --nodes 5 --consistency strong");
+    // Beside shards, the returning node of the replicated layout is a voter.
+    let report =
+        compare("--simulate --missed 3000 --nodes 5 --mode strong --shards 2 --replicas 1");
+    assert_eq!(column(&report, "/voters")[0], 5.0);
     let bytes = column(&report, "/catch_up_bytes");
-    assert!(bytes[0] < 1.5 * bytes[1], "returning and new: {bytes:?}");
+    assert!(bytes[0] < 1.5 * bytes[2], "returning and new: {bytes:?}");
 }
 
 #[test]

@@ -89,8 +89,7 @@ fn the_share_of_conflicts_is_shown_where_writes_lost() {
     let flags = "--simulate --profiles split --nodes 3 --keys 2 --writes 100 --rate 25";
     let share = format!("{:.2}", compare(flags)["runs"][0]["conflicts"].as_f64().expect("a count"));
     let words = format!("compare --runs 1 --strategies eager+push-pull {flags}");
-    let sentence =
-        format!("Conflicts discarded {share} % of the writes (eventual), and none in strong mode.");
+    let sentence = format!("Conflicts discarded {share} % of the writes in eventual mode.");
     let text = output(&words, &["--short"]);
     assert!(text.contains("in 1s conflicts") && text.contains(&format!(" {share}% ")), "{text}");
     assert!(text.replace('\n', " ").contains(&sentence), "{text}");
@@ -98,7 +97,7 @@ fn the_share_of_conflicts_is_shown_where_writes_lost() {
     let screen = page.split("<details").next().expect("a first screen");
     assert!(screen.contains("<th>Conflicts") && screen.contains(&sentence), "{screen}");
     let clocks = output(&words, &["--short", "--clock=lamport,hybrid"]);
-    assert!(clocks.contains("conflicts") && clocks.lines().all(|it| it.len() <= 80), "{clocks}");
+    assert!(clocks.contains("Conflicts\n") && clocks.lines().all(|it| it.len() <= 80), "{clocks}");
     let calm =
         output("compare --simulate --profiles lan --nodes 3 --writes 5 --runs 1 --short", &[]);
     assert!(!calm.to_lowercase().contains("conflicts"), "{calm}");

@@ -14,14 +14,9 @@ fn each_number_of_voters_survives_a_minority() {
         let report = compare(&format!("--simulate --voters 3 --writes 20 {flags}"));
         assert_eq!(column(&report, "/acked"), served[0]);
     }
-    // In one of these runs the failed node holds no shard, so the ranges overlap.
-    assert_says(
-        "--shards 4 --down 0,1 --consistency strong --writes 20 --runs 2",
-        "With 1 down, the share of clients served within 1 s had no clear winner",
-    );
     assert_says(
         "--shards 12 --down 0,1 --consistency strong --writes 40 --runs 2",
-        "more clients within 1 s with layout replicated or layout both than with layout partitioned",
+        "Note on strong, 1 down, partitioned: ",
     );
     let real = compare("--voters 7 --down 3,4 --writes 20");
     assert_eq!(
@@ -46,9 +41,11 @@ fn an_outage_in_some_runs_lowers_the_share() {
     assert!(share > 50.0 && share < 100.0, "the median run would hide it: {down:?}");
     assert_eq!(report["configurations"][0]["served_percent"], share);
     let text = text(flags);
-    for words in
-        [&format!(" {share:.1} "), "3/5", &format!("{} of 100 writes were refused", 100.0 - share)]
-    {
+    for words in [
+        &format!(" {share:.1} "),
+        "3/5",
+        &format!("runs, {} writes got no acknowledgement", 100.0 - share),
+    ] {
         assert!(text.contains(words), "no {words:?} in {text}");
     }
 }
@@ -68,9 +65,8 @@ fn each_primary_fails_in_its_turn() {
 #[test]
 fn the_farthest_node_of_a_line_or_ring_is_so_many_hops_away() {
     let text = text("--profiles glomers --nodes 6 --topology line,ring --writes 100 --keys 100000");
-    let words =
-        "1.3 times sooner with ring than with line (300 against 400 ms; theory 300 and 400)";
-    assert!(text.contains(words), "{text}");
+    let words = "1.3 times as high with line as with ring (400 against 300 ms)";
+    assert!(text.contains(words) && text.contains("400 ms (theory 400)"), "{text}");
 }
 
 #[test]

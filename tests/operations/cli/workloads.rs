@@ -37,13 +37,13 @@ fn a_read_costs_the_round_trips_and_messages_of_its_place() {
     assert_eq!(beyond_idle, [4.0, 4.0, 6.0, 0.0]);
     let waits =
         "20.0 ms at the primary, 20.0 ms at a backup, 40.0 ms at a non-voter and 0 ms locally";
-    assert_page_has(&report, &["<h1>Where do reads go?", waits]);
+    assert_page_has(&report, &["<h1>Where do reads go", waits]);
 }
 
 #[test]
 fn only_local_reads_are_stale_in_every_layout_and_with_a_voter_down() {
     for flags in ["primary,backup,non-voter --down 1", "backup --shards 2"] {
-        let report = on_even_links(&format!("--mode strong --writes 12 --read-at local,{flags}"));
+        let report = on_even_links(&format!("reads --writes 12 --read-at local,{flags}"));
         let mut stale = 0;
         for run in report["runs"].as_array().expect("runs") {
             assert_eq!(run["stale_reads"]["reads"], 12, "{flags}");

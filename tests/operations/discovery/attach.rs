@@ -149,7 +149,7 @@ fn one_way_delay_is_measured_with_clocks_minutes_apart() {
     );
     assert!((35.0..10_000.0).contains(&median), "{median} ms");
     assert!(number(&report["runs"][0]["clock_error_ms"]) >= 72.0);
-    assert!(report["notes"].to_string().contains("the last stale one began"));
+    assert!(!report["notes"].to_string().contains("stale"), "a second rate of stale reads");
     assert_eq!(world.status("ada")["strong"]["epoch"], 0);
     assert_restored(&world, &NAMES[..3], "eventual");
 }

@@ -4,16 +4,17 @@ use super::Figure;
 use super::axis::Axis;
 use super::chart::{Chart, HALF, Mark, Pen, THIRD, WIDE};
 use super::graph::Drawing;
+use crate::lab::questions::view::{Curve, Plot, View};
 use crate::lab::results::plots::outages;
 use crate::lab::summary::criteria::{self, Metric};
-use crate::lab::summary::question::{Curve, Question, Topic};
 use crate::lab::summary::row::Row;
 use crate::lab::summary::sweep::Swept;
 
+#[derive(Default)]
 pub(super) struct Answer {
     pub(super) title: String,
-    /// The paragraphs of the answer; empty in all but the first question of a comparison.
-    pub(super) text: [String; 2],
+    /// Empty in all but the first view of a comparison.
+    pub(super) text: String,
     pub(super) note: String,
     /// The columns and rows of a bar chart, and curves with their key.
     pub(super) columns: Vec<Column>,
@@ -50,36 +51,38 @@ pub(super) struct Column {
 }
 
 impl Answer {
-    pub(super) fn new(
-        tag: &str,
-        question: &Question<'_>,
-        text: [String; 2],
-        pen: impl Fn(&Row) -> Pen,
-    ) -> Self {
-        let (mut bars, mut keys, mut figures) = (Vec::new(), Vec::new(), Vec::new());
+    pub(super) fn new(tag: &str, view: &View<'_>, text: &str, pen: impl Fn(&Row) -> Pen) -> Self {
         let columns: Vec<_> =
-            question.metrics().into_iter().map(|it| Column::new(it, &question.rows)).collect();
-        if let Some(axis) = question.axis() {
-            let (labels, curves): (Vec<_>, Vec<_>) = question.curves(axis).into_iter().unzip();
-            keys = labels.into_iter().zip((0..).map(Pen)).collect();
-            figures = sweep(axis, &curves, question.counts_rounds());
-        } else {
-            let row = |row: &&Row| BarRow {
-                label: question.name(row),
-                pen: pen(row),
-                graph: Drawing::of(row).filter(|_| question.topic != Topic::Programs),
-                bars: columns.iter().map(|column| column.bar(row)).collect(),
-            };
-            bars = question.rows.iter().map(row).collect();
-        }
-        if question.topic == Topic::Fault {
-            let hit = question.rows.iter().filter(|row| row.totals.conditions.faults.is_some());
-            keys = hit.map(|row| (question.name(row), pen(row))).collect();
-            figures.push(waits(&question.rows, pen));
-        }
-        let text = text.map(|it| it.replace(" %", "\u{a0}%"));
-        let title = format!("{tag}{}", question.title());
-        Self { title, text, note: question.note(), columns, bars, keys, figures }
+            view.metrics().into_iter().map(|it| Column::new(it, &view.rows)).collect();
+        let curves = view.topic.axis().into_iter().flat_map(|axis| view.curves(axis));
+        let (labels, curves): (Vec<_>, Vec<_>) = curves.unzip();
+        let mut keys = Vec::from_iter(labels.into_iter().zip((0..).map(Pen)));
+        let figures = match view.topic.plot {
+            Plot::Bars => Vec::new(),
+            Plot::Waits => {
+                let hit = view.rows.iter().filter(|row| row.totals.conditions.faults.is_some());
+                keys.extend(hit.map(|row| (view.name(row), pen(row))));
+                vec![waits(&view.rows, &pen)]
+            }
+            Plot::Curves(axis, metrics) => sweep(axis, &curves, metrics),
+            Plot::Bounded(metric, bounds) => vec![bounded(&curves, metric, bounds, &mut keys)],
+        };
+        let has_programs = view.rows.iter().any(|it| it.totals.conditions.program.is_some());
+        let row = |row: &&Row| BarRow {
+            label: view.name(row),
+            pen: pen(row),
+            graph: Drawing::of(row).filter(|_| !has_programs),
+            bars: columns.iter().map(|column| column.bar(row)).collect(),
+        };
+        let bars = view.rows.iter().filter(|_| curves.is_empty()).map(row).collect();
+        let (title, text) = (format!("{tag}{}", view.title()), text.replace(" %", "\u{a0}%"));
+        Self { title, text, note: view.note(), columns, bars, keys, figures }
+    }
+
+    /// Drops the bars if there are curves.
+    pub(super) fn with_one_chart(mut self) -> Self {
+        self.bars.retain(|_| self.figures.is_empty());
+        self
     }
 }
 
@@ -113,7 +116,7 @@ impl Column {
 }
 
 /// Time and cost against a swept value.
-fn sweep(axis: Swept, curves: &[Curve<'_>], counts_rounds: bool) -> Vec<Figure> {
+fn sweep(axis: Swept, curves: &[Curve<'_>], metrics: &[Metric]) -> Vec<Figure> {
     let values: Vec<_> = curves.iter().flatten().map(|(value, _)| *value).collect();
     let highest = |values: &[f64]| values.iter().copied().fold(0.0, f64::max);
     let x = match axis {
@@ -122,9 +125,7 @@ fn sweep(axis: Swept, curves: &[Curve<'_>], counts_rounds: bool) -> Vec<Figure> 
     };
     let x = x.ticked_at(values);
     let rows = || curves.iter().flatten().map(|(_, row)| *row);
-    // Two or four figures stand in pairs.
-    let size =
-        if matches!(axis, Swept::Missed | Swept::Down) || counts_rounds { HALF } else { THIRD };
+    let size = if metrics.len() == 3 { THIRD } else { HALF };
     let figure = |metric: Metric, y: &'static str, is_log: bool| {
         let (mut chart, mut caption) =
             (medians(curves, metric), "Vertical lines span the runs.".to_owned());
@@ -150,27 +151,39 @@ fn sweep(axis: Swept, curves: &[Curve<'_>], counts_rounds: bool) -> Vec<Figure> 
         let y = if is_log { Axis::log(y, &values) } else { Axis::linear(y, highest(&values)) };
         Figure { title: metric.title, caption, svg: chart.svg(size, x.clone(), y) }
     };
-    let (ms, bytes) = ("ms (log scale)", "Bytes (log scale)");
-    if axis == Swept::Missed {
-        return vec![
-            figure(criteria::CATCH_UP, ms, true),
-            figure(criteria::CATCH_UP_BYTES, bytes, true),
-        ];
+    let measured = metrics.iter().filter(|it| rows().any(|row| it.value(row).is_some()));
+    let grows = matches!(axis, Swept::Nodes | Swept::Missed);
+    let figures = measured.map(|&metric| match metric.unit {
+        "ms" => figure(metric, "ms (log scale)", true),
+        "%" => figure(metric, "%", false),
+        "B" => figure(metric, if grows { "Bytes (log scale)" } else { "Bytes" }, grows),
+        _ if metric.title == criteria::ROUNDS.title => figure(metric, "Rounds", false),
+        _ => figure(metric, if grows { "Messages (log scale)" } else { "Messages" }, grows),
+    });
+    figures.collect()
+}
+
+/// A time by the number of peers. Adds a key for each of the calculated `bounds`.
+fn bounded(
+    curves: &[Curve<'_>],
+    metric: Metric,
+    bounds: &[Metric],
+    keys: &mut Vec<(String, Pen)>,
+) -> Figure {
+    let mut chart = medians(curves, metric);
+    for bound in bounds {
+        let lines = curves.iter().map(|it| points(it, |row| (bound.of)(row).median));
+        let (lines, pen) = (Vec::from_iter(lines.filter(|it| !it.is_empty())), Pen(keys.len()));
+        keys.extend(lines.first().map(|_| (bound.title.to_owned(), pen)));
+        for line in lines {
+            chart.add(Mark::Markers(pen), line.last().copied().into_iter().collect());
+            chart.add(Mark::Dashed(pen), line);
+        }
     }
-    let is_size = axis == Swept::Nodes;
-    let mut figures = Vec::new();
-    figures.extend((axis == Swept::Down).then(|| figure(criteria::AVAILABLE, "%", false)));
-    figures.extend(counts_rounds.then(|| figure(criteria::ROUNDS, "Rounds", false)));
-    figures.push(figure(criteria::TO_ALL, ms, true));
-    if rows().any(|row| criteria::MESSAGES.value(row).is_some()) {
-        figures.push(figure(
-            criteria::MESSAGES,
-            if is_size { "Messages (log scale)" } else { "Messages" },
-            is_size,
-        ));
-        figures.push(figure(criteria::BYTES, if is_size { bytes } else { "Bytes" }, is_size));
-    }
-    figures
+    let (peers, times) = chart.values();
+    let x = Axis::linear("Peers, with the writer", peers.iter().copied().fold(0.0, f64::max));
+    let svg = chart.svg(HALF, x.ticked_at(peers), Axis::log("ms (log scale)", &times));
+    Figure { title: metric.title, caption: "Dashed: calculated.".to_owned(), svg }
 }
 
 /// The writers' waits during the first run, with the faults.

@@ -8,9 +8,10 @@ mod axis;
 mod chart;
 mod curves;
 mod graph;
+pub(crate) mod handout;
 mod lanes;
 mod layouts;
-pub(crate) mod peak;
+mod scaling;
 mod standalone;
 
 use askama::Template;
@@ -18,15 +19,14 @@ use askama::Template;
 use self::answer::Answer;
 use self::chart::Pen;
 use crate::lab::output::report::definitions;
+use crate::lab::questions::choice::Findings;
 use crate::lab::results::footprint::PLOTTED_RUNS_MAX;
 use crate::lab::results::plots::Plots;
 use crate::lab::summary::criteria::{median, range};
-use crate::lab::summary::panel::Panel;
-use crate::lab::summary::question::Question;
+use crate::lab::summary::method;
 use crate::lab::summary::ratios::Ratios;
 use crate::lab::summary::row::{Row, all_caveats, split_by};
 use crate::lab::summary::saved::Comparison;
-use crate::lab::summary::{method, sentence};
 use crate::text::printable;
 
 /// The report of one comparison, or of two side by side.
@@ -62,9 +62,11 @@ fn with_page<T>(comparisons: &[Comparison], use_page: impl FnOnce(&Page<'_>) -> 
         series.iter().find(|one| std::ptr::eq(one.row, row)).map_or(Pen::BLACK, |one| one.pen)
     };
     let answers = sources.iter().flat_map(|source| {
-        let questions = Question::all(&source.comparison.rows).into_iter();
-        let mut text = sentence::answer(&source.comparison.rows).map(|it| it.join(" "));
-        questions.map(move |it| Answer::new(source.tag, &it, std::mem::take(&mut text), pen))
+        let Comparison { rows, question, .. } = source.comparison;
+        let Findings { mut text, views } = Findings::of(rows, question.as_deref());
+        views
+            .into_iter()
+            .map(move |it| Answer::new(source.tag, &it, &std::mem::take(&mut text), pen))
     });
     let page = Page {
         answers: answers.collect(),
@@ -107,8 +109,6 @@ struct Source<'a> {
     comparison: &'a Comparison,
     tag: &'static str,
     method: String,
-    /// A heading and its sentences for each comparison of layouts.
-    findings: Vec<(String, Vec<String>)>,
     notes: Vec<String>,
 }
 
@@ -136,14 +136,12 @@ struct Figure {
 impl<'a> Source<'a> {
     fn new(comparison: &'a Comparison, tag: &'static str) -> Self {
         let rows = &comparison.rows;
-        let of_layouts = |it: &Panel<'_>| (format!("Result ({}):", it.title), it.sentences());
-        let findings = Panel::all(rows).iter().map(of_layouts).collect();
         let mut notes = [comparison.notes.clone(), all_caveats(rows)].concat();
         notes.extend(method::clock_error(rows));
         if rows.iter().all(|row| row.runs[0].detail.plots.is_none()) {
             notes.push(NO_PLOTS.to_owned());
         }
-        Self { comparison, tag, method: method::method(rows).unwrap_or_default(), findings, notes }
+        Self { comparison, tag, method: method::method(rows).unwrap_or_default(), notes }
     }
 }
 

@@ -35,8 +35,7 @@ impl Delays {
         }
         let ((peer, peer_ms), ((from, to), link_ms)) = (slowest(by_peer)?, slowest(self.0)?);
         Some(format!(
-            "slowest peer {} ({peer_ms:.2} ms), slowest link {} to {} ({link_ms:.2} ms), by median \
-             time from issue to visible",
+            "slowest peer {} ({peer_ms:.2} ms), link {} to {} ({link_ms:.2} ms)",
             names[peer], names[from], names[to]
         ))
     }

@@ -4,15 +4,16 @@
 //! of the busiest thread gives a projection for a core per thread. `tests/bench/projection.py` checks that projection.
 
 mod clients;
+mod cpu;
 mod nodes;
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::thread::{self, ScopedJoinHandle};
 use std::time::{Duration, Instant};
 
 use self::clients::{Client, Connection, failed};
+use self::cpu::Reading;
 use self::nodes::Nodes;
 use crate::lab::error::LINKING_TIME_MAX;
 use crate::lab::plan::peak::{Load, Routes, Setup};
@@ -26,7 +27,7 @@ const CONNECTIONS: usize = 48;
 const CLIENT_THREADS: [usize; 6] = [8, 6, 4, 3, 2, 1];
 
 /// The writes whose convergence is timed. Each has its own thread, so that a slow one delays no other.
-pub(in crate::lab) const PROBES: u32 = 40;
+const PROBES: u32 = 40;
 
 /// What the clients saw.
 struct Served {
@@ -54,12 +55,13 @@ fn measure_on(nodes: &Nodes, routes: &Routes, setup: Setup, load: &Load) -> Resu
     if !nodes.agree_by(Instant::now() + LINKING_TIME_MAX)? {
         return Err("the keys did not reach all replicas before the load: lower --keys".to_owned());
     }
-    let before = nodes.thread_nanos();
+    let before = Reading::take(nodes.ids());
     let Served { reads, writes, duration, ended, convergence_ms } =
         apply(&addresses, routes, setup, load)?;
     // Replication that lags behind the load is part of its cost.
     let replicas_equal = nodes.agree_by(ended + load.deadline)?;
-    let busiest_thread_seconds = busiest_seconds(&before, &nodes.thread_nanos());
+    let cpu = Reading::take(nodes.ids()).zip(before);
+    let busiest_thread_seconds = cpu.as_ref().and_then(|(now, before)| now.busiest_seconds(before));
     let (operations, seconds) = ((reads + writes) as f64, duration.as_secs_f64());
     Ok(Run {
         setup,
@@ -71,6 +73,7 @@ fn measure_on(nodes: &Nodes, routes: &Routes, setup: Setup, load: &Load) -> Resu
         projected_ops_per_second: busiest_thread_seconds.map(|it| operations / it),
         convergence_ms,
         replicas_equal,
+        others_percent: cpu.and_then(|(now, before)| now.others_percent(&before)),
     })
 }
 
@@ -122,24 +125,4 @@ fn apply(
 
 fn join<T>(threads: Vec<ScopedJoinHandle<'_, Result<T, String>>>) -> Result<Vec<T>, String> {
     threads.into_iter().map(|it| it.join().expect("clients return their errors")).collect()
-}
-
-/// The most CPU time that one thread took between two readings, if the system counts it.
-fn busiest_seconds(before: &BTreeMap<u64, u64>, after: &BTreeMap<u64, u64>) -> Option<f64> {
-    let spent = after.iter().map(|(id, nanos)| nanos.saturating_sub(*before.get(id).unwrap_or(&0)));
-    spent.max().filter(|nanos| *nanos > 0).map(|nanos| nanos as f64 / 1e9)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_busiest_thread_is_the_one_that_ran_most_during_the_load() {
-        let before = BTreeMap::from([(1, 9_000_000_000), (2, 250_000_000), (3, 7)]);
-        let after = BTreeMap::from([(1, 9_100_000_000), (2, 750_000_000), (4, 300_000_000)]);
-        assert_eq!(busiest_seconds(&before, &after), Some(0.5));
-        assert_eq!(busiest_seconds(&before, &before), None);
-        assert_eq!(busiest_seconds(&BTreeMap::new(), &BTreeMap::new()), None);
-    }
 }

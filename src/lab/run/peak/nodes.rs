@@ -1,6 +1,5 @@
 //! A cluster of `quorumor node` processes on loopback, in memory. They end with this process, however it ends.
 
-use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::net::SocketAddr;
@@ -19,7 +18,7 @@ use crate::lab::plan::config::Consistency;
 use crate::lab::plan::peak::{Routes, Setup};
 use crate::protocol::config::VOTERS_DEFAULT;
 use crate::server::ShardsStatus;
-use crate::system::{self, ProcessGroup};
+use crate::system::ProcessGroup;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -41,7 +40,7 @@ struct Addresses {
 impl Nodes {
     /// No nodes yet. They will keep their ready files and error output in `folder`.
     pub(super) fn new(folder: &Path) -> io::Result<Self> {
-        let (group, folder) = (ProcessGroup::new()?, folder.to_owned());
+        let (group, folder) = (ProcessGroup::with_folder(folder)?, folder.to_owned());
         Ok(Self { group, folder, processes: Vec::new(), addresses: Vec::new() })
     }
 
@@ -93,10 +92,8 @@ impl Nodes {
         Ok(true)
     }
 
-    /// The CPU time of every thread of every node, by thread id. It is empty where the system does not tell.
-    pub(super) fn thread_nanos(&self) -> BTreeMap<u64, u64> {
-        let threads = self.processes.iter().flat_map(|it| system::thread_nanos(it.id()));
-        threads.map(|(thread, [ran, _])| (thread, ran)).collect()
+    pub(super) fn ids(&self) -> impl Iterator<Item = u32> {
+        self.processes.iter().map(Child::id)
     }
 
     /// Fails if a node has ended, with the last line of its error output.

@@ -51,6 +51,7 @@ pub(super) async fn run(
         clients.step(Duration::MAX).await?;
     }
     clients.history.messages = clients.requests.network.costs.messages;
+    clients.history.mistakes = clients.requests.mistakes.into_values().collect();
     clients.history.warnings = clients.requests.warnings.into_values().collect();
     Ok(clients.history)
 }

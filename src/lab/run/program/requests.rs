@@ -28,7 +28,8 @@ pub(super) struct Requests<'a, T> {
     open: BTreeMap<u64, Request<T>>,
     /// The kinds of request that some node has answered.
     answered: BTreeSet<&'static str>,
-    /// What Maelstrom would reject, once for each kind of request.
+    /// The numbers and the unknown fields that Maelstrom would reject, once for each kind of request.
+    pub(super) mistakes: BTreeMap<&'static str, String>,
     pub(super) warnings: BTreeMap<&'static str, String>,
 }
 
@@ -53,12 +54,16 @@ impl<'a, T> Requests<'a, T> {
         let mut first = Requests::new(network, patience, remedy);
         first.ask_all("init", |node| json!({ "node_id": names[node], "node_ids": names })).await?;
         first.ask_all("topology", |_| json!({ "topology": topology })).await?;
-        Ok(Self { warnings: first.warnings, ..Self::new(first.network, patience, remedy) })
+        Ok(Self {
+            mistakes: first.mistakes,
+            warnings: first.warnings,
+            ..Self::new(first.network, patience, remedy)
+        })
     }
 
     fn new(network: Network<'a>, patience: Duration, remedy: &'static str) -> Self {
-        let (open, answered, warnings) = Default::default();
-        Self { network, patience, remedy, open, answered, warnings }
+        let (open, answered, mistakes, warnings) = Default::default();
+        Self { network, patience, remedy, open, answered, mistakes, warnings }
     }
 
     pub(super) fn send(&mut self, purpose: T, kind: &'static str, node: usize, mut body: Value) {
@@ -89,6 +94,7 @@ impl<'a, T> Requests<'a, T> {
         let request = reply["in_reply_to"].as_f64().and_then(|id| self.open.remove(&(id as u64)));
         if let Some(Request { kind, .. }) = request {
             self.answered.insert(kind);
+            self.mistakes.extend(wrong_number(kind, &reply).map(|it| (kind, it)));
             self.warnings.extend(unknown_fields(kind, &reply).map(|it| (kind, it)));
         }
         Ok(request.map(|it| (it, Some(reply))))
@@ -178,6 +184,17 @@ fn unknown_fields(kind: &str, reply: &Value) -> Option<String> {
     })
 }
 
+/// In Maelstrom 1.0 differs from 1, and the schemas take no null for a `msg_id`.
+fn wrong_number(kind: &str, reply: &Value) -> Option<String> {
+    let ids = ["in_reply_to", "msg_id"].into_iter().filter_map(|it| Some((it, reply.get(it)?)));
+    let checked = ids.filter(|it| it.0 != "msg_id" || kind != "init" && !is_error(reply));
+    let values = reply["messages"].as_array().into_iter().flatten().filter(|it| it.is_number());
+    let mut all = checked.chain(values.map(|it| ("messages", it)));
+    let (field, value) = all.find(|(_, it)| !it.is_i64() && !it.is_u64())?;
+    let value = excerpt(value.to_string().as_bytes());
+    Some(format!("Maelstrom rejects {value} in {field} of {kind}_ok: print an integer"))
+}
+
 pub(super) fn is_error(reply: &Value) -> bool {
     reply["type"] == "error"
 }
@@ -190,6 +207,21 @@ pub(super) fn write_number(value: &Value) -> Option<usize> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn ids_and_values_must_be_integers() {
+        for (kind, reply, wrong) in [
+            ("read", json!({"msg_id": 0, "in_reply_to": 2, "messages": [1]}), None),
+            ("read", json!({"in_reply_to": 2, "messages": [1, 2.0]}), Some("2.0 in messages")),
+            ("broadcast", json!({"msg_id": null, "in_reply_to": 2}), Some("null in msg_id")),
+            ("topology", json!({"msg_id": "1", "in_reply_to": 2}), Some("in msg_id")),
+            ("init", json!({"msg_id": null, "in_reply_to": 2}), None),
+            ("init", json!({"in_reply_to": 2.0}), Some("2.0 in in_reply_to")),
+        ] {
+            let found = wrong_number(kind, &reply).map(|it| it.contains(wrong.unwrap_or("")));
+            assert_eq!(found, wrong.map(|_| true), "{reply}");
+        }
+    }
 
     #[test]
     fn only_fields_outside_maelstroms_schemas_are_named() {

@@ -1,9 +1,8 @@
 //! Strings, and the numbers in them.
 //!
-//! A string is the cell of its whole key. INCR in eventual mode does not write it: every origin has a
+//! A string is the cell of its whole key. INCR does not usually write it: every origin has a
 //! cell with the sum of what it has added since the string was set, and what shows is the string plus
-//! these sums. So increments at different peers add up, and a SET resets them. In strong mode INCR
-//! writes the string.
+//! these sums. So increments at different peers add up, and a SET resets them.
 
 use std::ops::Range;
 

@@ -1,0 +1,98 @@
+//! `compare lecture`: asks every question in turn, and writes one page.
+
+use std::io;
+
+use futures_lite::{StreamExt, future};
+
+use super::{COLUMNS_USUAL, Options, check_outputs, load, named, peak, write_outputs};
+use crate::cli::Exit;
+use crate::cli::exit::json_text;
+use crate::lab::output::brief;
+use crate::lab::output::html::handout;
+use crate::lab::output::report::Outcome;
+use crate::lab::questions::{LECTURE, Question};
+use crate::lab::summary::lecture::Lecture;
+use crate::system::{Signal, Signals};
+
+/// The flags that suit every question.
+const FLAGS: [&str; 8] = ["html", "json", "simulate", "runs", "seed", "deadline", "quick", "short"];
+
+pub(super) async fn run(options: &Options) -> Exit {
+    if let Err(error) = check(options) {
+        return Exit::Usage.because(error);
+    }
+    let mut signals = match Signals::new([Signal::Int, Signal::Term]) {
+        Ok(signals) => signals,
+        Err(error) => return Exit::Failed.because(error),
+    };
+    let (mut lecture, mut errors, mut has_converged) = (Lecture::new(), Vec::new(), true);
+    let (left_out, asked): (Vec<_>, Vec<_>) =
+        LECTURE.into_iter().partition(|it| it.is_peak() && options.args.simulate);
+    if !left_out.is_empty() {
+        lecture
+            .notes
+            .push(format!("Left out, as a simulation has no CPU time: {}.", names(&left_out)));
+    }
+    eprintln!("Each question takes up to 2 minutes. Ctrl-C keeps the finished ones.");
+    for (at, question) in asked.iter().enumerate() {
+        eprintln!("{}/{} {}: {}", at + 1, asked.len(), question.name, question.title());
+        let answered = Box::pin(ask(question, options)).await.map(|(json, is_ok)| {
+            lecture.add(json);
+            has_converged &= is_ok;
+        });
+        let open = &asked[at + usize::from(answered.is_ok())..];
+        if future::poll_once(signals.next()).await.is_some() && !open.is_empty() {
+            errors.push(format!("The lecture was interrupted. Missing: {}.", names(open)));
+            break;
+        }
+        errors.extend(answered.err().map(|why| format!("Missing: {}. {why}.", question.name)));
+    }
+    lecture.notes.extend(errors.iter().cloned());
+    match write(options, &lecture) {
+        Err(error) => Exit::Failed.because(error),
+        Ok(_) if !errors.is_empty() => Exit::Failed.because(errors.join("\n")),
+        Ok(printed) if has_converged => printed,
+        Ok(_) => Exit::NotConverged.because("a question did not converge; see its answer"),
+    }
+}
+
+fn check(options: &Options) -> Result<(), String> {
+    if let Some(flag) = options.flags().find(|it| !FLAGS.contains(it)) {
+        let flags = FLAGS.join(", --");
+        return Err(format!("lecture takes only --{flags}. Use --{flag} with a single question"));
+    }
+    super::Plan::of(options, None)?;
+    check_outputs(options)
+}
+
+/// The JSON report of a question that has finished, and whether it converged.
+async fn ask(question: &Question, typed: &Options) -> Result<(String, bool), String> {
+    let options = named::with_defaults(question, typed)?;
+    if question.is_peak() {
+        let report = peak::measure(&options).await?;
+        return report.error.clone().map_or(Ok((json_text(&report), report.has_converged())), Err);
+    }
+    match load::measure(&options).await {
+        Ok((report, None)) => Ok((report.json(), report.outcome() == Outcome::Ok)),
+        Ok((_, Some((_, error)))) | Err((_, error)) => Err(error),
+    }
+}
+
+/// Without any answer, earlier files stay as they are.
+fn write(options: &Options, lecture: &Lecture) -> Result<Exit, String> {
+    let reports = lecture.reports().map_err(|it| it.to_string())?;
+    if reports.is_empty() {
+        return Ok(Exit::Failed);
+    }
+    write_outputs(
+        options,
+        &|columns| brief::lecture(lecture, &reports, columns.unwrap_or(COLUMNS_USUAL)),
+        &|| json_text(lecture),
+        &|_| Err(io::ErrorKind::Unsupported.into()),
+        &|| handout::lecture(lecture, &reports),
+    )
+}
+
+fn names(questions: &[&Question]) -> String {
+    Vec::from_iter(questions.iter().map(|it| it.name)).join(", ")
+}

@@ -1,0 +1,80 @@
+//! A comparison at a fixed rate of writes: makes its runs and writes its report.
+
+use super::runs::export_failed;
+use super::{
+    COLUMNS_USUAL, Options, Plan, UNOPTIMISED, attach, check_outputs, runs, write_outputs,
+};
+use crate::cli::Exit;
+use crate::cli::exit::with_sources;
+use crate::lab::output::export::Export;
+use crate::lab::output::html;
+use crate::lab::output::report::{Outcome, Report};
+use crate::lab::results::finished::Measurements;
+use crate::lab::summary::baseline::Baseline;
+use crate::lab::summary::saved::Comparison;
+
+type Failure = (Exit, String);
+
+pub(super) async fn run(options: &Options) -> Exit {
+    let (report, failed) = match measure(options).await {
+        Ok(measured) => measured,
+        Err((exit, error)) => return exit.because(error),
+    };
+    match (write_report(options, &report), failed, report.outcome()) {
+        (Err(error), ..) => Exit::Failed.because(error),
+        (_, Some((exit, error)), _) => {
+            exit.because(format!("{error}\nThe table shows the completed runs."))
+        }
+        (Ok(written), _, Outcome::Ok) => written,
+        (.., Outcome::Failed) => Exit::NotConverged,
+        (.., Outcome::TooFewSamples) => Exit::TooFewSamples,
+    }
+}
+
+/// The report of at least one run, and why it is incomplete.
+pub(super) async fn measure(options: &Options) -> Result<(Report, Option<Failure>), Failure> {
+    let (args, usage) = (&options.args, |error| (Exit::Usage, error));
+    let baseline = args.baseline.as_deref().map(Baseline::read).transpose();
+    let baseline = baseline.map_err(|it| usage(with_sources(&it)))?;
+    let mut plan =
+        Plan::of(options, baseline.as_ref()).map_err(|it| usage(options.explain(&it)))?;
+    check_outputs(options).map_err(usage)?;
+    let export = options.more.export.as_deref().map(Export::create).transpose();
+    let mut export = export.map_err(|it| usage(export_failed(it)))?;
+
+    let mut measured =
+        Measurements { question: options.more.question.clone(), ..Measurements::default() };
+    let mut failed = match options.endpoint() {
+        Some(endpoint) => attach::measure(&endpoint, &mut plan, &mut measured).await.err(),
+        None => runs::measure(&plan, baseline.as_ref(), &mut measured, export.as_mut())
+            .await
+            .err()
+            .map(|error| (Exit::Failed, error)),
+    };
+    if let Some(failure) = failed.take_if(|_| measured.runs.is_empty()) {
+        return Err(failure);
+    }
+    measured.command.iter_mut().for_each(|it| options.name_command(it));
+    if cfg!(debug_assertions) && !args.simulate {
+        measured.notes.push(UNOPTIMISED.into());
+    }
+    if failed.is_some() {
+        measured.notes.push("The comparison is incomplete; only completed runs are shown.".into());
+    }
+    let exported = measured.runs.iter_mut().try_for_each(|run| Export::take(export.as_mut(), run));
+    let report = Report::of(&plan.config, measured, &args.fail_if, baseline.as_ref());
+    let exported = exported.and(export.map_or(Ok(()), |it| it.finish(&Comparison::of(&report))));
+    Ok((report, failed.or(exported.err().map(|it| (Exit::Failed, export_failed(it))))))
+}
+
+fn write_report(options: &Options, report: &Report) -> Result<Exit, String> {
+    let text = |columns| match columns {
+        Some(columns) if !options.more.wide => report.brief(columns),
+        None if options.more.short || options.more.question.is_some() && !options.more.wide => {
+            report.brief(COLUMNS_USUAL)
+        }
+        _ => report.wide(columns, options.more.wide),
+    };
+    let html = || html::render(&[Comparison::of(report)]);
+    write_outputs(options, &text, &|| report.json(), &|to| report.write_csv(to), &html)
+}

@@ -1,0 +1,62 @@
+//! `compare NAME`: a question's defaults under the typed flags.
+
+use clap::builder::{PossibleValue, PossibleValuesParser};
+use clap::{Args, Command, FromArgMatches};
+
+use super::Options;
+use crate::lab::questions::{LECTURE, Question};
+use crate::lab::summary::lecture;
+
+pub(super) fn names() -> PossibleValuesParser {
+    let questions = LECTURE.map(|it| PossibleValue::new(it.name).help(it.title()));
+    let all = PossibleValue::new(lecture::KIND).help("All of these, for a handout with --html");
+    PossibleValuesParser::new(questions.into_iter().chain([all]))
+}
+
+/// The options as if the user had also typed the question's other flags.
+pub(super) fn with_defaults(question: &Question, typed: &Options) -> Result<Options, String> {
+    // A running cluster brings its own links.
+    let given = Vec::from_iter(typed.flags().chain(typed.endpoint().map(|_| "profiles")));
+    let is_open = |flag: &&str| flag[2..].split('=').next().is_none_or(|it| !given.contains(&it));
+    let defaults = question.defaults.split(' ').filter(is_open);
+    let words = typed.lists.words.iter().map(|it| it.1.clone()).chain(defaults.map(Into::into));
+    let parser = Options::augment_args(Command::new("compare").no_binary_name(true));
+    let parsed = parser.try_get_matches_from(words).and_then(|it| Options::from_arg_matches(&it));
+    let mut options = parsed.map_err(|error| {
+        let text = error.to_string();
+        let cause = text.trim_start_matches("error: ").split("\n\n").next().unwrap_or_default();
+        typed.explain(cause)
+    })?;
+    options.more.question = Some(question.name.to_owned());
+    Ok(options)
+}
+
+/// A host may have the name of a question, so this is no error.
+pub(super) fn hint_at_order(options: &Options) -> Option<String> {
+    let mut names = LECTURE.iter().map(|it| it.name).chain([lecture::KIND]);
+    let words = &options.lists.words;
+    let name = names.find(|name| words.iter().any(|it| it.1 == *format!("--attach={name}")))?;
+    Some(format!(
+        "--attach takes {name} as a host. A question comes first: quorumor compare {name} --attach"
+    ))
+}
+
+impl Options {
+    pub(super) fn question(&self) -> Option<&'static Question> {
+        Question::named(self.more.question.as_deref()?)
+    }
+
+    /// Adds the question's defaults to an error, which may be about one of them.
+    pub(super) fn explain(&self, error: &str) -> String {
+        self.question().map_or(error.to_owned(), |Question { name, defaults, .. }| {
+            format!("{error}\nThe defaults of `{name}` are {}", defaults.replace('=', " "))
+        })
+    }
+
+    /// Adds the question to the command that repeats a comparison.
+    pub(super) fn name_command(&self, command: &mut String) {
+        if let Some(name) = &self.more.question {
+            *command = command.replacen("compare", &format!("compare {name}"), 1);
+        }
+    }
+}

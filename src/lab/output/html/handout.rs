@@ -1,0 +1,93 @@
+//! The page with one heading, answer and chart per question: for the lecture, and for `--peak`.
+
+use askama::Template;
+
+use super::answer::Answer;
+use super::chart::Pen;
+use crate::lab::output::peak::{COLUMNS, cells};
+use crate::lab::questions::choice::Findings;
+use crate::lab::summary::lecture::Lecture;
+use crate::lab::summary::peak::{Report, Row};
+use crate::lab::summary::row::all_caveats;
+use crate::lab::summary::saved::{Comparison, Saved};
+use crate::lab::summary::warnings::FEW_WRITES;
+use crate::lab::summary::{method, row};
+use crate::text::counted;
+
+#[derive(Template)]
+#[template(path = "handout.html", config = "src/lab/output/html/askama.toml")]
+struct Page<'a> {
+    title: &'static str,
+    machine: String,
+    notes: &'a [String],
+    sections: Vec<Section>,
+    /// The table of `--peak`.
+    loads: Vec<&'a [Row]>,
+}
+
+struct Section {
+    answer: Answer,
+    notes: Vec<String>,
+    method: String,
+    command: String,
+}
+
+pub(crate) fn lecture(lecture: &Lecture, reports: &[Saved]) -> String {
+    let sections = reports.iter().filter_map(|report| match report {
+        Saved::Load(comparison) => Section::of_load(comparison),
+        Saved::Peak(report) => Some(Section::of_peak(report)),
+    });
+    let page = Page {
+        title: "Replication, measured",
+        machine: machine(&lecture.version, lecture.cores),
+        notes: &lecture.notes,
+        sections: sections.collect(),
+        loads: Vec::new(),
+    };
+    page.to_string()
+}
+
+pub(crate) fn peak(report: &Report) -> String {
+    let rows = report.rows();
+    let page = Page {
+        title: "Peak throughput",
+        machine: machine(&report.version, report.cores),
+        notes: &[],
+        sections: vec![Section::of_peak(report)],
+        loads: rows.chunk_by(Row::has_same_load).collect(),
+    };
+    page.to_string()
+}
+
+fn machine(version: &str, cores: usize) -> String {
+    format!("Quorumor {version} on a machine with {}", counted(cores, "core"))
+}
+
+impl Section {
+    fn of_load(comparison: &Comparison) -> Option<Self> {
+        let Findings { text, views } =
+            Findings::of(&comparison.rows, comparison.question.as_deref());
+        let view = views.first()?;
+        let pen = |row: &row::Row| {
+            Pen(view.rows.iter().take_while(|it| !std::ptr::eq(**it, row)).count())
+        };
+        let mut notes = [comparison.notes.clone(), all_caveats(&comparison.rows)].concat();
+        let has_p99 = view.metrics().iter().any(|it| it.title.contains("p99"));
+        notes.retain(|it| has_p99 || !it.contains(FEW_WRITES));
+        Some(Self {
+            answer: Answer::new("", view, &text, pen).with_one_chart(),
+            notes,
+            method: method::method(&comparison.rows)?,
+            command: comparison.command.clone(),
+        })
+    }
+
+    fn of_peak(report: &Report) -> Self {
+        Self {
+            answer: Answer::of_peak(report),
+            notes: report.all_notes(),
+            method: report.legend(),
+            command: report.command.clone(),
+        }
+    }
+}

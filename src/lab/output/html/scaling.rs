@@ -1,0 +1,64 @@
+//! The charts of throughput over nodes or threads, one for each workload.
+
+use super::Figure;
+use super::answer::Answer;
+use super::axis::Axis;
+use super::chart::{Chart, HALF, Mark, Pen, THIRD};
+use crate::lab::questions::throughput;
+use crate::lab::summary::peak::{Report, Row};
+use crate::lab::summary::row::split_by;
+use crate::text::counted;
+
+const NOTE: &str = "Nodes are processes on loopback, in memory. Replicated: every node holds every key. Partitioned: \
+    one copy of each shard. Clients send each request to a random replica of its key, and some keys are much busier \
+    than others. The projection leaves out the network, disks and waits for locks.";
+
+impl Answer {
+    pub(super) fn of_peak(report: &Report) -> Self {
+        let rows = report.rows();
+        let (question, text) = throughput::ask(report, &rows);
+        let (axis, position) = question.axis;
+        let series = split_by(&rows, |Row { setup, .. }| {
+            let size = match axis {
+                "Nodes" => counted(setup.threads, "thread"),
+                _ => counted(setup.nodes, "node"),
+            };
+            format!("{}, {}, {size}", setup.layout, setup.consistency)
+        });
+        let workloads = split_by(&rows, |it| it.setup.workload.to_string());
+        let size = if workloads.len() == 3 { THIRD } else { HALF };
+        let figures = workloads.iter().map(|(_, own)| {
+            let (workload, mut chart) = (own[0].setup.workload, Chart::default());
+            for ((_, rows), pen) in series.iter().zip((0..).map(Pen)) {
+                let points = |rate: fn(&Row) -> Option<f64>| {
+                    let rows = rows.iter().filter(|it| it.setup.workload == workload);
+                    Vec::from_iter(
+                        rows.filter_map(|it| Some((position(&it.setup) as f64, rate(it)? / 1e3))),
+                    )
+                };
+                let (measured, projected) =
+                    (points(|it| it.measured.median), points(|it| it.projected.median));
+                chart.add(Mark::Line(pen), measured.clone());
+                chart.add(Mark::Dashed(pen), projected.clone());
+                chart.add(Mark::Outlines(pen), projected);
+                chart.add(Mark::Markers(pen), measured);
+            }
+            let (positions, rates) = chart.values();
+            let most = |values: &[f64]| values.iter().copied().fold(0.0, f64::max);
+            let x = Axis::linear(axis, most(&positions)).ticked_at(positions);
+            let projected =
+                if report.has_projection() { " Dashed and hollow: projected." } else { "" };
+            Figure {
+                title: if workload.read_share() < 1.0 { "Reads and writes" } else { "Reads" },
+                caption: format!(
+                    "{workload}, {:.0} % reads. Solid: measured.{projected}",
+                    100.0 * workload.read_share()
+                ),
+                svg: chart.svg(size, x, Axis::linear("Thousand ops/s", most(&rates))),
+            }
+        });
+        let keys = series.iter().map(|it| it.0.clone()).zip((0..).map(Pen)).collect();
+        let (title, note) = (question.title.to_owned(), NOTE.to_owned());
+        Self { title, text, note, keys, figures: figures.collect(), ..Self::default() }
+    }
+}

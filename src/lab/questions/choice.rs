@@ -1,0 +1,131 @@
+//! Finds the question of a report: the one that it names, or else the one that its rows fit.
+
+use super::view::{Topic, View};
+use super::{
+    Question, Study, clocks, failover, layouts, losses, modes, operations, paragraph, pictures,
+    reads, recovery, sweep, topics, voters,
+};
+use crate::lab::format::listed;
+use crate::lab::summary::lists::{DOWN, List};
+use crate::lab::summary::row::Row;
+
+/// The questions whose rows have columns of their own.
+const SPECIFIC: [&Question; 5] = [
+    &reads::QUESTION,
+    &operations::QUESTION,
+    &voters::QUESTION,
+    &recovery::QUESTION,
+    &failover::QUESTION,
+];
+
+const GENERAL: [&Question; 4] =
+    [&layouts::QUESTION, &clocks::QUESTION, &modes::QUESTION, &pictures::QUESTION];
+
+const NO_RANKING: &str = "several lists vary, so nothing is ranked.";
+
+/// What a report leads with.
+pub(in crate::lab) struct Findings<'a> {
+    /// The answer, and then the writes that were refused, lost or discarded.
+    pub(in crate::lab) text: String,
+    /// The first belongs to the answer.
+    pub(in crate::lab) views: Vec<View<'a>>,
+}
+
+impl<'a> Findings<'a> {
+    pub(in crate::lab) fn of(rows: &'a [Row], name: Option<&str>) -> Self {
+        let all = Vec::from_iter(rows);
+        let mut chosen = List::among(&all);
+        chosen.retain(|list| list.usual(&all).is_none());
+        let studies = SPECIFIC.into_iter().chain(GENERAL).filter_map(Question::study);
+        let mut fitting = studies.filter(|it| {
+            chosen.iter().all(|list| it.compares(*list, &all))
+                && all.iter().all(|row| is_of_a_mode(row) && (it.topic.selects)(row, &all))
+        });
+        let ask = |study: &Study| Some((study.topic, study.ask(&all)?));
+        let named = name.and_then(Question::named);
+        let answered = named.and_then(Question::study).and_then(ask);
+        let misfit = named.filter(|_| answered.is_none());
+        let mut parts =
+            Vec::from_iter(misfit.map(|it| format!("these rows cannot answer `{}`.", it.name)));
+        let answered = answered.or_else(|| fitting.find_map(ask));
+        let views = views(answered.as_ref().map(|it| it.0), &all);
+        parts.push(match (answered, &chosen[..]) {
+            (Some((_, answer)), _) => answer,
+            (None, [] | [_]) => {
+                let list = chosen.first().copied().unwrap_or(List::Mode);
+                let (scope, rows) = hold(all.clone(), |it| it == list);
+                paragraph(&scope, sweep::answer(list, &rows))
+            }
+            (None, _) => NO_RANKING.to_owned(),
+        });
+        parts.extend(losses::of(&all));
+        parts.retain(|it| !it.is_empty());
+        Self { text: paragraph("", parts), views }
+    }
+}
+
+impl Study {
+    /// An answer knows only the default modes and strategies.
+    fn compares(&self, list: List, rows: &[&Row]) -> bool {
+        self.lists.contains(&list)
+            && (![List::Mode, List::Strategy].contains(&list) || list.usual(rows).is_some())
+    }
+
+    fn ask(&self, all: &[&Row]) -> Option<String> {
+        let mut own = all.to_vec();
+        own.retain(|row| is_of_a_mode(row) && (self.topic.selects)(row, all));
+        let (scope, rows) = hold(own.clone(), |list| self.compares(list, &own));
+        rows.first()?;
+        Some(paragraph(&scope, (self.answer)(&rows)?))
+    }
+}
+
+/// Whether it measures Quorumor, with clients that wait for nothing but the mode's own reply.
+fn is_of_a_mode(row: &Row) -> bool {
+    row.totals.conditions.guarantee.is_none() && row.totals.conditions.outsider().is_none()
+}
+
+/// Keeps one value of each list that is not compared: its usual one, or else the last. Returns them in words.
+fn hold(mut rows: Vec<&Row>, is_compared: impl Fn(List) -> bool) -> (String, Vec<&Row>) {
+    let (mut parts, mut others) = (Vec::new(), Vec::new());
+    for list in List::among(&rows).into_iter().filter(|it| !is_compared(*it)) {
+        // Failures tell most in the mode that needs a majority.
+        let is_strong = list == List::Mode && is_compared(DOWN);
+        let usual = list.usual(&rows).map(|it| if is_strong { "strong" } else { it });
+        let Some(value) = usual.map(str::to_owned).or(list.values(&rows).pop()) else { continue };
+        rows.retain(|row| list.value(row).is_none_or(|it| it == value));
+        match list {
+            List::Strategy if usual.is_some() => {}
+            List::Profile => parts.insert(0, format!("on {value}")),
+            List::Mode => parts.push(format!("in {value} mode")),
+            _ => others.push(value),
+        }
+    }
+    parts.extend((!others.is_empty()).then(|| format!("with {}", listed(others, "and"))));
+    (parts.join(" "), rows)
+}
+
+/// The views of the `answered` topic, and then those of every other that has rows.
+fn views<'a>(answered: Option<Topic>, rows: &[&'a Row]) -> Vec<View<'a>> {
+    let topic = |it: &Question| it.study().map(|it| it.topic);
+    let specific = SPECIFIC.into_iter().filter_map(topic).chain(topics::all(rows));
+    let mut all = Vec::<View<'_>>::new();
+    for topic in answered.into_iter().chain(specific) {
+        if !all.iter().any(|it| it.topic.overlaps(&topic)) {
+            all.extend(View::all(topic, rows));
+        }
+    }
+    for topic in GENERAL.into_iter().filter_map(topic).chain([topics::ANY]) {
+        if all.is_empty() {
+            all = View::all(topic, rows);
+        }
+    }
+    all
+}
+
+impl View<'_> {
+    /// Whether the tables of all rows already have its columns.
+    pub(in crate::lab) fn is_general(&self) -> bool {
+        [modes::QUESTION.title(), layouts::QUESTION.title()].contains(&self.topic.title)
+    }
+}

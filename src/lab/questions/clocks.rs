@@ -1,0 +1,49 @@
+//! Lamport against hybrid clocks: how often a write loses to one that was finished before it began.
+
+use super::view::{Plot, Topic};
+use super::{Question, Study, Subject};
+use crate::lab::summary::criteria::OLDER_WON;
+use crate::lab::summary::lists::List;
+use crate::lab::summary::ranking::beats;
+use crate::lab::summary::row::Row;
+use crate::protocol::clock::Clock;
+
+pub(super) const QUESTION: Question = Question {
+    name: "clocks",
+    defaults: "--clock=lamport,hybrid --profiles=split --keys=50 --consistency=eventual --strategies=eager+push-pull",
+    subject: Subject::Load(Study { topic: TOPIC, lists: &[List::Clock], answer }),
+};
+
+/// A difference of fewer lost overwrites may be chance.
+const DIFFERENCE_MIN: u64 = 5;
+
+const TOPIC: Topic = Topic {
+    title: "Does the later write win?",
+    selects: |row, all| all.iter().any(|it| it.totals.clock != row.totals.clock),
+    columns: |_| &[OLDER_WON],
+    plot: Plot::Bars,
+    note: "An overwrite begins after another write to its key was acknowledged. The older write wins if it has the \
+        higher stamp, which takes a node that has not seen it, as in a partition.",
+};
+
+fn answer(rows: &[&Row]) -> Option<Vec<String>> {
+    let of = |clock| rows.iter().copied().find(|it| it.totals.clock == clock);
+    let (lamport, hybrid) = (of(Clock::Lamport)?, of(Clock::Hybrid)?);
+    let won = |row: &Row| row.totals.inversions.map_or(0, |it| it.older_won);
+    let verdict = match OLDER_WON.value(lamport).zip(OLDER_WON.value(hybrid)) {
+        None => return Some(vec!["no key was overwritten: lower --keys.".to_owned()]),
+        Some((0.0, 0.0)) => "the clock made no difference.",
+        _ if won(lamport).abs_diff(won(hybrid)) < DIFFERENCE_MIN => "that is no clear difference.",
+        _ if beats(OLDER_WON, hybrid, lamport) => {
+            "hybrid clocks followed real time better, helped by the one wall clock that these nodes share."
+        }
+        _ if beats(OLDER_WON, lamport, hybrid) => "Lamport clocks followed real time better here.",
+        _ => "that is no clear difference.",
+    };
+    let shares = format!(
+        "the older write won {} of the overwrites with Lamport clocks, and {} with hybrid clocks.",
+        OLDER_WON.figure(lamport),
+        OLDER_WON.figure(hybrid)
+    );
+    Some(vec![shares, verdict.to_owned()])
+}

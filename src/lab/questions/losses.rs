@@ -1,0 +1,51 @@
+//! What every report states after its answer: the writes that were refused, lost, unfinished or discarded.
+
+use crate::lab::format::listed;
+use crate::lab::results::result::RunResult;
+use crate::lab::summary::criteria::{AVAILABLE, CONFLICTS};
+use crate::lab::summary::lists::List;
+use crate::lab::summary::row::Row;
+use crate::text::counted;
+
+pub(super) fn of(rows: &[&Row]) -> impl Iterator<Item = String> {
+    undone(rows).or_else(|| late(rows)).into_iter().chain(conflicts(rows))
+}
+
+/// The sums over all rows. The notes say which rows they are from.
+fn undone(rows: &[&Row]) -> Option<String> {
+    let sum = |count: fn(&RunResult) -> usize| {
+        rows.iter().map(|row| row.total(count)).fold(0, usize::saturating_add)
+    };
+    let counts = [
+        (sum(|it| it.writes.saturating_sub(it.acked)), "write", "got no acknowledgement"),
+        (sum(|it| it.lost), "acknowledged write", "got lost"),
+        (sum(|it| it.unfinished), "write", "did not reach every node"),
+        (sum(|it| it.diverged), "node", "diverged"),
+    ];
+    let parts = counts.into_iter().filter(|it| it.0 > 0);
+    let text = listed(parts.map(|(count, noun, what)| counted(count, noun) + " " + what), "and");
+    let incomplete = Vec::from_iter(rows.iter().copied().filter(|it| !it.totals.complete));
+    let scope = match &List::Mode.values(&incomplete)[..] {
+        [mode] if List::Mode.usual(rows).is_some() => format!(" in {mode} mode"),
+        _ => String::new(),
+    };
+    (!text.is_empty()).then(|| format!("Over all runs{scope}, {text}."))
+}
+
+fn late(rows: &[&Row]) -> Option<String> {
+    let served = rows.iter().filter_map(|row| Some((AVAILABLE.value(row)?, row)));
+    let (_, row) = served.filter(|it| it.0 < 100.0).min_by(|a, b| a.0.total_cmp(&b.0))?;
+    Some(format!("At worst, {} were served within 1 s ({}).", AVAILABLE.figure(row), row.level()))
+}
+
+fn conflicts(rows: &[&Row]) -> Option<String> {
+    let affected = || rows.iter().filter(|row| row.has_conflicts());
+    let shares = affected().filter_map(|row| Some((CONFLICTS.value(row)?, row)));
+    let (_, row) = shares.max_by(|a, b| a.0.total_cmp(&b.0))?;
+    let bound = if affected().count() > 1 { "up to " } else { "" };
+    let place = match row.runs[0].result.relies_on_rounds() {
+        true => "with rounds alone".to_owned(),
+        false => format!("in {} mode", row.summary.consistency),
+    };
+    Some(format!("Conflicts discarded {bound}{} of the writes {place}.", CONFLICTS.figure(row)))
+}

@@ -1,0 +1,105 @@
+//! The questions that `compare` answers, one per file, each with its defaults, rows, columns, chart and answer.
+//!
+//! An answer has at most three sentences of 30 words, and follows the rows even where they contradict the lecture.
+//! `choice` finds the question of a report, and `throughput` that of `--peak`. Rows that fit none get the tables and
+//! charts of `topics`, and one ratio from `sweep` if a single list varies.
+
+pub(super) mod choice;
+mod clocks;
+mod failover;
+mod layouts;
+mod losses;
+mod modes;
+mod operations;
+mod pictures;
+mod reads;
+mod recovery;
+mod scale_out;
+mod scale_up;
+mod sweep;
+#[cfg(test)]
+mod tests;
+pub(super) mod throughput;
+mod topics;
+pub(super) mod view;
+mod voters;
+
+use self::throughput::Scaling;
+use self::view::Topic;
+use crate::lab::summary::lists::List;
+use crate::lab::summary::row::Row;
+
+/// All questions, in the lecture's order.
+pub(crate) const LECTURE: [&Question; 11] = [
+    &scale_up::QUESTION,
+    &scale_out::QUESTION,
+    &layouts::QUESTION,
+    &modes::QUESTION,
+    &clocks::QUESTION,
+    &pictures::QUESTION,
+    &failover::QUESTION,
+    &reads::QUESTION,
+    &operations::QUESTION,
+    &recovery::QUESTION,
+    &voters::QUESTION,
+];
+
+pub(crate) struct Question {
+    pub(crate) name: &'static str,
+    /// Flags of `compare`, with spaces between them and `=` before a value.
+    pub(crate) defaults: &'static str,
+    subject: Subject,
+}
+
+enum Subject {
+    Load(Study),
+    Peak(Scaling),
+}
+
+/// A question about a load at a fixed rate.
+struct Study {
+    topic: Topic,
+    /// The lists that its answer compares. Every other list is held at one value.
+    lists: &'static [List],
+    /// Takes at least one row. Sentences begin in lower case, so that the held values can precede them.
+    answer: fn(&[&Row]) -> Option<Vec<String>>,
+}
+
+impl Question {
+    pub(crate) fn named(name: &str) -> Option<&'static Self> {
+        LECTURE.into_iter().find(|it| it.name == name)
+    }
+
+    pub(crate) fn title(&self) -> &'static str {
+        match &self.subject {
+            Subject::Load(study) => study.topic.title,
+            Subject::Peak(scaling) => scaling.title,
+        }
+    }
+
+    /// Whether its times are CPU time, which the simulator does not have.
+    pub(crate) fn is_peak(&self) -> bool {
+        self.study().is_none()
+    }
+
+    fn study(&self) -> Option<&Study> {
+        match &self.subject {
+            Subject::Load(study) => Some(study),
+            Subject::Peak(_) => None,
+        }
+    }
+}
+
+/// Joins sentences, of which the first begins with `scope`.
+fn paragraph(scope: &str, mut sentences: Vec<String>) -> String {
+    if let Some(first) = sentences.first_mut().filter(|_| !scope.is_empty()) {
+        *first = format!("{scope}, {first}");
+    }
+    sentences.iter_mut().filter_map(|it| it.get_mut(..1)).for_each(str::make_ascii_uppercase);
+    sentences.join(" ")
+}
+
+/// The first row of eventual mode, and of strong mode.
+fn by_mode<'a>(rows: &[&'a Row]) -> [Option<&'a Row>; 2] {
+    [false, true].map(|is_strong| rows.iter().copied().find(|it| it.is_strong() == is_strong))
+}

@@ -1,0 +1,97 @@
+//! Eventual against strong mode: the time to reach all nodes, and its price.
+
+use super::view::{Plot, Topic};
+use super::{Question, Study, Subject, by_mode};
+use crate::lab::format::{listed, multiple, times};
+use crate::lab::summary::criteria::{AVAILABLE, MESSAGES, STALE, TO_ALL, WRITER};
+use crate::lab::summary::lists::List;
+use crate::lab::summary::ranking::{against, beats, ratio, winner};
+use crate::lab::summary::row::Row;
+
+pub(super) const QUESTION: Question = Question {
+    name: "modes",
+    defaults: "--quick --profiles=lan",
+    subject: Subject::Load(Study { topic: TOPIC, lists: &[List::Mode, List::Strategy], answer }),
+};
+
+pub(super) const TOPIC: Topic = Topic {
+    title: "How long does a write take, and what does it cost?",
+    selects: |row, _| {
+        let conditions = &row.totals.conditions;
+        row.summary.writes > 0 && conditions.rumor.is_none() && !conditions.classic
+    },
+    columns: |rows| match is_all_served(rows) {
+        true => &[WRITER, TO_ALL, STALE, MESSAGES],
+        false => &[AVAILABLE, WRITER, TO_ALL, STALE],
+    },
+    plot: Plot::Bars,
+    note: "Issue to all is the time until the last node has a write. A stale read is one at another peer that misses \
+        a write just acknowledged.",
+};
+
+fn answer(rows: &[&Row]) -> Option<Vec<String>> {
+    let mut rows = rows.to_vec();
+    rows.sort_by_key(|row| !row.summary.eager);
+    let modes = Vec::from_iter(by_mode(&rows).into_iter().flatten());
+    if !is_all_served(&modes) {
+        let each =
+            modes.iter().map(|it| format!("{} in {} mode", AVAILABLE.figure(it), it.level()));
+        let shares = listed(each, "and");
+        return Some(vec![format!("the share of clients served within 1 s was {shares}.")]);
+    }
+    let first = match modes[..] {
+        [eventual, strong] if eventual.totals.complete && strong.totals.complete => {
+            compared(eventual, strong)
+        }
+        _ => {
+            let each = modes.iter().map(|it| match it.totals.complete {
+                true => format!("{} mode reached all nodes in {}", it.level(), TO_ALL.figure(it)),
+                false => format!("{} mode did not converge", it.level()),
+            });
+            listed(each, "and") + "."
+        }
+    };
+    Some([first].into_iter().chain(rounds_alone(&rows)).collect())
+}
+
+fn is_all_served(rows: &[&Row]) -> bool {
+    rows.iter().all(|row| AVAILABLE.value(row) == Some(100.0))
+}
+
+fn compared(eventual: &Row, strong: &Row) -> String {
+    let Some([fast, slow]) = winner(TO_ALL, eventual, strong) else {
+        let (figures, price) = (against(TO_ALL, eventual, strong), stale(eventual, strong));
+        let price = price.unwrap_or_default();
+        return format!("eventual mode was not clearly faster than strong ({figures}){price}.");
+    };
+    let factor = ratio(TO_ALL, slow, fast).map(|it| times(it) + " ").unwrap_or_default();
+    let messages = ratio(MESSAGES, fast, slow).filter(|_| beats(MESSAGES, slow, fast));
+    let price =
+        stale(fast, slow).or(messages.map(|it| format!(", but took {} the messages", times(it))));
+    format!(
+        "{} mode reached all nodes {factor}sooner than {} ({}){}.",
+        fast.level(),
+        slow.level(),
+        against(TO_ALL, fast, slow),
+        price.unwrap_or_default()
+    )
+}
+
+fn stale(row: &Row, other: &Row) -> Option<String> {
+    let share = (STALE.value(row)? < 100.0).then(|| STALE.figure(row) + " of ").unwrap_or_default();
+    beats(STALE, other, row).then(|| format!(", but {share}reads right after a write were stale"))
+}
+
+fn rounds_alone(rows: &[&Row]) -> Option<String> {
+    let mut eventual = rows.iter().filter(|it| !it.is_strong());
+    let eager = eventual.next()?;
+    if !eager.summary.eager {
+        return Some(
+            "eventual mode ran with periodic rounds alone, without eager push.".to_owned(),
+        );
+    }
+    let rounds = eventual.next()?;
+    let factor = multiple(ratio(MESSAGES, rounds, eager)?);
+    let messages = winner(MESSAGES, rounds, eager).map(|_| format!(", with {factor} the messages"));
+    Some(format!("rounds alone took {}{}.", TO_ALL.figure(rounds), messages.unwrap_or_default()))
+}

@@ -1,0 +1,59 @@
+//! A node that returns with its data, against a new one that has to fetch everything.
+
+use super::view::{Plot, Topic};
+use super::{Question, Study, Subject};
+use crate::lab::format::times;
+use crate::lab::plan::point::Joiner;
+use crate::lab::summary::criteria::{CATCH_UP, CATCH_UP_BYTES};
+use crate::lab::summary::lists::List;
+use crate::lab::summary::ranking::{against, ratio, winner};
+use crate::lab::summary::row::Row;
+use crate::lab::summary::sweep::Swept;
+use crate::text::counted;
+
+/// On slow ports the bytes decide the time. On `lan`, CPU time would.
+pub(super) const QUESTION: Question = Question {
+    name: "recovery",
+    defaults: "--missed=100,1000 --consistency=strong --profiles=narrow --keys=4000 --rate=1500",
+    subject: Subject::Load(Study {
+        topic: TOPIC,
+        lists: &[List::Joiner, List::Number(Swept::Missed)],
+        answer,
+    }),
+};
+
+const TOPIC: Topic = Topic {
+    title: "How long does a node take to catch up?",
+    selects: |row, _| row.totals.conditions.joiner.is_some(),
+    columns: |_| &[CATCH_UP, CATCH_UP_BYTES],
+    plot: Plot::Curves(Swept::Missed, &[CATCH_UP, CATCH_UP_BYTES]),
+    note: "From the node's first dial until it is a full member and agrees with its peers. A new node also fetches \
+        the keys from before the writes. Traffic is that of all nodes meanwhile.",
+};
+
+/// A sentence for the shortest absence, and one for the longest.
+fn answer(rows: &[&Row]) -> Option<Vec<String>> {
+    let of = |joiner| rows.iter().filter(move |it| it.totals.conditions.joiner == Some(joiner));
+    let mut pairs = Vec::from_iter(of(Joiner::Returning).filter_map(|back| {
+        Some((*back, *of(Joiner::New).find(|it| it.summary.writes == back.summary.writes)?))
+    }));
+    pairs.sort_by_key(|it| it.0.summary.writes);
+    let (&(back, new), rest) = pairs.split_first()?;
+    let mut sentences = vec![compared(back, new)];
+    sentences.extend(rest.last().map(|(back, new)| compared(back, new)));
+    if back.totals.measures.voters != new.totals.measures.voters {
+        sentences.push("their clusters had different numbers of voters.".to_owned());
+    }
+    Some(sentences)
+}
+
+fn compared(back: &Row, new: &Row) -> String {
+    let verdict = match (ratio(CATCH_UP, new, back), winner(CATCH_UP, back, new)) {
+        (None, _) => "could not be ranked against".to_owned(),
+        (_, None) => "was not clearly faster than".to_owned(),
+        (Some(factor @ 1.0..), _) => format!("caught up {} sooner than", times(factor)),
+        (Some(factor), _) => format!("took {} as long as", times(factor.recip())),
+    };
+    let (missed, figures) = (counted(back.summary.writes, "write"), against(CATCH_UP, back, new));
+    format!("after missing {missed}, a returning node {verdict} a new one ({figures}).")
+}

@@ -1,0 +1,52 @@
+//! More nodes: what replicas do for reads, and what shards do for writes.
+
+use super::throughput::{Scaling, speed};
+use super::{Question, Subject};
+use crate::lab::format::listed;
+use crate::lab::plan::mix::Mix;
+use crate::lab::plan::shape::Scheme;
+use crate::lab::summary::peak::Row;
+use crate::text::counted;
+
+pub(super) const QUESTION: Question = Question {
+    name: "scale-out",
+    defaults: "--peak --nodes=1,3,6 --shards=12 --replicas=1 --workload=ycsb-c,ycsb-a --runs=3 --quick",
+    subject: Subject::Peak(Scaling {
+        title: "Do more nodes serve more requests?",
+        axis: ("Nodes", |it| it.nodes),
+        scope: |it| format!("in {} mode with {}", it.consistency, counted(it.threads, "thread")),
+        answer,
+    }),
+};
+
+fn answer(rows: &[&Row], cores: usize) -> Option<Vec<String>> {
+    let sizes = || rows.iter().map(|it| it.setup.nodes);
+    let (few, many) = sizes().min().zip(sizes().max()).filter(|it| it.0 < it.1)?;
+    let is_projected = rows.iter().all(|it| it.projected.median.is_some());
+    let rate = |workload, scheme, nodes| {
+        let mut alike = rows.iter().filter(|it| it.setup.workload == workload);
+        let row = alike.find(|it| (it.setup.layout.scheme, it.setup.nodes) == (scheme, nodes))?;
+        Some(if is_projected { row.projected } else { row.measured })
+    };
+    let sentence = |workload: Mix, schemes: &[(Scheme, &str)]| {
+        let each = Vec::from_iter(schemes.iter().filter_map(|(scheme, name)| {
+            // One node has no use for shards.
+            let base = rate(workload, if few == 1 { Scheme::Replicated } else { *scheme }, few)?;
+            Some(format!("{} with {name}", speed(rate(workload, *scheme, many)?, base)?))
+        }));
+        each.first()?;
+        let verb = if is_projected { "would be" } else { "were" };
+        let (load, speeds) = (workload.phrase(), listed(each, "and"));
+        Some(format!("{load}, {many} nodes in place of {few} {verb} {speeds}."))
+    };
+    let both = [(Scheme::Partitioned, "single-copy shards"), (Scheme::Replicated, "replicas")];
+    let mut sentences = Vec::from_iter(sentence(Mix::YcsbC, &both[1..]));
+    sentences.extend([Mix::YcsbA, Mix::YcsbB].into_iter().find_map(|it| sentence(it, &both)));
+    sentences.first()?;
+    let cores = counted(cores, "core");
+    sentences.push(match is_projected {
+        true => format!("that is projected for a machine per node, since here all shared {cores}."),
+        false => format!("all nodes shared {cores}, so more of them need not be faster."),
+    });
+    Some(sentences)
+}

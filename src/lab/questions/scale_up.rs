@@ -1,0 +1,41 @@
+//! More threads in a node.
+
+use super::throughput::{Scaling, speed};
+use super::{Question, Subject};
+use crate::lab::format::listed;
+use crate::lab::results::statistics::Spread;
+use crate::lab::summary::peak::Row;
+use crate::text::counted;
+
+pub(super) const QUESTION: Question = Question {
+    name: "scale-up",
+    defaults: "--peak --threads=1,2 --nodes=1 --workload=ycsb-c --runs=3",
+    subject: Subject::Peak(Scaling {
+        title: "Do more threads serve more requests?",
+        axis: ("Threads", |it| it.threads),
+        scope: |it| format!("on {} ({}, {})", counted(it.nodes, "node"), it.consistency, it.layout),
+        answer,
+    }),
+};
+
+fn answer(rows: &[&Row], cores: usize) -> Option<Vec<String>> {
+    let threads = || rows.iter().map(|it| it.setup.threads);
+    let (few, many) = threads().min().zip(threads().max()).filter(|it| it.0 < it.1)?;
+    let speeds = |rate: fn(&Row) -> Spread| {
+        let each = rows.iter().filter(|it| it.setup.threads == many).map(|row| {
+            let workload = row.setup.workload;
+            let base =
+                rows.iter().find(|it| (it.setup.threads, it.setup.workload) == (few, workload))?;
+            Some(format!("{} {}", speed(rate(row), rate(base))?, workload.phrase()))
+        });
+        Some(listed(each.collect::<Option<Vec<_>>>()?, "and"))
+    };
+    let measured = format!(
+        "{many} threads in place of {few} were {}, on {} shared with the clients.",
+        speeds(|it| it.measured)?,
+        counted(cores, "core")
+    );
+    let projected = speeds(|it| it.projected)
+        .map(|it| format!("with a core each, they are projected to be {it}."));
+    Some([measured].into_iter().chain(projected).collect())
+}

@@ -1,0 +1,63 @@
+//! The answer to a sweep of one list: one ratio, between its extremes.
+
+use crate::lab::format::times;
+use crate::lab::summary::criteria::{
+    CATCH_UP, LONGEST_WAIT, MISSED, Metric, OPERATION_MESSAGES, READER, ROUNDS, STALE, TAIL, TO_ALL,
+};
+use crate::lab::summary::lists::List;
+use crate::lab::summary::ranking::{against, beats, ratio};
+use crate::lab::summary::row::Row;
+use crate::lab::summary::sweep::Swept;
+use crate::text::counted;
+
+/// A row that left work undone could look fast, so it is only named.
+pub(super) fn answer(list: List, rows: &[&Row]) -> Vec<String> {
+    let mut undone = rows.iter().filter(|it| !it.totals.complete).filter_map(|it| name(list, it));
+    let undone = undone.next().map(|first| match undone.count() {
+        0 => format!("the cluster did not finish its work {first}."),
+        more => format!(
+            "the cluster did not finish its work {first}, nor in {}.",
+            counted(more, "other row")
+        ),
+    });
+    extremes(list, rows).into_iter().chain(undone).collect()
+}
+
+fn name(list: List, row: &Row) -> Option<String> {
+    Some(format!("{} {}", if list == List::Profile { "on" } else { "with" }, list.value(row)?))
+}
+
+fn extremes(list: List, all: &[&Row]) -> Option<String> {
+    let (metric, noun) = measure(list, all);
+    let named = all.iter().filter(|it| it.totals.complete);
+    let mut rows =
+        Vec::from_iter(named.filter_map(|row| Some((metric.value(row)?, name(list, row)?, *row))));
+    rows.sort_by(|one, other| one.0.total_cmp(&other.0));
+    let ((_, lowest, low), (_, highest, high)) = (rows.first()?, rows.last()?);
+    let first = format!("{} {lowest}", metric.figure(low));
+    let both = format!("{first} and {} {highest}", metric.figure(high));
+    Some(match ratio(metric, high, low).map(times) {
+        _ if rows.len() == 1 => format!("{noun} was {first}."),
+        _ if !beats(metric, low, high) => format!("{noun} showed no clear difference: {both}."),
+        None => format!("{noun} was {both}."),
+        Some(factor) => {
+            let figures = against(metric, high, low);
+            format!("{noun} was {factor} as high {highest} as {lowest} ({figures}).")
+        }
+    })
+}
+
+fn measure(list: List, rows: &[&Row]) -> (Metric, &'static str) {
+    let all = || rows.iter().map(|it| &it.totals.conditions);
+    match list {
+        List::Workload => (OPERATION_MESSAGES, "the number of messages per operation"),
+        _ if all().all(|it| it.joiner.is_some()) => (CATCH_UP, "the time to catch up"),
+        _ if all().all(|it| it.counts_reads()) => (READER, "a reader's wait"),
+        _ if all().any(|it| it.faults.is_some()) => (LONGEST_WAIT, "a writer's longest wait"),
+        _ if all().all(|it| it.rumor.is_some()) => (MISSED, "the share of nodes missed"),
+        _ if all().all(|it| it.classic) => (ROUNDS, "the number of rounds"),
+        List::Mode if all().any(|it| it.guarantee.is_some()) => (STALE, "the share of stale reads"),
+        List::Number(Swept::Loss) => (TAIL, "the p99 time to reach all nodes"),
+        _ => (TO_ALL, "the time to reach all nodes"),
+    }
+}

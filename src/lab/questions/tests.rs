@@ -1,0 +1,404 @@
+//! Ties each answer to rows whose figures are computed by hand, with the lecture and against it.
+
+use serde_json::{Value, json};
+
+use super::choice::Findings;
+use super::throughput;
+use crate::lab::results::finished::Run;
+use crate::lab::results::result::tests::sample_run;
+use crate::lab::summary::peak;
+use crate::lab::summary::row::Row;
+
+fn merged(parts: &[&Value]) -> Value {
+    parts.iter().flat_map(|it| it.as_object().unwrap().clone()).collect()
+}
+
+/// Makes 3 runs of each row, whose times and rates lie 1 to 4 % around the given ones.
+fn runs(seed: u64, base: &Value, rows: &[Value]) -> Vec<Value> {
+    let (mut random, mut all) = (fastrand::Rng::with_seed(seed), Vec::new());
+    for row in rows {
+        let mut factors = [0.99 - 0.03 * random.f64(), 1.0, 1.01 + 0.03 * random.f64()];
+        random.shuffle(&mut factors);
+        for factor in factors {
+            let mut run = merged(&[base, row]);
+            for name in
+                ["ms", "read_p50_ms", "catch_up_ms", "ops_per_second", "projected_ops_per_second"]
+            {
+                run[name] = json!(run[name].as_f64().map(|it| it * factor));
+            }
+            run["converge_from_issue_ms"] = json!({"p50": run["ms"], "p99": run["ms"], "n": 200});
+            all.push(run);
+        }
+    }
+    all
+}
+
+#[track_caller]
+fn assert_short_and_equal(text: &str, expected: &str) {
+    assert_eq!(text, expected);
+    let answer = text.split(" Over all runs").next().unwrap();
+    let words = Vec::from_iter(answer.split(". ").map(|it| it.split(' ').count()));
+    assert!(words.len() <= 3 && words.iter().all(|it| *it <= 30), "{words:?}");
+}
+
+/// Unless it says otherwise, a row has 200 writes that reach 3 nodes in 10 `ms`, with 4 messages each.
+#[track_caller]
+fn check_named(name: Option<&str>, rows: &[Value], expected: &str) {
+    let calm = json!({"ms": 10, "available_percent": 100, "conflicts": 0});
+    let base = merged(&[&json!(sample_run(0, 1)), &calm]);
+    for seed in 0..10 {
+        let runs: Vec<Run> = serde_json::from_value(runs(seed, &base, rows).into()).unwrap();
+        assert_short_and_equal(&Findings::of(&Row::group(&runs), name).text, expected);
+    }
+}
+
+#[track_caller]
+fn check(rows: &[Value], expected: &str) {
+    check_named(None, rows, expected);
+}
+
+fn strong(row: Value) -> Value {
+    merged(&[&row, &json!({"consistency": "strong"})])
+}
+
+fn stale(percent: u32) -> Value {
+    json!({"reads": 100, "stale": percent})
+}
+
+#[test]
+fn modes() {
+    let rows = |ms| {
+        vec![
+            json!({"ms": ms, "stale_reads": stale(80)}),
+            strong(json!({"ms": 30, "stale_reads": stale(0), "messages_per_write": 12})),
+        ]
+    };
+    check(
+        &[rows(10), vec![json!({"eager": false, "ms": 150, "messages_per_write": 1})]].concat(),
+        "Eventual mode reached all nodes 3.0 times sooner than strong (10.0 against 30.0 ms), but 80.0 % of reads \
+         right after a write were stale. Rounds alone took 150 ms, with a quarter of the messages.",
+    );
+    check(
+        &rows(60),
+        "Strong mode reached all nodes 2.0 times sooner than eventual (30.0 against 60.0 ms), but took 3.0 times the \
+         messages.",
+    );
+    check(
+        &rows(30),
+        "Eventual mode was not clearly faster than strong (30.0 against 30.0 ms), but 80.0 % of reads right after a \
+         write were stale.",
+    );
+    check(
+        &[json!({}), strong(json!({"ms": 1, "acked": 150, "available_percent": 75}))],
+        "The share of clients served within 1 s was 100 % in eventual mode and 75.0 % in strong mode. Over all runs \
+         in strong mode, 150 writes got no acknowledgement.",
+    );
+}
+
+#[test]
+fn an_answer_says_what_its_rows_lack() {
+    check_named(
+        Some("clocks"),
+        &[json!({"eager": false})],
+        "These rows cannot answer `clocks`. Eventual mode reached all nodes in 10.0 ms. Eventual mode ran with \
+         periodic rounds alone, without eager push.",
+    );
+    check(
+        &[3, 5].map(|it| strong(json!({"nodes": it, "voters_wanted": it, "ms": 100 * it}))),
+        "The time to reach all nodes was 1.7 times as high with 5 voters as with 3 voters (500 against 300 ms).",
+    );
+}
+
+#[test]
+fn clocks() {
+    for (won, [lamport, hybrid], verdict) in [
+        (
+            [10, 0],
+            ["20.0", "0"],
+            "Hybrid clocks followed real time better, helped by the one wall clock that these nodes share.",
+        ),
+        ([5, 10], ["10.0", "20.0"], "Lamport clocks followed real time better here."),
+        ([1, 0], ["2.00", "0"], "That is no clear difference."),
+        ([0, 0], ["0", "0"], "The clock made no difference."),
+    ] {
+        let row = |clock, won| json!({"clock": clock, "inversions": {"overwrites": 50, "older_won": won}});
+        check(
+            &[row("lamport", won[0]), row("hybrid", won[1]), strong(row("lamport", 0))],
+            &format!(
+                "In eventual mode, the older write won {lamport} % of the overwrites with Lamport clocks, and \
+                 {hybrid} % with hybrid clocks. {verdict}"
+            ),
+        );
+    }
+}
+
+#[test]
+fn failover() {
+    for (row, effect) in [
+        (json!({"ack_ms": {"max": 235}}), "paused writes for up to 235 ms, and lost none."),
+        (json!({"ack_ms": {"max": 4}}), "caused no clear pause (4.00 ms at most), and lost none."),
+        (
+            json!({"acked": 190, "lost": 1}),
+            "left 30 writes unacknowledged, and lost 3 acknowledged writes. Over all runs, 30 writes got no \
+             acknowledgement and 3 acknowledged writes got lost.",
+        ),
+    ] {
+        let rows =
+            [json!({"ack_ms": {"max": 5}}), merged(&[&row, &json!({"faults": "primary@1s"})])];
+        check(&rows.map(strong), &format!("In strong mode, losing the primary {effect}"));
+    }
+}
+
+#[test]
+fn voters() {
+    let rows = |sets: &[(u32, u32, u32)]| {
+        Vec::from_iter(sets.iter().flat_map(|&(voters, survived, tried)| {
+            (0..=tried).map(move |down| {
+                let acked = if down <= survived { 200 } else { 0 };
+                strong(
+                    json!({"nodes": voters, "voters_wanted": voters, "down": down, "acked": acked}),
+                )
+            })
+        }))
+    };
+    check(
+        &rows(&[(7, 3, 4), (3, 1, 2), (5, 2, 4)]),
+        "3, 5 and 7 voters survived 1, 2 and 3 failures. One more failure stopped the writes. Over all runs, 2400 \
+         writes got no acknowledgement.",
+    );
+    check(&rows(&[(7, 3, 1)]), "7 voters survived at least 1 failure. No more were tried.");
+    check(
+        &rows(&[(3, 2, 2), (5, 1, 2)]),
+        "3 and 5 voters survived at least 2 and 1 failures. 5 voters stopped at 2 failures. Unless --deadline was too short, \
+         that contradicts the rule that 2f+1 voters survive f failures. Over all runs, 600 writes got no acknowledgement.",
+    );
+}
+
+#[test]
+fn reads() {
+    for ([primary, local], verdict) in [
+        ([0, 40], "Reads were stale only locally (40.0 %)."),
+        ([1, 40], "Reads were stale at the primary (1.00 %) and locally (40.0 %)."),
+        ([0, 0], "No read was stale."),
+    ] {
+        let row = |at, ms, share| {
+            strong(json!({"read_at": at, "read_p50_ms": ms, "stale_reads": stale(share)}))
+        };
+        check(
+            &[row("primary", 6, primary), row("local", 0, local)],
+            &format!(
+                "In strong mode, a read waited 6.00 ms at the primary and 0 ms locally. {verdict}"
+            ),
+        );
+    }
+}
+
+#[test]
+fn operations() {
+    for (bytes, size, sent, verdict) in [
+        (
+            1_000_000,
+            "1.0 MB",
+            "2.0 MB",
+            "replicating the data took 1000 times the bytes of the operation",
+        ),
+        (1_000, "1.0 kB", "2.0 kB", "neither the operation nor the data was clearly cheaper"),
+        (
+            100,
+            "100 B",
+            "200 B",
+            "replicating the operation took 10 times the bytes of the data; try larger --values",
+        ),
+    ] {
+        let row =
+            |sent| json!({"workload": "append", "value_bytes": bytes, "bytes_per_write": sent});
+        check(
+            &[row(2 * bytes), strong(row(2_000))],
+            &format!(
+                "Appending 10 bytes to {size} sent {sent} in eventual mode (the data) and 2.0 kB in strong mode (the \
+                 operation). For a value of \
+                 {size}, {verdict}."
+            ),
+        );
+    }
+}
+
+#[test]
+fn layouts() {
+    let row = |name, bytes, survived| {
+        let availability = Vec::from_iter((1..=3).map(|failures| {
+            let share = if failures <= survived { 100 } else { 50 };
+            json!({"failures": failures, "mean_percent": 100, "worst_percent": share, "worst_nodes": [], "worst_is_exact": true})
+        }));
+        json!({"layout": {
+            "name": name, "shards": 1, "replicas": 1, "availability": availability, "memory_bytes_max": bytes,
+            "memory_bytes_mean": 0, "keys_percent_max": 0, "replication_per_write": 0, "forwarding_per_write": 0,
+            "rounds_per_write": 0,
+        }})
+    };
+    for (bytes, survived) in [(200, 0), (900, 2)] {
+        check(
+            &[row("replicated", 600, 2), row("partitioned", bytes, survived), row("both", 400, 1)],
+            &format!(
+                "The fullest node held 600 B when replicated, {bytes} B when partitioned and 400 B with both. In \
+                 eventual mode, all keys survive 2 failures when replicated, {survived} failures when partitioned \
+                 and 1 failure with both."
+            ),
+        );
+    }
+}
+
+#[test]
+fn recovery() {
+    let row = |joiner, missed, ms| json!({"joiner": joiner, "writes": missed, "catch_up_ms": ms});
+    check(
+        &[
+            row("returning", 200, 900),
+            row("returning", 10, 50),
+            row("new", 200, 450),
+            row("new", 10, 400),
+        ],
+        "After missing 10 writes, a returning node caught up 8.0 times sooner than a new one (50.0 against 400 ms). \
+         After missing 200 writes, a returning node took 2.0 times as long as a new one (900 against 450 ms).",
+    );
+    check(
+        &[merged(&[&row("returning", 10, 400), &json!({"voters": 5})]), row("new", 10, 402)],
+        "After missing 10 writes, a returning node was not clearly faster than a new one (400 against 402 ms). Their \
+         clusters had different numbers of voters.",
+    );
+}
+
+#[test]
+fn pictures() {
+    let row =
+        |nodes, ms| json!({"nodes": nodes, "ms": ms, "value_bytes": 1_000_000, "port_mbit": 20});
+    for (ms, verdict) in [(500, "8.0 times as long"), (4_100, "so nothing was gained here")] {
+        check(
+            &[row(11, ms), row(2, 410)],
+            &format!(
+                "A picture of 1.0 MB was on 2 peers after 410 ms and 11 peers after {ms} ms. One copy alone takes \
+                 400 ms, by calculation. With 11 peers, a sender that served everybody itself would need 4000 ms, {verdict}."
+            ),
+        );
+    }
+}
+
+#[test]
+fn one_list_gets_one_ratio_and_several_get_none_unless_a_question_is_named() {
+    let mut rows = vec![json!({"nodes": 2, "ms": 200}), json!({"nodes": 4, "ms": 201})];
+    check(
+        &rows,
+        "The time to reach all nodes showed no clear difference: 200 ms with 2 nodes and 201 ms with 4 nodes.",
+    );
+    rows.extend([
+        json!({"nodes": 9, "ms": 1, "unfinished": 2, "diverged": 1}),
+        json!({"nodes": 8, "ms": 700}),
+    ]);
+    let undone = "Over all runs, 6 writes did not reach every node and 3 nodes diverged.";
+    check(
+        &rows,
+        &format!(
+            "The time to reach all nodes was 3.5 times as high with 8 nodes as with 2 nodes (700 against 200 ms). The \
+             cluster did not finish its work with 9 nodes. {undone}"
+        ),
+    );
+    rows.push(json!({"nodes": 8, "profile": "wan", "ms": 900}));
+    check(&rows, &format!("Several lists vary, so nothing is ranked. {undone}"));
+    check_named(
+        Some("modes"),
+        &rows,
+        &format!("On wan with 8 nodes, eventual mode reached all nodes in 900 ms. {undone}"),
+    );
+}
+
+/// A projection of 0 is none.
+fn rates(workload: &str, layout: &str, [nodes, threads, measured, projected]: [u32; 4]) -> Value {
+    json!({
+        "workload": workload, "layout": {"name": layout, "shards": 1, "replicas": 1}, "nodes": nodes, "threads": threads,
+        "ops_per_second": measured, "projected_ops_per_second": (projected > 0).then_some(projected),
+    })
+}
+
+#[track_caller]
+fn check_peak(rows: &[Value], expected: &str) -> String {
+    let base = json!({"consistency": "eventual", "reads": 1, "writes": 1, "seconds": 1, "convergence_ms": {}, "replicas_equal": true});
+    let mut report = peak::Report::new(String::new(), None);
+    report.cores = 2;
+    for seed in 0..10 {
+        report.runs = serde_json::from_value(runs(seed, &base, rows).into()).unwrap();
+        assert_short_and_equal(&throughput::ask(&report, &report.rows()).1, expected);
+    }
+    let text = report.text(80);
+    assert!(text.lines().all(|it| it.chars().count() <= 80), "{text}");
+    text
+}
+
+#[test]
+fn scale_up() {
+    for (measured, projected, speed, more) in [
+        (
+            101,
+            380,
+            "not clearly faster",
+            " With a core each, they are projected to be 1.9 times as fast for reads.",
+        ),
+        (50, 0, "2.0 times slower", ""),
+    ] {
+        check_peak(
+            &[[1, 1, 100, 200], [1, 2, measured, projected]]
+                .map(|it| rates("ycsb-c", "replicated", it)),
+            &format!(
+                "2 threads in place of 1 were {speed} for reads, on 2 cores shared with the clients.{more}"
+            ),
+        );
+    }
+}
+
+#[test]
+fn scale_out() {
+    let mut rows = [
+        rates("ycsb-c", "replicated", [1, 1, 900, 1_000]),
+        rates("ycsb-c", "replicated", [6, 1, 600, 5_000]),
+        rates("ycsb-a", "replicated", [1, 1, 400, 500]),
+        rates("ycsb-a", "replicated", [6, 1, 100, 200]),
+        rates("ycsb-a", "partitioned", [1, 1, 300, 400]),
+        rates("ycsb-a", "partitioned", [6, 1, 401, 1_750]),
+    ];
+    check_peak(
+        &rows,
+        "For reads, 6 nodes in place of 1 would be 5.0 times as fast with replicas. At 50 % writes, 6 nodes in place \
+         of 1 would be 3.5 times as fast with single-copy shards and 2.5 times slower with replicas. That is projected for a \
+         machine per node, since here all shared 2 cores.",
+    );
+    rows.iter_mut().for_each(|it| it["projected_ops_per_second"] = Value::Null);
+    check_peak(
+        &rows,
+        "For reads, 6 nodes in place of 1 were 1.5 times slower with replicas. At 50 % writes, 6 nodes in place of 1 \
+         were not clearly faster with single-copy shards and 4.0 times slower with replicas. All nodes shared 2 cores, so more of \
+         them need not be faster.",
+    );
+}
+
+#[test]
+fn added_nodes_get_no_credit_for_a_change_of_layout() {
+    let rows = [("replicated", 2, 100), ("partitioned", 2, 300), ("partitioned", 3, 450)];
+    check_peak(
+        &rows.map(|(layout, nodes, rate)| rates("ycsb-a", layout, [nodes, 1, rate, 0])),
+        "At 50 % writes, 3 nodes in place of 2 were 1.5 times as fast with single-copy shards. All nodes shared 2 \
+         cores, so more of them need not be faster.",
+    );
+}
+
+#[test]
+fn a_peak_warns_of_a_busy_machine_and_ranks_nothing_that_diverged() {
+    let mut rows =
+        [("ycsb-a", 400), ("ycsb-c", 1_000)].map(|it| rates(it.0, "replicated", [1, 1, it.1, 0]));
+    let ratio = "On 2 shared cores, compared with ycsb-a, ycsb-c was 2.5 times as fast (1,000 against 400 requests per second).";
+    for (others, warns) in [(5, false), (45, true)] {
+        rows[0]["others_percent"] = others.into();
+        assert_eq!(check_peak(&rows, ratio).contains("machine saturated"), warns);
+    }
+    rows[0]["replicas_equal"] = false.into();
+    let none = "None, because the replicas did not converge in time after ycsb-a on 1 node (eventual, replicated, 1 thread).";
+    assert!(check_peak(&rows, none).contains("FAILED"));
+}

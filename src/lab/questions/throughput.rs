@@ -1,0 +1,90 @@
+//! Finds the question of a `--peak` report, and compares two of its rates in words.
+
+use super::{LECTURE, Question, Subject, paragraph};
+use crate::lab::format::{grouped, times};
+use crate::lab::plan::peak::Setup;
+use crate::lab::results::statistics::{Spread, ratio};
+use crate::lab::summary::peak::{Report, Row};
+use crate::text::{counted, printable};
+
+/// A question about the highest throughput.
+pub(in crate::lab) struct Scaling {
+    pub(in crate::lab) title: &'static str,
+    /// The chart's axis, and where a row stands on it.
+    pub(in crate::lab) axis: (&'static str, fn(&Setup) -> usize),
+    /// A row's values in the lists that the answer does not compare, as they would begin a sentence.
+    pub(super) scope: fn(&Setup) -> String,
+    /// Takes at least one row, and the machine's cores.
+    pub(super) answer: fn(&[&Row], usize) -> Option<Vec<String>>,
+}
+
+const ANY: Scaling = Scaling {
+    title: "How many requests does the cluster serve?",
+    axis: ("Nodes", |it| it.nodes),
+    scope: |_| String::new(),
+    answer: extremes,
+};
+
+/// The question, and its answer.
+pub(in crate::lab) fn ask(report: &Report, rows: &[Row]) -> (&'static Scaling, String) {
+    let answered = |scaling: &'static Scaling, may_hold: bool| {
+        let scope = (scaling.scope)(&rows.first()?.setup);
+        let own = Vec::from_iter(rows.iter().filter(|it| (scaling.scope)(&it.setup) == scope));
+        let scope = if own.len() < rows.len() { may_hold.then_some(&*scope)? } else { "" };
+        Some((scaling, paragraph(scope, (scaling.answer)(&own, report.cores)?)))
+    };
+    let of = |question: &'static Question| match &question.subject {
+        Subject::Peak(scaling) => Some(scaling),
+        Subject::Load(_) => None,
+    };
+    let named = report.question.as_deref().and_then(Question::named).and_then(of);
+    let mut fitting = LECTURE.into_iter().filter_map(of).chain([&ANY]);
+    let (scaling, answer) = named
+        .and_then(|it| answered(it, true))
+        .or_else(|| fitting.find_map(|it| answered(it, false)))
+        .unwrap_or((&ANY, "Several lists vary, so nothing is ranked.".to_owned()));
+    let obstacle = match (&report.error, rows.iter().find(|it| !it.has_converged)) {
+        (Some(error), _) => format!("the comparison is incomplete: {}", printable(error)),
+        (_, Some(row)) => format!("the replicas did not converge in time after {}", row.setup),
+        _ => return (scaling, answer),
+    };
+    (scaling, format!("None, because {obstacle}."))
+}
+
+/// How `own` compares with `base`. A difference counts if the runs' ranges do not overlap; a single run is ±10 %.
+pub(super) fn speed(own: Spread, base: Spread) -> Option<String> {
+    let margin = if own.n.min(base.n) > 1 { 1.0 } else { 1.1 / 0.9 };
+    let overlap = own.min? <= margin * base.max? && base.min? <= margin * own.max?;
+    Some(match ratio(own.median, base.median)? {
+        _ if overlap => "not clearly faster".to_owned(),
+        factor @ 1.0.. => format!("{} as fast", times(factor)),
+        factor => format!("{} slower", times(factor.recip())),
+    })
+}
+
+/// The measured rate of one row, or one ratio for one list.
+fn extremes(rows: &[&Row], cores: usize) -> Option<Vec<String>> {
+    let lists: [fn(&Setup) -> String; 5] = [
+        |it| format!("{} mode", it.consistency),
+        |it| it.workload.to_string(),
+        |it| format!("the layout {}", it.layout),
+        |it| counted(it.nodes, "node"),
+        |it| counted(it.threads, "thread"),
+    ];
+    let varied =
+        lists.iter().filter(|of| rows.iter().any(|it| of(&it.setup) != of(&rows[0].setup)));
+    let key = |row: &&&Row| row.measured.median.unwrap_or(0.0) as u64;
+    let (slow, fast) = (rows.iter().min_by_key(key)?, rows.iter().max_by_key(key)?);
+    let [low, high] = [slow, fast].map(|it| grouped(it.measured.median));
+    let result = match Vec::from_iter(varied)[..] {
+        [] => format!("the cluster served {high} requests per second"),
+        [name] => format!(
+            "compared with {}, {} was {} ({high} against {low} requests per second)",
+            name(&slow.setup),
+            name(&fast.setup),
+            speed(fast.measured, slow.measured)?
+        ),
+        _ => return None,
+    };
+    Some(vec![format!("on {}, {result}.", counted(cores, "shared core"))])
+}

@@ -1,0 +1,129 @@
+//! The tables and charts of comparisons that no named question covers.
+
+use super::modes;
+use super::view::{Plot, Topic};
+use crate::lab::summary::criteria::{
+    AVAILABLE, BYTES, EVERYWHERE, MESSAGES, MISSED, READER, REPAIRED, RESOLUTION, ROUNDS, STALE,
+    TAIL, TO_ALL, WORST, WRITER,
+};
+use crate::lab::summary::lists::{List, SIZE};
+use crate::lab::summary::row::Row;
+use crate::lab::summary::sweep::Swept;
+
+/// From this many sizes on, they are a sweep.
+const SIZES_MIN: usize = 3;
+
+/// For rows that no other topic takes.
+pub(super) const ANY: Topic = Topic { selects: |_, _| true, ..modes::TOPIC };
+
+const STORES: Topic = Topic {
+    title: "How soon does each store have a write everywhere?",
+    selects: |row, _| row.totals.conditions.store.is_some(),
+    columns: |_| &[WRITER, TO_ALL, TAIL, RESOLUTION],
+    plot: Plot::Bars,
+    note: "Each store is written at its first server and polled with GET at the others. An arrival is timed late by \
+        at most the resolution: the time from the last poll that missed it to the reply that had it.",
+};
+
+const PROGRAMS: Topic = Topic {
+    title: "How does your protocol compare?",
+    selects: |_, all| all.iter().any(|it| it.totals.conditions.program.is_some()),
+    columns: |_| &[WRITER, TO_ALL, EVERYWHERE, MESSAGES],
+    plot: Plot::Bars,
+    note: "On every node: the writes that all nodes held at the end. Theory is flooding: the links' latency times \
+        the hops to the farthest node.",
+};
+
+const GUARANTEES: Topic = Topic {
+    title: "What lies between eventual and strong?",
+    selects: |row, all| {
+        row.totals.conditions.workload.is_none()
+            && all.iter().any(|it| it.totals.conditions.guarantee.is_some())
+    },
+    columns: |_| &[WRITER, READER, STALE, AVAILABLE],
+    plot: Plot::Bars,
+    note: "Each client writes and then, except with --attach, reads its key at another peer. With session the reader \
+        first waits for the write, and with majority the writer waits for a majority of the replicas; a read at one \
+        of the rest can still be stale. A client is served if its write and its read each take at most 1 s.",
+};
+
+const RUMORS: Topic = Topic {
+    title: "How many nodes does a rumor miss?",
+    selects: |row, _| row.summary.writes > 0 && row.totals.conditions.rumor.is_some(),
+    columns: |_| &[MISSED, REPAIRED, MESSAGES, BYTES],
+    plot: Plot::Bars,
+    note: "A node is missed if the rumor did not bring it the write. Rounds repair that; the time is from issue to \
+        all, for such writes. Theory (Demers et al. 1987) assumes many nodes, and rounds that are rare beside the \
+        life of a rumor.",
+};
+
+const TOPOLOGIES: Topic = Topic {
+    title: "How does the topology affect convergence?",
+    selects: |row, all| {
+        row.summary.writes > 0 && row.names_topology && !(PROGRAMS.selects)(row, all)
+    },
+    columns: |_| &[TO_ALL, WORST, MESSAGES, BYTES],
+    plot: Plot::Bars,
+    note: "Pushes and rounds follow the edges. Theory is the links' latency times the hops to the farthest node.",
+};
+
+const CLASSIC: Topic = Topic {
+    title: "How many rounds does a write take?",
+    selects: |row, _| row.summary.writes > 0,
+    columns: |_| &[ROUNDS, TO_ALL, MESSAGES, BYTES],
+    plot: Plot::Bars,
+    note: "In a classic round every node calls fan-out random peers at once. Rounds are those of the median write. \
+        For a fan-out of 1 their theory is log2 n + ln n with push, log2 n + log2 ln n with pull and log3 n + \
+        log2 ln n with push-pull, each without a small constant. The theory of times is a Monte Carlo model.",
+};
+
+/// The topics that may have some of `rows`, the most specific first.
+pub(super) fn all(rows: &[&Row]) -> Vec<Topic> {
+    let conditions = || rows.iter().map(|it| &it.totals.conditions);
+    let is_classic = conditions().any(|it| it.classic);
+    let has_sizes = SIZE.values(rows).len() >= SIZES_MIN
+        && conditions().all(|it| it.voters_wanted.is_none() && it.joiner.is_none());
+    let mut axes = rows.first().map(|it| it.swept.clone()).unwrap_or_default();
+    axes.retain(|axis| List::Number(*axis).values(rows).len() > 1);
+    let mut all = Vec::from_iter(has_sizes.then(|| along(Swept::Nodes, is_classic)));
+    all.extend([STORES, PROGRAMS, GUARANTEES, RUMORS, TOPOLOGIES]);
+    all.extend(axes.iter().map(|axis| along(*axis, is_classic)));
+    all.extend((is_classic && !has_sizes && axes.is_empty()).then_some(CLASSIC));
+    all
+}
+
+fn along(axis: Swept, is_classic: bool) -> Topic {
+    let usual = Topic {
+        title: axis.titles().2,
+        selects: |row, _| row.summary.writes > 0,
+        columns: |_| &[TO_ALL, TAIL, MESSAGES, BYTES],
+        plot: Plot::Curves(axis, &[TO_ALL, MESSAGES, BYTES]),
+        note: "Issue to all is the time until the last node has a write. Messages and bytes are those of all nodes, \
+            with their idle rounds.",
+    };
+    match axis {
+        Swept::Down => Topic {
+            columns: |_| &[TO_ALL, TAIL, AVAILABLE, MESSAGES],
+            plot: Plot::Curves(axis, &[AVAILABLE, TO_ALL, MESSAGES, BYTES]),
+            note: "Random nodes crash as the load begins. Strong mode needs a majority of its voters: at most 5 \
+                nodes unless --voters says more, or the replicas of a shard. Times count the nodes that are up.",
+            ..usual
+        },
+        _ if is_classic => Topic {
+            title: usual.title,
+            plot: Plot::Curves(axis, &[ROUNDS, TO_ALL, MESSAGES, BYTES]),
+            ..CLASSIC
+        },
+        Swept::Loss => Topic {
+            note: "Loss applies to packets. QUIC resends them, and a resent packet is no new message. The \
+                simulator resends them too, after a timeout and without congestion control.",
+            ..usual
+        },
+        Swept::Fanout => Topic {
+            note: "A writer pushes to every peer if there are at most fan-out of them, and otherwise through \
+                relays, which batch writes.",
+            ..usual
+        },
+        _ => usual,
+    }
+}

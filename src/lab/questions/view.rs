@@ -1,0 +1,137 @@
+//! A topic's table and chart, for the rows of one profile and size.
+
+use crate::lab::summary::criteria::{CONFLICTS, Metric};
+use crate::lab::summary::lists::{DOWN, List, SIZE};
+use crate::lab::summary::row::{Row, split_by};
+use crate::lab::summary::sweep::Swept;
+
+const CONFLICTS_NOTE: &str = "Conflicts are writes that were discarded for a concurrent write to their key. A write \
+    that its own side had already overwritten is not counted.";
+
+#[derive(Clone, Copy)]
+pub(in crate::lab) struct Topic {
+    pub(super) title: &'static str,
+    /// Whether a row belongs to it, given all rows.
+    pub(super) selects: fn(&Row, &[&Row]) -> bool,
+    pub(super) columns: fn(&[&Row]) -> &'static [Metric],
+    pub(in crate::lab) plot: Plot,
+    /// How to read the table.
+    pub(super) note: &'static str,
+}
+
+#[derive(Clone, Copy)]
+pub(in crate::lab) enum Plot {
+    /// A bar for each cell of the table.
+    Bars,
+    /// The bars, and the writers' waits during the run.
+    Waits,
+    /// A figure for each metric, along an axis.
+    Curves(Swept, &'static [Metric]),
+    /// A time by the size of the cluster, beside calculated times.
+    Bounded(Metric, &'static [Metric]),
+}
+
+pub(in crate::lab) struct View<'a> {
+    pub(in crate::lab) topic: Topic,
+    /// At least one.
+    pub(in crate::lab) rows: Vec<&'a Row>,
+}
+
+/// Rows that differ only in a swept value, each with that value, in ascending order.
+pub(in crate::lab) type Curve<'a> = Vec<(f64, &'a Row)>;
+
+impl Topic {
+    /// Whether both would show the same.
+    pub(super) fn overlaps(&self, other: &Self) -> bool {
+        self.title == other.title || self.axis().is_some_and(|it| other.axis() == Some(it))
+    }
+
+    pub(in crate::lab) fn axis(&self) -> Option<Swept> {
+        match self.plot {
+            Plot::Curves(axis, _) => Some(axis),
+            Plot::Bounded(..) => Some(Swept::Nodes),
+            Plot::Bars | Plot::Waits => None,
+        }
+    }
+}
+
+impl<'a> View<'a> {
+    /// One for each default profile and size, the usual ones first.
+    pub(super) fn all(topic: Topic, rows: &[&'a Row]) -> Vec<Self> {
+        let shows_sizes = topic.axis() == Some(Swept::Nodes)
+            || rows.iter().any(|row| row.totals.conditions.voters_wanted.is_some());
+        let lists = [List::Profile].into_iter().chain((!shows_sizes).then_some(SIZE));
+        let held = Vec::from_iter(lists.filter_map(|it| Some((it, it.usual(rows)?))));
+        let mut settings = split_by(rows.iter().copied(), |row| {
+            let is_usual = held.iter().map(|(list, it)| list.value(row).as_deref() == Some(it));
+            is_usual.map(|it| if it { 'a' } else { 'b' }).collect()
+        });
+        settings.sort_by(|one, other| one.0.cmp(&other.0));
+        let view = |(_, all): (_, Vec<&'a Row>)| {
+            let has_value = |row: &Row| topic.axis().is_none_or(|it| row.value(it).is_some());
+            let rows = all.iter().copied().filter(|it| (topic.selects)(it, &all) && has_value(it));
+            Some(Self { topic, rows: rows.collect() }).filter(|it| !it.rows.is_empty())
+        };
+        settings.into_iter().filter_map(view).collect()
+    }
+
+    pub(in crate::lab) fn title(&self) -> String {
+        let shared = |list: &List| list.value(self.rows[0]).filter(|_| !self.varies(*list));
+        let mut setting: Vec<_> = [List::Profile, SIZE].iter().filter_map(shared).collect();
+        setting.extend(shared(&DOWN).filter(|_| self.rows[0].totals.conditions.down > 0));
+        match setting.is_empty() {
+            true => self.topic.title.to_owned(),
+            false => format!("{} ({})", self.topic.title, setting.join(", ")),
+        }
+    }
+
+    fn varies(&self, list: List) -> bool {
+        let first = list.value(self.rows[0]);
+        self.rows.iter().any(|row| list.value(row) != first)
+    }
+
+    /// The curves along an axis, with their names.
+    pub(in crate::lab) fn curves(&self, axis: Swept) -> Vec<(String, Curve<'a>)> {
+        let points = self.rows.iter().filter_map(|row| Some((row.value(axis)?, *row)));
+        let mut all = split_by(points, |(_, row)| {
+            row.label(Some(axis)) + &row.layout_suffix() + &self.suffix(row, Some(axis))
+        });
+        all.iter_mut().for_each(|(_, curve)| curve.sort_by(|one, other| one.0.total_cmp(&other.0)));
+        all
+    }
+
+    /// The profile and the size, where they differ and neither the `axis` nor the voters tell them.
+    fn suffix(&self, row: &Row, axis: Option<Swept>) -> String {
+        let is_size_told = axis == Some(Swept::Nodes)
+            || row.totals.conditions.voters_wanted == Some(row.summary.nodes);
+        let lists = if is_size_told { &[List::Profile][..] } else { &[List::Profile, SIZE] };
+        let values = lists.iter().filter(|it| self.varies(**it)).filter_map(|it| it.value(row));
+        values.fold(String::new(), |all, value| format!("{all}, {value}"))
+    }
+
+    /// What tells a row from the others here.
+    pub(in crate::lab) fn name(&self, row: &Row) -> String {
+        row.variant() + &self.suffix(row, None) + &row.voters_suffix() + row.mark()
+    }
+
+    /// The numbers that are shown for each row.
+    pub(in crate::lab) fn metrics(&self) -> Vec<Metric> {
+        let columns = (self.topic.columns)(&self.rows).iter();
+        let with_tails = columns.flat_map(|it| [Some(*it), it.notable_tail(&self.rows)]);
+        let mut all = Vec::from_iter(with_tails.flatten());
+        all.dedup_by_key(|it| it.title);
+        all.extend(self.has_conflicts().then_some(CONFLICTS));
+        all
+    }
+
+    pub(in crate::lab) fn note(&self) -> String {
+        match self.has_conflicts() {
+            true => format!("{} {CONFLICTS_NOTE}", self.topic.note),
+            false => self.topic.note.to_owned(),
+        }
+    }
+
+    fn has_conflicts(&self) -> bool {
+        self.rows.iter().any(|row| row.has_conflicts())
+    }
+}

@@ -1,0 +1,71 @@
+//! More and more voters fail, until the rest refuse writes.
+
+use std::collections::BTreeMap;
+
+use super::view::{Plot, Topic};
+use super::{Question, Study, Subject};
+use crate::lab::format::listed;
+use crate::lab::summary::criteria::{AVAILABLE, MESSAGES, TO_ALL};
+use crate::lab::summary::lists::{DOWN, List, SIZE};
+use crate::lab::summary::row::Row;
+use crate::lab::summary::sweep::Swept;
+
+pub(super) const QUESTION: Question = Question {
+    name: "voters",
+    defaults: "--voters=3,5,7 --writes=100 --deadline=2s",
+    subject: Subject::Load(Study {
+        topic: TOPIC,
+        lists: &[List::Mode, List::Voters, SIZE, DOWN],
+        answer,
+    }),
+};
+
+const TOPIC: Topic = Topic {
+    title: "How many failures do 2f+1 voters survive?",
+    selects: |row, all| {
+        row.summary.writes > 0
+            && row.swept.contains(&Swept::Down)
+            && all.iter().any(|it| it.totals.conditions.voters_wanted.is_some())
+    },
+    columns: |_| &[AVAILABLE, TO_ALL, MESSAGES],
+    plot: Plot::Curves(Swept::Down, &[AVAILABLE]),
+    note: "Random voters crash as the load begins. A cluster survives if it acknowledges every write and brings it \
+        to the nodes that are up.",
+};
+
+fn answer(rows: &[&Row]) -> Option<Vec<String>> {
+    // Whether all rows survived, by voters and failures.
+    let mut sets = BTreeMap::<usize, BTreeMap<usize, bool>>::new();
+    for totals in rows.iter().map(|it| &it.totals).filter(|it| it.conditions.faults.is_none()) {
+        let Some(voters) = totals.conditions.voters_wanted else { continue };
+        *sets.entry(voters).or_default().entry(totals.conditions.down).or_insert(true) &=
+            totals.complete;
+    }
+    sets.first_key_value()?;
+    let (mut survived, mut stopped, mut is_by_rule) = (Vec::new(), Vec::new(), true);
+    for (&voters, tried) in &sets {
+        survived.extend(tried.iter().take_while(|it| *it.1).last().map(|it| (voters, *it.0)));
+        stopped.extend(tried.iter().find(|it| !it.1).map(|it| (voters, *it.0)));
+        is_by_rule &= tried.iter().all(|(down, is_up)| *is_up == (*down < voters.div_ceil(2)));
+    }
+    let sentence = |pairs: &[(usize, usize)], verb| {
+        let (voters, down): (Vec<_>, Vec<_>) = pairs.iter().copied().unzip();
+        (!pairs.is_empty())
+            .then(|| format!("{} {verb} {}.", counts(&voters, "voter"), counts(&down, "failure")))
+    };
+    let is_exact = stopped.iter().copied().eq(survived.iter().map(|it| (it.0, it.1 + 1)));
+    let limit = match is_exact {
+        true => Some("one more failure stopped the writes.".to_owned()),
+        false => sentence(&stopped, "stopped at").or(Some("no more were tried.".to_owned())),
+    };
+    survived.retain(|it| is_exact || it.1 > 0);
+    let verb = if is_exact { "survived" } else { "survived at least" };
+    let rule = "Unless --deadline was too short, that contradicts the rule that 2f+1 voters survive f failures.";
+    let all = [sentence(&survived, verb), limit, (!is_by_rule).then(|| rule.to_owned())];
+    Some(all.into_iter().flatten().collect())
+}
+
+fn counts(counts: &[usize], noun: &str) -> String {
+    let plural = if counts == [1] { "" } else { "s" };
+    format!("{} {noun}{plural}", listed(counts.iter().map(usize::to_string), "and"))
+}

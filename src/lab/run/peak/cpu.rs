@@ -1,0 +1,68 @@
+//! The CPU time of a run: that of the nodes' busiest thread, and that of other processes. Only Linux reports it.
+
+use std::collections::BTreeMap;
+
+use crate::system;
+
+/// CPU times since the processes and the machine started, in ns.
+pub(super) struct Reading {
+    /// For each node: its own time, and that of each living thread.
+    nodes: Vec<(u64, BTreeMap<u64, [u64; 2]>)>,
+    /// That of this process.
+    clients: u64,
+    /// The busy time of all cores, and all their time.
+    machine: [u64; 2],
+}
+
+impl Reading {
+    pub(super) fn take(nodes: impl Iterator<Item = u32>) -> Option<Self> {
+        let node = |id| Some((system::process_nanos(id)?, system::thread_nanos(id)));
+        Some(Self {
+            nodes: nodes.map(node).collect::<Option<_>>()?,
+            clients: system::process_nanos(std::process::id())?,
+            machine: system::machine_nanos()?,
+        })
+    }
+
+    /// The threads of a node that began or ended meanwhile count as one, since the watchdog replaces one with the next.
+    pub(super) fn busiest_seconds(&self, before: &Self) -> Option<f64> {
+        let mut busiest = 0;
+        for ((total, threads), (earlier, then)) in self.nodes.iter().zip(&before.nodes) {
+            let lasting = threads.iter().filter_map(|(id, it)| it[0].checked_sub(then.get(id)?[0]));
+            let replaced = total.saturating_sub(earlier + lasting.clone().sum::<u64>());
+            busiest = lasting.fold(busiest.max(replaced), u64::max);
+        }
+        (busiest > 0).then(|| busiest as f64 / 1e9)
+    }
+
+    /// The share of all cores that neither nodes nor clients could use.
+    pub(super) fn others_percent(&self, before: &Self) -> Option<f64> {
+        let own = |it: &Self| it.clients + it.nodes.iter().map(|it| it.0).sum::<u64>();
+        let others = (self.machine[0] + own(before)).saturating_sub(before.machine[0] + own(self));
+        let all = self.machine[1].saturating_sub(before.machine[1]);
+        (all > 0).then(|| (100.0 * others as f64 / all as f64).round())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// All times are in seconds.
+    fn reading(total: u64, threads: &[(u64, u64)], machine: [u64; 2]) -> Reading {
+        let nanos = |it| it * 1_000_000_000;
+        let threads = threads.iter().map(|(id, ran)| (*id, [nanos(*ran), 0])).collect();
+        Reading { nodes: vec![(nanos(total), threads)], clients: 0, machine: machine.map(nanos) }
+    }
+
+    #[test]
+    fn a_replaced_thread_and_its_successor_count_as_one() {
+        let before = reading(11, &[(1, 9), (2, 2)], [20, 100]);
+        assert_eq!(reading(17, &[(1, 10), (2, 7)], [0; 2]).busiest_seconds(&before), Some(5.0));
+        // Thread 2 ran 3 s more before thread 3 took over.
+        let after = reading(20, &[(1, 13), (3, 2)], [35, 120]);
+        assert_eq!(after.busiest_seconds(&before), Some(5.0));
+        assert_eq!(after.others_percent(&before), Some(30.0));
+        assert_eq!(before.busiest_seconds(&before), None);
+    }
+}

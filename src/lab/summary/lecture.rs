@@ -1,0 +1,42 @@
+//! The JSON of `compare lecture`: the report of each finished question.
+
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
+
+use super::saved::{FORMAT_VERSION, ReadError, Saved};
+use crate::lab::run::peak::cores;
+
+pub(crate) const KIND: &str = "lecture";
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Lecture {
+    format_version: u32,
+    kind: String,
+    pub(in crate::lab) version: String,
+    pub(in crate::lab) cores: usize,
+    /// Why questions are missing.
+    pub(crate) notes: Vec<String>,
+    questions: Vec<Box<RawValue>>,
+}
+
+impl Lecture {
+    pub(crate) fn new() -> Self {
+        Self {
+            format_version: FORMAT_VERSION,
+            kind: KIND.to_owned(),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            cores: cores(),
+            notes: Vec::new(),
+            questions: Vec::new(),
+        }
+    }
+
+    /// Takes what `compare NAME --json` writes.
+    pub(crate) fn add(&mut self, json: String) {
+        self.questions.push(RawValue::from_string(json).expect("a report's own JSON"));
+    }
+
+    pub(crate) fn reports(&self) -> Result<Vec<Saved>, ReadError> {
+        self.questions.iter().map(|it| Saved::parse(it.get())).collect()
+    }
+}

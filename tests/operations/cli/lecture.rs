@@ -1,0 +1,129 @@
+//! `compare NAME` and `compare lecture`.
+
+use std::fs;
+use std::io::{BufRead, BufReader};
+use std::process::Stdio;
+
+use rustix::process::{Pid, Signal, kill_process};
+
+use super::questions::{column, compare};
+use super::refuses;
+use crate::common::{quorumor, succeed};
+
+const NAMES: &str = "modes scale-up scale-out layouts clocks reads operations failover recovery voters pictures lecture";
+
+#[test]
+fn the_simulated_lecture_makes_its_points_and_is_redrawn_from_its_json() {
+    let folder = tempfile::tempdir().unwrap();
+    let read = |name| fs::read_to_string(folder.path().join(name)).unwrap();
+    let run = |line: &str| succeed(quorumor().args(line.split(' ')).current_dir(&folder));
+    let text = run("compare lecture --simulate --runs 1 --json a.json --html b.html");
+    assert_eq!((&run("report a.json"), read("a.html")), (&text, read("b.html")));
+    let page = read("a.html");
+    let sections = Vec::from_iter(page.split("<h2>").skip(1));
+    let points = [
+        "5 failures when replicated, 0 failures when partitioned and 2 failures with both",
+        "times sooner than strong",
+        "Hybrid clocks followed real time better",
+        "would need 7600 ms",
+        "losing the primary paused writes",
+        "stale only locally",
+        "1.0 MB, replicating the data took",
+        "100 writes, a returning node caught up",
+        "3, 5 and 7 voters survived 1, 2 and 3 failures.",
+    ];
+    assert!(sections.len() == points.len() && page.contains("scale-up, scale-out"), "{text}");
+    for (section, point) in sections.into_iter().zip(points) {
+        assert!(section.contains(point), "{point}: {text}");
+        assert_ne!(section.contains("<figure>"), section.contains("<table"), "{point}");
+    }
+    fs::write(
+        folder.path().join("a.json"),
+        read("a.json").replace("\"wifi\"", r#""<script>\u001b""#),
+    )
+    .unwrap();
+    assert!(!run("report a.json").contains('\x1b') && !read("a.html").contains("<script"));
+}
+
+#[test]
+fn an_interrupted_lecture_keeps_its_finished_questions_and_fails() {
+    let mut command = quorumor();
+    command.args(["compare", "lecture", "--quick", "--runs=1", "--html=-"]);
+    let mut lecture = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let mut progress = BufReader::new(lecture.stderr.take().unwrap()).lines().map(Result::unwrap);
+    assert!(progress.any(|it| it.starts_with("2/11 scale-out")));
+    // Its second question takes at least 6 s.
+    std::thread::sleep(std::time::Duration::from_millis(500));
+    kill_process(Pid::from_child(&lecture), Signal::INT).unwrap();
+    let output = lecture.wait_with_output().unwrap();
+    let page = String::from_utf8_lossy(&output.stdout);
+    assert_eq!(output.status.code(), Some(1));
+    assert!(page.contains("<h2>Do more threads") && page.contains("recovery, voters."), "{page}");
+}
+
+#[test]
+fn flags_override_the_defaults_and_the_printed_command_repeats_them() {
+    let report = compare("pictures --nodes 3,4 --values 200kb --mode strong --runs 1");
+    assert_eq!(column(&report, "/nodes"), [3.0, 4.0]);
+    assert_eq!(column(&report, "/port_mbit"), [20.0; 2]);
+    assert!(report["question"] == "pictures" && report["runs"][0]["consistency"] == "strong");
+    let command = report["command"].as_str().unwrap();
+    assert_eq!(compare(command.strip_prefix("quorumor compare ").unwrap()), report);
+}
+
+#[test]
+fn a_returning_and_a_new_node_meet_the_same_voters() {
+    for flags in
+        ["--simulate --nodes 3", "--simulate --nodes 5", "--simulate --nodes 7", "--deadline 1m"]
+    {
+        let report =
+            compare(&format!("{flags} --consistency strong --missed 10 --keys 300 --runs 1"));
+        let [voters, bytes] = ["/voters", "/catch_up_bytes"].map(|it| column(&report, it));
+        assert!(voters[0] == voters[1] && bytes[0] < bytes[1], "{flags}: {voters:?}, {bytes:?}");
+    }
+}
+
+#[test]
+fn an_older_baseline_keeps_its_keys_and_its_returning_voter() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("old.json");
+    for (flags, field, old) in [
+        ("--workload ycsb-a --writes 200", "zipf_ranks", None),
+        ("--missed 100 --keys 10", "voters", Some(5)),
+    ] {
+        let flags = format!("--simulate --consistency strong --runs 1 {flags}");
+        let mut report = compare(&flags);
+        let current = report["runs"][0][field].clone();
+        for (value, has_note) in [(current, false), (old.into(), true)] {
+            report["runs"][0][field] = value.clone();
+            fs::write(&file, report.to_string()).unwrap();
+            let again = compare(&format!("{flags} --baseline {}", file.display()));
+            assert_eq!(again["runs"][0][field], value);
+            assert_eq!(again["notes"].to_string().contains("As in the baseline"), has_note);
+        }
+    }
+}
+
+#[test]
+fn mistakes_name_the_default_or_the_order() {
+    for (line, advice) in [
+        ("scale-up --simulate", "defaults of `scale-up` are --peak"),
+        ("failover --attach", "defaults of `failover` are --down"),
+        ("--attach modes --writes 0", "quorumor compare modes --attach"),
+        ("lecture --nodes 3", "--nodes with a single question"),
+        ("lecture --runs 0", "--runs 0"),
+        ("modes --threads 2", "--peak"),
+        ("voter", "voters"),
+    ] {
+        refuses(&Vec::from_iter(["compare"].into_iter().chain(line.split(' '))), 2, &[advice]);
+    }
+}
+
+#[test]
+fn the_help_lists_the_names_in_80_columns() {
+    for line in ["--help", "-h", "compare --help", "compare -h"] {
+        let help = succeed(quorumor().args(line.split(' ')));
+        assert_eq!(help.lines().find(|it| it.chars().count() > 80), None);
+        assert!(line.starts_with('-') || NAMES.split(' ').all(|it| help.contains(it)), "{help}");
+    }
+}
