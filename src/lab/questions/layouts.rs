@@ -4,7 +4,7 @@
 
 use super::view::{Plot, Topic};
 use super::{Question, Study, Subject};
-use crate::lab::format::listed;
+use crate::lab::format::{listed, plain};
 use crate::lab::plan::shape::Scheme;
 use crate::lab::summary::criteria::{MEMORY, MESSAGES, SURVIVED, THROUGHPUT};
 use crate::lab::summary::lists::List;
@@ -30,9 +30,14 @@ const TOPIC: Topic = Topic {
 fn answer(rows: &[&Row]) -> Option<Vec<String>> {
     let modes = split_by(rows.iter().copied(), |row| row.level());
     let memory = each(&modes[0].1, |row| Some(MEMORY.figure(row) + row.mark()))?;
-    let survived = modes.iter().filter_map(|(mode, rows)| {
-        let counts =
-            each(rows, |row| SURVIVED.value(row).map(|it| counted(it as usize, "failure")))?;
+    let survived = modes.iter().enumerate().filter_map(|(at, (mode, rows))| {
+        let counts = match at {
+            0 => each(rows, |row| SURVIVED.value(row).map(|it| counted(it as usize, "failure")))?,
+            _ => listed(
+                Option::<Vec<_>>::from_iter(rows.iter().map(|it| SURVIVED.value(it).map(plain)))?,
+                "and",
+            ),
+        };
         Some(format!("in {mode} mode, all keys survive {counts}."))
     });
     Some([format!("the fullest node held {memory}.")].into_iter().chain(survived).collect())

@@ -78,7 +78,7 @@ fn compared(eventual: &Row, strong: &Row) -> String {
 }
 
 fn stale(row: &Row, other: &Row) -> Option<String> {
-    let share = (STALE.value(row)? < 100.0).then(|| STALE.figure(row) + " of ").unwrap_or_default();
+    let share = if STALE.value(row)? < 100.0 { STALE.figure(row) + " of " } else { String::new() };
     beats(STALE, other, row).then(|| format!(", but {share}reads right after a write were stale"))
 }
 
