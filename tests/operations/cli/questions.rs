@@ -103,6 +103,16 @@ fn a_write_takes_a_hop_for_each_edge() {
     }
 }
 
+/// Each of 8 writes takes 8 pushes. One echo over each link would add 18 messages per write.
+#[test]
+fn distant_links_carry_no_echoes() {
+    let flags =
+        "--profiles glomers --nodes 9 --mode eventual --strategies eager+push --interval 1h";
+    let messages =
+        column(&compare(&format!("{flags} --writes 8 --rate 2 --even")), "/messages_per_write");
+    assert!(messages[0] < 26.0, "{messages:?}");
+}
+
 #[test]
 fn a_topology_bridges_nodes_that_are_down_or_lack_the_shard() {
     for flags in ["--down 2", "--shards 6 --replicas 2", "--strategies pull --down 1"] {
