@@ -245,6 +245,12 @@ fn rare_loads_make_progress_during_an_upgrade() {
 }
 
 #[test]
+#[ignore = "known to fail: on an idle medium of 5 Mbit/s, a small write at a non-voter takes over 205 ms"]
+fn small_writes_are_quick_4_s_after_a_short_failover() {
+    assert_pictures_hold("pictures", &[9_200_122]);
+}
+
+#[test]
 fn a_growing_cluster_serves_after_its_faults() {
     let plan = Scenario::named("log-grows").expect("it is a scenario").plan(75, None);
     assert_eq!(trial::run(plan, None).fault, None);
