@@ -64,7 +64,18 @@ fn the_result_names_the_writes_that_were_left_undone() {
         ),
     ] {
         let text = text(&format!("{flags} --writes 20"));
-        assert!(text.split_once("Result: ").expect("a result").1.contains(words), "{text}");
+        let (notes, result) = text.split_once("Result: ").expect("a result");
+        assert!(result.contains(words), "{text}");
+        if words.starts_with("60 ") {
+            assert!(notes.contains("60 of 60 writes had not reached every replica"), "{text}");
+            continue;
+        }
+        // The result adds up the notes of all rows.
+        let counts = notes.match_indices(" of 60 writes were not acknowledged");
+        let refused: u32 = counts
+            .map(|(at, _)| notes[..at].rsplit(' ').next().unwrap().parse::<u32>().unwrap())
+            .sum();
+        assert!(refused > 0 && result.contains(&format!(" {refused} {words}")), "{text}");
     }
 }
 

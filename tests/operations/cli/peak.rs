@@ -46,6 +46,8 @@ fn a_saved_report_gives_the_same_page_and_table() {
         "compare {SMALL} --threads 1,2 --workload ycsb-c --json a.json --csv a.csv --html b.html"
     ));
     assert!(table.contains("Result: 2 threads in place of 1 were"), "{table}");
+    let line = table.split_whitespace().collect::<Vec<_>>().join(" ");
+    assert!(line.contains("With a core each, they are projected to be "), "{table}");
     assert_eq!((run("report a.json"), read("a.html")), (table, read("b.html")));
 
     let mut report: Value = serde_json::from_str(&read("a.json")).unwrap();

@@ -37,7 +37,7 @@ fn a_read_costs_the_round_trips_and_messages_of_its_place() {
     assert_eq!(beyond_idle, [4.0, 4.0, 6.0, 0.0]);
     let waits =
         "20.0 ms at the primary, 20.0 ms at a backup, 40.0 ms at a non-voter and 0 ms locally";
-    assert_page_has(&report, &["<h1>Where do reads go", waits]);
+    assert_page_has(&report, &["<h1>Where do reads go, and what do they cost?", waits]);
 }
 
 #[test]
