@@ -8,7 +8,7 @@ use super::plan::{Plan, Wires};
 use crate::protocol::clock::Clock;
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::cluster::table::Stored;
-use crate::protocol::model::level::{LEVEL_0_7, LEVEL_FIRST, LEVEL_MAX};
+use crate::protocol::model::level::{LEVEL_0_8, LEVEL_FIRST, LEVEL_MAX};
 use crate::protocol::operation::Mode;
 use crate::protocol::overlay::Overlay;
 #[cfg(test)]
@@ -22,7 +22,7 @@ const OLDEST_LEVEL_EVERY: u64 = 16;
 const PREVIOUS_LEVEL_EVERY: u64 = 4;
 
 /// The level at which a cluster runs while it is upgraded to this build.
-pub(super) const LEVEL_PREVIOUS: u8 = LEVEL_0_7;
+pub(super) const LEVEL_PREVIOUS: u8 = LEVEL_0_8;
 
 /// One trial in this many has the default backlog. The others have none, so that retired members must join.
 const BACKLOG_EVERY: u64 = 3;

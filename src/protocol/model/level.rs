@@ -21,5 +21,8 @@ pub(crate) const LEVEL_0_7: u8 = 26;
 /// The level of 0.8.0.
 pub(crate) const LEVEL_0_8: u8 = 27;
 
+/// The level of 0.9.0.
+pub(crate) const LEVEL_0_9: u8 = 28;
+
 /// The highest level of this build.
-pub(crate) const LEVEL_MAX: u8 = LEVEL_0_8;
+pub(crate) const LEVEL_MAX: u8 = LEVEL_0_9;

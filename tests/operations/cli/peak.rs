@@ -63,14 +63,15 @@ fn a_saved_report_gives_the_same_page_and_table() {
 
 #[test]
 fn a_released_report_is_drawn_and_its_fields_are_still_written() {
-    let file = fixture("peak-0.7.0.json");
-    let released: Value = serde_json::from_slice(&fs::read(&file).unwrap()).unwrap();
-    let page = succeed(quorumor().args(["report", "--html", "-"]).arg(file));
-    assert!(page.contains("--peak") && page.contains("equal"), "{page}");
     let current = compare(&format!("{SMALL} --nodes 1"));
-    for (old, new) in [(&released, &current), (&released["runs"][0], &current["runs"][0])] {
-        let lost = old.as_object().unwrap().keys().find(|name| new.get(name).is_none());
-        assert_eq!(lost, None);
+    for file in ["peak-0.7.0.json", "peak-0.8.0.json"].map(fixture) {
+        let released: Value = serde_json::from_slice(&fs::read(&file).unwrap()).unwrap();
+        let page = succeed(quorumor().args(["report", "--html", "-"]).arg(file));
+        assert!(page.contains("--peak") && page.contains("equal"), "{page}");
+        for (old, new) in [(&released, &current), (&released["runs"][0], &current["runs"][0])] {
+            let lost = old.as_object().unwrap().keys().find(|name| new.get(name).is_none());
+            assert_eq!(lost, None);
+        }
     }
 }
 

@@ -158,6 +158,7 @@ fn late_writes_and_tickets_survive() {
     late_writes_survive(("late", &[], "0.5.0"));
     late_writes_survive(("late", &[], "0.6.0"));
     late_writes_survive(("late", &[], "0.7.0"));
+    late_writes_survive(("late", &[], "0.8.0"));
 }
 
 #[test]
@@ -165,4 +166,5 @@ fn late_writes_and_tickets_survive_with_shards() {
     late_writes_survive(("sharded-late", SHARDS, "0.5.0"));
     late_writes_survive(("sharded-late", SHARDS, "0.6.0"));
     late_writes_survive(("sharded-late", SHARDS, "0.7.0"));
+    late_writes_survive(("sharded-late", SHARDS, "0.8.0"));
 }

@@ -5,6 +5,8 @@ use crate::common::fixtures::{fixture, unpacked};
 use crate::common::fleet::{await_highest_level, await_mode, command, run};
 use crate::common::{NodeProcess, eventually};
 
+const RELEASES: [&str; 2] = ["0.7.0", "0.8.0"];
+
 /// The node has the fixture's keys, and shows none of its probes.
 fn assert_keys(node: &NodeProcess) {
     for (request, reply) in [
@@ -19,8 +21,8 @@ fn assert_keys(node: &NodeProcess) {
     }
 }
 
-fn records_and_names_survive(name: &str, flags: &[&str]) {
-    let directories = [0, 1, 2].map(|at| unpacked(&format!("0.7.0/{name}-{at}")));
+fn records_and_names_survive(release: &str, name: &str, flags: &[&str]) {
+    let directories = [0, 1, 2].map(|at| unpacked(&format!("{release}/{name}-{at}")));
     let mut nodes: Vec<NodeProcess> = Vec::new();
     for (at, directory) in directories.iter().enumerate() {
         let data = format!("--data={}", directory.path().display());
@@ -57,16 +59,20 @@ fn records_and_names_survive(name: &str, flags: &[&str]) {
     assert_keys(&nodes[0]);
 
     let empty = NodeProcess::start("empty", &[]);
-    run(&empty, &["restore", &fixture(&format!("0.7.0/{name}.backup")).display().to_string()]);
+    run(&empty, &["restore", &fixture(&format!("{release}/{name}.backup")).display().to_string()]);
     assert_keys(&empty);
 }
 
 #[test]
 fn records_and_names_survive_without_shards() {
-    records_and_names_survive("conflicts", &[]);
+    for release in RELEASES {
+        records_and_names_survive(release, "conflicts", &[]);
+    }
 }
 
 #[test]
 fn records_and_names_survive_with_shards() {
-    records_and_names_survive("sharded-conflicts", &["--shards=2", "--replicas=3"]);
+    for release in RELEASES {
+        records_and_names_survive(release, "sharded-conflicts", &["--shards=2", "--replicas=3"]);
+    }
 }

@@ -18,8 +18,8 @@ use crate::common::{
     Client, Launch, NodeProcess, PROGRAM, Reply, eventually, free_port, quorumor, succeed,
 };
 
-/// The commit of 0.7.0.
-const COMMIT: &str = "f9a90be4";
+/// The commit of 0.8.0.
+const COMMIT: &str = "ff72449f";
 
 /// One more than the replicas and the voters, so that some shards are held by upgraded nodes only.
 const NODES: usize = 4;
