@@ -13,11 +13,11 @@ use serde::Serialize;
 use super::Exit;
 use super::compare::runs_bar;
 use crate::lab::run::parallel;
-use crate::sim::absence::{self, Coverage};
-use crate::sim::scenario::{self, NODES_MAX, Scenario};
+use crate::sim::absence::Coverage;
+use crate::sim::catalog::AnyScenario;
+use crate::sim::scenario::NODES_MAX;
 use crate::sim::story::Story;
-use crate::sim::trial::{self, Verdict, VerdictJson};
-use crate::sim::{load, partitioned};
+use crate::sim::trial::{Verdict, VerdictJson};
 
 /// Simulates a cluster in virtual time, injects faults and checks invariants.
 ///
@@ -54,15 +54,6 @@ pub struct SimulateArgs {
     list: bool,
 }
 
-/// A scenario of any kind.
-#[derive(Clone, Copy)]
-enum Chosen {
-    Replicated(Scenario),
-    Partitioned(partitioned::Scenario),
-    Absence(absence::Scenario),
-    Load(load::Scenario),
-}
-
 /// What was run, for programs.
 #[derive(Serialize)]
 struct Report {
@@ -89,43 +80,22 @@ pub fn run(args: &SimulateArgs) -> Exit {
 }
 
 fn print(args: &SimulateArgs, out: &mut impl Write) -> io::Result<Exit> {
-    let more = partitioned::SCENARIOS
-        .iter()
-        .map(|it| (it.name, it.about))
-        .chain(absence::SCENARIOS.map(|it| (it.name(), it.about())))
-        .chain(load::SCENARIOS.iter().map(|it| (it.name, it.about)));
     if args.list {
-        for (name, about) in scenario::all().map(|it| (it.name, it.about)).chain(more) {
+        for (name, about) in AnyScenario::list() {
             writeln!(out, "{name:<19} {about}")?;
         }
         return Ok(Exit::Ok);
     }
     let name = args.scenario.trim().to_ascii_lowercase();
-    let other = partitioned::Scenario::named(&name).map(Chosen::Partitioned);
-    let other = other.or_else(|| load::Scenario::named(&name).map(Chosen::Load));
-    let other =
-        other.or(absence::SCENARIOS.into_iter().find(|it| it.name() == name).map(Chosen::Absence));
-    let scenario = match (other, Scenario::named(&name)) {
-        (Some(chosen), _) => chosen,
-        (None, Ok(scenario)) => Chosen::Replicated(scenario),
-        (None, Err(error)) => {
-            let more: Vec<_> = more.map(|(name, _)| name).collect();
-            return Ok(Exit::Usage.because(format!("{error}, {}", more.join(", "))));
-        }
+    let scenario = match AnyScenario::named(&name) {
+        Ok(scenario) => scenario,
+        Err(error) => return Ok(Exit::Usage.because(error)),
     };
     let nodes = args.nodes.and_then(|nodes| usize::try_from(nodes).ok());
     let one = |more| {
         let mut story = Story::default();
         let (seed, trace) = (args.seed.wrapping_add(more), args.trace.then_some(&mut story));
-        let (verdict, coverage) = match scenario {
-            Chosen::Replicated(scenario) => (trial::run(scenario.plan(seed, nodes), trace), None),
-            Chosen::Partitioned(scenario) => (scenario.run(seed, nodes, trace), None),
-            Chosen::Load(scenario) => (scenario.run(seed, nodes, trace), None),
-            Chosen::Absence(scenario) => {
-                let (verdict, coverage) = absence::run(scenario, seed, nodes, trace);
-                (verdict, Some(coverage))
-            }
-        };
+        let (verdict, coverage) = scenario.run(seed, nodes, trace);
         (story, verdict, coverage)
     };
     let progress = runs_bar(args.seeds);

@@ -37,6 +37,7 @@ pub(crate) mod absence;
 mod broken;
 #[cfg(test)]
 mod broken_log;
+pub(crate) mod catalog;
 pub mod check;
 mod connect;
 mod defect;

@@ -1,0 +1,56 @@
+//! The scenarios of all kinds, by name.
+
+use super::absence::{self, Coverage};
+use super::story::Story;
+use super::trial::{self, Verdict};
+use super::{load, partitioned, scenario};
+
+#[derive(Clone, Copy)]
+pub(crate) enum AnyScenario {
+    Replicated(scenario::Scenario),
+    Partitioned(partitioned::Scenario),
+    Absence(absence::Scenario),
+    Load(load::Scenario),
+}
+
+impl AnyScenario {
+    /// Each scenario's name and description.
+    pub(crate) fn list() -> impl Iterator<Item = (&'static str, &'static str)> {
+        let others = Self::others().map(|(name, about, _)| (name, about));
+        scenario::all().map(|it| (it.name, it.about)).chain(others)
+    }
+
+    /// The error lists all names.
+    pub(crate) fn named(name: &str) -> Result<Self, String> {
+        scenario::Scenario::named(name).map(Self::Replicated).or_else(|error| {
+            let names = || Vec::from_iter(Self::others().map(|it| it.0)).join(", ");
+            let found = Self::others().find(|it| it.0 == name);
+            found.map(|it| it.2).ok_or_else(|| format!("{error}, {}", names()))
+        })
+    }
+
+    pub(crate) fn run(
+        self,
+        seed: u64,
+        nodes: Option<usize>,
+        trace: Option<&mut Story>,
+    ) -> (Verdict, Option<Coverage>) {
+        match self {
+            Self::Replicated(scenario) => (trial::run(scenario.plan(seed, nodes), trace), None),
+            Self::Partitioned(scenario) => (scenario.run(seed, nodes, trace), None),
+            Self::Load(scenario) => (scenario.run(seed, nodes, trace), None),
+            Self::Absence(scenario) => {
+                let (verdict, coverage) = absence::run(scenario, seed, nodes, trace);
+                (verdict, Some(coverage))
+            }
+        }
+    }
+
+    fn others() -> impl Iterator<Item = (&'static str, &'static str, Self)> {
+        let partitioned =
+            partitioned::SCENARIOS.iter().map(|it| (it.name, it.about, Self::Partitioned(*it)));
+        partitioned
+            .chain(absence::SCENARIOS.map(|it| (it.name(), it.about(), Self::Absence(it))))
+            .chain(load::SCENARIOS.iter().map(|it| (it.name, it.about, Self::Load(*it))))
+    }
+}
