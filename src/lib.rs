@@ -55,13 +55,12 @@
 // FaceTwit names the public API by the paths that another crate would use.
 extern crate self as quorumor;
 
-/// Replaces the standard macro in all modules. That one panics once the terminal is closed, which would end a node.
+/// Replaces the standard macro in all modules. That one blocks on a paused terminal, and panics on a closed one.
 #[cfg(all(feature = "cli", not(test)))]
 macro_rules! eprintln {
-    ($($text:tt)*) => {{
-        use std::io::Write as _;
-        let _ = writeln!(std::io::stderr(), $($text)*);
-    }};
+    ($($text:tt)*) => {
+        $crate::cli::terminal::error_line(format_args!($($text)*))
+    };
 }
 
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]

@@ -1,7 +1,7 @@
 //! How a command ends: its exit code, and the one line that says why.
 
 use std::fmt;
-use std::io::{self, Write};
+use std::io;
 use std::process::ExitCode;
 
 use super::usage::without_passwords;
@@ -52,8 +52,7 @@ impl Exit {
 /// A reader that has gone away (`| head`) has had what it wanted; anything else is a failure, and
 /// said.
 pub fn print(text: &str) -> Exit {
-    let mut stdout = io::stdout().lock();
-    printed(stdout.write_all(text.as_bytes()).and_then(|()| stdout.flush()))
+    printed(super::terminal::STDOUT.print(text))
 }
 
 /// What `--json` prints.

@@ -177,6 +177,8 @@ async fn serve(
     if printed != Exit::Ok {
         return Err(printed);
     }
+    // On Windows, selecting the code pauses the output.
+    super::terminal::detach();
     let (mut admitted, of) = (0, machines.map(|it| format!(" of {it}")).unwrap_or_default());
     let served =
         invitation.serve(&terms, machines.unwrap_or(usize::MAX), |(name, address)| match name {

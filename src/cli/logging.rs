@@ -1,9 +1,11 @@
 //! Starts `env_logger`, and keeps the peers of one process from each printing the same line.
 
+use std::io::{self, IsTerminal};
 use std::time::{Duration, Instant};
 
 use log::{Level, Log, Metadata, Record};
 
+use super::terminal::STDERR;
 use crate::lock::Mutex;
 
 /// A line that equals the previous one is dropped within this time.
@@ -17,8 +19,9 @@ struct Once {
 /// Logs as `QUORUMOR_LOG` says, or else as `default` does.
 pub(super) fn start(default: &str, has_many_peers: bool) {
     let filter = env_logger::Env::new().filter_or("QUORUMOR_LOG", default);
-    let mut builder = env_logger::Builder::from_env(filter);
-    builder.format_target(false);
+    let style = if has_colours() { "always" } else { "never" };
+    let mut builder = env_logger::Builder::from_env(filter.default_write_style_or(style));
+    builder.format_target(false).target(env_logger::Target::Pipe(Box::new(&STDERR)));
     if !has_many_peers {
         return builder.init();
     }
@@ -26,6 +29,16 @@ pub(super) fn start(default: &str, has_many_peers: bool) {
     log::set_max_level(logger.filter());
     log::set_boxed_logger(Box::new(Once { logger, last: Mutex::default() }))
         .expect("the first logger");
+}
+
+/// `env_logger` cannot see the terminal behind the queue.
+fn has_colours() -> bool {
+    let is_capable = io::stderr().is_terminal()
+        && anstyle_query::windows::enable_ansi_colors()
+            .unwrap_or_else(anstyle_query::term_supports_color);
+    !anstyle_query::no_color()
+        && (anstyle_query::clicolor_force()
+            || is_capable && anstyle_query::clicolor() != Some(false))
 }
 
 impl Log for Once {

@@ -38,6 +38,7 @@ pub mod shutdown;
 pub mod simulate;
 pub mod status;
 mod stored;
+pub(crate) mod terminal;
 mod usage;
 
 use std::process::ExitCode;
@@ -223,6 +224,10 @@ pub fn main() -> ExitCode {
         // Nodes come and go by the dozen here, and the report says what matters.
         _ => "error",
     };
+    let _last_words = terminal::FlushOnDrop;
+    if matches!(command, Command::Dev(_) | Command::Facetwit(_) | Command::Node(_)) {
+        terminal::detach();
+    }
     logging::start(assumed, matches!(command, Command::Dev(_) | Command::Facetwit(_)));
     // One thread runs all tasks: handing work from one thread to another costs more than the work.
     let one_thread = async_global_executor::GlobalExecutorConfig::default()

@@ -124,6 +124,8 @@ pub async fn run(args: NodeArgs) -> Exit {
     siblings::announce(&opened.node, &settings);
     // A node does not end because nobody reads its banner.
     print(&banner::text(&opened, &settings, &occasion, earlier::replace(&settings)));
+    // Scripts read the banner as soon as the ready file exists.
+    crate::task::spawn_blocking(super::terminal::flush).await;
     if let Some(path) = &settings.ready_file
         && let Err(error) = write_ready(path, &opened)
     {

@@ -40,6 +40,7 @@ impl Shutdown {
         task::spawn(async move {
             // A closing terminal sends SIGHUP more than once.
             if signals.any(|signal| !matches!(signal, Ok(Signal::Hup))).await {
+                super::terminal::flush();
                 std::process::exit(1);
             }
         });

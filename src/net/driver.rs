@@ -55,6 +55,9 @@ const STAND_IN_TASKS_MAX: usize = 16;
 /// How much too early an alarm may stay armed. Arming it again costs far less than a needless wake-up.
 const EARLY_MAX: Duration = Duration::from_millis(1);
 
+/// Far longer than a busy machine delays a thread.
+const STALL_TIME: Duration = Duration::from_secs(2);
+
 /// What the poll calls a wake from another thread; sockets have their number.
 const WOKEN: Token = Token(usize::MAX);
 
@@ -180,6 +183,12 @@ fn start_thread(name: &str, run: fn(&Driver)) -> io::Result<()> {
 #[inline]
 pub(crate) fn is_event_loop() -> bool {
     IS_EVENT_LOOP.get()
+}
+
+/// For how long the event loop has stood still, if it is stalled. A running node always has a timer, which is then overdue.
+pub(crate) fn stalled_for() -> Option<Duration> {
+    let (due, _) = *driver().ok()?.timers.lock().first_key_value()?.0;
+    Some(due.elapsed()).filter(|it| *it >= STALL_TIME)
 }
 
 /// Runs `job` on the event loop's thread after the tasks that are ready. It may take any time.

@@ -98,7 +98,7 @@ pub use boundary::{
     DATAGRAM_BYTES_MAX, Handler, Lane, Limits, NetConfig, NetError, NetEvent, NetStats, PeerInfo,
     Sent, URGENT_EXCHANGE,
 };
-pub(crate) use driver::{Alarm, Cork, is_event_loop, spawn, spawn_job, tick};
+pub(crate) use driver::{Alarm, Cork, is_event_loop, spawn, spawn_job, stalled_for, tick};
 pub use emulation::{Emulation, EmulationCount, load_profile};
 pub use faults::LinkFault;
 pub use hello::RefusedReason;

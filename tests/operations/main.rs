@@ -28,6 +28,7 @@ mod metrics;
 mod operator;
 mod recover;
 mod shards;
+mod stalls;
 mod stopping;
 mod toggle;
 mod undo;

@@ -9,6 +9,7 @@ mod replica;
 mod shards;
 
 use std::fmt;
+use std::time::Duration;
 
 use serde::Serialize;
 
@@ -227,6 +228,19 @@ impl Finding {
 }
 
 impl Verdict {
+    /// The node's network thread has not run for so long, so what the node knows of its peers is out of date.
+    pub(crate) fn stalled(time: Duration) -> Self {
+        const ADVICE: &str = "Restart this node if that lasts";
+        let lasting = "Not replicating: the network thread is stalled".to_owned();
+        Self {
+            service: Service::Blocked,
+            situation: format!("{lasting}, and has not run for {} s.", time.as_secs()),
+            step: Some(Step::Other(ADVICE)),
+            advice: format!("{ADVICE}."),
+            lasting,
+        }
+    }
+
     pub(crate) fn is_serving(&self) -> bool {
         self.service < Service::Waiting
     }

@@ -12,7 +12,7 @@ use super::Admin;
 use super::partitioned::{Partitioned, report};
 use super::status::{self, Status, SyncStatus};
 use crate::net::RefusedReason;
-use crate::net::tick;
+use crate::net::{stalled_for, tick};
 use crate::protocol::cluster::overview::Overview;
 use crate::protocol::cluster::readiness::{self, Readiness};
 use crate::protocol::lifecycle::rebuild::LONELY_MAX;
@@ -185,6 +185,9 @@ pub(crate) fn needs_who_is_gone(admin: &Admin) -> bool {
 
 /// Names a condition that only the operator can end.
 fn blocked(home: &Replica) -> Option<String> {
+    if stalled_for().is_some() {
+        return Some("cannot reach its peers while its network thread is stalled".to_owned());
+    }
     let refused = home.host.net().stats().refused;
     let is_refused = [RefusedReason::Version, RefusedReason::WrongSecret]
         .iter()

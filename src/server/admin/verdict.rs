@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use serde::Serialize;
 
 use super::Admin;
-use crate::net::tick;
+use crate::net::{stalled_for, tick};
 use crate::protocol::verdict::{Judge, Service, Verdict};
 use crate::protocol::wire::outcome::{Failure, Outcome};
 use crate::server::host::wall;
@@ -32,6 +32,9 @@ impl From<Verdict> for VerdictStatus {
 
 /// The verdict as of now. Takes the locks of the replicas, one at a time.
 pub(crate) fn of(admin: &Admin) -> Verdict {
+    if let Some(time) = stalled_for() {
+        return Verdict::stalled(time);
+    }
     let (home, overview) = (&admin.replicas.home, admin.procedures.overview());
     let mut judge = Judge::new(home.lock().shard(), overview.as_ref(), admin.host.now());
     for replica in admin.requests.router.serving().iter().filter(|it| it.is_placed) {
