@@ -9,9 +9,9 @@ use clap::Args;
 use futures_lite::future;
 
 use super::Exit;
+use super::addresses::reachable;
 use super::defaults::http_flag;
 use super::exit::print;
-use super::invite::reachable;
 use super::settings::{OnOff, parse, tls};
 use super::shutdown::Shutdown;
 use crate::api::http::{HttpAccess, HttpListener};

@@ -4,7 +4,7 @@
 //! the file can invite.
 
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::num::NonZeroU16;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -16,10 +16,10 @@ use hyper::Method;
 use serde::{Deserialize, Serialize};
 
 use super::Exit;
+use super::addresses::{as_peers, reachable};
 use super::client::{Endpoint, FetchError, HttpArgs, fetch};
 use super::exit::print;
 use super::join::Guest;
-use super::node::{first_address, own_address};
 use super::settings::{Interval, Settings};
 use super::stored::Stored;
 use crate::api::http::HttpListener;
@@ -247,7 +247,7 @@ fn instructions(
     machines: Option<usize>,
     lifetime: Duration,
 ) -> String {
-    let peer = if member.is_detected { reachable(member.listen) } else { printable(&member.peer) };
+    let peer = if member.is_detected { as_peers(member.listen) } else { printable(&member.peer) };
     let cluster = printable(&member.cluster);
     let join = match member.guest {
         Guest::Node => format!("quorumor node --join {code}"),
@@ -271,16 +271,4 @@ fn instructions(
         machines.map_or("any machine".to_owned(), |it| counted(it, "machine")),
         humantime::format_duration(lifetime)
     )
-}
-
-/// How others most likely reach an address that this node listens on. Without a network, they are on this machine.
-pub(super) fn reachable(address: SocketAddr) -> String {
-    let own = own_address()
-        .or_else(first_address)
-        .filter(|_| address.ip().is_unspecified())
-        .unwrap_or(address.ip());
-    match own.is_unspecified() {
-        true => SocketAddr::from((Ipv4Addr::LOCALHOST, address.port())).to_string(),
-        false => SocketAddr::new(own, address.port()).to_string(),
-    }
 }

@@ -13,7 +13,6 @@ use super::stored::{self, Stored};
 pub(super) use crate::embed::joined::heading;
 use crate::embed::joined::{self, Admission, JoinError};
 use crate::net::invitation::Code;
-use crate::text::counted;
 
 /// How many instances of this machine are tried at their default ports. They may be in another folder.
 const LOCAL_INSTANCES: usize = 5;
@@ -115,22 +114,16 @@ async fn find(settings: &Settings, code: Code) -> Result<Admission, Exit> {
         local.extend(Instance::all().take(LOCAL_INSTANCES).map(siblings::default_address));
     }
     let lan = browses.then(|| settings.listen_with(true));
-    let addresses = match joined::redeem(code, &name, local, addresses, lan).await {
+    let misses = match joined::redeem(code, &name, local, addresses, lan).await {
         Ok(admission) => return Ok(admission),
         Err(why @ JoinError::WrongCode) => return Err(Exit::Refused.because(why)),
         Err(why @ JoinError::Unreadable) => return Err(Exit::Failed.because(why)),
-        Err(JoinError::NoInviter(tried)) => tried,
+        Err(JoinError::NoInviter(misses)) => misses,
     };
-    let advice = match addresses.first() {
-        None => {
-            "no node was found. Add --peer with the address that `quorumor invite` shows".to_owned()
-        }
-        Some(first) => format!(
-            "tried {}. The code may be used up or expired: run `quorumor invite` on a member, and check that \
-             its firewall admits TCP port {}",
-            counted(addresses.len() as u64, "node"),
-            first.port()
-        ),
-    };
-    Err(Exit::Unreachable.because(format!("no invitation has this code: {advice}")))
+    let is_lan_empty = browses && misses.0.keys().all(|it| it.ip().is_loopback());
+    Err(Exit::Unreachable.because(format!(
+        "found no invitation.\n{misses}{}While `quorumor invite` runs on a member, pass the --peer that it prints. \
+         A member in WSL or a virtual machine needs mirrored or bridged networking",
+        if is_lan_empty { "  mDNS: no node on the LAN answered\n" } else { "" }
+    )))
 }

@@ -4,6 +4,7 @@
 //! flag, else from its `QUORUMOR_*` variable, else from the file that `--config` names, else it has
 //! its default. Exit codes are the same for all commands; see [`Exit`].
 
+mod addresses;
 pub mod backup;
 pub mod client;
 pub mod compare;

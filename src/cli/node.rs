@@ -9,7 +9,7 @@ pub(super) mod siblings;
 use std::fmt;
 use std::fs;
 use std::io::Write;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, SocketAddr};
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 
@@ -32,13 +32,11 @@ use crate::api::resp::listener::RespListener;
 use crate::api::resp::settings::{CLIENTS_MAX, Password, Settings as RespSettings};
 use crate::api::resp::tls::Tls;
 use crate::embed::{DRAIN_TIME, INITIAL_VOTERS};
-use crate::net::discovery::interfaces;
 use crate::net::invitation::Code;
 use crate::net::{self, Emulation, NodeIdentity, Secret};
 use crate::protocol::cell::VALUE_BYTES_MAX;
 use crate::protocol::config::{Durability, FANOUT_DEFAULT, INTERVAL_DEFAULT, VOTERS_DEFAULT};
 use crate::protocol::profile::Profile;
-use crate::server::host::addresses::is_link_local;
 use crate::server::{Layout, Node, NodeConfig, StartError, StartOptions, StorageConfig};
 use crate::storage::{StorageError, lock_holder};
 use crate::system::Signals;
@@ -183,7 +181,7 @@ async fn settle(args: NodeArgs) -> Result<(Settings, Occasion), Exit> {
     let settings = siblings::complete(join::settle(settings, args.join, Guest::Node).await?);
     siblings::check_related(&settings)?;
     match (stored::missing_secret(&settings), settings.listen) {
-        (Some(why), None | Some(parse::Listen::Port(_))) => {
+        (Some(why), None | Some(parse::Listen::Port(_) | parse::Listen::OwnName(_))) => {
             Err(Exit::Refused.because(format!("{why}. To run it alone, pass --listen 127.0.0.1")))
         }
         _ => Ok((settings, Occasion { is_new, invites, kept })),
@@ -466,9 +464,9 @@ fn storage_config(settings: &Settings) -> Result<Option<StorageConfig>, Invalid>
     let durability = settings.durability.unwrap_or_default();
     if durability == Durability::None {
         let contradiction = match (&settings.data, settings.salvage) {
-            (Some(_), _) => Some("--data"),
-            (None, true) => Some("--salvage"),
-            (None, false) => None,
+            (Some(_), _) if stored::set_aside(settings).is_none() => Some("--data"),
+            (_, true) => Some("--salvage"),
+            (_, false) => None,
         };
         return match contradiction {
             Some(flag) => Err(Invalid::usage(format!(
@@ -517,20 +515,4 @@ fn write_ready(path: &Path, opened: &Opened) -> std::io::Result<()> {
     let mut file = fs::File::create(&temporary)?;
     writeln!(file, "{text}")?;
     fs::rename(&temporary, path)
-}
-
-/// The address by which others on the network most likely know this machine.
-///
-/// Connecting a UDP socket sends nothing; it only asks which way a packet would take. The target is
-/// a documentation address (RFC 5737).
-pub(super) fn own_address() -> Option<IpAddr> {
-    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
-    socket.connect((Ipv4Addr::new(192, 0, 2, 1), 9)).ok()?;
-    let ip = socket.local_addr().ok()?.ip();
-    (!ip.is_unspecified()).then_some(ip)
-}
-
-/// The first address that needs no zone: there may be no way out of a LAN.
-pub(super) fn first_address() -> Option<IpAddr> {
-    interfaces().ok()?.into_iter().flat_map(|card| card.addresses).find(|ip| !is_link_local(*ip))
 }

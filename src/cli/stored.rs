@@ -1,18 +1,20 @@
 //! The secret, the node's name and the shared settings that `--create` and `--join` keep in the data directory.
 
 use std::fs;
-use std::path::Path;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::Exit;
 use super::node::{name_problem, occupied};
-use super::settings::{Settings, parse};
+use super::settings::{PeerAddress, Settings, parse};
 pub(super) use crate::embed::joined::{Stored, is_used};
 use crate::embed::joined::{hides_secret, knows_members, toml_line};
 use crate::net::Secret;
 use crate::server::Node;
 use crate::server::admin::cluster_file::ClusterRecord;
-use crate::storage::Directory;
+use crate::server::host::addresses::is_link_local;
+use crate::storage::{Directory, lock_holder};
 use crate::{system, task};
 
 /// How often a merging node looks whether it has met its new cluster.
@@ -21,8 +23,9 @@ const MERGE_INTERVAL: Duration = Duration::from_millis(20);
 impl Stored {
     /// Adds the stored secret and settings where `settings` name none.
     pub(super) fn complete(self, settings: Settings) -> Result<Settings, Exit> {
-        let Some(data) = settings.data_directory().filter(|it| self.secret_file(it).exists())
-        else {
+        let directory =
+            settings.data_directory().map(Path::to_owned).or_else(|| set_aside(&settings));
+        let Some(data) = directory.as_deref().filter(|it| self.secret_file(it).exists()) else {
             return Ok(settings);
         };
         let Settings {
@@ -40,6 +43,9 @@ impl Stored {
         if self == Self::JOINED && knows_members(data) {
             peer.clear();
         }
+        if settings.data_directory().is_none() {
+            peer.extend(member_addresses(data).into_iter().map(PeerAddress::of).map(Some));
+        }
         let (secret_file, rest) = (Some(self.secret_file(data)), Settings::default());
         Ok(settings.or(Settings {
             secret_file,
@@ -56,6 +62,32 @@ impl Stored {
     }
 }
 
+/// The directory of a member that is restarted with `--durability none`. It still says which cluster the node is in.
+pub(super) fn set_aside(settings: &Settings) -> Option<PathBuf> {
+    let data = settings.instance().directory(settings.first_directory());
+    let secret = Stored::JOINED.secret_file(&data);
+    let is_meant_alone = || {
+        settings.listen_with(true).ip().is_loopback()
+            && !member_addresses(&data).iter().any(|it| it.ip().is_loopback())
+    };
+    let is_member = settings.data_directory().is_none()
+        && secret.exists()
+        && settings.secret_file.as_ref().is_none_or(|it| *it == secret)
+        && lock_holder(&data).is_none()
+        && !is_meant_alone();
+    is_member.then_some(data)
+}
+
+/// The saved addresses that need no zone.
+fn member_addresses(data: &Path) -> Vec<SocketAddr> {
+    let record = ClusterRecord::read(data).unwrap_or_default();
+    record
+        .addresses()
+        .map(|(_, it)| it)
+        .filter(|it| it.is_ipv4() || !is_link_local(it.ip()))
+        .collect()
+}
+
 /// The line that keeps `--name`, or the name that is stored already. An invalid name would stop every later start.
 pub(super) fn name_toml(settings: &Settings, data: &Path) -> String {
     let stored = || {
@@ -70,7 +102,7 @@ pub(super) fn name_toml(settings: &Settings, data: &Path) -> String {
 pub(super) fn directory_for<'a>(flag: &str, settings: &'a Settings) -> Result<&'a Path, Exit> {
     settings.data_directory().ok_or_else(|| {
         Exit::Usage.because(format!(
-            "{flag} keeps the secret in the data directory: remove --durability none"
+            "{flag} keeps the secret in the data directory: remove --durability none. Later starts can have it, without {flag}"
         ))
     })
 }

@@ -11,7 +11,7 @@ use std::{fs, io};
 use serde::{Deserialize, Serialize};
 
 use crate::net::Secret;
-use crate::net::invitation::{self, Code, Refused};
+use crate::net::invitation::{self, Code, Misses, Refused};
 use crate::server::Layout;
 use crate::server::admin::cluster_file::ClusterRecord;
 use crate::server::host::addresses::is_link_local;
@@ -48,12 +48,8 @@ pub(crate) enum JoinError {
     WrongCode,
     #[error("cannot read the invitation; run the same version of Quorumor as the inviter")]
     Unreadable,
-    /// With the named or discovered addresses.
-    #[error(
-        "no invitation has this code. It may be used up or expired: ask for a new one, name the inviter with `peer`, \
-         and check that its firewall admits TCP at that port"
-    )]
-    NoInviter(Vec<SocketAddr>),
+    #[error("found no invitation.\n{0}While a member invites, name its address with `peer`")]
+    NoInviter(Misses),
 }
 
 /// A pair of files in the data directory.
@@ -112,14 +108,16 @@ pub(crate) async fn redeem(
     lan: Option<SocketAddr>,
 ) -> Result<Admission, JoinError> {
     let mut searches = lan.into_iter().cycle().take(SEARCHES);
+    let mut misses = Misses::default();
     let (inviter, terms) = loop {
         let tried = [std::mem::take(&mut local), addresses.clone()].concat();
-        match (invitation::redeem(code, name, &tried).await, searches.next()) {
-            (Ok(redeemed), _) => break redeemed,
-            (Err(Refused::WrongCode), _) => return Err(JoinError::WrongCode),
-            (Err(Refused::NoInviter), None) => return Err(JoinError::NoInviter(addresses)),
-            (Err(Refused::NoInviter), Some(listen)) => addresses = invitation::browse(listen).await,
+        match invitation::redeem(code, name, &tried).await {
+            Ok(redeemed) => break redeemed,
+            Err(Refused::WrongCode) => return Err(JoinError::WrongCode),
+            Err(Refused::NoInviter(more)) => misses.0.extend(more.0),
         }
+        let Some(listen) = searches.next() else { return Err(JoinError::NoInviter(misses)) };
+        addresses = invitation::browse(listen).await;
     };
     let Terms { secret, mut settings } =
         crate::msgpack::decode_named(&terms).map_err(|_| JoinError::Unreadable)?;

@@ -91,11 +91,11 @@ impl Obstacle {
                 "open this UDP port in the peer's firewall; `quorumor doctor` there shows how",
             )
         };
-        let rejection = async { Self::of_udp(&udp_error(local, address, interval).await) };
+        let rejection = async { Self::of_udp(&udp_error(local, address, interval).await, local) };
         future::or(rejection, future::or(missing_host(address), silence)).await
     }
 
-    fn of_udp(error: &io::Error) -> Self {
+    fn of_udp(error: &io::Error, local: IpAddr) -> Self {
         match error.kind() {
             ErrorKind::ConnectionRefused | ErrorKind::ConnectionReset => Self::new(
                 "no_listener",
@@ -107,6 +107,13 @@ impl Obstacle {
                 "rejected",
                 "a firewall or router rejects the packets",
                 "open this UDP port in both firewalls; `quorumor doctor` on each machine shows how",
+            ),
+            _ if local.is_loopback() => Self::new(
+                "no_route",
+                format_args!(
+                    "this node listens on {local}, from where it reaches only this machine"
+                ),
+                "start it with a secret, as with --join CODE, and without --listen",
             ),
             _ => Self::new(
                 "no_route",

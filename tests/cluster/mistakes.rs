@@ -150,7 +150,8 @@ fn doctor_judges_by_the_running_node() {
         let report =
             finish(&mut home.command(folder, &format!("doctor --http {http} --peer {peer}")))
                 .stdout;
-        assert!(report.contains("would link") && !report.contains("quorumor-data"), "{report}");
+        let is_good = report.contains("is linked") || report.contains("would link");
+        assert!(is_good && !report.contains("quorumor-data"), "{report}");
     }
 }
 

@@ -22,13 +22,17 @@ pub(super) fn firewall(listen: SocketAddr) -> Vec<Finding> {
     if let Some(firewall) = std::env::current_exe().ok().and_then(|it| program_firewall(&it)) {
         return vec![by_program(firewall)];
     }
-    let nft = ask("nft", &["list", "ruleset"]).unwrap_or_default();
-    let iptables = ask("iptables", &["-S"]).unwrap_or_default();
+    let [nft, iptables] = match [ask("nft", &["list", "ruleset"]), ask("iptables", &["-S"])] {
+        [None, None] => {
+            return vec![Finding::skipped(
+                "firewall",
+                "reading its rules takes root, and nft or iptables",
+            )];
+        }
+        rules => rules.map(Option::unwrap_or_default),
+    };
     if nft.trim().is_empty() && iptables.trim().is_empty() {
-        return vec![Finding::ok(
-            "firewall",
-            "no rules seen; without root, or in another network namespace, they may not be visible",
-        )];
+        return vec![Finding::ok("firewall", "no rules in this network namespace")];
     }
     let manager = if nft.contains("ufw-") || iptables.contains("ufw-") {
         Some("ufw allow PORT/KIND")

@@ -37,7 +37,7 @@ pub(super) fn clock() -> Vec<Finding> {
             advice::SET_CLOCK,
         ),
         Some("yes") => Finding::ok("clock", format!("it shows {shown} and is synchronized")),
-        _ => Finding::ok("clock", format!("it shows {shown}; synchronization status unknown")),
+        _ => Finding::skipped("clock", format!("it shows {shown}; synchronization status unknown")),
     }]
 }
 
@@ -78,7 +78,7 @@ fn judge_buffers(most: Option<u64>) -> Finding {
         Some(most) => {
             Finding::ok("udp buffers", format!("{}, as much as a node asks for", size(most)))
         }
-        None => Finding::ok("udp buffers", "the limit is not known"),
+        None => Finding::skipped("udp buffers", "the limit is not known"),
     }
 }
 

@@ -8,7 +8,7 @@
 //! - `firewall`: the rules that packets pass.
 //! - `machine`: clock, limits, buffers.
 //! - `files`: the secret and the data directory.
-//! - `peers`: a handshake with each named or discovered peer.
+//! - `peers`: the running node's links, and a handshake with each other named or discovered peer.
 //! - `running`: the settings and the consistency mode of a running node.
 //!
 //! What is left out: whether the machines' clocks agree, and whether peers can dial this machine.
@@ -75,7 +75,7 @@ pub struct DoctorArgs {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]
 #[serde(rename_all = "kebab-case")]
 enum Health {
-    /// As it should be, or not to be known.
+    /// As it should be.
     Ok,
     /// A node works, but less well than it could.
     Warn,
@@ -92,19 +92,37 @@ struct Finding {
     what: String,
     /// What to do about it; none where nothing is to be done.
     fix: Option<String>,
+    /// False if the check could not be made. That is a warning which leaves the verdict alone.
+    checked: bool,
 }
 
 impl Finding {
     fn ok(check: &'static str, what: impl Into<String>) -> Self {
-        Self { check, health: Health::Ok, what: what.into(), fix: None }
+        Self { check, health: Health::Ok, what: what.into(), fix: None, checked: true }
+    }
+
+    fn skipped(check: &'static str, why: impl Into<String>) -> Self {
+        Self { health: Health::Warn, checked: false, ..Self::ok(check, why) }
     }
 
     fn warn(check: &'static str, what: impl Into<String>, fix: impl Into<String>) -> Self {
-        Self { check, health: Health::Warn, what: what.into(), fix: Some(fix.into()) }
+        Self {
+            check,
+            health: Health::Warn,
+            what: what.into(),
+            fix: Some(fix.into()),
+            checked: true,
+        }
     }
 
     fn fail(check: &'static str, what: impl Into<String>, fix: impl Into<String>) -> Self {
-        Self { check, health: Health::Fail, what: what.into(), fix: Some(fix.into()) }
+        Self {
+            check,
+            health: Health::Fail,
+            what: what.into(),
+            fix: Some(fix.into()),
+            checked: true,
+        }
     }
 }
 
@@ -152,14 +170,17 @@ pub fn run(args: &DoctorArgs) -> Exit {
         findings.extend(wanted.ok().and_then(|wanted| files::layout(path, wanted)));
     }
     findings.extend(files::earlier(&settings));
-    let has_node = data.and_then(crate::storage::lock_holder).is_some();
-    findings.push(network::udp_port(listen, has_node));
+    let node = running
+        .as_ref()
+        .map(|_| network::tcp_holder(settings.http().port()))
+        .or_else(|| data.and_then(crate::storage::lock_holder));
+    findings.push(network::udp_port(listen, node));
     findings.extend(
-        listeners.map(|(check, flag, address)| network::tcp_port(check, flag, address, has_node)),
+        listeners.map(|(check, flag, address)| network::tcp_port(check, flag, address, node)),
     );
     if settings.secret_file.is_some() {
         // Only invitations need it.
-        let port = network::tcp_port("join port", "--listen", listen, false);
+        let port = network::tcp_port("join port", "--listen", listen, node);
         findings.push(Finding { health: port.health.min(Health::Warn), ..port });
     }
     findings.extend(network::cards(listen));
@@ -174,7 +195,8 @@ pub fn run(args: &DoctorArgs) -> Exit {
     findings.extend(running.iter().flat_map(Running::consistency));
     findings.extend(running.iter().flat_map(Running::holding));
     findings.insert(0, service);
-    let verdict = findings.iter().map(|finding| finding.health).max().unwrap_or(Health::Ok);
+    let verdict =
+        findings.iter().filter(|it| it.checked).map(|it| it.health).max().unwrap_or(Health::Ok);
     let report = Report { verdict, findings };
     let text = if args.json { json_text(&report) } else { as_text(&report) };
     let printed = print(&text);
@@ -191,9 +213,10 @@ pub fn run(args: &DoctorArgs) -> Exit {
 
 fn as_text(report: &Report) -> String {
     let mut text = String::new();
-    for Finding { check, health, what, fix } in &report.findings {
+    for Finding { check, health, what, fix, checked } in &report.findings {
         let (what, fix) = (printable(what), fix.as_deref().map(printable));
         let health = match health {
+            _ if !checked => "skip",
             Health::Ok => "ok",
             Health::Warn => "warn",
             Health::Fail => "FAIL",

@@ -3,7 +3,7 @@
 use std::io;
 use std::net::{IpAddr, SocketAddr, TcpListener, UdpSocket};
 
-use listeners::{Listener, Protocol, SocketState};
+use listeners::{Listener, Process, Protocol, SocketState};
 
 use super::{Finding, Health};
 use crate::net::discovery::{Interface, comes_back, interfaces, lan_indexes};
@@ -13,10 +13,14 @@ use crate::system::{self, advice};
 pub(super) const MDNS_PORT: u16 = 5353;
 /// The smallest MTU for QUIC: packets of 1,200 bytes with the headers of IPv6 and UDP.
 const MTU_MIN: u32 = 1280;
-/// Whether peers can be listened for. `has_node`: whether a node runs on the data directory.
-pub(super) fn udp_port(listen: SocketAddr, has_node: bool) -> Finding {
+
+/// Whether the node runs, and then its process id if that is visible.
+type NodeProcess = Option<Option<u32>>;
+
+/// Whether peers can be listened for.
+pub(super) fn udp_port(listen: SocketAddr, node: NodeProcess) -> Finding {
     let bound = UdpSocket::bind(listen).map(drop);
-    port("peer port", "UDP", "--listen", listen, bound, has_node)
+    port("peer port", "UDP", "--listen", listen, bound, node)
 }
 
 /// Whether clients can be listened for.
@@ -24,10 +28,10 @@ pub(super) fn tcp_port(
     check: &'static str,
     flag: &str,
     address: SocketAddr,
-    has_node: bool,
+    node: NodeProcess,
 ) -> Finding {
     let bound = TcpListener::bind(address).map(drop);
-    port(check, "TCP", flag, address, bound, has_node)
+    port(check, "TCP", flag, address, bound, node)
 }
 
 fn port(
@@ -36,7 +40,7 @@ fn port(
     flag: &str,
     address: SocketAddr,
     bound: io::Result<()>,
-    has_node: bool,
+    node: NodeProcess,
 ) -> Finding {
     let error = match bound {
         Ok(()) => return Finding::ok(check, format!("{address} ({protocol}) is free")),
@@ -44,16 +48,16 @@ fn port(
     };
     match error.kind() {
         io::ErrorKind::AddrInUse => match holder(protocol, address.port()) {
-            Some((process, name)) if name == "quorumor" => Finding::ok(
+            Some(it) if node == Some(Some(it.pid)) || is_this_program(&it) => Finding::ok(
                 check,
-                format!("{address} ({protocol}): in use by a node (process {process})"),
+                format!("{address} ({protocol}): in use by a node (process {})", it.pid),
             ),
-            Some((process, name)) => Finding::fail(
+            Some(Process { pid, name, .. }) => Finding::fail(
                 check,
-                format!("{address} ({protocol}) is taken by {name} (process {process})"),
+                format!("{address} ({protocol}) is taken by {name} (process {pid})"),
                 format!("stop that program, or choose another address with {flag}"),
             ),
-            None if has_node => Finding::ok(
+            None if node.is_some() => Finding::skipped(
                 check,
                 format!("{address} ({protocol}): in use, probably by the running node"),
             ),
@@ -84,23 +88,33 @@ fn port(
     }
 }
 
-/// The process that holds a port, and its name. Those of other accounts may be hidden.
-fn holder(protocol: &str, port: u16) -> Option<(u32, String)> {
+pub(super) fn tcp_holder(port: u16) -> Option<u32> {
+    holder("TCP", port).map(|it| it.pid)
+}
+
+/// Whether another process runs Quorumor, as `invite` does.
+fn is_this_program(process: &Process) -> bool {
+    let is_own_file = std::env::current_exe().is_ok_and(|it| it.as_os_str() == &*process.path);
+    process.name.trim_end_matches(".exe") == "quorumor"
+        || is_own_file && process.pid != std::process::id()
+}
+
+/// The process that holds a port. Those of other accounts may be hidden.
+fn holder(protocol: &str, port: u16) -> Option<Process> {
     let protocol = if protocol == "UDP" { Protocol::UDP } else { Protocol::TCP };
     let holds = |it: &Listener| {
         it.protocol == protocol
             && it.socket.port() == port
             && (protocol == Protocol::UDP || it.state == SocketState::Listen)
     };
-    let process = listeners::get_all().ok()?.into_iter().find(holds)?.process;
-    Some((process.pid, process.name.trim_end_matches(".exe").to_owned()))
+    Some(listeners::get_all().ok()?.into_iter().find(holds)?.process)
 }
 
 /// What the network cards are and can do.
 pub(super) fn cards(listen: SocketAddr) -> Vec<Finding> {
     if listen.ip().is_loopback() {
-        let what = format!("skipped: only this machine can reach {listen}");
-        return vec![Finding::ok("network", what)];
+        let what = format!("only this machine can reach {listen}");
+        return vec![Finding::skipped("network", what)];
     }
     let found = match interfaces() {
         Ok(found) => found,
@@ -226,18 +240,18 @@ mod tests {
     fn a_taken_port_is_told_with_its_holder() {
         let taken = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let address = taken.local_addr().unwrap();
-        let finding = udp_port(address, true);
+        let finding = udp_port(address, Some(None));
         assert_eq!(finding.health, Health::Fail, "{finding:?}");
         let process = std::process::id().to_string();
         assert!(finding.what.contains(&process), "{finding:?} does not name {process}");
-        let any = udp_port((Ipv4Addr::LOCALHOST, 0).into(), false);
+        let any = udp_port((Ipv4Addr::LOCALHOST, 0).into(), None);
         assert_eq!(any.health, Health::Ok, "{any:?}");
 
         let taken = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
-        let finding = tcp_port("redis port", "--resp", taken.local_addr().unwrap(), false);
+        let finding = tcp_port("redis port", "--resp", taken.local_addr().unwrap(), None);
         assert!(finding.what.contains(&process), "{finding:?}");
         assert!(finding.fix.unwrap().contains("--resp"));
-        let nowhere = udp_port("198.51.100.77:7400".parse().unwrap(), false);
+        let nowhere = udp_port("198.51.100.77:7400".parse().unwrap(), None);
         assert!(nowhere.what.contains("no network interface"), "{nowhere:?}");
     }
 }

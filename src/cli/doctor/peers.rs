@@ -1,23 +1,24 @@
-//! Tries a handshake with each peer that `--peer` names or mDNS finds, without joining.
+//! Judges the links to peers. The running node's links decide. A trial handshake explains why a peer that `--peer`
+//! names or mDNS finds has none.
 
-use super::running::Running;
+use super::running::{Link, Running};
 use crate::server::host::identity::examine_id;
 use crate::task;
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::Path;
 use std::sync::Arc;
 
 use futures_lite::future;
 
 use super::{Finding, Health};
-use crate::cli::settings::{LookOnLan, Settings, parse};
-use crate::net::{Membership, NodeIdentity, Obstacle, Secret, Trial, invitation};
+use crate::cli::settings::{LookOnLan, PeerAddress, Settings, parse};
+use crate::net::{Membership, NodeIdentity, Obstacle, RefusedReason, Secret, Trial, invitation};
 use crate::protocol::wire::level::Levels;
 use crate::server::NodeConfig;
 use crate::server::admin::cluster_file::ClusterRecord;
 use crate::server::replica::durable::layout::examine_layout;
-use crate::text::{counted, printable};
+use crate::text::counted;
 
 const CHECK: &str = "peer";
 
@@ -40,6 +41,7 @@ pub(super) fn handshakes(
         let own = trial.resolve(&own.host, own.port).unwrap_or_default();
         addresses.retain(|address| !own.contains(address));
     }
+    let named = addresses.clone();
     let discovers = settings.discovers();
     if discovers {
         for (address, obstacle) in future::block_on(trial.browse()) {
@@ -52,15 +54,19 @@ pub(super) fn handshakes(
             }
         }
     }
-    addresses.retain(|address| {
-        let relay = node.and_then(|node| node.relay_to(*address));
-        let what = relay.map(|name| format!("{address}: linked through '{}'", printable(name)));
-        findings.extend(what.map(|what| Finding::ok(CHECK, what)));
-        relay.is_none()
-    });
-    let spawn = |address| task::spawn(handshake(Arc::clone(&trial), address));
-    let running: Vec<_> = addresses.into_iter().map(spawn).collect();
-    findings.extend(running.into_iter().map(future::block_on));
+    for Link { address, name, relay } in node.iter().flat_map(|it| it.links()) {
+        addresses.remove(&address);
+        let through = relay.map(|it| format!(" through '{it}'")).unwrap_or_default();
+        findings.push(Finding::ok(CHECK, format!("{address}: '{name}' is linked{through}")));
+    }
+    let spawn = |address| {
+        let trial = Arc::clone(&trial);
+        (address, task::spawn(async move { trial.handshake(address).await }))
+    };
+    for (address, probe) in Vec::from_iter(addresses.into_iter().map(spawn)) {
+        let probe = future::block_on(probe);
+        findings.push(judge(address, named.contains(&address), probe, settings, node));
+    }
     // Other clusters may share the LAN. They only point to a mistake if the node has no peer.
     if findings.iter().all(|finding| finding.health != Health::Ok) {
         findings.extend(strangers.into_iter().map(|(at, obstacle)| failure(at, obstacle)));
@@ -70,7 +76,7 @@ pub(super) fn handshakes(
     }
     if discovers && findings.is_empty() {
         let what = "mDNS finds no other node; if one is running, name it with --peer to test it";
-        findings.push(Finding::ok(CHECK, what));
+        findings.push(Finding::skipped(CHECK, what));
     }
     findings
 }
@@ -93,10 +99,50 @@ pub(super) fn out_of_reach(settings: &Settings) -> Option<Finding> {
     ))
 }
 
-async fn handshake(trial: Arc<Trial>, address: SocketAddr) -> Finding {
-    match trial.handshake(address).await {
-        Ok(name) => Finding::ok(CHECK, format!("{address}: '{name}' would link with this node")),
-        Err(obstacle) => failure(address, obstacle),
+/// Judges an address at which the node has no link. A successful probe has the peer's name.
+fn judge(
+    address: SocketAddr,
+    is_named: bool,
+    probe: Result<String, Obstacle>,
+    settings: &Settings,
+    node: Option<&Running>,
+) -> Finding {
+    let about = |what: &str| format!("{address}: {what}");
+    match (probe, node, node.and_then(|it| it.obstacle_at(address))) {
+        (Ok(name), None, _) => {
+            Finding::ok(CHECK, about(&format!("'{name}' would link with this node")))
+        }
+        (Ok(name), Some(node), _) if node.links().iter().any(|it| it.name == name) => {
+            Finding::ok(CHECK, about(&format!("'{name}' is linked at another address")))
+        }
+        (Ok(name), _, obstacle) => {
+            let (cause, remedy) = obstacle.unwrap_or((
+                "it has no link yet",
+                "if that lasts, restart the node with this --peer",
+            ));
+            Finding::warn(
+                CHECK,
+                about(&format!("'{name}' would link, but the running node says: {cause}")),
+                remedy,
+            )
+        }
+        (Err(obstacle), ..)
+            if settings.secret_file.is_none()
+                && obstacle.kind == RefusedReason::WrongSecret.to_string() =>
+        {
+            Finding::fail(
+                CHECK,
+                about("a node answers, but this one has not joined its cluster"),
+                "run `quorumor invite` there, and start this node with --join CODE",
+            )
+        }
+        // It may be a second address of a linked peer.
+        (Err(obstacle), Some(node), None) if !is_named && node.has_all_links() => Finding::warn(
+            CHECK,
+            about(&format!("the node misses no member, but a probe found: {}", obstacle.cause)),
+            obstacle.remedy,
+        ),
+        (Err(obstacle), ..) => failure(address, obstacle),
     }
 }
 
@@ -113,8 +159,16 @@ fn trial(settings: &Settings, data: Option<&Path>) -> Option<Trial> {
     // A used directory without the file is taken to hold data.
     let unknown = Membership { has_data: id.is_some(), ..Membership::default() };
     let max = settings.wire_level.unwrap_or(u8::MAX).min(Levels::BUILD.max);
+    let is_remote = |it: &PeerAddress| {
+        (&*it.host, it.port)
+            .to_socket_addrs()
+            .is_ok_and(|mut all| all.any(|at| !at.ip().is_loopback()))
+    };
+    // A peer on another machine takes a secret, with which the node would leave loopback.
+    let needs_secret =
+        settings.secret_file.is_some() || settings.peer.iter().flatten().any(is_remote);
     Some(Trial {
-        listen: settings.listen(),
+        listen: settings.listen_with(needs_secret),
         id,
         name: settings.name.clone().unwrap_or(defaults.name),
         cluster: settings.cluster.clone().unwrap_or(defaults.cluster),

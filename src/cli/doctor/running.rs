@@ -26,6 +26,14 @@ pub(super) struct Running {
     invitation: Value,
 }
 
+/// A link of the running node.
+pub(super) struct Link<'a> {
+    pub(super) address: SocketAddr,
+    pub(super) name: &'a str,
+    /// The name of the member that relays it.
+    pub(super) relay: Option<&'a str>,
+}
+
 impl Running {
     /// Asks the node at `http`.
     pub(super) fn ask(mut http: SocketAddr) -> Result<Self, FetchError> {
@@ -81,16 +89,42 @@ impl Running {
                 what,
                 "no other machine can reach it: restart it with these settings",
             ),
+            false if listen.ip().is_loopback() && self.has_secret() && self.links().is_empty() => {
+                Finding::warn(
+                    "running node",
+                    what,
+                    "no other machine can reach a loopback address: restart it without --listen",
+                )
+            }
             false => Finding::ok("running node", what),
         })
     }
 
-    /// The name of the member through which the node is linked with the peer at `address`.
-    pub(super) fn relay_to(&self, address: SocketAddr) -> Option<&str> {
-        let address = address.to_string();
-        let peer = self.status["peers"].as_array()?.iter().find(|it| it["address"] == address)?;
-        self.status["relayed"].as_array()?.iter().find(|it| it["node"] == peer["node"])?["through"]
-            .as_str()
+    pub(super) fn links(&self) -> Vec<Link<'_>> {
+        let links = self.list("peers").filter_map(|peer| {
+            let relayed = self.list("relayed").find(|it| it["node"] == peer["node"]);
+            Some(Link {
+                address: address_of(peer)?,
+                name: peer["name"].as_str()?,
+                relay: relayed.and_then(|it| it["through"].as_str()),
+            })
+        });
+        links.collect()
+    }
+
+    /// The node's own cause and remedy for having no link at `address`.
+    pub(super) fn obstacle_at(&self, address: SocketAddr) -> Option<(&str, &str)> {
+        let peer = self.list("unlinked").find(|it| address_of(it) == Some(address))?;
+        peer["cause"].as_str().zip(peer["remedy"].as_str())
+    }
+
+    /// Whether the node has peers, and misses no member.
+    pub(super) fn has_all_links(&self) -> bool {
+        self.status["verdict"]["service"] == "normal" && !self.links().is_empty()
+    }
+
+    fn list(&self, name: &str) -> impl Iterator<Item = &Value> {
+        self.status[name].as_array().into_iter().flatten()
     }
 
     /// Reports a pending switch and a warning about the voters, or else the mode.
@@ -109,10 +143,15 @@ impl Running {
 
     /// Reports why the node holds requests.
     pub(super) fn holding(&self) -> impl Iterator<Item = Finding> {
-        let reasons = self.status["holding"].as_array().into_iter().flatten();
-        let texts = reasons.filter_map(|it| it["text"].as_str());
+        let texts = self.list("holding").filter_map(|it| it["text"].as_str());
         texts.map(|text| Finding::warn("requests", text, "`quorumor status` shows the progress"))
     }
+}
+
+fn address_of(peer: &Value) -> Option<SocketAddr> {
+    let mut address: SocketAddr = peer["address"].as_str()?.parse().ok()?;
+    address.set_ip(address.ip().to_canonical());
+    Some(address)
 }
 
 /// Whether a node runs with these settings, and its verdict.
@@ -143,7 +182,10 @@ pub(super) fn service(asked: &Result<Running, FetchError>, settings: &Settings) 
     };
     let text = |name: &str| verdict[name].as_str().filter(|it| !it.is_empty());
     let Some(what) = text("situation") else {
-        return Finding::ok(CHECK, "a node of an earlier release is running");
+        return Finding::skipped(
+            CHECK,
+            "a node of an earlier release is running, which gives no verdict",
+        );
     };
     let fix = text("advice").unwrap_or("`quorumor status` has the details");
     match text("service") {

@@ -248,5 +248,5 @@ async fn bind<T, F: Future<Output = io::Result<T>>>(
 }
 
 fn url(address: SocketAddr) -> String {
-    format!("http://{}/", super::invite::reachable(address))
+    format!("http://{}/", super::addresses::reachable(address))
 }

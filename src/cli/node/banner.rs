@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 use super::Opened;
 use super::earlier::Earlier;
 use super::siblings;
+use crate::cli::addresses::as_peers;
 use crate::cli::defaults::{DATA_DIRECTORY, HTTP_PORT, http_flag};
 use crate::cli::instance::Instance;
-use crate::cli::invite::reachable;
 use crate::cli::settings::{HttpAuth, Settings, YesNo, tls};
 use crate::cli::stored::{self, Stored};
 use crate::protocol::config::Durability;
@@ -145,7 +145,7 @@ fn summary(opened: &Opened, settings: &Settings, is_new: bool) -> String {
         config.name,
         short_id(node.id()),
         config.cluster,
-        data(node, is_new),
+        data(node, settings, is_new),
         node.address(),
         resp.address(),
         resp.address().port(),
@@ -154,9 +154,16 @@ fn summary(opened: &Opened, settings: &Settings, is_new: bool) -> String {
 }
 
 /// Where the data is and how safe.
-fn data(node: &Node, is_new: bool) -> String {
+fn data(node: &Node, settings: &Settings, is_new: bool) -> String {
     let Some(storage) = node.status().storage else {
-        return "in memory only: unreplicated data is lost when this node stops".to_owned();
+        let aside = stored::set_aside(settings).map(|it| {
+            format!(
+                "\n         the secret and settings come from {}, but not its keys",
+                printable(&it.to_string_lossy())
+            )
+        });
+        return "in memory only: unreplicated data is lost when this node stops".to_owned()
+            + &aside.unwrap_or_default();
     };
     let when = match storage.durability {
         Durability::Always => "durable before the reply".to_owned(),
@@ -201,7 +208,7 @@ fn next_peer(node: &Node, settings: &Settings) -> String {
             "\none more peer on this machine:\n  {command}{place} --instance {instance}{peer}\n{elsewhere}"
         );
     }
-    let peer = settings.advertise.as_ref().map_or_else(|| reachable(address), ToString::to_string);
+    let peer = settings.advertise.as_ref().map_or_else(|| as_peers(address), ToString::to_string);
     let command = match node.config().discovery {
         true => format!(
             "{command}\nif they do not find each other: `quorumor doctor`, or --peer {peer}"

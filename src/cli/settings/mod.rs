@@ -423,6 +423,12 @@ fn peer_or_none(text: &str) -> Result<Option<PeerAddress>, String> {
     }
 }
 
+impl PeerAddress {
+    pub(super) fn of(address: SocketAddr) -> Self {
+        Self { host: address.ip().to_string(), port: address.port() }
+    }
+}
+
 impl fmt::Display for PeerAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&text::address(&self.host, self.port))
@@ -490,7 +496,10 @@ impl Settings {
 
     pub(super) fn listen_with(&self, has_secret: bool) -> SocketAddr {
         let address = match self.listen.unwrap_or(Listen::Port(PEER_PORT)) {
-            Listen::Address(address) => address,
+            Listen::OwnName(address) if has_secret => {
+                (Ipv4Addr::UNSPECIFIED, address.port()).into()
+            }
+            Listen::Address(address) | Listen::OwnName(address) => address,
             Listen::Port(port) if has_secret => (Ipv4Addr::UNSPECIFIED, port).into(),
             Listen::Port(port) => (Ipv4Addr::LOCALHOST, port).into(),
         };

@@ -11,7 +11,7 @@ use clap::builder::{PathBufValueParser, TypedValueParser};
 
 use super::PEER_PORT;
 use crate::api::resp::threads::THREADS_MAX;
-use crate::cli::defaults::{HTTP_PORT, RESP_PORT};
+use crate::cli::defaults::{HTTP_PORT, RESP_PORT, machine_name};
 use crate::text::expand_home;
 pub(in crate::cli) use crate::text::{host_and_port, port_only};
 
@@ -22,16 +22,26 @@ use crate::server::Layout;
 pub(in crate::cli) enum Listen {
     Port(u16),
     Address(SocketAddr),
+    /// This machine's name, where it resolves to loopback as on Debian. Other machines know it by a LAN address.
+    OwnName(SocketAddr),
 }
 
 impl FromStr for Listen {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        match port_only(text)? {
-            Some(port) => Ok(Self::Port(port)),
-            None => bind_address(text, PEER_PORT).map(Self::Address),
+        if let Some(port) = port_only(text)? {
+            return Ok(Self::Port(port));
         }
+        let address = bind_address(text, PEER_PORT)?;
+        let label =
+            |name: &str| name.trim().split(['.', ':']).next().unwrap_or_default().to_lowercase();
+        let is_own_name = label(text) == label(&machine_name()) && label(text) != "localhost";
+        Ok(if is_own_name && address.ip().is_loopback() {
+            Self::OwnName(address)
+        } else {
+            Self::Address(address)
+        })
     }
 }
 

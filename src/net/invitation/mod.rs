@@ -5,7 +5,7 @@
 //! | | From | Message |
 //! |---|---|---|
 //! | 1 | Guest | [`MAGIC`], the code's public part, its SPAKE2 message |
-//! | 2 | Inviter | A random id and its SPAKE2 message; nothing if the public part is not its own |
+//! | 2 | Inviter | A random id and its SPAKE2 message; an empty message if the public part is not its own |
 //! | 3 | Guest | Its name, sealed with the SPAKE2 key |
 //! | 4 | Inviter | The terms, sealed; an empty message if 3 does not open |
 //!
@@ -15,6 +15,7 @@
 //! Source: Abdalla and Pointcheval, "Simple Password-Based Encrypted Key Exchange Protocols" (2005).
 
 mod code;
+mod miss;
 #[cfg(test)]
 mod tests;
 
@@ -33,6 +34,7 @@ use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
 use spake2::{Ed25519Group, Identity, Password, Spake2};
 
 pub(crate) use code::Code;
+pub(crate) use miss::{Miss, Misses};
 
 use super::socket::pause;
 use crate::task;
@@ -52,7 +54,7 @@ const CONNECTIONS_MAX: usize = 64;
 /// The longest message. The terms are a few hundred bytes.
 const MESSAGE_BYTES_MAX: usize = 4096;
 
-/// How long a guest tries to reach an address.
+/// How long a guest waits for a connection, and then for message 2.
 const CONNECT_TIME: Duration = Duration::from_secs(3);
 
 /// How long an exchange may take, while its guest waits for other addresses too.
@@ -85,10 +87,10 @@ pub(crate) struct Invitation {
 pub(crate) type Visit = (Option<String>, SocketAddr);
 
 /// Why a guest has got no terms.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Refused {
     /// No address has an invitation with the code's public part.
-    NoInviter,
+    NoInviter(Misses),
     WrongCode,
 }
 
@@ -154,16 +156,16 @@ pub(crate) async fn redeem(
     name: &str,
     addresses: &[SocketAddr],
 ) -> Result<(SocketAddr, Vec<u8>), Refused> {
-    let spawn =
-        |address: &SocketAddr| task::spawn(timeout(CONNECT_TIME, handshake(*address, code)));
+    let spawn = |address: &SocketAddr| (*address, task::spawn(handshake(*address, code)));
     // By id, since an inviter may have several addresses.
-    let mut inviters = BTreeMap::new();
-    for peer_hello in addresses.iter().map(spawn).collect::<Vec<_>>() {
-        if let Ok((id, session)) = peer_hello.await {
-            inviters.entry(id).or_insert(session);
+    let (mut inviters, mut misses) = (BTreeMap::new(), Misses::default());
+    for (address, handshake) in addresses.iter().map(spawn).collect::<Vec<_>>() {
+        match handshake.await {
+            Ok((id, session)) => _ = inviters.entry(id).or_insert(session),
+            Err(miss) => _ = misses.0.insert(address, miss),
         }
     }
-    let mut refused = Refused::NoInviter;
+    let mut is_wrong = false;
     for mut session in inviters.into_values().take(INVITERS_MAX) {
         let proof = session.seal(Side::Guest, name.as_bytes());
         let exchange = async {
@@ -173,11 +175,11 @@ pub(crate) async fn redeem(
         match timeout(EXCHANGE_TIME, exchange).await.map(|reply| session.open(Side::Inviter, reply))
         {
             Ok(Some(terms)) => return Ok((session.address, terms)),
-            Ok(None) => refused = Refused::WrongCode,
-            Err(error) => log::debug!("the inviter at {} has gone: {error}", session.address),
+            Ok(None) => is_wrong = true,
+            Err(_) => _ = misses.0.insert(session.address, Miss::Interrupted),
         }
     }
-    Err(refused)
+    Err(if is_wrong { Refused::WrongCode } else { Refused::NoInviter(misses) })
 }
 
 /// Asks the LAN for the addresses of all nodes, of any cluster, that one at `listen` would hear.
@@ -188,13 +190,20 @@ pub(crate) async fn browse(mut listen: SocketAddr) -> Vec<SocketAddr> {
 }
 
 /// The guest's part of messages 1 and 2. Returns the inviter's id.
-async fn handshake(address: SocketAddr, code: Code) -> io::Result<([u8; 8], Session)> {
-    let mut stream = TcpStream::connect(address).await?;
+async fn handshake(address: SocketAddr, code: Code) -> Result<([u8; 8], Session), Miss> {
+    let connected = timeout(CONNECT_TIME, TcpStream::connect(address)).await;
+    let mut stream = connected.map_err(|error| Miss::of_connect(&error, address))?;
     let (exchange, own) = start(Side::Guest, code);
-    send(&mut stream, &[MAGIC, &code.name(), &own].concat()).await?;
-    let reply = receive(&mut stream).await?;
-    let (id, theirs) = reply.split_first_chunk().ok_or(ErrorKind::InvalidData)?;
-    Ok((*id, Session::new(stream, address, exchange, theirs)?))
+    let reply = timeout(CONNECT_TIME, async {
+        send(&mut stream, &[MAGIC, &code.name(), &own].concat()).await?;
+        receive(&mut stream).await
+    });
+    let reply = reply.await.map_err(Miss::of_exchange)?;
+    if reply.is_empty() {
+        return Err(Miss::OtherCode);
+    }
+    let (id, theirs) = reply.split_first_chunk().ok_or(Miss::OtherProgram)?;
+    Ok((*id, Session::new(stream, address, exchange, theirs).map_err(Miss::of_exchange)?))
 }
 
 /// The inviter's part of messages 1 to 3.
@@ -205,8 +214,11 @@ async fn answer(
     id: u64,
 ) -> io::Result<(Session, Vec<u8>)> {
     let hello = receive(&mut stream).await?;
-    let theirs =
-        hello.strip_prefix(&*[MAGIC, &code.name()].concat()).ok_or(ErrorKind::InvalidData)?;
+    let rest = hello.strip_prefix(MAGIC).ok_or(ErrorKind::InvalidData)?;
+    let Some(theirs) = rest.strip_prefix(&code.name()) else {
+        send(&mut stream, &[]).await?;
+        return Err(ErrorKind::InvalidData.into());
+    };
     let (exchange, own) = start(Side::Inviter, code);
     let mut session = Session::new(stream, address, exchange, theirs)?;
     send(&mut session.stream, &[&id.to_be_bytes()[..], &own].concat()).await?;

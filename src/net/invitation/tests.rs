@@ -63,7 +63,10 @@ fn other_invitations_and_noise_cost_no_guess() {
     for noise in [&b"GET / HTTP/1.1\r\n\r\n"[..], b"\0\0", b"\xff"] {
         std::net::TcpStream::connect(address).unwrap().write_all(noise).unwrap();
     }
-    assert_eq!(join(other_code, &[address]), Err(Refused::NoInviter));
+    assert_eq!(
+        join(other_code, &[address]),
+        Err(Refused::NoInviter(Misses([(address, Miss::OtherCode)].into())))
+    );
     assert_eq!(join(guess(1), &[address, other, address]), Err(Refused::WrongCode));
     assert_eq!(join(code(), &[other, address]).as_deref(), Ok(TERMS));
     assert_eq!(join(other_code, &[other]).as_deref(), Ok(TERMS));

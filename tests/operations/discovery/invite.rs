@@ -45,7 +45,7 @@ fn a_code_ends_when_it_is_used_up_expired_or_guessed_at() {
     let code = world.invite("ada", &[PROGRAM], &["--expires=1s"]);
     assert!(world.said("invite").contains("--peer 10.77.0.1:7400"), "{}", world.said("invite"));
     assert_eq!(world.await_end("invite").code(), Some(1));
-    refuses(&world, "bob", &join(&code), 3, "used up or expired");
+    refuses(&world, "bob", &join(&code), 3, "only while it invites");
 
     let code = world.invite("ada", &[PROGRAM], &[]);
     assert!(listens_for_joins(&world, "ada"));

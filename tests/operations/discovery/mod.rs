@@ -12,6 +12,7 @@ mod first;
 mod graphs;
 mod invite;
 mod mistakes;
+mod observed;
 mod operation;
 mod paths;
 mod pictures;

@@ -175,7 +175,7 @@ fn mixed_cluster(guest: &[&str], layout: &[&str]) {
     }
     let report: Value =
         serde_json::from_str(&trial.succeed("guest", "doctor --json")).expect("JSON");
-    assert!(report.to_string().contains("'ada' would link"), "{report:#}");
+    assert!(report.to_string().contains("'ada' is linked"), "{report:#}");
     MACHINES.into_iter().for_each(|machine| trial.write(machine));
     trial.await_agreement();
 
