@@ -5,7 +5,7 @@
 //! a minute all nodes must hold the same and show each client's last acknowledged write, or a later
 //! one whose fate the client was not told of; and once more after all were killed together.
 //!
-//! The seed is printed. `QUORUMOR_TEST_SEED` repeats a schedule, `QUORUMOR_TEST_SECONDS` says for how
+//! The seed is printed. `QUORUMOR_TEST_SEED` chooses another schedule, `QUORUMOR_TEST_SECONDS` says for how
 //! long there are faults:
 //!
 //! ```text
@@ -87,7 +87,7 @@ impl Plan {
             nodes,
             durability,
             spared: None,
-            seed: setting("QUORUMOR_TEST_SEED").unwrap_or_else(|| fastrand::u64(..1 << 32)),
+            seed: common::seed(),
             seconds: setting("QUORUMOR_TEST_SECONDS").unwrap_or(SECONDS_DEFAULT),
         }
     }

@@ -138,13 +138,11 @@ fn stop(node: &NodeProcess) {
 }
 
 fn try_out(promise: &Promise) {
-    let seed = env::var("QUORUMOR_TEST_SEED").ok().map(|text| text.parse().expect("a number"));
-    let seed = seed.unwrap_or_else(|| fastrand::u64(..1 << 32));
+    let seed = crate::common::seed();
     sealed::run(TAKES, || lose_power(promise, seed));
 }
 
 fn lose_power(promise: &Promise, seed: u64) {
-    println!("QUORUMOR_TEST_SEED={seed}");
     let mut dice = fastrand::Rng::with_seed(seed);
     let site = Site::sealed(1, DISK_BYTES);
     site.put_in_disk_without_power(0);

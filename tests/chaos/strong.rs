@@ -59,7 +59,7 @@ pub(crate) fn load(clients: usize) -> Load {
         guarded: 1,
         ballast_bytes: 0,
         pace: Duration::from_millis(2),
-        seed: fastrand::u64(..1 << 32),
+        seed: crate::common::seed(),
     }
 }
 
@@ -288,10 +288,7 @@ fn full_disks(size: usize) -> Vec<Step> {
 
 /// Anything, drawn from a seed that is printed.
 fn anything(site: &Site) -> Vec<Step> {
-    let seed = std::env::var("QUORUMOR_TEST_SEED").ok();
-    let seed =
-        seed.map_or_else(|| fastrand::u64(..1 << 32), |text| text.parse().expect("a number"));
-    println!("QUORUMOR_TEST_SEED={seed}");
+    let seed = crate::common::seed();
     let mut nemesis = Nemesis::new(seed, site, None);
     (0..40).map(|_| nemesis.step()).collect()
 }

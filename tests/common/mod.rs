@@ -79,6 +79,13 @@ pub(crate) fn free_port() -> u16 {
     std::iter::repeat_with(next).take(20_000).find(is_free).expect("a port is free")
 }
 
+/// The seed of a test's random choices, which it prints. It is fixed unless `QUORUMOR_TEST_SEED` names another.
+pub(crate) fn seed() -> u64 {
+    let seed = std::env::var("QUORUMOR_TEST_SEED").map_or(1, |it| it.parse().expect("a number"));
+    eprintln!("QUORUMOR_TEST_SEED={seed}");
+    seed
+}
+
 /// The program under test.
 pub(crate) fn quorumor() -> Command {
     without_settings(PROGRAM.as_ref())

@@ -165,8 +165,11 @@ mod tests {
             writes += pipeline.writes;
         }
         assert!(writes.abs_diff(5_000) < 300, "{writes}");
-        let (keys, mut random) = (Zipf::new(4, Some(YCSB_RANKS)), fastrand::Rng::with_seed(2));
-        let lower = (0..500_000).filter(|_| keys.sample(&mut random) < 2).count() / 10;
+        // YCSB's weights sum to 26.469. The first 10,000 ranks are hashed, and the rest spreads evenly.
+        let mut hash = fastrand::Rng::with_seed(0);
+        let weights = (1..=10_000).map(|rank| f64::from(rank).powf(-0.99));
+        let excess: f64 = weights.map(|it| if hash.usize(..4) < 2 { it } else { -it }).sum();
+        let lower = (25_000.0 * (1.0 + excess / 26.469)) as usize;
         for (count, expected) in requests.into_iter().zip([lower, 50_000, 50_000 - lower]) {
             assert!(count.abs_diff(expected) < 600, "{requests:?}");
         }

@@ -312,6 +312,43 @@ fn one_list_gets_one_ratio_and_several_get_none_unless_a_question_is_named() {
 }
 
 /// A projection of 0 is none.
+/// Each run's median is 100 ms times its factor.
+#[test]
+fn overlapping_runs_have_no_winner() {
+    let cases: [([&[_]; 2], _); 4] = [
+        ([&[1, 2, 3], &[4, 7, 9]], "3.5 times as high with 3 nodes as with 2 nodes"),
+        ([&[1, 2, 4], &[4, 7, 9]], "no clear difference: 200 ms with 2 nodes and 700 ms"),
+        ([&[10], &[12]], "no clear difference"),
+        ([&[13], &[10]], "1.3 times as high with 2 nodes as with 3 nodes"),
+    ];
+    for (sizes, words) in cases {
+        let runs = sizes.iter().zip(2..).flat_map(|(factors, nodes)| {
+            let runs = factors.iter().enumerate().map(|(run, it)| json!(sample_run(run, *it)));
+            runs.map(move |run| merged(&[&run, &json!({"nodes": nodes})]))
+        });
+        let runs: Vec<Run> = serde_json::from_value(runs.collect()).unwrap();
+        let text = Findings::of(&Row::group(&runs), None).text;
+        assert!(text.contains(words), "{text}");
+    }
+}
+
+#[test]
+fn overlapping_peaks_have_no_winner() {
+    for (slowest, words) in [(210, "2.0 times as fast"), (190, "not clearly faster")] {
+        let runs = [(1, 100), (2, slowest), (1, 200), (2, 390)].map(|(threads, rate)| {
+            merged(&[&peak_run(), &rates("ycsb-a", "replicated", [1, threads, rate, rate])])
+        });
+        let mut report = peak::Report::new(String::new(), None);
+        report.runs = serde_json::from_value(json!(runs)).unwrap();
+        let text = throughput::ask(&report, &report.rows()).1;
+        assert!(text.contains(words), "{text}");
+    }
+}
+
+fn peak_run() -> Value {
+    json!({"consistency": "eventual", "reads": 1, "writes": 1, "seconds": 1, "convergence_ms": {}, "replicas_equal": true})
+}
+
 fn rates(workload: &str, layout: &str, [nodes, threads, measured, projected]: [u32; 4]) -> Value {
     json!({
         "workload": workload, "layout": {"name": layout, "shards": 1, "replicas": 1}, "nodes": nodes, "threads": threads,
@@ -321,7 +358,7 @@ fn rates(workload: &str, layout: &str, [nodes, threads, measured, projected]: [u
 
 #[track_caller]
 fn check_peak(rows: &[Value], expected: &str) -> String {
-    let base = json!({"consistency": "eventual", "reads": 1, "writes": 1, "seconds": 1, "convergence_ms": {}, "replicas_equal": true});
+    let base = peak_run();
     let mut report = peak::Report::new(String::new(), None);
     report.cores = 2;
     for seed in 0..10 {

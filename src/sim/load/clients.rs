@@ -1,9 +1,10 @@
 //! Clients' requests, and which replies they may get. Each write has a value of its own, and most a key.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
+use crate::protocol::id::ShardId;
 use crate::protocol::operation::{Answer, Moment};
 use crate::protocol::stamp::Dot;
 use crate::protocol::time::Time;
@@ -72,6 +73,8 @@ pub(super) struct Requests {
     settled: usize,
     /// Since when the cluster is in strong mode, unless a switch runs.
     pub(super) strong_since: Option<Time>,
+    /// Until when a node may route a shard's writes to a failed replica.
+    pub(super) broken_routes: BTreeMap<(usize, ShardId), Time>,
 }
 
 impl Key {
@@ -151,18 +154,24 @@ impl Requests {
     /// Judges a reply, and returns its request.
     pub(super) fn reply(
         &mut self,
-        now: Time,
+        world: &World,
         token: Token,
         told: &Told,
     ) -> Result<&Request, String> {
         let number = token.0 as usize;
         let (request, _) = &self.all[number];
+        let now = world.now();
+        let has_lost_route = || {
+            let route = (request.node, world.shard_of(&request.key.name()));
+            !request.is_read
+                && self.broken_routes.get(&route).is_some_and(|until| request.asked <= *until)
+        };
         self.all[number].1 = match told {
             Told::Answer(answer, written) if self.is_right(request, answer) => {
                 Outcome::Answered(now, written.map(|(_, dot)| dot))
             }
             Told::Refused(_) if request.owed < Owed::Answer => Outcome::Refused,
-            Told::Unknown if request.owed <= Owed::Reply => Outcome::Unknown,
+            Told::Unknown if request.owed <= Owed::Reply || has_lost_route() => Outcome::Unknown,
             Told::Answer(Answer::Bulk(_), _) => return Err(format!("{request} got a wrong value")),
             _ => {
                 return Err(format!("{request} got {told} after {:.1?}", now.since(request.asked)));
@@ -170,6 +179,10 @@ impl Requests {
         };
         self.open.remove(&number);
         Ok(&self.all[number].0)
+    }
+
+    pub(super) fn is_given_up(&self, key: Key) -> bool {
+        matches!(self.all[key.number].1, Outcome::Unknown) && !self.open.contains(&key.number)
     }
 
     /// The requests that wait, oldest first.

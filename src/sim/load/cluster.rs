@@ -193,10 +193,11 @@ impl Cluster {
         self.requests.lacking(&self.world, key)
     }
 
-    /// Waits until a write is at the replicas of all healthy nodes.
+    /// Waits until a write is at the replicas of all healthy nodes, unless it was allowed to end in `UNKNOWN`.
     pub(super) fn await_copies(&mut self, key: Key) -> Result<(), Fault> {
         self.wait(REQUEST_TIME_MAX, |it| {
             let late = it.lacking(key).into_iter().find(|node| it.owed[*node] == Owed::Answer);
+            let late = late.filter(|_| !it.requests.is_given_up(key));
             Ok(late.map(|node| format!("node {node} lacks a value of {} bytes", key.bytes)))
         })
     }
@@ -244,6 +245,17 @@ impl Cluster {
         }
         self.cut_off(node);
         Ok(())
+    }
+
+    /// Announces a node's failure in eventual mode. A routed write has no ticket there, so by invariant 12 it may end
+    /// in `UNKNOWN` if it was sent to that node before the failure was detected.
+    pub(super) fn excuse_writes_routed_to(&mut self, lost: usize) {
+        let held = Vec::from_iter(self.world.placed_replicas().map(|(node, id, _)| (node, id)));
+        let shards = held.iter().filter(|(node, _)| *node == lost).map(|(_, id)| *id);
+        let routes = shards.flat_map(|id| (0..self.owed.len()).map(move |node| (node, id)));
+        let until = self.now() + DETECTION;
+        self.requests.broken_routes =
+            routes.filter(|it| !held.contains(it)).map(|it| (it, until)).collect();
     }
 
     /// Kills a node.
@@ -464,7 +476,7 @@ impl Cluster {
     fn judge(&mut self) -> Result<(), String> {
         let now = self.now();
         for (token, told) in std::mem::take(&mut self.world.effects.told) {
-            let request = self.requests.reply(now, token, &told)?;
+            let request = self.requests.reply(&self.world, token, &told)?;
             if request.key.bytes >= trace::BYTES_MIN {
                 self.trace.detail(now, &format!("{request} has its reply"));
             }

@@ -74,7 +74,6 @@ struct Script {
     bytes: usize,
     has_stream: bool,
     loses_forwarder: bool,
-    is_partitioned: bool,
 }
 
 impl Scenario {
@@ -106,7 +105,6 @@ impl Scenario {
             bytes: PICTURE_BYTES[rng.usize(..PICTURE_BYTES.len())],
             has_stream: level >= LEVEL_0_7,
             loses_forwarder: seed % 2 == 1,
-            is_partitioned: self.is_partitioned,
             rng,
         };
         let fault = script.run().err();
@@ -156,11 +154,6 @@ impl Script {
 
     /// A receiver fails during the time of one copy. The others must get the picture before it returns.
     fn forwarder_fault(&mut self) -> Result<(), Fault> {
-        // Only a ticket of strong mode lets a router repeat a write whose replica has failed.
-        if self.is_partitioned && self.mode == Mode::Eventual {
-            self.switch(Mode::Strong)?;
-            self.cluster.settle()?;
-        }
         self.bytes = self.bytes.clamp(STREAM_BYTES / 5, STREAM_BYTES);
         self.begin("a forwarder's fault");
         let writer = self.rng.usize(..self.nodes);
@@ -168,6 +161,9 @@ impl Script {
         let key = self.cluster.set(writer, self.bytes)?;
         let copy = self.cluster.transfer_time(self.bytes) / (self.nodes as u32 - 1);
         self.cluster.pass(copy.mul_f64(self.rng.f64()))?;
+        if self.mode == Mode::Eventual {
+            self.cluster.excuse_writes_routed_to(lost);
+        }
         [Cluster::crash, Cluster::freeze, Cluster::cut_off][self.rng.usize(..3)](
             &mut self.cluster,
             lost,

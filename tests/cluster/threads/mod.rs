@@ -1,7 +1,7 @@
 //! A node with several client threads guarantees what a node with one does.
 //!
 //! A new connection goes to the thread with the fewest, so consecutive connections are on different threads.
-//! `QUORUMOR_TEST_SEED` repeats the requests of a run, but not their timing.
+//! `QUORUMOR_TEST_SEED` chooses other requests.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on should stop at once")]
 
@@ -15,7 +15,7 @@ mod snapshots;
 mod starvation;
 
 use std::sync::Barrier;
-use std::{env, thread};
+use std::thread;
 
 use fastrand::Rng;
 
@@ -116,8 +116,6 @@ fn concurrently<T: Send>(
 
 /// Prints the seed, and returns the random source for each client index.
 fn seeded() -> impl Fn(usize) -> Rng {
-    let seed =
-        env::var("QUORUMOR_TEST_SEED").map_or_else(|_| fastrand::u32(..), |it| it.parse().unwrap());
-    eprintln!("QUORUMOR_TEST_SEED={seed}");
-    move |index| Rng::with_seed(u64::from(seed) << 32 | index as u64)
+    let seed = crate::common::seed();
+    move |index| Rng::with_seed(seed << 32 | index as u64)
 }

@@ -50,6 +50,17 @@ fn an_outage_in_some_runs_lowers_the_share() {
     }
 }
 
+/// Rounds on lossy links vary so much that the runs overlap, although their medians are far apart.
+#[test]
+fn overlapping_runs_are_a_tie() {
+    let text = text(
+        "--profiles lossy --nodes 4,5 --runs 3 --consistency eventual --strategies push-pull --writes 20",
+    );
+    let (_, figures) = text.split_once("showed no clear difference: ").expect(&text);
+    let numbers = Vec::from_iter(figures.split(' ').filter_map(|it| it.parse::<f64>().ok()));
+    assert!(numbers[2] > 1.25 * numbers[0], "{text}");
+}
+
 #[test]
 fn each_primary_fails_in_its_turn() {
     let folder = tempfile::tempdir().expect("a folder");
