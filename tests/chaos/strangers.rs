@@ -180,6 +180,23 @@ fn two_strong_clusters_that_meet_stay_apart() {
     }
 }
 
+/// The latency leaves time between the link and the handshake that reveals the stranger.
+#[test]
+fn a_stranger_is_never_listed_as_a_member() {
+    let flags = ["--consistency=strong", "--voters=1", "--profile=glomers"];
+    let mut nodes = ["one", "other"].map(|name| NodeProcess::start_with(name, &[], &flags));
+    nodes.iter().for_each(takes_writes);
+    let peer = format!("--peer={}", nodes[0].listen);
+    nodes[1].end();
+    nodes[1].start_again(&[&peer]);
+    eventually("both to report the split", || {
+        for members in nodes.iter().map(|it| it.get("/members")) {
+            assert_eq!(members.matches("\"name\"").count(), 1, "{members}");
+        }
+        nodes.iter().all(|it| it.output().contains("cannot merge")).then_some(())
+    });
+}
+
 /// A copy of a voter's directory, made while the voter ran and since then left behind, is started beside
 /// the voter: it gives way with a message that says what to do. The voter does not notice, and keeps the
 /// number under which it votes.

@@ -29,6 +29,12 @@ impl Shard {
         self.strong.generations().is_foreign(peer)
     }
 
+    /// Whether the roster or a handshake shows that a peer belongs to this cluster. A link alone does not.
+    pub(crate) fn is_fellow_member(&self, peer: NodeId) -> bool {
+        self.strong.generations().is_same(peer)
+            || self.roster.member(peer).is_some() && !self.is_foreign(peer)
+    }
+
     /// The linked peers that serve as another cluster, with their names.
     pub(crate) fn separate_peers(&self) -> Vec<(NodeId, Option<String>)> {
         self.strong.generations().separate(self.view())

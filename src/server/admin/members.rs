@@ -182,7 +182,7 @@ impl Members {
             round_trip_ms: None,
         };
         let peers = self.home.host.net().peers().into_iter();
-        let peers = peers.filter(|peer| !self.home.lock().shard().is_foreign(peer.id));
+        let peers = peers.filter(|peer| self.home.lock().shard().is_fellow_member(peer.id));
         let peers = peers.map(|peer| MemberStatus {
             node: peer.id.to_string(),
             name: peer.name,

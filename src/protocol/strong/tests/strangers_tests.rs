@@ -129,6 +129,28 @@ fn a_copied_directory_does_not_vote_as_before() {
     cluster.write(2, "k", "goes on");
 }
 
+/// The copy votes with a peer that knows no better, until it has more records than it lost.
+#[test]
+fn an_old_copy_is_noticed_by_a_voter_that_links_later() {
+    let mut cluster = Cluster::new(3, strong);
+    cluster.write(0, "k", "copied");
+    cluster.pass(Duration::from_secs(1));
+    let (copy, before) = (cluster.disks[2].clone(), cluster.shard(2).standing().voter);
+    cluster.set_cut(1, 2, true);
+    cluster.write(0, "k", "later");
+    cluster.pass(Duration::from_secs(1));
+    cluster.stop(2);
+    cluster.disks[2] = copy;
+    cluster.cut = vec![(0, 2)];
+    cluster.start(2);
+    (0..20).for_each(|number| cluster.write(2, "k", &number.to_string()));
+    assert_eq!(cluster.shard(2).standing().voter, before);
+    cluster.set_cut(0, 2, false);
+    cluster.pass(Duration::from_secs(10));
+    assert_ne!(cluster.shard(2).standing().voter, before);
+    cluster.assert_all_show("k", "19");
+}
+
 /// A member that hands in another voter's message of the log under its own name is not believed.
 #[test]
 fn a_message_of_the_log_counts_from_its_sender_only() {
