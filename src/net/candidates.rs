@@ -355,7 +355,6 @@ mod tests {
     /// 100,000 fake addresses from one source or from as many sources take a bounded table, at most
     /// a dial per second each and 64 for all together, leave seeds alone, and are forgotten.
     #[test]
-    #[ignore = "needs the optimised build of tests/run"]
     fn a_flood_of_hints_is_bounded_in_memory_and_dials() {
         let began = Instant::now();
         for many_sources in [false, true] {

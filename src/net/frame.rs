@@ -154,7 +154,6 @@ mod tests {
     proptest! {
         /// Whatever is laid out comes back, however the stream is cut into chunks.
         #[test]
-        #[ignore = "needs the optimised build of tests/run"]
         fn frames_survive_any_cutting(
             contents in proptest::collection::vec((proptest::collection::vec(any::<u8>(), 0..6000), any::<bool>()), 0..12),
             cuts in proptest::collection::vec(1usize..3000, 1..20),

@@ -172,13 +172,11 @@ fn flip_every_bit(sample: &Sample, closed: bool) {
 }
 
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
 fn every_bit_flipped_of_a_closed_journal() {
     flip_every_bit(&sample(true, true), true);
 }
 
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
 fn every_bit_flipped_of_a_killed_journal() {
     flip_every_bit(&sample(false, false), false);
 }
@@ -190,7 +188,6 @@ fn is_all_but_one(some: &Records, all: &Records) -> bool {
 
 /// Cut every file at every byte: an exact prefix, or an error that names a file.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
 fn every_file_cut_at_every_byte() {
     for (with_snapshot, closed) in [(true, true), (false, false)] {
         let sample = sample(with_snapshot, closed);

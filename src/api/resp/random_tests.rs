@@ -73,7 +73,6 @@ impl Ours {
 }
 
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
 fn commands_write_each_cell_once_and_only_as_their_flags_say() {
     for seed in 0..40 {
         let mut ours = Ours { store: Store::new(1), lamport: 0 };

@@ -601,7 +601,6 @@ mod tests {
     /// 100,000 fake nodes heard leave a bounded number of candidates and found nodes, and dial in
     /// moderation; addresses of the internet are not dialled whoever names them.
     #[test]
-    #[ignore = "needs the optimised build of tests/run"]
     fn a_flood_of_fake_nodes_is_bounded() {
         let net = net(&Secret::generate().unwrap(), "quorumor");
         for number in 0..100_000_u32 {

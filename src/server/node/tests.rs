@@ -148,7 +148,6 @@ fn a_node_stops_being_empty_with_its_first_write() {
 }
 
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
 fn a_voter_with_a_stalled_disk_bounds_its_queue_and_catches_up() {
     use crate::protocol::operation::{Argument, Expiry, Mode, Operation, Text, When};
 

@@ -298,7 +298,6 @@ fn long_requests_share_a_bound() {
 
 /// Story: a value of 64 MiB arrives in pieces, and afterwards the connection is small again.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
 fn the_longest_value_passes_and_leaves_nothing() {
     let mut bytes = b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$67108864\r\n".to_vec();
     bytes.resize(bytes.len() + BULK_BYTES_MAX, b'v');

@@ -35,7 +35,6 @@ fn transactions_are_one_write() {
 /// Law: elements that are pushed one after the other are answered and lie as if each had been pushed by itself, as those
 /// are that come in lines, whatever stands between them.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
 fn pushes_in_a_pipeline_are_answered_one_by_one() {
     let listeners = [open(Settings::default()), open(Settings::default())];
     let long = "x".repeat(1_025);
@@ -138,7 +137,6 @@ fn writes_reach_the_peer() {
 
 /// Story: what could not travel to the peers is refused where it is written.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
 fn writes_are_bounded() {
     let listener = open(Settings::default());
     let long = "k".repeat(KEY_BYTES_MAX + 1);
@@ -164,7 +162,6 @@ fn writes_are_bounded() {
 
 /// What a key shows is looked at once: while others set and delete it, a GET finds a string or nothing.
 #[test]
-#[ignore = "needs the optimised build of tests/run"]
 fn a_get_never_sees_half_of_a_write() {
     const WRITES: usize = 40_000;
     let node = node(Vec::new());

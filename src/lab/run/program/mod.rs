@@ -81,7 +81,6 @@ mod tests {
     use crate::lab::results::challenge::Verdict;
 
     #[test]
-    #[ignore = "needs the optimised build of tests/run"]
     fn flooding_passes_a_short_challenge_unless_links_are_cut() {
         let example = concat!(env!("CARGO_MANIFEST_DIR"), "/examples/gossip_node.py");
         let grade = |name: &str, load| {
