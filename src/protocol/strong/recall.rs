@@ -139,8 +139,8 @@ impl Recall {
 
     fn send(&self, cx: &mut RequestContext<'_>, node: NodeId) {
         let to = cx.standing.ledger.voter_of(node).filter(|_| cx.peers.live(node).is_some());
-        let (Some(to), Some(group)) = (to, cx.log.group()) else { return };
-        let (from, bytes) = ((group.voter(), group.durable()), self.encode());
+        let Some((to, from)) = to.zip(cx.log.signature(node)) else { return };
+        let bytes = self.encode();
         cx.log.say(cx.state, node, StrongMessage::Core { to, from, applied: 0, bytes }, cx.output);
     }
 

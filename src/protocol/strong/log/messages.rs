@@ -132,8 +132,8 @@ impl Log {
         Packet { to, bytes }: Packet,
         output: &mut Output,
     ) {
-        let (Some(group), Some(node)) = (self.group(), standing.node_of(to)) else { return };
-        let from = (group.voter(), group.durable());
+        let Some(node) = standing.node_of(to) else { return };
+        let Some(from) = self.signature(node) else { return };
         let purpose = Purpose::of(&bytes);
         // Slots that are arriving would come a second time.
         if purpose == Purpose::CatchUp

@@ -36,7 +36,7 @@ pub use status::{StrongStatus, VoterStatus};
 #[cfg(test)]
 pub(super) use tail::{CUT_BYTES, RECORDS_BYTES_MAX};
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -70,6 +70,8 @@ pub(crate) struct Log {
 
     /// The voters that have sent a handshake since the start. A handshake reveals whether this voter has lost records.
     peer_hello: BTreeSet<NodeId>,
+    /// The voters whose handshake was missing when this one resumed voting, each with the last record at that time.
+    unchecked: BTreeMap<NodeId, u64>,
     /// When the next poll is due.
     next: Option<Time>,
     progress: Progress,
@@ -101,8 +103,19 @@ impl Log {
         self.role.voting().map(|it| &it.group)
     }
 
-    pub(crate) fn last_record(&self) -> u64 {
+    fn last_record(&self) -> u64 {
         self.role.records().0
+    }
+
+    /// The last record that `peer` can have heard of, unless this voter has lost records. Call it for each handshake.
+    pub(crate) fn last_record_known_to(&mut self, peer: NodeId) -> u64 {
+        self.unchecked.remove(&peer).unwrap_or_else(|| self.last_record())
+    }
+
+    /// This voter and its last durable record, for a message. New records must not hide a loss that `to` has yet to reveal.
+    pub(crate) fn signature(&self, to: NodeId) -> Option<(Voter, u64)> {
+        let group = self.group()?;
+        Some((group.voter(), self.unchecked.get(&to).copied().unwrap_or_else(|| group.durable())))
     }
 
     /// The consensus records, and the number of the last one.
@@ -300,6 +313,12 @@ impl Log {
         if speaks_again && self.peer_hello.len() + 1 < standing.ledger.majority() {
             return;
         }
+        let unmet = standing
+            .ledger
+            .voter_set
+            .values()
+            .filter(|it| speaks_again && !self.peer_hello.contains(it));
+        self.unchecked = unmet.map(|node| (*node, records.0)).collect();
         let mut seed = [0; 32];
         state.rng().fill(&mut seed);
         // The library's priorities must be unpredictable, and the shard's generator is not.

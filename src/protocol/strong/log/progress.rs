@@ -165,9 +165,9 @@ impl Log {
         node: NodeId,
         output: &mut Output,
     ) {
-        let Some(group) = self.group() else { return };
+        let Some((group, from)) = self.group().zip(self.signature(node)) else { return };
         let report = StrongMessage::Applied {
-            from: (group.voter(), group.durable()),
+            from,
             slot: self.slots_applied(standing),
             wall: state.wall(),
             primary: group.primary(),

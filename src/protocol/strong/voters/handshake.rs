@@ -34,7 +34,7 @@ impl Voters {
     ) {
         let Knows { initial_config, ledger, heard, primary, votes, .. } = knows;
         let Some(initial_config) = initial_config else { return reach_epoch(cx, epoch) };
-        recall(cx, heard);
+        recall(cx, peer, heard);
         let Some(theirs) = ledger else { return };
         let ours = cx.standing.initial_config.as_ref().map(|initial_config| initial_config.id);
         if ours == Some(initial_config.id) && cx.standing.ledger.voter_of(peer).is_some() {
@@ -190,12 +190,9 @@ fn adopt(cx: &mut Context<'_>, theirs: Ledger) {
 }
 
 /// Gives up this voter id if a peer has seen records of it that this node has lost.
-fn recall(cx: &mut Context<'_>, heard: Option<(Voter, u64)>) {
-    let (Some((voter, heard)), true) = (heard, cx.standing.voter.is_some()) else {
-        return;
-    };
-    let own = cx.log.last_record();
-    if cx.standing.voter == Some(voter) && heard > own {
+fn recall(cx: &mut Context<'_>, peer: NodeId, heard: Option<(Voter, u64)>) {
+    let own = cx.log.last_record_known_to(peer);
+    if heard.is_some_and(|(voter, heard)| cx.standing.voter == Some(voter) && heard > own) {
         cx.forget_voter(StrongEvent::Forgot);
     }
 }
