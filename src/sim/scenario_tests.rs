@@ -52,3 +52,19 @@ fn the_seed_chooses_the_wire_level() {
         assert!(stories.iter().all(|it| it.text().contains(flag)), "seed {seed}");
     }
 }
+
+/// `QUORUMOR_TEST_RUN='SCENARIO SEED [NODES]'` chooses the run. A failure prints its trace.
+#[test]
+#[allow(clippy::disallowed_methods, reason = "the environment only chooses the run")]
+fn one_seed() {
+    let run = std::env::var("QUORUMOR_TEST_RUN").unwrap_or("log 1".to_owned());
+    let mut words = run.split_whitespace();
+    let scenario = super::catalog::AnyScenario::named(words.next().expect("a scenario's name"));
+    let seed = words.next().map_or(1, |it| it.parse().expect("a seed"));
+    let nodes = words.next().map(|it| it.parse().expect("a number of nodes"));
+    let mut story = Story::default();
+    let (verdict, _) = scenario.expect("a scenario").run(seed, nodes, Some(&mut story));
+    if let Some(fault) = verdict.fault {
+        panic!("{}{fault}", story.text());
+    }
+}

@@ -19,7 +19,6 @@
 //!
 //! A node of its own: no peer can bring anything back.
 
-use std::env;
 use std::fs;
 use std::net::SocketAddr;
 use std::thread;
