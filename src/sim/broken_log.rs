@@ -55,6 +55,20 @@ fn a_read_that_overtakes_another_is_caught() {
     }
 }
 
+#[test]
+#[ignore = "needs the optimised build of tests/run"]
+fn a_write_from_the_past_is_caught() {
+    for breach in [Careless::IgnoresCutoffs, Careless::CutsNobodyOff] {
+        is_caught("log-away", careless(breach), None, &["past"]);
+    }
+}
+
+#[test]
+#[ignore = "needs the optimised build of tests/run"]
+fn a_lock_that_ends_early_is_caught() {
+    is_caught("log-away", careless(Careless::StartsTtlsEarly), None, &["lease"]);
+}
+
 /// A write that is answered before it is decided may not come to pass.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]

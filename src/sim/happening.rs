@@ -79,6 +79,8 @@ pub(super) enum Timer {
     Stream,
     /// A client that pipelines, by its number.
     Pipeline(u32),
+    /// A client of `promises`.
+    Promise,
     /// A client of a partitioned cluster, by its number.
     Client(u32),
     /// The operator looks at the cluster.

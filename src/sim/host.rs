@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use super::defect::Defect;
 use super::disk::{Disk, SYNC_INTERVAL};
-use super::plan::{ClientRequest, Plan, id_of, wall_at};
+use super::plan::{ClientRequest, Plan, id_of};
 use super::requests::{Command, Shape, Told};
 use super::setup::Setup;
 use crate::protocol::boundary::{Input, Output, Reply, Request};
@@ -186,11 +186,12 @@ impl Replica {
     fn with_agent<T>(
         &mut self,
         now: Time,
+        setup: &Setup,
         run: impl FnOnce(&mut ReplicaAgent, &mut Step<'_>) -> T,
     ) -> Option<T> {
         let Self { shard, output, agent, .. } = self;
-        let mut step =
-            Step { shard, output, now, wall: wall_at(now), unwritable: None, is_stopping: false };
+        let wall = setup.wall(super::world::number_of(shard.config().node), now);
+        let mut step = Step { shard, output, now, wall, unwritable: None, is_stopping: false };
         agent.as_mut().map(|agent| run(agent, &mut step))
     }
 }
@@ -236,7 +237,7 @@ impl Running<'_> {
             if is_due(replica.shard.speaks_at()) {
                 self.carry_out(replica.id());
             } else if is_due(replica.wake_at) || self.host.partition.is_none() {
-                self.input(replica.id(), Input::Wake(wall_at(now)));
+                self.input(replica.id(), Input::Wake(self.setup.wall(self.host.number, now)));
             }
         }
         if self.host.partition.as_ref().is_some_and(|partition| is_due(partition.pass_at)) {
@@ -451,7 +452,7 @@ impl Running<'_> {
         let (now, setup) = (self.now, self.setup);
         let Ok(at) = self.host.index(shard) else { return };
         let replica = &mut self.host.replicas[at];
-        let routed = replica.with_agent(now, ReplicaAgent::finish).unwrap_or_else(|| {
+        let routed = replica.with_agent(now, setup, ReplicaAgent::finish).unwrap_or_else(|| {
             replica.shard.finish(now, &mut replica.output);
             Vec::new()
         });

@@ -10,7 +10,7 @@
 //!   and what the node claims to hold otherwise;
 //! - `forgets`: where keys have deadlines, nothing is left of those that have ended;
 //! - `replay`: voters that have applied equally much of the log hold the same;
-//! - `stream`: see `streams`; `order` and `lost-update`: see `pipelines`;
+//! - `stream`: see `streams`; `order` and `lost-update`: see `pipelines`; `past` and `lease`: see `promises`;
 //! - `goes-on`: once the faults have ended, all nodes come to hold the same, and each of them answers a
 //!   read and takes a write.
 
@@ -23,6 +23,7 @@ use super::kept::{done_at, may_show};
 use super::linearizable::{self, Action, Budget};
 use super::periods;
 use super::plan::ClientRequest;
+use super::promises::Promises;
 use super::records::{Orphans, Record, Records, text};
 use super::requests::Told;
 use super::scenario::ENDING_MAX;
@@ -82,6 +83,7 @@ impl Judged {
 impl Judge for Judged {
     fn run(trial: &mut Trial<'_, Self>) -> Result<(), Fault> {
         trial.streams.start(&mut trial.world);
+        Promises::start(&mut trial.world);
         trial.pipelines.start(&mut trial.world);
         trial.run_until(trial.world.faults_end())?;
         if !trial.wait_for(PATIENCE, LOOK_INTERVAL, Trial::is_at_rest)? {

@@ -13,7 +13,7 @@
 //!    `requests` parses clients' commands into tasks, some of them as scripts and transactions.
 //! 4. A `trial` drives the world and shows each step to a judge: `check` for eventual mode, `judged` for a cluster
 //!    with a log, or `partitioned`. The last two judge clients' `records`, with `linearizable`, `periods` and `kept`,
-//!    a stream (`streams`) and `pipelines`. The result is a verdict with the command that replays the run; `story` is its trace.
+//!    a stream (`streams`), `pipelines` and `promises`. The result is a verdict with the command that replays the run; `story` is its trace.
 //!
 //! An `experiment` runs a world without checkers, to measure how fast writes spread among up to 10,000 nodes.
 //! `absence` compares clusters whose members leave and return with a model of the merge rules, and `load` checks
@@ -25,7 +25,7 @@
 //! map. Each checker can fail: `broken`, `broken_log` and [`partitioned::Defect`] show that.
 //!
 //! # What is left out
-//! Damaged disks, snapshots, memory limits, clock skew, blocking commands, and the time that handling takes.
+//! Damaged disks, snapshots, memory limits, clock drift, blocking commands, and the time that handling takes.
 //!
 //! Sources: a simulator as the second caller of the same code is FoundationDB's idea ("Testing Distributed Systems
 //! with Deterministic Simulation", Wilson 2014); checkers apart from the world that they judge are TigerBeetle's.
@@ -55,6 +55,7 @@ pub mod partitioned;
 mod periods;
 mod pipelines;
 pub mod plan;
+mod promises;
 mod records;
 mod requests;
 pub(crate) mod rig;

@@ -362,6 +362,33 @@ pub struct Turn {
     pub acts: Vec<(Duration, Act)>,
 }
 
+impl Plan {
+    /// Takes a node away twice, for longer than a request waits. Another may freeze meanwhile.
+    pub(super) fn add_long_absences(&mut self, rng: &mut fastrand::Rng) {
+        let (mut at, millis) = (Duration::ZERO, Duration::from_millis);
+        for _ in 0..2 {
+            at += millis(rng.u64(500..3_000));
+            let (node, end) = (rng.usize(..self.nodes), at + millis(rng.u64(5_000..10_000)));
+            let to = Vec::from_iter((0..self.nodes).filter(|it| *it != node));
+            self.acts.extend(match rng.u8(..4) {
+                0 => [(at, Act::Pause(node)), (end, Act::Resume(node))],
+                kind => {
+                    [(at, Act::Cut { from: vec![node], to, one_way: kind == 1 }), (end, Act::Heal)]
+                }
+            });
+            if rng.u8(..3) == 0 {
+                let other = rng.usize(..self.nodes);
+                self.acts.extend([
+                    (at, Act::Pause(other)),
+                    (at + millis(rng.u64(500..7_000)), Act::Resume(other)),
+                ]);
+            }
+            at = end;
+        }
+        self.faults_end = at + millis(3_000);
+    }
+}
+
 /// The time as people count it, at an instant of the world.
 pub(super) fn wall_at(now: Time) -> WallTime {
     WallTime(now.as_nanos() / 1_000_000)

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::defect::Defect;
-use super::plan::{Plan, Wires};
+use super::plan::{Plan, Wires, wall_at};
 use crate::protocol::clock::Clock;
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::cluster::table::Stored;
@@ -13,6 +13,7 @@ use crate::protocol::operation::Mode;
 use crate::protocol::overlay::Overlay;
 #[cfg(test)]
 use crate::protocol::shard::Careless;
+use crate::protocol::time::{Time, WallTime};
 use crate::protocol::transfer::LinkFacts;
 
 /// One trial in this many holds its nodes at the oldest wire level.
@@ -26,6 +27,9 @@ pub(super) const LEVEL_PREVIOUS: u8 = LEVEL_0_8;
 
 /// One trial in this many has the default backlog. The others have none, so that retired members must join.
 const BACKLOG_EVERY: u64 = 3;
+
+/// Well within the 60 s that leases tolerate.
+const CLOCK_ERROR_MILLISECONDS_MAX: i64 = 20_000;
 
 #[derive(Clone, Debug)]
 pub(super) struct Setup {
@@ -58,6 +62,8 @@ pub(super) struct Setup {
     /// Whether every request runs in strong mode.
     pub(super) is_always_strong: bool,
     pub(super) clock: Clock,
+    /// A node whose wall clock is ahead by so many milliseconds.
+    pub(super) wrong_clock: Option<(usize, i64)>,
     /// Present in a comparison, which also traces the writes of data shards.
     pub(super) overlay: Option<Overlay>,
     /// The longest that a sync takes.
@@ -98,6 +104,7 @@ impl Setup {
             varies_forms: false,
             is_always_strong: plan.settings.strong.is_some_and(|strong| strong.is_judged),
             clock: Clock::default(),
+            wrong_clock: None,
             overlay: None,
             sync_time_max: Duration::from_millis(3),
             defect: None,
@@ -119,7 +126,33 @@ impl Setup {
         };
         let backlog_size = (!plan.seed.is_multiple_of(BACKLOG_EVERY)).then_some(0);
         let has_startup = plan.settings.roster;
-        Self { level, backlog_size, has_startup, varies_forms: true, ..Self::plain(plan) }
+        let mut setup =
+            Self { level, backlog_size, has_startup, varies_forms: true, ..Self::plain(plan) };
+        setup.draw_wrong_clock(plan);
+        setup
+    }
+
+    /// For odd seeds in strong mode, sets one node's clock wrong; more often slow than fast.
+    pub(super) fn draw_wrong_clock(&mut self, plan: &Plan) {
+        let mut rng = fastrand::Rng::with_seed(plan.seed);
+        let (node, error) = (rng.usize(..plan.nodes), rng.i64(100..CLOCK_ERROR_MILLISECONDS_MAX));
+        let error = if rng.u8(..3) == 0 { error } else { -error };
+        self.wrong_clock = (self.is_always_strong && plan.seed % 2 == 1).then_some((node, error));
+    }
+
+    /// What a right clock shows. It begins late enough that a slow one is past 1970.
+    pub(super) fn true_wall(&self, now: Time) -> WallTime {
+        WallTime(
+            wall_at(now).0.saturating_add_signed(
+                self.wrong_clock.map_or(0, |_| CLOCK_ERROR_MILLISECONDS_MAX),
+            ),
+        )
+    }
+
+    /// What a node's clock shows.
+    pub(super) fn wall(&self, node: usize, now: Time) -> WallTime {
+        let error = self.wrong_clock.filter(|it| it.0 == node).map_or(0, |it| it.1);
+        WallTime(self.true_wall(now).0.saturating_add_signed(error))
     }
 
     pub(super) fn has(&self, defect: Defect) -> bool {

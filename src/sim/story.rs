@@ -118,6 +118,7 @@ impl Story {
             Incident::Plain(Happening::Act(act)) => Some(describe_act(world, act)),
             _ if world.setup.layout.is_some() => None,
             Incident::Plain(happening) => Some(self.describe_happening(world, happening)),
+            Incident::Timer(Timer::Promise) => Some("a client may lock, mark or read".to_owned()),
             Incident::Timer(Timer::Pipeline(_)) => Some("a client sends a pipeline".to_owned()),
             Incident::Timer(Timer::Stream) => Some("a client uses the stream".to_owned()),
             Incident::Timer(_) | Incident::Routed { .. } => None,

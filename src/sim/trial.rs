@@ -13,6 +13,7 @@ use super::happening::{Happening, Incident, Timer};
 use super::judged::Judged;
 use super::pipelines::Pipelines;
 use super::plan::Plan;
+use super::promises::Promises;
 use super::requests::Told;
 use super::scenario::ENDING_MAX;
 use super::setup::Setup;
@@ -103,6 +104,7 @@ pub(super) struct Trial<'a, J> {
     pub(super) judge: J,
     pub(super) streams: Streams,
     pub(super) pipelines: Pipelines,
+    promises: Promises,
     story: Option<&'a mut Story>,
     verdict: Verdict,
 }
@@ -144,8 +146,8 @@ pub fn run(plan: Plan, story: Option<&mut Story>) -> Verdict {
 /// The same for a world that has not begun.
 pub(super) fn conduct<J: Judge>(judge: J, world: World, story: Option<&mut Story>) -> Verdict {
     let verdict = Verdict::new(&world);
-    let (streams, pipelines) = Default::default();
-    let mut trial = Trial { world, judge, streams, pipelines, story, verdict };
+    let (streams, pipelines, promises) = Default::default();
+    let mut trial = Trial { world, judge, streams, pipelines, promises, story, verdict };
     trial.story.iter_mut().for_each(|story| story.begin(&trial.world));
     let fault = J::run(&mut trial).err().or_else(|| {
         trial.pipelines.check().err().map(|(checker, what)| trial.fault(None, checker, what))
@@ -198,6 +200,7 @@ impl<J: Judge> Trial<'_, J> {
             Some(Timer::Pipeline(client)) => {
                 self.pipelines.send_next(&mut self.world, client as usize)
             }
+            Some(Timer::Promise) => self.promises.send_next(&mut self.world),
             Some(timer) => J::timer(self, timer)?,
             None => {}
         }
@@ -211,6 +214,9 @@ impl<J: Judge> Trial<'_, J> {
         told.retain(|(token, told)| !self.streams.takes(now, *token, told));
         told.retain(|(token, told)| !self.pipelines.takes(&mut self.world, *token, told));
         before?;
+        self.promises
+            .judge(&self.world, &mut told)
+            .map_err(|(checker, what)| self.fault(None, checker, what))?;
         J::after(self, told)
     }
 

@@ -26,6 +26,7 @@ mod install;
 mod members;
 mod metrics;
 mod operator;
+mod promises;
 mod recover;
 mod shards;
 mod stalls;

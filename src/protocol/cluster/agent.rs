@@ -101,9 +101,9 @@ pub(crate) struct NodeAgent {
 }
 
 impl Draft {
-    /// The incarnation for the tickets of routes; `None` below level 24.
-    pub(crate) fn tickets(&self) -> Option<u64> {
-        (self.level >= LEVEL_0_5).then_some(self.incarnation)
+    /// The incarnation for the tickets of routes, and the wire level; `None` below level 24.
+    pub(crate) fn tickets(&self) -> Option<(u64, u8)> {
+        (self.level >= LEVEL_0_5).then_some((self.incarnation, self.level))
     }
 
     /// The placement of `shard`, which the table must have.

@@ -69,9 +69,9 @@ pub(crate) fn follow_table(host: &mut impl Host, pass: Pass) -> Draft {
             host.delete(shard);
         }
     }
-    if let Some(incarnation) = draft.tickets() {
+    if let Some((incarnation, level)) = draft.tickets() {
         for shard in host.routed() {
-            host.with_route(shard, |route, _| route.use_tickets(incarnation));
+            host.with_route(shard, |route, _| route.use_tickets(incarnation, level));
         }
     }
     // After the replicas, so that a route to a local one is not declined.

@@ -11,6 +11,7 @@ use crate::protocol::model::id::{NodeId, ShardId};
 use crate::protocol::model::stamp::{Dot, Epoch};
 use crate::protocol::model::version::VersionVector;
 use crate::protocol::transfer::{Cutter, Kind, Subject};
+use crate::protocol::wire::cutoff::Term;
 use crate::protocol::wire::outcome::Refusal;
 use crate::protocol::wire::ticket::Ticket;
 
@@ -42,6 +43,9 @@ pub(crate) struct Batch {
     /// The latest epoch of those writes.
     pub(crate) epoch: Epoch,
     pub(crate) calls: Arc<Vec<Call>>,
+    /// The sender's term. Level 28.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) term: Option<Term>,
 }
 
 /// One operation of a batch.

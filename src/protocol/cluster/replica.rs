@@ -126,11 +126,15 @@ impl ReplicaAgent {
                 self.links.insert(peer, round_trip);
                 if self.members.contains(&peer) {
                     step.input(Input::PeerUp(peer, round_trip));
+                } else {
+                    step.shard.follow_router(step.now, peer, true, step.output);
                 }
             }
             Event::LinkDown(peer) => {
                 if self.links.remove(&peer).is_some() && self.members.contains(&peer) {
                     step.input(Input::PeerDown(peer));
+                } else {
+                    step.shard.follow_router(step.now, peer, false, step.output);
                 }
             }
             Event::Message(from, Message::Batch(batch)) => {

@@ -8,6 +8,7 @@ use crate::protocol::model::level::{LEVEL_0_5, LEVEL_0_6};
 use crate::protocol::model::replica_state::Wait;
 use crate::protocol::model::stamp::{Dot, Stamp};
 use crate::protocol::wire::compat::Relayed;
+use crate::protocol::wire::cutoff::Term;
 use crate::protocol::wire::outcome::{Failure, Outcome, Refusal};
 
 /// The first two variants are encoded like those of [`Relayed`], which older nodes read. The others need level 24.
@@ -24,6 +25,8 @@ pub(crate) enum Reply {
     TicketUnused,
     /// That epoch has ended, and no replica has applied the write. Level 25.
     TicketExpired,
+    /// The batch's term has ended, and no replica has applied the call. This term is current. Level 28.
+    Void(Term),
 }
 
 impl Reply {
@@ -34,6 +37,7 @@ impl Reply {
             }
             Err(Failure::TicketExpired) if level >= LEVEL_0_6 => Self::TicketExpired,
             Err(Failure::TicketUnused | Failure::TicketExpired) => Self::TicketUnused,
+            Err(Failure::Void(term)) => Self::Void(term),
             _ => match outcome.into() {
                 Relayed::Executed { answer, written } => Self::Executed { answer, written },
                 Relayed::Refused(why) => Self::Refused(why),
@@ -56,7 +60,9 @@ impl Reply {
             Self::Executed { answer, written } => Relayed::Executed { answer, written }.open(shard),
             Self::Refused(why) => Outcome::failed(why),
             Self::Waited(why, wait) => Outcome::failed(Failure::ShardWaited(why, wait, shard)),
-            Self::TicketUnused | Self::TicketExpired => Outcome::failed(Refusal::Busy),
+            Self::TicketUnused | Self::TicketExpired | Self::Void(_) => {
+                Outcome::failed(Refusal::Busy)
+            }
         }
     }
 }

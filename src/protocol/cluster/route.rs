@@ -8,7 +8,7 @@
 
 mod hedge;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,10 +17,12 @@ use super::message::{Batch, Call, CallKind, Decline, Message, Outgoing};
 use super::reply::Reply;
 use super::table::Placement;
 use crate::protocol::model::id::{NodeId, ShardId};
+use crate::protocol::model::level::LEVEL_0_9;
 use crate::protocol::model::silence::Silence;
 use crate::protocol::model::stamp::{Dot, Epoch, Stamp};
 use crate::protocol::model::time::Time;
 use crate::protocol::transfer::{LARGE_BYTES, ShardTransfers, Transfers};
+use crate::protocol::wire::cutoff::Term;
 use crate::protocol::wire::outcome::{Failure, Outcome, Refusal};
 use crate::protocol::wire::ticket::{Issuer, Ticket};
 
@@ -96,6 +98,8 @@ pub(crate) struct Route<T> {
     /// The incarnation in this route's tickets; `None` below level 24.
     incarnation: Option<u64>,
     tickets: Issuer,
+    /// This node's term in the shard; `None` below level 28.
+    term: Option<Term>,
     silence: Silence,
     transfers: ShardTransfers,
     /// Whether a batch had waited half of its time to a hedge at the last tick.
@@ -128,6 +132,9 @@ struct Pending<T> {
     is_in_doubt: bool,
     /// How many calls have come back with their tickets unused.
     returned: usize,
+    /// The term of all copies of the batch, and the calls that the log has voided, by index.
+    term: Option<Term>,
+    void: BTreeSet<u32>,
     hedge: Hedge,
     /// For each run of reads that is answered in parts: the replica that has begun, and the last index that it has answered.
     readers: BTreeMap<u32, (NodeId, u32)>,
@@ -190,6 +197,8 @@ impl<T> Pending<T> {
             has_left: false,
             is_in_doubt: false,
             returned: 0,
+            term: None,
+            void: BTreeSet::new(),
             hedge: Hedge::default(),
             readers: BTreeMap::new(),
             isolated: Vec::new(),
@@ -230,6 +239,7 @@ impl<T> Route<T> {
             pending_bytes: 0,
             incarnation: None,
             tickets: Issuer::default(),
+            term: None,
             silence: Silence::default(),
             transfers: ShardTransfers::new(transfers, shard),
             hedges_soon: false,
@@ -311,11 +321,12 @@ impl<T> Route<T> {
                 calls.askers.into_iter().flatten().map(|it| (it, Outcome::failed(Refusal::Busy)));
             return out.replies.extend(refused);
         }
-        self.begin(now, Pending::new(now, calls), out);
+        self.begin(now, Pending { term: self.term, ..Pending::new(now, calls) }, out);
     }
 
     /// Gives strong writes to other nodes a ticket from now on, so that they survive the loss of their replica.
-    pub(crate) fn use_tickets(&mut self, incarnation: u64) {
+    pub(crate) fn use_tickets(&mut self, incarnation: u64, level: u8) {
+        self.term = self.term.or((level >= LEVEL_0_9).then(Term::default));
         self.incarnation = Some(incarnation);
     }
 
@@ -354,7 +365,9 @@ impl<T> Route<T> {
             && (pending.unanswered, pending.returned) == (replies.len(), 0);
         let all_are = |refusal| replies.iter().all(|(_, it)| *it == Reply::Refused(refusal));
         let stays_in_doubt = (pending.is_in_doubt || all_are(Refusal::Unknown))
-            && replies.iter().all(|(_, it)| !it.is_executed() && *it != Reply::TicketExpired)
+            && replies.iter().all(|(_, it)| {
+                !it.is_executed() && !matches!(it, Reply::TicketExpired | Reply::Void(_))
+            })
             && pending.calls.iter().all(is_repeatable);
         if is_whole && (all_are(Refusal::NoQuorum) || stays_in_doubt) {
             // Another replica may have a quorum, a vote, or the reply that this one has lost in a restart.
@@ -376,6 +389,15 @@ impl<T> Route<T> {
         out.replies.reserve(replies.len());
         let is_last_word = is_whole && pending.hedge.second.is_none();
         for (index, reply) in replies {
+            if let Reply::Void(term) = reply
+                && pending.askers.get(index as usize).is_some_and(Option::is_some)
+            {
+                self.term = self.term.max(Some(term));
+                pending.returned += usize::from(pending.void.insert(index));
+            }
+            if pending.void.contains(&index) {
+                continue;
+            }
             let reply = if is_last_word { reply } else { pending.keep_order(from, index, reply) };
             let Some(mut reply) = pending.settling(from, index, reply) else { continue };
             if !reply.is_executed() && pending.calls[index as usize].ticket.is_some() {
@@ -390,6 +412,9 @@ impl<T> Route<T> {
                 continue;
             };
             pending.unanswered -= 1;
+            if reply == Reply::Refused(Refusal::Unknown) {
+                self.give_up(pending.term);
+            }
             let outcome = reply.open(self.shard);
             outcome
                 .last_write()
@@ -401,6 +426,11 @@ impl<T> Route<T> {
             0 => self.pending_bytes -= pending.bytes,
             open if open == pending.returned => {
                 Arc::make_mut(&mut pending.calls).iter_mut().for_each(|call| call.ticket = None);
+                if !pending.void.is_empty() {
+                    // No copy can be applied any more, so the calls start afresh.
+                    (pending.term, pending.has_left, pending.is_in_doubt) =
+                        (self.term, false, false);
+                }
                 self.repeat_only(now, pending, |_| true, Refusal::Busy.into(), out);
             }
             _ => drop(self.pending.insert(batch, pending)),
@@ -507,7 +537,7 @@ impl<T> Route<T> {
         out: &mut Routed<T>,
     ) {
         self.pending_bytes -= pending.bytes;
-        let mut repeated = Calls::default();
+        let (mut repeated, first_reply) = (Calls::default(), out.replies.len());
         for ((index, call), asker) in (0..).zip(pending.calls.iter()).zip(pending.askers) {
             match asker {
                 // A repeat would see a newer state than a later read of the same client has.
@@ -525,9 +555,23 @@ impl<T> Route<T> {
                 asker => out.replies.extend(asker.map(|it| (it, Outcome::failed(failure.clone())))),
             }
         }
+        if out.replies[first_reply..].iter().any(|(_, it)| it.may_have_written()) {
+            self.give_up(pending.term);
+        }
         if !repeated.calls.is_empty() {
-            let Pending { has_left, is_in_doubt, .. } = pending;
-            self.begin(now, Pending { has_left, is_in_doubt, ..Pending::new(now, repeated) }, out);
+            let Pending { has_left, is_in_doubt, term, .. } = pending;
+            self.begin(
+                now,
+                Pending { has_left, is_in_doubt, term, ..Pending::new(now, repeated) },
+                out,
+            );
+        }
+    }
+
+    /// A call has ended in `UNKNOWN`. The next request makes the log cut off its term.
+    fn give_up(&mut self, sent_in: Option<Term>) {
+        if let Some((term, sent_in)) = self.term.as_mut().zip(sent_in) {
+            term.give_up(sent_in);
         }
     }
 
@@ -562,6 +606,7 @@ impl<T> Route<T> {
             after: elsewhere.map(|write| write.dot).collect(),
             epoch,
             calls: Arc::clone(&pending.calls),
+            term: pending.term,
         }
     }
 

@@ -22,6 +22,7 @@ use crate::protocol::model::stamp::Dot;
 use crate::protocol::model::time::Time;
 use crate::protocol::shard::Shard;
 use crate::protocol::transfer::REPORT_INTERVAL;
+use crate::protocol::wire::cutoff::Author;
 use crate::protocol::wire::outcome::{Failure, Outcome, Token};
 
 /// Marks this service's tokens among those of the shard's other callers.
@@ -189,6 +190,7 @@ impl Service {
     ) {
         let (layout, shard) = (self.layout, step.shard.config().shard);
         let (mut index, mut tasks) = (0, Vec::with_capacity(batch.calls.len().min(GROUP)));
+        let author = batch.term.map(|term| Author::new(node, term));
         for group in batch.calls.chunks(GROUP) {
             tasks.extend(group.iter().map(|call| Task::decode(&call.operation).ok()));
             if step.shard.is_local() {
@@ -200,7 +202,7 @@ impl Service {
                 let is_scan = task.as_ref().is_some_and(split::is_scan);
                 let caller = Caller { node, batch: batch.id, index, is_scan };
                 let outcome = match task.map(|it| split::confined(layout, shard, Cow::Owned(it))) {
-                    Some(task) => self.perform(step, caller, &task, call),
+                    Some(task) => self.perform(step, caller, &task, call, author),
                     None => Some(Outcome::answered(Refused::Syntax.into())),
                 };
                 if let Some(outcome) = outcome {
@@ -219,6 +221,7 @@ impl Service {
         caller: Caller,
         task: &Task<'_>,
         call: &Call,
+        author: Option<Author>,
     ) -> Option<Outcome> {
         let (kind, ticket) = (call.kind, call.ticket.as_deref().copied());
         let moment = Moment { wall: step.wall, dice: self.rng.u64(..) };
@@ -228,7 +231,8 @@ impl Service {
         self.tokens += 1;
         let (token, in_order) = (Token(TOKEN_MARK | self.tokens), kind == CallKind::OrderedRead);
         let accepts_stale = kind == CallKind::StaleRead;
-        let submission = Submission { token, task, moment, accepts_stale, in_order, ticket };
+        let submission =
+            Submission { token, task, moment, accepts_stale, in_order, ticket, author };
         let outcome = step.shard.submit(step.now, submission, step.output);
         if outcome.is_none() {
             self.open.insert(token, caller);

@@ -5,6 +5,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::protocol::model::database::Database;
+use crate::protocol::model::time::WallTime;
 
 /// The `LIB-NAME` by which `import` and `restore --as-new` ask for [`Context::is_copy`].
 pub(crate) const COPY_LIBRARY: &str = "quorumor-copy";
@@ -30,6 +31,9 @@ pub(crate) struct Context {
     /// wire level 26.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_copy: bool,
+    /// From the log entry: relative TTLs count from this time, if it is later than the task's.
+    #[serde(skip)]
+    pub(crate) ttl_start: WallTime,
 }
 
 /// What a task leaves for the listener to do.

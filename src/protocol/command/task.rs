@@ -145,10 +145,29 @@ impl<'a> Step<'a> {
 
     /// Whether its answer may contain the time that a key has left.
     pub(crate) fn reads_ttl(&self) -> bool {
-        let is_ttl = |it: &Operation<'_>| matches!(it, Operation::Keys(Keys::TimeToLive { .. }));
+        self.any_operation(|it| matches!(it, Operation::Keys(Keys::TimeToLive { .. })))
+    }
+
+    /// Whether it may set or report a relative TTL.
+    pub(crate) fn uses_ttl_start(&self) -> bool {
+        use operation::{Ends, Expiry};
+        self.has_script()
+            || self.any_operation(|it| match it {
+                Operation::Text(Text::Set { expiry, .. } | Text::GetExpire { expiry, .. }) => {
+                    matches!(expiry, Expiry::Ends(Ends::After(_)))
+                }
+                Operation::Keys(keys) => matches!(
+                    keys,
+                    Keys::TimeToLive { .. } | Keys::Expire { ends: Ends::After(_), .. }
+                ),
+                _ => false,
+            })
+    }
+
+    fn any_operation(&self, test: impl Fn(&Operation<'_>) -> bool) -> bool {
         self.any(|step| match step {
-            Self::Operation(Operation::Batch { operations, .. }) => operations.iter().any(is_ttl),
-            step => matches!(step, Self::Operation(operation) if is_ttl(operation)),
+            Self::Operation(Operation::Batch { operations, .. }) => operations.iter().any(&test),
+            step => matches!(step, Self::Operation(operation) if test(operation)),
         })
     }
 

@@ -355,9 +355,25 @@ impl Shard {
         deadlines.into_iter().flatten().min()
     }
 
+    /// The link to a node that only routes requests to this replica has begun or ended.
+    pub(crate) fn follow_router(
+        &mut self,
+        now: Time,
+        node: NodeId,
+        is_up: bool,
+        output: &mut Output,
+    ) {
+        self.state.set_now(now);
+        self.feed(
+            now,
+            if is_up { StrongInput::LinkUp(node) } else { StrongInput::LinkDown(node) },
+            output,
+        );
+    }
+
     fn peer_up(&mut self, now: Time, peer: NodeId, round_trip: Duration, output: &mut Output) {
         let Some(is_new) = self.gossip.link_up(&self.state, now, peer, round_trip) else { return };
-        self.feed(now, StrongInput::LinkUp, output);
+        self.feed(now, StrongInput::LinkUp(peer), output);
         if !is_new {
             return;
         }

@@ -33,11 +33,12 @@ impl Shard {
         }
     }
 
-    /// Learns from a request that the clock was set back, which the next wake-up would show too late.
-    /// A smaller difference may be the time that the request has waited.
+    /// Learns from a request that the clock was set or the machine has slept, which the next wake-up would show too late.
+    /// A small lag may be the time that the request has waited.
     pub(crate) fn check_time(&mut self, now: Time, wall: WallTime, output: &mut Output) {
         let behind = self.state.wall_heard().0.saturating_sub(wall.0);
-        if wall > WallTime(0) && behind > GRACE.as_millis() as u64 {
+        let is_ahead = || !self.is_local() && (WallTime(1)..wall).contains(&self.state.wall());
+        if wall > WallTime(0) && (behind > GRACE.as_millis() as u64 || is_ahead()) {
             self.hear_time(now, wall, output);
         }
     }

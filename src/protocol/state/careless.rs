@@ -28,6 +28,12 @@ pub(crate) enum Careless {
     ReadsAlone,
     /// A voter sends only some reads of a run through the log.
     SplitsReads,
+    /// The log applies writes whose term has ended.
+    IgnoresCutoffs,
+    /// Voters do not cut off a node that goes down.
+    CutsNobodyOff,
+    /// A TTL counts from the time by which keys expire.
+    StartsTtlsEarly,
     /// A voter answers writes before they are decided.
     AnswersEarly,
     /// A voter says that records are durable before they are.

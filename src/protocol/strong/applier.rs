@@ -7,14 +7,15 @@ use crate::protocol::lifecycle::restore::Restored;
 use crate::protocol::model::cell::{CellWrite, Cells, Content, Write};
 use crate::protocol::model::role;
 use crate::protocol::model::stamp::Epoch;
-use crate::protocol::model::time::Time;
+use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::store::prefetch::GROUP;
 use crate::protocol::strong::late::LateBatch;
 use crate::protocol::strong::log::{Action, Log};
 use crate::protocol::strong::requests::{Asker, Requests};
 use crate::protocol::wire::boundary::Output;
+use crate::protocol::wire::cutoff::Author;
 use crate::protocol::wire::ledger::Ledger;
-use crate::protocol::wire::ledger::{Call, CallRef, Rewind};
+use crate::protocol::wire::ledger::{Call, CallRef, Header, Rewind};
 use crate::protocol::wire::outcome::Refusal;
 use crate::protocol::wire::outcome::{Outcome, Written};
 use crate::protocol::wire::standing::Standing;
@@ -32,12 +33,56 @@ pub(crate) struct Applier<'a> {
 }
 
 impl Applier<'_> {
-    /// Applies the calls of an entry. Returns this node's calls that were not applied.
+    /// Applies an entry's header. Returns the start of its TTLs, or `None` if the entry is void: its epoch or its
+    /// proposer's term has ended, or its times are from before a rewind.
+    pub(crate) fn admit_entry(
+        &mut self,
+        epoch: Epoch,
+        rewinds: u32,
+        header: Option<Header>,
+    ) -> Option<WallTime> {
+        let ledger = &self.standing.ledger;
+        if ledger.epoch != epoch || ledger.mode() != Mode::Strong {
+            return None;
+        }
+        let Some(Header { proposer, cutoffs, ttl_start }) = header else {
+            return Some(WallTime(0));
+        };
+        if rewinds != ledger.rewinds || self.meet(proposer).is_some() {
+            return None;
+        }
+        cutoffs.into_iter().for_each(|it| _ = self.meet(it));
+        Some(ttl_start)
+    }
+
+    /// Raises an author's cutoff to its term. If that term has ended, returns the author in its current one.
+    fn meet(&mut self, author: Author) -> Option<Author> {
+        let cutoffs = &mut self.standing.ledger.opened.as_mut()?.extension.cutoffs;
+        if cutoffs.raise(author) {
+            self.log.note_changed();
+        }
+        #[cfg(test)]
+        if self.writer.state.is_careless(crate::protocol::state::Careless::IgnoresCutoffs) {
+            return None;
+        }
+        let term = cutoffs.of(author.node);
+        (author.term < term).then_some(Author { term, ..author })
+    }
+
+    /// Whether a copy of this call was applied earlier, or its sender has given it up.
+    fn is_settled(&self, call: &CallRef<'_>) -> bool {
+        let opened = self.standing.ledger.opened.as_ref();
+        call.ticket.zip(opened).is_some_and(|(ticket, it)| {
+            ticket.epoch != it.epoch || !it.extension.sessions.is_unused(ticket)
+        })
+    }
+
+    /// Applies the calls of an entry that [`Self::admit_entry`] has judged. Returns this node's calls that were not applied.
     pub(crate) fn apply_calls(
         &mut self,
         by: u64,
         number: u64,
-        epoch: Epoch,
+        ttl_start: Option<WallTime>,
         calls: Vec<CallRef<'_>>,
         operations: &mut [Action<'_>],
     ) -> Vec<(Asker, Call)> {
@@ -45,11 +90,13 @@ impl Applier<'_> {
         let askers = if is_own { self.requests.decided(number) } else { None };
         let mut askers = askers.into_iter().flatten();
         let mut outcomes = Vec::with_capacity(if is_own { 0 } else { count });
-        let ledger = &self.standing.ledger;
-        let is_late = ledger.epoch != epoch || ledger.mode() != Mode::Strong;
+        if ttl_start.is_none() && !is_own {
+            outcomes.resize(count, Outcome::failed(Refusal::Busy));
+        }
         let (mut calls, mut operations) = (calls.into_iter(), operations.iter_mut());
-        // A call that is decided after its epoch has ended is not applied.
-        while !is_late && self.log.has_room_in_slot() {
+        while let Some(ttl_start) = ttl_start
+            && self.log.has_room_in_slot()
+        {
             if (count - calls.len()).is_multiple_of(GROUP) {
                 let next = operations.as_slice().iter().take(GROUP.min(calls.len()));
                 self.writer.state.store().prefetch_keys(next.filter_map(|it| match it {
@@ -59,6 +106,19 @@ impl Applier<'_> {
             }
             let Some((call, operation)) = calls.next().zip(operations.next()) else { break };
             let asker = askers.next();
+            if let Some(current) = call.author.and_then(|it| self.meet(it))
+                && !self.is_settled(&call)
+            {
+                match asker {
+                    Some(asker) => self.requests.return_void(asker, operation.alone(call), current),
+                    None if is_own => {}
+                    None => outcomes.push(Outcome::failed(Refusal::Busy)),
+                }
+                continue;
+            }
+            if let Action::Operate(task) = operation {
+                task.context.ttl_start = ttl_start;
+            }
             let outcome = match call.ticket {
                 Some(ticket) => self.apply_once(ticket, operation, call.moment),
                 None => self.apply_call(operation, call.moment, asker.is_some()),

@@ -10,6 +10,7 @@ use crate::protocol::model::stamp::{Dot, Epoch};
 use crate::protocol::model::time::Time;
 use crate::protocol::strong::requests::Asker;
 use crate::protocol::wire::boundary::Output;
+use crate::protocol::wire::cutoff::Author;
 use crate::protocol::wire::event::Distrust;
 use crate::protocol::wire::ledger::Call;
 use crate::protocol::wire::member::Handshake;
@@ -56,7 +57,7 @@ pub(crate) enum StrongInput<'a> {
     /// A digest has shown that a voter lacks only writes that the log will bring it.
     PeerBehind(NodeId),
     /// A link has come up, or has a new round-trip time.
-    LinkUp,
+    LinkUp(NodeId),
     LinkDown(NodeId),
 
     /// Follows each input of the shard, or each batch of requests: runs the log and releases held requests.
@@ -144,11 +145,21 @@ pub(crate) struct Submission<'a> {
     pub(crate) in_order: bool,
     /// Set by the router of another node, which may send the task to a second replica.
     pub(crate) ticket: Option<Ticket>,
+    /// Set by a router, which then renews the task if the log voids it.
+    pub(crate) author: Option<Author>,
 }
 
 impl<'a> Submission<'a> {
     #[inline]
     pub(crate) fn new(token: Token, task: &'a Task<'a>, moment: Moment) -> Self {
-        Self { token, task, moment, accepts_stale: false, in_order: false, ticket: None }
+        Self {
+            token,
+            task,
+            moment,
+            accepts_stale: false,
+            in_order: false,
+            ticket: None,
+            author: None,
+        }
     }
 }

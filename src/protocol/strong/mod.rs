@@ -114,13 +114,11 @@ impl Strong {
         let mut control =
             Control { switch: mode::Switch::new(state.config()), ..Control::default() };
         control.late.track(state, &standing);
-        Self {
-            standing,
-            log: log::Log::of(records),
-            requests: Requests::default(),
-            orphans,
-            control,
+        let mut requests = Requests::default();
+        if standing.has_log() && standing.voter.is_some() {
+            requests.terms.note_restart();
         }
+        Self { standing, log: log::Log::of(records), requests, orphans, control }
     }
 
     /// The outcomes that the shard's caller has yet to take.

@@ -6,7 +6,6 @@
 
 use std::collections::VecDeque;
 
-use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::requests::{RequestContext, Requests};
@@ -138,16 +137,9 @@ impl Recall {
     }
 
     fn send(&self, cx: &mut RequestContext<'_>, node: NodeId) {
-        let to = cx.standing.ledger.voter_of(node).filter(|_| cx.peers.live(node).is_some());
-        let Some((to, from)) = to.zip(cx.log.signature(node)) else { return };
-        let bytes = self.encode();
-        cx.log.say(cx.state, node, StrongMessage::Core { to, from, applied: 0, bytes }, cx.output);
-    }
-
-    fn encode(&self) -> Bytes {
-        let mut bytes = PREFIX.to_vec();
-        msgpack::append(&mut bytes, self);
-        bytes.into()
+        if cx.peers.live(node).is_some() {
+            cx.log.say_aside(cx.state, cx.standing, node, (PREFIX, self), cx.output);
+        }
     }
 }
 

@@ -10,6 +10,8 @@
 //! Small requests pass other clients' large ones (`queue`), and a large entry travels before it is proposed
 //! (`proposing`, `staging`). If a batch times out, the requests that overflowed it are refused without effect.
 //!
+//! A write that was given up cannot take effect after a later request of its node (`terms`).
+//!
 //! Only work that a request waits for extends its deadline: its own bytes, earlier slots (`log_wait`) or a long command.
 //!
 //! A request that arrives during a switch is held, and runs in the mode that follows. So does a request that the log
@@ -54,6 +56,7 @@ mod queue;
 mod reads;
 mod replies;
 mod staging;
+mod terms;
 #[cfg(test)]
 mod tests;
 
@@ -120,6 +123,10 @@ pub(crate) struct Requests {
     staged: BTreeMap<u64, (Staging, Draft)>,
     stragglers: Stragglers,
     question: Option<Question>,
+    pub(super) terms: terms::Terms,
+    /// Whether a queued write may use a relative TTL, and since when the queue has waited for the voters' clocks.
+    has_ttls: bool,
+    awaits_clocks: Option<Time>,
     /// Forwarded requests that await a reply.
     passed: in_flight::InFlight,
     pub(super) replies: replies::Replies,
@@ -390,7 +397,10 @@ impl Requests {
         let is_switching = cx.standing.ledger.phase != Phase::Settled;
         let slack = cx.peers.slack.times(ROUND_TRIPS_MAX, cx.now);
         let mut refused: Vec<(Asker, Refusal)> = Vec::new();
-        if !has_quorum && !cx.is_linking() {
+        let lacks_clocks =
+            self.awaits_clocks.take_if(|it| cx.now.since(*it) > PATIENCE + slack).is_some();
+        if !has_quorum && !cx.is_linking() || lacks_clocks {
+            self.awaits_clocks = None;
             let gathered = self.writes.take_all().into_iter().chain(self.reads.drain(..));
             refused.extend(gathered.map(|(asker, _)| (asker, Refusal::NoQuorum)));
         }

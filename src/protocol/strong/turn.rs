@@ -89,14 +89,17 @@ impl Turn<'_> {
     fn handle(&mut self, input: StrongInput<'_>) {
         use StrongInput as In;
         match input {
-            In::Task(Submission { token, task, moment, in_order, ticket, .. }) => {
+            In::Task(Submission { token, task, moment, in_order, ticket, author, .. }) => {
                 let (asker, is_full) = (Asker::Client(token), self.state.is_full());
                 if is_full && task.step.may_grow() {
                     return self.requests.answer(asker, Outcome::failed(Refusal::OutOfMemory));
                 }
                 let operation = task.encode_at(self.state.level().get(), is_full);
                 let in_order = in_order && !task.step.is_write();
-                self.dispatch(asker, Call { in_order, ticket, ..Call::new(operation, moment) });
+                self.dispatch(
+                    asker,
+                    Call { in_order, ticket, author, ..Call::new(operation, moment) },
+                );
             }
             In::Call(asker, call) => self.dispatch(asker, call),
             In::Switch(token, order) => {
@@ -117,8 +120,12 @@ impl Turn<'_> {
             In::PeerBehind(peer) => {
                 self.log.skip_delta(self.state, self.standing, self.now, peer, self.output)
             }
-            In::LinkUp => self.log.retime(self.state, self.gossip.peers(), self.standing, self.now),
+            In::LinkUp(peer) => {
+                self.requests.terms.link_up(peer);
+                self.log.retime(self.state, self.gossip.peers(), self.standing, self.now);
+            }
             In::LinkDown(peer) => {
+                self.log.forget_bound(peer);
                 self.with_requests(|requests, cx| requests.lost_peer(cx, peer));
                 self.handle(In::PollSoon);
             }

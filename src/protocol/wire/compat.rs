@@ -83,6 +83,7 @@ impl Failure {
     pub(crate) fn bare(self) -> Self {
         match self {
             Self::Advised(failure, _) => *failure,
+            Self::Void(_) => Refusal::Busy.into(),
             Self::Waited(refusal, _) | Self::ShardWaited(refusal, ..) => refusal.into(),
             other => other,
         }

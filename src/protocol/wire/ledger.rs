@@ -26,6 +26,7 @@ use crate::protocol::model::stamp::{Dot, Epoch, Lamport, Stamp};
 use crate::protocol::model::time::WallTime;
 use crate::protocol::model::version::VersionVector;
 use crate::protocol::store::Fingerprint;
+use crate::protocol::wire::cutoff::{Author, Cutoffs, Term};
 use crate::protocol::wire::ticket::{Sessions, Ticket};
 
 /// The most voters: beyond this each more makes writes slower and none safer.
@@ -91,12 +92,15 @@ pub(crate) struct Extension {
     /// The last strong epoch that began below 24. Writes that missed that epoch never merge.
     pub(crate) legacy: Option<Epoch>,
     pub(crate) sessions: Sessions,
+    /// Level 28.
+    #[serde(default, skip_serializing_if = "Cutoffs::is_empty")]
+    pub(crate) cutoffs: Cutoffs,
 }
 
 impl Extension {
     /// For an epoch that begins at `level`, after those of `previous`.
     pub(crate) fn new(level: Option<u8>, previous: &Ledger) -> Self {
-        Self { level, legacy: level.and(previous.legacy_epoch()), sessions: Sessions::default() }
+        Self { level, legacy: level.and(previous.legacy_epoch()), ..Self::default() }
     }
 
     fn is_empty(&self) -> bool {
@@ -144,6 +148,9 @@ pub struct Call {
     pub(crate) in_order: bool,
     #[serde(default)]
     pub(crate) ticket: Option<Ticket>,
+    /// The client's node, if it has forwarded or routed the call. Level 28.
+    #[serde(default)]
+    pub(crate) author: Option<Author>,
     /// The number of its [run](crate::protocol::order) at this member.
     #[serde(skip)]
     pub(crate) run: u64,
@@ -159,6 +166,8 @@ pub(crate) struct CallRef<'a> {
     pub(crate) in_order: bool,
     #[serde(default)]
     pub(crate) ticket: Option<Ticket>,
+    #[serde(default)]
+    pub(crate) author: Option<Author>,
 }
 
 /// Leaves out trailing defaults, which earlier releases could not decode.
@@ -166,6 +175,9 @@ impl Serialize for CallRef<'_> {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let (operation, moment) = (serde_bytes::Bytes::new(self.operation), self.moment);
         match (self.in_order, self.ticket) {
+            (in_order, ticket) if self.author.is_some() => {
+                (operation, moment, in_order, ticket, self.author).serialize(serializer)
+            }
             (false, None) => (operation, moment).serialize(serializer),
             (true, None) => (operation, moment, true).serialize(serializer),
             (in_order, ticket) => (operation, moment, in_order, ticket).serialize(serializer),
@@ -181,7 +193,7 @@ impl Serialize for Call {
 
 impl Call {
     pub(crate) fn new(operation: Vec<u8>, moment: Moment) -> Self {
-        Self { operation, moment, in_order: false, ticket: None, run: 0 }
+        Self { operation, moment, in_order: false, ticket: None, author: None, run: 0 }
     }
 
     /// A call that only advances the log's time.
@@ -198,6 +210,7 @@ impl<'a> From<&'a Call> for CallRef<'a> {
             moment: call.moment,
             in_order: call.in_order,
             ticket: call.ticket,
+            author: call.author,
         }
     }
 }
@@ -209,6 +222,7 @@ impl From<CallRef<'_>> for Call {
             moment: call.moment,
             in_order: call.in_order,
             ticket: call.ticket,
+            author: call.author,
             run: 0,
         }
     }
@@ -230,6 +244,8 @@ pub(crate) enum Entry<'a> {
         /// How many rewinds the proposer had applied. After another one the calls' times are void.
         #[serde(default)]
         rewinds: u32,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        header: Option<Header>,
     },
     /// Eventual mode is to end: `epoch` is to be the next one.
     Prepare {
@@ -265,7 +281,23 @@ pub(crate) enum Entry<'a> {
     Rewind(Rewind),
 }
 
+/// What level 28 adds to [`Entry::Calls`].
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub(crate) struct Header {
+    /// If its term has ended, the whole entry is void.
+    pub(crate) proposer: Author,
+    /// The cutoffs to raise.
+    pub(crate) cutoffs: Vec<Author>,
+    /// Relative TTLs count from this time, or from the log's if that is later.
+    pub(crate) ttl_start: WallTime,
+}
+
 impl Ledger {
+    /// The lowest term in which a node's writes still count.
+    pub(crate) fn cutoff(&self, node: u64) -> Term {
+        self.opened.as_ref().map(|it| it.extension.cutoffs.of(node)).unwrap_or_default()
+    }
+
     /// How writes are ordered.
     pub(crate) fn mode(&self) -> Mode {
         if self.epoch.is_strong() { Mode::Strong } else { Mode::Eventual }

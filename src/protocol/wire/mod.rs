@@ -6,6 +6,7 @@ pub mod boundary;
 pub(crate) mod chunk;
 pub mod codec;
 pub(crate) mod compat;
+pub(crate) mod cutoff;
 pub(crate) mod declaration;
 pub mod event;
 pub(crate) mod ledger;

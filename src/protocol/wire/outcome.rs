@@ -51,6 +51,9 @@ pub(crate) enum Failure {
     /// For a router only: that epoch has ended, and no replica has applied the write.
     #[error("{}", Refusal::Busy)]
     TicketExpired,
+    /// For a router only: the log has cut off the write's term, so no copy of it is ever applied. This term is current.
+    #[error("{}", Refusal::Busy)]
+    Void(super::cutoff::Term),
     /// Another failure, with its remedy.
     #[error("{0} {1}")]
     Advised(Box<Self>, String),
@@ -124,7 +127,9 @@ pub enum Refusal {
     NoQuorum,
     /// It was passed on or proposed, and what became of it is not known.
     #[error(
-        "UNKNOWN the outcome is not known: the write may or may not have happened, read before you repeat it"
+        "UNKNOWN the outcome is not known: the write may or may not have happened. In strong mode, a successful read \
+         at this node settles it, and shows whether to repeat it. At another node that holds only once a majority has \
+         served with this one down for 3 s. Later commands of a pipeline still run"
     )]
     Unknown,
     /// A switch of the mode takes too long. Nothing was changed.

@@ -205,7 +205,10 @@ impl Replica {
                         self.start_sample(shard, issued, *dot);
                     }
                     Reply::Refused(_) | Reply::Waited(..) => self.record_refusal(shard),
-                    Reply::Executed { .. } | Reply::TicketUnused | Reply::TicketExpired => {}
+                    Reply::Executed { .. }
+                    | Reply::TicketUnused
+                    | Reply::TicketExpired
+                    | Reply::Void(_) => {}
                 }
             }
         }

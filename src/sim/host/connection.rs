@@ -12,7 +12,6 @@ use crate::protocol::order::{self, Access, Path, Place, UnderWay};
 use crate::protocol::strong::event::Submission;
 use crate::protocol::wire::outcome::Token;
 use crate::sim::defect::Defect;
-use crate::sim::plan::wall_at;
 use crate::sim::requests::{Command, Prepared};
 
 /// A pipeline that is partly submitted.
@@ -46,7 +45,8 @@ impl Running<'_> {
     /// Submits a command that follows no other to the home replica.
     pub(super) fn execute_alone(&mut self, token: Token, command: &Command) {
         let prepared = self.prepare(token, command);
-        match prepared.as_ref().and_then(|it| it.task(wall_at(self.now))) {
+        match prepared.as_ref().and_then(|it| it.task(self.setup.wall(self.host.number, self.now)))
+        {
             Some(task) => {
                 let in_order = self.setup.orders_some_reads && token.0.is_multiple_of(4);
                 self.execute(token, &task, in_order);
@@ -70,7 +70,9 @@ impl Running<'_> {
         let mut outbound = Outbound::default();
         while let Some((token, command)) = rest.front() {
             let (token, prepared) = (*token, self.prepare(*token, command));
-            let task = prepared.as_ref().and_then(|it| it.task(wall_at(self.now)));
+            let task = prepared
+                .as_ref()
+                .and_then(|it| it.task(self.setup.wall(self.host.number, self.now)));
             let task = task.expect("the simulator's own clients send valid commands");
             let place = match (&self.host.partition, self.host.home()) {
                 (None, Some(home)) => home.service().into(),
@@ -114,7 +116,7 @@ impl Running<'_> {
             output.reply.push((token, Reply::Unwritable));
             return false;
         }
-        let moment = Moment { wall: wall_at(self.now), dice: token.0 };
+        let moment = Moment { wall: self.setup.wall(self.host.number, self.now), dice: token.0 };
         let submission = Submission { in_order, ..Submission::new(token, task, moment) };
         let Some(outcome) = shard.submit(self.now, submission, output) else { return true };
         shard.answered().push((token, outcome));

@@ -3,7 +3,7 @@
 use crate::protocol::cluster::split::{self, Split};
 use crate::protocol::command::task::Task;
 use crate::protocol::wire::outcome::{Outcome, Token};
-use crate::sim::plan::{id_of, wall_at};
+use crate::sim::plan::id_of;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -42,7 +42,7 @@ pub(super) struct Partition {
     /// Each is created at its first use, which keeps large clusters small in memory.
     routes: BTreeMap<ShardId, Route<Asker>>,
     /// What the last pass would have told the routes that do not exist yet.
-    tickets: Option<u64>,
+    tickets: Option<(u64, u8)>,
 }
 
 /// What checkers learn about placement.
@@ -186,14 +186,15 @@ impl Running<'_> {
     ) -> bool {
         let (now, layout, mut leads_here) = (self.now, self.partition().layout, false);
         self.with_route(shard, |route, _| leads_here = route.leads_here(now));
+        let wall = self.setup.wall(self.host.number, now);
         let Some(replica) = self.host.replica(shard).filter(|_| leads_here) else { return false };
-        if replica.with_agent(now, |agent, step| agent.serves_directly(step.shard)) != Some(true) {
+        if replica.with_agent(now, self.setup, |agent, step| agent.serves_directly(step.shard))
+            != Some(true)
+        {
             return false;
         }
-        let (task, moment) = (
-            split::confined(layout, shard, Cow::Borrowed(task)),
-            Moment { wall: wall_at(now), dice },
-        );
+        let (task, moment) =
+            (split::confined(layout, shard, Cow::Borrowed(task)), Moment { wall, dice });
         replica.output.comes_back = true;
         let outcome =
             replica.shard.submit(now, Submission::new(token, &task, moment), &mut replica.output);
@@ -213,7 +214,10 @@ impl Running<'_> {
     fn propose(&mut self, proposal: &Proposal) -> Token {
         self.partition().tokens += 1;
         let (token, task) = (Token(self.partition().tokens), proposal.operation().into());
-        let moment = Moment { wall: wall_at(self.now), dice: self.host.rng.u64(..) };
+        let moment = Moment {
+            wall: self.setup.wall(self.host.number, self.now),
+            dice: self.host.rng.u64(..),
+        };
         if let Some(control) = self.host.replica(CONTROL) {
             let outcome = control.shard.submit(
                 self.now,
@@ -229,7 +233,7 @@ impl Running<'_> {
     fn event(&mut self, shard: ShardId, event: Event) {
         let Some(replica) = self.host.replica(shard) else { return };
         replica.output.comes_back = matches!(event, Event::Message(_, Message::Batch(_)));
-        replica.with_agent(self.now, |agent, step| agent.handle(step, event));
+        replica.with_agent(self.now, self.setup, |agent, step| agent.handle(step, event));
         self.carry_out(shard);
     }
 }
@@ -245,7 +249,7 @@ impl host::Host for Running<'_> {
 
     fn create(&mut self, shard: ShardId) {
         self.install(shard, None);
-        self.input(shard, Input::Wake(wall_at(self.now)));
+        self.input(shard, Input::Wake(self.setup.wall(self.host.number, self.now)));
     }
 
     fn tend(&mut self, shard: ShardId, draft: &mut Draft) -> Option<Fate> {
@@ -254,7 +258,7 @@ impl host::Host for Running<'_> {
             let count = replica.shard.orphans().count();
             replica.shard.dismiss_orphans(count, &mut replica.output);
         }
-        let fate = replica.with_agent(self.now, |agent, step| agent.tend(step, draft));
+        let fate = replica.with_agent(self.now, self.setup, |agent, step| agent.tend(step, draft));
         self.carry_out(shard);
         fate.filter(|_| !self.setup.has(Defect::KeepsReplicas))
     }
@@ -306,8 +310,8 @@ impl host::Host for Running<'_> {
         let mut out = Routed::default();
         let route = routes.entry(shard).or_insert_with(|| {
             let mut route = Route::new(id_of(*number), shard, rng.u32(..), transfers);
-            if let Some(incarnation) = *tickets {
-                route.use_tickets(incarnation);
+            if let Some((incarnation, level)) = *tickets {
+                route.use_tickets(incarnation, level);
             }
             route.update(
                 now,

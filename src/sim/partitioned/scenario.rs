@@ -59,6 +59,15 @@ pub const SCENARIOS: &[Scenario] = &[
         draw: |draft| _ = draft.strong().resize().crashes().cuts(),
     },
     Scenario {
+        name: "shards-away",
+        about: "partitioned: nodes are cut off or frozen in strong mode until their writes are given up",
+        replicas_min: 3,
+        draw: |draft| {
+            draft.strong();
+            draft.script.plan.add_long_absences(&mut draft.rng);
+        },
+    },
+    Scenario {
         name: "shards-switch",
         about: "partitioned: the mode is switched during moves, without faults",
         replicas_min: 1,
@@ -158,10 +167,11 @@ impl Scenario {
         settings.eager = rng.f64() < 0.8;
         let mut draft = Draft { rng, script };
         (self.draw)(&mut draft);
-        let Script { setup, orders, starts_unformed, .. } = &mut draft.script;
+        let Script { plan, setup, orders, starts_unformed, .. } = &mut draft.script;
         (setup.varies_forms, setup.level) = (true, recent_level(seed));
         setup.is_always_strong = setup.flag == Some(Mode::Strong)
             && !orders.iter().any(|(_, order)| matches!(order, Order::Switch(_)));
+        setup.draw_wrong_clock(plan);
         if *starts_unformed {
             // Two seeds on different sides of a cut could each start a cluster.
             setup.seeds = 1;
@@ -381,11 +391,22 @@ mod tests {
     #[test]
     #[ignore = "needs the optimised build of tests/run"]
     fn a_lost_update_is_caught() {
-        let scenario = Scenario::named("shards-strong").unwrap();
+        assert_caught("shards-strong", Careless::SplitsReads, "lost-update");
+    }
+
+    #[test]
+    #[ignore = "needs the optimised build of tests/run"]
+    fn a_write_from_the_past_and_an_early_end_of_a_lock_are_caught() {
+        assert_caught("shards-away", Careless::IgnoresCutoffs, "past");
+        assert_caught("shards-away", Careless::StartsTtlsEarly, "lease");
+    }
+
+    fn assert_caught(scenario: &str, careless: Careless, checker: &str) {
+        let scenario = Scenario::named(scenario).unwrap();
         let is_caught = |seed: &u64| {
             let mut script = scenario.script(*seed, None);
-            script.setup.careless = crate::protocol::shard::Careless::SplitsReads;
-            trial::run(&script, None).fault.is_some_and(|it| it.checker == "lost-update")
+            script.setup.careless = careless;
+            trial::run(&script, None).fault.is_some_and(|it| it.checker == checker)
         };
         let seed = (1..=60).find(is_caught).expect("a seed shows it");
         assert_eq!(scenario.run(seed, None, None).fault, None);

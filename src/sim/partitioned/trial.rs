@@ -30,6 +30,7 @@ use crate::sim::happening::{Happening, Incident, Timer};
 use crate::sim::host::Report;
 use crate::sim::linearizable::Action;
 use crate::sim::plan::Act;
+use crate::sim::promises::Promises;
 use crate::sim::records::Orphans;
 use crate::sim::requests::Told;
 use crate::sim::schedule::small;
@@ -123,7 +124,7 @@ impl Judge for Partitioned<'_> {
             }
             Timer::Order(number) => trial.order(trial.judge.script.orders[number as usize].1),
             Timer::Client(client) => trial.judge.send_next(&mut trial.world, client as usize),
-            Timer::Stream | Timer::Pipeline(_) => {}
+            Timer::Stream | Timer::Pipeline(_) | Timer::Promise => {}
         }
         Ok(())
     }
@@ -174,6 +175,7 @@ impl Trial<'_, Partitioned<'_>> {
         self.judge.is_loaded = true;
         self.world.begin_load(begin.since(Time::START));
         self.streams.start(&mut self.world);
+        Promises::start(&mut self.world);
         self.pipelines.start(&mut self.world);
         for (number, (after, _)) in script.orders.iter().enumerate() {
             self.world.set_timer(begin + *after, Timer::Order(small(number)));

@@ -54,6 +54,11 @@ pub const STRONG: &[Scenario] = &[
         draw: log_alone,
     },
     Scenario {
+        name: "log-away",
+        about: "strong mode: nodes are cut off or frozen until their writes are given up",
+        draw: log_away,
+    },
+    Scenario {
         name: "log-brief",
         about: "strong mode in tiny clusters where a few things go wrong at once: quick, for many seeds",
         draw: log_brief,
@@ -190,6 +195,12 @@ impl Draft {
             self.act(at, Act::Ask { node, requests });
         }
     }
+}
+
+fn log_away(draft: &mut Draft) {
+    draft.strong(true);
+    draft.plan.add_long_absences(&mut draft.random);
+    draft.judged_load(60);
 }
 
 /// Of two or three nodes one votes. Its disk is whole, so all that it acknowledged must still be there when it

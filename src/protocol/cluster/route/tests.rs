@@ -112,7 +112,7 @@ fn a_shard_without_a_live_replica_is_an_error() {
 fn strong_story() -> (Story, Batch) {
     let mut story = Story::new();
     story.0.epoch = Epoch(1);
-    story.0.use_tickets(5);
+    story.0.use_tickets(5, LEVEL_0_9);
     story.submit(&[(1, CallKind::Write), (1, CallKind::Write)]);
     let (_, batch) = story.sent();
     (story, batch)
@@ -152,7 +152,7 @@ fn a_ticket_is_of_the_epoch_in_which_its_write_leaves_the_node() {
     for first in [&[NodeId(0), A][..], &[]] {
         let mut story = Story::new();
         story.0.epoch = Epoch(1);
-        story.0.use_tickets(5);
+        story.0.use_tickets(5, LEVEL_0_9);
         story.place(first, first);
         story.submit(&[(1, CallKind::Write)]);
         story.0.epoch = Epoch(3);

@@ -116,6 +116,11 @@ impl<'a> Execution<'a> {
         (self.cells, answer)
     }
 
+    /// The time from which relative TTLs are set and reported.
+    pub(super) fn ttl_start(&self) -> WallTime {
+        self.now.max(self.context.ttl_start)
+    }
+
     pub(in crate::protocol::command) fn mode(&self) -> Mode {
         self.mode
     }

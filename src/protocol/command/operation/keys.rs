@@ -15,7 +15,6 @@ use super::{ANSWER_BYTES_MAX, Answer, Argument, Refused, Why};
 use crate::protocol::command::change::REPLACED;
 use crate::protocol::model::cell::{Content, Field};
 use crate::protocol::model::database::Database;
-use crate::protocol::model::time::WallTime;
 use crate::protocol::model::{glob, role};
 use crate::protocol::store::Kind;
 
@@ -48,16 +47,17 @@ pub enum Only {
 pub enum Ends {
     /// Since 1970; what lies before that has passed.
     At(i64),
-    /// From the operation's moment on, which in strong mode is the log's.
+    /// From the operation's moment on.
     After(i64),
 }
 
 impl Ends {
     /// In milliseconds since 1970.
-    pub(super) fn at(self, now: WallTime) -> u64 {
+    pub(super) fn at(self, cx: &Execution<'_>) -> u64 {
         match self {
             Self::At(at) => u64::try_from(at).unwrap_or(0),
-            Self::After(after) => now.0.saturating_add_signed(after),
+            Self::After(after @ ..=0) => cx.now().0.saturating_add_signed(after),
+            Self::After(after) => cx.ttl_start().0.saturating_add_signed(after),
         }
     }
 }
@@ -232,7 +232,7 @@ impl<'a> Keys<'a> {
             Self::Expire { key, ends, only } => expire(cx, key, *ends, *only),
             Self::Persist(key) => Answer::flag(cx.persist(key)),
             Self::TimeToLive { key, milliseconds } => {
-                let now = cx.now().0;
+                let now = cx.ttl_start().0;
                 time_of(cx, key, |deadline| told(deadline.saturating_sub(now), *milliseconds))
             }
             Self::ExpireTime { key, milliseconds } => {
@@ -301,7 +301,7 @@ fn expire(cx: &mut Execution<'_>, key: &[u8], ends: Ends, only: Only) -> Answer 
     if cx.kind(key).is_none() {
         return Answer::Integer(0);
     }
-    let at = ends.at(cx.now());
+    let at = ends.at(cx);
     let old = cx.look(key, |shown| shown.deadline());
     let done = match (only, old) {
         (Only::Always, _) => true,

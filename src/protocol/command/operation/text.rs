@@ -214,7 +214,7 @@ impl<'a> Text<'a> {
                     (Answer::Nil, _) | (_, Expiry::Keep) => {}
                     (_, Expiry::None) => drop(cx.persist(key)),
                     (_, Expiry::Ends(ends)) => {
-                        let at = ends.at(cx.now());
+                        let at = ends.at(cx);
                         cx.expire(key, at);
                     }
                 }
@@ -290,7 +290,7 @@ pub(in crate::protocol::command) fn write(
         _ => None,
     };
     let ends = match expiry {
-        Expiry::Ends(ends) => Some(ends.at(cx.now())),
+        Expiry::Ends(ends) => Some(ends.at(cx)),
         _ => None,
     };
     if ends.is_some_and(|at| at <= cx.now().0) {

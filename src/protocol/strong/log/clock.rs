@@ -3,7 +3,7 @@
 //! The log's time is the latest time of any entry (but see `rewind`). No single clock may set it, because a clock that
 //! is years ahead would expire every key with a TTL. So voters exchange clock readings, and a proposer uses the latest
 //! time that a majority has reached. One wrong clock among three has no effect. Between readings, a node extrapolates
-//! with its monotonic clock.
+//! with its monotonic clock. A reading is dated by its arrival, so this time may lag; see `lease`.
 
 use std::collections::BTreeMap;
 

@@ -42,6 +42,28 @@ impl Log {
         }
     }
 
+    /// Sends a voter a message of ours in the envelope of the library's, behind a prefix that tells them apart.
+    pub(crate) fn say_aside(
+        &mut self,
+        state: &mut Replicated,
+        standing: &Standing,
+        node: NodeId,
+        (prefix, message): (&[u8], &impl serde::Serialize),
+        output: &mut Output,
+    ) {
+        let Some((to, from)) = standing.ledger.voter_of(node).zip(self.signature(node)) else {
+            return;
+        };
+        let (mut bytes, applied) = (prefix.to_vec(), self.slots_applied(standing));
+        crate::msgpack::append(&mut bytes, message);
+        self.say(
+            state,
+            node,
+            StrongMessage::Core { to, from, applied, bytes: bytes.into() },
+            output,
+        );
+    }
+
     /// Sends a message once all records so far are durable.
     pub(crate) fn say_durably(
         &mut self,

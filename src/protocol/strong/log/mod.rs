@@ -7,7 +7,7 @@
 //! - `messages`, `progress`: messages between voters.
 //! - `takeover`: replacing a primary that is down.
 //! - `apply`, `catching_up`: applying slots, and state transfer.
-//! - `clock`, `rewind`: the time by which keys expire.
+//! - `clock`, `rewind`: the time by which keys expire. `lease`: the time from which a TTL counts.
 //! - `status`: read-only queries.
 
 mod apply;
@@ -15,6 +15,7 @@ mod catching_up;
 mod clock;
 mod driving;
 mod halt;
+mod lease;
 mod messages;
 mod progress;
 mod recording;
@@ -30,6 +31,7 @@ mod tests;
 pub(crate) use apply::{Action, Base};
 pub(crate) use catching_up::Installed;
 pub(crate) use clock::STEP_MILLISECONDS_MIN;
+pub(crate) use lease::ClockProbe;
 pub use recording::LogRecords;
 pub(super) use recording::parts;
 pub use status::{StrongStatus, VoterStatus};
@@ -83,6 +85,7 @@ pub(crate) struct Log {
     pub(super) outcomes: Outcomes,
 
     clocks: Clocks,
+    bounds: lease::Bounds,
     log_time: LogTime,
     batching: Batching,
 

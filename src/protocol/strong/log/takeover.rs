@@ -98,7 +98,7 @@ impl Log {
         }
         // The inverted incarnation keeps this entry from matching a waiting request.
         let (by, epoch, rewinds) = (!voting.incarnation, ledger.epoch, ledger.rewinds);
-        let entry = Entry::Calls { by, number: 0, epoch, calls: Vec::new(), rewinds };
+        let entry = Entry::Calls { by, number: 0, epoch, calls: Vec::new(), rewinds, header: None };
         voting.group.fill(now, &entry.encode().into())
     }
 }

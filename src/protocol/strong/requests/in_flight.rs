@@ -21,6 +21,7 @@ use crate::protocol::model::time::Time;
 use crate::protocol::state::Replicated;
 use crate::protocol::transfer::LARGE_BYTES;
 use crate::protocol::wire::compat::Relayed;
+use crate::protocol::wire::cutoff::Author;
 use crate::protocol::wire::ledger::Call;
 use crate::protocol::wire::outcome::Refusal;
 use crate::protocol::wire::ticket::{Issuer, Ticket};
@@ -41,6 +42,8 @@ pub(super) struct InFlight {
 pub(super) struct Forwarded {
     pub(super) asker: Asker,
     call: Call,
+    /// Whether a router is its author, and not this replica.
+    pub(super) is_routed: bool,
     writes: bool,
     /// The number of the first request in its message. Requests keep their order only within one message.
     pub(super) message: u64,
@@ -62,6 +65,10 @@ enum Attempt {
 }
 
 impl Forwarded {
+    pub(super) fn author(&self) -> Option<Author> {
+        self.call.author
+    }
+
     pub(super) fn may_have_written(&self) -> bool {
         self.writes && (self.has(Attempt::Open) || self.has(Attempt::Lost))
     }
@@ -158,6 +165,7 @@ impl InFlight {
         state: &mut Replicated,
         now: Time,
         voter: NodeId,
+        author: Option<Author>,
         requests: Vec<(Asker, Call)>,
     ) -> Vec<(u64, Call)> {
         let (message, is_large) =
@@ -179,6 +187,9 @@ impl InFlight {
             let needs_ticket =
                 has_tickets && (writes || call.in_order) && !matches!(asker, Asker::Late);
             call.ticket = needs_ticket.then(&mut ticket);
+            let is_routed = call.author.is_some();
+            // Late writes are meant to arrive, however late.
+            call.author = call.author.or(author.filter(|_| !matches!(asker, Asker::Late)));
             self.last_number = number;
             self.bytes += call.operation.len();
             let (sent, attempts) = (now, smallvec![(voter, Attempt::Open)]);
@@ -187,6 +198,7 @@ impl InFlight {
                 Forwarded {
                     asker,
                     call: call.clone(),
+                    is_routed,
                     writes,
                     message,
                     is_large,
@@ -254,14 +266,14 @@ impl InFlight {
         })
     }
 
-    /// Handles a voter's reply. If that settles the request, returns its asker and when it was first sent.
+    /// Handles a voter's reply. If that settles the request, returns it.
     pub(super) fn receive(
         &mut self,
         now: Time,
         voter: NodeId,
         number: u64,
         reply: &Relayed,
-    ) -> Option<(Asker, Time)> {
+    ) -> Option<Forwarded> {
         let request = self.requests.get_mut(&number)?;
         let end = if *reply == Relayed::Refused(Refusal::Unknown) {
             Attempt::Lost
@@ -273,7 +285,7 @@ impl InFlight {
         let is_settled = match reply {
             Relayed::Executed { .. } if request.is_query() => was_open,
             Relayed::Executed { .. } => request.attempts.iter().any(|(it, _)| *it == voter),
-            // A voter takes off a ticket that has expired unused.
+            // A voter takes off a ticket that no copy can use any more.
             Relayed::Returned(call) if call.ticket != request.call.ticket => was_open,
             _ => was_open && !may_apply,
         };
@@ -292,7 +304,7 @@ impl InFlight {
         if request.is_query() && matches!(reply, Relayed::Executed { .. }) {
             self.keep_order(voter, number, &request);
         }
-        Some((request.asker, request.sent))
+        Some(request)
     }
 
     /// Leaves the rest of a run to the voter that has answered its read `number`. Both loops stop at what is already done.

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use super::in_flight::Forwarded;
 use super::queue::fitting;
 use super::{
     Asker, Outcome, PATIENCE, ROUND_TRIPS_MAX, Refusal, Relayed, RequestContext, Requests, Waiting,
@@ -15,6 +16,7 @@ use crate::protocol::model::replica_state::ServiceState;
 use crate::protocol::state::Replicated;
 use crate::protocol::strong::log::Log;
 use crate::protocol::transfer::{Kind, REPORT_INTERVAL};
+use crate::protocol::wire::cutoff::Author;
 use crate::protocol::wire::ledger::{Call, Voter};
 use crate::protocol::wire::outcome::Failure;
 use crate::protocol::wire::standing::Standing;
@@ -48,6 +50,15 @@ impl Requests {
                 }
             }
         }
+    }
+
+    /// Tells a call's author that the log has voided it, and which term is `current`.
+    pub(crate) fn return_void(&mut self, asker: Asker, call: Call, current: Author) {
+        let Asker::Peer(peer, number) = asker else {
+            return self.answer(asker, Outcome::failed(Failure::Void(current.term)));
+        };
+        let call = Call { ticket: None, author: Some(current), ..call };
+        self.outcomes.entry(peer).or_default().push((number, Relayed::Returned(call)));
     }
 
     /// Answers a write whose ticket is of the strong epoch that has just ended. The ledger knows for good whether it was
@@ -157,7 +168,8 @@ impl Requests {
         let number = self.passed.next_number(cx.state);
         let mut large = self.passing.take_large(number, |it| self.passed.has_message(it));
         while let Some(batch) = large.take().or_else(|| self.passing.take_small()) {
-            let calls = self.passed.send(cx.state, cx.now, to, batch);
+            let author = self.terms.author(cx);
+            let calls = self.passed.send(cx.state, cx.now, to, author, batch);
             self.forward(cx, to, calls);
         }
         Vec::new()
@@ -190,6 +202,17 @@ impl Requests {
             // The client's next write may run locally, and needs a later stamp.
             cx.state.reach(stamp.lamport);
         }
+        if let (Some(request), Relayed::Returned(call)) = (&settled, &outcome)
+            && let Some(current) = call.author.filter(|it| Some(*it) != request.author())
+        {
+            if request.is_routed {
+                self.answer(request.asker, Outcome::failed(Failure::Void(current.term)));
+            } else {
+                self.terms.reach(cx.state, current.term);
+                self.keep_returned(number, request, call.clone());
+            }
+            return false;
+        }
         let is_returned = matches!(outcome, Relayed::Returned(_));
         let until = cx.now + REFUSING_TIME + cx.peers.slack.times(1, cx.now);
         if is_returned || matches!(outcome, Relayed::Refused(Refusal::Busy | Refusal::NoQuorum)) {
@@ -199,17 +222,24 @@ impl Requests {
             self.returned_since = None;
         }
         let is_first = is_returned && self.returned_by.insert(peer);
-        let Some((asker, sent)) = settled else { return is_first };
+        let Some(request) = settled else { return is_first };
         let patience = PATIENCE + cx.peers.slack.times(ROUND_TRIPS_MAX, cx.now);
         match outcome {
             Relayed::Returned(call)
                 if cx.now.since(*self.returned_since.get_or_insert(cx.now)) < patience =>
             {
-                self.returned.insert(number, (sent, (asker, Call { ticket: None, ..call })));
+                self.keep_returned(number, &request, call);
             }
-            outcome => self.answer(asker, outcome.open(cx.state.config().shard)),
+            outcome => self.answer(request.asker, outcome.open(cx.state.config().shard)),
         }
         is_first
+    }
+
+    /// Keeps a call that has had no effect, to be sent as a new one.
+    fn keep_returned(&mut self, number: u64, request: &Forwarded, call: Call) {
+        let call =
+            Call { ticket: None, author: request.author().filter(|_| request.is_routed), ..call };
+        self.returned.insert(number, (request.sent, (request.asker, call)));
     }
 
     /// Sends the outcomes of forwarded requests to their senders.
@@ -250,6 +280,7 @@ impl Requests {
 
     /// The link to a member has ended.
     pub(crate) fn lost_peer(&mut self, cx: &mut RequestContext<'_>, peer: NodeId) {
+        self.terms.link_down(cx, peer);
         self.outcomes.remove(&peer);
         self.refusing.remove(&peer);
         self.passed.lose(peer);
@@ -291,6 +322,9 @@ impl Requests {
             self.refuse_all(behind, Refusal::Busy);
         }
         for request in hopeless {
+            self.terms.give_up(
+                request.author().filter(|_| request.may_have_written() && !request.is_routed),
+            );
             let refusal =
                 if request.may_have_written() { Refusal::Unknown } else { Refusal::NoQuorum };
             self.answer(request.asker, Outcome::failed(refusal));

@@ -10,11 +10,13 @@ use super::queue::BATCH_BYTES;
 use super::staging::Staging;
 use super::{Asker, RequestContext, Requests, Waiting};
 use crate::protocol::command::script::SharedCode;
+use crate::protocol::model::level::LEVEL_0_9;
 #[cfg(test)]
 use crate::protocol::state::Careless;
 use crate::protocol::strong::group::Refused;
 use crate::protocol::transfer::Outline;
-use crate::protocol::wire::ledger::{Call, CallRef, Entry};
+use crate::protocol::wire::cutoff::Author;
+use crate::protocol::wire::ledger::{Call, CallRef, Entry, Header};
 use crate::protocol::wire::outcome::{Outcome, Refusal};
 
 /// The most entries in flight per voter; further requests are batched. With fewer, a write could miss the next slot.
@@ -28,6 +30,7 @@ pub(super) const LARGE_ENTRIES_MAX: usize = 2;
 #[derive(Debug)]
 pub(super) struct Proposed {
     wait: LogWait,
+    proposer: Option<Author>,
     /// The library's number for it, and its slot once that is known.
     proposal: Option<u64>,
     slot: Option<u64>,
@@ -52,6 +55,46 @@ impl Requests {
     /// Proposes the queued writes, and starts a query for the queued reads.
     pub(crate) fn propose(&mut self, cx: &mut RequestContext<'_>) {
         self.end_run();
+        self.propose_cutoffs(cx);
+        if self.knows_time(cx) {
+            self.propose_writes(cx);
+        }
+        #[cfg(test)]
+        if cx.state.is_careless(Careless::ReadsAlone) {
+            let reads = std::mem::take(&mut self.reads);
+            self.answer_reads(cx, reads);
+        }
+        self.ask_marks(cx);
+    }
+
+    /// Whether the voters' clocks are known well enough for the queued writes. Asks for readings as needed.
+    fn knows_time(&mut self, cx: &mut RequestContext<'_>) -> bool {
+        let needs_readings = !self.writes.is_empty()
+            && cx.state.level().get() >= LEVEL_0_9
+            && cx.log.group().is_some()
+            // A program may drive a shard without giving it a clock.
+            && cx.state.wall().0 > 0
+            && (self.has_ttls || cx.log.proposal_time(cx.state, cx.standing, cx.now).is_none());
+        let since = self.awaits_clocks.unwrap_or(cx.now);
+        let is_known = !needs_readings
+            || cx.log.read_clocks(cx.state, cx.peers, cx.standing, since, cx.output);
+        self.awaits_clocks = (!is_known).then_some(since);
+        is_known
+    }
+
+    /// Proposes the cutoffs that are due, one entry at a time.
+    pub(crate) fn propose_cutoffs(&mut self, cx: &mut RequestContext<'_>) {
+        if self.terms.entry.is_some_and(|it| self.proposed.contains_key(&it)) {
+            return;
+        }
+        let cutoffs = self.terms.due(cx);
+        if !cutoffs.is_empty() {
+            self.terms.entry = Some(self.next_entry);
+            self.propose_entry(cx, Vec::new(), false, cutoffs);
+        }
+    }
+
+    fn propose_writes(&mut self, cx: &mut RequestContext<'_>) {
         let large = self.proposed.values().filter(|it| it.is_large).count();
         let small_max = match self.small_bytes() {
             ..BATCH_BYTES => cx.log.pipeline_depth(cx.peers, cx.standing).unwrap_or(ENTRIES_MAX),
@@ -69,12 +112,7 @@ impl Requests {
         {
             self.propose_batch(cx, batch, true);
         }
-        #[cfg(test)]
-        if cx.state.is_careless(Careless::ReadsAlone) {
-            let reads = std::mem::take(&mut self.reads);
-            self.answer_reads(cx, reads);
-        }
-        self.ask_marks(cx);
+        self.has_ttls &= !self.writes.is_empty();
     }
 
     /// Fills half of the pipeline with empty entries until a reconfiguration takes effect. Returns whether it added one.
@@ -172,6 +210,9 @@ impl Requests {
             );
             let refusal =
                 self.staged.remove(&number).map_or(Refusal::Unknown, |_| Refusal::NoQuorum);
+            if refusal == Refusal::Unknown && !entry.askers.is_empty() {
+                self.terms.give_up(entry.proposer);
+            }
             refused.extend(entry.askers.into_iter().map(|asker| (asker, refusal)));
         }
     }
@@ -181,6 +222,16 @@ impl Requests {
     }
 
     fn propose_batch(&mut self, cx: &mut RequestContext<'_>, batch: Waiting, is_large: bool) {
+        self.propose_entry(cx, batch, is_large, Vec::new());
+    }
+
+    fn propose_entry(
+        &mut self,
+        cx: &mut RequestContext<'_>,
+        batch: Waiting,
+        is_large: bool,
+        cutoffs: Vec<Author>,
+    ) {
         let (askers, calls): (Vec<_>, Vec<_>) = batch.into_iter().unzip();
         #[cfg(test)]
         let askers = match cx.state.is_careless(Careless::AnswersEarly) {
@@ -189,11 +240,17 @@ impl Requests {
         };
         let number = self.next_entry;
         self.next_entry += 1;
-        let draft = Draft::new(cx, number, calls);
+        let proposer = self.terms.author(cx);
+        let header = proposer.map(|proposer| {
+            let start = self.has_ttls.then(|| cx.log.ttl_start(cx.state, cx.peers, cx.standing));
+            Header { proposer, cutoffs, ttl_start: start.flatten().unwrap_or_default() }
+        });
+        let draft = Draft::new(cx, number, calls, header);
         let staging =
             draft.incarnation.and_then(|_| Staging::begin(cx, &draft.entry, self.small_bytes()));
         let proposed = Proposed {
             wait: LogWait::new(cx.now),
+            proposer,
             proposal: None,
             slot: None,
             bytes: draft.entry.len(),
@@ -243,9 +300,14 @@ impl Requests {
 }
 
 impl Draft {
-    fn new(cx: &RequestContext<'_>, number: u64, mut calls: Vec<Call>) -> Self {
+    fn new(
+        cx: &RequestContext<'_>,
+        number: u64,
+        mut calls: Vec<Call>,
+        header: Option<Header>,
+    ) -> Self {
         let (incarnation, ledger) = (cx.log.incarnation(), &cx.standing.ledger);
-        // If too few clocks are known, each call keeps the time of its client's node.
+        // Below level 28, too few clocks may be known. Each call then keeps the time of its client's node.
         if let Some(wall) = cx.log.proposal_time(cx.state, cx.standing, cx.now) {
             calls.iter_mut().for_each(|call| call.moment.wall = wall);
         }
@@ -256,8 +318,9 @@ impl Draft {
             ..call.into()
         });
         let (by, epoch, rewinds) = (incarnation.unwrap_or_default(), ledger.epoch, ledger.rewinds);
-        let entry =
-            Entry::Calls { by, number, epoch, calls: refs.collect(), rewinds }.encode().into();
+        let entry = Entry::Calls { by, number, epoch, calls: refs.collect(), rewinds, header }
+            .encode()
+            .into();
         Self { incarnation, entry, calls }
     }
 }

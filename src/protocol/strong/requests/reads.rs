@@ -55,9 +55,12 @@ pub(super) struct Question {
 
 impl Requests {
     /// Queues a call for the log or for the next query.
-    pub(super) fn queue_at_voter(&mut self, cx: &RequestContext<'_>, asker: Asker, call: Call) {
+    pub(super) fn queue_at_voter(&mut self, cx: &RequestContext<'_>, asker: Asker, mut call: Call) {
         let (is_ordered, is_timed) = match Task::decode(&call.operation) {
-            Ok(task) if call.in_order || task.step.is_write() => (true, false),
+            Ok(task) if call.in_order || task.step.is_write() => {
+                self.has_ttls |= task.step.uses_ttl_start();
+                (true, false)
+            }
             Ok(task) => (false, self.logs_run || depends_on_time(cx, &task, &OnceCell::new())),
             // In the log an undecodable call would halt every voter. The query refuses it.
             Err(_) => {
@@ -69,6 +72,10 @@ impl Requests {
         let is_ordered = is_ordered || is_timed && cx.state.is_careless(Careless::SplitsReads);
         if is_ordered {
             return self.writes.push((asker, call));
+        }
+        if !self.terms.await_cutoff(cx, call.author) {
+            // If the read goes to the log after all, an old term need not void it.
+            call.author = None;
         }
         self.reads.push((asker, call));
         if is_timed {
@@ -83,7 +90,10 @@ impl Requests {
     fn log_reads(&mut self, reads: impl IntoIterator<Item = (Asker, Call)>) {
         for (asker, call) in reads {
             match Task::decode(&call.operation) {
-                Ok(_) => self.writes.push((asker, Call { in_order: true, ..call })),
+                Ok(task) => {
+                    self.has_ttls |= task.step.uses_ttl_start();
+                    self.writes.push((asker, Call { in_order: true, ..call }));
+                }
                 Err(_) => self.answer(asker, Outcome::answered(Declined::Syntax.into())),
             }
         }
@@ -161,7 +171,7 @@ impl Requests {
         };
         // The library's configurations match the applied state only if every delivered slot is applied.
         let is_whole = group.decided() == applied;
-        if !is_whole || !cx.log.follows(cx.standing) {
+        if !is_whole || !cx.log.follows(cx.standing) || self.terms.holds_reads(cx.standing) {
             return;
         }
         let is_majority = |voters: &[Voter]| {

@@ -65,8 +65,8 @@ fn a_large_message_goes_to_the_next_voter_whole() {
     state.begin_epoch(crate::protocol::model::stamp::Epoch(1));
     let (mut passed, voters) = (in_flight::InFlight::default(), [NodeId(2), NodeId(3)]);
     let requests = Vec::from([100_000, 10].map(|bytes| (Asker::Nobody, call(bytes))));
-    let sent = passed.send(state, Time::START, voters[0], requests);
-    let small = passed.send(state, Time::START, voters[1], vec![(Asker::Nobody, call(10))]);
+    let sent = passed.send(state, Time::START, voters[0], None, requests);
+    let small = passed.send(state, Time::START, voters[1], None, vec![(Asker::Nobody, call(10))]);
     let [large, small] = [&sent, &small].map(|it| it[0].1.ticket.unwrap());
     assert!(
         small.oldest == small.number && small.sender != large.sender,
@@ -95,7 +95,7 @@ fn two_voters_never_share_a_run_of_reads() {
     let (mut passed, voters) = (in_flight::InFlight::default(), [2, 3, 4].map(NodeId));
     let read = Call::new(Operation::Keys(Keys::Size).encode(), Moment::default());
     let requests = Vec::from([1, 1, 1, 2].map(|run| (Asker::Nobody, Call { run, ..read.clone() })));
-    let first = passed.send(state, Time::START, voters[0], requests)[0].0;
+    let first = passed.send(state, Time::START, voters[0], None, requests)[0].0;
     let (peers, standing, log) = (&Peers::default(), &Standing::default(), &mut Log::default());
     let (now, output) = (Time::START, &mut Output::default());
     let cx = &RequestContext { state, peers, standing, log, now, output };

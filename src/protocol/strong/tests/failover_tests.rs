@@ -104,6 +104,9 @@ fn a_write_is_applied_once_if_its_voter_is_lost_during_a_switch() {
         let lost = voters[(client + 1) % 3];
         let others = Vec::from_iter(voters.into_iter().filter(|it| *it != lost));
         others.iter().for_each(|it| cluster.set_cut(client, *it, true));
+        // They end the client's term, and this write tells it the new one.
+        cluster.pass(Duration::from_millis(100));
+        cluster.write(client, "other", "v");
         cluster.on_words(move |_, to, word| match word {
             StrongMessage::Forward { .. } if to != lost || !was_applied => Passing::Waits,
             StrongMessage::Forwarded { .. } => Passing::Lost,

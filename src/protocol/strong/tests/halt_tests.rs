@@ -7,10 +7,15 @@ use crate::protocol::wire::ledger::CallRef;
 #[test]
 fn an_undecodable_entry_or_operation_halts_the_voters() {
     let delete = Operation::Keys(Keys::Delete(vec![Argument(b"k")])).encode();
-    let call =
-        |operation| CallRef { operation, moment: Moment::default(), in_order: false, ticket: None };
+    let call = |operation| CallRef {
+        operation,
+        moment: Moment::default(),
+        in_order: false,
+        ticket: None,
+        author: None,
+    };
     let calls = vec![call(&delete[..]), call(b"\x81\xa5Newer\x01")];
-    let calls = Entry::Calls { by: 1, number: 1, epoch: Epoch(1), calls, rewinds: 0 };
+    let calls = Entry::Calls { by: 1, number: 1, epoch: Epoch(1), calls, rewinds: 0, header: None };
     for (entry, what) in
         [(b"\x81\xa5Newer\x01".to_vec(), "an entry"), (calls.encode(), "an operation")]
     {

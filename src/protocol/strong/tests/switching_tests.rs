@@ -472,6 +472,7 @@ fn rubbish_is_passed_over() {
         in_order: false,
         run: 0,
         ticket: None,
+        author: None,
     };
     let to = cluster.shard(0).standing().voter.unwrap();
     let from = (Voter(77), 9);

@@ -6,6 +6,7 @@ use crate::protocol::model::id::NodeId;
 use crate::protocol::strong::event::{Effect, Remote};
 use crate::protocol::strong::group::Bundle;
 use crate::protocol::strong::history::History;
+use crate::protocol::strong::log::ClockProbe;
 use crate::protocol::strong::recall::Recall;
 use crate::protocol::strong::requests::Asker;
 use crate::protocol::strong::voters;
@@ -30,6 +31,10 @@ impl Turn<'_> {
                     if !self.log.hear_sender(self.state, self.standing, peer, from, applied, &bytes)
                     {
                         return;
+                    }
+                    if let Some(probe) = ClockProbe::decode(&bytes) {
+                        self.log.receive_probe(self.state, self.standing, peer, probe, self.output);
+                        continue;
                     }
                     match Recall::decode(&bytes) {
                         Some(recall) => self.with_requests(|it, cx| recall.receive(it, cx, peer)),
@@ -121,6 +126,7 @@ impl Turn<'_> {
         match handshake.knows.clone() {
             Some(knows) => {
                 self.log.hear_clock(self.now, peer, knows.wall);
+                knows.ledger.iter().for_each(|it| self.requests.terms.follow(self.state, it));
                 self.step(|it, cx| it.voters.receive_knows(cx, peer, epoch, *knows, verdict))
             }
             None => self.step(|_, cx| voters::reach_epoch(cx, epoch)),

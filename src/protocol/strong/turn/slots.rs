@@ -96,9 +96,11 @@ impl Turn<'_> {
     pub(super) fn apply_entry(&mut self, entry: Entry<'_>, operations: &mut [Action<'_>]) {
         match entry {
             Entry::Rewind(rewind) => self.applier().apply_rewind(rewind),
-            Entry::Calls { by, number, epoch, mut calls, rewinds } => {
+            Entry::Calls { by, number, epoch, mut calls, rewinds, header } => {
                 Log::follow_rewinds(self.standing, rewinds, &mut calls);
-                let undone = self.applier().apply_calls(by, number, epoch, calls, operations);
+                let mut applier = self.applier();
+                let ttl_start = applier.admit_entry(epoch, rewinds, header);
+                let undone = applier.apply_calls(by, number, ttl_start, calls, operations);
                 if !undone.is_empty() {
                     // Requeue the unapplied calls ahead of newer writes.
                     let later = self.requests.begin_requeue();

@@ -23,6 +23,10 @@ impl Turn<'_> {
         self.step(|_, cx| late::resync_if_needed(cx));
         let entropy = self.view().launched().map(|launch| launch.entropy).unwrap_or_default();
         self.log.begin_voting(self.state, self.gossip.peers(), self.standing, self.now, entropy);
+        if self.requests.terms.has_restarted() && self.log.group().is_some() {
+            let members = Vec::from_iter(self.roster.actives().map(|(node, _)| node));
+            self.with_requests(|requests, cx| requests.terms.find_down(cx, members));
+        }
         self.with_requests(|requests, cx| requests.propose_staged(cx));
         self.advance_log();
         if !self.log.is_replaying(self.standing, self.now) {
@@ -42,12 +46,15 @@ impl Turn<'_> {
 
     /// Sets the poll timer if anything waits.
     pub(super) fn schedule_poll(&mut self) {
+        if self.log.next_poll().is_some() {
+            return;
+        }
         let has_peer = || self.control.generations.peers(self.view()).next().is_some();
-        if self.log.next_poll().is_none()
-            && (self.requests.waits()
-                || self.control.waits(self.view())
-                || self.startup.is_some_and(|it| it.is_starting(has_peer()))
-                || self.log.waits(self.state, self.standing))
+        if self.requests.waits()
+            || self.control.waits(self.view())
+            || self.startup.is_some_and(|it| it.is_starting(has_peer()))
+            || self.log.waits(self.state, self.standing)
+            || self.with_requests(|requests, cx| requests.terms.owes_cutoffs(cx))
         {
             self.log.poll_later(self.now);
         }
@@ -78,6 +85,7 @@ impl Turn<'_> {
         if self.log.poll_state(self.state, self.gossip, self.standing, self.now, self.output) {
             self.go_on_following();
         }
+        self.with_requests(|requests, cx| requests.propose_cutoffs(cx));
         self.with_requests(|requests, cx| requests.catch_up(cx));
         self.with_requests(|requests, cx| requests.ask_marks_again(cx));
         self.step(|it, cx| it.voters.poll_voter_set(cx));

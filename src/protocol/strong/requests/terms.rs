@@ -1,0 +1,141 @@
+//! This node's term, and the cutoffs that it owes the log as a voter. `wire::cutoff` has the rule.
+//!
+//! A write raises its author's cutoff when it is applied. A read takes no slot, and a node that is down sends nothing,
+//! so for those a voter proposes an entry without calls.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::RequestContext;
+use crate::protocol::model::id::NodeId;
+use crate::protocol::model::level::LEVEL_0_9;
+use crate::protocol::model::time::Time;
+use crate::protocol::state::Replicated;
+use crate::protocol::wire::cutoff::{Author, CUTOFFS_MAX, Term};
+use crate::protocol::wire::ledger::Ledger;
+use crate::protocol::wire::standing::Standing;
+use crate::protocol::wire::ticket::Ticket;
+
+/// How long a voter that was itself away waits for its other links, before it takes their nodes to be down.
+const RETURN_TIME: Duration = Duration::from_secs(2);
+
+/// The most nodes that a member remembers as down. A non-voter never proposes their cutoffs.
+const DOWN_MAX: usize = 16 * CUTOFFS_MAX;
+
+#[derive(Debug, Default)]
+pub(crate) struct Terms {
+    own: Term,
+    /// The terms of waiting reads that are ahead of the ledger, by node.
+    awaited: BTreeMap<u64, Term>,
+    /// The nodes that are down, each with the term that cuts it off.
+    down: BTreeMap<u64, Term>,
+    returned_at: Option<Time>,
+    /// Whether this voter has restarted, and has yet to find out who is down.
+    has_restarted: bool,
+    /// The number of the last entry with cutoffs.
+    pub(super) entry: Option<u64>,
+}
+
+impl Terms {
+    /// The author of what this node sends now; `None` below level 28.
+    pub(super) fn author(&mut self, cx: &RequestContext<'_>) -> Option<Author> {
+        self.follow(cx.state, &cx.standing.ledger);
+        let is_used = cx.state.level().get() >= LEVEL_0_9 || !self.awaited.is_empty();
+        is_used.then(|| Author::new(cx.state.config().node, self.own))
+    }
+
+    /// Learns this node's cutoff from its own ledger or a peer's.
+    pub(crate) fn follow(&mut self, state: &Replicated, ledger: &Ledger) {
+        self.reach(state, ledger.cutoff(Ticket::sender_of(state.config().node)));
+    }
+
+    pub(super) fn reach(&mut self, state: &Replicated, term: Term) {
+        if term.down > self.own.down {
+            self.returned_at = Some(state.now());
+        }
+        self.own.reach(term);
+    }
+
+    /// A write of this author has ended in `UNKNOWN`.
+    pub(super) fn give_up(&mut self, author: Option<Author>) {
+        author.into_iter().for_each(|it| self.own.give_up(it.term));
+    }
+
+    /// Makes queries wait until the writes that a read's node has given up are settled. Returns whether they must.
+    pub(super) fn await_cutoff(&mut self, cx: &RequestContext<'_>, author: Option<Author>) -> bool {
+        let Author { node, term } =
+            author.unwrap_or_else(|| Author::new(cx.state.config().node, self.own));
+        // Any other term was learned from the log, so a query sees it.
+        let is_ahead = term.give_ups > 0 && term > cx.standing.ledger.cutoff(node);
+        if is_ahead {
+            self.awaited.entry(node).or_default().reach(term);
+        }
+        is_ahead
+    }
+
+    pub(super) fn holds_reads(&mut self, standing: &Standing) -> bool {
+        drop_settled(&mut self.awaited, standing);
+        !self.awaited.is_empty()
+    }
+
+    pub(crate) fn link_up(&mut self, peer: NodeId) {
+        self.down.remove(&Ticket::sender_of(peer));
+    }
+
+    pub(super) fn link_down(&mut self, cx: &RequestContext<'_>, peer: NodeId) {
+        #[cfg(test)]
+        if cx.state.is_careless(crate::protocol::state::Careless::CutsNobodyOff) {
+            return;
+        }
+        let (node, ledger) = (Ticket::sender_of(peer), &cx.standing.ledger);
+        // The node may know of a cutoff in a slot that this voter has recorded and not yet applied.
+        let recorded = cx.log.group().map_or(0, |it| it.mark()).max(ledger.slot);
+        let (epoch, slot) = ledger.cutoff(node).down.max((ledger.epoch, recorded));
+        if cx.standing.has_group() && self.down.len() < DOWN_MAX {
+            self.down.insert(node, Term { down: (epoch, slot.saturating_add(1)), give_ups: 0 });
+        }
+    }
+
+    pub(crate) fn note_restart(&mut self) {
+        self.has_restarted = true;
+    }
+
+    pub(crate) fn has_restarted(&self) -> bool {
+        self.has_restarted
+    }
+
+    /// After a restart, counts the members without a link as down, and this node's previous run too.
+    pub(crate) fn find_down(&mut self, cx: &RequestContext<'_>, members: Vec<NodeId>) {
+        (self.has_restarted, self.returned_at) = (false, Some(cx.now));
+        members
+            .into_iter()
+            .filter(|it| cx.peers.live(*it).is_none())
+            .for_each(|it| self.link_down(cx, it));
+    }
+
+    /// Whether this voter has cutoffs to propose, now or soon.
+    pub(crate) fn owes_cutoffs(&mut self, cx: &RequestContext<'_>) -> bool {
+        drop_settled(&mut self.down, cx.standing);
+        (self.holds_reads(cx.standing)
+            || !self.down.is_empty() && cx.state.level().get() >= LEVEL_0_9)
+            && cx.log.follows(cx.standing)
+            && cx.log.hears_what_it_puts(cx.standing)
+            && cx.log.has_quorum(cx.state, cx.peers, cx.standing)
+    }
+
+    /// The cutoffs to propose now.
+    pub(super) fn due(&mut self, cx: &RequestContext<'_>) -> Vec<Author> {
+        if !self.owes_cutoffs(cx) {
+            return Vec::new();
+        }
+        self.follow(cx.state, &cx.standing.ledger);
+        let has_links = self.returned_at.is_none_or(|at| cx.now.since(at) >= RETURN_TIME);
+        let all = self.awaited.iter().chain(self.down.iter().filter(|_| has_links));
+        all.map(|(node, term)| Author { node: *node, term: *term }).take(CUTOFFS_MAX).collect()
+    }
+}
+
+/// Outside strong mode the log applies no write, so nothing needs a cutoff.
+fn drop_settled(terms: &mut BTreeMap<u64, Term>, standing: &Standing) {
+    terms.retain(|node, term| standing.has_log() && *term > standing.ledger.cutoff(*node));
+}

@@ -1,0 +1,240 @@
+//! Clients that take a lock and leave marks in strong mode, and the checkers `past` and `lease`.
+//!
+//! - `past`: a write without an outcome does not first appear after it was settled. A later successful request at its
+//!   node settles it, and so does a majority that has served without that node for [`CUTOFF_TIME`].
+//! - `lease`: by the world's true time, a lock lasts its TTL from when it was requested.
+//!
+//! Both hold within one strong epoch, from wire level 28.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::happening::Timer;
+use super::requests::{Command, Told};
+use super::world::World;
+use crate::protocol::model::level::LEVEL_0_9;
+use crate::protocol::operation::{Answer, Mode};
+use crate::protocol::shard::Shard;
+use crate::protocol::stamp::{Dot, Epoch};
+use crate::protocol::time::{Time, WallTime};
+use crate::protocol::wire::outcome::Token;
+
+/// The marks share its hash tag.
+const LOCK: &str = "{promise}lock";
+const TTL: Duration = Duration::from_millis(600);
+
+/// Each of the clock readings behind a deadline is rounded down to milliseconds.
+const ROUNDING: Duration = Duration::from_millis(3);
+
+/// What the manual promises.
+const CUTOFF_TIME: Duration = Duration::from_secs(3);
+
+/// The longest pause between two requests.
+const PAUSE_MAX: Duration = Duration::from_millis(300);
+
+/// Between those of the pipelines and the stream.
+const TOKENS: u64 = 7 << 58;
+
+#[derive(Debug, Default)]
+pub(super) struct Promises {
+    /// By token.
+    requests: Vec<Request>,
+    /// The marks that have not appeared and may still do so, by their request.
+    marks: BTreeMap<usize, Mark>,
+    /// Since when each node is without any link, and since when the others have served without it.
+    away: BTreeMap<usize, (Time, Option<Time>)>,
+    /// When each granted lock was requested and granted.
+    grants: Vec<(Epoch, Time, Time)>,
+    /// Whether a wrong clock has ever been among fewer than three voters.
+    lacks_right_clocks: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Request {
+    node: usize,
+    incarnation: u32,
+    epoch: Epoch,
+    asked: Time,
+    is_lock: bool,
+}
+
+#[derive(Debug, Default)]
+struct Mark {
+    given_up: Option<Time>,
+    settled: Option<Time>,
+}
+
+/// The checker that objects, and why.
+type Objection = (&'static str, String);
+
+impl Promises {
+    pub(super) fn start(world: &mut World) {
+        if world.setup.level >= LEVEL_0_9 {
+            world.set_timer(Time::START + world.plan().warm_up, Timer::Promise);
+        }
+    }
+
+    pub(super) fn send_next(&mut self, world: &mut World) {
+        let now = world.now();
+        if now >= world.faults_end() {
+            return;
+        }
+        let next = now + world.up_to(PAUSE_MAX);
+        world.set_timer(next, Timer::Promise);
+        let is_ready = |it: &Shard| {
+            it.has_log() && Some(it.state().epoch()) == epoch(world) && it.wire_level() >= LEVEL_0_9
+        };
+        let Some(epoch) = epoch(world).filter(|_| replicas(world).all(is_ready)) else { return };
+        let Some(node) = world.any_node(None) else { return };
+        let has_level = world.shard(node).is_some_and(|it| it.wire_level() >= LEVEL_0_9);
+        if !has_level
+            || !world.is_responsive(node)
+            || world.settled_mode(node) != Some(Mode::Strong)
+        {
+            return;
+        }
+        let (number, kind) = (self.requests.len(), world.network.rng().u8(..5));
+        let command = match kind {
+            0 | 1 => Command::new(["SET", LOCK, "held", "NX", "PX", &TTL.as_millis().to_string()]),
+            2 => Command::new(["GET", &mark_key(0)]),
+            _ => {
+                self.marks.insert(number, Mark::default());
+                Command::new(["SET", &mark_key(number), "mark"])
+            }
+        };
+        self.requests.push(Request {
+            node,
+            incarnation: world.incarnation(node),
+            epoch,
+            asked: now,
+            is_lock: kind < 2,
+        });
+        world.with_host(node, |host| host.submit(vec![(Token(TOKENS + number as u64), command)]));
+    }
+
+    /// Judges a step, and takes these clients' replies out of `told`.
+    pub(super) fn judge(
+        &mut self,
+        world: &World,
+        told: &mut Vec<(Token, Told)>,
+    ) -> Result<(), Objection> {
+        if self.requests.is_empty() {
+            return Ok(());
+        }
+        self.observe(world)?;
+        let own = TOKENS..TOKENS + self.requests.len() as u64;
+        for (token, told) in told.extract_if(.., |(token, _)| own.contains(&token.0)) {
+            let number = (token.0 - TOKENS) as usize;
+            let request = self.requests[number];
+            match told {
+                _ if epoch(world) != Some(request.epoch) => {}
+                Told::Answer(answer, written) => {
+                    self.settle_marks(world, request);
+                    if let Some((_, dot)) = written
+                        && request.is_lock
+                        && answer == Answer::Ok
+                        && !self.lacks_right_clocks
+                    {
+                        self.check_grant(world, request, dot).map_err(|what| ("lease", what))?;
+                    }
+                }
+                Told::Unknown => {
+                    _ = self.marks.entry(number).and_modify(|it| it.given_up = Some(world.now()))
+                }
+                _ => _ = self.marks.remove(&number),
+            }
+        }
+        Ok(())
+    }
+
+    fn observe(&mut self, world: &World) -> Result<(), Objection> {
+        if let Some((node, _)) = world.setup.wrong_clock {
+            self.lacks_right_clocks |= replicas(world)
+                .any(|it| it.ledger().voter_set.len() < 3 && it.votes(world.id(node)));
+        }
+        let is_away = |node| {
+            (0..world.plan().nodes).all(|it| it == node || !world.network.is_connected(node, it))
+        };
+        self.away.retain(|node, _| is_away(*node));
+        for number in Vec::from_iter(self.marks.keys().copied()) {
+            let (Request { node, epoch: sent_in, .. }, key) =
+                (self.requests[number], mark_key(number));
+            if epoch(world) != Some(sent_in) {
+                self.marks.remove(&number);
+            } else if replicas(world)
+                .any(|it| it.store().reader().contains(key.as_bytes(), WallTime(0)))
+            {
+                if let Some(settled) = self.marks.remove(&number).and_then(|it| it.settled) {
+                    let late = world.now().since(settled);
+                    return Err((
+                        "past",
+                        format!("{key} of n{} took effect {late:?} after it was settled", node + 1),
+                    ));
+                }
+            } else if is_away(node) {
+                self.away.entry(node).or_insert((world.now(), None));
+            }
+        }
+        Ok(())
+    }
+
+    fn settle_marks(&mut self, world: &World, served: Request) {
+        self.away.remove(&served.node);
+        for (since, served_since) in self.away.values_mut() {
+            if served.asked > *since + world.plan().detection {
+                served_since.get_or_insert(world.now());
+            }
+        }
+        for (number, mark) in &mut self.marks {
+            let Request { node, incarnation, .. } = self.requests[*number];
+            let is_given_up = mark.given_up.is_some_and(|at| at < served.asked);
+            let is_followed =
+                is_given_up && (node, incarnation) == (served.node, served.incarnation);
+            let is_cut_off = self
+                .away
+                .get(&node)
+                .and_then(|it| it.1)
+                .is_some_and(|at| at + CUTOFF_TIME <= served.asked);
+            if is_followed || is_cut_off && (is_given_up || !world.still_runs(node, incarnation)) {
+                mark.settled.get_or_insert(world.now());
+            }
+        }
+    }
+
+    fn check_grant(
+        &mut self,
+        world: &World,
+        Request { node, epoch, asked, .. }: Request,
+        dot: Dot,
+    ) -> Result<(), String> {
+        let (now, ttl) = (world.now(), TTL - ROUNDING);
+        if self.grants.iter().any(|(of, other, granted)| {
+            *of == epoch && now < *other + ttl && *granted < asked + ttl
+        }) {
+            return Err(format!("n{} granted a lock that another client holds", node + 1));
+        }
+        self.grants.push((epoch, asked, now));
+        let holders = replicas(world).filter(|it| it.store().stamp(dot).is_some());
+        let deadline = holders.filter_map(|it| it.store().reader().deadline(LOCK.as_bytes())).max();
+        let due = world.setup.true_wall(asked + ttl);
+        match deadline.filter(|it| *it < due) {
+            Some(it) => {
+                Err(format!("n{} granted a lock that ends {} ms early", node + 1, due.0 - it.0))
+            }
+            None => Ok(()),
+        }
+    }
+}
+
+fn mark_key(number: usize) -> String {
+    format!("{{promise}}{number}")
+}
+
+fn replicas(world: &World) -> impl Iterator<Item = &Shard> {
+    let shard = world.shard_of(LOCK);
+    world.replicas().filter(move |(_, id, _)| *id == shard).map(|(.., it)| it)
+}
+
+fn epoch(world: &World) -> Option<Epoch> {
+    replicas(world).map(|it| it.state().epoch()).max()
+}
