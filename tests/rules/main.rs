@@ -12,3 +12,4 @@ mod harness;
 
 mod basics;
 mod scripts;
+mod transactions;

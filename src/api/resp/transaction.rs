@@ -46,6 +46,10 @@ const NESTED_WATCH: &str = "ERR WATCH inside MULTI is not allowed";
 /// Redis' text for an EXEC after a command that was refused.
 const EXECABORT: &str = "EXECABORT Transaction discarded because of previous errors.";
 
+/// A pool may hand the connection on without `UNWATCH`, so the reader of this may not have sent the `WATCH`.
+const WATCH_FAILED: &str = "EXECABORT Transaction discarded because an earlier WATCH on this connection was refused, \
+    perhaps that of a pool's previous user. Nothing was changed, and it is safe to retry.";
+
 /// The most keys that one client watches: as many as an operation of that kind should name.
 const WATCHED_MAX: usize = 4_096;
 
@@ -57,7 +61,7 @@ const ASIDES_BYTES_MAX: usize = 64 << 20;
 struct Watched {
     /// The keys that must stay as they were, and what they held.
     keys: Vec<(Database, Vec<u8>, Version)>,
-    /// Whether it could not be found out what a key holds: nothing may depend on it.
+    /// Whether a `WATCH` was refused. It cannot fail in Redis, so many clients ignore its reply.
     failed: bool,
 }
 
@@ -123,12 +127,14 @@ impl Transaction {
         }
     }
 
-    /// Fails the open transaction, as the node cannot serve one of its commands now.
+    /// Fails the transaction, as the node cannot serve one of its commands now.
     pub(super) fn abort(&mut self, command: &Command) {
         if command.verb == Verb::Exec {
             *self = Self::default();
         } else if let Some(queue) = &mut self.queued {
             queue.spoilt = true;
+        } else if command.verb == Verb::Watch {
+            self.watched.lock().failed = true;
         }
     }
 
@@ -165,11 +171,13 @@ impl Transaction {
         if self.is_open() {
             return refuse(replies, NESTED_WATCH);
         } else if batch.requests.router.mode() == Mode::Eventual && !context.decides_locally {
+            self.watched.lock().failed = true;
             needs_strong(replies, "WATCH", Why::Together);
             return Ok(false);
         }
         let keys: Vec<_> = arguments.skip(1).iter().map(<[u8]>::to_vec).collect();
         if self.watched.lock().keys.len() + keys.len() > WATCHED_MAX {
+            self.watched.lock().failed = true;
             return refuse(replies, "ERR too many keys are watched");
         }
         let operation =
@@ -277,7 +285,7 @@ impl Session {
         };
         let watched = std::mem::take(&mut *self.transaction.watched.lock());
         if spoilt || watched.failed {
-            return refuse(replies, EXECABORT);
+            return refuse(replies, if spoilt { EXECABORT } else { WATCH_FAILED });
         }
         let context = self.context(batch);
         let Some((plans, mut asides)) = self.plan(shared, batch, &requests) else {

@@ -41,6 +41,21 @@ const CASES: &[Case] = &[
         "OK;1;1;OK;nil",
     ),
     case(&[("BLPOP @l 0", "@l x")], "SET @l v;GET @l;DEL @l;RPUSH @l x;LPOP @l", "OK;v;1;1;nil"),
+    Case {
+        before: "SET @m v",
+        ..case(
+            &[
+                (
+                    "BRPOPLPUSH @l @m 0",
+                    "WRONGTYPE Operation against a key holding the wrong kind of value",
+                ),
+                ("BRPOPLPUSH @l @n 0", "x"),
+            ],
+            "RPUSH @l x;LPOP @n",
+            "1;x",
+        )
+    },
+    case(&[("BRPOPLPUSH @l @m 0", "x")], "SET @l v;DEL @l;RPUSH @l x;LPOP @m", "OK;1;1;x"),
     case(&[("BLMPOP 0 1 @l LEFT COUNT 2", "@l x y")], "RPUSH @l x y z;LPOP @l", "3;z"),
     case(&[("BLMOVE @l @m LEFT LEFT 0", "x")], "RPUSH @l x;LPOP @m;LPOP @l", "1;x;nil"),
     case(

@@ -8,6 +8,7 @@ use async_std::channel::Sender;
 use super::Attempted;
 use crate::api::resp::blocked::Blocking;
 use crate::api::resp::completions::Key;
+use crate::protocol::command::direct::blocking::wrong_destination;
 use crate::protocol::wire::outcome::Outcome;
 
 /// How many waiters of each class a round tries at first. It doubles while all of them are served.
@@ -295,8 +296,12 @@ impl Table {
                 let _ =
                     waiter.outcomes.try_send(Attempted::Blocked(waiter.client.clone(), timeout));
             }
-            // A waiter that was not woken gets no error, for example from a key of another type.
-            None if was_due || !reply.is_error() || reply.may_have_written() => {
+            // A waiter that was not woken gets an error only if there was an element for it.
+            None if was_due
+                || !reply.is_error()
+                || reply.may_have_written()
+                || reply.answer == Ok(wrong_destination()) =>
+            {
                 let _ = waiter.outcomes.try_send(Attempted::Done(reply));
                 let destinations = waiter.keys(true).cloned().collect();
                 self.remove(turn);

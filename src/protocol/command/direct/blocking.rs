@@ -144,8 +144,20 @@ fn move_element(cx: &mut Execution<'_>, it: &Asked<'_>, from_end: End, to_end: E
     let moved = operate(
         cx,
         &Operation::Lists(Lists::Move { from: it.word(1), to: it.word(2), from_end, to_end }),
-    )?;
-    or_block(cx, moved, timeout)
+    );
+    if cx.context.may_block
+        && matches!(moved, Err(Misread::Refused(Refused::WrongKind)))
+        && cx.kind(&it.word(1)) == Some(Kind::List)
+    {
+        return Ok(wrong_destination());
+    }
+    or_block(cx, moved?, timeout)
+}
+
+/// The answer to a move whose source has an element, and whose destination is no list. That ends a wait, and a source
+/// of another type does not. Clients see the same text for both.
+pub(crate) fn wrong_destination() -> Answer {
+    Answer::Misread(Refused::WrongKind.to_string().into_bytes())
 }
 
 pub(in crate::protocol::command) fn blmove(cx: &mut Execution<'_>, it: &Asked<'_>) -> Done {
