@@ -9,7 +9,11 @@ use crate::common::{NodeProcess, eventually};
 use crate::dashboard::response;
 use crate::harness::Setup;
 
-everywhere!(a_lost_value_is_listed_until_it_is_cleared);
+everywhere!(
+    a_lost_value_is_listed_until_it_is_cleared,
+    a_hidden_write_is_logged,
+    a_removed_member_goes_with_its_ttl
+);
 
 fn listed(node: &NodeProcess, arguments: &[&str]) -> Vec<Value> {
     let text = command(node, &[&["conflicts", "--json"], arguments].concat()).stdout;
@@ -35,6 +39,48 @@ fn conflict(setup: Setup, lost: &[&[&str]], won: &[&[&str]]) -> Fleet {
     }
     run(office, &["link", "heal"]);
     fleet
+}
+
+fn a_hidden_write_is_logged(setup: Setup) {
+    let fleet = conflict(
+        setup,
+        &[&["SET", "n", "text"]],
+        &[&["SET", "{n}busy", "1"], &["INCRBY", "n", "5"]],
+    );
+    eventually("a warning", || {
+        fleet.nodes.iter().find(|it| it.output().contains(r#"n2's write to "n" lost"#))
+    });
+}
+
+fn a_removed_member_goes_with_its_ttl(setup: Setup) {
+    let won: [&[&str]; 2] = [&["ZADD", "z", "2", "secret", "3", "other"], &["ZREM", "z", "secret"]];
+    let fleet = conflict(setup, &[&["ZADD", "z", "1", "secret"]], &won);
+    let is_stored = |node: &NodeProcess| {
+        let bytes = std::fs::read(node.folder().join("quorumor-data/conflicts.blob"));
+        bytes.is_ok_and(|it| it.windows(6).any(|it| it == b"secret"))
+    };
+    eventually("the record", || is_stored(&fleet.nodes[2]).then_some(()));
+    eventually("a TTL", || (fleet.nodes[0].ask(&["EXPIRE", "z", "2"]).text() == "1").then_some(()));
+    eventually("the member to go", || (!fleet.nodes.iter().any(is_stored)).then_some(()));
+}
+
+#[test]
+fn a_write_between_two_of_another_type_has_not_won() {
+    for is_partitioned in [false, true] {
+        let mut hash: Vec<&[&str]> = vec![&["HSET", "u", "name", "ann"]];
+        hash.extend([&["SET", "{u}busy", "1"][..]; 200]);
+        hash.push(&["HSET", "u", "age", "30"]);
+        let fleet =
+            conflict(Setup { is_partitioned, is_strong: false }, &hash, &[&["SET", "u", "json"]]);
+        eventually("both losses", || (listed(&fleet.nodes[1], &[]).len() == 2).then_some(()));
+        assert_eq!(fleet.nodes[2].ask(&["HGETALL", "u"]).text(), "age 30");
+        let text = run(&fleet.nodes[1], &["conflicts"]);
+        assert!(
+            text.contains(r#"lost  SET "json""#) && text.contains(r#"lost  HSET "name""#),
+            "{text}"
+        );
+        assert!(!text.contains("won   SET"), "{text}");
+    }
 }
 
 fn a_lost_value_is_listed_until_it_is_cleared(setup: Setup) {

@@ -107,6 +107,13 @@ impl Side {
         self.content.value().is_some() && self.deadline().is_none()
     }
 
+    /// Whether a TTL must erase it. The removal of an element has no value, but names the element.
+    fn has_data(&self) -> bool {
+        self.has_value()
+            || !self.field.is_whole_key()
+                && matches!(Role::of(&self.field), Role::Hash | Role::Set | Role::Sorted)
+    }
+
     fn bytes(&self) -> usize {
         self.field.len() + self.content.value().map_or(0, <[u8]>::len)
     }
@@ -238,7 +245,7 @@ impl ConflictRecords {
                 for side in sides
                     .into_iter()
                     .flatten()
-                    .filter(|it| it.has_value() && it.expires.is_none_or(|at| at > end))
+                    .filter(|it| it.has_data() && it.expires.is_none_or(|at| at > end))
                 {
                     (side.expires, is_changed) = (Some(end), true);
                     self.next_expiry = earlier(self.next_expiry, side.expires);
@@ -255,7 +262,7 @@ impl ConflictRecords {
         }
         for side in self.by_key.values_mut().flatten().flat_map(Record::sides_mut) {
             let has_ended = side.expires.take_if(|at| *at <= now).is_some();
-            if has_ended && side.has_value() {
+            if has_ended && side.has_data() {
                 self.bytes -= side.bytes();
                 // The name of a field can be the value, as in a set.
                 (side.field, side.content) = (Field::whole_key(), Content::Tombstone);

@@ -30,7 +30,8 @@ pub(super) struct Losses {
 /// What [`Store::take_losses`] returns.
 #[derive(Default)]
 pub(crate) struct Lost {
-    /// Each record, and whether this replica wrote its loser.
+    /// Each record, and whether this replica must report it. The loser's writer does, unless its cell is only hidden:
+    /// that conflict may show nowhere but here.
     pub(crate) records: Vec<(Record, bool)>,
     /// The losers beyond [`PAIRS_PER_WRITE_MAX`] that one write has replaced.
     pub(crate) skipped: u64,
@@ -135,15 +136,21 @@ impl Store {
     fn judge_pairs(&mut self, now: WallTime) -> Lost {
         let Losses { records, skipped, .. } = &mut self.books.losses;
         let (pairs, unjudged) = (std::mem::take(records), std::mem::take(skipped));
-        let mut lost = Lost::default();
+        let (mut lost, mut hidden) = (Lost::default(), None);
         for pair in pairs {
             let stamp = pair.loser.stamp;
             let ttl =
                 pair.loser.deadline().filter(|_| self.deadline_stamp(&pair.key) != Some(stamp));
             lost.ttls.extend(ttl.map(|end| (pair.key.clone(), stamp, end)));
-            if let Some(record) = self.judge(pair, now) {
-                let is_own = self.books.witness.wrote(record.loser.dot());
-                lost.records.push((record, is_own));
+            let Some(mut record) = self.judge(pair, now) else { continue };
+            // One write may have replaced many elements.
+            let second = self
+                .judge_winner(&mut record)
+                .filter(|it| hidden.replace(it.loser.dot()) != Some(it.loser.dot()));
+            for record in [record].into_iter().chain(second) {
+                let loser = record.loser.dot();
+                lost.records
+                    .push((record, self.books.witness.wrote(loser) || self.stamp(loser).is_some()));
             }
         }
         lost.skipped = if lost.records.is_empty() { 0 } else { unjudged };

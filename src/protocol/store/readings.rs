@@ -55,6 +55,26 @@ impl Store {
         }
         Some(pair)
     }
+
+    /// Judges the other write of a record. If a concurrent write hides that one too, it
+    /// becomes the winner over both. Returns the second record.
+    pub(super) fn judge_winner(&self, record: &mut Record) -> Option<Record> {
+        let entry = self.map.get(&record.key)?;
+        let entry = &entry.view();
+        let reading = Reading { entry, shown: Shown::of(Some(entry), WallTime(0)) };
+        if !reading.keeps(&record.winner) || reading.shows(&record.winner) {
+            return None;
+        }
+        let mut shown = reading.winner(record.loser.clone(), &record.winner)?;
+        // Nobody adds another type to a value that they have seen. After a delete, only the writer knows what it saw.
+        let is_concurrent = record.winner.has_value() || self.books.witness.wrote(shown.dot());
+        if !is_concurrent || shown.stamp <= record.winner.stamp {
+            return None;
+        }
+        shown.expires = entry.deadline().map(WallTime);
+        let loser = std::mem::replace(&mut record.winner, shown);
+        Some(Record { loser, was_held: !record.was_held, ..record.clone() })
+    }
 }
 
 impl Reader {

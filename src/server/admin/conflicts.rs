@@ -221,8 +221,8 @@ pub(crate) async fn keep_saved(file: Weak<ConflictFile>) {
             (conflicts.is_changed, (now >= reports_at).then(|| conflicts.unreported.take()))
         };
         match lost {
-            Some(Some((count, key))) => {
-                log::warn!("{}", report(&file.host().config.name, count, &key));
+            Some(Some((count, key, writer))) => {
+                log::warn!("{}", report(writer.as_deref().unwrap_or("a member"), count, &key));
                 (reports_at, pause) = (now + pause, REPORT_PAUSE_MAX.min(2 * pause));
             }
             Some(None) => pause = INTERVAL,
@@ -234,12 +234,12 @@ pub(crate) async fn keep_saved(file: Weak<ConflictFile>) {
     }
 }
 
-/// The log line for this node's writes that have lost. It has no value, which needs a password.
+/// The log line for writes that have lost. It has no value, which needs a password.
 fn report(node: &str, count: u64, key: &Key) -> String {
     let (node, key) = (printable(node), quoted_start(Database::split(key).1, 60));
     let what = match count {
         1 => format!("{node}'s write to {key} lost to a concurrent write"),
-        _ => format!("{count} writes at {node} lost to concurrent writes, the latest to {key}"),
+        _ => format!("{count} writes lost to concurrent writes, most recently {node}'s to {key}"),
     };
     format!("{what}: `quorumor conflicts` shows the values")
 }

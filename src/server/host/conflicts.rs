@@ -21,14 +21,14 @@ pub(crate) struct Conflicts {
     /// The writers of the newest records. They are looked up at once, because a replica that is leaving may be deleted
     /// right after it has seen its writes lose.
     writers: BTreeMap<Origin, Option<String>>,
-    /// Values that a delete has just replaced, each with whether this node wrote it. The delete's writer may be writing the
+    /// Values that a delete has just replaced, each with whether this node reports it. The delete's writer may be writing the
     /// same value again, as a set-up script does, so they wait for a second look.
     doubted: Vec<(Record, bool)>,
     doubted_bytes: usize,
     /// Whether the records differ from their file.
     pub(crate) is_changed: bool,
-    /// How many values that this node wrote have lost since it last said so, and the key of the latest.
-    pub(crate) unreported: Option<(u64, Key)>,
+    /// How many lost writes this node has yet to log, and the key and writer of the latest.
+    pub(crate) unreported: Option<(u64, Key, Option<String>)>,
 }
 
 impl Conflicts {
@@ -39,10 +39,12 @@ impl Conflicts {
         limit: Option<usize>,
         is_back: impl Fn(&Record) -> bool,
     ) {
-        for (record, is_own) in Vec::from_iter(self.doubted.extract_if(.., |it| it.0.at <= until)) {
+        for (record, is_reported) in
+            Vec::from_iter(self.doubted.extract_if(.., |it| it.0.at <= until))
+        {
             self.doubted_bytes -= record.bytes();
             if !is_back(&record) {
-                self.add(record, is_own, limit);
+                self.add(record, is_reported, limit);
             }
         }
     }
@@ -56,10 +58,11 @@ impl Conflicts {
         }
     }
 
-    fn add(&mut self, record: Record, is_own: bool, limit: Option<usize>) {
-        if is_own && record.loser.has_value() {
-            let count = self.unreported.as_ref().map_or(0, |(count, _)| *count);
-            self.unreported = Some((count + 1, record.key.clone()));
+    fn add(&mut self, record: Record, is_reported: bool, limit: Option<usize>) {
+        if is_reported {
+            let count = self.unreported.as_ref().map_or(0, |(count, ..)| *count);
+            let writer = self.writers.get(&record.loser.stamp.origin).cloned().flatten();
+            self.unreported = Some((count + 1, record.key.clone(), writer));
         }
         self.records.add(record, limit);
         self.is_changed = true;
@@ -73,7 +76,7 @@ impl Host {
         let conflicts = &mut *self.conflicts.lock();
         conflicts.is_changed |= !ttls.is_empty();
         ttls.iter().for_each(|(key, stamp, end)| conflicts.records.add_ttl(key, *stamp, *end));
-        for (mut record, is_own) in records {
+        for (mut record, is_reported) in records {
             record.at = now;
             for origin in [record.winner.stamp.origin, record.loser.stamp.origin] {
                 conflicts.writers.entry(origin).or_insert_with(|| Version::name(shard, origin));
@@ -81,9 +84,9 @@ impl Host {
             let is_deleted = record.winner.field.is_whole_key() && !record.winner.has_value();
             if is_deleted && conflicts.doubted_bytes + record.bytes() <= DOUBTED_BYTES_MAX {
                 conflicts.doubted_bytes += record.bytes();
-                conflicts.doubted.push((record, is_own));
+                conflicts.doubted.push((record, is_reported));
             } else {
-                conflicts.add(record, is_own, limit);
+                conflicts.add(record, is_reported, limit);
             }
         }
         conflicts.records.dropped += skipped;
