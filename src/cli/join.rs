@@ -12,7 +12,7 @@ use super::settings::{LookOnLan, Settings};
 use super::stored::{self, Stored};
 pub(super) use crate::embed::joined::heading;
 use crate::embed::joined::{self, Admission, JoinError};
-use crate::net::invitation::Code;
+use crate::net::invitation::{Code, Miss};
 
 /// How many instances of this machine are tried at their default ports. They may be in another folder.
 const LOCAL_INSTANCES: usize = 5;
@@ -120,6 +120,11 @@ async fn find(settings: &Settings, code: Code) -> Result<Admission, Exit> {
         Err(why @ JoinError::Unreadable) => return Err(Exit::Failed.because(why)),
         Err(JoinError::NoInviter(misses)) => misses,
     };
+    if misses.0.values().any(|it| matches!(it, Miss::OtherCode | Miss::Interrupted)) {
+        return Err(
+            Exit::Unreachable.because(format!("found no invitation with this code.\n{misses}"))
+        );
+    }
     let is_lan_empty = browses && misses.0.keys().all(|it| it.ip().is_loopback());
     Err(Exit::Unreachable.because(format!(
         "found no invitation.\n{misses}{}While `quorumor invite` runs on a member, pass the --peer that it prints. \

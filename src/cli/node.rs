@@ -180,7 +180,9 @@ async fn settle(args: NodeArgs) -> Result<(Settings, Occasion), Exit> {
     let invites = args.create && stored::create(&settings, "")?;
     let settings = siblings::complete(join::settle(settings, args.join, Guest::Node).await?);
     siblings::check_related(&settings)?;
-    match (stored::missing_secret(&settings), settings.listen) {
+    // A node in memory with an address of its own is a scratch node, so its banner only warns.
+    let is_member = settings.data_directory().is_some() || settings.listen.is_none();
+    match (stored::missing_secret(&settings).filter(|_| is_member), settings.listen) {
         (Some(why), None | Some(parse::Listen::Port(_) | parse::Listen::OwnName(_))) => {
             Err(Exit::Refused.because(format!("{why}. To run it alone, pass --listen 127.0.0.1")))
         }
@@ -464,9 +466,9 @@ fn storage_config(settings: &Settings) -> Result<Option<StorageConfig>, Invalid>
     let durability = settings.durability.unwrap_or_default();
     if durability == Durability::None {
         let contradiction = match (&settings.data, settings.salvage) {
-            (Some(_), _) if stored::set_aside(settings).is_none() => Some("--data"),
-            (_, true) => Some("--salvage"),
-            (_, false) => None,
+            (Some(_), _) => Some("--data"),
+            (None, true) => Some("--salvage"),
+            (None, false) => None,
         };
         return match contradiction {
             Some(flag) => Err(Invalid::usage(format!(

@@ -1,19 +1,17 @@
 //! The secret, the node's name and the shared settings that `--create` and `--join` keep in the data directory.
 
 use std::fs;
-use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use super::Exit;
 use super::node::{name_problem, occupied};
-use super::settings::{PeerAddress, Settings, parse};
+use super::settings::{Settings, parse};
 pub(super) use crate::embed::joined::{Stored, is_used};
 use crate::embed::joined::{hides_secret, knows_members, toml_line};
 use crate::net::Secret;
 use crate::server::Node;
 use crate::server::admin::cluster_file::ClusterRecord;
-use crate::server::host::addresses::is_link_local;
 use crate::storage::{Directory, lock_holder};
 use crate::{system, task};
 
@@ -23,9 +21,8 @@ const MERGE_INTERVAL: Duration = Duration::from_millis(20);
 impl Stored {
     /// Adds the stored secret and settings where `settings` name none.
     pub(super) fn complete(self, settings: Settings) -> Result<Settings, Exit> {
-        let directory =
-            settings.data_directory().map(Path::to_owned).or_else(|| set_aside(&settings));
-        let Some(data) = directory.as_deref().filter(|it| self.secret_file(it).exists()) else {
+        let Some(data) = settings.data_directory().filter(|it| self.secret_file(it).exists())
+        else {
             return Ok(settings);
         };
         let Settings {
@@ -43,9 +40,6 @@ impl Stored {
         if self == Self::JOINED && knows_members(data) {
             peer.clear();
         }
-        if settings.data_directory().is_none() {
-            peer.extend(member_addresses(data).into_iter().map(PeerAddress::of).map(Some));
-        }
         let (secret_file, rest) = (Some(self.secret_file(data)), Settings::default());
         Ok(settings.or(Settings {
             secret_file,
@@ -62,32 +56,6 @@ impl Stored {
     }
 }
 
-/// The directory of a member that is restarted with `--durability none`. It still says which cluster the node is in.
-pub(super) fn set_aside(settings: &Settings) -> Option<PathBuf> {
-    let data = settings.instance().directory(settings.first_directory());
-    let secret = Stored::JOINED.secret_file(&data);
-    let is_meant_alone = || {
-        settings.listen_with(true).ip().is_loopback()
-            && !member_addresses(&data).iter().any(|it| it.ip().is_loopback())
-    };
-    let is_member = settings.data_directory().is_none()
-        && secret.exists()
-        && settings.secret_file.as_ref().is_none_or(|it| *it == secret)
-        && lock_holder(&data).is_none()
-        && !is_meant_alone();
-    is_member.then_some(data)
-}
-
-/// The saved addresses that need no zone.
-fn member_addresses(data: &Path) -> Vec<SocketAddr> {
-    let record = ClusterRecord::read(data).unwrap_or_default();
-    record
-        .addresses()
-        .map(|(_, it)| it)
-        .filter(|it| it.is_ipv4() || !is_link_local(it.ip()))
-        .collect()
-}
-
 /// The line that keeps `--name`, or the name that is stored already. An invalid name would stop every later start.
 pub(super) fn name_toml(settings: &Settings, data: &Path) -> String {
     let stored = || {
@@ -102,7 +70,7 @@ pub(super) fn name_toml(settings: &Settings, data: &Path) -> String {
 pub(super) fn directory_for<'a>(flag: &str, settings: &'a Settings) -> Result<&'a Path, Exit> {
     settings.data_directory().ok_or_else(|| {
         Exit::Usage.because(format!(
-            "{flag} keeps the secret in the data directory: remove --durability none. Later starts can have it, without {flag}"
+            "{flag} keeps the secret in the data directory: remove --durability none"
         ))
     })
 }
@@ -176,11 +144,28 @@ fn refuse_differences(settings: &Settings, data: &Path) -> Result<(), Exit> {
 
 /// What to say if the data directory was used with a secret, and `settings` name none.
 pub(super) fn missing_secret(settings: &Settings) -> Option<String> {
-    let data = settings.data_directory().filter(|_| settings.secret_file.is_none())?;
+    if settings.secret_file.is_some() {
+        return None;
+    }
+    let Some(data) = settings.data_directory() else { return ignored_member(settings) };
     ClusterRecord::read(data)?.had_secret().then(|| {
         format!(
             "{} belongs to a cluster with a secret, and without that this node runs alone. Start it with its former \
              flags and --secret-file FILE; add --create once to store the secret in the directory",
+            data.display()
+        )
+    })
+}
+
+/// What to say if `--durability none` leaves a stopped member's directory unread. Taking its secret unasked would let
+/// a scratch node retire that member and write to its cluster.
+fn ignored_member(settings: &Settings) -> Option<String> {
+    let data = settings.instance().directory(settings.first_directory());
+    let secret = Stored::JOINED.secret_file(&data);
+    (secret.exists() && knows_members(&data) && lock_holder(&data).is_none()).then(|| {
+        format!(
+            "--durability none ignores {}, which holds this member's secret and data, so the node has no peers. \
+             Remove the flag to rejoin. For a test in memory, start a separate cluster with `quorumor keygen` and --secret-file",
             data.display()
         )
     })

@@ -102,7 +102,7 @@ impl Finding {
     }
 
     fn skipped(check: &'static str, why: impl Into<String>) -> Self {
-        Self { health: Health::Warn, checked: false, ..Self::ok(check, why) }
+        Self { checked: false, ..Self::warn(check, why, "none; this check could not be made") }
     }
 
     fn warn(check: &'static str, what: impl Into<String>, fix: impl Into<String>) -> Self {
@@ -222,7 +222,7 @@ fn as_text(report: &Report) -> String {
             Health::Fail => "FAIL",
         };
         text.push_str(&format!("{health:<4}  {check:<14} {what}\n"));
-        if let Some(fix) = fix {
+        if let Some(fix) = fix.filter(|_| *checked) {
             text.push_str(&format!("{:21}fix: {fix}\n", ""));
         }
     }

@@ -145,7 +145,7 @@ fn summary(opened: &Opened, settings: &Settings, is_new: bool) -> String {
         config.name,
         short_id(node.id()),
         config.cluster,
-        data(node, settings, is_new),
+        data(node, is_new),
         node.address(),
         resp.address(),
         resp.address().port(),
@@ -154,16 +154,9 @@ fn summary(opened: &Opened, settings: &Settings, is_new: bool) -> String {
 }
 
 /// Where the data is and how safe.
-fn data(node: &Node, settings: &Settings, is_new: bool) -> String {
+fn data(node: &Node, is_new: bool) -> String {
     let Some(storage) = node.status().storage else {
-        let aside = stored::set_aside(settings).map(|it| {
-            format!(
-                "\n         the secret and settings come from {}, but not its keys",
-                printable(&it.to_string_lossy())
-            )
-        });
-        return "in memory only: unreplicated data is lost when this node stops".to_owned()
-            + &aside.unwrap_or_default();
+        return "in memory only: unreplicated data is lost when this node stops".to_owned();
     };
     let when = match storage.durability {
         Durability::Always => "durable before the reply".to_owned(),

@@ -171,7 +171,8 @@ pub(super) fn complete(settings: Settings) -> Settings {
     let shared = shared(&settings).unwrap_or_default();
     // A node with a secret of its own may have joined another cluster.
     let mut settings = if settings.secret_file.is_none() { settings.or(shared) } else { settings };
-    settings.peer.extend(running(&settings).into_iter().map(PeerAddress::of).map(Some));
+    let peer = |at: SocketAddr| Some(PeerAddress { host: at.ip().to_string(), port: at.port() });
+    settings.peer.extend(running(&settings).into_iter().map(peer));
     settings
 }
 

@@ -423,12 +423,6 @@ fn peer_or_none(text: &str) -> Result<Option<PeerAddress>, String> {
     }
 }
 
-impl PeerAddress {
-    pub(super) fn of(address: SocketAddr) -> Self {
-        Self { host: address.ip().to_string(), port: address.port() }
-    }
-}
-
 impl fmt::Display for PeerAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&text::address(&self.host, self.port))

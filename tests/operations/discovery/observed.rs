@@ -123,23 +123,15 @@ fn doctor_knows_the_ports_of_a_renamed_program() {
 }
 
 #[test]
-fn members_restart_in_memory_and_then_from_their_directories() {
-    let names = ["ada", "bob", "cyd"];
-    let mut world = lan(&names);
-    world.launch("ada", &[PROGRAM], &["--create", "--cluster=class"]);
-    let code = world.code("ada");
-    names[1..].iter().for_each(|name| world.launch(name, &[PROGRAM], &["--join", &code]));
-    world.meet(&names);
-    world.set("cyd", "key");
-    for (name, flags) in [
-        ("bob", &["--durability=none"][..]),
-        ("ada", &["--durability=none", "--discovery=off", "--data=quorumor-data"]),
-        ("bob", &[]),
-    ] {
-        world.stop(name);
-        world.launch(name, &[PROGRAM], flags);
-        assert_eq!(world.status(name)["security"], "secret");
-        world.meet(&names);
-        eventually("the key", || (world.ask(name, "EXISTS key") == ":1").then_some(()));
-    }
+fn a_member_that_restarts_in_memory_does_not_serve_alone_unasked() {
+    let mut world = lan(&["ada", "bob"]);
+    world.launch("ada", &[PROGRAM], &["--create"]);
+    world.launch("bob", &[PROGRAM], &["--join", &world.code("ada")]);
+    world.set("ada", "key");
+    eventually("the key", || (world.ask("bob", "EXISTS key") == ":1").then_some(()));
+    world.stop("bob");
+    super::invite::refuses(&world, "bob", "node --durability none", 7, "Remove the flag to rejoin");
+    world.launch("bob", &[PROGRAM], &["--durability=none", "--listen=7500"]);
+    assert_line(&world.said("bob"), &["the node has no peers"]);
+    assert_eq!(world.status("bob")["listen"], "127.0.0.1:7500");
 }

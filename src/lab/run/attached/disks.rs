@@ -60,7 +60,7 @@ impl Disks {
             && syncs * sync >= wait / 2.0
         {
             run.detail.findings.push(format!(
-                "{SLOW_DISK}: writes wait for syncs of {} ms each; to leave it out, restart test nodes one at a time with --durability none",
+                "{SLOW_DISK}: writes wait for syncs of {} ms each; a separate test cluster with --durability none and --secret-file leaves it out",
                 short(sync)
             ));
         }
