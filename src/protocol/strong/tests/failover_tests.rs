@@ -125,3 +125,41 @@ fn a_write_is_applied_once_if_its_voter_is_lost_during_a_switch() {
         );
     }
 }
+
+/// No link ends, so only the read can end the write's term. The other voters never hear of the write in time.
+#[test]
+fn a_read_at_the_same_node_settles_a_write_that_was_given_up() {
+    for at in 0..4 {
+        let (mut cluster, ..) = cluster();
+        cluster.write(at, "door", "shut");
+        cluster
+            .on_words(move |from, _, _| if from == at { Passing::Waits } else { Passing::Arrives });
+        assert_eq!(cluster.try_write(at, "door", "open"), Reply::Refused(Refusal::Unknown));
+        cluster.on_words(|_, _, _| Passing::Arrives);
+        let read = cluster.value(at, "door");
+        cluster.let_go();
+        cluster.converge_after(Duration::from_secs(5));
+        assert_eq!(cluster.value(at, "door"), read, "at {at}");
+    }
+}
+
+/// The others' clock readings wait for 2.5 s, as in the socket of a frozen voter.
+#[test]
+fn delayed_clock_readings_shorten_no_ttl() {
+    let mut cluster = Cluster::new(3, strong);
+    cluster.ahead = vec![0; 3];
+    cluster.pass(Duration::from_secs(2));
+    cluster.on_words(|_, to, word| match word {
+        StrongMessage::Applied { .. } if to == 2 => Passing::Waits,
+        _ => Passing::Arrives,
+    });
+    cluster.write(0, "other", "v");
+    cluster.pass(Duration::from_millis(2_500));
+    cluster.let_go();
+    cluster.pass(Duration::from_millis(5));
+    cluster.execute(2, &Operation::set("lock", "held", Expiry::Ends(Ends::After(2_000))));
+    for (millis, expected) in [(1_900, Some("held")), (200, None)] {
+        cluster.pass(Duration::from_millis(millis));
+        assert_eq!(cluster.value(0, "lock").as_deref(), expected);
+    }
+}
