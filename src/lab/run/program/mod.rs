@@ -81,6 +81,7 @@ mod tests {
     use crate::lab::results::challenge::Verdict;
 
     #[test]
+    #[ignore = "needs Python, so tests/run runs it"]
     fn flooding_passes_a_short_challenge_unless_links_are_cut() {
         let example = concat!(env!("CARGO_MANIFEST_DIR"), "/examples/gossip_node.py");
         let grade = |name: &str, load| {
