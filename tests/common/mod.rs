@@ -315,9 +315,16 @@ impl NodeProcess {
         self.end_with(Signal::INT);
     }
 
+    /// Waits until a `STOP` has taken effect: on a busy machine, threads run on for milliseconds.
     #[cfg(unix)]
     pub(crate) fn signal(&self, signal: Signal) {
-        kill_process(Pid::from_child(&self.child), signal).expect("a child of ours");
+        use rustix::process::{WaitId, WaitIdOptions, waitid};
+        let pid = Pid::from_child(&self.child);
+        kill_process(pid, signal).expect("a child of ours");
+        if signal == Signal::STOP {
+            let options = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
+            waitid(WaitId::Pid(pid), options).expect("a child of ours");
+        }
     }
 
     #[cfg(unix)]

@@ -134,8 +134,9 @@ fn a_stop_warns_of_writes_that_no_peer_takes() {
     for layout in LAYOUTS {
         let mut fleet = Fleet::start(2, &[&["--eager=off", "--interval=1h"], layout].concat());
         fleet.await_ready();
-        load(&fleet.nodes[0], 0..100);
+        // Frozen first, or the first round of a new link could still bring the writes.
         fleet.nodes[1].signal(Signal::STOP);
+        load(&fleet.nodes[0], 0..100);
         fleet.nodes[0].end();
         assert!(warns(&fleet.nodes[0], "the peers may lack up to"));
     }
