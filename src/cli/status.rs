@@ -195,7 +195,10 @@ fn status_text(status: &Value) -> String {
             relayed.find(|it| it["node"] == peer["node"]).and_then(|it| it["through"].as_str());
         let way = relay.map(|name| format!(" through {}", printable(name))).unwrap_or_default();
         let place = format!("  {:<12} {:<21} ", text("name"), text("address"));
-        let state = format!("round trip {round_trip:.2} ms{way}{behind}{filling}");
+        let loss = status["packet_loss"][text("node")].as_f64().filter(|it| *it >= 0.01);
+        let loss =
+            loss.map(|it| format!(", {:.0}% of packets lost", 100.0 * it)).unwrap_or_default();
+        let state = format!("round trip {round_trip:.2} ms{way}{loss}{behind}{filling}");
         lines.push(match place.chars().count() + state.chars().count() {
             ..=COLUMNS_USUAL => place + &state,
             _ => format!(

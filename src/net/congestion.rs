@@ -23,7 +23,6 @@ use quinn::congestion::{Controller, ControllerFactory, Cubic, CubicConfig};
 use quinn_proto::RttEstimator;
 
 use super::outage::PULSE;
-use super::round_trip::RecentMinimum;
 
 /// What may be sent before the first acknowledgement: what a switch's buffer takes, instead of the
 /// internet's 14 kB.
@@ -53,7 +52,6 @@ impl ControllerFactory for PatientFactory {
             watch: Arc::default(),
             next_look: now,
             is_queued: false,
-            round_trip: RecentMinimum::default(),
         })
     }
 }
@@ -66,21 +64,16 @@ struct Patient {
     watch: Arc<Watch>,
     next_look: Instant,
     is_queued: bool,
-    /// Measured here because quinn reports single acknowledgements to the controller only.
-    round_trip: RecentMinimum,
 }
 
-/// The recent minimum of this connection's round trips.
-pub(super) fn recent_round_trip(connection: &quinn::Connection) -> RecentMinimum {
-    let patient = connection.congestion_state().into_any().downcast::<Patient>();
-    patient.map(|patient| patient.round_trip).unwrap_or_default()
-}
-
-/// What a connection shares with the task that watches it for outages.
+/// What a connection shares with the tasks that watch and measure it.
 #[derive(Debug, Default)]
 pub(super) struct Watch {
     /// How many probes a silent link may send beyond its window.
     grace: AtomicU64,
+    /// The shortest wait for an acknowledgement since it was taken, which quinn reports to the controller only.
+    /// In microseconds and inverted, so that 0 is none.
+    sample: AtomicU64,
     /// Notified when the connection sends, at most once per [`PULSE`].
     pub(super) sent: Event,
 }
@@ -89,6 +82,12 @@ impl Watch {
     pub(super) fn of(connection: &quinn::Connection) -> Arc<Self> {
         let patient = connection.congestion_state().into_any().downcast::<Patient>();
         patient.map(|patient| patient.watch).unwrap_or_default()
+    }
+
+    pub(super) fn take_sample(&self) -> Option<Duration> {
+        Some(self.sample.swap(0, Ordering::Relaxed))
+            .filter(|it| *it != 0)
+            .map(|it| Duration::from_micros(!it))
     }
 
     /// Lets the next probe out, however full the window is.
@@ -118,7 +117,8 @@ impl Controller for Patient {
         app_limited: bool,
         rtt: &RttEstimator,
     ) {
-        self.round_trip.record(now, now.saturating_duration_since(sent));
+        let micros = now.saturating_duration_since(sent).as_micros() as u64;
+        self.watch.sample.fetch_max(!micros, Ordering::Relaxed);
         self.is_queued = rtt.get() > 2 * rtt.min() + QUEUE_DELAY;
         self.cubic.on_ack(now, sent, bytes, app_limited, rtt);
     }

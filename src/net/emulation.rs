@@ -279,8 +279,8 @@ impl State {
         let since = now.saturating_duration_since(self.start);
         let address = canonical(transmit.destination);
         let known = self.links.len() < LINKS_MAX || self.links.contains_key(&address);
+        let place = self.places.get(&address).copied();
         let link = if known {
-            let place = self.places.get(&address).copied();
             self.links.entry(address).or_insert_with(|| {
                 LinkState::new(match place {
                     Some(node) => shared.profile.link(self.me, node),
@@ -295,7 +295,9 @@ impl State {
             let mut medium = self.medium.as_ref().map(|it| it.wire.lock());
             let medium_now = self.medium.as_ref().map_or(since, |it| it.start.elapsed());
             let port_now = now.saturating_duration_since(shared.created);
-            let wires = [(self.port.as_mut(), port_now), (medium.as_deref_mut(), medium_now)];
+            let crossings = shared.profile.crossings(self.me, place);
+            let wires =
+                [(self.port.as_mut(), port_now, 1), (medium.as_deref_mut(), medium_now, crossings)];
             link.fate_behind(wires, since, contents.len(), &mut self.rng)
         };
         match fate {

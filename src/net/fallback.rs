@@ -65,7 +65,7 @@ async fn check(link: Arc<Link>, bytes: usize, was_blocked: bool) {
             link.send_sideband(link.addresses, probe.packet());
             pause(PULSE).await;
         }
-        pause(2 * link.connection.rtt().max(link.round_trip())).await;
+        pause(2 * link.round_trip()).await;
     };
     let closed = async { drop(link.connection.closed().await) };
     let Some(echo) = unless(closed, unless(lost, probe.echoed())).await else { return };

@@ -221,7 +221,7 @@ impl Net {
         let Some(faults) = &self.inner.faults else { return };
         let link = self.inner.links.read().get(&peer).cloned();
         if let Some(link) = link.filter(|link| faults.at(link.address).latency != fault.latency) {
-            link.round_trip.announce_change(&link.connection, 2 * fault.latency);
+            link.announced.announce_change(&link.connection, 2 * fault.latency);
         }
         let former = faults.set(peer, fault);
         if (former.drops_all() || former.latency != fault.latency) && !fault.drops_all() {

@@ -26,7 +26,8 @@ use bytes::Bytes;
 use futures_lite::future;
 use quinn::{Connection, ReadError, RecvStream, SendStream};
 
-use super::congestion::recent_round_trip;
+use super::announcement::{ANNOUNCEMENT_INTERVAL, Announced};
+use super::congestion::Watch;
 use super::driver::{self, Alarm};
 use super::fallback::Fallback;
 use super::frame::{self, Frame, FrameReader, STREAM_EXCHANGE, STREAM_PUSH};
@@ -34,7 +35,6 @@ use super::hello::{Ending, Farewell, FarewellCode, PeerHello, Seniority};
 use super::outage::Outage;
 use super::paths::Path;
 use super::probes::Probes;
-use super::round_trip::{ANNOUNCEMENT_INTERVAL, RoundTrip};
 use super::sideband::{Addresses, Keys, Packet};
 use super::socket::Socket;
 use super::tuning::{EXCHANGES_MAX, STANDING_EXCHANGES};
@@ -42,6 +42,7 @@ use super::tunnels::Route;
 use super::{Handler, Lane, Net, NetEvent, PeerInfo, Sent, URGENT_EXCHANGE};
 use crate::lock::Mutex;
 use crate::protocol::id::NodeId;
+use crate::protocol::model::estimate::Reading;
 use crate::protocol::model::level::{LEVEL_0_4, LEVEL_0_5};
 use crate::protocol::transfer::PIECES;
 
@@ -117,7 +118,10 @@ pub(super) struct Link {
     /// When something was last read from the peer, in nanoseconds since the link came up.
     heard_nanos: AtomicU64,
     pub(super) outage: Outage,
-    pub(super) round_trip: RoundTrip,
+    pub(super) announced: Announced,
+    watch: Arc<Watch>,
+    /// The connection's counters at the last reading.
+    counted: Mutex<[u64; 4]>,
 }
 
 /// What the handler has heard of a link.
@@ -236,7 +240,9 @@ impl Link {
             fallback: Fallback::default(),
             socket: net.inner.socket.clone(),
             outage: Outage::default(),
-            round_trip: RoundTrip::new(recent_round_trip(&connection)),
+            announced: Announced::default(),
+            watch: Watch::of(&connection),
+            counted: Mutex::default(),
             connection,
             handler,
             gate: Mutex::new(Gate::New),
@@ -288,9 +294,30 @@ impl Link {
         self.sideband.as_ref().is_some_and(|keys| keys.verify(bytes))
     }
 
-    /// The current round trip, without the delay of queues.
+    /// QUIC's own round trip, or an announced one, for the timeouts of this layer.
     pub(super) fn round_trip(&self) -> Duration {
-        self.connection.min_rtt().max(self.round_trip.if_slow(Instant::now()))
+        self.connection.rtt().max(self.announced.delay(Instant::now()))
+    }
+
+    /// What has happened since the last call.
+    pub(super) fn take_reading(&self) -> Reading {
+        let stats = self.connection.stats();
+        let now = [
+            stats.path.sent_packets,
+            stats.path.lost_packets,
+            stats.udp_tx.bytes,
+            stats.udp_rx.bytes,
+        ];
+        let before = std::mem::replace(&mut *self.counted.lock(), now);
+        let [sent_packets, lost_packets, sent_bytes, received_bytes] =
+            [0, 1, 2, 3].map(|at| now[at].saturating_sub(before[at]));
+        Reading {
+            sample: self.watch.take_sample(),
+            sent_packets,
+            lost_packets,
+            sent_bytes,
+            received_bytes,
+        }
     }
 
     /// For how long the peer has been running, and in which run.
@@ -324,7 +351,7 @@ impl Link {
                 peer: self.peer,
                 name: self.name.clone(),
                 address: self.address,
-                round_trip: self.round_trip(),
+                round_trip: self.connection.min_rtt(),
                 hello: extra,
             };
             (self.handler)(net, event);
@@ -359,7 +386,7 @@ impl Link {
     async fn keep_announcing(&self, net: &Net) {
         let Some(faults) = &net.inner.faults else { return future::pending().await };
         loop {
-            self.round_trip.announce_again(&self.connection, 2 * faults.at(self.address).latency);
+            self.announced.announce_again(&self.connection, 2 * faults.at(self.address).latency);
             driver::tick(ANNOUNCEMENT_INTERVAL).await;
         }
     }
@@ -597,7 +624,7 @@ impl Link {
         while let Ok(bytes) = self.connection.read_datagram().await {
             self.heard();
             if let [byte] = *bytes {
-                self.round_trip.receive(net.now(), byte);
+                self.announced.receive(net.now(), byte);
             }
             if bytes.len() < DATAGRAM_BYTES_MIN {
                 continue;

@@ -21,7 +21,7 @@
 //! - `identity`: the secret, keys, certificates, ids; `tuning`: QUIC's settings and their reasons.
 //! - `driver`, `watchdog`: the thread that QUIC runs on; `socket`: UDP under quinn; `emulation`: a profile's network in between.
 //! - `faults`: cuts, latency and loss set at run time.
-//! - `round_trip`: how slow a link is now.
+//! - `announcement`: latencies that faults add.
 //! - `hello`: the first words on a connection, and the words at its end; `listener`: who gets in;
 //!   `twins`: two nodes with one key; `affiliation`: data directories of other clusters.
 //! - `obstacle`: why a peer is not linked; `unlinked`: the table of such peers; `trial`: a handshake
@@ -56,9 +56,11 @@ use parking_lot::RwLock;
 use crate::lock::Mutex;
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::id::NodeId;
+use crate::protocol::model::estimate::Reading;
 use crate::protocol::wire::level::Levels;
 
 mod affiliation;
+mod announcement;
 mod boundary;
 mod candidates;
 mod congestion;
@@ -82,7 +84,6 @@ mod paths;
 mod probes;
 mod relay;
 mod resolve;
-mod round_trip;
 mod sideband;
 mod socket;
 mod trial;
@@ -415,21 +416,14 @@ impl Net {
         self.links().iter().map(|link| (link.peer, address(link))).collect()
     }
 
-    /// The round trip of each link, without the delay of queues.
-    pub(crate) fn round_trips(&self) -> Vec<(NodeId, Duration)> {
-        self.links().iter().map(|link| (link.peer, link.round_trip())).collect()
+    /// What has happened on each link since the last call.
+    pub(crate) fn take_readings(&self) -> Vec<(NodeId, Reading)> {
+        self.links().iter().map(|link| (link.peer, link.take_reading())).collect()
     }
 
-    /// The same for the link to one peer.
-    pub(crate) fn round_trip(&self, peer: NodeId) -> Option<Duration> {
-        let link = self.inner.links.read().get(&peer).cloned();
-        link.map(|link| link.round_trip())
-    }
-
-    /// Like [`Self::round_trips`] and much cheaper, but zero for links that are not slow.
-    pub(crate) fn slow_round_trips(&self) -> Vec<(NodeId, Duration)> {
-        let (links, now) = (self.inner.links.read(), self.now());
-        links.values().map(|link| (link.peer, link.round_trip.if_slow(now))).collect()
+    /// What faults add to the round trip of a link; `None` without one.
+    pub(crate) fn announced_delay(&self, peer: NodeId) -> Option<Duration> {
+        Some(self.inner.links.read().get(&peer)?.announced.delay(self.now()))
     }
 
     /// When something was last read from each linked peer.

@@ -71,7 +71,7 @@ impl Net {
         loop {
             let stats = link.connection.stats();
             let silent = silence.look(stats.udp_rx.datagrams, asked(&stats));
-            let is_stalled = silent > STALL_AFTER + 2 * stats.path.rtt.max(link.round_trip());
+            let is_stalled = silent > STALL_AFTER + 2 * link.round_trip();
             if link.outage.0.swap(is_stalled, Relaxed) != is_stalled {
                 self.inner.links_changed.notify(usize::MAX);
             }

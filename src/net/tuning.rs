@@ -18,6 +18,7 @@ use ring::hmac;
 use super::congestion::PatientFactory;
 use super::emulation::canonical;
 use super::identity::{IdentityError, NodeIdentity, Secret, tls_configs};
+use crate::protocol::model::estimate::ACK_DELAY_MAX;
 
 /// A peer that did not answer for this long is gone. It counts from the first unanswered packet, so
 /// with the pings below a dead peer is noticed after 7 to 9.5 seconds: long enough for a cable to be
@@ -44,11 +45,9 @@ pub(super) const STANDING_EXCHANGES: usize = 3;
 const STREAMS_MAX: u32 = (EXCHANGES_MAX + STANDING_EXCHANGES + 1) as u32;
 /// What may be in flight on all streams of a link. It is more than they can fill, so no stream waits for another's bytes.
 const LINK_WINDOW_BYTES: u32 = (STREAMS_MAX + 1) * STREAM_WINDOW_BYTES;
-/// Peers acknowledge every so many packets ...
+/// Peers acknowledge after so many packets, or after [`ACK_DELAY_MAX`]. That saves a quarter of the work of QUIC's
+/// "every second packet", and the loss of a burst's last packet shows sooner than with its 25 ms.
 const ACK_EVERY_PACKETS: u32 = 8;
-/// ... or after this time. Fewer acknowledgements than QUIC's "every second packet" save a quarter
-/// of the work; the shorter delay (QUIC: 25 ms) makes the last packet of a burst be missed sooner.
-const ACK_DELAY_MAX: Duration = Duration::from_millis(5);
 /// Datagrams that wait to be sent, or to be read, on one link: a dozen of the largest, or some
 /// hundred of the failure detector's questions, which a peer that keeps up never gathers. One that
 /// is not read in time is worth nothing, so the oldest make room for the newest.

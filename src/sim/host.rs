@@ -60,6 +60,8 @@ pub(super) struct Host {
     /// Whether it was told to leave, and so refuses clients' writes.
     pub(super) is_leaving: bool,
     pub(super) transfers: Transfers,
+    /// The links whose new round trip a replica gets at the next wake.
+    retimed: Vec<(ShardId, NodeId, Duration)>,
 }
 
 /// A host with what one input to it needs.
@@ -135,6 +137,7 @@ impl Host {
             waiting: Vec::new(),
             is_leaving: false,
             transfers: Transfers::default(),
+            retimed: Vec::new(),
         }
     }
 
@@ -161,6 +164,16 @@ impl Host {
     pub(super) fn wake_at(&self) -> Option<Time> {
         let pass_at = self.partition.as_ref().and_then(|partition| partition.pass_at);
         self.replicas.iter().filter_map(|replica| replica.wake_at).chain(pass_at).min()
+    }
+
+    /// Reads the links' estimates. Returns whether any has changed.
+    pub(super) fn note_round_trips(&mut self) -> bool {
+        let changed = self.replicas.iter().flat_map(|replica| {
+            let changed = replica.shard.changed_round_trips(|peer| self.transfers.round_trip(peer));
+            changed.into_iter().map(|(peer, time)| (replica.id(), peer, time))
+        });
+        self.retimed = changed.collect();
+        !self.retimed.is_empty()
     }
 
     /// Makes a replica's timer due.
@@ -230,6 +243,11 @@ impl Running<'_> {
     }
 
     pub(super) fn wake(&mut self) {
+        for (shard, peer, round_trip) in std::mem::take(&mut self.host.retimed) {
+            if self.host.shard(shard).is_some_and(|it| it.peers().any(|it| it == peer)) {
+                self.input(shard, Input::PeerUp(peer, round_trip));
+            }
+        }
         let now = self.now;
         let is_due = |at: Option<Time>| at.is_some_and(|at| at <= now);
         for at in 0..self.host.replicas.len() {

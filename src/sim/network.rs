@@ -19,15 +19,12 @@ use super::schedule::{Due, Parcel, Resend, Schedule, StreamKey};
 use super::sparse::Sparse;
 use crate::protocol::boundary::Lane;
 use crate::protocol::message::RoundId;
+use crate::protocol::model::estimate::{ACK_DELAY_MAX, Reading};
 use crate::protocol::profile::{DropReason, Fate, Link, LinkState};
 use crate::protocol::time::Time;
 
 /// The bytes of a message that fit into one packet: what is left of QUIC's smallest datagram.
 const PACKET_BYTES: usize = 1_200;
-
-/// What QUIC adds to a probe timeout for acknowledgements that the receiver holds back (RFC 9002,
-/// section 6.2.1), as the real nodes set it.
-const ACK_DELAY_MAX: Duration = Duration::from_millis(5);
 
 /// The longest that a lost packet waits before it is sent again, however often it was lost: the real
 /// nodes probe a link that has fallen silent this often, and send again when an answer comes.
@@ -85,6 +82,10 @@ pub(super) struct Network {
     /// By the numbers of the description.
     ports: Vec<Option<LinkState>>,
     links: Sparse<Option<LinkState>>,
+    /// What each node adds to the delay of its links, in each direction.
+    delays: Vec<Duration>,
+    /// What each node's transport has seen of each peer since it was last read. Empty if nobody reads them.
+    readings: Vec<BTreeMap<usize, Reading>>,
     cut: Sparse<bool>,
     pairs: Sparse<Pair>,
     streams: BTreeMap<StreamKey, Stream>,
@@ -108,6 +109,8 @@ impl Network {
             medium: profile.and_then(|it| it.medium()),
             ports: (0..plan.nodes).map(|node| profile?.port(node)).collect(),
             links: Sparse::default(),
+            delays: vec![Duration::ZERO; plan.nodes],
+            readings: vec![BTreeMap::new(); plan.nodes],
             cut: Sparse::default(),
             pairs: Sparse::default(),
             streams: BTreeMap::new(),
@@ -138,8 +141,17 @@ impl Network {
         self.pairs[self.index(one.min(other), one.max(other))].connected
     }
 
-    /// Gives every pair its connection number 1.
+    pub(super) fn has_readings(&self, node: usize) -> bool {
+        self.readings.get(node).is_some_and(|it| !it.is_empty())
+    }
+
+    pub(super) fn take_readings(&mut self, node: usize) -> BTreeMap<usize, Reading> {
+        self.readings.get_mut(node).map(std::mem::take).unwrap_or_default()
+    }
+
+    /// Gives every pair its connection number 1. Such links are equal and steady, so they are not measured.
     pub(super) fn connect_all(&mut self) {
+        self.readings.clear();
         self.pairs.fill(Pair { connection: 1, connected: true, stuck_since: None });
     }
 
@@ -164,6 +176,11 @@ impl Network {
         self.cut[index] = cut;
     }
 
+    /// Delays all links of a node. No node is told.
+    pub(super) fn set_delay(&mut self, node: usize, delay: Duration) {
+        self.delays[node] = delay;
+    }
+
     pub(super) fn heal(&mut self) {
         self.cut.fill(false);
     }
@@ -171,6 +188,7 @@ impl Network {
     /// From now on packets neither get lost nor doubled nor out of turn, and nothing is cut.
     pub(super) fn end_faults(&mut self) {
         self.heal();
+        self.delays.fill(Duration::ZERO);
         let link = match &self.wires {
             Wires::Uniform(link) => Arc::clone(link),
             Wires::Profile(profile) => profile.default_link(),
@@ -237,9 +255,21 @@ impl Network {
 
     /// The mean round trip between two nodes.
     pub(super) fn round_trip(&self, one: usize, other: usize) -> Duration {
+        self.latency(one, other) + self.latency(other, one)
+    }
+
+    fn latency(&self, from: usize, to: usize) -> Duration {
+        let used = self.links[self.index(from, to)].as_ref().map(|it| it.link().latency);
+        used.unwrap_or_else(|| self.described(from, to).latency)
+            + self.delays[from]
+            + self.delays[to]
+    }
+
+    /// How often a packet takes the medium.
+    pub(super) fn crossings(&self, from: usize, to: usize) -> usize {
         match &self.wires {
-            Wires::Uniform(link) => link.latency * 2,
-            _ => self.described(one, other).latency + self.described(other, one).latency,
+            Wires::Profile(profile) => profile.crossings(self.part(from), Some(self.part(to))),
+            Wires::Uniform(_) => 1,
         }
     }
 
@@ -281,9 +311,27 @@ impl Network {
         }
         self.link(now, from, to);
         let (at, index, port) = (self.described_time(now), self.index(from, to), self.part(from));
-        let wires = [self.ports[port].as_mut(), self.medium.as_mut()];
+        let (clock, crossings) = (now.since(Time::START), self.crossings(from, to));
+        let wires =
+            [(self.ports[port].as_mut(), clock, 1), (self.medium.as_mut(), clock, crossings)];
         let link = self.links[index].as_mut().expect("made just now");
-        link.fate_behind(wires.map(|it| (it, now.since(Time::START))), at, bytes, &mut self.rng)
+        let delay = self.delays[from] + self.delays[to];
+        let fate = link.fate_behind(wires, at + delay, bytes, &mut self.rng).delayed(delay);
+        if !self.readings.is_empty() {
+            self.count(from, to, bytes as u64, fate);
+        }
+        fate
+    }
+
+    /// Counts a packet as QUIC would on a quiet link, where every acknowledgement is delayed.
+    fn count(&mut self, from: usize, to: usize, bytes: u64, fate: Fate) {
+        let back = ACK_DELAY_MAX + self.latency(to, from);
+        let reading = self.readings[from].entry(to).or_default();
+        reading.sent_packets += 1;
+        reading.sent_bytes += bytes;
+        let Fate::Deliver { after, .. } = fate else { return reading.lost_packets += 1 };
+        reading.sample = Some(reading.sample.unwrap_or(Duration::MAX).min(after + back));
+        self.readings[to].entry(from).or_default().received_bytes += bytes;
     }
 
     fn send_once(&mut self, now: Time, parcel: Parcel, schedule: &mut Schedule) -> Sending {
@@ -392,11 +440,9 @@ impl Network {
 
     /// RFC 9002, section 6.2.1, for a round trip that has settled.
     fn probe_timeout(&mut self, now: Time, from: usize, to: usize) -> Duration {
-        let there = self.link(now, from, to).link();
-        let (latency, jitter) = (there.latency, there.jitter);
-        let back = self.link(now, to, from).link();
-        let spread = (jitter + back.jitter) * 2;
-        latency + back.latency + spread.max(SPREAD_MIN) + ACK_DELAY_MAX
+        let spread =
+            (self.link(now, from, to).link().jitter + self.link(now, to, from).link().jitter) * 2;
+        self.round_trip(from, to) + spread.max(SPREAD_MIN) + ACK_DELAY_MAX
     }
 
     /// Forgets streams on which nothing is under way.

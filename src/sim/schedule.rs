@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -42,6 +43,8 @@ pub(super) enum Due {
     Connect(u32, u32),
     /// A node's transfers get their tick.
     Transfers(u32),
+    /// A node's links get another delay.
+    Delay(u32, Duration),
     /// A timer of whoever drives the world.
     Timer(Timer),
 }

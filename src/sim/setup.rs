@@ -64,6 +64,8 @@ pub(super) struct Setup {
     pub(super) clock: Clock,
     /// A node whose wall clock is ahead by so many milliseconds.
     pub(super) wrong_clock: Option<(usize, i64)>,
+    /// When a node's links get which extra delay, until the faults end.
+    pub(super) delays: Vec<(Duration, usize, Duration)>,
     /// Present in a comparison, which also traces the writes of data shards.
     pub(super) overlay: Option<Overlay>,
     /// The longest that a sync takes.
@@ -105,6 +107,7 @@ impl Setup {
             is_always_strong: plan.settings.strong.is_some_and(|strong| strong.is_judged),
             clock: Clock::default(),
             wrong_clock: None,
+            delays: Vec::new(),
             overlay: None,
             sync_time_max: Duration::from_millis(3),
             defect: None,
@@ -129,7 +132,19 @@ impl Setup {
         let mut setup =
             Self { level, backlog_size, has_startup, varies_forms: true, ..Self::plain(plan) };
         setup.draw_wrong_clock(plan);
+        setup.draw_delays(plan);
         setup
+    }
+
+    /// For two seeds in five, makes the links uneven from the start, and changes them a few times.
+    pub(super) fn draw_delays(&mut self, plan: &Plan) {
+        let mut rng = fastrand::Rng::with_seed(!plan.seed);
+        let changes = if plan.seed % 5 < 3 { 0 } else { rng.usize(2..=5) };
+        for change in 0..changes {
+            let at = plan.faults_end.mul_f64(if change < 2 { 0.0 } else { rng.f64() });
+            let delay = Duration::from_millis([0, 3, 8, 20][rng.usize(..4)]);
+            self.delays.push((at, rng.usize(..plan.nodes), delay));
+        }
     }
 
     /// For odd seeds in strong mode, sets one node's clock wrong; more often slow than fast.

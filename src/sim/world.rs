@@ -360,6 +360,9 @@ impl World {
         for (number, (at, _)) in self.plan.acts.iter().enumerate() {
             self.schedule.push(begin + *at, Due::Act(small(number)));
         }
+        for (at, node, delay) in &self.setup.delays {
+            self.schedule.push(begin + *at, Due::Delay(small(*node), *delay));
+        }
         self.schedule.push(self.faults_end(), Due::Act(u32::MAX));
     }
 
@@ -451,6 +454,10 @@ impl World {
             }
             Due::Transfers(node) => {
                 self.tick_transfers(node as usize);
+                None
+            }
+            Due::Delay(node, delay) => {
+                self.network.set_delay(node as usize, delay);
                 None
             }
             Due::Wake(node) => self.waking(node as usize),

@@ -245,7 +245,6 @@ fn rare_loads_make_progress_during_an_upgrade() {
 }
 
 #[test]
-#[ignore = "known to fail: on an idle medium of 5 Mbit/s, a small write at a non-voter takes over 205 ms"]
 fn small_writes_are_quick_4_s_after_a_short_failover() {
     assert_pictures_hold("pictures", &[9_200_122]);
 }

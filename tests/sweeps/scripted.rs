@@ -37,6 +37,12 @@ impl Setup {
     pub(crate) const EVENTUAL: Self = Self { mode: Mode::Eventual, is_partitioned: false };
     pub(crate) const STRONG: Self = Self { mode: Mode::Strong, is_partitioned: false };
     pub(crate) const SHARDS: Self = Self { mode: Mode::Strong, is_partitioned: true };
+    pub(crate) const ALL: [Self; 4] = [
+        Self::EVENTUAL,
+        Self::STRONG,
+        Self::SHARDS,
+        Self { mode: Mode::Eventual, is_partitioned: true },
+    ];
 
     /// A cluster at rest. If partitioned, it has one shard, which only the voters hold.
     pub(crate) fn start(
@@ -58,4 +64,14 @@ impl Setup {
 
 pub(crate) fn builtin(name: &str) -> Profile {
     Profile::builtin(name).expect("a built-in profile")
+}
+
+pub(crate) fn profile(text: &str) -> Profile {
+    Profile::parse("test", &format!("description = {text:?}\n{text}")).expect("a valid profile")
+}
+
+pub(crate) fn median<T: PartialOrd + Copy>(samples: impl IntoIterator<Item = T>) -> T {
+    let mut samples = Vec::from_iter(samples);
+    samples.sort_by(|one, other| one.partial_cmp(other).expect("numbers"));
+    samples[samples.len() / 2]
 }

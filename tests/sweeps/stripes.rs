@@ -1,22 +1,16 @@
 //! One picture to many peers, which pass its stripes on. T is the time of one copy through a port of 20 Mbit/s.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quorumor::protocol::operation::Mode;
 use quorumor::protocol::profile::Profile;
 use quorumor::sim::load::{Cluster, Conditions, Key, Links};
 
-use crate::scripted::{Broken, MS, SECOND, Setup, builtin};
+use crate::scripted::{Broken, MS, SECOND, Setup, builtin, median, profile};
 
 const MB: usize = 1_000_000;
 const T: Duration = Duration::from_millis(400);
-
-const SETUPS: [Setup; 4] = [
-    Setup::EVENTUAL,
-    Setup::STRONG,
-    Setup::SHARDS,
-    Setup { mode: Mode::Eventual, is_partitioned: true },
-];
 
 /// The time in T until all nodes but `excused` have the values.
 fn arrival(cluster: &mut Cluster, keys: &[Key], excused: Option<usize>) -> Result<f64, Broken> {
@@ -36,7 +30,7 @@ fn assert_at_most(figure: f64, bound: f64, what: &str) {
 #[test]
 fn a_picture_takes_about_the_time_of_one_copy() -> Result<(), Broken> {
     let large = [(Setup::EVENTUAL, 12, 1.4), (Setup::EVENTUAL, 20, 1.5), (Setup::STRONG, 12, 2.4)];
-    for (setup, nodes, bound) in SETUPS.map(|it| (it, 5, 1.3)).into_iter().chain(large) {
+    for (setup, nodes, bound) in Setup::ALL.map(|it| (it, 5, 1.3)).into_iter().chain(large) {
         let mut cluster = setup.start(nodes, 5, Links::ports(20).profile())?;
         for writer in [cluster.primary().unwrap_or(0), nodes - 1] {
             let is_forwarded = setup.mode == Mode::Strong && !cluster.is_voter(writer);
@@ -64,7 +58,7 @@ fn only_the_replicas_of_a_shard_get_its_pieces() -> Result<(), Broken> {
 
 #[test]
 fn a_slow_peer_delays_the_others_little() -> Result<(), Broken> {
-    for (setup, nodes) in SETUPS.map(|it| (it, 5)).into_iter().chain([(Setup::EVENTUAL, 12)]) {
+    for (setup, nodes) in Setup::ALL.map(|it| (it, 5)).into_iter().chain([(Setup::EVENTUAL, 12)]) {
         for links in [Links::ports(20).with_port(3, 2), Links::ports(20).with_slow(3, 1)] {
             let mut cluster = setup.start(nodes, 5, links.profile())?;
             assert_ne!(cluster.primary(), Some(3));
@@ -82,7 +76,7 @@ fn a_slow_peer_delays_the_others_little() -> Result<(), Broken> {
 
 #[test]
 fn a_forwarder_that_fails_delays_the_others_by_2_s_at_most() -> Result<(), Broken> {
-    for setup in SETUPS {
+    for setup in Setup::ALL {
         let mut cluster = setup.start(5, 5, Links::ports(20).profile())?;
         for fail in [Cluster::crash, Cluster::freeze, Cluster::cut_off] {
             for done in [0.1, 0.9] {
@@ -117,7 +111,7 @@ fn assert_no_slower(profile: &Profile, writers: usize) -> Result<(), Broken> {
     };
     for mode in [Mode::Eventual, Mode::Strong] {
         let what = format!("{mode}, {writers} on {}", profile.description());
-        assert_at_most(time(27, mode)? / time(26, mode)?, 1.1, &what);
+        assert_at_most(time(28, mode)? / time(26, mode)?, 1.1, &what);
     }
     Ok(())
 }
@@ -133,7 +127,6 @@ fn stripes_cost_little_where_they_gain_nothing() -> Result<(), Broken> {
 }
 
 #[test]
-#[ignore = "known to fail: acknowledgements queue behind forwarded pieces, and slow the writer down"]
 fn a_fast_writer_is_not_slowed_by_peers_that_send_slower_than_they_receive() -> Result<(), Broken> {
     assert_no_slower(&Links::ports(20).with_port(0, 1_000).profile(), 1)
 }
@@ -147,5 +140,68 @@ fn a_stream_of_pictures_fills_the_port_of_the_primary_once() -> Result<(), Broke
     cluster.pass(20 * T)?;
     assert_at_most(20.0 / cluster.answered(begin).len() as f64, 1.12, "T per picture");
     cluster.settle()?;
+    Ok(())
+}
+
+/// The bound is the time of whole copies, or that of stripes where they win.
+#[test]
+fn a_picture_takes_the_better_way_on_each_network() -> Result<(), Broken> {
+    let switch = |latency| format!("port = '20 Mbit/s'\ndefault.latency = '{latency}us'");
+    let near = |text| format!("{text}\ndefault.latency = '250us'");
+    let cases = [
+        (near("medium = '30 Mbit/s'\nwireless = '1-'"), 6, 0, f64::MAX),
+        (near("medium = '30 Mbit/s'\nwireless = '3-'\nport = '1 Gbit/s'"), 7, 0, f64::MAX),
+        (near("port = '2 Mbit/s'\nports.0 = '100 Mbit/s'"), 6, 0, f64::MAX),
+        (near("port = '50 Mbit/s'"), 3, 5, f64::MAX),
+        (near("port = '1 Gbit/s'"), 5, 0, 0.03),
+        (switch(250), 3, 0, 1.1),
+        (switch(750), 7, 0, 1.2),
+        (switch(1_450), 7, 0, 1.2),
+        (switch(250), 20, 0, 1.3),
+    ];
+    for (links, nodes, delay, striped) in cases {
+        let times = |level, count| -> Result<Vec<f64>, Broken> {
+            let mut conditions = Conditions::new(nodes, profile(&links));
+            conditions.level = level;
+            let mut cluster = Cluster::new(conditions);
+            cluster.form(Mode::Eventual)?;
+            (0..nodes).for_each(|node| cluster.set_delay(node, delay * MS));
+            Result::from_iter((0..count).map(|_| {
+                cluster.pass(SECOND / 2)?;
+                let key = cluster.set(0, MB)?;
+                arrival(&mut cluster, &[key], None)
+            }))
+        };
+        let (ours, whole) = (times(28, 7)?, median(times(26, 3)?));
+        let (best, what) = (whole.min(striped), format!("{links:?}: {ours:.3?}, whole {whole:.3}"));
+        assert_at_most(median(&ours[2..]) / best, 1.15, &what);
+        assert_at_most(ours[0].max(ours[1]) / best, 2.3, &what);
+    }
+    Ok(())
+}
+
+/// The ports carry 2.5 pictures a second, and the camera takes 4.
+#[test]
+fn the_peers_of_a_camera_skip_the_same_pictures() -> Result<(), Broken> {
+    for setup in Setup::ALL.into_iter().filter(|it| it.mode == Mode::Eventual) {
+        let nodes = if setup.is_partitioned { 5 } else { 6 };
+        let mut cluster = setup.start(nodes, 5, Links::ports(10).profile())?;
+        let (mut versions, mut shown) =
+            (vec![cluster.set(0, MB / 2)?], vec![BTreeSet::new(); nodes]);
+        for step in 1..=400 {
+            cluster.pass(50 * MS)?;
+            for (number, key) in versions.iter().enumerate() {
+                let lacking = cluster.lacking(*key);
+                (0..nodes)
+                    .filter(|it| !lacking.contains(it))
+                    .for_each(|it| _ = shown[it].insert(number));
+            }
+            if step % 5 == 0 {
+                versions.push(cluster.overwrite(0, versions[0], MB / 2)?);
+            }
+        }
+        assert!(shown.iter().all(|it| it.len() >= 30), "{setup:?}, in 20 s: {shown:?}");
+        cluster.settle()?;
+    }
     Ok(())
 }

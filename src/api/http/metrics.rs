@@ -28,6 +28,7 @@ pub(super) fn answer(node: &Node, headers: &HeaderMap) -> Response<Body> {
     let mut registry = Registry::with_prefix("quorumor");
     registry.register_collector(Box::new(Scrape {
         status: node.status(),
+        packet_loss: super::status::packet_loss(node),
         backlog: absence::backlog(node.replicas()),
         set_aside: absence::set_aside(node.replicas()),
         shards: node.admin().procedures.shard_counts(),
@@ -45,6 +46,7 @@ pub(super) fn answer(node: &Node, headers: &HeaderMap) -> Response<Body> {
 #[derive(Debug)]
 struct Scrape {
     status: Status,
+    packet_loss: std::collections::BTreeMap<String, f32>,
     backlog: BacklogStatus,
     set_aside: Vec<SetAside>,
     shards: ShardCounts,
@@ -63,6 +65,9 @@ impl Collector for Scrape {
             storage(status, &mut out)?;
         }
         traffic(&self.status, &mut out)?;
+        let help = "The recent share of lost packets between this node and each peer, in the worse direction.";
+        let peers = self.packet_loss.iter().map(|(peer, loss)| (&**peer, Gauge(f64::from(*loss))));
+        out.family("packet_loss_ratio", help, MetricType::Gauge, "peer", peers)?;
         convergence(&self.convergence, &mut out)?;
         let help = "Time to answer a Redis command or pipeline, including disk and quorum waits.";
         let classes = self.commands.classes().map(|(class, seconds)| (class, seconds.clone()));

@@ -1,5 +1,7 @@
 //! `GET /status`.
 
+use std::collections::BTreeMap;
+
 use hyper::{Response, StatusCode};
 
 use super::response::{Body, json};
@@ -18,6 +20,8 @@ struct FullStatus {
     wire: WireStatus,
     unlinked: Vec<UnlinkedPeer>,
     relayed: Vec<RelayedPeer>,
+    /// The share of lost packets by peer id, where it is known.
+    packet_loss: BTreeMap<String, f32>,
     backlog: BacklogStatus,
     set_aside: Vec<SetAside>,
     holding: Vec<Holding>,
@@ -34,6 +38,11 @@ struct FullStatus {
 struct RespStatus {
     address: std::net::SocketAddr,
     tls: bool,
+}
+
+pub(super) fn packet_loss(node: &Node) -> BTreeMap<String, f32> {
+    let links = node.host().transfers.qualities().into_iter();
+    links.filter_map(|(peer, it)| Some((peer.to_string(), it.loss?))).collect()
 }
 
 pub(super) fn answer(node: &Node) -> Response<Body> {
@@ -53,6 +62,7 @@ pub(super) fn answer(node: &Node) -> Response<Body> {
             wire,
             unlinked,
             relayed,
+            packet_loss: packet_loss(node),
             backlog,
             set_aside,
             holding,

@@ -194,6 +194,7 @@ pub fn run(args: &DoctorArgs) -> Exit {
     findings.push(machine::buffers());
     findings.extend(running.iter().flat_map(Running::consistency));
     findings.extend(running.iter().flat_map(Running::holding));
+    findings.extend(running.iter().flat_map(Running::losses));
     findings.insert(0, service);
     let verdict =
         findings.iter().filter(|it| it.checked).map(|it| it.health).max().unwrap_or(Health::Ok);

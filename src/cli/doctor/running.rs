@@ -16,6 +16,7 @@ use crate::cli::settings::Settings;
 use crate::cli::settings::parse::Listen;
 use crate::cli::stored::Stored;
 use crate::protocol::config::Durability;
+use crate::protocol::model::estimate::LOSS_NOTABLE;
 use crate::storage::lock_holder;
 use crate::text::counted;
 
@@ -139,6 +140,23 @@ impl Running {
             findings.push(Finding::ok(CHECK, format!("the running node is in {mode} mode")));
         }
         findings
+    }
+
+    /// Names the peers whose links lose many packets.
+    pub(super) fn losses(&self) -> impl Iterator<Item = Finding> {
+        self.list("peers").filter_map(|peer| {
+            let loss = self.status["packet_loss"][peer["node"].as_str()?]
+                .as_f64()
+                .filter(|it| *it >= LOSS_NOTABLE.into())?;
+            let what = format!(
+                "the link to {} has lately lost {:.0}% of its packets",
+                crate::text::printable(peer["name"].as_str()?),
+                100.0 * loss
+            );
+            let fix =
+                "check that machine's cable or Wi-Fi signal, or this one's if all peers are named";
+            Some(Finding::warn("packet loss", what, fix))
+        })
     }
 
     /// Reports why the node holds requests.

@@ -26,9 +26,6 @@ const LEFT_TIME: Duration = Duration::from_secs(10);
 /// The pause between attempts to switch: each may hold the shard's clients.
 const SWITCH_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The pause between claims to be primary. The log demotes a slow primary, which must not return at once.
-const CLAIM_INTERVAL: Duration = Duration::from_secs(30);
-
 /// How far a replica's hand-over is.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Stage {
@@ -48,13 +45,12 @@ pub(super) struct Mover {
     stage: Stage,
     pub(super) confirmation: Confirmation,
     switch_at: Time,
-    claim_at: Time,
 }
 
 impl Mover {
     pub(super) fn new(seed: u64) -> Self {
         let confirmation = Confirmation::new(seed);
-        Self { stage: Stage::Member, confirmation, switch_at: Time::START, claim_at: Time::START }
+        Self { stage: Stage::Member, confirmation, switch_at: Time::START }
     }
 
     /// Whether the replica has handed everything over.
@@ -123,21 +119,13 @@ impl Mover {
             placement.is_open = placement.is_settled
                 && placement.nodes().all(has_met)
                 && self.confirmation.poll(step, version, placement.nodes(), outbox);
-        } else if let Some((node, replaces)) = joining {
-            if self.confirmation.poll(step, version, [node], outbox) {
-                placement.set_role(node, Role::Serving);
-                if let Some(old) =
-                    replaces.filter(|old| placement.role(*old) == Some(Role::Serving))
-                {
-                    placement.set_role(old, Role::Leaving);
-                }
-            }
-        } else if placement.is_at_rest()
-            && placement.serving().next() == Some(step.shard.config().node)
-            && self.claim_at <= step.now
-            && step.shard.claim_primary(step.now, step.output)
+        } else if let Some((node, replaces)) = joining
+            && self.confirmation.poll(step, version, [node], outbox)
         {
-            self.claim_at = step.now + CLAIM_INTERVAL;
+            placement.set_role(node, Role::Serving);
+            if let Some(old) = replaces.filter(|old| placement.role(*old) == Some(Role::Serving)) {
+                placement.set_role(old, Role::Leaving);
+            }
         }
     }
 

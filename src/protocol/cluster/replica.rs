@@ -181,6 +181,8 @@ impl ReplicaAgent {
         }
         let abstaining = mover::abstaining(placement, step.shard.config().voters);
         step.shard.set_abstaining(step.now, abstaining, step.output);
+        let preference = Vec::from_iter(placement.serving().filter(|_| placement.is_at_rest()));
+        step.shard.feed(step.now, StrongInput::Prefer(&preference), step.output);
         match role {
             None | Some(Role::Leaving) if self.mover.is_done() => {
                 // Orphans exist nowhere else: the replica stays, unlinked, until they are dismissed.

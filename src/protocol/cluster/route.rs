@@ -16,6 +16,7 @@ use self::hedge::Hedge;
 use super::message::{Batch, Call, CallKind, Decline, Message, Outgoing};
 use super::reply::Reply;
 use super::table::Placement;
+use crate::protocol::model::estimate::is_clearly_longer;
 use crate::protocol::model::id::{NodeId, ShardId};
 use crate::protocol::model::level::LEVEL_0_9;
 use crate::protocol::model::silence::Silence;
@@ -86,6 +87,8 @@ pub(crate) struct Route<T> {
     /// The serving replicas that can be reached, the preferred one first, and since when.
     replicas: Vec<NodeId>,
     replicas_since: Time,
+    /// Those that are clearly farther away than another.
+    far: Vec<NodeId>,
     paused: BTreeMap<NodeId, Time>,
     /// The replicas that could not store writes, and when.
     avoided: BTreeMap<NodeId, Time>,
@@ -233,6 +236,7 @@ impl<T> Route<T> {
             replicas_since: Time::START,
             paused: BTreeMap::new(),
             avoided: BTreeMap::new(),
+            far: Vec::new(),
             pinned: None,
             recent: Vec::new(),
             pending: BTreeMap::new(),
@@ -269,7 +273,14 @@ impl<T> Route<T> {
             (*node == self.me || !may_have_late)
                 && self.paused.get(node).is_none_or(|until| *until <= now)
         };
-        self.pinned.iter().chain(self.writable()).chain(&self.replicas).copied().filter(is_usable)
+        let near = self.writable().filter(|it| !self.far.contains(it));
+        self.pinned
+            .iter()
+            .chain(near)
+            .chain(self.writable())
+            .chain(&self.replicas)
+            .copied()
+            .filter(is_usable)
     }
 
     /// Other replicas may lack this node's writes until its own has caught up with the last switch.
@@ -486,6 +497,10 @@ impl<T> Route<T> {
         self.recent.retain(|write| now.since(write.at) < RECENT_TIME);
         self.pinned.take_if(|_| self.recent.is_empty());
         self.avoided.retain(|_, at| now.since(*at) < AVOID_TIME);
+        let trips =
+            self.replicas.iter().filter_map(|it| Some((self.transfers.round_trip(*it)?, *it)));
+        let shortest = trips.clone().min().map(|it| it.0).unwrap_or_default();
+        self.far = trips.filter(|it| is_clearly_longer(it.0, shortest)).map(|it| it.1).collect();
         self.note_excuses(now);
         let is_due = |(_, it): &(&u64, &Pending<T>)| {
             it.target

@@ -7,6 +7,7 @@
 //! - `overlay`: topologies and rumors, for experiments.
 //! - `schedule`: when a round starts, and with whom.
 //! - `round`, `delta`: digests and the deltas that answer them.
+//! - `source`: moving a slow full sync to a faster peer.
 //! - `repair`: a full comparison when equal vectors hide different cells.
 //! - `questions`: whether a peer holds a write.
 //! - `lag`: how far this node is behind its peers.
@@ -21,6 +22,7 @@ pub(crate) mod questions;
 mod repair;
 mod round;
 mod schedule;
+mod source;
 
 pub(crate) use peers::Peers;
 pub(crate) use round::{INLINE_RANGES_MAX, Opening, PeerRound, load_of};
@@ -54,6 +56,7 @@ pub(crate) struct Gossip {
     /// The peer whose full copy this node fetches. Closing the link ends that.
     source: Option<NodeId>,
     pub(crate) questions: questions::Questions,
+    sync: Option<source::SyncWatch>,
     repair: Repair,
     lag: Lag,
     overlay: Overlay,
@@ -73,7 +76,10 @@ impl Gossip {
     /// When a delta stalls, a push is due or the next round begins.
     pub(crate) fn deadline(&self, now: Time) -> Option<Time> {
         let stalls = self.exchanges.deadline().map(|deadline| deadline + self.exchange_slack(now));
-        [stalls, self.pushes.deadline(), self.next_round].into_iter().flatten().min()
+        [stalls, self.pushes.deadline(), self.next_round, self.sync.as_ref().map(|it| it.review_at)]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     /// Puts pushes that were held back where those that follow can join them.

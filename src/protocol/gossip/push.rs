@@ -196,7 +196,7 @@ impl Gossip {
         }
         if let Some(bytes) = self.bytes_to_stripe(write) {
             let all: Arc<[_]> = self.peers.receivers().collect();
-            let striped = state.transfers().forwarders(&all, bytes).len();
+            let striped = state.transfers().forwarders(now, &all, bytes).len();
             if striped > 0 && all.len() - striped < Peers::hubs(all.len(), state.config().fanout) {
                 return self.push_to(state, &all, write, output);
             }
@@ -264,7 +264,7 @@ impl Gossip {
         // A write of that size gets a message of its own.
         const { assert!(STRIPED_BYTES_MIN > PUSH_BYTES_MAX) };
         if let Some((bytes, send)) = self.bytes_to_stripe(write).zip(output.send.last_mut()) {
-            send.forwarders = state.transfers().forwarders(to, bytes);
+            send.forwarders = state.transfers().forwarders(state.now(), to, bytes);
         }
     }
 

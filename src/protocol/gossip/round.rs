@@ -329,7 +329,13 @@ impl Gossip {
         self.send_chunks(state, peer, round, output);
     }
 
-    fn send_decline(&self, state: &Replicated, peer: NodeId, round: RoundId, output: &mut Output) {
+    pub(super) fn send_decline(
+        &self,
+        state: &Replicated,
+        peer: NodeId,
+        round: RoundId,
+        output: &mut Output,
+    ) {
         let lane = Lane::Exchange { round, last: true };
         state.sender().send(peer, lane, Message::Decline { round }, output);
     }

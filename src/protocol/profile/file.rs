@@ -43,6 +43,7 @@ struct FileText {
     description: String,
     nodes: Option<usize>,
     medium: Option<Rate>,
+    wireless: Option<NodesText>,
     port: Option<Rate>,
     #[serde(default)]
     ports: BTreeMap<String, Rate>,
@@ -151,7 +152,12 @@ pub(super) fn parse(name: &str, text: &str) -> Result<Profile, ProfileError> {
     let ports = file.ports.into_iter().map(|(name, Rate(rate))| {
         Ok((check.nodes(&format!("ports.{name}"), &NodesText(vec![name]), &groups)?, rate))
     });
+    if file.wireless.is_some() && file.medium.is_none() {
+        let problem = "needs the access point's rate: add a line such as medium = \"50 Mbit/s\"";
+        return Err(check.refuse("wireless", problem));
+    }
     Ok(Profile {
+        wireless: file.wireless.map(|it| check.nodes("wireless", &it, &groups)).transpose()?,
         ports: Ports {
             default: file.port.and_then(|Rate(rate)| rate),
             named: ports.collect::<Result<_, ProfileError>>()?,

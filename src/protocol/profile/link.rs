@@ -139,6 +139,17 @@ impl Link {
     }
 }
 
+impl Fate {
+    pub(crate) fn delayed(self, wait: Duration) -> Self {
+        match self {
+            Self::Deliver { after, again } => {
+                Self::Deliver { after: wait + after, again: again.map(|it| wait + it) }
+            }
+            dropped => dropped,
+        }
+    }
+}
+
 impl Cut {
     /// Whether `now`, counted from the start of the run, lies within the cut.
     pub fn covers(&self, now: Duration) -> bool {
@@ -164,25 +175,22 @@ impl LinkState {
     }
 
     /// [`Self::fate`] for a packet that first waits for its turn on shared `wires`: its sender's port, and the medium.
-    /// Each comes with the time on its own clock, and the slowest decides.
+    /// Each comes with the time on its own clock and with how often the packet takes it. The slowest decides.
     pub(crate) fn fate_behind<'a>(
         &mut self,
-        wires: impl IntoIterator<Item = (Option<&'a mut Self>, Duration)>,
+        wires: impl IntoIterator<Item = (Option<&'a mut Self>, Duration, usize)>,
         now: Duration,
         bytes: usize,
         rng: &mut fastrand::Rng,
     ) -> Fate {
         let mut wait = Duration::ZERO;
-        for fate in wires.into_iter().filter_map(|(wire, now)| Some(wire?.fate(now, bytes, rng))) {
+        for (wire, now, turns) in wires {
+            let Some(wire) = wire.filter(|_| turns > 0) else { continue };
+            let fate = wire.fate(now, turns * bytes, rng);
             let Fate::Deliver { after, .. } = fate else { return fate };
             wait = wait.max(after);
         }
-        match self.fate(now + wait, bytes, rng) {
-            Fate::Deliver { after, again } => {
-                Fate::Deliver { after: wait + after, again: again.map(|it| wait + it) }
-            }
-            dropped => dropped,
-        }
+        self.fate(now + wait, bytes, rng).delayed(wait)
     }
 
     /// Decides about a packet of `bytes` handed to the link at `now`, counted from the start of the

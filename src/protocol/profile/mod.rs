@@ -5,6 +5,7 @@
 //! nodes = 6                         # cluster size, if the user names none
 //! edges = [[0, "1-2"], [2, "3-5"]]  # who gossips with whom; without it, everybody
 //! medium = "50 Mbit/s"              # shared by all links
+//! wireless = "downstairs"           # or only by these nodes, behind an access point
 //! port = "1 Gbit/s"                 # what one node sends, over all its links
 //! down = ["primary@1s+2s"]          # who fails in a comparison, when and for how long
 //!
@@ -65,7 +66,7 @@ pub use link::{Cut, DropReason, Fate, Link, LinkState, QUEUE_WAIT_DEFAULT};
 pub(crate) use ports::Ports;
 
 /// The profiles compiled into the program, so that `--profile lan` works anywhere.
-const BUILTIN: [(&str, &str); 9] = [
+const BUILTIN: [(&str, &str); 10] = [
     ("loopback", include_str!("../../../netconfig/loopback.toml")),
     ("lan", include_str!("../../../netconfig/lan.toml")),
     ("wifi", include_str!("../../../netconfig/wifi.toml")),
@@ -75,6 +76,7 @@ const BUILTIN: [(&str, &str); 9] = [
     ("primary", include_str!("../../../netconfig/primary.toml")),
     ("glomers", include_str!("../../../netconfig/glomers.toml")),
     ("narrow", include_str!("../../../netconfig/narrow.toml")),
+    ("office", include_str!("../../../netconfig/office.toml")),
 ];
 
 /// A network: its default link, the links that differ, and when which of them are cut.
@@ -90,6 +92,8 @@ pub struct Profile {
     edges: Vec<Ends>,
     /// The bytes per second that all links share.
     pub(crate) medium: Option<std::num::NonZeroU64>,
+    /// The nodes behind an access point. `None` puts every packet on the medium once.
+    wireless: Option<Nodes>,
     pub(crate) ports: Ports,
     pub(crate) faults: Vec<Fault>,
 }
@@ -269,6 +273,12 @@ impl Profile {
     /// The idle wire that every packet crosses before its own link, if the links share one.
     pub(crate) fn medium(&self) -> Option<LinkState> {
         self.medium.map(|rate| self.wire(rate))
+    }
+
+    /// How often a packet takes the medium. An unknown receiver counts as wired.
+    pub(crate) fn crossings(&self, from: usize, to: Option<usize>) -> usize {
+        let ends = [from].into_iter().chain(to);
+        self.wireless.as_ref().map_or(1, |nodes| ends.filter(|it| nodes.contains(*it)).count())
     }
 
     /// The idle wire that all packets of a node cross before their links, if its rate is limited.

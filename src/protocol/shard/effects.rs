@@ -1,11 +1,9 @@
 //! Passes inputs to strong mode, and carries out the effects that it returns.
 
 use super::Shard;
-use crate::protocol::model::replica_state::ServiceState;
 use crate::protocol::model::time::Time;
 use crate::protocol::strong::event::{Effect, Env, StrongInput};
 use crate::protocol::strong::generation::RecoveryPlan;
-use crate::protocol::strong::voters;
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::write::WritePath;
 
@@ -37,17 +35,6 @@ impl Shard {
             }
             Effect::Resume(step) => self.feed(now, StrongInput::Resume(step), output),
         }
-    }
-
-    /// Asks to become the primary, unless this node already is. Returns whether it asked.
-    pub(in crate::protocol) fn claim_primary(&mut self, now: Time, output: &mut Output) -> bool {
-        self.state.set_now(now);
-        let may_claim =
-            self.service() == ServiceState::Propose && voters::may_claim_primary(self.view());
-        if may_claim {
-            self.feed(now, StrongInput::ClaimPrimary, output);
-        }
-        may_claim
     }
 
     /// Continues as a new generation with the reachable peers, by a plan that was just made.

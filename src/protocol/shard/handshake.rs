@@ -263,6 +263,7 @@ impl Shard {
         else {
             return;
         };
+        self.gossip.note_holder(&self.state, peer, handshake.digest.0.dots());
         if handshake.asks || opened.is_untold {
             self.handshake(now, peer, false, output);
         }

@@ -108,6 +108,18 @@ impl Shard {
         self.gossip.assume_links(&mut self.state, ids, round_trip);
     }
 
+    /// The live peers whose round trip differs from the `current` one, each with that.
+    pub(crate) fn changed_round_trips(
+        &self,
+        current: impl Fn(NodeId) -> Option<std::time::Duration>,
+    ) -> Vec<(NodeId, std::time::Duration)> {
+        let known = |peer| self.gossip.peers().live(peer).map(|it| it.round_trip);
+        self.peers()
+            .filter_map(|peer| Some((peer, current(peer)?)))
+            .filter(|it| known(it.0) != Some(it.1))
+            .collect()
+    }
+
     /// Names the members that are to give up their votes.
     pub(crate) fn set_abstaining(
         &mut self,

@@ -497,6 +497,7 @@ impl Shard {
         {
             self.join(now, None, output);
         }
+        self.review_source(now, output);
         if self.gossip.is_round_due(now) {
             self.resync.fetch(&mut self.state, &mut self.gossip, now, output);
             if let Some(partner) = self.gossip.run_round(&mut self.state, now, output) {

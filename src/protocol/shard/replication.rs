@@ -5,6 +5,7 @@ use crate::protocol::gossip::overlay::Carrier;
 use crate::protocol::gossip::{PeerRound, load_of};
 use crate::protocol::lifecycle::join::Peer;
 use crate::protocol::model::cell::Write;
+use crate::protocol::model::config::Strategy;
 use crate::protocol::model::digest::{Digest, DigestHash};
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::integrity::Duty;
@@ -18,6 +19,7 @@ use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::chunk::Chunk;
 use crate::protocol::wire::event::Distrust;
 use crate::protocol::wire::message::{Interest, RoundId};
+use crate::protocol::wire::notice::Notice;
 
 impl Shard {
     /// Whether to answer a digest with a delta. A voter gets none for writes that it takes from the log: an operation of a
@@ -131,6 +133,23 @@ impl Shard {
                     output,
                 );
             }
+        }
+    }
+
+    /// Continues a slow full sync at a faster peer, if there is one.
+    pub(super) fn review_source(&mut self, now: Time, output: &mut Output) {
+        let Some(peer) = self.gossip.leave_slow_source(&mut self.state, now, output) else {
+            return;
+        };
+        let name = self.roster.label(peer);
+        self.state.notify(Notice::Decision(format!(
+            "the full sync moves to {name}, whose link is faster"
+        )));
+        if self.state.integrity().is_resyncing() {
+            self.resync.choose(&mut self.gossip, now, peer);
+            self.resync.fetch(&mut self.state, &mut self.gossip, now, output);
+        } else {
+            self.gossip.open_round_by(Strategy::Pull, &mut self.state, now, peer, output);
         }
     }
 

@@ -26,6 +26,7 @@ impl Control {
     /// Whether a switch, a bootstrap or a recovery needs polling.
     pub(crate) fn waits(&self, view: View<'_>) -> bool {
         self.voters.is_bootstrapping()
+            || self.voters.primary.is_pending()
             || view.has_lost_only_vote()
             || view.is_recovering()
             || view.standing.has_late_writes

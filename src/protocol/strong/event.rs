@@ -93,7 +93,8 @@ pub(crate) enum StrongInput<'a> {
     RosterRenewed,
     /// A data shard needs this many voters for its copies.
     RequireVoters(usize),
-    ClaimPrimary,
+    /// A data shard's replicas, the preferred primary first. Empty while they move.
+    Prefer(&'a [NodeId]),
 
     /// An operator begins a quorum-loss recovery.
     Recover(&'a RecoveryPlan),

@@ -6,7 +6,7 @@ mod recovery;
 mod slots;
 mod timers;
 
-use super::{Strong, mode, service, voters};
+use super::{Strong, mode, service};
 use crate::protocol::gossip::Gossip;
 use crate::protocol::lifecycle::expiry::Expiry;
 use crate::protocol::lifecycle::roster::Roster;
@@ -122,10 +122,12 @@ impl Turn<'_> {
             }
             In::LinkUp(peer) => {
                 self.requests.terms.link_up(peer);
+                self.control.voters.primary.link_changed();
                 self.log.retime(self.state, self.gossip.peers(), self.standing, self.now);
             }
             In::LinkDown(peer) => {
                 self.log.forget_bound(peer);
+                self.control.voters.primary.link_down(peer);
                 self.with_requests(|requests, cx| requests.lost_peer(cx, peer));
                 self.handle(In::PollSoon);
             }
@@ -161,7 +163,7 @@ impl Turn<'_> {
                 self.state.record_standing(self.standing, self.output);
             }
             In::RequireVoters(count) => self.log.require_voters(self.standing, count),
-            In::ClaimPrimary => self.step(|_, cx| voters::claim_primary(cx)),
+            In::Prefer(replicas) => self.control.voters.primary.prefer(replicas),
 
             In::Recover(plan) => {
                 let lineage = self.step(|it, cx| it.generations.fork(cx, plan));

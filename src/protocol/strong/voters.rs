@@ -6,11 +6,13 @@
 //! - `bootstrap`: bootstrap of the first voter set.
 //! - `replacement`: a new voter set in eventual mode, when most of the old one is gone.
 //! - `voter_set`: adding, replacing and removing voters.
+//! - `primary`: which voter is the primary.
 //! - `voter_recovery`: recovery when the only voter has lost its records.
 //! - `handshake`: the voter set and the ledger in handshakes.
 
 mod bootstrap;
 mod handshake;
+mod primary;
 mod replacement;
 mod seniority;
 mod voter_recovery;
@@ -28,17 +30,18 @@ use voter_recovery::VoterRecovery;
 #[cfg(test)]
 pub(crate) use handshake::votes_alone;
 pub(crate) use handshake::{knows, reach_epoch};
+pub(crate) use primary::CostReport;
 pub(crate) use replacement::{is_growing, is_replaceable, needs_quorum};
 pub(crate) use seniority::{choose_voters, fault_tolerance};
 pub(crate) use voter_recovery::{begin_recovered_log, receive_voter_recovery};
 pub(crate) use voter_set::{
-    claim_primary, has_two_voters, has_vote, is_short_of_voters, links_most_voters,
-    may_claim_primary, voters_missed, votes_of_gone,
+    has_two_voters, has_vote, is_short_of_voters, links_most_voters, voters_missed, votes_of_gone,
 };
 
 /// What one member keeps in memory about the voter set.
 #[derive(Debug, Default)]
 pub(crate) struct Voters {
+    pub(crate) primary: primary::PrimaryChoice,
     bootstrap: Option<Bootstrap>,
     voter_recovery: Option<VoterRecovery>,
     /// The members that a voter recovery was last reported to wait for.

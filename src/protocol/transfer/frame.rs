@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::activity::RequestIds;
 use super::cache::Name;
+use super::padding::Budget;
 use super::stripes::Striping;
 use crate::msgpack;
 use crate::protocol::model::id::ShardId;
@@ -44,6 +45,9 @@ pub(super) enum Frame {
     Ack {
         mark: u64,
         unwanted: Option<Name>,
+        /// All bytes of the peer's parts that have come over this link or from forwarders. Level 28.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        arrived: Option<u64>,
     },
     /// The receiver has all parts of this offer. Lost: the offer expires.
     Done(u64),
@@ -64,6 +68,15 @@ pub(super) enum Frame {
     /// Asks for an `Echo` of this time, in nanoseconds on the sender's clock. Repeated. Level 27.
     Ping(u64),
     Echo(u64),
+    /// The share of the sender's packets that this link loses, when it has changed. Level 28.
+    Loss(f32),
+    /// Asks for `Padding`. Lost: the measured rate is 0. Level 28.
+    WantPadding(Budget),
+    Padding {
+        mark: Option<u64>,
+        is_last: bool,
+        bytes: Bytes,
+    },
 }
 
 /// A message with some of its parts.
@@ -91,6 +104,9 @@ pub(super) struct Piece {
     pub(super) offset: usize,
     pub(super) mark: Option<u64>,
     pub(super) bytes: Bytes,
+    /// If from the part's source: see [`Striping::is_alone`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_alone: bool,
 }
 
 /// Whether a received frame belongs to a transfer.

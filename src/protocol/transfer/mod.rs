@@ -12,15 +12,18 @@
 //! - `cache`: the parts that this node has.
 //! - `sending`, `queue`, `window`: offers, pieces and flow control on one link.
 //! - `receiving`: parked messages, and the parts that they wait for.
-//! - `stripes`, `echo`: on a switch, receivers pass the pieces of a part on to each other. Wire level 27.
+//! - `stripes`, `contest`: receivers pass the pieces of a part on to each other, where that is faster.
+//! - `measuring`, `padding`: the estimates of the links.
 //! - `activity`: the work that requests may be waiting for.
 //! - `view`: what one shard asks about its transfers.
 
 mod activity;
 mod cache;
-mod echo;
+mod contest;
 mod frame;
+mod measuring;
 mod outline;
+mod padding;
 mod queue;
 mod receiving;
 mod sending;
@@ -38,15 +41,18 @@ use bytes::Bytes;
 use smallvec::{SmallVec, smallvec};
 
 use crate::lock::Mutex;
+use crate::protocol::model::estimate::Load;
 use crate::protocol::model::id::{NodeId, ShardId};
 use crate::protocol::model::time::Time;
 use crate::protocol::wire::boundary::Lane;
 use crate::protocol::wire::message::RoundId;
 use activity::Activity;
 use cache::{Cache, Name, Part};
+use contest::Contest;
 use frame::Frame;
 pub(crate) use frame::{Kind, is_frame};
 pub(crate) use outline::{Cutter, LARGE_BYTES, Outline, Subject, VALUE_BYTES_MIN};
+pub(crate) use padding::Budget;
 pub(crate) use receiving::Arrived;
 use receiving::Receiving;
 pub(crate) use sending::Receipt;
@@ -74,7 +80,7 @@ pub(crate) struct Transfers(Arc<Mutex<State>>);
 /// What the transport knows about a link.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LinkFacts {
-    /// Without queues.
+    /// That of the handshake, with which the estimate begins.
     pub(crate) round_trip: Duration,
     pub(crate) level: u8,
     /// Whether it runs from this node's port to the peer's: not through a relay, and not within one machine.
@@ -105,10 +111,14 @@ struct State {
     receiving: Receiving,
     activity: Activity,
     queue: QueueDelay,
+    contest: Contest,
+    load: Load,
+    /// Whether this node's own traffic may have delayed the last readings.
+    is_loaded: bool,
 }
 
 impl Transfers {
-    /// Notes a link or its new round trip.
+    /// Notes a new link.
     pub(crate) fn link_up(&self, peer: NodeId, facts: LinkFacts) {
         self.0.lock().links.entry(peer).or_default().set_link(facts);
     }
@@ -117,6 +127,7 @@ impl Transfers {
     pub(crate) fn link_down(&self, peer: NodeId) {
         let mut state = self.0.lock();
         state.links.remove(&peer);
+        state.links.values_mut().for_each(|it| it.score.annul());
         state.activity.busy.remove(&Some(peer));
         state.receiving.link_down(peer);
     }
@@ -143,12 +154,20 @@ impl Transfers {
         outline: &Outline,
     ) -> Option<(Bytes, Receipt)> {
         let (frame, receipt) = {
-            let State { cache, links, .. } = &mut *self.0.lock();
-            let forwarders = match outline.kind {
-                Kind::Log => stripes::holders(links, cache, to, outline),
-                _ => outline.forwarders.clone(),
+            let State { cache, links, contest, queue, .. } = &mut *self.0.lock();
+            let striping = match &outline.forwarders[..] {
+                _ if outline.kind == Kind::Log => {
+                    (stripes::holders(now, links, cache, to, outline), false)
+                }
+                [] => (Vec::new(), false),
+                forwarders => {
+                    contest.enter(now, links, forwarders);
+                    (forwarders.to_vec(), contest.is_probing())
+                }
             };
-            links.entry(to).or_default().offer(now, to, outline, forwarders, cache)?
+            let link = links.entry(to).or_default();
+            link.set_queue_delay(queue.at(now));
+            link.offer(now, to, outline, striping, cache)?
         };
         Some((frame.encode(), receipt))
     }
@@ -161,7 +180,8 @@ impl Transfers {
         frame: &[u8],
     ) -> Result<Actions, rmp_serde::decode::Error> {
         let (frame, mut actions) = (Frame::decode(frame)?, Actions::default());
-        let State { cache, links, receiving, activity, queue } = &mut *self.0.lock();
+        let State { cache, links, receiving, activity, queue, contest, is_loaded, .. } =
+            &mut *self.0.lock();
         let link = links.entry(from).or_default();
         link.set_queue_delay(queue.at(now));
         let mut unblocked: SmallVec<[NodeId; 1]> = smallvec![from];
@@ -177,8 +197,8 @@ impl Transfers {
                 let waiting =
                     links.iter_mut().filter_map(|(to, it)| it.resume(piece.name).then_some(*to));
                 unblocked.extend(waiting);
-                queue.observe(now, QUEUE_TIME);
-                receiving.piece(now, from, piece, cache, &mut actions);
+                queue.note_piece(now);
+                receiving.piece(now, (from, &links[&from]), piece, cache, &mut actions);
             }
             Frame::Gone(names) => receiving.gone(now, from, &names, &mut actions),
             Frame::Want(parts) => {
@@ -198,15 +218,32 @@ impl Transfers {
             Frame::Forward(name, range) => link.forward(now, name, range),
             Frame::Ping(sent) => actions.say(from, &Frame::Echo(sent)),
             Frame::Echo(sent) => {
-                link.note_echo(now.since(Time::from_nanos(sent)));
-                actions.ping_next(now, links);
+                let sample = now.since(Time::from_nanos(sent));
+                // An echo between two transfers counts, or a camera would hide every change of a link.
+                let is_busy = *is_loaded || queue.was_busy(now, sample);
+                link.estimate.echo(sample, is_busy && !queue.is_gap(Time::from_nanos(sent)));
             }
-            Frame::Ack { mark, unwanted } => {
+            Frame::Loss(loss) => link.estimate.hear_loss(loss),
+            Frame::WantPadding(budget) => link.padding.owe(now, budget),
+            Frame::Padding { mark, is_last, bytes } => {
+                queue.observe(now, QUEUE_TIME);
+                link.padding.receive(now, bytes.len(), is_last);
+                if let Some(mark) = mark {
+                    actions.say(from, &Frame::Ack { mark, unwanted: None, arrived: None });
+                }
+            }
+            Frame::Ack { mark, unwanted, arrived } => {
                 if let Some(delay) = link.acknowledge(now, mark, unwanted) {
                     queue.observe(now, delay);
                 }
+                arrived.into_iter().for_each(|it| contest.report(now, links, from, it));
             }
-            Frame::Done(offer) => actions.wake = link.confirm(offer),
+            Frame::Done(offer) => {
+                actions.wake = link.confirm(offer);
+                if !link.has_stripes() {
+                    contest.finish(now, link);
+                }
+            }
             Frame::Moving(shards) => activity.moved.extend(shards.into_iter().map(|it| (it, now))),
             Frame::Pending(ids) => activity.note_pending(now, &ids),
             Frame::Busy => drop(activity.busy.insert(Some(from), now)),
@@ -214,10 +251,15 @@ impl Transfers {
         }
         for to in unblocked {
             let link = links.entry(to).or_default();
-            while let Some(piece) = link.next_piece(now, cache, receiving) {
+            while let Some(frame) = link.next_padding(now).or_else(|| {
+                link.next_piece(now, cache, receiving, contest.is_probing()).map(Frame::Piece)
+            }) {
                 let lane = Lane::Exchange { round: PIECES, last: false };
-                actions.send.push(Packet { to, lane, bytes: Frame::Piece(piece).encode() });
-                queue.observe(now, QUEUE_TIME);
+                actions.send.push(Packet { to, lane, bytes: frame.encode() });
+                match frame {
+                    Frame::Piece(_) => queue.note_piece(now),
+                    _ => queue.observe(now, QUEUE_TIME),
+                }
             }
         }
         Ok(actions)
@@ -239,7 +281,6 @@ impl Transfers {
         let mut actions = Actions::default();
         receiving.tick(now, &mut actions);
         links.values_mut().for_each(|link| link.tick(now, receiving));
-        actions.ping_next(now, links);
         cache.sweep(now);
         for (peer, link) in links.iter() {
             activity.note_pending(now, &link.moving_requests(now, Kind::Request));
@@ -288,14 +329,6 @@ impl Packet {
 }
 
 impl Actions {
-    /// Pings go one at a time, so that they do not delay each other.
-    fn ping_next(&mut self, now: Time, links: &mut BTreeMap<NodeId, Sending>) {
-        if let Some(peer) = links.iter_mut().find_map(|(peer, it)| it.take_ping().then_some(*peer))
-        {
-            self.say(peer, &Frame::Ping(now.as_nanos()));
-        }
-    }
-
     fn say(&mut self, to: NodeId, frame: &Frame) {
         self.send.push(Packet::control(to, frame));
     }

@@ -44,6 +44,8 @@ pub(super) struct Receiving {
     fetches: BTreeMap<Name, Fetch>,
     /// When each peer last sent a piece.
     heard: BTreeMap<NodeId, Time>,
+    /// The bytes that have come of each source's parts.
+    arrived: BTreeMap<NodeId, u64>,
 }
 
 #[derive(Debug)]
@@ -84,6 +86,10 @@ impl Arrived {
 }
 
 impl Parked {
+    fn is_delta_of(&self, shard: ShardId) -> bool {
+        (self.offer.shard, self.offer.kind) == (shard, Kind::Delta)
+    }
+
     fn add(&mut self, now: Time, part: &Arc<Part>, cache: &mut Cache) {
         let cached = cache.keep(now, part, self.lifetime);
         cached.share_with(self.from);
@@ -152,7 +158,7 @@ impl Receiving {
         actions: &mut Actions,
     ) {
         if let Some(mark) = offer.mark {
-            actions.say(from, &Frame::Ack { mark, unwanted: None });
+            actions.say(from, &Frame::Ack { mark, unwanted: None, arrived: None });
         }
         let length = offer.segments.iter().map(Segment::bytes).fold(0, usize::saturating_add);
         if length > MESSAGE_BYTES_MAX {
@@ -273,26 +279,39 @@ impl Receiving {
     pub(super) fn piece(
         &mut self,
         now: Time,
-        from: NodeId,
+        (from, link): (NodeId, &Sending),
         piece: Piece,
         cache: &mut Cache,
         actions: &mut Actions,
     ) {
-        let Piece { name, offset, mark, bytes } = piece;
-        let fetch = self.fetches.get_mut(&name);
+        let Piece { name, offset, mark, bytes, is_alone } = piece;
+        let mut fetch = self.fetches.get_mut(&name);
+        let is_wanted = fetch.as_ref().is_some_and(|it| {
+            it.source == from || it.assembly.open().any(|it| it.forwarder == Some(from))
+        });
+        let added = fetch.as_mut().map_or(0, |it| it.assembly.add(now, offset, &bytes));
+        if let Some(fetch) = &fetch {
+            *self.arrived.entry(fetch.source).or_default() += added as u64;
+        }
         self.heard.insert(from, now);
         if let Some(mark) = mark {
-            let is_wanted = |it: &Fetch| {
-                it.source == from || it.assembly.open().any(|it| it.forwarder == Some(from))
-            };
-            let unwanted = (!fetch.as_deref().is_some_and(is_wanted)).then_some(name);
-            actions.say(from, &Frame::Ack { mark, unwanted });
+            let arrived = self.arrived.get(&from).copied().filter(|_| link.measures());
+            actions
+                .say(from, &Frame::Ack { mark, unwanted: (!is_wanted).then_some(name), arrived });
         }
-        let Some(fetch) = fetch else { return };
-        if !fetch.assembly.add(now, offset, &bytes) {
-            return;
-        }
+        let Some(fetch) = fetch.filter(|_| added > 0) else { return };
         fetch.asked = now;
+        if let Some(offer) = fetch.striped_offer(&self.parked).filter(|_| fetch.source == from) {
+            for (forwarder, rest) in fetch.assembly.set_alone(now, is_alone) {
+                let cancel = Frame::Forward(name, rest.end..rest.end);
+                let (for_source, for_forwarder) = match is_alone {
+                    true => (Frame::WantRange(offer, name, rest), cancel),
+                    false => (cancel, Frame::Forward(name, rest)),
+                };
+                actions.say(from, &for_source);
+                actions.say(forwarder, &for_forwarder);
+            }
+        }
         let (source, is_striped) = (fetch.source, fetch.assembly.is_striped());
         match fetch.assembly.finish(now).map(|bytes| Part::received(name, bytes)) {
             Some(Some(part)) => self.complete(now, &part, cache, actions),
@@ -325,8 +344,30 @@ impl Receiving {
         self.drop_where(|it| it.from == from && it.offer.id.is_some_and(|id| offers.contains(&id)));
     }
 
+    /// The source of the first part that a shard's delta waits for, the part's size, and its missing bytes.
+    pub(super) fn awaited_delta(&self, shard: ShardId) -> Option<(NodeId, usize, usize)> {
+        let parked = self.parked.values().find(|it| it.is_delta_of(shard))?;
+        let (name, fetch) = self.fetches.get_key_value(parked.missing.last()?)?;
+        Some((fetch.source, name.bytes, fetch.assembly.open().map(|it| it.missing.len()).sum()))
+    }
+
+    /// Drops the parked chunks of a peer's deltas.
+    pub(super) fn drop_deltas(
+        &mut self,
+        now: Time,
+        from: NodeId,
+        shard: ShardId,
+        actions: &mut Actions,
+    ) {
+        let is_dropped = |it: &Parked| it.from == from && it.is_delta_of(shard);
+        self.parked.values().filter(|it| is_dropped(it)).for_each(|it| it.confirm(actions));
+        self.drop_where(is_dropped);
+        self.tick(now, actions);
+    }
+
     pub(super) fn link_down(&mut self, peer: NodeId) {
         self.heard.remove(&peer);
+        self.arrived.remove(&peer);
         self.drop_where(|it| it.from == peer);
     }
 

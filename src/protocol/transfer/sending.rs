@@ -1,7 +1,8 @@
 //! The sending side of one link: open offers, and the parts that the peer has asked for.
 //!
 //! A push whose cells have all been overwritten is withdrawn, and a gossip round brings its dots. One that has begun to
-//! travel is finished, or a key that is overwritten faster than the link carries it would never arrive.
+//! travel is finished, or a key that is overwritten faster than the link carries it would never arrive. A striped push has
+//! begun for all receivers that keep up as soon as it has for one, so they skip the same versions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -13,16 +14,18 @@ use bytes::Bytes;
 
 use super::activity::RequestIds;
 use super::cache::{Cache, Name, Part, lifetime};
-use super::echo::{DISTANT_ROUND_TRIP, Echoes};
+use super::contest::Score;
 use super::frame::{Frame, Kind, Offer, Piece, Segment};
 use super::outline::{LARGE_BYTES, Outline, Subject};
+use super::padding::Padding;
 use super::queue::{Queue, Queued};
 use super::receiving::Receiving;
 use super::stripes::{STRIPED_BYTES_MIN, Striping};
-use super::window::{QUEUE_TIME, Window};
+use super::window::Window;
 use super::{LinkFacts, STALL};
+use crate::protocol::model::estimate::Estimate;
 use crate::protocol::model::id::{NodeId, ShardId};
-use crate::protocol::model::level::{LEVEL_0_7, LEVEL_0_8};
+use crate::protocol::model::level::{LEVEL_0_7, LEVEL_0_8, LEVEL_0_9};
 use crate::protocol::model::share::Share;
 use crate::protocol::model::stamp::Dot;
 use crate::protocol::model::time::Time;
@@ -49,6 +52,12 @@ const OFFER_TIME: Duration = Duration::from_secs(30);
 const PIECE_DIVISOR: usize = 32;
 const SHORT_PIECE_BYTES: usize = 16 << 10;
 
+/// What stripes cost besides their round trips.
+const QUICK_TIME: Duration = Duration::from_millis(4);
+
+/// A receiver keeps up while it is fetching fewer striped pushes than this.
+const BEGUN_PUSHES_MAX: usize = 3;
+
 /// Says whether a peer has all parts of a staged entry.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Receipt(Arc<AtomicBool>);
@@ -58,7 +67,13 @@ pub(super) struct Sending {
     /// The link's wire level.
     level: u8,
     is_direct: bool,
-    echoes: Echoes,
+    pub(super) estimate: Estimate,
+    pub(super) score: Score,
+    pub(super) padding: Padding,
+    /// The open offers whose receivers were named as each other's forwarders.
+    striped: BTreeSet<u64>,
+    /// A striped offer that left an idle node, and when. The first request for it is an echo.
+    timed: Option<(u64, Time)>,
     window: Window,
     queue_delay: Duration,
     offers: BTreeMap<u64, Open>,
@@ -106,9 +121,8 @@ impl Receipt {
 
 impl Sending {
     pub(super) fn set_link(&mut self, LinkFacts { round_trip, level, is_direct }: LinkFacts) {
-        (self.window.round_trip, self.level) = (round_trip, level);
-        self.is_direct = is_direct;
-        self.echoes.observe(round_trip);
+        (self.level, self.is_direct) = (level, is_direct);
+        self.estimate.begin(round_trip);
     }
 
     pub(super) fn knows_stripes(&self) -> bool {
@@ -119,26 +133,27 @@ impl Sending {
         self.knows_stripes() && self.is_direct
     }
 
-    pub(super) fn is_near(&self) -> bool {
-        self.allows_stripes() && self.window.round_trip < DISTANT_ROUND_TRIP
+    /// Whether the peer reports arrivals and loss, and sends padding.
+    pub(super) fn measures(&self) -> bool {
+        self.level >= LEVEL_0_9
     }
 
-    /// Whether the peer seems to have a port of its own, so that its help gains time.
-    pub(super) fn suits_stripes(&self) -> bool {
-        self.is_near() && self.echoes.was_quick()
+    /// Whether stripes may gain time for the peer, and the contest would tell if not.
+    pub(super) fn suits_stripes(&self, now: Time) -> bool {
+        self.measures() && self.is_direct && !self.score.has_lost(now)
     }
 
-    pub(super) fn take_ping(&mut self) -> bool {
-        self.allows_stripes() && self.echoes.take_turn()
+    pub(super) fn has_stripes(&self) -> bool {
+        !self.striped.is_empty()
     }
 
-    pub(super) fn note_echo(&mut self, round_trip: Duration) {
-        self.echoes.observe(round_trip);
+    fn round_trip(&self) -> Duration {
+        self.estimate.round_trip().unwrap_or_default()
     }
 
     /// Whether a whole copy takes so little time that stripes would only add round trips.
     pub(super) fn is_quick_with(&self, bytes: usize) -> bool {
-        bytes <= self.window.bytes_in(QUEUE_TIME / 2)
+        bytes <= self.window.bytes_in(QUICK_TIME + 4 * self.round_trip())
     }
 
     /// Whether the peer knows the frames `Pending`, `Busy` and `Withdrawn`.
@@ -152,7 +167,7 @@ impl Sending {
 
     /// The silence after which a transfer on this link has stalled.
     pub(super) fn stall(&self) -> Duration {
-        STALL + 4 * (self.window.round_trip + self.queue_delay)
+        STALL + 4 * (self.round_trip() + self.queue_delay)
     }
 
     #[cfg(any(test, feature = "cli"))]
@@ -173,7 +188,7 @@ impl Sending {
         now: Time,
         to: NodeId,
         outline: &Outline,
-        forwarders: Vec<NodeId>,
+        (forwarders, is_alone): (Vec<NodeId>, bool),
         cache: &mut Cache,
     ) -> Option<(Frame, Receipt)> {
         let Outline { shard, kind, .. } = *outline;
@@ -216,6 +231,9 @@ impl Sending {
         }
         segments.push(Segment::Inline(outline.tail.clone()));
         let receipt = Receipt::default();
+        let is_contested = own.is_some()
+            && kind != Kind::Log
+            && new.iter().any(|it| it.bytes >= STRIPED_BYTES_MIN);
         let id =
             (is_stage || !new.is_empty() || outline.bytes - carried > LARGE_BYTES).then(|| {
                 self.last_id += 1;
@@ -225,10 +243,15 @@ impl Sending {
                 self.offers.insert(self.last_id, open);
                 self.last_id
             });
+        if let Some(id) = id.filter(|_| is_contested) {
+            self.timed =
+                (self.striped.is_empty() && self.queue_delay.is_zero()).then_some((id, now));
+            self.striped.insert(id);
+        }
         let mark = self.window.send(now, carried, self.window.bytes() / 2);
         let offer = Offer { id, mark, shard, kind, segments };
         let frame = match own {
-            Some(own) => Frame::Striped(offer, Striping { forwarders, own }),
+            Some(own) => Frame::Striped(offer, Striping { forwarders, own, is_alone }),
             None => Frame::Offer(offer),
         };
         Some((frame, receipt))
@@ -259,6 +282,9 @@ impl Sending {
     ) -> bool {
         let part = cache.get(name).filter(|_| !range.is_empty() && range.end <= name.bytes);
         let Some(part) = part else { return false };
+        if let Some((_, sent)) = self.timed.take_if(|(id, _)| Some(*id) == offer) {
+            self.estimate.echo(now.since(sent), false);
+        }
         self.enqueue(now, (name, range), offer, Some(part));
         true
     }
@@ -297,12 +323,17 @@ impl Sending {
         self.queue.resume(name)
     }
 
+    pub(super) fn next_padding(&mut self, now: Time) -> Option<Frame> {
+        self.padding.next_frame(now, &mut self.window)
+    }
+
     /// The next piece that is here and fits the window.
     pub(super) fn next_piece(
         &mut self,
         now: Time,
         cache: &Cache,
         receiving: &Receiving,
+        is_probing: bool,
     ) -> Option<Piece> {
         while self.window.in_flight() < self.window.bytes() {
             let (key @ (name, end), queued) = self.queue.front()?;
@@ -317,13 +348,21 @@ impl Sending {
                 continue;
             };
             let rest = here.len().min(end - offset);
-            let (length, mark) = if is_stripe {
-                let bytes_max = SHORT_PIECE_BYTES.max(name.bytes / PIECE_DIVISOR);
-                let piece = self.window.stripe_piece(bytes_max)?;
+            let is_contested = is_stripe && self.striped.contains(&queued.rank.0);
+            let has_lost = is_contested && self.score.has_lost(now);
+            let bytes_max = if is_stripe {
+                SHORT_PIECE_BYTES.max(name.bytes / PIECE_DIVISOR)
+            } else {
+                usize::MAX
+            };
+            // Nobody passes on what a loser fetches, so it gets the full window.
+            let (length, mark) = if is_stripe && !has_lost {
+                let piece =
+                    self.window.stripe_piece(self.estimate.latest_round_trip(), bytes_max)?;
                 let length = if rest < piece + piece / 2 { rest } else { piece };
                 (length, Some(self.window.send_stripe(now, length)))
             } else {
-                let piece = self.window.bytes() / 4;
+                let piece = bytes_max.min(self.window.bytes() / 4);
                 (rest.min(piece), self.window.send(now, rest.min(piece), piece))
             };
             let bytes = match &part {
@@ -332,7 +371,8 @@ impl Sending {
             };
             self.untouched.remove(&name);
             self.queue.advance(key, offset + length);
-            return Some(Piece { name, offset, mark, bytes });
+            let is_alone = has_lost || is_contested && is_probing;
+            return Some(Piece { name, offset, mark, bytes, is_alone });
         }
         None
     }
@@ -346,7 +386,7 @@ impl Sending {
     ) -> Option<Duration> {
         self.moved = Some(now);
         unwanted.into_iter().for_each(|name| self.queue.remove_part(name));
-        self.window.acknowledge(now, mark)
+        self.window.acknowledge(now, self.round_trip(), mark)
     }
 
     /// Closes an offer. Returns its shard if that waits for the receipt.
@@ -358,11 +398,25 @@ impl Sending {
 
     fn close(&mut self, id: u64) -> Option<Open> {
         let open = self.offers.remove(&id)?;
+        self.striped.remove(&id);
         self.offered_bytes -= open.new_bytes();
         for name in &open.new {
             self.untouched.remove(name);
         }
         Some(open)
+    }
+
+    /// The parts of the open striped offers that have begun to travel.
+    pub(super) fn begun(&self) -> impl Iterator<Item = Name> {
+        let parts = self.striped.iter().filter_map(|id| self.offers.get(id)).flat_map(|it| &it.new);
+        parts.copied().filter(|it| !self.untouched.contains(it))
+    }
+
+    /// Keeps the striped pushes of parts that other receivers have `begun`, unless this one lags.
+    pub(super) fn join(&mut self, begun: &BTreeSet<Name>) {
+        if self.has_stripes() && self.begun().nth(BEGUN_PUSHES_MAX - 1).is_none() {
+            self.untouched.retain(|it| !begun.contains(it));
+        }
     }
 
     /// Withdraws a shard's pushes of which no cell `is_kept`, and returns their offers. The peer must have asked for their
@@ -425,7 +479,6 @@ impl Sending {
     pub(super) fn tick(&mut self, now: Time, receiving: &Receiving) {
         let recent = std::mem::replace(&mut self.ticked_id, self.last_id);
         self.queue.sweep(recent, |name| receiving.assembly(name).is_some());
-        self.echoes.tick();
         self.window.expire(now, 3 * self.stall());
         if self.moved.is_some_and(|at| now.since(at) >= OFFER_TIME) {
             self.queue = Queue::default();

@@ -36,6 +36,9 @@ pub(super) struct Striping {
     pub(super) forwarders: Vec<NodeId>,
     /// The receiver's place among them.
     pub(super) own: usize,
+    /// Whether it is to fetch all stripes from the source, until a piece says otherwise. Level 28.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_alone: bool,
 }
 
 /// The same without the forwarders that this node cannot fetch from. The default has no stripes.
@@ -43,6 +46,7 @@ pub(super) struct Striping {
 pub(super) struct Routes {
     forwarders: Vec<Option<NodeId>>,
     own: usize,
+    is_alone: bool,
 }
 
 /// A part that is arriving. One that is not striped has a single stripe.
@@ -52,6 +56,7 @@ pub(super) struct Assembly {
     /// Empty until the first piece.
     bytes: Vec<u8>,
     stripes: Vec<Stripe>,
+    is_alone: bool,
 }
 
 /// A range of a part, which arrives from front to back.
@@ -61,11 +66,14 @@ pub(super) struct Stripe {
     pub(super) missing: Range<usize>,
     /// `None` if it comes from the part's source.
     pub(super) forwarder: Option<NodeId>,
+    /// The forwarder that the source has named.
+    planned: Option<NodeId>,
     grown: Time,
 }
 
 /// The receivers that are to exchange a part of `bytes`. Empty if that would gain nothing.
 pub(super) fn forwarders(
+    now: Time,
     links: &BTreeMap<NodeId, Sending>,
     receivers: &[NodeId],
     bytes: usize,
@@ -74,23 +82,25 @@ pub(super) fn forwarders(
         return Vec::new();
     }
     let linked = receivers.iter().filter_map(|peer| links.get_key_value(peer));
-    let able = linked.filter(|(_, link)| link.suits_stripes());
+    let able = linked.filter(|(_, link)| link.suits_stripes(now));
     let gains = able.clone().filter(|(_, link)| !link.is_quick_with(bytes)).count() >= 2;
     able.filter(|_| gains).map(|(peer, _)| *peer).collect()
 }
 
 /// The forwarders for a voter that has missed log entries: itself, and the peers that should still have them cached.
 pub(super) fn holders(
+    now: Time,
     links: &BTreeMap<NodeId, Sending>,
     cache: &Cache,
     to: NodeId,
     outline: &Outline,
 ) -> Vec<NodeId> {
     let large = outline.names().filter(|it| it.bytes >= STRIPED_BYTES_MIN);
-    let suits =
-        |peer: &&NodeId| **peer != to && links.get(peer).is_some_and(Sending::suits_stripes);
-    let holders = BTreeSet::from_iter(large.flat_map(|it| cache.holders(it)).filter(suits));
-    if holders.is_empty() || !links.get(&to).is_some_and(Sending::is_near) {
+    let suits = |peer: &NodeId| links.get(peer).is_some_and(|it| it.suits_stripes(now));
+    let holders = BTreeSet::from_iter(
+        large.flat_map(|it| cache.holders(it)).filter(|it| **it != to && suits(it)),
+    );
+    if holders.is_empty() || !suits(&to) {
         return Vec::new();
     }
     [&to].into_iter().chain(holders).copied().take(STRIPES_MAX).collect()
@@ -98,28 +108,34 @@ pub(super) fn holders(
 
 impl Striping {
     pub(super) fn routes(self, links: &BTreeMap<NodeId, Sending>) -> Routes {
-        let Self { forwarders, own } = self;
+        let Self { forwarders, own, is_alone } = self;
         let usable = |(at, peer)| {
             (at != own && links.get(&peer).is_some_and(Sending::allows_stripes)).then_some(peer)
         };
         let forwarders = forwarders.into_iter().take(STRIPES_MAX).enumerate().map(usable).collect();
-        Routes { forwarders, own }
+        Routes { forwarders, own, is_alone }
     }
 }
 
 impl Assembly {
     /// This node's own stripe comes first, as other receivers wait for it.
-    pub(super) fn new(now: Time, length: usize, Routes { forwarders, own }: &Routes) -> Self {
+    pub(super) fn new(
+        now: Time,
+        length: usize,
+        Routes { forwarders, own, is_alone }: &Routes,
+    ) -> Self {
         let count = if length < STRIPED_BYTES_MIN { 1 } else { forwarders.len().max(1) };
         let edge = |at: usize| length.min(at * length.div_ceil(count));
+        let planned = |at: usize| forwarders.get(at).copied().flatten().filter(|_| count > 1);
         let stripe = |at| Stripe {
             start: edge(at),
             missing: edge(at)..edge(at + 1),
-            forwarder: forwarders.get(at).copied().flatten().filter(|_| count > 1),
+            forwarder: planned(at).filter(|_| !is_alone),
+            planned: planned(at),
             grown: now,
         };
         let stripes = (0..count).map(|at| stripe((at + own % count) % count)).collect();
-        Self { length, bytes: Vec::new(), stripes }
+        Self { length, bytes: Vec::new(), stripes, is_alone: *is_alone }
     }
 
     pub(super) fn is_striped(&self) -> bool {
@@ -136,17 +152,32 @@ impl Assembly {
         self.stripes.iter().filter(|it| !it.missing.is_empty())
     }
 
-    /// Adds the bytes that continue a stripe, whoever has sent them. Returns whether there were any.
-    pub(super) fn add(&mut self, now: Time, offset: usize, bytes: &[u8]) -> bool {
-        let (piece, mut has_grown) = (offset..offset.saturating_add(bytes.len()), false);
+    /// Adds the bytes that continue a stripe, whoever has sent them. Returns their number.
+    pub(super) fn add(&mut self, now: Time, offset: usize, bytes: &[u8]) -> usize {
+        let (piece, mut added) = (offset..offset.saturating_add(bytes.len()), 0);
         self.bytes.resize(self.length, 0);
         for stripe in self.stripes.iter_mut().filter(|it| piece.contains(&it.missing.start)) {
             let (start, end) = (stripe.missing.start, stripe.missing.end.min(piece.end));
             self.bytes[start..end].copy_from_slice(&bytes[start - offset..end - offset]);
             (stripe.missing.start, stripe.grown) = (end, now);
-            has_grown |= start < end;
+            added += end - start;
         }
-        has_grown
+        added
+    }
+
+    /// Moves the open stripes to the source, or to their forwarders. Returns each forwarder, and what is missing.
+    pub(super) fn set_alone(&mut self, now: Time, is_alone: bool) -> Vec<(NodeId, Range<usize>)> {
+        if std::mem::replace(&mut self.is_alone, is_alone) == is_alone {
+            return Vec::new();
+        }
+        let moved = self
+            .stripes
+            .iter_mut()
+            .filter(|it| !it.missing.is_empty() && it.forwarder.is_some() == is_alone);
+        Vec::from_iter(moved.filter_map(|it| {
+            (it.forwarder, it.grown) = (it.planned.filter(|_| !is_alone), now);
+            Some((it.planned?, it.missing.clone()))
+        }))
     }
 
     /// The bytes from `offset` on that have arrived.

@@ -6,6 +6,7 @@ use super::frame::Piece;
 use super::*;
 use crate::msgpack;
 use crate::protocol::command::operation::{End, Expiry, Operation};
+use crate::protocol::model::estimate::Rate;
 use crate::protocol::model::id::Origin;
 use crate::protocol::model::stamp::Dot;
 
@@ -20,6 +21,7 @@ struct Mesh {
     now: Time,
     frames: VecDeque<(usize, usize, Bytes)>,
     bytes: usize,
+    probes: bool,
     arrived: Vec<Vec<u8>>,
 }
 
@@ -40,7 +42,14 @@ impl Mesh {
             self.nodes[other].link_up(NodeId(one as u128), facts(one, other));
         }
         let (writer, receivers) = (&self.nodes[0], Vec::from_iter((1..NODES as u128).map(NodeId)));
-        let forwarders = ShardTransfers::new(writer, SHARD).forwarders(&receivers, message.len());
+        // Stripes win against this rate, and need no probe.
+        for link in writer.0.lock().links.values_mut().filter(|_| !self.probes) {
+            link.estimate.sending = Rate::of(0, TICK, self.now);
+        }
+        // The mesh's one queue is no round trip.
+        writer.0.lock().queue.observe(self.now, QUEUE_TIME);
+        let forwarders =
+            ShardTransfers::new(writer, SHARD).forwarders(self.now, &receivers, message.len());
         let mut cutter = Cutter::new(SHARD, Kind::Push, message);
         cutter.replies(message);
         let outline = writer.outline(cutter.end().unwrap()).striped(&forwarders);
@@ -166,11 +175,12 @@ fn mangle(frame: Bytes, rng: &mut fastrand::Rng) -> Vec<Bytes> {
 
 #[test]
 fn stripes_arrive_intact_although_frames_are_lost_repeated_or_cut_short() {
-    for seed in 0..10 {
-        let (mut mesh, mut rng) = (Mesh::default(), fastrand::Rng::with_seed(seed));
+    for seed in 0..20 {
+        let (mut mesh, mut rng) =
+            (Mesh { probes: seed >= 10, ..Mesh::default() }, fastrand::Rng::with_seed(seed));
         let values = [value(1, rng.usize(100_000..300_000)), value(2, rng.usize(9_000..150_000))];
         let message = message(0, &values);
-        mesh.push(&message, |_, _| link(27));
+        mesh.push(&message, |_, _| link(28));
         mesh.run(|_, frame| mangle(frame, &mut rng));
         assert!(mesh.arrived == vec![message; NODES - 1], "seed {seed}");
     }
@@ -183,7 +193,7 @@ fn old_peers_and_relayed_links_carry_no_stripes() {
     let message = message(0, &[value(1, 900_000)]);
     mesh.push(&message, |one, other| LinkFacts {
         is_direct: (one, other) != (1, 2),
-        ..link(if other == 4 { 26 } else { 27 })
+        ..link(if other == 4 { 26 } else { 28 })
     });
     mesh.run(|from, frame| {
         match Frame::decode(&frame).unwrap() {
@@ -198,26 +208,9 @@ fn old_peers_and_relayed_links_carry_no_stripes() {
 }
 
 #[test]
-fn only_a_quick_echo_makes_a_quiet_link_carry_stripes() {
-    let (node, peers) = (Transfers::default(), [1, 2, 3].map(NodeId));
-    let quiet = LinkFacts { round_trip: Duration::from_millis(6), ..link(27) };
-    peers.iter().for_each(|it| node.link_up(*it, quiet));
-    let forwarders = || ShardTransfers::new(&node, SHARD).forwarders(&peers, 1_000_000);
-    assert_eq!(forwarders(), []);
-    let (mut now, mut pings) = (at(1), node.tick(at(1)));
-    while let Some(Packet { to, bytes, .. }) = pings.pop() {
-        let echo = Transfers::default().receive(at(9), NodeId(0), &bytes).unwrap().send;
-        now = now + Duration::from_millis(if to == peers[1] { 5 } else { 1 });
-        pings = node.receive(now, to, &echo[0].bytes).unwrap().send;
-    }
-    assert_eq!(forwarders(), [peers[0], peers[2]]);
-    assert_eq!((0..1_000).flat_map(|_| node.tick(now)).count(), 13);
-}
-
-#[test]
 fn a_part_that_a_forwarder_damages_comes_from_its_source() {
     let (mut mesh, message) = (Mesh::default(), message(0, &[value(1, 200_000)]));
-    mesh.push(&message, |_, _| link(27));
+    mesh.push(&message, |_, _| link(28));
     mesh.run(|from, frame| match Frame::decode(&frame).unwrap() {
         Frame::Piece(piece) if from == 1 => {
             vec![Frame::Piece(Piece { bytes: value(2, piece.bytes.len()), ..piece }).encode()]
@@ -228,13 +221,13 @@ fn a_part_that_a_forwarder_damages_comes_from_its_source() {
 }
 
 #[test]
-fn only_a_near_voter_fetches_missed_entries_from_the_other_holders() {
+fn only_a_directly_linked_voter_fetches_missed_entries_from_the_other_holders() {
     let (node, message) = (Transfers::default(), message(0, &[value(1, 200_000)]));
     let mut cutter = Cutter::new(SHARD, Kind::Log, &message);
     cutter.replies(&message);
     let outline = node.outline(cutter.end().unwrap());
-    let is_striped = [(1, 0), (2, 80), (3, 6)].map(|(peer, ms)| {
-        node.link_up(NodeId(peer), LinkFacts { round_trip: Duration::from_millis(ms), ..link(27) });
+    let is_striped = [(1, true), (2, false), (3, true)].map(|(peer, is_direct)| {
+        node.link_up(NodeId(peer), LinkFacts { is_direct, ..link(28) });
         let (frame, _) = node.offer(at(1), NodeId(peer), &outline).unwrap();
         matches!(Frame::decode(&frame), Ok(Frame::Striped(..)))
     });
@@ -247,7 +240,7 @@ fn an_entry_is_on_its_way_only_while_its_own_parts_move() {
     let mut shard = ShardTransfers::new(&node, SHARD);
     let [own, other] = [1, 2].map(|seed| {
         let operation = Operation::set("key", &value(seed, 200_000)[..], Expiry::None).encode();
-        shard.outline(&message(0, &[operation.into()]), &[]).unwrap()
+        shard.outline(Time::START, &message(0, &[operation.into()]), &[]).unwrap()
     });
     shard.stage(at(1), peer, &own).unwrap();
     let want = Transfers::default().receive(at(1), NodeId(0), &shard.take_packets()[0].bytes);
@@ -260,7 +253,7 @@ fn an_entry_is_on_its_way_only_while_its_own_parts_move() {
 #[test]
 fn nothing_stays_of_stripes_whose_writer_dies_halfway() {
     let (mut mesh, mut sent) = (Mesh::default(), 0);
-    mesh.push(&message(0, &[value(1, 400_000)]), |_, _| link(27));
+    mesh.push(&message(0, &[value(1, 400_000)]), |_, _| link(28));
     let nodes = mesh.nodes.clone();
     mesh.run(|from, frame| {
         sent += if from == 0 { frame.len() } else { 0 };
@@ -295,8 +288,9 @@ fn a_value_is_the_same_part_in_every_command() {
     ];
     for operation in operations {
         let entry = message(0, &[operation.encode().into()]);
-        let outline =
-            ShardTransfers::new(&Transfers::default(), SHARD).outline(&entry, &[]).unwrap();
+        let outline = ShardTransfers::new(&Transfers::default(), SHARD)
+            .outline(Time::START, &entry, &[])
+            .unwrap();
         assert!(outline.parts.iter().map(|(_, part)| &part.bytes).eq([&value]));
     }
 }
@@ -373,8 +367,13 @@ fn a_lost_request_is_repeated_while_its_source_sends_other_parts() {
     mesh.offer(1, &message(0, &[value(1, 200_000)]));
     let node = &mesh.nodes[0];
     let lost = node.receive(mesh.now, NodeId(1), &mesh.frames[0].2).unwrap().send;
-    let other =
-        Frame::Piece(Piece { name: Name::probe(b"xy"), offset: 0, mark: None, bytes: "x".into() });
+    let other = Frame::Piece(Piece {
+        is_alone: false,
+        name: Name::probe(b"xy"),
+        offset: 0,
+        mark: None,
+        bytes: "x".into(),
+    });
     let mut repeated = (1..10).map(|ticks| mesh.now + ticks * TICK).flat_map(|now| {
         node.receive(now, NodeId(1), &other.encode()).unwrap();
         node.tick(now)

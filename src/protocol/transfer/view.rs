@@ -1,6 +1,6 @@
 //! One shard's view of its node's transfers. Without any, as in a program that drives a `Shard` itself, nothing moves.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -8,7 +8,9 @@ use bytes::Bytes;
 use super::activity::{GRACE, RequestIds};
 use super::frame::Frame;
 use super::window::BYTES_FIRST;
-use super::{Cutter, Kind, Outline, Packet, Receipt, State, Transfers, WAIT_MAX, stripes};
+use super::{
+    Actions, Budget, Cutter, Kind, Outline, Packet, Receipt, State, Transfers, WAIT_MAX, stripes,
+};
 use crate::protocol::model::id::{NodeId, ShardId};
 use crate::protocol::model::stamp::Dot;
 use crate::protocol::model::time::Time;
@@ -94,7 +96,10 @@ impl ShardTransfers {
     pub(crate) fn withdraw_pushes(&mut self, is_kept: impl Fn(Dot) -> bool) -> bool {
         let Some((transfers, shard)) = &self.node else { return false };
         let mut waits = false;
-        for (peer, link) in transfers.0.lock().links.iter_mut().filter(|it| it.1.has_reports()) {
+        let links = &mut transfers.0.lock().links;
+        let begun = BTreeSet::from_iter(links.values().flat_map(|it| it.begun()));
+        for (peer, link) in links.iter_mut().filter(|it| it.1.has_reports()) {
+            link.join(&begun);
             let offers = link.withdraw(*shard, &is_kept);
             if !offers.is_empty() {
                 self.outbox.push(Packet::control(*peer, &Frame::Withdrawn(offers)));
@@ -149,18 +154,18 @@ impl ShardTransfers {
     }
 
     /// Those of the `receivers` that should exchange a value of `bytes` among themselves, if any.
-    pub(crate) fn forwarders(&self, receivers: &[NodeId], bytes: usize) -> Vec<NodeId> {
-        self.ask(|state, _| stripes::forwarders(&state.links, receivers, bytes))
+    pub(crate) fn forwarders(&self, now: Time, receivers: &[NodeId], bytes: usize) -> Vec<NodeId> {
+        self.ask(|state, _| stripes::forwarders(now, &state.links, receivers, bytes))
     }
 
     /// Prepares a log entry for [`Self::stage`].
-    pub(crate) fn outline(&self, entry: &Bytes, voters: &[NodeId]) -> Option<Outline> {
+    pub(crate) fn outline(&self, now: Time, entry: &Bytes, voters: &[NodeId]) -> Option<Outline> {
         let (transfers, shard) = self.node.as_ref()?;
         let mut cutter = Cutter::new(*shard, Kind::Stage, entry);
         cutter.entry(entry);
         let outline = transfers.outline(cutter.end()?);
         let largest = outline.names().map(|it| it.bytes).max()?;
-        Some(outline.striped(&self.forwarders(voters, largest)))
+        Some(outline.striped(&self.forwarders(now, voters, largest)))
     }
 
     /// Sends an entry to a peer's memory.
@@ -168,6 +173,47 @@ impl ShardTransfers {
         let (bytes, receipt) = self.node.as_ref()?.0.offer(now, to, outline)?;
         self.outbox.push(Packet { to, lane: Lane::Vote, bytes });
         Some(receipt)
+    }
+
+    pub(crate) fn round_trip(&self, peer: NodeId) -> Option<Duration> {
+        self.node.as_ref()?.0.round_trip(peer)
+    }
+
+    /// Has the round trip to a peer measured by echoes if it may be too low or, with `too_high`, too high.
+    pub(crate) fn refine(&self, peer: NodeId, too_high: bool) {
+        if let Some((transfers, _)) = &self.node
+            && let Some(link) = transfers.0.lock().links.get_mut(&peer)
+        {
+            link.estimate.refine(too_high);
+        }
+    }
+
+    /// The bytes per second that are arriving from a peer, for any shard.
+    pub(crate) fn incoming(&self, peer: NodeId) -> f32 {
+        self.ask(|state, _| state.links.get(&peer).map_or(0.0, |it| it.estimate.incoming()))
+    }
+
+    /// The rate from a peer. If it is unknown, this measures it, unless the node is measuring another link.
+    pub(crate) fn measure(&mut self, now: Time, peer: NodeId, budget: Budget) -> Option<f32> {
+        let (transfers, _) = self.node.as_ref()?;
+        let (is_busy, rate) = (transfers.awaits_padding(now), transfers.rate_from(now, peer));
+        if rate.is_none() && !is_busy {
+            self.outbox.extend(transfers.ask_padding(now, peer, budget));
+        }
+        rate
+    }
+
+    /// The source of the first part that a delta waits for, the part's size, and its missing bytes.
+    pub(crate) fn awaited_delta(&self) -> Option<(NodeId, usize, usize)> {
+        self.ask(|state, shard| state.receiving.awaited_delta(shard))
+    }
+
+    /// Stops fetching the parts of a peer's deltas.
+    pub(crate) fn drop_deltas(&mut self, now: Time, peer: NodeId) {
+        let Some((transfers, shard)) = &self.node else { return };
+        let mut actions = Actions::default();
+        transfers.0.lock().receiving.drop_deltas(now, peer, *shard, &mut actions);
+        self.outbox.extend(actions.send);
     }
 
     pub(crate) fn take_packets(&mut self) -> Vec<Packet> {

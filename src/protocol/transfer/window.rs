@@ -37,14 +37,31 @@ const DELAY_MAX: Duration = Duration::from_secs(1);
 pub(super) struct QueueDelay {
     delay: Duration,
     until: Time,
+    last_piece: Option<Time>,
 }
 
 impl QueueDelay {
     pub(super) fn observe(&mut self, now: Time, delay: Duration) {
         let delay = delay.clamp(2 * QUEUE_TIME, DELAY_MAX);
         if delay >= self.at(now) {
-            *self = Self { delay, until: now + 5 * delay };
+            (self.delay, self.until) = (delay, now + 5 * delay);
         }
+    }
+
+    pub(super) fn note_piece(&mut self, now: Time) {
+        self.observe(now, QUEUE_TIME);
+        self.last_piece = Some(now);
+    }
+
+    /// Whether a transfer had just ended at this time, and left the queues.
+    pub(super) fn is_gap(&self, time: Time) -> bool {
+        self.last_piece
+            .is_some_and(|it| (it + 2 * self.delay..it + 2 * super::TICK).contains(&time))
+    }
+
+    /// Whether pieces have moved within this time.
+    pub(super) fn was_busy(&self, now: Time, time: Duration) -> bool {
+        !self.delay.is_zero() && now < self.until + time
     }
 
     pub(super) fn at(&self, now: Time) -> Duration {
@@ -55,8 +72,6 @@ impl QueueDelay {
 /// Flow control for one link.
 #[derive(Debug)]
 pub(super) struct Window {
-    /// Without queues.
-    pub(super) round_trip: Duration,
     bytes: usize,
     /// The acknowledgements that were requested, oldest first.
     marks: VecDeque<Mark>,
@@ -83,7 +98,6 @@ struct Mark {
 impl Default for Window {
     fn default() -> Self {
         Self {
-            round_trip: Duration::ZERO,
             bytes: BYTES_FIRST,
             marks: VecDeque::new(),
             marked_bytes: 0,
@@ -108,11 +122,20 @@ impl Window {
         (time.as_secs_f32() / self.pace) as usize
     }
 
-    /// The size of the next piece of a stripe, up to `bytes_max`. `None` while two are in flight.
-    pub(super) fn stripe_piece(&self, bytes_max: usize) -> Option<usize> {
-        let piece = self.bytes_in(PIECE_TIME).saturating_add(PIECE_SHARE_BYTES).min(bytes_max);
+    /// The size of the next piece of a stripe, up to `bytes_max`. `None` while two are in flight, besides the share
+    /// of the window that only covers the distance.
+    pub(super) fn stripe_piece(&self, round_trip: Duration, bytes_max: usize) -> Option<usize> {
+        // The window's floor would fill the queues if many near links each had a linear share of it.
+        let share = round_trip.div_duration_f32(QUEUE_TIME).min(1.0);
+        let travelling =
+            ((self.bytes as f32 * share * share) as usize).max(self.bytes_in(round_trip));
+        let piece = self
+            .bytes_in(PIECE_TIME)
+            .saturating_add(PIECE_SHARE_BYTES)
+            .max(travelling / 4)
+            .min(bytes_max);
         let in_flight: usize = self.marks.iter().filter(|it| it.is_stripe).map(|it| it.bytes).sum();
-        (in_flight < piece + piece / 2).then_some(piece)
+        (in_flight < travelling.saturating_add(piece + piece / 2)).then_some(piece)
     }
 
     /// Counts a piece of a stripe, and returns its mark.
@@ -148,11 +171,16 @@ impl Window {
     }
 
     /// Returns how long the bytes were queued, if that exceeds the aim.
-    pub(super) fn acknowledge(&mut self, now: Time, id: u64) -> Option<Duration> {
+    pub(super) fn acknowledge(
+        &mut self,
+        now: Time,
+        round_trip: Duration,
+        id: u64,
+    ) -> Option<Duration> {
         let at = self.marks.iter().position(|mark| mark.id == id)?;
         let mark = self.marks.remove(at)?;
         self.marked_bytes -= mark.bytes;
-        let (took, goal) = (now.since(mark.sent), self.round_trip * 3 / 2 + QUEUE_TIME);
+        let (took, goal) = (now.since(mark.sent), round_trip * 3 / 2 + QUEUE_TIME);
         let fitting =
             (mark.behind as f32 * goal.div_duration_f32(took).min(2.0)) as usize + SHARE_BYTES;
         let bytes =
@@ -161,7 +189,7 @@ impl Window {
         if mark.is_sample {
             self.pace = (3.0 * self.pace + took.as_secs_f32() / mark.behind as f32) / 4.0;
         }
-        (took > goal).then(|| took - self.round_trip)
+        (took > goal).then(|| took - round_trip)
     }
 
     /// Gives up the acknowledgements that are older than `age`.

@@ -7,6 +7,8 @@
 pub(crate) enum Notice {
     /// Normal operation.
     Info(String),
+    /// Explains a change of speed, so it is also shown where routine events are not.
+    Decision(String),
     /// The operator may have to act.
     Warning(String),
     /// The node cannot continue without the operator.

@@ -190,7 +190,9 @@ impl Members {
             state: MemberState::Up,
             this: false,
             since_seconds: Some(peer.since.elapsed().as_secs_f64()),
-            round_trip_ms: Some(peer.round_trip.as_secs_f64() * 1e3),
+            round_trip_ms: Some(
+                self.home.host.round_trip(peer.id).unwrap_or(peer.round_trip).as_secs_f64() * 1e3,
+            ),
         });
         let mut members: Vec<MemberStatus> = peers.collect();
         let now = self.home.host.now();

@@ -78,7 +78,7 @@ pub struct PeerStatus {
     pub name: String,
     /// Its address.
     pub address: String,
-    /// The measured round trip, in milliseconds.
+    /// The recent round trip without queues, in milliseconds.
     pub round_trip_ms: f64,
     /// Whether it answers.
     pub state: PeerState,
@@ -317,7 +317,7 @@ fn without_data(admin: &Admin) -> Status {
             node: peer.id.to_string(),
             name: peer.name,
             address: peer.address.to_string(),
-            round_trip_ms: peer.round_trip.as_secs_f64() * 1e3,
+            round_trip_ms: host.round_trip(peer.id).unwrap_or(peer.round_trip).as_secs_f64() * 1e3,
             state,
             state_seconds,
             filling: false,

@@ -83,6 +83,7 @@ impl Cluster {
     pub(crate) async fn snapshot(&self, peer: NodeId) -> Option<Snapshot> {
         match self.call(peer, Command::Snapshot).await {
             Ok(Done::Snapshot(snapshot)) => Some(*snapshot),
+            Ok(Done::MeasuredSnapshot(snapshot, links)) => Some(Snapshot { links, ..*snapshot }),
             _ => None,
         }
     }

@@ -103,7 +103,11 @@ impl Host {
 
     /// The round trip of the link to `peer`, if there is one; zero for this node.
     pub(crate) fn round_trip(&self, peer: NodeId) -> Option<Duration> {
-        if peer == self.id { Some(Duration::ZERO) } else { self.net.get()?.round_trip(peer) }
+        if peer == self.id {
+            return Some(Duration::ZERO);
+        }
+        let announced = self.net.get()?.announced_delay(peer)?;
+        Some(announced.max(self.transfers.round_trip(peer)?))
     }
 
     /// Runs as its own task, so that it is never cancelled before it removes its waiter.

@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 use std::sync::Weak;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use futures_lite::future;
@@ -97,13 +97,17 @@ impl Detector {
         self.take(&mut self.slot.lock(), net, now, MembershipInput::Datagram { from, bytes });
     }
 
-    /// Its time has come. `epoch` is when the node's clock showed zero.
-    fn wake(&self, net: &Net, now: Time, epoch: Instant) {
+    /// Runs the timers that are due.
+    fn wake(&self, host: &Host, net: &Net) {
+        let (now, epoch) = (host.now(), host.epoch);
         if net.is_offline() {
             // As for a stopped process, the silence is its own: it accuses nobody.
             return self.wake_at.store((now + OFFLINE_INTERVAL).as_nanos(), Ordering::SeqCst);
         }
-        let (heard, round_trips) = (net.heard(), net.slow_round_trips());
+        let heard = net.heard();
+        let round_trips = Vec::from_iter(
+            heard.iter().filter_map(|(peer, _)| Some((*peer, host.round_trip(*peer)?))),
+        );
         let mut slot = self.slot.lock();
         let heard = heard.into_iter().map(|(from, at)| {
             let at = at.saturating_duration_since(epoch).as_nanos();
@@ -169,7 +173,7 @@ pub(crate) async fn keep_time(host: Weak<Host>) {
         let Some(net) = host.net.get().filter(|_| !host.is_closed()) else { return };
         let wake_at = detector.wake_at.load(Ordering::SeqCst);
         if wake_at <= host.now().as_nanos() {
-            detector.wake(net, host.now(), host.epoch);
+            detector.wake(&host, net);
             drop(host);
             future::yield_now().await;
             continue;

@@ -19,9 +19,6 @@ use crate::protocol::transfer::{Cutter, LinkFacts, Packet};
 /// Longer messages are not copied out of the buffer that they were encoded in.
 const SCRATCH_BYTES_MAX: usize = 64 << 10;
 
-/// A slower link is not on a switch, even with delayed acknowledgements, so it needs no echoes to find out.
-const LAN_ROUND_TRIP_MAX: Duration = Duration::from_millis(50);
-
 /// A longer routed message gets a stream of its own, so that votes do not wait behind it.
 const URGENT_BYTES_MAX: usize = 1 << 20;
 
@@ -39,10 +36,10 @@ impl Host {
         );
     }
 
-    /// Tells the transfers of a new link, or of its present round trip.
+    /// Tells the transfers of a new link.
     pub(in crate::server) fn note_link(&self, net: &Net, peer: NodeId, round_trip: Duration) {
         let level = net.level(peer).unwrap_or_default();
-        let is_direct = net.joins_ports(peer) && round_trip < LAN_ROUND_TRIP_MAX;
+        let is_direct = net.joins_ports(peer);
         self.transfers.link_up(peer, LinkFacts { round_trip, level, is_direct });
     }
 

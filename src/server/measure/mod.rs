@@ -20,7 +20,7 @@ use super::rpc::member::{
 };
 use crate::net::LinkFault;
 use crate::protocol::id::ShardId;
-use crate::protocol::model::level::LEVEL_0_6;
+use crate::protocol::model::level::{LEVEL_0_6, LEVEL_0_9};
 use crate::protocol::operation::Operation;
 
 /// Carries out a command. Those about one shard go to this node's replica of `shard`, or else to its home replica.
@@ -37,6 +37,9 @@ pub(crate) async fn serve(
         faults::set_link(home, peer, fault).map_err(|error| PeerError::Invalid(error.to_string()))
     };
     Ok(match command {
+        Command::Snapshot if home.lock().shard().wire_level() >= LEVEL_0_9 => {
+            Done::MeasuredSnapshot(Box::new(snapshot::of(admin)), admin.host.transfers.qualities())
+        }
         Command::Snapshot => Done::Snapshot(Box::new(snapshot::of(admin))),
         Command::Replicas(_) => Done::Replicas(report::own(&*admin.requests.router)),
         Command::Execute(bytes) => Done::Executed(execute(&admin.requests, &bytes).await?),

@@ -33,6 +33,12 @@ impl Replica {
     pub(super) fn log_notice(&self, notice: Notice) {
         match notice {
             Notice::Info(text) => say!(self, Info, "{text}"),
+            Notice::Decision(text) if self.id == CONTROL => say!(self, Info, "{text}"),
+            Notice::Decision(text) => {
+                let shard =
+                    if self.is_placed { format!("shard {}: ", self.id) } else { String::new() };
+                log::info!(target: "quorumor::server::cluster", "{shard}{text}");
+            }
             Notice::Warning(text) => say!(self, Warn, "{text}"),
             Notice::Error(text) => say!(self, Error, "{text}"),
         }

@@ -1,6 +1,5 @@
 //! The tasks that tell a replica that time has passed. None keeps it alive while it waits.
 
-use std::collections::BTreeMap;
 use std::sync::Weak;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -9,9 +8,8 @@ use async_io::Timer;
 use futures_lite::future;
 
 use super::Replica;
-use crate::net::{Alarm, Net, tick};
+use crate::net::{Alarm, tick};
 use crate::protocol::boundary::Input;
-use crate::protocol::id::NodeId;
 use crate::protocol::model::replica_state::ServiceState;
 use crate::protocol::transfer;
 use crate::server::host::wakeup::NEVER;
@@ -77,7 +75,7 @@ pub(super) async fn keep_transfers(replica: Weak<Replica>) {
         if !replica.is_placed
             && let Some(net) = host.net.get()
         {
-            net.round_trips().into_iter().for_each(|(peer, time)| host.note_link(net, peer, time));
+            host.send_packets(host.transfers.read_links(host.now(), &net.take_readings()));
             host.send_packets(host.transfers.tick(host.now()));
         }
     }
@@ -85,29 +83,14 @@ pub(super) async fn keep_transfers(replica: Weak<Replica>) {
 
 /// Tells the shard how long the links take, which sets how long a hub gathers. Also tends convergence samples.
 pub(super) async fn keep_round_trips(replica: Weak<Replica>) {
-    let mut told = BTreeMap::new();
     loop {
         tick(ROUND_TRIP_INTERVAL).await;
         let Some(replica) = replica.upgrade().filter(|it| !it.host.is_closed()) else { return };
         replica.tend_samples();
-        let links = replica.host.net.get().map(Net::round_trips).unwrap_or_default();
-        told = links
-            .into_iter()
-            .filter(|(peer, time)| told.get(peer) == Some(time) || replica.retime(*peer, *time))
-            .collect();
-    }
-}
-
-impl Replica {
-    /// Tells the shard the latest round trip to a peer, unless its link has gone down meanwhile.
-    /// Returns false if the shard was busy.
-    fn retime(&self, peer: NodeId, round_trip: Duration) -> bool {
-        let Some(mut guard) = self.try_lock() else { return false };
-        if guard.shard().peers().any(|live| live == peer) {
-            guard.change(|shard, now, output| {
-                shard.handle(now, Input::PeerUp(peer, round_trip), output)
-            });
+        let Some(mut guard) = replica.try_lock() else { continue };
+        for (peer, time) in guard.shard().changed_round_trips(|peer| replica.host.round_trip(peer))
+        {
+            guard.change(|shard, now, output| shard.handle(now, Input::PeerUp(peer, time), output));
         }
-        true
     }
 }

@@ -15,6 +15,7 @@ use crate::protocol::cluster::report::NodeReport;
 use crate::protocol::digest::DigestHash;
 use crate::protocol::id::{NodeId, Origin, ShardId};
 use crate::protocol::model::conflict::Record;
+use crate::protocol::model::estimate::Quality;
 use crate::protocol::operation::{Answer, Mode, Operation};
 use crate::protocol::roster::State;
 use crate::protocol::shard::Shard;
@@ -87,6 +88,8 @@ pub(crate) enum Done {
     Arrived(Duration),
     Records(RecordsPage),
     Cleared,
+    /// From wire level 28, in place of `Snapshot`.
+    MeasuredSnapshot(Box<Snapshot>, BTreeMap<NodeId, Quality>),
 }
 
 pub(crate) type CommandResult = Result<Done, PeerError>;
@@ -242,6 +245,9 @@ pub(crate) struct Snapshot {
     /// The data replicas of a partitioned node. Omitted if empty, because older peers refuse the field.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) replicas: BTreeMap<ShardId, ReplicaSnapshot>,
+    /// Travels beside the snapshot: see [`Done::MeasuredSnapshot`].
+    #[serde(skip)]
+    pub(crate) links: BTreeMap<NodeId, Quality>,
 }
 
 /// What the dashboard needs to know about one replica in a partitioned cluster.

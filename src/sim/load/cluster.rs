@@ -258,6 +258,19 @@ impl Cluster {
             routes.filter(|it| !held.contains(it)).map(|it| (it, until)).collect();
     }
 
+    /// Adds a one-way delay to all links of a node, without notice, until [`Cluster::settle`].
+    pub fn set_delay(&mut self, node: usize, delay: Duration) {
+        self.note(format!("the links of node {node} get {delay:?} of extra delay"));
+        self.world.network.set_delay(node, delay);
+    }
+
+    /// Replaces a node by one without data.
+    pub fn wipe(&mut self, node: usize) {
+        self.crash(node);
+        self.meter.offer(self.requests.written().map(|it| it.bytes).sum());
+        self.world.perform(Happening::Act(Act::Wipe(node)));
+    }
+
     /// Kills a node.
     pub fn crash(&mut self, node: usize) {
         self.note(format!("node {node} crashes"));
@@ -347,6 +360,7 @@ impl Cluster {
     /// has ended, and that service is normal. Returns the bytes sent to each node since the last call.
     pub fn settle(&mut self) -> Result<Vec<usize>, Fault> {
         self.clients.clear();
+        (0..self.owed.len()).for_each(|node| self.world.network.set_delay(node, Duration::ZERO));
         self.await_rest()?;
         self.note(format!("at rest after {} bytes", self.meter.sent));
         self.pass(RECOVERY_TIME)?;

@@ -86,7 +86,8 @@ impl Meter {
                 time_at(world.network.described(from, to).bandwidth, bytes),
             );
             self.occupy(world.now(), Wire::Port(from), time_at(self.ports.rate(from), bytes));
-            self.occupy(world.now(), Wire::Medium, time_at(self.medium, bytes));
+            let on_air = bytes * world.network.crossings(from, to);
+            self.occupy(world.now(), Wire::Medium, time_at(self.medium, on_air));
             self.received[to] += bytes;
             self.sent += bytes;
         }

@@ -74,6 +74,8 @@ struct Script {
     bytes: usize,
     has_stream: bool,
     loses_forwarder: bool,
+    /// Whether some node gets another delay for each episode.
+    has_laptops: bool,
 }
 
 impl Scenario {
@@ -105,6 +107,7 @@ impl Scenario {
             bytes: PICTURE_BYTES[rng.usize(..PICTURE_BYTES.len())],
             has_stream: level >= LEVEL_0_7,
             loses_forwarder: seed % 2 == 1,
+            has_laptops: seed % 5 == 4,
             rng,
         };
         let fault = script.run().err();
@@ -131,6 +134,8 @@ impl Script {
     fn run(&mut self) -> Result<(), Fault> {
         self.cluster.form(self.mode)?;
         for _ in 0..EPISODES {
+            let laptop = self.has_laptops.then(|| self.rng.usize(..self.nodes));
+            laptop.into_iter().for_each(|it| self.cluster.set_delay(it, MS * self.rng.u32(2..10)));
             match self.rng.u8(..9) {
                 0 | 1 => self.toggle()?,
                 2 | 3 => self.failover()?,

@@ -172,6 +172,7 @@ impl Scenario {
         setup.is_always_strong = setup.flag == Some(Mode::Strong)
             && !orders.iter().any(|(_, order)| matches!(order, Order::Switch(_)));
         setup.draw_wrong_clock(plan);
+        setup.draw_delays(plan);
         if *starts_unformed {
             // Two seeds on different sides of a cut could each start a cluster.
             setup.seeds = 1;

@@ -86,7 +86,10 @@ impl World {
             self.tally.add("transfer", bytes.len());
             self.send(from, number_of(to), lane, Cargo::Transfer(bytes));
         }
-        if !self.nodes[from].is_ticking && self.host(from).is_some_and(|it| !it.transfers.is_idle())
+        if !self.nodes[from].is_ticking
+            && self
+                .host(from)
+                .is_some_and(|it| self.network.has_readings(from) || !it.transfers.is_idle())
         {
             self.nodes[from].is_ticking = true;
             self.schedule.push(self.now + TICK, Due::Transfers(small(from)));
@@ -95,8 +98,18 @@ impl World {
 
     pub(super) fn tick_transfers(&mut self, node: usize) {
         self.nodes[node].is_ticking = false;
-        let host = self.host(node).filter(|_| !self.is_paused(node));
-        self.send_packets(node, host.map(|it| it.transfers.tick(self.now)).unwrap_or_default());
+        let readings = Vec::from_iter(
+            self.network.take_readings(node).into_iter().map(|(peer, it)| (id_of(peer), it)),
+        );
+        let (state, mut packets) = (&mut self.nodes[node], Vec::new());
+        if let Some(host) = state.host.as_mut().filter(|_| !state.paused) {
+            packets = host.transfers.read_links(self.now, &readings);
+            packets.extend(host.transfers.tick(self.now));
+            if !readings.is_empty() && host.note_round_trips() {
+                self.set_wake(node, Some(self.now));
+            }
+        }
+        self.send_packets(node, packets);
     }
 
     fn send(&mut self, from: usize, to: usize, lane: Lane, cargo: Cargo) -> Sending {

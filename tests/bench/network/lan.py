@@ -1,9 +1,17 @@
 """A LAN of network namespaces. No packet leaves it, and no process outlives the benchmark."""
 
+import collections
+import fcntl
+import multiprocessing
 import os
+import select
 import shutil
+import struct
 import subprocess
 import sys
+import time
+
+TUNSETIFF, IFF_TAP_NO_PI = 0x400454CA, 0x1002
 
 
 def run(line: str, text: str = "") -> None:
@@ -39,6 +47,57 @@ def limit(host: str, sent_mbit: int, received_mbit: int = 10_000) -> None:
     run(f"ip -n {host} link set eth0 gso_max_segs 1")
     for tc, device, mbit in ((f"tc -n {host}", "eth0", sent_mbit), ("tc", host, received_mbit)):
         run(f"{tc} qdisc replace dev {device} root tbf rate {mbit}mbit burst {max(32, mbit)}k latency 50ms")
+
+
+def access_point(hosts: list[str], laptops: list[str], mbit: int = 30) -> None:
+    """Passes all packets from and to the laptops through one queue, and no others."""
+    subprocess.run(["ip", "link", "del", "air"], check=False, capture_output=True)
+    run("ip link add air up type ifb")
+    run(f"tc qdisc add dev air root tbf rate {mbit}mbit burst 32k latency 100ms")
+    for host in hosts:
+        subprocess.run(f"tc qdisc del dev {host} clsact".split(), check=False, capture_output=True)
+    for host in laptops:
+        run(f"tc qdisc add dev {host} clsact")
+        for way in ("ingress", "egress"):
+            run(f"tc filter add dev {host} {way} u32 match u32 0 0 action mirred egress redirect dev air")
+
+
+class Delays:
+    """Holds the frames from and to some hosts between two tap devices. The hosts are not told."""
+
+    def __init__(self, hosts: list[str]) -> None:
+        self.seconds = {host: multiprocessing.RawValue("d") for host in hosts}
+        ways = {}
+        for host in hosts:
+            run(f"ip link add b{host} up type bridge")
+            inner, outer = self.tap(f"i{host}", f"b{host}"), self.tap(f"o{host}", "lan")
+            ways |= {inner: (outer, host), outer: (inner, host)}
+        multiprocessing.get_context("fork").Process(target=self.relay, args=(ways,), daemon=True).start()
+
+    def set(self, milliseconds: dict[str, float]) -> None:
+        """The one-way delay of each host. Others have none."""
+        for host, seconds in self.seconds.items():
+            seconds.value = milliseconds.get(host, 0) / 1000
+            run(f"ip link set {host} master {f'b{host}' if host in milliseconds else 'lan'}")
+        run("ip link set lan type bridge fdb_flush")
+
+    @staticmethod
+    def tap(name: str, bridge: str) -> int:
+        device = os.open("/dev/net/tun", os.O_RDWR)
+        fcntl.ioctl(device, TUNSETIFF, struct.pack("16sH", name.encode(), IFF_TAP_NO_PI))
+        run(f"ip link set {name} up master {bridge}")
+        return device
+
+    def relay(self, ways: dict[int, tuple[int, str]]) -> None:
+        os.nice(-20)
+        held = {device: collections.deque() for device in ways}
+        while True:
+            due = min((frames[0][0] for frames in held.values() if frames), default=time.monotonic() + 1)
+            for device in select.select(ways, [], [], max(0, due - time.monotonic()))[0]:
+                held[device].append((time.monotonic() + self.seconds[ways[device][1]].value, os.read(device, 1 << 16)))
+            for device, frames in held.items():
+                while frames and frames[0][0] <= time.monotonic():
+                    os.write(ways[device][0], frames.popleft()[1])
 
 
 def drop(hosts: list[str], *matches: str) -> None:

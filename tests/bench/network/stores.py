@@ -98,14 +98,17 @@ class Store(ABC):
 
     def start(self, folder: Path) -> None:
         for host in self.hosts:
-            (folder / host).mkdir(parents=True)
-            line = f"ip netns exec {host} {self.command(host)} {self.flags}".split()
-            environment = {"PATH": os.environ["PATH"], "HOME": str(folder / host)}
-            with (folder / host / "output").open("w") as output:
-                self.processes[host] = subprocess.Popen(line, cwd=folder / host, env=environment, stdout=output, stderr=output)
+            self.launch(folder, host)
         until(lambda: self.ended() or self.is_ready())
         for host in self.ended():
             raise RuntimeError(f"{self.name} did not start: {(folder / host / 'output').read_text()}")
+
+    def launch(self, folder: Path, host: str) -> None:
+        (folder / host).mkdir(parents=True)
+        line = f"ip netns exec {host} {self.command(host)} {self.flags}".split()
+        environment = {"PATH": os.environ["PATH"], "HOME": str(folder / host)}
+        with (folder / host / "output").open("w") as output:
+            self.processes[host] = subprocess.Popen(line, cwd=folder / host, env=environment, stdout=output, stderr=output)
 
     def ended(self) -> list[str]:
         return [host for host, process in self.processes.items() if process.poll() is not None]

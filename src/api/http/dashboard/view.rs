@@ -92,6 +92,9 @@ struct LinkView {
     cut: bool,
     latency_ms: f64,
     loss: f64,
+    /// As either end measures them, with or without faults.
+    round_trip_ms: Option<f64>,
+    packet_loss: Option<f32>,
 }
 
 /// A percentile is `None` if it falls on a write that was refused or has not arrived.
@@ -293,7 +296,12 @@ fn links(
         let is_stopped = [first, second].iter().any(|it| it.peer.presence == Presence::Stopped);
         let up = ab.or(ba).is_some() && !fault.cut && !is_stopped;
         let rate = |rate: Option<&u64>| rate.copied().filter(|_| up).unwrap_or(0);
+        let measured = [(first, b), (second, a)]
+            .into_iter()
+            .filter_map(|(end, to)| end.live()?.links.get(&to).filter(|_| up));
         Some(LinkView {
+            round_trip_ms: measured.clone().map(|it| it.round_trip).min().map(millis),
+            packet_loss: measured.filter_map(|it| it.loss).reduce(f32::max),
             a: a.to_string(),
             b: b.to_string(),
             up,

@@ -40,8 +40,8 @@ pub(super) struct Network<'a> {
     processes: &'a mut Processes,
     nodes: usize,
     start: Instant,
-    /// By sender and receiver. Empty until the load begins.
-    links: Vec<LinkState>,
+    /// By sender and receiver, each with its crossings of the medium. Empty until the load begins.
+    links: Vec<(LinkState, usize)>,
     ports: Vec<Option<LinkState>>,
     medium: Option<LinkState>,
     random: fastrand::Rng,
@@ -80,7 +80,10 @@ impl<'a> Network<'a> {
     /// Starts the profile's timetable, the clock and the counts. Until then, messages arrive at once.
     pub(super) fn begin(&mut self, profile: &Profile) {
         self.deliver();
-        let link = |at: usize| LinkState::new(profile.link(at / self.nodes, at % self.nodes));
+        let link = |at: usize| {
+            let (from, to) = (at / self.nodes, at % self.nodes);
+            (LinkState::new(profile.link(from, to)), profile.crossings(from, Some(to)))
+        };
         self.links = (0..self.nodes * self.nodes).map(link).collect();
         self.ports = (0..self.nodes).map(|node| profile.port(node)).collect();
         (self.medium, self.start, self.costs) =
@@ -185,8 +188,9 @@ impl<'a> Network<'a> {
         self.costs.messages += 1;
         self.costs.bytes += bytes as u64;
         let fate = match self.links.get_mut(from * self.nodes + to).filter(|_| from != to) {
-            Some(link) => {
-                let wires = [(self.ports[from].as_mut(), now), (self.medium.as_mut(), now)];
+            Some((link, crossings)) => {
+                let wires =
+                    [(self.ports[from].as_mut(), now, 1), (self.medium.as_mut(), now, *crossings)];
                 link.fate_behind(wires, now, bytes, &mut self.random)
             }
             None => Fate::Deliver { after: Duration::ZERO, again: None },

@@ -128,6 +128,12 @@ impl Log {
         match self.role.group_mut() {
             // Dropped, as if by the network: the others wait for this voter or continue without it.
             Some(_) if is_overfull => {}
+            // A former voter may still hold a reconfiguration, which would restore the old voters.
+            Some(group)
+                if purpose == Purpose::Forward
+                    && Head::of(&bytes).is_some_and(|head| {
+                        group.orders(standing.ledger.slot).all(|it| !it.contains(&head.from))
+                    }) => {}
             Some(group) if group.voter() == to => group.receive(now, bytes),
             _ => {}
         }

@@ -11,6 +11,7 @@ use super::{
 use crate::protocol::command::task::{Step, Task};
 use crate::protocol::gossip::Peers;
 use crate::protocol::model::config::Durability;
+use crate::protocol::model::estimate::is_clearly_longer;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::replica_state::ServiceState;
 use crate::protocol::state::Replicated;
@@ -95,6 +96,8 @@ impl Requests {
         standing: &Standing,
         log: &Log,
     ) -> Vec<NodeId> {
+        let links = standing.ledger.voter_set.values().filter_map(|it| peers.live(*it));
+        let nearest = links.map(|it| it.round_trip).min().unwrap_or_default();
         let rank = |(voter, node): (&Voter, &NodeId)| {
             let link = peers.live(*node).filter(|link| !link.withholds)?;
             let may_drop = !peers.knows(*node, state.config().origin);
@@ -107,7 +110,11 @@ impl Requests {
             let is_other = is_avoided || self.passed.target() != Some(*node);
             // A voter that never reported progress may not follow yet.
             let is_unheard = log.heard(*voter).is_none();
-            Some(((may_drop, is_avoided, is_other, !link.takes, !link.gives, is_unheard), *node))
+            let is_far = is_clearly_longer(link.round_trip, nearest);
+            Some((
+                (may_drop, is_avoided, is_other, !link.takes, !link.gives, is_unheard, is_far),
+                *node,
+            ))
         };
         let mut voters = Vec::from_iter(standing.ledger.voter_set.iter().filter_map(rank));
         voters.sort_by_key(|(rank, _)| *rank);

@@ -54,7 +54,7 @@ impl Staging {
         if 1 + voters.iter().filter(fits).count() >= cx.standing.ledger.majority() {
             return None;
         }
-        let (outline, receipts) = (transfers.outline(entry, &voters)?, BTreeMap::new());
+        let (outline, receipts) = (transfers.outline(cx.now, entry, &voters)?, BTreeMap::new());
         Some(Self { outline, receipts, began: cx.now, retry_at: cx.now + RETRY, ready_at: None })
     }
 

@@ -1,5 +1,6 @@
 //! Voters that come and go, and what they keep.
 
+use crate::protocol::strong::event::StrongInput;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
@@ -397,4 +398,65 @@ fn who_waits_for_a_seat_does_not_follow() {
     cluster.pass(Duration::from_secs(3));
     assert!(!cluster.has_caught_up(waits), "{:?}", cluster.events);
     assert_eq!(cluster.value(waits, "k").as_deref(), Some("2"));
+}
+
+#[test]
+#[ignore = "needs the optimised build of tests/run"]
+fn a_late_claim_does_not_restore_old_voters() {
+    assert!(!(0..8).any(|milliseconds| restores_old_voters(milliseconds, 0)));
+    assert!(!restores_old_voters(0, 1));
+}
+
+#[test]
+#[ignore = "known to fail: the library cannot withdraw a reconfiguration, so the old voters return until the manager repairs that"]
+fn known_fault_a_voter_falls_silent_as_it_reconfigures_and_another_is_replaced() {
+    assert!(!(1..8).any(|milliseconds| restores_old_voters(milliseconds, 1)));
+}
+
+/// A voter's consensus messages are held up from some step of its claim to be primary on. They arrive after that voter
+/// (`lost` is 0) or another one has been replaced.
+fn restores_old_voters(milliseconds: u64, lost: usize) -> bool {
+    let mut cluster = Cluster::of(6, 5, strong_with::<5>);
+    cluster.write(0, "k", "0");
+    cluster.pass(Duration::from_secs(10));
+    cluster.start(5);
+    cluster.pass(Duration::from_secs(3));
+    let mut backups = Vec::from_iter((0..5).filter(|at| !cluster.shard(*at).is_primary()));
+    // The lowest voter manages the set.
+    backups.sort_by_key(|at| std::cmp::Reverse(cluster.shard(*at).strong_status().voter));
+    let (claimant, lost, witness) = (backups[0], backups[lost], backups[2]);
+    let mute = |cluster: &mut Cluster| {
+        cluster.on_words(move |from, _, word| match word {
+            StrongMessage::Core { .. } if from == claimant => Passing::Waits,
+            _ => Passing::Arrives,
+        })
+    };
+    if milliseconds == 0 {
+        mute(&mut cluster);
+    }
+    cluster.step(claimant, |it, now, output| {
+        it.feed(now, StrongInput::Prefer(&[Cluster::id(claimant)]), output)
+    });
+    cluster.report_round_trip(Duration::from_millis(1));
+    cluster.pass(Duration::from_millis(milliseconds));
+    mute(&mut cluster);
+    cluster.pass(Duration::from_millis(20));
+    cluster.stop(lost);
+    cluster.pass(Duration::from_secs(20));
+    let voters = |cluster: &Cluster| {
+        let mut voters = cluster.shard(witness).strong().log.group().unwrap().members();
+        voters.sort_unstable();
+        voters
+    };
+    let replaced = voters(&cluster);
+    assert!(cluster.shard(5).has_vote());
+    cluster.let_go();
+    let mut has_restored = false;
+    for _ in 0..500 {
+        cluster.pass(Duration::from_millis(10));
+        has_restored |= voters(&cluster) != replaced;
+    }
+    assert_eq!(voters(&cluster), replaced);
+    cluster.write(witness, "k", "1");
+    has_restored
 }

@@ -36,6 +36,10 @@ impl Turn<'_> {
                         self.log.receive_probe(self.state, self.standing, peer, probe, self.output);
                         continue;
                     }
+                    if let Some(report) = voters::CostReport::decode(&bytes) {
+                        self.step(|it, cx| it.voters.primary.receive(cx, peer, report));
+                        continue;
+                    }
                     match Recall::decode(&bytes) {
                         Some(recall) => self.with_requests(|it, cx| recall.receive(it, cx, peer)),
                         None => {

@@ -28,6 +28,9 @@ impl Turn<'_> {
             self.with_requests(|requests, cx| requests.terms.find_down(cx, members));
         }
         self.with_requests(|requests, cx| requests.propose_staged(cx));
+        if self.control.voters.primary.is_due(self.now) {
+            self.step(|it, cx| it.voters.primary.review(cx));
+        }
         self.advance_log();
         if !self.log.is_replaying(self.standing, self.now) {
             self.gossip.resume_deltas(self.state, self.now, self.output);

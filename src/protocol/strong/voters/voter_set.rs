@@ -233,12 +233,7 @@ impl Voters {
             // The new set must have a quorum. If the library is busy with another change, the next poll retries.
             if can_decide {
                 // The first becomes the primary, which drives the next change.
-                let is_down = |voter: &Voter| {
-                    let node = ledger.voter_set.get(voter);
-                    node.is_none_or(|node| !cx.gossip.is_linked(cx.state, *node))
-                };
-                let mut order = voter_set;
-                order.sort_by_key(is_down);
+                let order = self.primary.order(cx.view());
                 cx.log.reconfigure(cx.now, &order);
             }
         } else if too_many
@@ -310,6 +305,10 @@ impl Voters {
         let changed =
             changes.iter().filter(|(voter, node)| standing.change_voter(*voter, *node)).count();
         if changed == 0 {
+            // A claim names a voter that is there already.
+            if standing.voter.is_some_and(|it| changes == [(it, Some(cx.state.config().node))]) {
+                self.primary.apply_claim(cx);
+            }
             return;
         }
         standing.ledger.reconfigurations += 1;
@@ -446,25 +445,6 @@ fn manages_voters(view: View<'_>, members: &[Voter]) -> bool {
     first.map(|(_, node)| *node) == Some(view.state.config().node)
 }
 
-/// Whether this voter is up to date and the voter set is settled, so that it can ask to be the primary.
-pub(crate) fn may_claim_primary(view: View<'_>) -> bool {
-    let View { log, standing, .. } = view;
-    let mut members = log.group().map(Group::members).unwrap_or_default();
-    members.sort_unstable();
-    members.iter().eq(standing.ledger.voter_set.keys())
-        && !log.is_behind(standing)
-        && !log.is_primary(standing)
-        && view.has_quorum()
-}
-
-/// Asks the log to put this voter first, which makes it the primary.
-pub(crate) fn claim_primary(cx: &mut Context<'_>) {
-    let mut order = Vec::from_iter(cx.standing.ledger.voter_set.keys().copied());
-    order.sort_by_key(|voter| Some(*voter) != cx.standing.voter);
-    cx.log.reconfigure(cx.now, &order);
-    cx.log.poll_now(cx.now);
-}
-
 /// Whether the log still needs this member's vote. A replaceable group without a quorum needs none.
 pub(crate) fn has_vote(view: View<'_>) -> bool {
     let votes =
@@ -483,7 +463,7 @@ pub(crate) fn voters_missed(view: View<'_>) -> Vec<NodeId> {
 }
 
 /// Proposes changes of the voter set. They are ignored if another change is decided first.
-fn propose_voters(cx: &mut Context<'_>, changes: Vec<(Voter, Option<NodeId>)>) {
+pub(super) fn propose_voters(cx: &mut Context<'_>, changes: Vec<(Voter, Option<NodeId>)>) {
     let after = cx.standing.ledger.reconfigurations;
     cx.log.propose_entry(cx.now, &Entry::Seats { changes, after });
 }

@@ -95,13 +95,28 @@ fn replicas(
         has(shard.counters().damage + shard.counters().quarantined == 0, "has raised an alarm")?;
         if mode == Mode::Strong {
             // A replica without a vote knows the primary only from its last handshake.
-            let is_led = !shard.has_vote() || status.primary == placement.serving().next();
-            has(is_led, "follows another primary than the preferred one")?;
+            let is_led = !shard.has_vote() || is_best(world, placement, status.primary);
+            has(is_led, "follows another primary than the best one")?;
             has(status.voters.len() == (copies - 1) | 1, "has another number of voters")?;
         }
         summaries.push(shard.summary());
     }
     require(summaries.windows(2).all(|it| it[0] == it[1]), || "its replicas differ".to_owned())
+}
+
+/// Whether the primary is the preferred one, or is near a majority while the preferred one is over twice as far.
+fn is_best(world: &World, placement: &Placement, primary: Option<NodeId>) -> bool {
+    let cost = |node: NodeId| {
+        let others = placement.serving().filter(|it| *it != node);
+        let mut trips = Vec::from_iter(
+            others.map(|it| world.network.round_trip(number_of(node), number_of(it))),
+        );
+        trips.sort_unstable();
+        trips.get(trips.len().saturating_sub(1) / 2).copied().unwrap_or_default()
+    };
+    placement.serving().next().zip(primary).is_some_and(|(preferred, primary)| {
+        preferred == primary || cost(preferred) > 2 * cost(primary)
+    })
 }
 
 fn require(holds: bool, otherwise: impl FnOnce() -> String) -> Result<(), String> {

@@ -22,6 +22,8 @@
  * @property {boolean} cut
  * @property {number} latency_ms
  * @property {number} loss From 0 to 1.
+ * @property {number | null} round_trip_ms Measured, unlike the injected latency.
+ * @property {number | null} packet_loss Measured, from 0 to 1.
  *
  * @typedef {object} Replica
  * @property {string} peer

@@ -17,6 +17,8 @@ const FLOWS_MAX = 60;
 const BADGES_MAX = 16;
 /** Above this many links, lines are thin and faint. */
 const DENSE_LINKS = 100;
+/** From this measured loss on, a link is dashed, and `doctor` warns. */
+const LOSS_NOTABLE = 0.05;
 const WAVE_PX = 9;
 
 export class LinkLines {
@@ -123,7 +125,7 @@ function shapeOf(link, hidesImpairment) {
   if (link.cut) return "cut";
   if (!link.up) return "down";
   if (hidesImpairment) return "";
-  return [link.latency_ms > 0 && "slow", link.loss > 0 && "lossy"].filter(Boolean).join(" ");
+  return [link.latency_ms > 0 && "slow", (link.loss > 0 || (link.packet_loss ?? 0) >= LOSS_NOTABLE) && "lossy"].filter(Boolean).join(" ");
 }
 
 /** @param {Wire} wire */

@@ -3,7 +3,7 @@
 import { ResultLine, post } from "./api.js";
 import { byId, fill, html, isolated } from "./dom.js";
 import { nameOf } from "./feed.js";
-import { age, linkState, plural, rate } from "./format.js";
+import { age, duration, linkState, plural, rate } from "./format.js";
 import { roleOf } from "./peers.js";
 
 /** @import { Link, Peer, View } from "./feed.js" */
@@ -99,8 +99,13 @@ function peerDetail(view, peer) {
 
 /** @param {View} view @param {Link} link */
 function linkDetail(view, link) {
+  const measured = [
+    link.round_trip_ms !== null && `Round trip ${duration(link.round_trip_ms)}`,
+    link.packet_loss !== null && `${Math.round(100 * link.packet_loss)}% of packets lost`,
+  ];
   return [
     html("span", "", linkState(link)),
+    ...measured.flatMap((line) => (line ? [html("span", "", line)] : [])),
     html("span", "", isolated(nameOf(view, link.a)), ` sends ${rate(link.ab)}`),
     html("span", "", isolated(nameOf(view, link.b)), ` sends ${rate(link.ba)}`),
   ];

@@ -1,0 +1,105 @@
+//! Tells a peer of a latency that a fault is about to add, so that its timeouts grow in time.
+//!
+//! A measurement would come too late for such a jump. The announcement is a datagram of one byte that older versions ignore.
+
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use quinn::Connection;
+
+use crate::lock::Mutex;
+
+/// Marks a datagram of one byte as an announcement. The other bits count [`ANNOUNCEMENT_UNIT`]s.
+const ANNOUNCEMENT_FLAG: u8 = 0x80;
+const ANNOUNCEMENT_UNIT: Duration = Duration::from_millis(40);
+/// How often an added delay is announced again, and how long the peer believes it.
+pub(super) const ANNOUNCEMENT_INTERVAL: Duration = Duration::from_secs(1);
+const ANNOUNCEMENT_LIFETIME: Duration = Duration::from_secs(10);
+/// Packets that announce a change, in case the link loses some.
+const ANNOUNCEMENT_COPIES: usize = 3;
+/// How long a change waits for those packets to leave. That normally takes well under 1 ms.
+const ANNOUNCEMENT_WAIT_MAX: Duration = Duration::from_millis(100);
+const ANNOUNCEMENT_POLL: Duration = Duration::from_micros(100);
+
+/// The announcements of one link.
+#[derive(Default)]
+pub(super) struct Announced {
+    added: Mutex<Added>,
+}
+
+/// What faults add to the round trip, each with the time of its last announcement.
+#[derive(Default)]
+struct Added {
+    here: Option<(Duration, Instant)>,
+    by_peer: Option<(Duration, Instant)>,
+}
+
+impl Announced {
+    /// What faults at both ends add to the round trip.
+    pub(super) fn delay(&self, now: Instant) -> Duration {
+        let Added { here, by_peer } = *self.added.lock();
+        let by_peer = by_peer.filter(|(_, at)| now < *at + ANNOUNCEMENT_LIFETIME);
+        here.into_iter().chain(by_peer).map(|(delay, _)| delay).sum()
+    }
+
+    /// Takes in a datagram of one byte, which may be an announcement.
+    pub(super) fn receive(&self, now: Instant, byte: u8) {
+        if let Some(units) = byte.checked_sub(ANNOUNCEMENT_FLAG) {
+            self.added.lock().by_peer = Some((ANNOUNCEMENT_UNIT * u32::from(units), now));
+        }
+    }
+
+    /// Announces that a fault here is about to add `delay` to the round trip, and blocks until the
+    /// announcement has left, so that the fault does not delay it. Not for the QUIC thread.
+    pub(super) fn announce_change(&self, connection: &Connection, delay: Duration) {
+        let deadline = Instant::now() + ANNOUNCEMENT_WAIT_MAX;
+        let sent = || connection.stats().frame_tx.datagram;
+        for _ in 0..ANNOUNCEMENT_COPIES {
+            let before = sent();
+            self.announce(connection, delay);
+            while sent() == before && Instant::now() < deadline {
+                std::thread::sleep(ANNOUNCEMENT_POLL);
+            }
+        }
+    }
+
+    /// Announces the delay in effect if that is due: periodically, and on a new link.
+    pub(super) fn announce_again(&self, connection: &Connection, delay: Duration) {
+        let is_due = match self.added.lock().here {
+            Some((_, at)) => at.elapsed() >= ANNOUNCEMENT_INTERVAL / 2,
+            None => !delay.is_zero(),
+        };
+        if is_due {
+            self.announce(connection, delay);
+        }
+    }
+
+    fn announce(&self, connection: &Connection, delay: Duration) {
+        self.added.lock().here = (!delay.is_zero()).then(|| (delay, Instant::now()));
+        // It fails only on a closed connection.
+        connection.send_datagram(Bytes::from(vec![announcement(delay)])).ok();
+    }
+}
+
+fn announcement(delay: Duration) -> u8 {
+    let units = delay.as_millis() / ANNOUNCEMENT_UNIT.as_millis();
+    ANNOUNCEMENT_FLAG.saturating_add(u8::try_from(units).unwrap_or(u8::MAX))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SLOW: Duration = Duration::from_secs(4);
+
+    #[test]
+    fn an_announcement_holds_until_it_is_withdrawn_or_expires() {
+        let (now, announced) = (Instant::now(), Announced::default());
+        announced.receive(now, announcement(SLOW));
+        announced.receive(now, b'?');
+        assert_eq!(announced.delay(now), SLOW);
+        assert_eq!(announced.delay(now + ANNOUNCEMENT_LIFETIME), Duration::ZERO);
+        announced.receive(now, announcement(Duration::ZERO));
+        assert_eq!(announced.delay(now), Duration::ZERO);
+    }
+}

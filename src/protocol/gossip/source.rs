@@ -1,0 +1,123 @@
+//! Moves a slow full sync to a much faster peer, once.
+//!
+//! A replica without data takes it from whoever links first. If that will take long, it measures the other holders with
+//! padding. It moves only if the source's link is the limit, and a whole copy elsewhere takes under half the remaining time.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::Gossip;
+use crate::protocol::model::id::NodeId;
+use crate::protocol::model::time::Time;
+use crate::protocol::state::Replicated;
+use crate::protocol::transfer::Budget;
+use crate::protocol::wire::boundary::Output;
+
+const REVIEW_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The watch ends after so long without a delta or a new holder.
+const IDLE_TIME: Duration = Duration::from_secs(3);
+
+/// A sync with less time to go is left alone.
+const REMAINING_SECONDS_MIN: f32 = 0.5;
+
+/// So many of the nearest holders are measured.
+const CANDIDATES_MAX: usize = 4;
+
+/// If padding from the source is this much faster than its data, processors or disks are the limit.
+const SPARE_RATE_MAX: f32 = 3.0;
+
+/// A full sync that is expected or under way.
+#[derive(Debug, Default)]
+pub(super) struct SyncWatch {
+    /// The number of dots in each peer's handshake.
+    holders: BTreeMap<NodeId, u64>,
+    pub(super) review_at: Time,
+    ends: Time,
+    has_moved: bool,
+}
+
+impl Gossip {
+    /// Notes the size of a peer's version vector, if this replica needs a full sync.
+    pub(crate) fn note_holder(&mut self, state: &Replicated, peer: NodeId, dots: u64) {
+        let lacks_all = || {
+            state.integrity().is_resyncing()
+                || !state.store().has_data() && dots > state.vector().dots()
+        };
+        if self.sync.is_some() || state.transfers().is_attached() && lacks_all() {
+            let watch = self.sync.get_or_insert_default();
+            watch.holders.insert(peer, dots);
+            (watch.review_at, watch.ends) =
+                (state.now() + REVIEW_INTERVAL, state.now() + IDLE_TIME);
+        }
+    }
+
+    /// Gives up a full sync if another peer would be much faster, and returns that peer.
+    pub(crate) fn leave_slow_source(
+        &mut self,
+        state: &mut Replicated,
+        now: Time,
+        output: &mut Output,
+    ) -> Option<NodeId> {
+        let watch = self.sync.as_mut().filter(|it| it.review_at <= now)?;
+        watch.review_at = now + REVIEW_INTERVAL;
+        // A first chunk with a large value has not said yet how much follows.
+        let sync = self.exchanges.progress().map(|it| {
+            (
+                it.from,
+                it.expected.bytes as f32,
+                it.expected.bytes.saturating_sub(it.brought.bytes) as f32,
+            )
+        });
+        let first = || {
+            state
+                .transfers()
+                .awaited_delta()
+                .map(|(from, all, rest)| (from, all as f32, rest as f32))
+        };
+        let Some((source, all, rest)) = sync.or_else(first) else {
+            self.sync.take_if(|it| it.ends <= now);
+            return None;
+        };
+        watch.ends = now + IDLE_TIME;
+        let (incoming, held) = (state.transfers().incoming(source), *watch.holders.get(&source)?);
+        // A replica with data joins the copy of one certain peer.
+        let is_bound = self.source.is_some() && !state.integrity().is_resyncing();
+        if watch.has_moved
+            || is_bound
+            || rest < (REMAINING_SECONDS_MIN * incoming).max(2.0 * Budget::SMALL.bytes as f32)
+        {
+            return None;
+        }
+        let holders = watch
+            .holders
+            .iter()
+            .filter(|(peer, dots)| **peer != source && **dots >= held - held / 10);
+        let mut nearest = Vec::from_iter(holders.filter_map(|(peer, _)| {
+            self.peers
+                .live(*peer)
+                .filter(|it| it.takes && !it.filling)
+                .map(|it| (it.round_trip, *peer))
+        }));
+        nearest.sort_unstable();
+        let mut measure = |peer| state.transfers_mut().measure(now, peer, Budget::SMALL);
+        let wins = |rate: f32, against: f32| rate * rest > 2.0 * against * all;
+        let rates =
+            nearest.iter().take(CANDIDATES_MAX).filter_map(|(_, it)| Some((measure(*it)?, *it)));
+        let (rate, faster) = rates
+            .max_by(|one, other| one.0.total_cmp(&other.0))
+            .filter(|it| wins(it.0, incoming))?;
+        measure(source).filter(|it| *it < SPARE_RATE_MAX * incoming && wins(rate, *it))?;
+        watch.has_moved = true;
+        for (_, delta) in
+            Vec::from_iter(self.exchanges.incoming.extract_if(.., |it| it.0 == source))
+        {
+            self.send_decline(state, source, delta.round, output);
+        }
+        self.exchanges.forget(source);
+        self.exchanges.take_postponed();
+        self.exchanges.is_paused = false;
+        state.transfers_mut().drop_deltas(now, source);
+        Some(faster)
+    }
+}

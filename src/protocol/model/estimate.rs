@@ -1,0 +1,388 @@
+//! A link's recent round trip, loss and rates. Every choice that depends on the network reads them.
+//!
+//! The transport gives a [`Reading`] twice a second. Its samples include a delayed acknowledgement, so they only bound the
+//! round trip. The estimate moves when it leaves the bounds of the last few samples: down at once, and up when all agree.
+//! Echoes make a rise exact. A steady link needs none.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::slack::ROUND_TRIP_COVERED;
+use super::time::Time;
+
+/// The longest that QUIC delays an acknowledgement.
+pub(crate) const ACK_DELAY_MAX: Duration = Duration::from_millis(5);
+
+/// The same with a late timer.
+const SAMPLE_ERROR_MAX: Duration = ACK_DELAY_MAX.saturating_add(Duration::from_millis(1));
+
+/// So many samples must agree before the round trip rises.
+const SAMPLES: usize = 5;
+
+/// Among so many packets of a reading, one is usually acknowledged at once.
+const BUSY_PACKETS: u64 = 8;
+
+/// How long a new link may carry what its peer has missed.
+const NEW_TIME: Duration = Duration::from_secs(2);
+
+/// The echoes that make an estimate exact.
+const ECHOES: u8 = 3;
+
+/// How long a measured rate counts.
+pub(crate) const RATE_LIFETIME: Duration = Duration::from_secs(30);
+
+const LOSS_HALF_LIFE: Duration = Duration::from_secs(20);
+
+/// The packets from which loss is known. No reading counts for more, so that a burst does not outweigh a quiet minute.
+const LOSS_PACKETS: f32 = 20.0;
+
+/// A rise of the loss that the peer is told of.
+const LOSS_STEP: f32 = 0.03;
+
+/// The loss from which the operator is warned.
+pub(crate) const LOSS_NOTABLE: f32 = 0.05;
+
+/// Fewer bytes per reading build no lasting queue, even at 2 Mbit/s.
+const QUIET_BYTES: u64 = 64 << 10;
+
+/// What the transport has seen on a link since the last reading.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Reading {
+    /// The shortest time from a packet to its acknowledgement.
+    pub(crate) sample: Option<Duration>,
+    pub(crate) sent_packets: u64,
+    pub(crate) lost_packets: u64,
+    pub(crate) sent_bytes: u64,
+    pub(crate) received_bytes: u64,
+}
+
+/// What an operator sees of a link.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Quality {
+    pub(crate) round_trip: Duration,
+    /// The share of lost packets in the worse direction.
+    pub(crate) loss: Option<f32>,
+}
+
+/// A measurement in bytes per second, which expires.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Rate(Option<(f32, Time)>);
+
+#[derive(Debug, Default)]
+pub(crate) struct Estimate {
+    round_trip: Option<Duration>,
+    /// The least and greatest round trip that each of the last samples allows.
+    bounds: VecDeque<(Duration, Duration)>,
+    /// The round trip when the link began or was last echoed.
+    settled: Duration,
+    was_refined: bool,
+    echoes_due: u8,
+    /// The readings of a busy link since the last that was near the estimate.
+    long_samples: usize,
+    /// The echoes that are worth their cost only to a voter.
+    echoes_optional: u8,
+    /// A long sample of the link's present state, which jitter does not move.
+    usual: Duration,
+    /// The readings in a row without a reply.
+    silences: u8,
+    first_read: Option<Time>,
+    /// The long samples in a row that were ignored because of load.
+    ignored: u8,
+    /// The sent and the lost packets, weighted by their age.
+    packets: (f32, f32),
+    has_new_loss: bool,
+    told_loss: f32,
+    peers_loss: Option<f32>,
+    read_at: Time,
+    /// The bytes per second that arrived during the last reading.
+    incoming: f32,
+    /// What the peer gets while this node sends whole copies to all.
+    pub(crate) sending: Rate,
+    /// What this node gets when it asks the peer for padding.
+    pub(crate) receiving: Rate,
+}
+
+/// Tells whether a node's own traffic may be filling a queue.
+#[derive(Debug, Default)]
+pub(crate) struct Load {
+    /// The most bytes of one reading, slowly forgotten. The node's links carry at least that.
+    peak: u64,
+}
+
+/// Whether a round trip is so much longer than the `shortest` that noise does not explain it.
+pub(crate) fn is_clearly_longer(time: Duration, shortest: Duration) -> bool {
+    time > shortest.saturating_mul(2).saturating_add(Duration::from_millis(2))
+}
+
+impl Rate {
+    pub(crate) fn of(bytes: u64, time: Duration, now: Time) -> Self {
+        Self(Some((bytes as f32 / time.as_secs_f32().max(1e-6), now)))
+    }
+
+    pub(crate) fn at(self, now: Time) -> Option<f32> {
+        self.0.filter(|(_, at)| now < *at + RATE_LIFETIME).map(|(rate, _)| rate)
+    }
+}
+
+impl Load {
+    /// Takes the bytes of one reading of all links, and what a measured link would carry in that time. Well below that, or else the
+    /// peak, the queues were empty for some of the time.
+    pub(crate) fn is_high(&mut self, bytes: u64, measured: u64) -> bool {
+        self.peak = bytes.max(self.peak - self.peak / 128);
+        bytes > QUIET_BYTES.max(if measured > 0 { measured / 3 } else { self.peak / 5 * 4 })
+    }
+}
+
+impl Estimate {
+    /// Takes the round trip of the handshake, unless one is known.
+    pub(crate) fn begin(&mut self, round_trip: Duration) {
+        if self.round_trip.is_none() {
+            (self.round_trip, self.settled, self.usual) =
+                (Some(round_trip), round_trip, round_trip);
+            self.bounds.push_back((Duration::ZERO, round_trip));
+        }
+    }
+
+    /// Without queues.
+    pub(crate) fn round_trip(&self) -> Option<Duration> {
+        self.round_trip
+    }
+
+    /// The same, or more if the last sample shows a rise that is not confirmed yet.
+    pub(crate) fn latest_round_trip(&self) -> Duration {
+        self.round_trip.max(self.bounds.back().map(|it| it.0)).unwrap_or_default()
+    }
+
+    /// Whether the link seems slower than its estimate, and only load may excuse that.
+    pub(crate) fn is_in_doubt(&self) -> bool {
+        self.ignored >= 2
+    }
+
+    pub(crate) fn is_new(&self, now: Time) -> bool {
+        self.first_read.is_none_or(|it| now < it + NEW_TIME)
+    }
+
+    pub(crate) fn incoming(&self) -> f32 {
+        self.incoming
+    }
+
+    pub(crate) fn quality(&self) -> Option<Quality> {
+        let loss = self.own_loss().into_iter().chain(self.peers_loss).reduce(f32::max);
+        Some(Quality { round_trip: self.round_trip?, loss })
+    }
+
+    /// Under load, a sample may only lower the round trip, unless it is so long that timeouts must follow.
+    pub(crate) fn read(&mut self, now: Time, reading: Reading, is_loaded: bool) {
+        let elapsed = now.since(std::mem::replace(&mut self.read_at, now));
+        let kept = 1.0 / (1.0 + std::f32::consts::LN_2 * elapsed.div_duration_f32(LOSS_HALF_LIFE));
+        let (sent, lost) = (reading.sent_packets as f32, reading.lost_packets as f32);
+        // An outage is not loss, and QUIC counts its packets only when it ends.
+        let weight =
+            if self.silences >= 2 { 0.0 } else { LOSS_PACKETS / sent.max(lost).max(LOSS_PACKETS) };
+        self.silences = match reading {
+            Reading { sample: None, received_bytes: 0, .. } => {
+                self.silences.saturating_add((sent > 0.0).into())
+            }
+            _ => 0,
+        };
+        self.first_read.get_or_insert(now);
+        (self.told_loss, self.peers_loss) =
+            (self.told_loss * kept, self.peers_loss.map(|it| it * kept));
+        self.has_new_loss = reading.lost_packets > 0;
+        // A quiet link keeps enough packets to know its loss.
+        let kept = if self.packets.0 > 2.0 * LOSS_PACKETS { kept } else { 1.0 };
+        self.packets =
+            (self.packets.0 * kept + sent * weight, self.packets.1 * kept + lost * weight);
+        self.incoming = reading.received_bytes as f32 / elapsed.as_secs_f32().max(1e-3);
+        if let Some(sample) = reading.sample {
+            self.add((sample.saturating_sub(SAMPLE_ERROR_MAX), sample), is_loaded);
+            if self.round_trip.is_none_or(|it| !is_clearly_longer(sample, it)) {
+                self.long_samples = 0;
+            } else if !is_loaded && reading.sent_packets >= BUSY_PACKETS {
+                self.long_samples += 1;
+                if self.long_samples == SAMPLES {
+                    self.echoes_optional = ECHOES;
+                }
+            }
+        }
+    }
+
+    /// Takes the time to a reply that the peer sends at once.
+    pub(crate) fn echo(&mut self, sample: Duration, is_loaded: bool) {
+        self.add((sample, sample), is_loaded);
+    }
+
+    /// Asks for echoes if the round trip may have risen a little. With `too_high`, also if the round trip is only an upper
+    /// bound, as after the handshake or a fall.
+    pub(crate) fn refine(&mut self, too_high: bool) {
+        self.echoes_due = self.echoes_due.max(std::mem::take(&mut self.echoes_optional));
+        if too_high && !std::mem::replace(&mut self.was_refined, true) {
+            self.echoes_due = ECHOES;
+        }
+    }
+
+    /// Whether to ask for an echo now.
+    pub(crate) fn take_echo(&mut self) -> bool {
+        let is_due = self.echoes_due > 0;
+        self.echoes_due -= u8::from(is_due);
+        is_due
+    }
+
+    /// The loss to tell the peer, which cannot see it. A report fades at both ends, so only new losses cause one.
+    pub(crate) fn take_loss(&mut self) -> Option<f32> {
+        self.told_loss =
+            self.own_loss().filter(|it| self.has_new_loss && it - self.told_loss >= LOSS_STEP)?;
+        Some(self.told_loss)
+    }
+
+    pub(crate) fn hear_loss(&mut self, loss: f32) {
+        self.peers_loss = (0.0..=1.0).contains(&loss).then_some(loss);
+    }
+
+    /// One lost packet is left out: among few, it would look like a bad link.
+    fn own_loss(&self) -> Option<f32> {
+        let (sent, lost) = self.packets;
+        (sent >= LOSS_PACKETS).then(|| ((lost - 1.0) / sent).clamp(0.0, 1.0))
+    }
+
+    fn add(&mut self, bounds @ (least, most): (Duration, Duration), is_loaded: bool) {
+        let Some(before) = self.round_trip else { return };
+        if is_loaded && (before..=ROUND_TRIP_COVERED).contains(&most) {
+            self.ignored =
+                if is_clearly_longer(least, before) { self.ignored.saturating_add(1) } else { 0 };
+            return;
+        }
+        self.ignored = 0;
+        self.bounds.drain(..(self.bounds.len() + 1).saturating_sub(SAMPLES));
+        self.bounds.push_back(bounds);
+        let (lower, upper) =
+            self.bounds.iter().fold(bounds, |all, it| (all.0.min(it.0), all.1.min(it.1)));
+        // An echo shows how much of the other samples was delay.
+        let is_confirmed =
+            least == most && self.bounds.iter().filter(|it| it.0 == it.1).count() >= ECHOES.into();
+        let round_trip = if is_confirmed { upper } else { before.clamp(lower, upper) };
+        self.round_trip = Some(round_trip);
+        let differs = |one: Duration, other: Duration| {
+            one.abs_diff(other) > SAMPLE_ERROR_MAX.max(one.min(other) / 2)
+        };
+        if differs(round_trip, self.settled) || is_clearly_longer(round_trip, self.settled) {
+            match round_trip > self.settled {
+                true => self.echoes_optional = ECHOES,
+                // An upper bound will do, until somebody asks for more.
+                false => self.was_refined = false,
+            }
+            self.settled = round_trip;
+        } else if is_clearly_longer(least, round_trip) && differs(least, round_trip) {
+            self.echoes_optional = self.echoes_optional.max(1);
+        }
+        let highest = self.bounds.iter().map(|it| it.1).fold(most, Duration::max);
+        if is_clearly_longer(round_trip, self.usual) {
+            (self.usual, self.echoes_due) = (highest, ECHOES);
+        } else if is_clearly_longer(self.usual, highest) {
+            self.usual = highest;
+        } else if is_clearly_longer(least, self.usual) && differs(least, self.usual) {
+            // A quiet link would take long to confirm the rise.
+            self.echoes_due = self.echoes_due.max(1);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MS: Duration = Duration::from_millis(1);
+
+    /// Reads a quiet link ten times, as a voter does. Returns the estimate and the number of echoes.
+    fn follow(estimate: &mut Estimate, truth: Duration, is_loaded: bool) -> (Duration, usize) {
+        let mut echoes = 0;
+        for _ in 0..10 {
+            let reading = Reading { sample: Some(truth + ACK_DELAY_MAX), ..Reading::default() };
+            estimate.read(Time::START, reading, is_loaded);
+            estimate.refine(true);
+            if estimate.take_echo() {
+                estimate.echo(truth, is_loaded);
+                echoes += 1;
+            }
+        }
+        (estimate.round_trip().unwrap(), echoes)
+    }
+
+    #[test]
+    fn the_round_trip_follows_a_link_both_ways_but_no_spike_or_own_queue() {
+        let mut estimate = Estimate::default();
+        assert_eq!(estimate.round_trip(), None);
+        estimate.begin(MS);
+        estimate.echo(4_000 * MS, false);
+        assert_eq!(estimate.round_trip(), Some(MS));
+        assert_eq!(follow(&mut estimate, 80 * MS, true).0, MS);
+        for truth in [MS, 20 * MS, 40 * MS, MS / 4, 8 * MS, 4_000 * MS, MS] {
+            assert_eq!(follow(&mut estimate, truth, false).0, truth);
+            assert_eq!(follow(&mut estimate, truth, false), (truth, 0));
+        }
+        assert!(follow(&mut estimate, 4_000 * MS, true).0 > 3_990 * MS);
+    }
+
+    #[test]
+    fn a_voter_sees_a_rise_within_the_error_of_samples() {
+        let mut estimate = Estimate::default();
+        estimate.begin(MS / 4);
+        for _ in 0..10 {
+            estimate.read(
+                Time::START,
+                Reading { sample: Some(4 * MS), sent_packets: 20, ..Reading::default() },
+                false,
+            );
+            estimate.refine(false);
+            if estimate.take_echo() {
+                estimate.echo(4 * MS, false);
+            }
+        }
+        assert_eq!(estimate.round_trip(), Some(4 * MS));
+    }
+
+    #[test]
+    fn an_outage_is_not_loss() {
+        let mut estimate = Estimate::default();
+        for (received_bytes, lost_packets) in [(99, 0), (0, 0), (0, 0), (0, 0), (99, 30), (99, 0)] {
+            let reading =
+                Reading { sent_packets: 10, lost_packets, received_bytes, ..Reading::default() };
+            estimate.read(Time::START, reading, false);
+        }
+        assert_eq!(estimate.own_loss(), Some(0.0));
+    }
+
+    #[test]
+    fn both_ends_see_loss_come_and_go() {
+        let ([mut sender, mut receiver], mut now) = (<[Estimate; 2]>::default(), Time::START);
+        sender.begin(MS);
+        receiver.begin(MS);
+        assert_eq!(sender.quality().unwrap().loss, None);
+        for (lost_packets, expected) in [(3, 0.11..0.16), (0, 0.0..0.01)] {
+            for _ in 0..200 {
+                now = now + 500 * MS;
+                sender.read(
+                    now,
+                    Reading {
+                        sent_packets: 20,
+                        lost_packets,
+                        received_bytes: 99,
+                        ..Reading::default()
+                    },
+                    false,
+                );
+                receiver.read(
+                    now,
+                    Reading { sent_packets: 20, received_bytes: 99, ..Reading::default() },
+                    false,
+                );
+                sender.take_loss().into_iter().for_each(|it| receiver.hear_loss(it));
+            }
+            for loss in [&sender, &receiver].map(|it| it.quality().unwrap().loss.unwrap()) {
+                assert!(expected.contains(&loss), "{loss}");
+            }
+        }
+    }
+}

@@ -1,0 +1,231 @@
+//! Moves the primary to a voter that is near a majority.
+//!
+//! A voter's *cost* is its round trip to the nearest majority. In strong mode, voters tell each other when it changes. All
+//! thus know one order: by cost, and by the shard's preference among those that are not clearly worse than the cheapest.
+//! The first voter *claims* the primary if it is the preferred one, or the primary has been clearly worse for a while.
+//!
+//! The library changes the primary only by a reconfiguration, which it cannot withdraw. So a claim is first an entry that
+//! a change of the voters voids, and only a voter that has just applied its own entry reconfigures.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::voter_set::propose_voters;
+use crate::msgpack;
+use crate::protocol::model::estimate::is_clearly_longer;
+use crate::protocol::model::id::NodeId;
+use crate::protocol::model::level::LEVEL_0_9;
+use crate::protocol::model::time::Time;
+use crate::protocol::strong::context::{Context, View};
+use crate::protocol::wire::ledger::Voter;
+use crate::protocol::wire::notice::Notice;
+
+const PREFIX: &[u8] = b"QP\x01";
+
+const REVIEW_INTERVAL: Duration = Duration::from_millis(500);
+
+/// How long the primary must be clearly worse.
+const HOLD: Duration = Duration::from_secs(3);
+
+/// The time after which a report or a claim is repeated.
+const RETRY: Duration = Duration::from_secs(2);
+
+/// The pause after a claim. It doubles each time that the log demotes this voter, as for a slow disk.
+const PAUSE_MIN: Duration = Duration::from_secs(15);
+const PAUSE_MAX: Duration = Duration::from_secs(240);
+
+/// A cost is told again when it has changed by this, and by a quarter.
+const CHANGE_MIN: Duration = Duration::from_millis(1);
+
+/// A voter's cost. It is repeated until the reply confirms it. Level 28.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct CostReport {
+    cost: Option<Duration>,
+    confirms: Option<Duration>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct PrimaryChoice {
+    /// The replicas of a data shard at rest, the preferred primary first.
+    preference: Vec<NodeId>,
+    /// The last reported costs, with this voter's.
+    costs: BTreeMap<NodeId, Duration>,
+    /// What each voter has confirmed of this one.
+    confirmed: BTreeMap<NodeId, Duration>,
+    tell_at: Time,
+    review_at: Time,
+    is_pending: bool,
+    /// Since when this voter should be the primary, and is not.
+    better_since: Option<Time>,
+    claim_at: Time,
+    pause: Duration,
+}
+
+impl CostReport {
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
+        msgpack::decode(bytes.strip_prefix(PREFIX)?).ok()
+    }
+}
+
+impl PrimaryChoice {
+    /// Whether [`Self::review`] needs a timer.
+    pub(crate) fn is_pending(&self) -> bool {
+        self.is_pending
+    }
+
+    pub(crate) fn is_due(&self, now: Time) -> bool {
+        self.review_at <= now
+    }
+
+    pub(crate) fn prefer(&mut self, preference: &[NodeId]) {
+        if self.preference != preference {
+            (self.preference, self.review_at) = (preference.to_vec(), Time::START);
+        }
+    }
+
+    pub(crate) fn link_changed(&mut self) {
+        self.review_at = Time::START;
+    }
+
+    pub(crate) fn link_down(&mut self, peer: NodeId) {
+        self.costs.remove(&peer);
+        self.confirmed.remove(&peer);
+        self.link_changed();
+    }
+
+    pub(crate) fn receive(&mut self, cx: &mut Context<'_>, peer: NodeId, report: CostReport) {
+        self.costs.extend(report.cost.map(|it| (peer, it)));
+        self.confirmed.extend(report.confirms.map(|it| (peer, it)));
+        if report.confirms.is_none() && report.cost.is_some() {
+            self.tell(cx, peer, report.cost);
+        }
+        self.link_changed();
+    }
+
+    /// The voters for a reconfiguration. The first becomes the primary, and the others succeed it in turn.
+    pub(super) fn order(&self, view: View<'_>) -> Vec<Voter> {
+        let mut voters = Vec::from_iter(&view.standing.ledger.voter_set);
+        let primary = view.log.primary();
+        voters.sort_by_key(|(voter, node)| {
+            let is_near = !self.is_far(**node);
+            let place = self.preference.iter().position(|it| it == *node).filter(|_| is_near);
+            let is_down = !view.gossip.is_linked(view.state, **node);
+            let stays = is_near && Some(**voter) == primary && self.costs.contains_key(node);
+            (
+                is_down,
+                place.unwrap_or(usize::MAX),
+                !stays,
+                self.costs.get(node).unwrap_or(&Duration::MAX),
+            )
+        });
+        voters.into_iter().map(|(voter, _)| *voter).collect()
+    }
+
+    /// Reports this voter's cost, and claims the primary if that is due.
+    pub(crate) fn review(&mut self, cx: &mut Context<'_>) {
+        (self.review_at, self.is_pending) = (cx.now + REVIEW_INTERVAL, false);
+        let better_since = self.better_since.take().unwrap_or(cx.now);
+        let (own, ledger) = (cx.state.config().node, &cx.standing.ledger);
+        let is_active = cx.standing.has_log()
+            && cx.log.follows(cx.standing)
+            && cx.log.hears_what_it_puts(cx.standing);
+        self.costs.retain(|node, _| cx.standing.has_log() && ledger.voter_of(*node).is_some());
+        self.confirmed.retain(|node, _| is_active && self.costs.contains_key(node));
+        let Some(cost) = own_cost(cx.view()).filter(|_| is_active) else {
+            return (self.pause, self.claim_at) = Default::default();
+        };
+        self.is_pending = cx.state.level().get() >= LEVEL_0_9 && !self.exchange(cx, cost);
+        let Some(primary) = cx.log.primary_node(cx.standing) else { return };
+        let is_first = self.order(cx.view()).first() == cx.standing.voter.as_ref();
+        if !is_first || primary == own && self.claim_at + self.pause <= cx.now {
+            (self.pause, self.claim_at) = Default::default();
+        }
+        let is_preferred = self.preference.first() == Some(&own);
+        let is_better = is_preferred && !self.is_pending || self.is_far(primary);
+        if primary == own || !is_better || !is_first {
+            return;
+        }
+        (self.better_since, self.is_pending) = (Some(better_since), true);
+        if (is_preferred || cx.now.since(better_since) >= HOLD)
+            && self.claim_at <= cx.now
+            && may_claim(cx.view())
+        {
+            self.claim_at = cx.now + RETRY + cx.gossip.peers().slack.times(3, cx.now);
+            propose_voters(cx, Vec::from_iter(cx.standing.voter.map(|it| (it, Some(own)))));
+        }
+    }
+
+    /// This voter's claim was decided, and the voters have not changed since it was made.
+    pub(super) fn apply_claim(&mut self, cx: &mut Context<'_>) {
+        let order = self.order(cx.view());
+        let is_current = self.better_since.is_some() && cx.now < self.claim_at;
+        if !is_current || !may_claim(cx.view()) || order.first() != cx.standing.voter.as_ref() {
+            return;
+        }
+        self.pause = (2 * self.pause).clamp(PAUSE_MIN, PAUSE_MAX);
+        self.claim_at = cx.now + self.pause;
+        if let Some(primary) = cx.log.primary_node(cx.standing).filter(|it| self.is_far(*it)) {
+            let [own, theirs] = [cx.state.config().node, primary]
+                .map(|it| self.costs.get(&it).map_or(0.0, |it| it.as_secs_f64() * 1e3));
+            cx.state.notify(Notice::Decision(format!(
+                "{} takes over as primary: its round trip to a majority is {own:.1} ms, against {theirs:.1} ms from {}",
+cx.roster.label(cx.state.config().node),
+                cx.roster.label(primary)
+            )));
+        }
+        cx.log.reconfigure(cx.now, &order);
+        cx.log.poll_now(cx.now);
+    }
+
+    /// Tells the linked voters this one's cost. Returns whether all have confirmed it.
+    fn exchange(&mut self, cx: &mut Context<'_>, cost: Duration) -> bool {
+        let told = self.costs.entry(cx.state.config().node).or_insert(cost);
+        if told.abs_diff(cost) > CHANGE_MIN.max(cost / 4) {
+            (*told, self.tell_at) = (cost, cx.now);
+        }
+        let mut peers = Vec::from_iter(cx.standing.ledger.voter_set.values().copied());
+        peers.retain(|it| cx.gossip.peers().live(*it).is_some());
+        let may_be_far = is_clearly_longer(cost, Duration::ZERO);
+        peers.iter().for_each(|it| cx.state.transfers().refine(*it, may_be_far));
+        peers.retain(|it| self.confirmed.get(it) != Some(told));
+        if !peers.is_empty() && self.tell_at <= cx.now {
+            self.tell_at = cx.now + RETRY;
+            peers.iter().for_each(|it| self.tell(cx, *it, None));
+        }
+        peers.is_empty()
+    }
+
+    fn tell(&self, cx: &mut Context<'_>, peer: NodeId, confirms: Option<Duration>) {
+        let report =
+            CostReport { cost: self.costs.get(&cx.state.config().node).copied(), confirms };
+        cx.log.say_aside(cx.state, cx.standing, peer, (PREFIX, &report), cx.output);
+    }
+
+    fn is_far(&self, node: NodeId) -> bool {
+        let costs = self.costs.get(&node).zip(self.costs.values().min());
+        costs.is_some_and(|(cost, least)| is_clearly_longer(*cost, *least))
+    }
+}
+
+/// The round trip to the nearest majority; `None` without one, or for the only voter.
+fn own_cost(view: View<'_>) -> Option<Duration> {
+    let ledger = &view.standing.ledger;
+    let links = ledger.voter_set.values().filter_map(|it| view.gossip.peers().live(*it));
+    let mut round_trips = Vec::from_iter(links.map(|it| it.round_trip));
+    round_trips.sort_unstable();
+    round_trips.get(ledger.majority().checked_sub(2)?).copied()
+}
+
+/// Whether the voters are settled, and this one is to stay.
+fn may_claim(view: View<'_>) -> bool {
+    let (Some(group), ledger) = (view.log.group(), &view.standing.ledger) else { return false };
+    let mut members = group.members();
+    members.sort_unstable();
+    members.iter().eq(ledger.voter_set.keys())
+        && group.orders(ledger.slot).nth(1).is_none()
+        && !view.roster.is_leaving()
+        && !view.roster.abstaining.contains(&view.state.config().node)
+        && view.has_quorum()
+}

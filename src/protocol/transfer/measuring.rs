@@ -1,0 +1,86 @@
+//! Feeds and reads the estimates of a node's links.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::frame::Frame;
+use super::padding::Budget;
+use super::{Actions, Packet, State, TICK, Transfers};
+use crate::protocol::model::estimate::{Quality, Rate, Reading};
+use crate::protocol::model::id::NodeId;
+use crate::protocol::model::time::Time;
+
+impl Transfers {
+    /// Takes the transport's readings, once per [`TICK`].
+    pub(crate) fn read_links(&self, now: Time, readings: &[(NodeId, Reading)]) -> Vec<Packet> {
+        let is_measuring = self.awaits_padding(now);
+        let State { links, queue, load, is_loaded, .. } = &mut *self.0.lock();
+        let bytes = readings.iter().map(|(_, it)| it.sent_bytes + it.received_bytes).sum();
+        let rate = links.values().filter_map(|it| it.estimate.receiving.at(now)).reduce(f32::max);
+        *is_loaded = load.is_high(bytes, (rate.unwrap_or(0.0) * TICK.as_secs_f32()) as u64)
+            || queue.was_busy(now, TICK);
+        for (peer, reading) in readings {
+            links
+                .get_mut(peer)
+                .into_iter()
+                .for_each(|it| it.estimate.read(now, *reading, *is_loaded));
+        }
+        let mut actions = Actions::default();
+        // Transfers always fill a queue. Whether small messages do depends on the rate.
+        if rate.is_none()
+            && !is_measuring
+            && !queue.was_busy(now, 4 * TICK)
+            && let Some((peer, link)) =
+                links.iter_mut().find(|(_, it)| it.estimate.is_in_doubt() && it.measures())
+        {
+            actions.say(
+                *peer,
+                &link.padding.ask(now, link.estimate.latest_round_trip(), Budget::SMALL),
+            );
+        }
+        for (peer, link) in links.iter_mut().filter(|(_, it)| it.knows_stripes()) {
+            if link.estimate.take_echo() || queue.is_gap(now) && link.estimate.is_in_doubt() {
+                actions.say(*peer, &Frame::Ping(now.as_nanos()));
+            }
+            if link.measures()
+                && let Some(loss) = link.estimate.take_loss()
+            {
+                actions.say(*peer, &Frame::Loss(loss));
+            }
+        }
+        actions.send
+    }
+
+    pub(crate) fn round_trip(&self, peer: NodeId) -> Option<Duration> {
+        self.0.lock().links.get(&peer)?.estimate.round_trip()
+    }
+
+    pub(crate) fn qualities(&self) -> BTreeMap<NodeId, Quality> {
+        let state = self.0.lock();
+        state.links.iter().filter_map(|(peer, it)| Some((*peer, it.estimate.quality()?))).collect()
+    }
+
+    /// Starts to measure the rate from a peer. Returns the request, unless the peer cannot answer it.
+    pub(crate) fn ask_padding(&self, now: Time, peer: NodeId, budget: Budget) -> Option<Packet> {
+        let mut state = self.0.lock();
+        let link = state.links.get_mut(&peer).filter(|it| it.measures())?;
+        link.estimate.receiving = Rate::default();
+        let request = link.padding.ask(now, link.estimate.round_trip()?, budget);
+        Some(Packet::control(peer, &request))
+    }
+
+    /// Whether a measurement is still running. Ends those that are done.
+    pub(crate) fn awaits_padding(&self, now: Time) -> bool {
+        let links = &mut self.0.lock().links;
+        for link in links.values_mut() {
+            link.estimate.receiving =
+                link.padding.take_rate(now).unwrap_or(link.estimate.receiving);
+        }
+        links.values().any(|it| it.padding.is_awaited())
+    }
+
+    /// The result of a recent measurement, in bytes per second.
+    pub(crate) fn rate_from(&self, now: Time, peer: NodeId) -> Option<f32> {
+        self.0.lock().links.get(&peer)?.estimate.receiving.at(now)
+    }
+}
