@@ -29,6 +29,8 @@ for target in "$@"; do
   mkdir "$dist/$name"
   "$strip" -o "$dist/$name/$program" "$built/$program"
   cp -R README.md CHANGELOG.md LICENSE-APACHE LICENSE-MIT docs "$dist/$name"
+  mkdir "$dist/$name/examples"
+  cp examples/gossip_node.py "$dist/$name/examples"
   case $target in
     *-windows-*) (cd "$dist" && python3 -m zipfile -c "$name.zip" "$name") ;;
     *) tar -czf "$dist/$name.tar.gz" -C "$dist" "$name" ;;

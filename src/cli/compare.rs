@@ -6,7 +6,7 @@
 //! Tables go to standard output; if JSON or CSV goes there (`-`), the table goes to standard error.
 //! Progress is shown on standard error and only on a terminal.
 
-mod attach;
+pub(super) mod attach;
 mod challenge;
 pub(super) mod dashboard;
 mod lecture;
@@ -368,6 +368,9 @@ pub(super) async fn run_with(typed: Options) -> Exit {
         .iter()
         .chain(&named::hint_at_order(&typed))
         .for_each(|it| eprintln!("{it}"));
+    if let Err(why) = attach::check(&typed) {
+        return Exit::Usage.because(why);
+    }
     let options = match typed.question().map(|it| named::with_defaults(it, &typed)) {
         Some(Ok(options)) => options,
         Some(Err(error)) => return Exit::Usage.because(error),

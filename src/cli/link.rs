@@ -33,6 +33,14 @@ pub(super) struct LinkArgs {
 enum Action {
     /// Lists the faults. This is the default.
     List,
+    /// Measures round trip, loss and rate between all members.
+    ///
+    /// It fills the links for under a second at a time, and stores nothing in the cluster.
+    Test {
+        /// Write the network as a profile, for `compare --profiles` and `dev --profile`.
+        #[arg(long, value_name = "FILE.toml", value_parser = parse::path())]
+        save: Option<std::path::PathBuf>,
+    },
     /// Drops all packets between two peers, or isolates one peer.
     Cut {
         /// A peer's name, id or id prefix.
@@ -78,7 +86,7 @@ impl Action {
     /// The route and body of its POST; listing has none.
     fn request(self) -> Option<(&'static str, Value)> {
         Some(match self {
-            Self::List => return None,
+            Self::List | Self::Test { .. } => return None,
             Self::Cut { a, b } => ("/links", json!({ "a": a, "b": b, "cut": true })),
             Self::Heal(Ends { a: None, .. }) => ("/links/heal", json!({})),
             Self::Heal(Ends { a, b }) => {
@@ -95,6 +103,9 @@ impl Action {
 }
 
 pub(super) async fn run(args: LinkArgs) -> Exit {
+    if let Some(Action::Test { save }) = &args.action {
+        return super::link_test::run(&args.node, args.json, save.as_deref()).await;
+    }
     let faults = send(&args.node, args.action.and_then(Action::request)).await;
     args.node.show(faults, args.json, describe)
 }

@@ -24,6 +24,7 @@ mod key_count;
 pub mod keygen;
 mod keys;
 mod link;
+mod link_test;
 mod logging;
 pub mod members;
 pub mod mode;
@@ -114,9 +115,9 @@ enum Command {
     Shards(shards::ShardsArgs),
     /// Shows the consistency mode of a running cluster, or switches it.
     Mode(mode::ModeArgs),
-    /// Cuts, heals and slows links; stops and starts `dev` peers.
+    /// Tests, cuts, heals and slows links; stops and starts `dev` peers.
     ///
-    /// Needs `quorumor dev`, or nodes that were started with --allow-faults. A fault affects both
+    /// Faults need `quorumor dev`, or nodes that were started with --allow-faults. A fault affects both
     /// directions of a link and lasts until it is healed or the node that enforces it restarts.
     Link(link::LinkArgs),
     Conflicts(conflicts::ConflictsArgs),

@@ -36,7 +36,7 @@ use super::NetError;
 use super::faults::delay::Packet;
 use super::socket::{FULL_PAUSE, Socket, pause};
 use crate::lock::Mutex;
-use crate::protocol::profile::{DropReason, Fate, LinkState, Profile};
+use crate::protocol::profile::{DropReason, Fate, Junction, LinkState, Profile};
 use crate::text;
 
 /// What one node's emulated links may hold back together: half a second of 1 Gbit/s.
@@ -76,15 +76,15 @@ struct Shared {
     state: Mutex<State>,
 }
 
-/// The wire that several nodes share, with its own zero of time.
+/// The wires that several nodes share, with their own zero of time.
 struct Medium {
     start: Instant,
-    wire: Mutex<LinkState>,
+    junction: Mutex<Junction>,
 }
 
 struct State {
     port: Option<LinkState>,
-    medium: Option<Arc<Medium>>,
+    medium: Arc<Medium>,
     /// The zero of the profile's timetable.
     start: Instant,
     /// Which number of the profile this node has.
@@ -111,10 +111,12 @@ impl Emulation {
     /// says need not be [placed](Self::place).
     pub fn new(profile: Profile, me: usize, seed: u64) -> Self {
         let places = profile.addresses().iter().map(|(address, node)| (canonical(*address), *node));
-        let medium = |wire| Arc::new(Medium { start: Instant::now(), wire: Mutex::new(wire) });
         let state = State {
             port: profile.port(me),
-            medium: profile.medium().map(medium),
+            medium: Arc::new(Medium {
+                start: Instant::now(),
+                junction: Mutex::new(Junction::of(&profile)),
+            }),
             start: Instant::now(),
             me,
             rng: fastrand::Rng::with_seed(seed),
@@ -292,13 +294,10 @@ impl State {
         };
         self.count.offered += 1;
         let fate = {
-            let mut medium = self.medium.as_ref().map(|it| it.wire.lock());
-            let medium_now = self.medium.as_ref().map_or(since, |it| it.start.elapsed());
-            let port_now = now.saturating_duration_since(shared.created);
-            let crossings = shared.profile.crossings(self.me, place);
-            let wires =
-                [(self.port.as_mut(), port_now, 1), (medium.as_deref_mut(), medium_now, crossings)];
-            link.fate_behind(wires, since, contents.len(), &mut self.rng)
+            let mut junction = self.medium.junction.lock();
+            let [medium, downlink] = junction.passages(self.me, place, self.medium.start.elapsed());
+            let port = (self.port.as_mut(), now.saturating_duration_since(shared.created), 1);
+            link.fate_behind([port, medium, downlink], since, contents.len(), &mut self.rng)
         };
         match fate {
             Fate::Drop(DropReason::Loss) => self.count.lost += 1,

@@ -67,6 +67,22 @@ impl Net {
         self.is_better(link, 1, |probe| link.send_sideband(to, probe)).await
     }
 
+    /// Whether the link to a peer needs no relay; `None` without one.
+    pub(crate) fn is_direct(&self, peer: NodeId) -> Option<bool> {
+        Some(self.link(peer)?.route.is_none())
+    }
+
+    /// Sends one packet over a direct link, and waits for its echo, for ever if that is lost. Gives the round trip.
+    pub(crate) fn ping(&self, peer: NodeId) -> Option<impl Future<Output = Duration> + use<>> {
+        let link = self.link(peer).filter(|it| it.route.is_none())?;
+        Some(async move {
+            let (probe, sent) = (link.probes.open(0), Instant::now());
+            link.send_sideband(link.addresses, probe.packet());
+            probe.echoed().await;
+            sent.elapsed()
+        })
+    }
+
     /// Whether `link` should be replaced by the path of `hops` on which `send` puts a probe.
     pub(super) async fn is_better(&self, link: &Link, hops: u8, send: impl Fn(Packet<'_>)) -> bool {
         for _ in 0..PROBES {

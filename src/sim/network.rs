@@ -20,7 +20,7 @@ use super::sparse::Sparse;
 use crate::protocol::boundary::Lane;
 use crate::protocol::message::RoundId;
 use crate::protocol::model::estimate::{ACK_DELAY_MAX, Reading};
-use crate::protocol::profile::{DropReason, Fate, Link, LinkState};
+use crate::protocol::profile::{DropReason, Fate, Junction, Link, LinkState};
 use crate::protocol::time::Time;
 
 /// The bytes of a message that fit into one packet: what is left of QUIC's smallest datagram.
@@ -78,7 +78,7 @@ pub(super) struct Network {
     begin: Time,
     /// Which node is number 0 there, and the other way round.
     first: usize,
-    medium: Option<LinkState>,
+    junction: Junction,
     /// By the numbers of the description.
     ports: Vec<Option<LinkState>>,
     links: Sparse<Option<LinkState>>,
@@ -106,7 +106,7 @@ impl Network {
             delivery: plan.delivery,
             begin: Time::START + plan.warm_up,
             first: 0,
-            medium: profile.and_then(|it| it.medium()),
+            junction: profile.map(|it| Junction::of(it)).unwrap_or_default(),
             ports: (0..plan.nodes).map(|node| profile?.port(node)).collect(),
             links: Sparse::default(),
             delays: vec![Duration::ZERO; plan.nodes],
@@ -267,10 +267,7 @@ impl Network {
 
     /// How often a packet takes the medium.
     pub(super) fn crossings(&self, from: usize, to: usize) -> usize {
-        match &self.wires {
-            Wires::Profile(profile) => profile.crossings(self.part(from), Some(self.part(to))),
-            Wires::Uniform(_) => 1,
-        }
+        self.junction.crossings(self.part(from), Some(self.part(to)))
     }
 
     fn link(&mut self, now: Time, from: usize, to: usize) -> &mut LinkState {
@@ -311,9 +308,9 @@ impl Network {
         }
         self.link(now, from, to);
         let (at, index, port) = (self.described_time(now), self.index(from, to), self.part(from));
-        let (clock, crossings) = (now.since(Time::START), self.crossings(from, to));
-        let wires =
-            [(self.ports[port].as_mut(), clock, 1), (self.medium.as_mut(), clock, crossings)];
+        let (clock, receiver) = (now.since(Time::START), self.part(to));
+        let [medium, downlink] = self.junction.passages(port, Some(receiver), clock);
+        let wires = [(self.ports[port].as_mut(), clock, 1), medium, downlink];
         let link = self.links[index].as_mut().expect("made just now");
         let delay = self.delays[from] + self.delays[to];
         let fate = link.fate_behind(wires, at + delay, bytes, &mut self.rng).delayed(delay);

@@ -2,7 +2,6 @@
 
 mod calls;
 
-use std::collections::VecDeque;
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -38,8 +37,8 @@ pub(crate) fn await_closed_output() -> bool {
 /// The pauses between attempts to rename a file that a virus scanner or indexer has open: 1 s in all.
 const RENAME_PAUSES_MS: [u64; 6] = [1, 4, 15, 60, 220, 700];
 
-/// The console events that nobody has taken yet, and who waits for one.
-static EVENTS: Mutex<(VecDeque<Signal>, Option<Waker>)> = Mutex::new((VecDeque::new(), None));
+/// All console events so far, and who waits for one.
+static EVENTS: Mutex<(Vec<Signal>, Vec<Waker>)> = Mutex::new((Vec::new(), Vec::new()));
 
 /// A console event, by the name of its Unix counterpart.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -56,6 +55,8 @@ pub(crate) enum Signal {
 #[derive(Debug)]
 pub(crate) struct Signals {
     is_listening: bool,
+    /// As on Unix, each listener gets every signal since it was made.
+    next: usize,
 }
 
 impl Signals {
@@ -64,24 +65,29 @@ impl Signals {
         if is_listening {
             calls::handle_console_events()?;
         }
-        Ok(Self { is_listening })
+        Ok(Self { is_listening, next: events().0.len() })
     }
 }
 
 impl Stream for Signals {
     type Item = io::Result<Signal>;
 
-    fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         if !self.is_listening {
             return Poll::Pending;
         }
         let mut events = events();
-        events.1 = Some(context.waker().clone());
-        events.0.pop_front().map_or(Poll::Pending, |signal| Poll::Ready(Some(Ok(signal))))
+        if let Some(signal) = events.0.get(self.next) {
+            self.next += 1;
+            return Poll::Ready(Some(Ok(*signal)));
+        }
+        events.1.retain(|it| !it.will_wake(context.waker()));
+        events.1.push(context.waker().clone());
+        Poll::Pending
     }
 }
 
-fn events() -> MutexGuard<'static, (VecDeque<Signal>, Option<Waker>)> {
+fn events() -> MutexGuard<'static, (Vec<Signal>, Vec<Waker>)> {
     EVENTS.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -94,10 +100,10 @@ fn on_console_event(event: u32) {
         _ => Signal::Term,
     };
     let mut events = events();
-    events.0.push_back(signal);
-    let waker = events.1.take();
+    events.0.push(signal);
+    let wakers = std::mem::take(&mut events.1);
     drop(events);
-    waker.into_iter().for_each(Waker::wake);
+    wakers.into_iter().for_each(Waker::wake);
     if signal == Signal::Term {
         // Windows ends the process as soon as this returns.
         thread::sleep(Duration::MAX);

@@ -270,11 +270,10 @@ fn large() -> (f64, f64, f64) {
     let alone = small(&|count| count >= 500);
     let (address, shows) = (one.resp, other.resp);
     let large = thread::spawn(move || {
-        let value = "x".repeat(BYTES);
         let (mut writer, mut reader) = (Client::connect(address), Client::connect(shows));
         let began = Instant::now();
         for count in 0..3 {
-            let key = format!("large{count}");
+            let (key, value) = (format!("large{count}"), count.to_string().repeat(BYTES));
             assert_eq!(writer.ask(&["SET", &key, &value]), Reply::Simple("OK".into()));
             let length = Reply::Integer(i64::try_from(BYTES).unwrap());
             eventually("the large value", || {

@@ -136,8 +136,7 @@ impl Row {
             | "Nodes missed"
             | "Messages per write"
             | "Bytes per write"
-            | "Memory, fullest node"
-            | "Writes per second" => runs.iter().sum::<f64>() / runs.len() as f64,
+            | "Memory, fullest node" => runs.iter().sum::<f64>() / runs.len() as f64,
             _ => median,
         }
     }
@@ -172,7 +171,6 @@ fn of_run(title: &str, run: &Value, writes: &[Write]) -> f64 {
             100.0 * to_all.partition_point(|it| *it < NEVER) as f64 / writes.len() as f64
         }
         "Memory, fullest node" => run["layout"]["memory_bytes_max"].as_f64().unwrap(),
-        "Writes per second" => run["acked_per_second"].as_f64().unwrap(),
         "Failures survived" => {
             let shards = run["layout"]["placement"].as_array().unwrap().iter();
             let spare = shards.filter(|it| it["keys"] != 0).map(|shard| {

@@ -170,8 +170,8 @@ fn is_true(sentence: &str, first: &str, rows: &[Row]) -> bool {
     } else if let Some(rest) = after("the fullest node held ") {
         set.retain(|it| value("mode", it) == value("mode", &rows[0]));
         each(rest, "Memory, fullest node", &set)
-    } else if let Some(rest) = after("all keys survive ") {
-        each(rest, "Failures survived", &set)
+    } else if let Some(rest) = after("the store tolerates ") {
+        each(&rest.replace("no failure", "0 failures"), "Failures survived", &set)
     } else if let Some(rest) = after("the older write won ") {
         let shares = [rest, after(", and ").unwrap()];
         let hybrid = one("clock", "hybrid");
@@ -185,9 +185,19 @@ fn is_true(sentence: &str, first: &str, rows: &[Row]) -> bool {
         set.iter().any(|it| !it.is_complete())
     } else if sentence.contains(", losing ") {
         let mut faulty = set.iter().filter(|it| it.runs[0].0["faults"].is_string());
-        match ["up to ", "pause (", "waiting "].into_iter().find_map(after) {
+        match ["up to ", "waiting "].into_iter().find_map(after) {
             Some(wait) => {
                 shows(wait, faulty.map(|it| it.value("Longest wait")).fold(0.0, f64::max))
+            }
+            None if sentence.contains("no writer wait longer") => {
+                let calm = set
+                    .iter()
+                    .find(|it| it.runs[0].0["faults"].is_null() && it.runs[0].0["down"] == 0)
+                    .unwrap();
+                let worst = faulty
+                    .max_by(|a, b| a.value("Longest wait").total_cmp(&b.value("Longest wait")))
+                    .unwrap();
+                worst.counts()[0] == 0 && !is_apart(1.01, "Longest wait", [calm, worst])
             }
             None => faulty.any(|it| sentence.contains(&format!("left {} write", it.counts()[0]))),
         }
@@ -205,11 +215,16 @@ fn is_true(sentence: &str, first: &str, rows: &[Row]) -> bool {
                 [&run["voters_wanted"], &run["down"]].map(ToString::to_string) == [voters, down]
                     && run["faults"].is_null()
             };
-            let found = Vec::from_iter(rows.iter().filter(is_it).map(Row::is_complete));
+            let serves = |row: &Row| {
+                let goes_on =
+                    row.runs.iter().all(|it| it.0["acked"] != 0 && it.0["layout"].is_null());
+                row.is_complete() || goes_on && row.counts()[1] == 0
+            };
+            let found = Vec::from_iter(rows.iter().filter(is_it).map(serves));
             !found.is_empty() && found.contains(&false) == rest.contains("stopped")
         })
     } else if sentence.contains("nothing is ranked") {
-        varying(rows).len() > 1
+        varying(rows).len() > 2
     } else {
         // The unit tests of the questions cover the verdicts, which have no figure.
         !sentence.replace("2f+1", "").contains(|it: char| it.is_ascii_digit())
@@ -369,7 +384,8 @@ fn the_rows_choose_the_question() {
         ("--voters 3,5", "3 and 5 voters survived 1 and 2 failures"),
         ("--down 0,primary@20ms", "losing the primary paused"),
         ("--shards 4", "The fullest node held"),
-        ("--loss 0%,5% --rate 50,100", "nothing is ranked"),
+        ("--loss 0%,5% --rate 50,100", "5 % loss"),
+        ("--loss 0%,5% --rate 50,100 --nodes 3,4", "nothing is ranked"),
     ] {
         let (screen, rows) = compare(&format!("{flags} --writes 20 --runs 1"));
         let first = between(&screen, "<p class=\"answer\">", ". ")[0];

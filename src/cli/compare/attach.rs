@@ -10,6 +10,7 @@ use super::runs_bar;
 use crate::cli::Exit;
 use crate::cli::client::{self, Endpoint, FetchError};
 use crate::cli::shutdown::Shutdown;
+use crate::lab::questions::Attach;
 use crate::lab::results::finished::Measurements;
 use crate::lab::run::attached::{AttachError, Attached, Relay, Update};
 use crate::msgpack;
@@ -25,25 +26,90 @@ impl Relay for Endpoint {
                 .ok()
                 .filter(|responses: &Responses| responses.each.len() == requests.len())
                 .ok_or_else(other_version),
-            Err(FetchError::Refused(status, _)) if matches!(status.as_u16(), 404 | 405) => {
+            Err(FetchError::Refused(status, _)) if matches!(status.as_u16(), 400 | 404 | 405) => {
                 Err(other_version())
             }
             Err(FetchError::Refused(_, why)) => Err(AttachError::Refused(why)),
-            Err(error) => Err(AttachError::Unreachable(explain(self, error))),
+            Err(error) => Err(AttachError::Unreachable(explain(self, "--attach", error))),
         }
     }
 }
 
-/// `compare` has no `--http`, so the advice names `--attach`.
-fn explain(endpoint: &Endpoint, error: FetchError) -> String {
+/// `flag` is the one that names another node.
+fn explain(endpoint: &Endpoint, flag: &str, error: FetchError) -> String {
     match error {
-        FetchError::NoNode(_) => FetchError::NoNode(endpoint.cure("--attach")).to_string(),
+        FetchError::NoNode(_) => FetchError::NoNode(endpoint.cure(flag)).to_string(),
         other => other.to_string(),
     }
 }
 
 fn other_version() -> AttachError {
-    AttachError::Refused("--attach needs a node of the same Quorumor version".to_owned())
+    AttachError::Refused("this needs a node of the same Quorumor version".to_owned())
+}
+
+/// Says why a typed question or flag does not suit a running cluster.
+pub(super) fn check(options: &super::Options) -> Result<(), String> {
+    if options.endpoint().is_none() {
+        return Ok(());
+    }
+    if let Some(question) = options.question()
+        && let Attach::Never { why, .. } = question.attach
+    {
+        let (name, replay) = (question.name, question.replay());
+        let save = if question.is_peak() { "" } else { "quorumor link test --save ours.toml\n  " };
+        return Err(format!(
+            "`{name}` cannot use --attach, because {why}. Run this instead:\n  {save}{replay}"
+        ));
+    }
+    for flag in options.flags() {
+        let why = match flag {
+            "simulate" => "a running cluster is measured in real time",
+            "profiles" => "the cluster has its own links",
+            "nodes" => "the cluster has its own size",
+            "clock" | "threads" => "a node chooses that when it starts",
+            "voters" => "a comparison never changes the cluster's voters",
+            "loss" | "down" | "missed" => "that would harm the cluster's clients",
+            "peak" => "full load would harm the cluster's clients",
+            "workload" => "running nodes issue only plain writes and the reads that follow them",
+            "consistency"
+                if options.more.question.as_deref() == Some("failover")
+                    && options.lists.axes.levels.len() > 1 =>
+            {
+                "one failure shows one mode, so it takes a single value"
+            }
+            _ => continue,
+        };
+        return Err(format!("--{flag} cannot be used with --attach, because {why}"));
+    }
+    Ok(())
+}
+
+pub(in crate::cli) fn failure(endpoint: &Endpoint, error: &AttachError) -> (Exit, String) {
+    let exit = match error {
+        AttachError::TooLarge => Exit::Usage,
+        AttachError::Unreachable(_) => Exit::Unreachable,
+        AttachError::Refused(_) => Exit::Refused,
+        AttachError::ModeChanged | AttachError::NoGossip => Exit::WrongMode,
+        AttachError::Interrupted | AttachError::NotRestored | AttachError::NoFailure => {
+            Exit::Failed
+        }
+    };
+    (exit, format!("{endpoint}: {error}"))
+}
+
+/// The id of the node at `endpoint`.
+pub(in crate::cli) async fn coordinator(
+    endpoint: &Endpoint,
+    flag: &str,
+) -> Result<NodeId, (Exit, String)> {
+    let status = client::fetch(endpoint, Method::GET, "/status", Duration::ZERO).await;
+    let status = status.map_err(|error| {
+        (error.exit(), format!("{endpoint}: {}", explain(endpoint, flag, error)))
+    })?;
+    status["node"]
+        .as_str()
+        .and_then(|id| id.parse().ok())
+        .ok_or_else(|| failure(endpoint, &other_version()))
 }
 
 /// Measures the cluster of the node at `endpoint`, and sets the interval in `config` to the cluster's.
@@ -53,21 +119,7 @@ pub(super) async fn measure(
     Plan { config, axes, .. }: &mut Plan,
     into: &mut Measurements,
 ) -> Result<(), (Exit, String)> {
-    let failed = |error: AttachError| {
-        let exit = match error {
-            AttachError::TooLarge => Exit::Usage,
-            AttachError::Unreachable(_) => Exit::Unreachable,
-            AttachError::Refused(_) => Exit::Refused,
-            AttachError::ModeChanged => Exit::WrongMode,
-            AttachError::Interrupted | AttachError::NotRestored => Exit::Failed,
-        };
-        (exit, format!("{endpoint}: {error}"))
-    };
-    let status = client::fetch(endpoint, Method::GET, "/status", Duration::ZERO).await;
-    let status = status
-        .map_err(|error| (error.exit(), format!("{endpoint}: {}", explain(endpoint, error))))?;
-    let coordinator = status["node"].as_str().and_then(|id| id.parse().ok());
-    let coordinator = coordinator.ok_or_else(|| failed(other_version()))?;
+    let coordinator = coordinator(endpoint, "--attach").await?;
     let shutdown = Shutdown::listen().map_err(|error| (Exit::Failed, error.to_string()))?;
 
     let progress = runs_bar(0);
@@ -86,7 +138,7 @@ pub(super) async fn measure(
     if let Some(run) = into.runs.first() {
         config.interval = Duration::from_secs_f64(run.result.interval_ms / 1e3);
     }
-    result.map_err(failed)
+    result.map_err(|error| failure(endpoint, &error))
 }
 
 /// The command that repeats the comparison: the usual one without the flags that the cluster decides.

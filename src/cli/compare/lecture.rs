@@ -5,17 +5,18 @@ use std::io;
 use futures_lite::{StreamExt, future};
 
 use super::{COLUMNS_USUAL, Options, check_outputs, load, named, peak, write_outputs};
-use crate::cli::Exit;
 use crate::cli::exit::json_text;
+use crate::cli::{Exit, link_test};
 use crate::lab::output::brief;
 use crate::lab::output::html::handout;
 use crate::lab::output::report::Outcome;
-use crate::lab::questions::{LECTURE, Question};
+use crate::lab::questions::{Attach, LECTURE, Question};
 use crate::lab::summary::lecture::Lecture;
 use crate::system::{Signal, Signals};
 
 /// The flags that suit every question.
 const FLAGS: [&str; 8] = ["html", "json", "simulate", "runs", "seed", "deadline", "quick", "short"];
+const ATTACHED_FLAGS: [&str; 4] = ["attach", "consistency", "instance", "password-file"];
 
 pub(super) async fn run(options: &Options) -> Exit {
     if let Err(error) = check(options) {
@@ -26,14 +27,32 @@ pub(super) async fn run(options: &Options) -> Exit {
         Err(error) => return Exit::Failed.because(error),
     };
     let (mut lecture, mut errors, mut has_converged) = (Lecture::new(), Vec::new(), true);
-    let (left_out, asked): (Vec<_>, Vec<_>) =
-        LECTURE.into_iter().partition(|it| it.is_peak() && options.args.simulate);
-    if !left_out.is_empty() {
-        lecture
-            .notes
-            .push(format!("Left out, as a simulation has no CPU time: {}.", names(&left_out)));
+    let endpoint = options.endpoint();
+    let (asked, left_out): (Vec<_>, Vec<_>) = LECTURE.into_iter().partition(|it| match endpoint {
+        Some(_) => matches!(it.attach, Attach::With { is_unattended: true, .. }),
+        None => !(it.is_peak() && options.args.simulate),
+    });
+    if let Some(endpoint) = &endpoint {
+        eprintln!(
+            "This takes a few minutes. Ctrl-C restores the cluster, and keeps the finished questions."
+        );
+        let interrupted = async {
+            signals.next().await;
+            Err((Exit::Failed, "interrupted".to_owned()))
+        };
+        match future::or(interrupted, link_test::measure(endpoint, "--attach")).await {
+            Ok(network) => lecture.network = Some(network),
+            Err((exit, error)) => return exit.because(error),
+        }
+        lecture.replays = left_out.iter().map(|it| (it.title().to_owned(), it.replay())).collect();
+    } else {
+        eprintln!("Each question takes up to 2 minutes. Ctrl-C keeps the finished ones.");
+        lecture.notes.extend(
+            (!left_out.is_empty()).then(|| {
+                format!("Left out, as a simulation has no CPU time: {}.", names(&left_out))
+            }),
+        );
     }
-    eprintln!("Each question takes up to 2 minutes. Ctrl-C keeps the finished ones.");
     for (at, question) in asked.iter().enumerate() {
         eprintln!("{}/{} {}: {}", at + 1, asked.len(), question.name, question.title());
         let answered = Box::pin(ask(question, options)).await.map(|(json, is_ok)| {
@@ -57,8 +76,11 @@ pub(super) async fn run(options: &Options) -> Exit {
 }
 
 fn check(options: &Options) -> Result<(), String> {
-    if let Some(flag) = options.flags().find(|it| !FLAGS.contains(it)) {
-        let flags = FLAGS.join(", --");
+    let known =
+        [&FLAGS[..], &ATTACHED_FLAGS[..options.endpoint().map_or(1, |_| ATTACHED_FLAGS.len())]]
+            .concat();
+    if let Some(flag) = options.flags().find(|it| !known.contains(it)) {
+        let flags = known.join(", --");
         return Err(format!("lecture takes only --{flags}. Use --{flag} with a single question"));
     }
     super::Plan::of(options, None)?;
@@ -67,7 +89,13 @@ fn check(options: &Options) -> Result<(), String> {
 
 /// The JSON report of a question that has finished, and whether it converged.
 async fn ask(question: &Question, typed: &Options) -> Result<(String, bool), String> {
-    let options = named::with_defaults(question, typed)?;
+    let mut typed = typed.clone();
+    if question.name == "gossip" {
+        typed.lists.words.retain(|(flag, word)| {
+            flag != "consistency" || word.eq_ignore_ascii_case("--consistency=eventual")
+        });
+    }
+    let options = named::with_defaults(question, &typed)?;
     if question.is_peak() {
         let report = peak::measure(&options).await?;
         return report.error.clone().map_or(Ok((json_text(&report), report.has_converged())), Err);

@@ -15,10 +15,9 @@ pub(super) fn names() -> PossibleValuesParser {
 
 /// The options as if the user had also typed the question's other flags.
 pub(super) fn with_defaults(question: &Question, typed: &Options) -> Result<Options, String> {
-    // A running cluster brings its own links.
-    let given = Vec::from_iter(typed.flags().chain(typed.endpoint().map(|_| "profiles")));
+    let given = Vec::from_iter(typed.flags());
     let is_open = |flag: &&str| flag[2..].split('=').next().is_none_or(|it| !given.contains(&it));
-    let defaults = question.defaults.split(' ').filter(is_open);
+    let defaults = question.defaults(typed.endpoint().is_some()).split(' ').filter(is_open);
     let words = typed.lists.words.iter().map(|it| it.1.clone()).chain(defaults.map(Into::into));
     let parser = Options::augment_args(Command::new("compare").no_binary_name(true));
     let parsed = parser.try_get_matches_from(words).and_then(|it| Options::from_arg_matches(&it));
@@ -48,7 +47,8 @@ impl Options {
 
     /// Adds the question's defaults to an error, which may be about one of them.
     pub(super) fn explain(&self, error: &str) -> String {
-        self.question().map_or(error.to_owned(), |Question { name, defaults, .. }| {
+        self.question().map_or(error.to_owned(), |question| {
+            let (name, defaults) = (question.name, question.defaults(self.endpoint().is_some()));
             format!("{error}\nThe defaults of `{name}` are {}", defaults.replace('=', " "))
         })
     }

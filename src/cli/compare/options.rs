@@ -162,12 +162,12 @@ pub(super) struct More {
 
     /// What clients do in place of SETs of random keys. --writes and --rate then count reads too.
     #[arg(long, value_name = "LIST", value_delimiter = ',', ignore_case = true)]
-    #[arg(conflicts_with_all = ["attach", "against", "program", "missed"])]
+    #[arg(conflicts_with_all = ["against", "program", "missed"])]
     pub(super) workload: Vec<Mix>,
 
     /// Where clients read in strong mode. Without --workload, each reads its key right after its write.
     #[arg(long, value_name = "LIST", value_delimiter = ',', ignore_case = true)]
-    #[arg(conflicts_with_all = ["attach", "against", "program", "missed"])]
+    #[arg(conflicts_with_all = ["against", "program", "missed"])]
     pub(super) read_at: Vec<ReadAt>,
 
     /// Measure the highest throughput, with nodes as processes and closed-loop clients. It takes --nodes, --threads,
@@ -196,7 +196,7 @@ pub(super) struct More {
     /// Numbers of voters in strong mode, such as 3,5,7. Without --nodes every node votes, and without --down more and
     /// more nodes fail [default: 5, or all nodes if there are fewer].
     #[arg(long, value_name = "LIST", value_delimiter = ',', value_parser = voters)]
-    #[arg(conflicts_with_all = ["attach", "against", "missed"])]
+    #[arg(conflicts_with_all = ["against", "missed"])]
     pub(super) voters: Vec<usize>,
 
     /// Also measure your own node: a file or shell command that speaks Maelstrom's broadcast protocol. Repeat the
@@ -237,7 +237,6 @@ pub(super) struct More {
     /// Measures the cluster as it is. --consistency, --strategies, --interval, --fanout and --topology change
     /// the whole cluster, for its clients too, and restore it afterwards. Without HTTP_ADDR: the node on this machine.
     #[arg(long, value_name = "HTTP_ADDR", num_args = 0..=1, default_missing_value = "127.0.0.1")]
-    #[arg(conflicts_with_all = ["simulate", "profiles", "nodes", "clock", "loss", "down", "missed"])]
     attach: Option<HttpAddress>,
 
     /// Measure any Redis-protocol servers from outside: write at the first URL and poll the others. Repeat the flag

@@ -20,7 +20,9 @@ use crate::lab::plan::read_at::ReadAt;
 use crate::lab::run::outages::victims;
 use crate::lab::run::outside::Store;
 use crate::lab::summary::baseline::{Baseline, adopt_load};
+use crate::protocol::profile::Profile;
 use crate::protocol::profile::topology::Topology;
+use crate::protocol::wire::ledger::VOTERS_MAX;
 use crate::server::Layout;
 use crate::system;
 
@@ -45,6 +47,10 @@ const READ_AT_WRITES: usize = 100;
 /// A cluster beyond this size has fewer defaults: the handshakes of strong mode grow with its cube.
 const SWEEP_NODES_MAX: usize = 256;
 const SWEEP_WRITES: usize = 100;
+
+/// How long `voters` waits for a cluster that may have lost its majority: this, and the hops of several failovers.
+const VOTERS_DEADLINE: Duration = Duration::from_secs(2);
+const FAILOVER_HOPS: u32 = 300;
 
 /// The memory that a machine is taken to have if it does not say.
 const MEMORY_ASSUMED: u64 = 16 << 30;
@@ -75,11 +81,13 @@ impl Plan {
             missed: more.missed.clone(),
             clocks: more.clock.clone(),
             layout: parse::layout(more.shards, replicas)?,
+            keeps_clients: more.question.as_deref() == Some("failover"),
             ..options.lists.axes.clone()
         };
         let stores = more.against.iter().map(|it| it.parse()).collect::<Result<Vec<Store>, _>>()?;
         check_lists(&axes, &stores, is_attached).map_err(|error| error.to_string())?;
         let mut config = config(&options.args, &axes).map_err(|error| error.to_string())?;
+        suit_links(options, &mut config);
         let mut notes = Vec::from_iter(complete_load(options, &axes, baseline, &mut config)?);
         check_programs(options, &axes, &config)?;
         add_default_lists(&mut axes, &config);
@@ -164,6 +172,31 @@ impl Plan {
             command += &format!(" --against {}", crate::system::advice::quoted(&value));
         }
         command
+    }
+}
+
+/// The defaults of questions that depend on the links.
+fn suit_links(options: &Options, config: &mut CompareConfig) {
+    match options.more.question.as_deref() {
+        Some("voters") if !options.is_typed("deadline") => {
+            let pairs =
+                || (0..VOTERS_MAX).flat_map(|from| (0..VOTERS_MAX).map(move |to| (from, to)));
+            let latencies = config
+                .links
+                .iter()
+                .flat_map(|it| pairs().map(|(from, to)| it.profile.link(from, to).latency));
+            let extra = latencies.max().unwrap_or_default() * FAILOVER_HOPS;
+            config.deadline =
+                (VOTERS_DEADLINE + Duration::from_secs(extra.as_secs())).min(super::DURATION_MAX);
+        }
+        Some("partition") => {
+            let split = Profile::builtin("split").expect("a built-in profile");
+            config
+                .links
+                .iter_mut()
+                .for_each(|it| it.profile = it.profile.or_cut_like(&split).into());
+        }
+        _ => {}
     }
 }
 
@@ -355,7 +388,7 @@ fn check_lists(axes: &Axes, stores: &[Store], is_attached: bool) -> Result<(), C
         () if axes.mixes.contains(&Mix::Append) && !axes.read_at.is_empty() => {
             "--workload append has no reads: leave it or --read-at out"
         }
-        () if axes.read_at.iter().any(|it| *it != ReadAt::Local) && !has_strong => {
+        () if axes.read_at.iter().any(|it| *it != ReadAt::Local) && !has_strong && !is_attached => {
             "eventual mode reads only locally: add strong to --consistency, or leave out --read-at"
         }
         () if is_attached && axes.layout.is_some() => {

@@ -23,6 +23,7 @@ pub(crate) fn saved(comparison: &Comparison, columns: usize) -> String {
 /// Each question with its answer.
 pub(crate) fn lecture(lecture: &Lecture, reports: &[Saved], columns: usize) -> String {
     let (mut text, columns) = (String::new(), columns.min(TEXT_COLUMNS));
+    text.extend(lecture.network.iter().map(|it| it.text(columns) + "\n"));
     for report in reports {
         let (title, answer, notes) = match report {
             Saved::Load(it) => {
@@ -43,6 +44,10 @@ pub(crate) fn lecture(lecture: &Lecture, reports: &[Saved], columns: usize) -> S
             text += &wrapped(&format!("  {paragraph}"), "  ", columns);
         }
         text.push('\n');
+    }
+    if !lecture.replays.is_empty() {
+        text += "To replay the other questions on this network:\n  quorumor link test --save ours.toml\n";
+        text.extend(lecture.replays.iter().map(|it| format!("  {}\n", printable(&it.1))));
     }
     text + &all_notes(&[], &lecture.notes, columns)
 }

@@ -6,5 +6,7 @@ pub(super) mod csv;
 pub(crate) mod export;
 pub(crate) mod html;
 mod layouts;
+mod network;
 mod peak;
+mod profile;
 pub mod report;

@@ -23,7 +23,7 @@ use crate::lab::results::result::{RunResult, Summarised, Verdict};
 use crate::lab::summary::baseline::{Baseline, Match, RUNS_CLEAR, SAMPLES_MIN};
 use crate::lab::summary::criteria::{CATCH_UP, CATCH_UP_BYTES, TO_ALL, median, range};
 use crate::lab::summary::lists::List;
-use crate::lab::summary::ratios::{self, Pair, change};
+use crate::lab::summary::ratios::{Pair, change};
 use crate::lab::summary::row::{Row, Totals};
 use crate::lab::summary::saved::{Comparison, FORMAT_VERSION, failure};
 use crate::lab::summary::sweep::Swept;
@@ -226,9 +226,9 @@ impl Report {
             Some(Pair::new(row, earlier.first()?))
         };
         let pairs: Vec<_> = rows.iter().map(pair).collect();
-        if pairs.iter().flatten().any(|pair| pair.is_by_stamp) {
-            notes.push(ratios::BY_STAMP.to_owned());
-        }
+        notes.extend(std::collections::BTreeSet::from_iter(
+            pairs.iter().flatten().flat_map(Pair::notes),
+        ));
         let matched =
             |it: &Pair| Match { now: it.now.summary.clone(), before: it.before.summary.clone() };
         let matches: Option<Vec<_>> =

@@ -41,6 +41,8 @@ pub(crate) struct Axes {
     pub(crate) voters: Vec<usize>,
     /// Whether each cluster has as many nodes as voters.
     pub(crate) do_all_vote: bool,
+    /// See [`Point::keeps_clients`].
+    pub(crate) keeps_clients: bool,
     pub(crate) programs: Vec<String>,
     pub(crate) mixes: Vec<Mix>,
     pub(crate) read_at: Vec<ReadAt>,
@@ -196,6 +198,7 @@ impl Axes {
             it.conditions.read_at = Some(if it.is_strong() { place } else { ReadAt::Local });
         });
         for point in &mut points {
+            point.keeps_clients = self.keeps_clients;
             point.has_non_voter = self.read_at.contains(&ReadAt::NonVoter);
             point.configuration.nodes += usize::from(point.has_non_voter);
             point.zipf_ranks = point.conditions.has_readers().then_some(YCSB_RANKS);

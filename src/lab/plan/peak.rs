@@ -1,5 +1,6 @@
 //! The clusters to measure, and their requests. Both follow from the flags alone.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use std::{fmt, iter};
@@ -9,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::lab::plan::config::Consistency;
 use crate::lab::plan::mix::{Mix, YCSB_RANKS, Zipf};
 use crate::lab::plan::shape::{Scheme, Shape};
+use crate::protocol::transfer::VALUE_BYTES_MIN;
 use crate::server::Layout;
 use crate::text::counted;
 
@@ -54,7 +56,9 @@ pub(in crate::lab) struct Routes {
 #[derive(Debug, Default)]
 pub(in crate::lab) struct Pipeline {
     pub(in crate::lab) node: usize,
-    pub(in crate::lab) bytes: Vec<u8>,
+    bytes: Vec<u8>,
+    /// Where the values end that are so large that nodes would send a repeated one only once.
+    large_ends: Vec<usize>,
     pub(in crate::lab) reads: usize,
     pub(in crate::lab) writes: usize,
 }
@@ -76,6 +80,15 @@ impl fmt::Display for Setup {
         let Self { consistency, workload, layout, .. } = self;
         let (nodes, threads) = (counted(self.nodes, "node"), counted(self.threads, "thread"));
         write!(f, "{workload} on {nodes} ({consistency}, {layout}, {threads})")
+    }
+}
+
+impl Pipeline {
+    /// The requests, with large values that differ at each call.
+    pub(in crate::lab) fn bytes(&self) -> Cow<'_, [u8]> {
+        let mut bytes = Cow::from(&self.bytes);
+        self.large_ends.iter().for_each(|end| fastrand::fill(&mut bytes.to_mut()[end - 16..*end]));
+        bytes
     }
 }
 
@@ -124,6 +137,9 @@ impl Load {
             } else {
                 random.fill(&mut value);
                 pipeline.bytes.extend(redis::Cmd::set(&key, &value).get_packed_command());
+                pipeline
+                    .large_ends
+                    .extend((value.len() >= VALUE_BYTES_MIN).then_some(pipeline.bytes.len() - 2));
                 pipeline.writes += 1;
             }
             if pipeline.reads + pipeline.writes == depth {
@@ -138,6 +154,15 @@ impl Load {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_replayed_large_value_differs_and_keeps_its_frame() {
+        let (duration, deadline) = Default::default();
+        let load = Load { keys: 1, value_bytes: 10_000, requests: 1, seed: 1, duration, deadline };
+        let pipeline = &load.initial(&Routes { layout: None, replicas: vec![vec![0]] })[0];
+        let (one, other) = (pipeline.bytes(), pipeline.bytes());
+        assert!(one != other && one[..100] == other[..100] && one.ends_with(b"\r\n"));
+    }
 
     #[test]
     fn a_layout_skips_the_sizes_that_cannot_hold_its_copies() {

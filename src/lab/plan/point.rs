@@ -20,6 +20,9 @@ use crate::protocol::profile::Fault;
 use crate::protocol::profile::topology::{Graph, Topology};
 use crate::text::printable;
 
+/// The name of a running cluster's profile.
+pub(in crate::lab) const ATTACHED: &str = "attached";
+
 /// One value of every axis.
 #[derive(Debug, Clone)]
 pub(crate) struct Point {
@@ -36,6 +39,8 @@ pub(crate) struct Point {
     pub(in crate::lab) has_non_voter: bool,
     /// Whether the last node joins after the others have formed the cluster, and so does not vote.
     pub(in crate::lab) has_latecomer: bool,
+    /// Whether a node has clients until it fails. In an attached run, the user makes one fail.
+    pub(in crate::lab) keeps_clients: bool,
     /// The ranks that a YCSB workload hashes onto its keys.
     pub(in crate::lab) zipf_ranks: Option<f64>,
 }
@@ -136,6 +141,7 @@ impl Point {
             has_distinct_keys: false,
             has_non_voter: false,
             has_latecomer: false,
+            keeps_clients: false,
             zipf_ranks: None,
             conditions: Conditions { topology, ..Conditions::default() },
         };
@@ -155,6 +161,12 @@ impl Point {
             || self.conditions.down > 0
             || self.conditions.faults.is_some()
             || self.conditions.joiner.is_some()
+            || self.is_failed_by_hand()
+    }
+
+    /// Whether it is an attached run in which the user makes a node fail.
+    pub(in crate::lab) fn is_failed_by_hand(&self) -> bool {
+        self.keeps_clients && self.configuration.profile.name() == ATTACHED
     }
 
     pub(crate) fn is_strong(&self) -> bool {

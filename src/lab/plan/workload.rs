@@ -93,11 +93,7 @@ impl Workload {
 
     /// The value of write `index`: its number, then noise that no compressor shortens.
     pub fn value(&self, index: usize) -> Vec<u8> {
-        let mut value = format!("{index:016x}").into_bytes();
-        let mut random = fastrand::Rng::with_seed(self.seed ^ (index as u64).wrapping_mul(SPREAD));
-        value.resize_with(self.value_bytes.max(value.len()), || random.u8(b'!'..=b'~'));
-        value.truncate(self.value_bytes);
-        value
+        crate::server::rpc::probe::value(self.seed, index, self.value_bytes)
     }
 
     /// The instants of the writes, sorted.
@@ -114,10 +110,6 @@ impl Workload {
         instants.into_iter().map(Duration::from_nanos).collect()
     }
 }
-
-/// An odd number with well-mixed bits (2⁶⁴ divided by the golden ratio), so that neighbouring
-/// writes get unrelated seeds.
-const SPREAD: u64 = 0x9e37_79b9_7f4a_7c15;
 
 /// The write that a value of at least [`VALUE_BYTES_DISTINCT`] bytes is from.
 pub(in crate::lab) fn write_number(value: &[u8]) -> Option<usize> {

@@ -2,8 +2,8 @@
 
 use super::view::{Topic, View};
 use super::{
-    Question, Study, clocks, failover, layouts, losses, modes, operations, paragraph, pictures,
-    reads, recovery, sweep, topics, voters,
+    Question, Study, attached, clocks, failover, gossip, layouts, losses, modes, operations,
+    paragraph, pictures, reads, recovery, sweep, topics, voters,
 };
 use crate::lab::format::listed;
 use crate::lab::summary::lists::{DOWN, List};
@@ -21,7 +21,7 @@ const SPECIFIC: [&Question; 5] = [
 const GENERAL: [&Question; 4] =
     [&layouts::QUESTION, &clocks::QUESTION, &modes::QUESTION, &pictures::QUESTION];
 
-const NO_RANKING: &str = "several lists vary, so nothing is ranked.";
+const NO_RANKING: &str = "over two lists vary, so nothing is ranked.";
 
 /// What a report leads with.
 pub(in crate::lab) struct Findings<'a> {
@@ -43,21 +43,30 @@ impl<'a> Findings<'a> {
         });
         let ask = |study: &Study| Some((study.topic, study.ask(&all)?));
         let named = name.and_then(Question::named);
-        let answered = named.and_then(Question::study).and_then(ask);
+        let is_attached = all.iter().any(|it| it.runs[0].is_attached());
+        let study = match name.filter(|_| is_attached) {
+            Some("gossip") => Some(&gossip::ATTACHED),
+            Some("pictures") => Some(&pictures::ATTACHED),
+            Some("failover") => Some(&failover::ATTACHED),
+            _ => named.and_then(Question::study),
+        };
+        let answered = study.and_then(ask);
         let misfit = named.filter(|_| answered.is_none());
         let mut parts =
             Vec::from_iter(misfit.map(|it| format!("these rows cannot answer `{}`.", it.name)));
         let answered = answered.or_else(|| fitting.find_map(ask));
         let views = views(answered.as_ref().map(|it| it.0), &all);
+        let ratio = |list: List| {
+            let (scope, rows) = hold(all.clone(), |it| it == list);
+            paragraph(&scope, sweep::answer(list, &rows))
+        };
         parts.push(match (answered, &chosen[..]) {
             (Some((_, answer)), _) => answer,
-            (None, [] | [_]) => {
-                let list = chosen.first().copied().unwrap_or(List::Mode);
-                let (scope, rows) = hold(all.clone(), |it| it == list);
-                paragraph(&scope, sweep::answer(list, &rows))
-            }
+            (None, []) => ratio(List::Mode),
+            (None, [_] | [_, _]) => Vec::from_iter(chosen.iter().copied().map(ratio)).join(" "),
             (None, _) => NO_RANKING.to_owned(),
         });
+        parts.extend(attached::remarks(&all, name).filter(|_| is_attached));
         parts.extend(losses::of(&all));
         parts.retain(|it| !it.is_empty());
         Self { text: paragraph("", parts), views }
@@ -76,7 +85,21 @@ impl Study {
         own.retain(|row| is_of_a_mode(row) && (self.topic.selects)(row, all));
         let (scope, rows) = hold(own.clone(), |list| self.compares(list, &own));
         rows.first()?;
-        Some(paragraph(&scope, (self.answer)(&rows)?))
+        let mut sentences = vec![paragraph(&scope, (self.answer)(&rows)?)];
+        // A typed list is held at its last value, so its first one gets a sentence too.
+        for list in List::among(&own)
+            .into_iter()
+            .filter(|it| !self.compares(*it, &own) && it.usual(&own).is_none())
+        {
+            let (_, mut rows) = hold(own.clone(), |it| it == list || self.compares(it, &own));
+            let [first, _, ..] = &list.values(&rows)[..] else { continue };
+            rows.retain(|row| list.value(row).is_none_or(|it| it == *first));
+            let scope = format!("{} {first}", if list == List::Profile { "on" } else { "with" });
+            sentences.extend(
+                (self.answer)(&rows).map(|it| paragraph(&scope, it.into_iter().take(1).collect())),
+            );
+        }
+        Some(sentences.join(" "))
     }
 }
 

@@ -1,7 +1,7 @@
 //! Lamport against hybrid clocks: how often a write loses to one that was finished before it began.
 
 use super::view::{Plot, Topic};
-use super::{Question, Study, Subject};
+use super::{Attach, Question, Study, Subject};
 use crate::lab::summary::criteria::OLDER_WON;
 use crate::lab::summary::lists::List;
 use crate::lab::summary::ranking::beats;
@@ -11,6 +11,10 @@ use crate::protocol::clock::Clock;
 pub(super) const QUESTION: Question = Question {
     name: "clocks",
     defaults: "--clock=lamport,hybrid --profiles=split --keys=50 --consistency=eventual --strategies=eager+push-pull",
+    attach: Attach::Never {
+        why: "a node chooses its clock when it starts",
+        flags: "--strategies push-pull",
+    },
     subject: Subject::Load(Study { topic: TOPIC, lists: &[List::Clock], answer }),
 };
 

@@ -1,18 +1,24 @@
 //! A node fails under load: how long writers wait, and what is lost.
 
 use super::view::{Plot, Topic};
-use super::{Question, Study, Subject};
-use crate::lab::format::listed;
-use crate::lab::summary::criteria::{AVAILABLE, LONGEST_WAIT, WORST, WRITER};
+use super::{Attach, Question, Study, Subject};
+use crate::lab::format::{listed, short};
+use crate::lab::results::statistics::Spread;
+use crate::lab::summary::criteria::{AVAILABLE, LONGEST_WAIT, Metric, WORST, WRITER, metric};
 use crate::lab::summary::lists::{DOWN, List};
 use crate::lab::summary::ranking::beats;
 use crate::lab::summary::row::Row;
-use crate::text::counted;
+use crate::text::{counted, printable};
 
 pub(super) const QUESTION: Question = Question {
     name: "failover",
-    defaults: "--down=0,primary@1s",
-    subject: Subject::Load(Study { topic: TOPIC, lists: &[List::Mode, DOWN], answer }),
+    defaults: "--down=0,primary@1s --strategies=eager+push-pull,push-pull",
+    attach: Attach::With { defaults: "--writes=2000 --rate=50 --runs=1", is_unattended: false },
+    subject: Subject::Load(Study {
+        topic: TOPIC,
+        lists: &[List::Mode, List::Strategy, DOWN],
+        answer,
+    }),
 };
 
 const TOPIC: Topic = Topic {
@@ -20,21 +26,70 @@ const TOPIC: Topic = Topic {
     selects: |row, all| {
         row.summary.writes > 0 && all.iter().any(|it| it.totals.conditions.faults.is_some())
     },
-    columns: |_| &[WRITER, LONGEST_WAIT, AVAILABLE, WORST],
+    columns: |rows| match rows[0].runs[0].detail.stranded {
+        Some(_) => &[WRITER, LONGEST_WAIT, AVAILABLE, STRANDED],
+        None => &[WRITER, LONGEST_WAIT, AVAILABLE, WORST],
+    },
     plot: Plot::Waits,
-    note: "The node falls silent at the time after @, and clients use the others. Eventual mode has no primary, so \
+    note: "The node falls silent at the time after @, and clients then use the others. Eventual mode has no primary, so \
         there the first replica fails. A run waits for a node that returns.",
 };
 
+/// On a running cluster, the user makes a node fail.
+pub(super) const ATTACHED: Study = Study {
+    topic: Topic {
+        selects: |row, _| !row.runs[0].detail.dropouts.is_empty(),
+        note: "The times are those of the peers that stayed. Writes at the failed machine are not counted.",
+        ..TOPIC
+    },
+    lists: &[],
+    answer: by_hand,
+};
+
+const STRANDED: Metric = metric("Only at the dead node", "write", |row| {
+    Spread::of(&[stranded(row).map(|it| it as f64)])
+});
+
+/// Over all runs.
+fn stranded(row: &Row) -> Option<usize> {
+    row.runs.iter().filter_map(|it| it.detail.stranded).reduce(usize::saturating_add)
+}
+
 fn answer(rows: &[&Row]) -> Option<Vec<String>> {
-    let (strong, eventual): (Vec<_>, Vec<_>) = rows.iter().partition(|it| it.is_strong());
-    Some([strong, eventual].iter().filter_map(|it| worst_fault(it)).collect())
+    let (strong, eventual): (Vec<&Row>, Vec<_>) = rows.iter().partition(|it| it.is_strong());
+    let (eager, rounds): (Vec<_>, Vec<_>) = eventual.iter().partition(|it| it.summary.eager);
+    Some([strong, eager, rounds].iter().filter_map(|it| worst_fault(it)).collect())
+}
+
+fn by_hand(rows: &[&Row]) -> Option<Vec<String>> {
+    let (row, dropouts) = (rows[0], &rows[0].runs[0].detail.dropouts);
+    let victims = dropouts
+        .iter()
+        .map(|it| printable(&it.name) + if it.was_primary { " (a primary)" } else { "" });
+    let effect = match row.refused() {
+        0 => format!("made the other peers' writers wait {} at most", LONGEST_WAIT.figure(row)),
+        count => format!("left {} unacknowledged", counted(count, "write")),
+    };
+    let fates = dropouts.iter().map(|it| {
+        printable(&it.name)
+            + &match it.catch_up_ms {
+                Some(ms) => format!(" caught up within {} ms of its new link", short(ms)),
+                None if it.returned => " returned, but did not catch up in time".to_owned(),
+                None => " did not return in time".to_owned(),
+            }
+    });
+    Some(vec![
+        format!("in {} mode, losing {} {effect}.", row.level(), listed(victims, "and")),
+        format!("then {}.", listed(fates, "and")),
+    ])
 }
 
 fn worst_fault(rows: &[&Row]) -> Option<String> {
     let (faulty, others): (Vec<&Row>, Vec<_>) =
         rows.iter().partition(|it| it.totals.conditions.faults.is_some());
-    let harm = |row: &Row| (row.total(|it| it.lost), row.refused(), LONGEST_WAIT.value(row));
+    let harm = |row: &Row| {
+        (row.total(|it| it.lost), stranded(row), row.refused(), LONGEST_WAIT.value(row))
+    };
     let row = faulty.into_iter().reduce(|a, b| if harm(b) > harm(a) { b } else { a })?;
     let victims = row.totals.conditions.chosen_faults().into_iter().map(|it| match it.node {
         Some(node) => format!("n{}", node.saturating_add(1)),
@@ -47,13 +102,22 @@ fn worst_fault(rows: &[&Row]) -> Option<String> {
             format!("left {} unacknowledged", counted(row.refused(), "write"))
         }
         Some(calm) if beats(LONGEST_WAIT, calm, row) => format!("paused writes for up to {wait}"),
-        Some(_) => format!("caused no clear pause ({wait} at most)"),
+        Some(_) => "made no writer wait longer than usual".to_owned(),
         None => format!("left writes waiting {wait} at most"),
     };
-    let lost = match row.total(|it| it.lost) {
-        0 => "none".to_owned(),
-        count => counted(count, "acknowledged write"),
+    let lost = match (row.total(|it| it.lost), stranded(row)) {
+        (0, Some(count @ 1..)) => {
+            format!(", but left {} only at the dead node", counted(count, "acknowledged write"))
+        }
+        // A node without clients has nothing to take with it.
+        (0, None) if !row.is_strong() => "; it had no clients".to_owned(),
+        (0, _) => ", and lost no write".to_owned(),
+        (count, _) => format!(", and lost {}", counted(count, "acknowledged write")),
     };
-    let (mode, victims) = (row.level(), listed(victims, "and"));
-    Some(format!("in {mode} mode, losing {victims} {effect}, and lost {lost}."))
+    let mode = if row.is_strong() || row.summary.eager {
+        format!("in {} mode", row.level())
+    } else {
+        "with rounds alone".to_owned()
+    };
+    Some(format!("{mode}, losing {} {effect}{lost}.", listed(victims, "and")))
 }

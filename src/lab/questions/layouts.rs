@@ -3,10 +3,10 @@
 //! The answer leaves out the time to all copies, which the layout with one copy wins by replicating nothing.
 
 use super::view::{Plot, Topic};
-use super::{Question, Study, Subject};
-use crate::lab::format::{listed, plain};
+use super::{Attach, Question, Study, Subject};
+use crate::lab::format::listed;
 use crate::lab::plan::shape::Scheme;
-use crate::lab::summary::criteria::{MEMORY, MESSAGES, SURVIVED, THROUGHPUT};
+use crate::lab::summary::criteria::{MEMORY, MESSAGES, SURVIVED};
 use crate::lab::summary::lists::List;
 use crate::lab::summary::row::{Row, split_by};
 use crate::text::counted;
@@ -14,31 +14,30 @@ use crate::text::counted;
 pub(super) const QUESTION: Question = Question {
     name: "layouts",
     defaults: "--shards=12 --quick",
+    attach: Attach::Never { why: "a running cluster cannot change its layout", flags: "--nodes 6" },
     subject: Subject::Load(Study { topic: TOPIC, lists: &[List::Mode, List::Layout], answer }),
 };
 
 const TOPIC: Topic = Topic {
     title: "What does each layout cost, and what does it survive?",
     selects: |row, _| row.shape().is_some(),
-    columns: |_| &[MEMORY, THROUGHPUT, SURVIVED, MESSAGES],
+    columns: |_| &[MEMORY, SURVIVED, MESSAGES],
     plot: Plot::Bars,
     note: "Replicated: every node holds every key. Partitioned: one copy of each shard. Both: several copies of each \
-        shard. Writes per second are those acknowledged at the offered --rate. Failures survived, computed from the \
+        shard. Failures survived, computed from the \
         placement: any so many nodes can fail at once, and every key is still served.",
 };
 
 fn answer(rows: &[&Row]) -> Option<Vec<String>> {
     let modes = split_by(rows.iter().copied(), |row| row.level());
     let memory = each(&modes[0].1, |row| Some(MEMORY.figure(row) + row.mark()))?;
-    let survived = modes.iter().enumerate().filter_map(|(at, (mode, rows))| {
-        let counts = match at {
-            0 => each(rows, |row| SURVIVED.value(row).map(|it| counted(it as usize, "failure")))?,
-            _ => listed(
-                Option::<Vec<_>>::from_iter(rows.iter().map(|it| SURVIVED.value(it).map(plain)))?,
-                "and",
-            ),
-        };
-        Some(format!("in {mode} mode, all keys survive {counts}."))
+    let survived = modes.iter().filter_map(|(mode, rows)| {
+        let counts = each(rows, |row| {
+            SURVIVED.value(row).map(|it| {
+                if it == 0.0 { "no failure".to_owned() } else { counted(it as usize, "failure") }
+            })
+        })?;
+        Some(format!("in {mode} mode, the store tolerates {counts}."))
     });
     Some([format!("the fullest node held {memory}.")].into_iter().chain(survived).collect())
 }

@@ -1,16 +1,20 @@
 //! The questions that `compare` answers, one per file, each with its defaults, rows, columns, chart and answer.
 //!
-//! An answer has at most three sentences of 30 words, and follows the rows even where they contradict the lecture.
+//! An answer has at most three sentences of 30 words, and one more for each further list that was typed. It follows
+//! the rows even where they contradict the lecture.
 //! `choice` finds the question of a report, and `throughput` that of `--peak`. Rows that fit none get the tables and
 //! charts of `topics`, and one ratio from `sweep` if a single list varies.
 
+mod attached;
 pub(super) mod choice;
 mod clocks;
 mod failover;
+mod gossip;
 mod layouts;
 mod losses;
 mod modes;
 mod operations;
+mod partition;
 mod pictures;
 mod reads;
 mod recovery;
@@ -30,11 +34,13 @@ use crate::lab::summary::lists::List;
 use crate::lab::summary::row::Row;
 
 /// All questions, in the lecture's order.
-pub(crate) const LECTURE: [&Question; 11] = [
+pub(crate) const LECTURE: [&Question; 13] = [
     &scale_up::QUESTION,
     &scale_out::QUESTION,
     &layouts::QUESTION,
     &modes::QUESTION,
+    &gossip::QUESTION,
+    &partition::QUESTION,
     &clocks::QUESTION,
     &pictures::QUESTION,
     &failover::QUESTION,
@@ -47,8 +53,23 @@ pub(crate) const LECTURE: [&Question; 11] = [
 pub(crate) struct Question {
     pub(crate) name: &'static str,
     /// Flags of `compare`, with spaces between them and `=` before a value.
-    pub(crate) defaults: &'static str,
+    defaults: &'static str,
+    pub(crate) attach: Attach,
     subject: Subject,
+}
+
+/// A question's form on a running cluster.
+#[derive(Clone, Copy)]
+pub(crate) enum Attach {
+    With {
+        defaults: &'static str,
+        is_unattended: bool,
+    },
+    /// `why` follows "because". `flags` are needed to ask it on a saved profile.
+    Never {
+        why: &'static str,
+        flags: &'static str,
+    },
 }
 
 enum Subject {
@@ -68,6 +89,20 @@ struct Study {
 impl Question {
     pub(crate) fn named(name: &str) -> Option<&'static Self> {
         LECTURE.into_iter().find(|it| it.name == name)
+    }
+
+    pub(crate) fn defaults(&self, is_attached: bool) -> &'static str {
+        match self.attach {
+            Attach::With { defaults, .. } if is_attached => defaults,
+            _ => self.defaults,
+        }
+    }
+
+    /// The command that asks it on the profile from `link test --save ours.toml`, as far as the network matters.
+    pub(crate) fn replay(&self) -> String {
+        let links = if self.is_peak() { "" } else { " --simulate --profiles ours.toml" };
+        let flags = if let Attach::Never { flags, .. } = self.attach { flags } else { "" };
+        format!("quorumor compare {}{links} {flags}", self.name).trim_end().to_owned()
     }
 
     pub(crate) fn title(&self) -> &'static str {

@@ -1,7 +1,7 @@
 //! Eventual against strong mode: the time to reach all nodes, and its price.
 
 use super::view::{Plot, Topic};
-use super::{Question, Study, Subject, by_mode};
+use super::{Attach, Question, Study, Subject, by_mode};
 use crate::lab::format::{listed, multiple, times};
 use crate::lab::summary::criteria::{AVAILABLE, MESSAGES, STALE, TO_ALL, WRITER};
 use crate::lab::summary::lists::List;
@@ -11,6 +11,7 @@ use crate::lab::summary::row::Row;
 pub(super) const QUESTION: Question = Question {
     name: "modes",
     defaults: "--quick --profiles=lan",
+    attach: Attach::With { defaults: "--quick --writes=100 --rate=50", is_unattended: true },
     subject: Subject::Load(Study { topic: TOPIC, lists: &[List::Mode, List::Strategy], answer }),
 };
 

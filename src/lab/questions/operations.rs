@@ -1,7 +1,7 @@
 //! A small append to a value: strong mode replicates the operation, and eventual mode the data.
 
 use super::view::{Plot, Topic};
-use super::{Question, Study, Subject, by_mode};
+use super::{Attach, Question, Study, Subject, by_mode};
 use crate::lab::format::{bytes, listed, times};
 use crate::lab::plan::mix::{APPENDED, Mix};
 use crate::lab::summary::criteria::{BYTES, MESSAGES, TO_ALL, WRITER};
@@ -12,6 +12,10 @@ use crate::lab::summary::row::Row;
 pub(super) const QUESTION: Question = Question {
     name: "operations",
     defaults: "--workload=append --values=1mb",
+    attach: Attach::Never {
+        why: "eventual mode refuses APPEND unless the nodes were started for it",
+        flags: "--rate 0.25 --writes 10",
+    },
     subject: Subject::Load(Study { topic: TOPIC, lists: &[List::Mode], answer }),
 };
 

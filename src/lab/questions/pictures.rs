@@ -1,11 +1,11 @@
 //! The time of one large value by the number of peers, beside two times that follow from the rate of a port.
 
 use super::view::{Plot, Topic};
-use super::{Question, Study, Subject};
+use super::{Attach, Question, Study, Subject};
 use crate::lab::format::{bytes, listed, times};
 use crate::lab::results::statistics::Spread;
-use crate::lab::summary::criteria::{BYTES, Metric, TO_ALL, metric};
-use crate::lab::summary::lists::SIZE;
+use crate::lab::summary::criteria::{BYTES, Metric, TO_ALL, WORST, WRITER, metric};
+use crate::lab::summary::lists::{List, SIZE};
 use crate::lab::summary::row::Row;
 use crate::text::counted;
 
@@ -14,6 +14,10 @@ pub(super) const QUESTION: Question = Question {
     name: "pictures",
     defaults: "--simulate --profiles=narrow --nodes=2,4,8,12,20 --values=1mb --consistency=eventual \
         --strategies=eager+push-pull --writes=3 --rate=0.1 --even",
+    attach: Attach::With {
+        defaults: "--values=1mb --writes=5 --rate=0.25 --even --runs=1 --deadline=1m",
+        is_unattended: true,
+    },
     subject: Subject::Load(Study { topic: TOPIC, lists: &[SIZE], answer }),
 };
 
@@ -29,10 +33,37 @@ const TOPIC: Topic = Topic {
             && conditions.joiner.is_none()
             && row.shape().is_none()
     },
-    columns: |_| &[TO_ALL, LIMIT, ALONE, BYTES],
+    columns: |rows| {
+        if (LIMIT.of)(rows[0]).median.is_some() {
+            &[TO_ALL, LIMIT, ALONE, BYTES]
+        } else {
+            &[TO_ALL, WORST, WRITER, BYTES]
+        }
+    },
     plot: Plot::Bounded(TO_ALL, &[LIMIT, ALONE]),
-    note: "The limit is the time of one copy through a port. One sender that serves everybody takes that time for \
+    note: "The limit is the time of one copy through the writer's port. One sender that serves everybody takes that time for \
         each receiver. On a switch, Quorumor's receivers pass the pieces of a large value on to each other.",
+};
+
+/// A running cluster has one size, and no known ports.
+pub(super) const ATTACHED: Study = Study {
+    topic: Topic {
+        plot: Plot::Bars,
+        note: "Each picture has other bytes, and is written at a random peer. Receivers pass its pieces on to each other \
+            where that is faster.",
+        ..TOPIC
+    },
+    lists: &[List::Mode],
+    answer: |rows| {
+        let times = rows
+            .iter()
+            .map(|it| format!("{} in {} mode{}", TO_ALL.figure(it), it.level(), it.mark()));
+        let size = bytes(rows[0].runs[0].result.value_bytes as f64);
+        Some(vec![format!(
+            "a picture of {size} was on all its replicas after {}.",
+            listed(times, "and")
+        )])
+    },
 };
 
 const LIMIT: Metric = metric("Limit (calculated)", "ms", |row| sending(row, receivers(row).min(1)));
@@ -44,7 +75,13 @@ fn receivers(row: &Row) -> usize {
 
 fn sending(row: &Row, copies: usize) -> Spread {
     let bits = 8.0 * row.runs[0].result.value_bytes as f64 * copies as f64;
-    Spread::of(&[row.totals.measures.port_mbit.map(|rate| bits / rate / 1e3)])
+    // On a shared medium, the ports are not the limit.
+    let ports = row
+        .runs
+        .iter()
+        .map(|it| it.detail.measures)
+        .map(|it| it.port_mbit.filter(|_| it.medium_percent.is_none()));
+    Spread::of(&Vec::from_iter(ports.map(|rate| Some(bits / rate? / 1e3))))
 }
 
 fn answer(rows: &[&Row]) -> Option<Vec<String>> {

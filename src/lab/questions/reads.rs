@@ -1,7 +1,7 @@
 //! What a read costs at each kind of node, or in each mode, and whether it can be stale.
 
 use super::view::{Plot, Topic};
-use super::{Question, Study, Subject};
+use super::{Attach, Question, Study, Subject};
 use crate::lab::format::listed;
 use crate::lab::summary::criteria::{AVAILABLE, OPERATION_MESSAGES, READER, STALE, WRITER};
 use crate::lab::summary::lists::List;
@@ -10,6 +10,10 @@ use crate::lab::summary::row::Row;
 pub(super) const QUESTION: Question = Question {
     name: "reads",
     defaults: "--read-at=primary,backup,non-voter,local --consistency=strong --profiles=wifi",
+    attach: Attach::With {
+        defaults: "--read-at=primary,backup,non-voter,local --runs=1",
+        is_unattended: true,
+    },
     subject: Subject::Load(Study { topic: TOPIC, lists: &[List::Mode, List::ReadAt], answer }),
 };
 

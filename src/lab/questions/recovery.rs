@@ -1,7 +1,7 @@
 //! A node that returns with its data, against a new one that has to fetch everything.
 
 use super::view::{Plot, Topic};
-use super::{Question, Study, Subject};
+use super::{Attach, Question, Study, Subject};
 use crate::lab::format::times;
 use crate::lab::plan::point::Joiner;
 use crate::lab::summary::criteria::{CATCH_UP, CATCH_UP_BYTES};
@@ -15,6 +15,10 @@ use crate::text::counted;
 pub(super) const QUESTION: Question = Question {
     name: "recovery",
     defaults: "--missed=100,1000 --consistency=strong --profiles=narrow --keys=4000 --rate=1500",
+    attach: Attach::Never {
+        why: "it stops a node and adds a new one",
+        flags: "--nodes 5 --rate 200 --deadline 1m",
+    },
     subject: Subject::Load(Study {
         topic: TOPIC,
         lists: &[List::Joiner, List::Number(Swept::Missed)],

@@ -1,7 +1,7 @@
 //! More nodes: what replicas do for reads, and what shards do for writes.
 
 use super::throughput::{Scaling, speed};
-use super::{Question, Subject};
+use super::{Attach, Question, Subject};
 use crate::lab::format::listed;
 use crate::lab::plan::mix::Mix;
 use crate::lab::plan::shape::Scheme;
@@ -11,6 +11,7 @@ use crate::text::counted;
 pub(super) const QUESTION: Question = Question {
     name: "scale-out",
     defaults: "--peak --nodes=1,3,6 --shards=12 --replicas=1 --workload=ycsb-c,ycsb-a --runs=3 --quick",
+    attach: Attach::Never { why: "it starts clusters of other sizes, under full load", flags: "" },
     subject: Subject::Peak(Scaling {
         title: "Do more nodes serve more requests?",
         axis: ("Nodes", |it| it.nodes),

@@ -1,7 +1,7 @@
 //! More threads in a node.
 
 use super::throughput::{Scaling, speed};
-use super::{Question, Subject};
+use super::{Attach, Question, Subject};
 use crate::lab::format::listed;
 use crate::lab::results::statistics::Spread;
 use crate::lab::summary::peak::Row;
@@ -10,6 +10,10 @@ use crate::text::counted;
 pub(super) const QUESTION: Question = Question {
     name: "scale-up",
     defaults: "--peak --threads=1,2 --nodes=1 --workload=ycsb-c --runs=3",
+    attach: Attach::Never {
+        why: "it starts nodes with other numbers of threads, under full load",
+        flags: "",
+    },
     subject: Subject::Peak(Scaling {
         title: "Do more threads serve more requests?",
         axis: ("Threads", |it| it.threads),

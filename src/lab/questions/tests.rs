@@ -135,8 +135,11 @@ fn clocks() {
 #[test]
 fn failover() {
     for (row, effect) in [
-        (json!({"ack_ms": {"max": 235}}), "paused writes for up to 235 ms, and lost none."),
-        (json!({"ack_ms": {"max": 4}}), "caused no clear pause (4.00 ms at most), and lost none."),
+        (json!({"ack_ms": {"max": 235}}), "paused writes for up to 235 ms, and lost no write."),
+        (
+            json!({"ack_ms": {"max": 4}}),
+            "made no writer wait longer than usual, and lost no write.",
+        ),
         (
             json!({"acked": 190, "lost": 1}),
             "left 30 writes unacknowledged, and lost 3 acknowledged writes. Over all runs, 30 writes got no \
@@ -236,12 +239,12 @@ fn layouts() {
             "rounds_per_write": 0,
         }})
     };
-    for (bytes, survived) in [(200, 0), (900, 2)] {
+    for (bytes, survived, words) in [(200, 0, "no failure"), (900, 2, "2 failures")] {
         check(
             &[row("replicated", 600, 2), row("partitioned", bytes, survived), row("both", 400, 1)],
             &format!(
                 "The fullest node held 600 B when replicated, {bytes} B when partitioned and 400 B with both. In \
-                 eventual mode, all keys survive 2 failures when replicated, {survived} failures when partitioned \
+                 eventual mode, the store tolerates 2 failures when replicated, {words} when partitioned \
                  and 1 failure with both."
             ),
         );
@@ -284,7 +287,7 @@ fn pictures() {
 }
 
 #[test]
-fn one_list_gets_one_ratio_and_several_get_none_unless_a_question_is_named() {
+fn each_typed_list_is_compared() {
     let mut rows = vec![json!({"nodes": 2, "ms": 200}), json!({"nodes": 4, "ms": 201})];
     check(
         &rows,
@@ -302,13 +305,24 @@ fn one_list_gets_one_ratio_and_several_get_none_unless_a_question_is_named() {
              cluster did not finish its work with 9 nodes. {undone}"
         ),
     );
-    rows.push(json!({"nodes": 8, "profile": "wan", "ms": 900}));
-    check(&rows, &format!("Several lists vary, so nothing is ranked. {undone}"));
+    rows.remove(2);
+    rows.extend(
+        [(2, 300), (8, 900)].map(|(nodes, ms)| json!({"nodes": nodes, "profile": "wan", "ms": ms})),
+    );
+    rows[..3].iter_mut().for_each(|it| it["profile"] = "wifi".into());
+    check(
+        &rows,
+        "With 8 nodes, the time to reach all nodes was 1.3 times as high on wan as on wifi (900 against 700 ms). On wan, \
+        the time to reach all nodes was 3.0 times as high with 8 nodes as with 2 nodes (900 against 300 ms).",
+    );
     check_named(
         Some("modes"),
         &rows,
-        &format!("On wan with 8 nodes, eventual mode reached all nodes in 900 ms. {undone}"),
+        "On wan with 8 nodes, eventual mode reached all nodes in 900 ms. On wifi, eventual mode reached all \
+        nodes in 700 ms. With 2 nodes, eventual mode reached all nodes in 300 ms.",
     );
+    rows.push(json!({"nodes": 8, "rate": 7}));
+    check(&rows, "Over two lists vary, so nothing is ranked.");
 }
 
 /// A projection of 0 is none.

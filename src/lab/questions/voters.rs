@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::view::{Plot, Topic};
-use super::{Question, Study, Subject};
+use super::{Attach, Question, Study, Subject};
 use crate::lab::format::listed;
 use crate::lab::summary::criteria::{AVAILABLE, MESSAGES, TO_ALL};
 use crate::lab::summary::lists::{DOWN, List, SIZE};
@@ -12,7 +12,8 @@ use crate::lab::summary::sweep::Swept;
 
 pub(super) const QUESTION: Question = Question {
     name: "voters",
-    defaults: "--voters=3,5,7 --writes=100 --deadline=2s",
+    defaults: "--voters=3,5,7 --writes=100",
+    attach: Attach::Never { why: "it stops nodes until the rest refuse writes", flags: "" },
     subject: Subject::Load(Study {
         topic: TOPIC,
         lists: &[List::Mode, List::Voters, SIZE, DOWN],

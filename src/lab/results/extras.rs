@@ -44,7 +44,7 @@ pub(in crate::lab) struct Measures {
     pub(in crate::lab) latency_ms: Option<f64>,
     /// The bytes of all messages, as a share of what a shared medium carries during the load, or in a second.
     pub(in crate::lab) medium_percent: Option<f64>,
-    /// The lowest rate of the profile's ports, in Mbit/s.
+    /// The rate of the writer's port for the median write, in Mbit/s.
     pub(in crate::lab) port_mbit: Option<f64>,
     /// The ranks that a YCSB workload hashed onto its keys.
     pub(in crate::lab) zipf_ranks: Option<f64>,
@@ -61,6 +61,19 @@ pub(in crate::lab) struct Measures {
     pub(in crate::lab) reads_unanswered: Option<usize>,
     /// All messages, divided by reads plus writes.
     pub(in crate::lab) messages_per_operation: Option<f64>,
+}
+
+/// See `Detail::cut_writers`.
+pub(super) fn cut_writers(point: &Point, history: &History) -> Option<[usize; 2]> {
+    let cut = point.configuration.profile.cuts().min_by_key(|it| it.start)?;
+    let (during, mut balances) = (cut.start..cut.start + cut.length, BTreeMap::<_, i64>::new());
+    for write in history.writes.iter().filter(|it| it.issued.is_some_and(|at| during.contains(&at)))
+    {
+        *balances.entry(write.planned.node).or_default() +=
+            if write.acked.is_some_and(|it| it.0 < during.end) { 1 } else { -1 };
+    }
+    (!balances.is_empty())
+        .then(|| [balances.values().filter(|it| **it > 0).count(), balances.len()])
 }
 
 impl Measures {
@@ -84,7 +97,22 @@ impl Measures {
         measures.medium_percent =
             budget.map(|it| (100.0 * observed.costs.bytes as f64 / it).round());
         measures.zipf_ranks = point.zipf_ranks;
-        let port = point.configuration.profile.ports.lowest();
+        // Profiles count from the first primary, and so do the names.
+        let first = observed.peers.iter().position(|it| it == "n1").unwrap_or(0);
+        let number = |node| {
+            if node == 0 {
+                first
+            } else if node == first {
+                0
+            } else {
+                node
+            }
+        };
+        let ports = &point.configuration.profile.ports;
+        let mut rates =
+            Vec::from_iter(history.writes.iter().map(|it| ports.rate(number(it.planned.node))));
+        rates.sort_unstable_by_key(|it| it.unwrap_or(std::num::NonZeroU64::MAX));
+        let port = rates.get(rates.len() / 2).copied().unwrap_or(ports.rate(0));
         measures.port_mbit = port.map(|it| it.get() as f64 * 8.0 / 1e6);
         if let Some(k) = point.conditions.rumor {
             measures.note_rumors(history, observed);

@@ -71,10 +71,36 @@ pub(crate) struct Detail {
     /// Caveats that only the run itself can know, such as what a program got wrong.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(in crate::lab) findings: Vec<String>,
+    /// The profile's description. Reports before 0.9.0 have none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(in crate::lab) network: Option<String>,
+    /// Whether attached nodes were so old that all writes had one value.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(in crate::lab) equal_values: bool,
+    /// If a failing node kept its clients: the acknowledged writes that only it has. No other number includes them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(in crate::lab) stranded: Option<usize>,
+    /// Of the nodes that got writes during the first partition: how many acknowledged most of them in it, and all.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(in crate::lab) cut_writers: Option<[usize; 2]>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(in crate::lab) dropouts: Vec<Dropout>,
     #[serde(flatten)]
     pub(in crate::lab) conditions: Conditions,
     #[serde(flatten)]
     pub(in crate::lab) measures: Measures,
+}
+
+/// A peer that the attached member lost during a run.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(in crate::lab) struct Dropout {
+    pub(in crate::lab) name: String,
+    pub(in crate::lab) was_primary: bool,
+    pub(in crate::lab) returned: bool,
+    /// How long its link was seen to be down. A link outlasts about 2 s of silence.
+    pub(in crate::lab) unlinked_ms: f64,
+    /// From the last look without its link to the first at which it had what the others held at its return.
+    pub(in crate::lab) catch_up_ms: Option<f64>,
 }
 
 fn before_version_7() -> ReachedBy {
@@ -150,6 +176,11 @@ impl Run {
                 .then(|| ByStamp::new(&measured, &history.writes, config.runs)),
             layout: None,
             findings: Vec::new(),
+            network: Some(configuration.profile.description().to_owned()),
+            equal_values: false,
+            stranded: None,
+            cut_writers: super::extras::cut_writers(point, &history),
+            dropouts: Vec::new(),
             conditions: conditions.clone(),
             measures: Measures::of_spreading(point, &history, &observed, !is_whole),
         };
@@ -197,6 +228,18 @@ impl Run {
     /// The percentage of clients that were served within a second: their write, and their read if they make one.
     pub(in crate::lab) fn served_percent(&self) -> Option<f64> {
         self.detail.measures.pairs_available_percent.or(Some(self.result.available_percent))
+    }
+
+    pub(in crate::lab) fn is_attached(&self) -> bool {
+        self.detail.clock_error_ms.is_some()
+    }
+
+    /// Whether its values were equal, and so large that they travelled only once.
+    pub(in crate::lab) fn has_repeated_values(&self) -> bool {
+        let (detail, is_old) = (&self.detail, self.detail.network.is_none());
+        self.result.value_bytes >= crate::protocol::transfer::VALUE_BYTES_MIN
+            && (detail.equal_values
+                || is_old && (self.is_attached() || detail.conditions.joiner.is_some()))
     }
 
     /// Whether both are runs of one row.

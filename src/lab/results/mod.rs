@@ -8,6 +8,7 @@ pub(crate) mod finished;
 pub(super) mod footprint;
 pub(super) mod hosts;
 pub(super) mod inversions;
+pub(crate) mod network;
 pub(super) mod peak;
 pub mod placement;
 pub(super) mod plots;

@@ -94,7 +94,9 @@ impl Plots {
     pub(in crate::lab) fn with_waits(self, history: &History, point: &Point) -> Self {
         let width = point.config.issuing().as_secs_f64() / SLOTS as f64;
         let mut slots = BTreeMap::new();
-        for write in history.writes.iter().filter(|_| point.conditions.faults.is_some()) {
+        for write in history.writes.iter().filter(|it| {
+            it.issued.is_some() && (point.conditions.faults.is_some() || point.is_failed_by_hand())
+        }) {
             let wait = write
                 .acked
                 .zip(write.issued)

@@ -8,6 +8,7 @@ mod disks;
 mod run;
 mod session;
 mod slowest;
+mod watch;
 
 use std::sync::Arc;
 
@@ -15,12 +16,14 @@ use futures_lite::future;
 
 use crate::lab::plan::axes::{Axes, Method};
 use crate::lab::plan::config::{CompareConfig, Consistency, Links, Spreading};
-use crate::lab::plan::point::Point;
-use crate::lab::results::finished::{Measurements, Run};
+use crate::lab::plan::point::{ATTACHED, Point};
+use crate::lab::results::finished::Measurements;
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::id::NodeId;
+use crate::protocol::model::level::LEVEL_0_9;
 use crate::protocol::operation::Mode;
 use crate::protocol::profile::Profile;
+use crate::protocol::transfer::VALUE_BYTES_MIN;
 use crate::server::rpc::probe::{
     Command, Description, LEASE, OPERATIONS_MAX, Structure, Terms, VALUES_BYTES_MAX, Variation,
 };
@@ -29,12 +32,16 @@ use disks::Disks;
 use run::{READ_KEYS, Runner};
 use session::Session;
 use slowest::Delays;
+use watch::Watch;
 
 /// The most writes and keys of a run. A node's limit leaves room for late writes of the previous run.
 const WRITES_MAX: usize = OPERATIONS_MAX / 2;
 
 const NOT_UPGRADED: &str = "The cluster is below wire level 26, so clients can see the probe keys, and writes are \
     timed by their stamps. Finish the upgrade to change that.";
+
+const EQUAL_VALUES: &str = "The cluster is below wire level 28. Nodes before 0.9.0 write one value again and again, which \
+    travels only once, so these times and bytes may be far too low.";
 
 /// Reaches `Node::call_all` of the coordinator.
 pub(crate) trait Relay {
@@ -45,8 +52,8 @@ pub(crate) trait Relay {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum AttachError {
     #[error(
-        "--attach takes at most {WRITES_MAX} --writes and --keys, and {} MiB of values in either: \
-         lower --writes, --keys or --values",
+        "--attach takes at most {WRITES_MAX} --writes and --keys, and {} MiB of values in a run or in its keys: \
+         lower --writes, --runs, --keys or --values",
         VALUES_BYTES_MAX >> 20
     )]
     TooLarge,
@@ -56,6 +63,14 @@ pub(crate) enum AttachError {
     Refused(String),
     #[error("the mode was switched during a run, so that run was discarded")]
     ModeChanged,
+    #[error(
+        "strong mode does not gossip its writes: add --consistency eventual, which switches the cluster and back"
+    )]
+    NoGossip,
+    #[error(
+        "no peer dropped out: unplug or stop one for at least 3 s, or raise --writes for more time"
+    )]
+    NoFailure,
     #[error("interrupted")]
     Interrupted,
     #[error(
@@ -92,8 +107,9 @@ impl Attached<'_> {
         stop: impl Future<Output = ()>,
         into: &mut Measurements,
     ) -> Result<(), AttachError> {
-        let count = self.config.writes.max(self.config.keys);
-        if count > WRITES_MAX || count.saturating_mul(self.config.value_bytes) > VALUES_BYTES_MAX {
+        let CompareConfig { writes, keys, runs, value_bytes, .. } = *self.config;
+        let values = writes.max(keys.min(writes.saturating_mul(runs)));
+        if writes.max(keys) > WRITES_MAX || values.saturating_mul(value_bytes) > VALUES_BYTES_MAX {
             return Err(AttachError::TooLarge);
         }
         let mut stop = std::pin::pin!(stop);
@@ -153,8 +169,32 @@ impl Attached<'_> {
                  all when every live replica of its shard holds it."
             ));
         }
+        if into.question.as_deref() == Some("failover") {
+            let refuse = |why: &str| Err(AttachError::Refused(why.to_owned()));
+            if layout.and(fewest_replicas) == Some(1) {
+                return refuse(
+                    "a shard has only one replica up, so no other could take over: see `quorumor shards`",
+                );
+            } else if cluster.mode == Mode::Strong && self.switches(&cluster) {
+                return refuse(
+                    "strong mode could not be restored while a machine is down: run `quorumor mode eventual` first",
+                );
+            }
+        }
+        if into.question.as_deref() == Some("gossip")
+            && cluster.mode == Mode::Strong
+            && !self.switches(&cluster)
+        {
+            return Err(AttachError::NoGossip);
+        } else if session.level < LEVEL_0_9 && !self.axes.read_at.is_empty() {
+            return Err(AttachError::Refused(
+                "timing reads needs wire level 28: finish the upgrade".to_owned(),
+            ));
+        } else if session.level < LEVEL_0_9 && self.config.value_bytes >= VALUE_BYTES_MIN {
+            self.announce(EQUAL_VALUES.to_owned(), into);
+        }
         self.announce_absent(&session, &cluster, into)?;
-        if !session.is_current {
+        if !session.is_current() {
             self.announce(NOT_UPGRADED.to_owned(), into);
         }
         let (names, gossip) =
@@ -209,7 +249,7 @@ impl Attached<'_> {
         let absent = session.absent().iter().filter(|_| restore.is_some()).map(|it| it.0).collect();
         let terms = Terms { coordinator: self.coordinator, keys, restore, absent };
         // The coordinator goes first: it refuses terms that a peer of an older release cannot decode.
-        let open = match session.is_current {
+        let open = match session.is_current() {
             true => Command::OpenHidden(terms),
             false => Command::Open(terms),
         };
@@ -239,29 +279,50 @@ impl Attached<'_> {
             let variation = self.variation(point, session, layout);
             let runner = Runner {
                 session,
-                config: &point.config,
+                point,
                 spreading: spreading.map(|it| it.spreading),
                 variation,
                 layout,
             };
+            if let Some(place) = point.conditions.read_at
+                && !runner.has_reader().await?
+            {
+                into.notes.push(format!(
+                    "Nothing was read {}, as no peer has that role.",
+                    place.phrase()
+                ));
+                continue;
+            }
+            if let Some(interval) = runner.variation.as_ref().and_then(|it| it.interval) {
+                self.notify(&format!("Setting the time between rounds to {interval:?}."));
+            }
             let mut delays = Delays::default();
             for run in 0..self.config.runs {
                 (self.report)(Update::Run { point, total });
                 let before = Disks::read(session).await?;
-                let (recorder, mut observed) = runner.run(run, &mut delays).await?;
+                let (mut watch, notify) = (Watch::new(session).await?, |it: &str| self.notify(it));
+                if point.keeps_clients {
+                    notify(&watch.instruction(point.config.issuing()));
+                }
+                let mut run = future::or(
+                    Box::pin(runner.run(run, &mut delays)),
+                    watch.run(point.keeps_clients, &notify),
+                )
+                .await?;
+                run.detail.dropouts = watch.dropouts();
+                if 2 * session.losses().len() > session.ids().len() + session.absent().len() {
+                    // They may have taken the comparison for dead, and deleted its keys.
+                    return Err(AttachError::Unreachable(
+                        "most peers dropped out, so the run was discarded".to_owned(),
+                    ));
+                } else if point.keeps_clients && run.detail.dropouts.is_empty() {
+                    return Err(AttachError::NoFailure);
+                }
                 let disks = Disks::read(session).await?.since(&before);
                 if session.ready().await?.values().any(|it| (it.mode, it.epoch) != (mode, epoch)) {
                     session.ask_all(|_| Command::KeepMode).await?;
                     return Err(AttachError::ModeChanged);
                 }
-                if point.is_strong() {
-                    // Within the clock error, a read that missed the write may have overlapped it.
-                    let margin = observed.clock_error.unwrap_or_default();
-                    observed.reads.retain(|read| !read.stale || read.after > margin);
-                }
-                let mut point = point.clone();
-                point.configuration.nodes = session.live().len();
-                let mut run = Run::new(&point, run, &recorder, observed);
                 disks.note(&mut run);
                 into.runs.push(run);
             }
@@ -272,7 +333,9 @@ impl Attached<'_> {
         }
         let disks = Disks::read(session).await?.since(&disks_at_start);
         into.notes.extend(disks.describe(&session.names()));
-        Ok(())
+        into.runs.first().map(drop).ok_or_else(|| {
+            AttachError::Refused("no peer has the role that --read-at names".to_owned())
+        })
     }
 
     fn points(&self, cluster: &Description, nodes: usize) -> Vec<Point> {
@@ -311,7 +374,7 @@ impl Attached<'_> {
 
     fn config_for(&self, cluster: &Description, nodes: usize) -> CompareConfig {
         let (strategy, eager) = cluster.spreading;
-        let profile = Profile::parse("attached", "description = 'The links of a running cluster'");
+        let profile = Profile::parse(ATTACHED, "description = 'The links of a running cluster'");
         let profile = Arc::new(profile.expect("a well-formed profile"));
         CompareConfig {
             consistency: vec![consistency(cluster.mode)],

@@ -53,10 +53,12 @@ pub(in crate::lab) struct Clients<'a, B> {
 
 impl<B: Testbed> Clients<'_, B> {
     /// Issues the planned operations, and waits for their clients until the deadline.
-    /// A node that is going to fail has no clients.
+    /// A node that is going to fail has no clients, unless the point says so.
     pub(in crate::lab) async fn load(&self, outages: &Outages) -> Vec<ReadBack> {
         let moved = |write: PlannedWrite| {
-            if outages.spares(write.node) && self.bed.id(write.node).is_some() {
+            if (self.point.keeps_clients || outages.spares(write.node))
+                && self.bed.id(write.node).is_some()
+            {
                 return write;
             }
             let mut nodes = self.bed.running();
@@ -87,20 +89,24 @@ impl<B: Testbed> Clients<'_, B> {
         let Notes { plan, reads, workload, .. } = self.notes;
         let keys: BTreeSet<_> = plan.iter().chain(reads).map(|it| it.key).collect();
         let times = (0..).map(|at| Duration::from_secs_f64(f64::from(at) / workload.rate));
-        let (count, value) = (keys.len(), &workload.value(plan.len()));
-        let set = |key| async move { self.bed.set(0, &key_name(key), value).await };
+        let count = keys.len();
+        let set = |key| async move {
+            self.bed.set(0, &key_name(key), &workload.value(plan.len() + key)).await
+        };
         let keys = times.zip(keys).collect();
         open_loop(self.bed, keys, set, FORMING_TIME_MAX).await.len() == count
     }
 
     /// Gives the cluster `--keys` keys that the load does not touch.
     pub(in crate::lab) async fn preload(&self) {
-        let (config, value) = (&self.point.config, self.notes.workload.value(0));
+        let (config, Notes { workload, plan, .. }) = (&self.point.config, self.notes);
         let keys =
             (0..config.keys).map(|key| (Duration::from_secs_f64(key as f64 / config.rate), key));
-        let value = &value;
-        let set =
-            |key| async move { self.bed.set(0, format!("base{key:012}").as_bytes(), value).await };
+        let set = |key| async move {
+            self.bed
+                .set(0, format!("base{key:012}").as_bytes(), &workload.value(plan.len() + key))
+                .await
+        };
         open_loop(self.bed, keys.collect(), set, config.deadline).await;
     }
 

@@ -95,6 +95,8 @@ pub(in crate::lab) async fn measure(
     let peers = numbers.iter().map(|it| format!("n{}", it + 1)).collect();
     let mut observed =
         Observed { costs, peers, copies, routes: routes(bed, &placement), ..Observed::default() };
+    let stranded =
+        point.keeps_clients.then(|| drop_stranded(bed, point, notes, &placement, &outages));
     let by_shard = judge(bed, point, notes, &placement, &mut observed);
     let memory = placement.memory_bytes(bed);
     let mut counted = placement.clone();
@@ -108,6 +110,7 @@ pub(in crate::lab) async fn measure(
     }
 
     let mut run = Run::new(point, notes.run, &notes.recorder, observed);
+    run.detail.stranded = stranded;
     (run.detail.busy_percent, run.detail.measures.queued_percent) =
         load.map(|it| (it.busy_percent, it.queued_percent)).unzip();
     let voters = Some(placement.shards[0].voters.len()).filter(|it| *it > 0);
@@ -180,6 +183,35 @@ fn agree(hosts: &impl Hosts, placement: &Placement) -> bool {
         let mut all = shard.replicas.iter().filter_map(|node| hosts.look(*node, shard.id, summary));
         all.next().is_none_or(|first| first.is_some() && all.all(|other| other == first))
     })
+}
+
+/// Takes the writes out of the run that a failed node took with it. Returns how many of them it had acknowledged.
+/// Strong mode promises to keep those, so there they stay, and count as lost.
+fn drop_stranded(
+    hosts: &impl Hosts,
+    point: &Point,
+    notes: &Notes,
+    placement: &Placement,
+    outages: &Outages,
+) -> usize {
+    // The writes of a shard without any live replica are lost.
+    let is_stranded = |(shard, dot)| {
+        let replicas =
+            placement.shards.iter().filter(|it| it.id == shard).flat_map(|it| &it.replicas);
+        let held =
+            Vec::from_iter(replicas.map(|node| hosts.look(*node, shard, |it, _| it.holds(dot))));
+        !point.is_strong() && held.contains(&None) && held.iter().flatten().max() == Some(&false)
+    };
+    let mut stranded = 0;
+    for write in &notes.recorder.history(&[]).writes {
+        let has_failed =
+            !outages.spares(write.planned.node) || hosts.id(write.planned.node).is_none();
+        if write.dot.map_or(has_failed, is_stranded) {
+            stranded += usize::from(write.acked.is_some());
+            notes.recorder.amend(write.planned.index, |it| (it.issued, it.acked) = (None, None));
+        }
+    }
+    stranded
 }
 
 /// Judges each shard if layouts are compared. Without shards, leaves the nodes' final states in `observed`.

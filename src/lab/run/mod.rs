@@ -7,6 +7,7 @@ pub(crate) mod attached;
 pub(super) mod clients;
 pub mod cluster;
 pub(super) mod driver;
+pub(crate) mod link_test;
 pub(super) mod observations;
 pub(crate) mod outages;
 pub(crate) mod outside;

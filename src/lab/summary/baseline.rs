@@ -101,7 +101,8 @@ impl Baseline {
             return Err(BaselineError::TooLarge { path: path.to_owned(), bytes });
         }
         let text = text::read(path, FILE_BYTES_MAX).map_err(read_error)?;
-        let Measurements { runs, .. } = serde_json::from_str(&text)
+        let Measurements { runs, .. } = super::saved::check_version(&text)
+            .and_then(|()| serde_json::from_str(&text))
             .map_err(|source| BaselineError::Format { path: path.to_owned(), source })?;
         Ok(Self { runs })
     }
@@ -157,6 +158,11 @@ impl Baseline {
             && point.zipf_ranks.take().is_some()
         {
             notes.push("As in the baseline, the hottest keys get more of the load than in YCSB. Without --baseline, they get the same.");
+        }
+        if details().any(|it| it.conditions.faults.is_some() && it.stranded.is_none())
+            && std::mem::take(&mut point.keeps_clients)
+        {
+            notes.push("As in the baseline, the failing node has no clients. Without --baseline, it keeps them until it fails.");
         }
         let had_voter = |Run { result, detail, .. }: &Run| {
             (result.consistency, result.nodes) == (Consistency::Strong, point.configuration.nodes)

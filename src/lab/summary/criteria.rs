@@ -94,8 +94,6 @@ pub(in crate::lab) const MEMORY: Metric = metric("Memory, fullest node", "B", |r
     let bytes = row.runs.iter().map(|it| Some(it.detail.layout.as_ref()?.mean().memory_bytes_max));
     Spread::pooled(bytes.map(|it| (it, 1)))
 });
-pub(in crate::lab) const THROUGHPUT: Metric =
-    metric("Writes per second", "", Row::acked_per_second);
 pub(in crate::lab) const SURVIVED: Metric = metric("Failures survived", "node", |row| {
     Spread::of(&[row.totals.layout.as_ref().and_then(|it| Some(it.failures_survived()? as f64))])
 });
@@ -156,7 +154,9 @@ impl Metric {
             Some(f64::INFINITY) => "not reached".to_owned(),
             None => "-".to_owned(),
             Some(count) if self.unit == "B" => bytes(count),
-            Some(count) if self.unit == "node" => counted(count as usize, self.unit),
+            Some(count) if matches!(self.unit, "node" | "write") => {
+                counted(count as usize, self.unit)
+            }
             Some(percent) if self.unit == "%" => format!("{} %", share(percent)),
             Some(0.0) => format!("0 {}", self.unit).trim_end().to_owned(),
             Some(value) => format!("{} {}", short(value), self.unit).trim_end().to_owned(),

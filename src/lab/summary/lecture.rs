@@ -16,6 +16,11 @@ pub(crate) struct Lecture {
     pub(in crate::lab) cores: usize,
     /// Why questions are missing.
     pub(crate) notes: Vec<String>,
+    /// With `--attach`: the measured network, and the title and command of each question that was left out.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) network: Option<crate::lab::results::network::Network>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) replays: Vec<(String, String)>,
     questions: Vec<Box<RawValue>>,
 }
 
@@ -27,6 +32,8 @@ impl Lecture {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             cores: cores(),
             notes: Vec::new(),
+            network: None,
+            replays: Vec::new(),
             questions: Vec::new(),
         }
     }

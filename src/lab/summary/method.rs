@@ -1,10 +1,11 @@
 //! Says how a comparison was measured, for the terminal and the HTML report.
 
-use crate::lab::format::{number, short};
+use crate::lab::format::{bytes, number, plain, short};
 use crate::lab::results::extras::Measures;
+use crate::lab::results::finished::Run;
 use crate::lab::summary::row::{Row, split_by};
 use crate::lab::summary::sweep::Swept;
-use crate::text::counted;
+use crate::text::{counted, printable};
 
 /// The error bound of an attached comparison.
 pub(in crate::lab) fn clock_error(rows: &[Row]) -> Option<String> {
@@ -23,6 +24,45 @@ pub(in crate::lab) fn sample(rows: &[Row]) -> Option<String> {
         sample += &format!(" of {}", load(rows));
     }
     Some(format!("{}, {sample}.", if run.simulated { "Simulated" } else { "Real nodes" }))
+}
+
+/// One sentence on the cluster, its load and its links.
+pub(in crate::lab) fn set_up(rows: &[&Row]) -> String {
+    let span = |of: fn(&Run) -> f64| {
+        let [low, high] = [f64::min, f64::max]
+            .map(|pick| plain(rows.iter().map(|it| of(&it.runs[0])).fold(f64::NAN, pick)));
+        if low == high { low } else { format!("{low} to {high}") }
+    };
+    let Some(run) = rows.first().map(|it| &it.runs[0]) else { return String::new() };
+    let (nodes, rate, keys) = (
+        span(|it| it.result.nodes as f64),
+        span(|it| it.result.rate),
+        counted(run.result.keys, "key"),
+    );
+    let (size, conditions) = (bytes(run.result.value_bytes as f64), &run.detail.conditions);
+    let load = match conditions.workload {
+        _ if conditions.joiner.is_some() => {
+            format!("hold {keys} of {size}, and one node misses further writes")
+        }
+        Some(_) => format!("hold {keys} of {size}, and get {rate} requests a second"),
+        None if run.result.rate < 1.0 => {
+            format!("get a write of {size} every {} s", span(|it| it.result.rate.recip()))
+        }
+        None => format!("get {rate} writes of {size} a second, to {keys}"),
+    };
+    let networks =
+        split_by(rows.iter().filter_map(|it| it.runs[0].detail.network.as_deref()), |it| {
+            printable(it.trim_end_matches('.'))
+        });
+    let links = Vec::from_iter(networks.into_iter().map(|it| it.0)).join("; ");
+    match (
+        run.is_attached(),
+        if run.result.simulated { "simulated nodes" } else { "nodes on emulated links" },
+    ) {
+        (true, _) => format!("Set-up: {nodes} running peers on their own network {load}."),
+        (_, kind) if links.is_empty() => format!("Set-up: {nodes} {kind} {load}."),
+        (_, kind) => format!("Set-up: {nodes} {kind} {load} ({links})."),
+    }
 }
 
 /// The workload and the kind of cluster.

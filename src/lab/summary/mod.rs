@@ -6,6 +6,7 @@ pub(super) mod distributions;
 pub(crate) mod lecture;
 pub(super) mod lists;
 pub(super) mod method;
+mod models;
 pub(super) mod panel;
 pub(crate) mod peak;
 pub(super) mod ranking;

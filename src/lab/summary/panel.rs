@@ -6,7 +6,7 @@ use crate::lab::format::bytes;
 use crate::lab::results::availability::Availability;
 use crate::lab::results::footprint::Footprint;
 use crate::lab::results::result::{Percentiles, Verdict};
-use crate::lab::summary::criteria::{MESSAGES, OPERATION_MESSAGES, SURVIVED, THROUGHPUT, median};
+use crate::lab::summary::criteria::{MESSAGES, OPERATION_MESSAGES, SURVIVED, median};
 use crate::lab::summary::row::{Row, split_by};
 use crate::text::counted;
 
@@ -53,7 +53,6 @@ impl<'a> Panel<'a> {
             self.line("Keys on the fullest node (%)", |_, it| percent(it.mean().keys_percent_max)),
             self.line("Memory, fullest node", |_, it| bytes(it.mean().memory_bytes_max)),
             self.line("Memory, mean of nodes", |_, it| bytes(it.mean().memory_bytes_mean)),
-            self.line(THROUGHPUT.title, |row, _| THROUGHPUT.figure(row)),
             self.line(SURVIVED.title, |row, _| SURVIVED.figure(row)),
             self.line(messages.title, |row, _| messages.figure(row)),
             part(

@@ -11,7 +11,7 @@ use crate::lab::summary::row::Row;
 use crate::lab::table;
 
 /// The note on ratios of which only one side is timed by dots.
-pub(in crate::lab) const BY_STAMP: &str = "The ratios use the definition of reports before version 7 on both sides: a \
+const BY_STAMP: &str = "The ratios use the definition of reports before version 7 on both sides: a \
     write counts as present wherever its key has a higher stamp. Save a new report to compare the corrected times.";
 
 /// Two rows of one configuration, whose times have the same definition.
@@ -20,7 +20,7 @@ pub(in crate::lab) struct Pair {
     pub(in crate::lab) now: Row,
     pub(in crate::lab) before: Row,
     /// Whether one of them has fallen back to its times by stamps.
-    pub(in crate::lab) is_by_stamp: bool,
+    is_by_stamp: bool,
 }
 
 impl Pair {
@@ -33,6 +33,12 @@ impl Pair {
             now: now_then.unwrap_or_else(|| now.clone()),
             before: before_then.unwrap_or_else(|| before.clone()),
         }
+    }
+
+    /// What a reader of the ratios must know.
+    pub(in crate::lab) fn notes(&self) -> impl Iterator<Item = String> {
+        let models = super::models::differences(&self.now.runs[0], &self.before.runs[0]);
+        models.into_iter().chain(self.is_by_stamp.then(|| BY_STAMP.to_owned()))
     }
 
     /// A row that left work undone would look faster and cheaper, so it has no ratio.
@@ -53,7 +59,7 @@ pub(crate) struct Ratios {
     pub(in crate::lab) columns: &'static [Metric],
     /// A row's name, and a cell for each column.
     pub(in crate::lab) lines: Vec<Vec<String>>,
-    is_by_stamp: bool,
+    notes: BTreeSet<String>,
 }
 
 impl Ratios {
@@ -79,26 +85,25 @@ impl Ratios {
                     == terms(other, spelled(&other.totals.conditions))
                 && axes.iter().all(|axis| one.value(**axis) == other.value(**axis))
         };
-        let mut is_by_stamp = false;
+        let mut notes = BTreeSet::new();
         let line = |row: &Row| {
             let find = |spelled| a.iter().find(|it| is_like(it, row, spelled));
             let earlier = find(Conditions::clone).or_else(|| find(Conditions::as_of_0_4))?;
             let name =
                 format!("{}: {}{}", row.setting(), row.variant(), row.mark().max(earlier.mark()));
             let pair = Pair::new(row, earlier);
-            is_by_stamp |= pair.is_by_stamp;
+            notes.extend(pair.notes());
             Some([name].into_iter().chain(columns.iter().map(|it| pair.cell(it))).collect())
         };
         let lines = b.iter().filter_map(line).collect();
-        Self { columns, lines, is_by_stamp }
+        Self { columns, lines, notes }
     }
 
     pub(in crate::lab) fn note(&self) -> String {
         let legend = "Below 1, B is faster or cheaper. A ! marks ranges of at least 3 runs that do not overlap.";
         match self.lines.is_empty() {
             true => "The two files have no configuration in common.".to_owned(),
-            false if self.is_by_stamp => format!("{legend}\n{BY_STAMP}"),
-            false => legend.to_owned(),
+            false => self.notes.iter().fold(legend.to_owned(), |all, it| format!("{all}\n{it}")),
         }
     }
 

@@ -109,6 +109,14 @@ impl Header {
     }
 }
 
+/// Fails if the JSON has a format that this program does not know.
+pub(super) fn check_version(json: &str) -> Result<(), serde_json::Error> {
+    match Header::parse(json) {
+        Err(newer @ ReadError::Newer(_)) => Err(serde::de::Error::custom(newer)),
+        _ => Ok(()),
+    }
+}
+
 /// The note on a crossed condition.
 pub(in crate::lab) fn failure(condition: &str, configuration: &str) -> String {
     format!("Failed --fail-if {condition}: {configuration}.")

@@ -36,6 +36,8 @@ const BANDWIDTH_MAX: u64 = 125_000_000_000;
 const NODES_MAX: usize = 10_000;
 /// Links are looked up by walking the tables, so a profile cannot have any number of them.
 const TABLES_MAX: usize = 1_000;
+/// Bounds the sets of nodes to about 100 MB.
+const RANGES_MAX: usize = 4_000_000;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -47,6 +49,8 @@ struct FileText {
     port: Option<Rate>,
     #[serde(default)]
     ports: BTreeMap<String, Rate>,
+    #[serde(default)]
+    downlinks: BTreeMap<String, Rate>,
     #[serde(default, deserialize_with = "faults")]
     down: Vec<String>,
     #[serde(default)]
@@ -114,7 +118,7 @@ pub(super) fn parse(name: &str, text: &str) -> Result<Profile, ProfileError> {
         profile: name.to_owned(),
         problem: error.to_string().trim_end().to_owned(),
     })?;
-    let check = Check { profile: name };
+    let check = Check { profile: name, ranges: std::cell::Cell::new(0) };
     if file.nodes.is_some_and(|nodes| !(1..=NODES_MAX).contains(&nodes)) {
         return Err(check.refuse("nodes", format!("must be from 1 to {NODES_MAX}")));
     }
@@ -124,6 +128,7 @@ pub(super) fn parse(name: &str, text: &str) -> Result<Profile, ProfileError> {
         ("edges", file.edges.len()),
         ("down", file.down.len()),
         ("ports", file.ports.len()),
+        ("downlinks", file.downlinks.len()),
     ];
     for (key, count) in counts {
         if count > TABLES_MAX {
@@ -149,9 +154,11 @@ pub(super) fn parse(name: &str, text: &str) -> Result<Profile, ProfileError> {
         file.edges.iter().map(|pair| check.edge(pair, &groups)).collect::<Result<_, _>>()?;
     check.jitter_of_overrides(&default, &overrides)?;
     let faults = file.down.iter().map(|it| it.parse()).collect::<Result<_, String>>();
-    let ports = file.ports.into_iter().map(|(name, Rate(rate))| {
-        Ok((check.nodes(&format!("ports.{name}"), &NodesText(vec![name]), &groups)?, rate))
-    });
+    let ports = |table: &str, rates: BTreeMap<String, Rate>| {
+        Result::<Vec<_>, ProfileError>::from_iter(rates.into_iter().map(|(name, Rate(rate))| {
+            Ok((check.nodes(&format!("{table}.{name}"), &NodesText(vec![name]), &groups)?, rate))
+        }))
+    };
     if file.wireless.is_some() && file.medium.is_none() {
         let problem = "needs the access point's rate: add a line such as medium = \"50 Mbit/s\"";
         return Err(check.refuse("wireless", problem));
@@ -160,8 +167,9 @@ pub(super) fn parse(name: &str, text: &str) -> Result<Profile, ProfileError> {
         wireless: file.wireless.map(|it| check.nodes("wireless", &it, &groups)).transpose()?,
         ports: Ports {
             default: file.port.and_then(|Rate(rate)| rate),
-            named: ports.collect::<Result<_, ProfileError>>()?,
+            named: ports("ports", file.ports)?,
         },
+        downlinks: Ports { default: None, named: ports("downlinks", file.downlinks)? },
         medium: file.medium.and_then(|Rate(rate)| rate),
         faults: faults.map_err(|why| check.refuse("down", why))?,
         name: name.to_owned(),
@@ -178,6 +186,8 @@ pub(super) fn parse(name: &str, text: &str) -> Result<Profile, ProfileError> {
 /// The checks that need more than one key, and the name to put on what they refuse.
 struct Check<'a> {
     profile: &'a str,
+    /// The entries of all sets so far, with groups written out.
+    ranges: std::cell::Cell<usize>,
 }
 
 impl Check<'_> {
@@ -228,6 +238,10 @@ impl Check<'_> {
     fn nodes(&self, key: &str, text: &NodesText, groups: &Groups) -> Result<Nodes, ProfileError> {
         let mut ranges = Vec::new();
         for word in &text.0 {
+            self.ranges.update(|it| it + groups.get(word).map_or(1, |group| group.0.len()));
+            if self.ranges.get() > RANGES_MAX {
+                return Err(self.refuse(key, format!("with groups written out, the sets have over {RANGES_MAX} entries: use ranges such as \"0-99\"")));
+            }
             match (NodeRange::parse(word), groups.get(word)) {
                 (Some(range), _) => ranges.push(range),
                 (None, Some(group)) => ranges.extend_from_slice(&group.0),
@@ -386,7 +400,7 @@ impl Check<'_> {
 
 impl NodeRange {
     /// A set of nodes that needs no `[groups]` table: `3`, `0-4`, `5-`, `even`, `odd`, `*`.
-    fn parse(word: &str) -> Option<Self> {
+    pub(super) fn parse(word: &str) -> Option<Self> {
         match word {
             "*" => return Some(Self::Span { first: 0, last: usize::MAX }),
             "even" => return Some(Self::Even),

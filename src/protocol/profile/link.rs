@@ -169,16 +169,21 @@ impl LinkState {
         Self { link, free_at: Duration::ZERO, last_arrival: Duration::ZERO }
     }
 
+    /// A wire that only limits the rate.
+    pub(super) fn wire(rate: NonZeroU64, queue: Duration) -> Self {
+        Self::new(Arc::new(Link { bandwidth: Some(rate), queue, ..Link::default() }))
+    }
+
     /// The description that this direction follows.
     pub fn link(&self) -> &Link {
         &self.link
     }
 
-    /// [`Self::fate`] for a packet that first waits for its turn on shared `wires`: its sender's port, and the medium.
-    /// Each comes with the time on its own clock and with how often the packet takes it. The slowest decides.
+    /// [`Self::fate`] for a packet that first waits for its turn on shared `wires`: its sender's port, the medium, and
+    /// its receiver's port. The slowest decides.
     pub(crate) fn fate_behind<'a>(
         &mut self,
-        wires: impl IntoIterator<Item = (Option<&'a mut Self>, Duration, usize)>,
+        wires: impl IntoIterator<Item = super::junction::Passage<'a>>,
         now: Duration,
         bytes: usize,
         rng: &mut fastrand::Rng,

@@ -19,6 +19,9 @@
 //! [ports]                           # nodes with another port
 //! downstairs = "100 Mbit/s"
 //!
+//! [downlinks]                       # what a node receives, over all its links
+//! 5 = "10 Mbit/s"
+//!
 //! [default]                         # every link, unless overridden below
 //! latency = "300us"                 # one way, mean
 //! jitter = "50us"                   # latency ± jitter
@@ -57,11 +60,13 @@ use std::time::Duration;
 
 mod fault;
 mod file;
+mod junction;
 mod link;
 mod ports;
 pub(crate) mod topology;
 
 pub(crate) use fault::Fault;
+pub(crate) use junction::Junction;
 pub use link::{Cut, DropReason, Fate, Link, LinkState, QUEUE_WAIT_DEFAULT};
 pub(crate) use ports::Ports;
 
@@ -95,6 +100,7 @@ pub struct Profile {
     /// The nodes behind an access point. `None` puts every packet on the medium once.
     wireless: Option<Nodes>,
     pub(crate) ports: Ports,
+    downlinks: Ports,
     pub(crate) faults: Vec<Fault>,
 }
 
@@ -241,7 +247,7 @@ impl Profile {
             && self.overrides.is_empty()
             && self.partitions.is_empty()
             && self.medium.is_none()
-            && self.ports.lowest().is_none()
+            && self.ports.lowest().or(self.downlinks.lowest()).is_none()
     }
 
     /// What links do unless overridden, and what a link to an unknown node does.
@@ -270,25 +276,21 @@ impl Profile {
         profile
     }
 
-    /// The idle wire that every packet crosses before its own link, if the links share one.
-    pub(crate) fn medium(&self) -> Option<LinkState> {
-        self.medium.map(|rate| self.wire(rate))
+    /// The same network with the partitions of `other`, unless it has its own.
+    pub(crate) fn or_cut_like(&self, other: &Self) -> Self {
+        let partitions =
+            if self.partitions.is_empty() { &other.partitions } else { &self.partitions };
+        Self { partitions: partitions.clone(), ..self.clone() }
     }
 
-    /// How often a packet takes the medium. An unknown receiver counts as wired.
-    pub(crate) fn crossings(&self, from: usize, to: Option<usize>) -> usize {
-        let ends = [from].into_iter().chain(to);
-        self.wireless.as_ref().map_or(1, |nodes| ends.filter(|it| nodes.contains(*it)).count())
+    /// Whether a word means a set of nodes, so that no group can have it as its name.
+    pub(crate) fn is_reserved(word: &str) -> bool {
+        NodeRange::parse(word).is_some()
     }
 
     /// The idle wire that all packets of a node cross before their links, if its rate is limited.
     pub(crate) fn port(&self, node: usize) -> Option<LinkState> {
-        self.ports.rate(node).map(|rate| self.wire(rate))
-    }
-
-    fn wire(&self, rate: std::num::NonZeroU64) -> LinkState {
-        let wire = Link { bandwidth: Some(rate), queue: self.default.queue, ..Link::default() };
-        LinkState::new(Arc::new(wire))
+        self.ports.rate(node).map(|rate| LinkState::wire(rate, self.default.queue))
     }
 
     /// The highest node that an edge, link, port or partition names.
@@ -494,6 +496,13 @@ mod tests {
                 assert!(refusal.contains(word), "{text:?} should mention {word:?}: {refusal}");
             }
         }
+    }
+
+    #[test]
+    fn groups_cannot_multiply_into_gigabytes() {
+        let [group, uses] = ["1,", "'g',"].map(|it| it.repeat(20_000));
+        let text = format!("groups.g = [{group}]\nlink = [{{ from = [{uses}], to = 0 }}]");
+        assert!(refusal(&text).contains("use ranges"));
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! The rate at which each node of a profile sends, over all its links.
+//! The rate at which each node of a profile sends or receives, over all its links.
 
 use std::num::NonZeroU64;
 

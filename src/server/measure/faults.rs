@@ -63,7 +63,7 @@ pub(super) fn set_link(home: &Replica, peer: NodeId, fault: LinkFault) -> Result
 }
 
 fn describe(LinkFault { cut, latency, loss }: LinkFault) -> String {
-    let (delay, percent) = (latency.as_millis(), loss as f32 * 100.0);
+    let (delay, percent) = (latency.as_millis(), (loss * 100.0) as f32);
     match (cut, delay > 0, loss > 0.0) {
         (true, ..) => "is cut".to_owned(),
         (_, false, false) => "is healed".to_owned(),

@@ -1,10 +1,12 @@
 //! What is asked of a node to watch and measure its cluster.
 //!
 //! - `probes`, `phase`: its part in `compare --attach`.
+//! - `links`: its part in `link test`.
 //! - `snapshot`, `inspect`, `faults`: its part in the dashboard and in FaceTwit, which [`serve`] carries out.
 
 pub(super) mod faults;
 pub(super) mod inspect;
+mod links;
 mod phase;
 pub(super) mod probes;
 mod snapshot;

@@ -21,9 +21,10 @@ use crate::protocol::wire::outcome::Outcome;
 use crate::server::admin::Admin;
 use crate::server::host::{Host, Recording};
 use crate::server::replica::Replica;
+use crate::server::requests::Client;
 use crate::server::rpc::probe::{
-    Named, OPERATIONS_MAX, Plan, Progress, Records, Refusal, ShardRecords, Step, VALUES_BYTES_MAX,
-    Writes, key_name, key_prefix,
+    Named, OPERATIONS_MAX, Plan, Progress, Records, Refusal, ShardRecords, Step, VALUE_HEAD_BYTES,
+    VALUES_BYTES_MAX, Writes, key_name, key_prefix, value,
 };
 use crate::task;
 
@@ -45,9 +46,18 @@ pub(super) async fn execute(
     database: Database,
     operation: Operation<'_>,
 ) -> Outcome {
+    execute_as(admin, Client::default(), database, operation).await
+}
+
+async fn execute_as(
+    admin: &Admin,
+    client: Client,
+    database: Database,
+    operation: Operation<'_>,
+) -> Outcome {
     let task =
         Task::new(Context { database, ..Context::default() }, tasks::Step::Operation(operation));
-    admin.requests.submit(Default::default(), &task).await
+    admin.requests.submit(client, &task).await
 }
 
 /// The keys of a session.
@@ -97,7 +107,10 @@ impl Drop for InFlight {
 
 pub(super) struct Phase {
     keys: ProbeKeys,
-    value: Vec<u8>,
+    seed: u64,
+    value_bytes: usize,
+    /// How long each answered read took.
+    pub(super) waits: Mutex<Vec<Duration>>,
     /// How many further copies a writer waits for, if the phase has a variation.
     copies: Option<usize>,
     steps: Mutex<Option<Vec<Step>>>,
@@ -122,10 +135,11 @@ impl Phase {
         {
             return Err(Refusal::OutOfBounds);
         }
-        let mut random = fastrand::Rng::with_seed(seed);
         Ok(Self {
             keys,
-            value: (0..value_bytes).map(|_| random.u8(b'!'..=b'~')).collect(),
+            seed,
+            value_bytes,
+            waits: Mutex::default(),
             copies: variation.map(|it| it.copies),
             pending: AtomicUsize::new(steps.len()),
             steps: Mutex::new(Some(steps)),
@@ -182,9 +196,10 @@ impl Phase {
     }
 
     async fn write(&self, admin: &Admin, step: Step) {
-        let key = self.keys.name(step.key);
+        let (key, value) =
+            (self.keys.name(step.key), value(self.seed, step.write, self.value_bytes));
         self.records.lock().issued.push((step.write, admin.host.uptime()));
-        let set = Operation::set(&key[..], &self.value[..], Expiry::None);
+        let set = Operation::set(&key[..], &value[..], Expiry::None);
         let outcome = execute(admin, self.keys.database, set).await;
         let (copies, deadline) = (self.copies.unwrap_or(0), Some(Instant::now() + COPIES_TIME));
         if let Some(written) = outcome.written.last().copied()
@@ -200,12 +215,15 @@ impl Phase {
     async fn read(&self, admin: &Admin, step: Step) {
         let (key, began) = (self.keys.name(step.key), admin.host.uptime());
         let get = Operation::Text(Text::Get(Argument(&key)));
-        let value = match execute(admin, self.keys.database, get).await.answer {
-            Ok(Answer::Bulk(value)) => Some(value),
-            Ok(Answer::Nil) => None,
+        let client = Client { accepts_stale: step.is_local, ..Client::default() };
+        let head = || value(self.seed, step.write, self.value_bytes.min(VALUE_HEAD_BYTES));
+        let is_stale = match execute_as(admin, client, self.keys.database, get).await.answer {
+            Ok(Answer::Bulk(found)) => !found.starts_with(&head()),
+            Ok(Answer::Nil) => true,
             _ => return,
         };
-        self.records.lock().reads.push((step.write, began, value.as_ref() != Some(&self.value)));
+        self.waits.lock().push(admin.host.uptime().saturating_sub(began));
+        self.records.lock().reads.push((step.write, began, is_stale));
     }
 
     pub(super) fn writes(&self) -> Writes {
@@ -307,7 +325,11 @@ mod tests {
     #[test]
     fn a_plan_beyond_the_limits_is_refused() {
         let accepts = |count, key, value_bytes| {
-            let steps = vec![Step { write: 0, at: Duration::ZERO, key, is_read: false }; count];
+            let steps =
+                vec![
+                    Step { is_local: false, write: 0, at: Duration::ZERO, key, is_read: false };
+                    count
+                ];
             let plan = Plan { spreading: None, seed: 1, value_bytes, steps, variation: None };
             Phase::new(ProbeKeys::new(Database::PROBES, 1, 10), plan).is_ok()
         };

@@ -2,6 +2,7 @@
 //!
 //! Every node cleans up by itself, so no single process has to survive. Before its first probe a node
 //! writes the session's terms to a marker key, and resumes the lease if it finds that key after a restart.
+//! Deletions replicate, so a node that may only have dropped out of a running session deletes nothing.
 //! A TTL on the probe keys would change the measured write and depend on the wall clocks.
 //!
 //! The probe keys and the marker are in [`Database::PROBES`], which clients never see. Below wire level 26 they are in
@@ -11,13 +12,14 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use super::links;
 use super::phase::{InFlight, Phase, ProbeKeys, execute};
 use crate::lock::Mutex;
 use crate::msgpack;
 use crate::protocol::cluster::switching::last_epoch;
 use crate::protocol::config::{Durability, Strategy, Tuning};
 use crate::protocol::model::database::Database;
-use crate::protocol::model::level::LEVEL_0_3;
+use crate::protocol::model::level::{LEVEL_0_3, LEVEL_0_9};
 use crate::protocol::operation::{Answer, Argument, Expiry, Keys, Mode, Operation, Text};
 use crate::server::admin::members::MemberState;
 use crate::server::admin::mode::{self, SwitchOptions};
@@ -28,6 +30,7 @@ use crate::server::rpc::probe::{
     Command, Description, LEASE, OPERATIONS_MAX, Outcome, Refusal, Structure, Syncs, Terms,
     Variation,
 };
+use crate::server::rpc::{Request, Response};
 use crate::task;
 
 const MARKER: &[u8] = b"__probe:quorumor-session";
@@ -59,6 +62,8 @@ struct Session {
     terms: Terms,
     /// When the lease ends; `None` once it has ended, which is final.
     expires: Mutex<Option<Instant>>,
+    /// When the session was last known to run, or this node to be cut off from it; `None` once it is closed.
+    heard: Mutex<Option<Instant>>,
     in_flight: Arc<AtomicUsize>,
     /// Whether an operator has chosen a mode during the session.
     keeps_mode: AtomicBool,
@@ -127,7 +132,22 @@ impl Probes {
             Command::Start(at) => {
                 drop(task::spawn(phase()?.run(Arc::clone(admin), at, session()?.renew()?)))
             }
-            Command::Close => *session()?.expires.lock() = None,
+            Command::Close => session()?.close(),
+            Command::Waits => return Ok(Outcome::Waits(phase()?.waits.lock().clone())),
+            Command::Levels => return Ok(Outcome::Levels(links::levels(&admin.host))),
+            Command::Check if session()?.has_ended() => return Err(Refusal::NoSession),
+            Command::Check => {}
+            Command::Ping { .. } | Command::Fetch(..)
+                if self.session.lock().as_ref().is_some_and(|it| !it.has_ended()) =>
+            {
+                return Err(Refusal::Busy);
+            }
+            Command::Ping { peers, count, pause } => {
+                return links::ping(&admin.host, &peers, count, pause).await;
+            }
+            Command::Fetch(peer, time) => {
+                return Ok(Outcome::Rate(links::fetch(&admin.host, peer, time).await));
+            }
         }
         Ok(Outcome::Done)
     }
@@ -141,6 +161,12 @@ impl Probes {
         let level = self.admin.replicas.home.lock().shard().wire_level();
         if !terms.absent.is_empty() && level < LEVEL_0_3 {
             return Err(Refusal::Failed(UPGRADING.to_owned()));
+        }
+        // A new comparison shows that the one from which this node dropped out is over.
+        let ended = self.session.lock().clone().filter(|it| it.has_ended());
+        if let Some(session) = ended {
+            session.close();
+            task::sleep(3 * RETRY_INTERVAL).await;
         }
         let session = self.begin(id, database, terms)?;
         let _running = session.renew()?;
@@ -165,6 +191,7 @@ impl Probes {
             database,
             terms,
             expires,
+            heard: Mutex::new(Some(Instant::now())),
             in_flight: Arc::default(),
             keeps_mode: AtomicBool::new(false),
         });
@@ -206,9 +233,53 @@ impl Session {
 
     /// Extends the lease. Cleanup waits until the result is dropped.
     fn renew(&self) -> Result<InFlight, Refusal> {
+        self.hear();
         let mut expires = self.expires.lock();
         *expires.as_mut().ok_or(Refusal::NoSession)? = Instant::now() + LEASE;
         Ok(InFlight::new(&self.in_flight))
+    }
+
+    fn hear(&self) {
+        self.heard.lock().iter_mut().for_each(|at| *at = Instant::now());
+    }
+
+    fn close(&self) {
+        *self.expires.lock() = None;
+        *self.heard.lock() = None;
+    }
+
+    /// Whether the session could be running without this node's knowledge.
+    fn is_cut_off(&self, admin: &Admin) -> bool {
+        let members = admin.members.list();
+        let count = |state| members.iter().filter(|it| it.state == state).count();
+        let coordinator = self.terms.coordinator.to_string();
+        count(MemberState::Up) <= count(MemberState::Down)
+            && members.iter().any(|it| it.node == coordinator && it.state == MemberState::Down)
+    }
+
+    /// Whether the session was closed, or has expired here and at all linked peers.
+    async fn is_over(&self, admin: &Admin) -> bool {
+        let Some(heard) = *self.heard.lock() else { return true };
+        if heard.elapsed() < LEASE {
+            return false;
+        }
+        let peers = links::levels(&admin.host).into_iter().filter(|it| it.1 >= LEVEL_0_9);
+        let checks =
+            Vec::from_iter(peers.map(|it| (it.0, Request::Probe(self.id, Command::Check))));
+        let responses = admin.host.call_all(checks).await.each;
+        !responses.iter().any(|it| matches!(it, Some((Response::Probe(Ok(_)), _))))
+    }
+
+    /// Sleeps, and notes if the node was suspended or cut off meanwhile.
+    async fn pause(&self, probes: &Weak<Probes>, time: Duration) {
+        let began = Instant::now();
+        task::sleep(time).await;
+        let is_quiet = self.heard.lock().is_some_and(|at| at.elapsed() > LEASE / 5);
+        let is_cut_off =
+            |it: Arc<Probes>| it.admin.host.net.get().is_some() && self.is_cut_off(&it.admin);
+        if is_quiet && (began.elapsed() > LEASE / 5 || probes.upgrade().is_some_and(is_cut_off)) {
+            self.hear();
+        }
     }
 
     fn has_ended(&self) -> bool {
@@ -220,17 +291,19 @@ impl Session {
     /// Waits for the end of the lease, then retries the cleanup for as long as the node runs.
     async fn supervise(self: Arc<Self>, probes: Weak<Probes>, is_coordinator: bool) {
         while !self.has_ended() {
-            task::sleep(CHECK_INTERVAL).await;
+            self.pause(&probes, CHECK_INTERVAL).await;
         }
         let (mut is_turn, mut has_deleted, mut last_error) = (is_coordinator, false, String::new());
         let runs =
             |it: &Arc<Probes>| it.admin.host.net.get().is_some() && !it.admin.host.is_closed();
-        while let Some(probes) = probes.upgrade().filter(runs) {
+        let weak = probes;
+        while let Some(probes) = weak.upgrade().filter(runs) {
             let is_idle = self.in_flight.load(Ordering::SeqCst) == 0;
             let admin = &probes.admin;
             probes.replace_phase(None);
             retune(admin, None, &Variation::default(), admin.host.config.trace);
-            if std::mem::replace(&mut is_turn, true) && is_idle {
+            let is_over = self.is_over(admin).await;
+            if std::mem::replace(&mut is_turn, true) && is_idle && is_over {
                 match self.undo(admin, &mut has_deleted).await {
                     Ok(()) => {
                         *probes.session.lock() = None;
@@ -244,7 +317,7 @@ impl Session {
                 }
             }
             drop(probes);
-            task::sleep(RETRY_INTERVAL).await;
+            self.pause(&weak, RETRY_INTERVAL).await;
         }
     }
 

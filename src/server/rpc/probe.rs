@@ -35,6 +35,19 @@ pub(crate) fn key_name(prefix: &str, number: usize) -> Vec<u8> {
     format!("{prefix}{number:05}").into_bytes()
 }
 
+/// The value of a load's write: its number in 16 hexadecimal digits, then noise. A repeated value would travel only once.
+pub(crate) fn value(seed: u64, write: usize, bytes: usize) -> Vec<u8> {
+    // 2⁶⁴ divided by the golden ratio gives neighbouring writes unrelated seeds.
+    let mut random =
+        fastrand::Rng::with_seed(seed ^ (write as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15));
+    let mut value = format!("{write:016x}").into_bytes();
+    value.resize_with(bytes, || random.u8(b'!'..=b'~'));
+    value
+}
+
+/// So many bytes tell a value from those of other writes and phases.
+pub(crate) const VALUE_HEAD_BYTES: usize = 32;
+
 /// A step of a session. Each one renews the lease.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) enum Command {
@@ -67,6 +80,32 @@ pub(crate) enum Command {
     Received(Vec<Named>),
     /// Returns [`Outcome::Syncs`]; needs no session.
     Syncs,
+    /// Returns [`Outcome::Waits`]. This and the following commands need wire level 28.
+    Waits,
+    /// Returns [`Outcome::Levels`]. This and the following commands need no session.
+    Levels,
+    /// Sends `count` packets to each peer in turn, with a pause after each. Returns [`Outcome::Echoes`].
+    Ping {
+        peers: Vec<NodeId>,
+        count: u16,
+        pause: Duration,
+    },
+    /// Asks a peer for padding, for so long. Returns [`Outcome::Rate`].
+    Fetch(NodeId, Duration),
+    /// Refused unless the lease still runs. Does not renew it.
+    Check,
+}
+
+/// The longest that a node sends packets for one [`Command::Ping`].
+pub(crate) const PING_TIME_MAX: Duration = Duration::from_secs(120);
+
+/// What became of the packets to one peer.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Echoes {
+    NoLink,
+    Relayed,
+    /// The round trip of each packet that returned.
+    Direct(Vec<Duration>),
 }
 
 /// The syncs of a node's journal since its start. A node without a directory has none.
@@ -100,6 +139,14 @@ impl Command {
         match self {
             Self::Switch => Duration::from_secs(65),
             Self::Open(_) | Self::OpenHidden(_) | Self::Collect => 2 * LEASE,
+            Self::Ping { peers, count, pause } => {
+                pause
+                    .saturating_mul(u32::from(*count))
+                    .saturating_mul(peers.len() as u32)
+                    .min(PING_TIME_MAX)
+                    + 2 * LEASE
+            }
+            Self::Fetch(..) => 2 * LEASE,
             _ => LEASE / 2,
         }
     }
@@ -124,7 +171,7 @@ pub(crate) struct Terms {
 pub(crate) struct Plan {
     /// Overrides the strategy and eager push.
     pub(crate) spreading: Option<(Strategy, bool)>,
-    /// Seeds the value that every write of the phase stores.
+    /// Seeds the values.
     pub(crate) seed: u64,
     pub(crate) value_bytes: usize,
     /// In order of time.
@@ -153,6 +200,9 @@ pub(crate) struct Step {
     pub(crate) at: Duration,
     pub(crate) key: usize,
     pub(crate) is_read: bool,
+    /// Whether a read accepts the replica's own data. Needs wire level 28.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_local: bool,
 }
 
 /// The result of a [`Command`].
@@ -168,6 +218,13 @@ pub(crate) enum Outcome {
     /// The number of each write in a shard that the node serves, and when its dot arrived.
     Received(Vec<(usize, Option<Duration>)>),
     Syncs(Syncs),
+    /// How long each answered read of the phase took.
+    Waits(Vec<Duration>),
+    /// The wire level of each link.
+    Levels(Vec<(NodeId, u8)>),
+    Echoes(Vec<Echoes>),
+    /// In bytes per second; `None` if the link is gone.
+    Rate(Option<f32>),
 }
 
 /// Why a [`Command`] was not carried out.

@@ -49,7 +49,7 @@ enum Wire {
 
 impl Meter {
     pub(super) fn new(profile: &Profile, nodes: usize, shards: usize) -> Self {
-        let medium = profile.medium().and_then(|it| it.link().bandwidth);
+        let medium = profile.medium;
         let pairs = (0..nodes).flat_map(|from| (0..nodes).map(move |to| (from, to)));
         let rates = pairs.filter_map(|(from, to)| profile.link(from, to).bandwidth);
         Self {

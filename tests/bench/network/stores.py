@@ -147,7 +147,7 @@ class Quorumor(Store):
     def command(self, host: str) -> str:
         return (
             f"{self.program} node --name {host} --consistency {self.mode} --secret-file ../secret --protected-mode no "
-            f"--listen {host}:{self.port} --resp {host}:{self.port + 1} --http {host}:{self.port + 2}"
+            f"--listen {host}:{self.port} --resp {host}:{self.port + 1} --http 0.0.0.0:{self.port + 2}"
         )
 
     def connect(self, host: str) -> Client:

@@ -10,7 +10,7 @@ use super::questions::{column, compare};
 use super::refuses;
 use crate::common::{quorumor, succeed};
 
-const NAMES: &str = "modes scale-up scale-out layouts clocks reads operations failover recovery voters pictures lecture";
+const NAMES: &str = "modes gossip partition scale-up scale-out layouts clocks reads operations failover recovery voters pictures lecture";
 
 #[test]
 fn the_simulated_lecture_makes_its_points_and_is_redrawn_from_its_json() {
@@ -22,8 +22,10 @@ fn the_simulated_lecture_makes_its_points_and_is_redrawn_from_its_json() {
     let page = read("a.html");
     let sections = Vec::from_iter(page.split("<h2>").skip(1));
     let points = [
-        "5 failures when replicated, 0 failures when partitioned and 2 failures with both",
+        "5 failures when replicated, no failure when partitioned and 2 failures with both",
         "times sooner than strong",
+        "For rounds, theory expects",
+        "strong mode had lost none",
         "Hybrid clocks followed real time better",
         "would need 7600 ms",
         "losing the primary paused writes",
@@ -51,7 +53,7 @@ fn an_interrupted_lecture_keeps_its_finished_questions_and_fails() {
     command.args(["compare", "lecture", "--quick", "--runs=1", "--html=-"]);
     let mut lecture = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let mut progress = BufReader::new(lecture.stderr.take().unwrap()).lines().map(Result::unwrap);
-    assert!(progress.any(|it| it.starts_with("2/11 scale-out")));
+    assert!(progress.any(|it| it.starts_with("2/13 scale-out")));
     // Its second question takes at least 6 s.
     std::thread::sleep(std::time::Duration::from_millis(500));
     kill_process(Pid::from_child(&lecture), Signal::INT).unwrap();
@@ -108,7 +110,8 @@ fn an_older_baseline_keeps_its_keys_and_its_returning_voter() {
 fn mistakes_name_the_default_or_the_order() {
     for (line, advice) in [
         ("scale-up --simulate", "defaults of `scale-up` are --peak"),
-        ("failover --attach", "defaults of `failover` are --down"),
+        ("voters --attach", "link test --save"),
+        ("failover --attach --down 1", "would harm the cluster"),
         ("--attach modes --writes 0", "quorumor compare modes --attach"),
         ("lecture --nodes 3", "--nodes with a single question"),
         ("lecture --runs 0", "--runs 0"),
@@ -125,5 +128,60 @@ fn the_help_lists_the_names_in_80_columns() {
         let help = succeed(quorumor().args(line.split(' ')));
         assert_eq!(help.lines().find(|it| it.chars().count() > 80), None);
         assert!(line.starts_with('-') || NAMES.split(' ').all(|it| help.contains(it)), "{help}");
+    }
+}
+
+/// The answer on one line.
+fn answer(line: &str) -> String {
+    let text =
+        succeed(quorumor().args(["compare", "--simulate", "--runs=1"]).args(line.split(' ')));
+    Vec::from_iter(text.split_whitespace()).join(" ")
+}
+
+#[test]
+fn a_failing_node_strands_writes_with_rounds_alone_and_none_in_strong_mode() {
+    let flags = "--down primary@1s --strategies push-pull --interval 1s";
+    let said = answer(&format!("failover {flags}"));
+    assert!(
+        said.contains("writes only at the dead node") && said.contains("lost no write"),
+        "{said}"
+    );
+    let report = compare(&format!("failover --simulate --consistency eventual {flags}"));
+    assert!(column(&report, "/stranded")[0] > 0.0 && column(&report, "/lost") == [0.0]);
+    assert!(compare(&format!("--simulate {flags}"))["runs"][0]["stranded"].is_null());
+}
+
+#[test]
+fn answers_hold_on_other_links_and_compare_the_list_that_was_typed() {
+    for (line, words) in [
+        ("voters --profiles glomers", "survived 1, 2 and 3 failures"),
+        ("partition --profiles wifi", "5 of 5 nodes in eventual mode and 3 of 5 nodes in strong"),
+        (
+            "failover --profiles wan --consistency strong --down primary@1s+2s",
+            "left writes waiting",
+        ),
+        ("partition", "eventual mode had discarded"),
+        ("layouts --nodes 6,12 --writes 100", "With 6 nodes"),
+    ] {
+        let said = answer(line);
+        assert!(said.contains(words), "{line}: {said}");
+    }
+}
+
+#[test]
+fn the_limit_of_pictures_ignores_absent_nodes_and_a_report_names_another_model() {
+    let folder = tempfile::tempdir().unwrap();
+    let reports = ["port = '20 Mbit/s'\nports.30 = '2 Mbit/s'", "default.bandwidth = '20 Mbit/s'"]
+        .map(|links| {
+            let profile =
+                super::file(&folder, "a.toml", &format!("description = 'a'\n{links}"), 0o600);
+            compare(&format!("pictures --nodes 3 --values 200kb --profiles {profile}"))
+        });
+    assert_eq!(column(&reports[0], "/port_mbit")[0], 20.0);
+    let [old, new] = [0, 1]
+        .map(|at| super::file(&folder, &format!("{at}.json"), &reports[at].to_string(), 0o600));
+    for (other, differs) in [(&old, false), (&new, true)] {
+        let page = succeed(quorumor().args(["report", &old, other, "--html=-"]));
+        assert_eq!(page.contains("different experiments"), differs);
     }
 }

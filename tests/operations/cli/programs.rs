@@ -126,6 +126,7 @@ fn a_broken_node_is_named_with_its_line_and_its_standard_error() {
             "while True: self.send('n0', {'type': 'tick'}); threading.Event().wait(0.02)",
             ["n1 is overloaded", "lower --rate"],
         ),
+        ("init", "return print('{half', end='', flush=True)", ["without a newline", "{half"]),
         ("init", "reply['type'] = 'ok'", ["n1 answered init", "init_ok"]),
         ("read", "self.send('seq-kv', {})", ["n1 sent a message", "no services"]),
         ("read", "while True: print('x' * 999, end='')", ["n1 printed a line of over", "xxx..."]),

@@ -10,7 +10,7 @@ use super::World;
 use crate::common::needs::faketime;
 use crate::common::{eventually, finish, succeed};
 
-const NAMES: [&str; 5] = ["ada", "bob", "cyd", "dan", "eve"];
+pub(super) const NAMES: [&str; 5] = ["ada", "bob", "cyd", "dan", "eve"];
 
 /// A user's key, named like those of an in-process comparison.
 const USER_KEY: &str = "compare000000001";
@@ -21,7 +21,7 @@ const SHORT: &str = "--runs 1 --writes 40 --rate 25";
 const ENDLESS: &str = "--writes 5000 --rate 20 --keys 50";
 
 /// A cluster that holds [`USER_KEY`]; `start` starts each node.
-fn cluster(size: usize, start: impl Fn(&mut World, &str)) -> World {
+pub(super) fn cluster(size: usize, start: impl Fn(&mut World, &str)) -> World {
     let mut world = World::new(&["lan"]);
     for (number, name) in (1..).zip(&NAMES[..size]) {
         world.machine(name, &[("lan", &format!("10.77.0.{number}/24"))]);
@@ -33,28 +33,28 @@ fn cluster(size: usize, start: impl Fn(&mut World, &str)) -> World {
     world
 }
 
-fn plain(world: &mut World, name: &str) {
+pub(super) fn plain(world: &mut World, name: &str) {
     world.start(name, "secret", &[]);
 }
 
-fn compare(world: &World, machine: &str, flags: &str) -> Command {
+pub(super) fn compare(world: &World, machine: &str, flags: &str) -> Command {
     let mut command = world.quorumor(machine);
     command.args(["compare", "--json", "-", "--attach"]).args(flags.split(' '));
     command
 }
 
-fn report(command: &mut Command) -> Value {
+pub(super) fn report(command: &mut Command) -> Value {
     let done = finish(command);
     assert!(done.status.success(), "{}", done.stderr);
     serde_json::from_str(&done.stdout).expect("JSON")
 }
 
-fn number(value: &Value) -> f64 {
+pub(super) fn number(value: &Value) -> f64 {
     value.as_f64().expect("a number")
 }
 
 /// Starts a comparison through ada, as process `compare`, and waits until its probes reach cyd.
-fn begin(world: &mut World, flags: &str) {
+pub(super) fn begin(world: &mut World, flags: &str) {
     let output = fs::File::create(world.output("compare")).expect("a file of ours");
     let mut command = compare(world, "ada", &format!("7402 {flags}"));
     command.stdout(output.try_clone().expect("an open file")).stderr(output);
@@ -74,7 +74,7 @@ fn take(world: &mut World, name: &str) -> Child {
     world.nodes.remove(at).1
 }
 
-fn kill(world: &mut World, name: &str) {
+pub(super) fn kill(world: &mut World, name: &str) {
     let mut child = take(world, name);
     child.kill().and_then(|()| child.wait()).expect("a child of ours");
     // The command has no such file.
@@ -82,7 +82,7 @@ fn kill(world: &mut World, name: &str) {
 }
 
 /// Waits for the comparison to end with `code`, and returns its output.
-fn ended(world: &mut World, code: i32) -> String {
+pub(super) fn ended(world: &mut World, code: i32) -> String {
     let mut child = take(world, "compare");
     let status = eventually("the command to end", || child.try_wait().expect("a child of ours"));
     let output = fs::read_to_string(world.output("compare")).expect("a file of ours");
@@ -90,7 +90,7 @@ fn ended(world: &mut World, code: i32) -> String {
     output
 }
 
-fn assert_restored(world: &World, names: &[&str], mode: &str) {
+pub(super) fn assert_restored(world: &World, names: &[&str], mode: &str) {
     for name in names {
         eventually(&format!("{name} to be restored"), || {
             let status = world.status(name);

@@ -11,6 +11,7 @@ mod directories;
 mod first;
 mod graphs;
 mod invite;
+mod measured;
 mod mistakes;
 mod observed;
 mod operation;

@@ -18,6 +18,9 @@ const AS_USER: [&str; 6] =
 
 const LAN: &str = "Start peers on a LAN";
 
+/// The first section that is back on one machine.
+const ALONE: &str = "See a lost write";
+
 /// The sections, each starting with its heading. Read at run time, so that an edit needs no build.
 fn sections() -> Vec<String> {
     let readme = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/README.md")).unwrap();
@@ -62,7 +65,7 @@ fn words(output: &str) -> Vec<Vec<&str>> {
     lines.collect()
 }
 
-/// Someone who follows the README: first on the server alone, then on all machines.
+/// Someone who follows the README: on the server alone, or on all machines.
 struct Reader {
     world: World,
     is_on_lan: bool,
@@ -143,6 +146,9 @@ impl Reader {
         if section.starts_with(LAN) {
             ip(&self.world.namespace("server"), "link set eth0 up");
             self.is_on_lan = true;
+        } else if section.starts_with(ALONE) {
+            ip(&self.world.namespace("server"), "link set eth0 down");
+            self.is_on_lan = false;
         }
         let (mut code, mut printed) = (String::new(), String::new());
         for Step { line, comment, shown } in steps(section) {
@@ -206,7 +212,7 @@ impl Reader {
             let printed = self.follow(section);
             match section.lines().next().unwrap() {
                 "Install, run, test" => assert!(printed.ends_with("\nhello"), "{printed}"),
-                "See a lost write" => {
+                ALONE => {
                     assert!(printed.contains("lost"), "{printed}");
                     self.await_output("dev", r#"dev2's write to "colour" lost"#);
                 }
@@ -249,7 +255,8 @@ fn the_readme_works_with_client_isolation() {
         let isolate = format!("link set {laptop}-0 type bridge_slave isolated on");
         ip(&reader.world.namespace("switch"), &isolate);
     }
-    let sections = Vec::from_iter(sections().into_iter().skip_while(|it| !it.starts_with(LAN)));
+    let sections = sections().into_iter().skip_while(|it| !it.starts_with(LAN));
+    let sections = Vec::from_iter(sections.take_while(|it| !it.starts_with(ALONE)));
     assert_eq!(reader.follow_all(&sections, 1), 4);
 }
 

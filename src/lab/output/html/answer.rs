@@ -15,6 +15,7 @@ pub(super) struct Answer {
     pub(super) title: String,
     /// Empty in all but the first view of a comparison.
     pub(super) text: String,
+    pub(super) set_up: String,
     pub(super) note: String,
     /// The columns and rows of a bar chart, and curves with their key.
     pub(super) columns: Vec<Column>,
@@ -60,7 +61,9 @@ impl Answer {
         let figures = match view.topic.plot {
             Plot::Bars => Vec::new(),
             Plot::Waits => {
-                let hit = view.rows.iter().filter(|row| row.totals.conditions.faults.is_some());
+                let hit = view.rows.iter().filter(|row| {
+                    row.totals.conditions.faults.is_some() || row.runs[0].is_attached()
+                });
                 keys.extend(hit.map(|row| (view.name(row), pen(row))));
                 vec![waits(&view.rows, &pen)]
             }
@@ -76,7 +79,14 @@ impl Answer {
         };
         let bars = view.rows.iter().filter(|_| curves.is_empty()).map(row).collect();
         let (title, text) = (format!("{tag}{}", view.title()), text.replace(" %", "\u{a0}%"));
-        Self { title, text, note: view.note(), columns, bars, keys, figures }
+        let has_set_up = !text.is_empty()
+            && view.rows.iter().all(|it| it.totals.conditions.outsider().is_none());
+        let set_up = if has_set_up {
+            crate::lab::summary::method::set_up(&view.rows)
+        } else {
+            String::new()
+        };
+        Self { title, text, set_up, note: view.note(), columns, bars, keys, figures }
     }
 
     /// Drops the bars if there are curves.
@@ -182,7 +192,11 @@ fn bounded(
     }
     let (peers, times) = chart.values();
     let x = Axis::linear("Peers, with the writer", peers.iter().copied().fold(0.0, f64::max));
-    let svg = chart.svg(HALF, x.ticked_at(peers), Axis::log("ms (log scale)", &times));
+    let svg = chart.svg(
+        HALF,
+        x.ticked_at(peers),
+        Axis::linear("ms", times.into_iter().fold(0.0, f64::max)),
+    );
     Figure { title: metric.title, caption: "Dashed: calculated.".to_owned(), svg }
 }
 
@@ -212,7 +226,9 @@ fn waits(rows: &[&Row], pen: impl Fn(&Row) -> Pen) -> Figure {
             slots.iter().filter(|it| it.1.is_none()).map(|it| (it.0, y.span.end)).collect(),
         );
     }
-    let caption = "The longest in each time slot of the first run. Grey: a node is down. ×: not acknowledged.".to_owned();
+    let grey = if shaded.is_empty() { "" } else { " Grey: a node is down." };
+    let caption =
+        format!("The longest in each time slot of the first run.{grey} ×: not acknowledged.");
     Figure { title: "Writer's wait", caption, svg: chart.svg(WIDE, x, y) }
 }
 

@@ -6,6 +6,7 @@ use super::answer::Answer;
 use super::chart::Pen;
 use crate::lab::output::peak::{COLUMNS, cells};
 use crate::lab::questions::choice::Findings;
+use crate::lab::results::network::Network;
 use crate::lab::summary::lecture::Lecture;
 use crate::lab::summary::peak::{Report, Row};
 use crate::lab::summary::row::all_caveats;
@@ -20,6 +21,8 @@ struct Page<'a> {
     title: &'static str,
     machine: String,
     notes: &'a [String],
+    network: Option<&'a Network>,
+    replays: &'a [(String, String)],
     sections: Vec<Section>,
     /// The table of `--peak`.
     loads: Vec<&'a [Row]>,
@@ -39,8 +42,13 @@ pub(crate) fn lecture(lecture: &Lecture, reports: &[Saved]) -> String {
     });
     let page = Page {
         title: "Replication, measured",
-        machine: machine(&lecture.version, lecture.cores),
+        machine: lecture.network.as_ref().map_or_else(
+            || machine(&lecture.version, lecture.cores),
+            |_| format!("Quorumor {} on a running cluster", lecture.version),
+        ),
         notes: &lecture.notes,
+        network: lecture.network.as_ref(),
+        replays: &lecture.replays,
         sections: sections.collect(),
         loads: Vec::new(),
     };
@@ -53,6 +61,8 @@ pub(crate) fn peak(report: &Report) -> String {
         title: "Peak throughput",
         machine: machine(&report.version, report.cores),
         notes: &[],
+        network: None,
+        replays: &[],
         sections: vec![Section::of_peak(report)],
         loads: rows.chunk_by(Row::has_same_load).collect(),
     };
@@ -72,6 +82,7 @@ impl Section {
             Pen(view.rows.iter().take_while(|it| !std::ptr::eq(**it, row)).count())
         };
         let mut notes = [comparison.notes.clone(), all_caveats(&comparison.rows)].concat();
+        notes.extend(method::clock_error(&comparison.rows));
         let has_p99 = view.metrics().iter().any(|it| it.title.contains("p99"));
         notes.retain(|it| has_p99 || !it.contains(FEW_WRITES));
         Some(Self {

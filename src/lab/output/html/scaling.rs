@@ -59,6 +59,10 @@ impl Answer {
         });
         let keys = series.iter().map(|it| it.0.clone()).zip((0..).map(Pen)).collect();
         let (title, note) = (question.title.to_owned(), NOTE.to_owned());
-        Self { title, text, note, keys, figures: figures.collect(), ..Self::default() }
+        let set_up = format!(
+            "Set-up: in-memory nodes on one machine with {}, whose clients send as fast as they get replies.",
+            counted(report.cores, "core")
+        );
+        Self { title, text, set_up, note, keys, figures: figures.collect(), ..Self::default() }
     }
 }

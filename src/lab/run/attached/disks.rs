@@ -29,7 +29,7 @@ impl Disks {
     /// Counts from the start of each node.
     pub(super) async fn read<R: Relay>(session: &Session<'_, R>) -> Result<Self, AttachError> {
         let mut all = Self::default();
-        if session.is_current {
+        if session.is_current() {
             for (peer, (outcome, _)) in session.ask_all(|_| Command::Syncs).await? {
                 if let Outcome::Syncs(syncs) = outcome {
                     all.0.insert(peer, syncs);

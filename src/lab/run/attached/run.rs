@@ -9,28 +9,34 @@ use super::clock::Offset;
 use super::session::{ByPeer, POLL_INTERVAL, Session};
 use super::slowest::Delays;
 use super::{AttachError, Relay};
-use crate::lab::plan::config::{CompareConfig, Spreading};
+use crate::lab::plan::config::Spreading;
+use crate::lab::plan::point::Point;
+use crate::lab::plan::read_at::ReadAt;
+use crate::lab::results::finished::Run;
 use crate::lab::results::record::{Measured, NodeEnd, Observed, ReachedBy, Recorder, Route};
 use crate::lab::results::result::Costs;
+use crate::lab::results::result::rounded;
 use crate::lab::results::staleness::Read;
+use crate::lab::results::statistics::Samples;
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::id::ShardId;
-use crate::server::rpc::probe::{Command, Named, Outcome, Plan, Records, Step, Variation, Writes};
+use crate::protocol::model::level::LEVEL_0_9;
+use crate::server::rpc::member::Snapshot;
+use crate::server::rpc::probe::{
+    Command, Named, Outcome, Plan, Records, Step, VALUE_HEAD_BYTES, Variation, Writes,
+};
 
 /// The most writes of the read phase. Each has its own key, so a read either finds it or is stale.
 pub(super) const READ_KEYS: usize = 100;
 
 const READS_PER_WRITE: usize = 4;
 
-/// Long enough that the values of two phases differ.
-const READ_VALUE_BYTES_MIN: usize = 16;
-
 /// Time for the start command to reach the coordinator.
 const START_MARGIN: Duration = Duration::from_millis(150);
 
 pub(super) struct Runner<'a, R> {
     pub(super) session: &'a Session<'a, R>,
-    pub(super) config: &'a CompareConfig,
+    pub(super) point: &'a Point,
     /// `None` leaves each node its own strategy.
     pub(super) spreading: Option<Spreading>,
     pub(super) variation: Option<Variation>,
@@ -38,6 +44,7 @@ pub(super) struct Runner<'a, R> {
 }
 
 /// A finished phase. All times count from its start, on the coordinator's clock.
+#[derive(Default)]
 struct Phase {
     records: ByPeer<Records>,
     arrivals: Arrivals,
@@ -57,23 +64,25 @@ struct Arrivals {
 }
 
 impl<R: Relay> Runner<'_, R> {
-    pub(super) async fn run(
-        &self,
-        run: usize,
-        delays: &mut Delays,
-    ) -> Result<(Recorder, Observed), AttachError> {
+    pub(super) async fn run(&self, run: usize, delays: &mut Delays) -> Result<Run, AttachError> {
         let mut offsets = self.session.offsets().await?;
         let (live, peers) = (self.session.live(), self.session.names());
-        let mut plan = self.config.workload(live.len(), run).plan();
+        let mut plan = self.point.config.workload(live.len(), run).plan();
         let mut steps = Vec::new();
         for write in &mut plan {
             write.node = live[write.node];
-            let step = Step { write: write.index, at: write.at, key: write.key, is_read: false };
+            let step = Step {
+                write: write.index,
+                at: write.at,
+                key: write.key,
+                is_read: false,
+                is_local: false,
+            };
             steps.push((write.node, step));
         }
-        let load = self.phase(&steps, self.config.value_bytes, &mut offsets).await?;
+        let load = self.phase(&steps, self.point.config.value_bytes, &mut offsets).await?;
 
-        let reached_by = if self.session.is_current { ReachedBy::Dot } else { ReachedBy::Stamp };
+        let reached_by = if self.session.is_current() { ReachedBy::Dot } else { ReachedBy::Stamp };
         let recorder = Recorder::with(reached_by, peers.len(), &plan);
         for named in load.arrivals.writes.iter().filter(|it| it.write < plan.len()) {
             recorder.amend(named.write, |it| it.dot = Some((named.shard, named.dot)));
@@ -86,7 +95,7 @@ impl<R: Relay> Runner<'_, R> {
             for (write, stamp, at) in records.acked.iter().filter(|it| it.0 < plan.len()) {
                 recorder.acked(*write, *stamp, *at);
             }
-            for (key, stamp, at) in records.seen.iter().filter(|it| it.0 < self.config.keys) {
+            for (key, stamp, at) in records.seen.iter().filter(|it| it.0 < self.point.config.keys) {
                 recorder.seen(*peer, *key, *stamp, *at);
             }
             for (write, at) in load.arrivals.received.get(peer).into_iter().flatten() {
@@ -110,25 +119,104 @@ impl<R: Relay> Runner<'_, R> {
             .unwrap_or_else(|| recorder.finish(&ends))
             .converge_from_issue
             .percentile(90);
-        let horizon = (2 * spread.unwrap_or(self.config.interval)).min(self.config.deadline);
-        let steps = self.plan_reads(&steps, &load, horizon, self.config.run_seed(run));
-        let value_bytes = self.config.value_bytes.max(READ_VALUE_BYTES_MIN);
-        let reading = self.phase(&steps, value_bytes, &mut offsets).await?;
-        let clock_error = Some(load.clock_error.max(reading.clock_error));
+        let horizon =
+            (2 * spread.unwrap_or(self.point.config.interval)).min(self.point.config.deadline);
+        let (point, place) = (self.point, self.point.conditions.read_at);
+        // Without shards, the arrivals of eventual mode show which reads would be stale.
+        let needs_reads =
+            (point.is_strong() || self.layout.is_some() || place.is_some()) && !point.keeps_clients;
+        let (mut reading, mut operations) = (Phase::default(), Vec::new());
+        if needs_reads {
+            let states = self.session.snapshots(&self.session.live()).await?;
+            operations =
+                self.plan_reads(&steps, &load, &states, horizon, self.point.config.run_seed(run));
+            reading = self
+                .phase(
+                    &operations,
+                    self.point.config.value_bytes.max(VALUE_HEAD_BYTES),
+                    &mut offsets,
+                )
+                .await?;
+        }
+        let margin = load.clock_error.max(reading.clock_error);
         let shards = self.layout.map_or(1, Layout::shards);
         let replicas: usize = load.records.values().map(|it| it.shards.len()).sum();
         let copies = replicas as f64 / shards as f64;
-        let (costs, reads) = (load.costs, reading.reads());
-        Ok((
-            recorder,
-            Observed { ends, costs, peers, clock_error, reads, routes, copies, by_shard },
-        ))
+        let (costs, mut reads, clock_error) = (load.costs, reading.reads(), Some(margin));
+        if point.is_strong() && place != Some(ReadAt::Local) {
+            // Within the clock error, a read that missed the write may have overlapped it.
+            reads.retain(|read| !read.stale || read.after > margin);
+        }
+        let mut point = point.clone();
+        point.configuration.nodes =
+            if point.keeps_clients { live.len() } else { self.session.live().len() };
+        let observed =
+            Observed { ends, costs, peers, clock_error, reads, routes, copies, by_shard };
+        let mut run = Run::new(&point, run, &recorder, observed);
+        run.detail.equal_values = self.session.level < LEVEL_0_9;
+        if place.is_some() {
+            self.note_waits(&operations, reading.costs, &mut run).await?;
+        }
+        Ok(run)
+    }
+
+    async fn note_waits(
+        &self,
+        steps: &[(usize, Step)],
+        costs: Costs,
+        run: &mut Run,
+    ) -> Result<(), AttachError> {
+        let (answers, mut waits) = (self.session.ask_all(|_| Command::Waits).await?, Vec::new());
+        let issued =
+            steps.iter().filter(|(peer, it)| it.is_read && answers.contains_key(peer)).count();
+        for (outcome, _) in answers.into_values() {
+            if let Outcome::Waits(own) = outcome {
+                waits.extend(own);
+            }
+        }
+        let (unanswered, measures) = (issued.saturating_sub(waits.len()), &mut run.detail.measures);
+        let times = Samples::new(waits, unanswered).summary();
+        (measures.read_p50_ms, measures.read_p99_ms) = (times.p50, times.p99);
+        (measures.reads, measures.reads_unanswered) = (Some(issued), Some(unanswered));
+        measures.messages_per_operation =
+            Some(rounded(costs.messages as f64 / steps.len().max(1) as f64));
+        Ok(())
+    }
+
+    /// Whether any peer has the role that the point reads at.
+    pub(super) async fn has_reader(&self) -> Result<bool, AttachError> {
+        let states = self.session.snapshots(&self.session.live()).await?;
+        Ok((0..READ_KEYS)
+            .any(|key| !self.readers(&states, self.point.config.keys + key).is_empty()))
+    }
+
+    /// The peers that may read a key.
+    fn readers(&self, states: &ByPeer<Snapshot>, key: usize) -> Vec<usize> {
+        let (ids, shard) =
+            (self.session.ids(), self.layout.map(|it| it.shard_of(&self.session.key(key))));
+        let suits = |(peer, state): &(&usize, &Snapshot)| {
+            let own = ids[**peer];
+            let replica = shard.map_or(Some((state.primary, state.voters.contains(&own))), |it| {
+                Some((state.replicas.get(&it)?.primary, true))
+            });
+            let (is_primary, votes) =
+                replica.map_or((false, false), |it| (it.0 == Some(own), it.1));
+            match self.point.conditions.read_at {
+                Some(ReadAt::Primary) => is_primary,
+                Some(ReadAt::Backup) => votes && !is_primary,
+                Some(ReadAt::NonVoter) => !votes,
+                Some(ReadAt::Local) => replica.is_some() && !(is_primary && self.point.is_strong()),
+                None => true,
+            }
+        };
+        states.iter().filter(suits).map(|it| *it.0).collect()
     }
 
     /// Judges each shard against the peers that serve it.
     fn judge_shards(&self, layout: Layout, recorder: &Recorder, load: &Phase) -> Measured {
-        let owners: Vec<_> =
-            (0..self.config.keys).map(|key| layout.shard_of(&self.session.key(key))).collect();
+        let owners: Vec<_> = (0..self.point.config.keys)
+            .map(|key| layout.shard_of(&self.session.key(key)))
+            .collect();
         let judge = |shard: ShardId| {
             let end = |peer| {
                 let records = load.records.get(&peer)?;
@@ -148,6 +236,7 @@ impl<R: Relay> Runner<'_, R> {
         &self,
         writes: &[(usize, Step)],
         load: &Phase,
+        states: &ByPeer<Snapshot>,
         horizon: Duration,
         seed: u64,
     ) -> Vec<(usize, Step)> {
@@ -159,14 +248,26 @@ impl<R: Relay> Runner<'_, R> {
             let Some((acked, issued)) = acks.get(&step.write).zip(issued.get(&step.write)) else {
                 continue;
             };
-            let write = Step { key: self.config.keys + step.write, ..*step };
+            let write = Step { key: self.point.config.keys + step.write, ..*step };
             steps.push((*writer, write));
-            let others: Vec<_> = load.records.keys().filter(|peer| *peer != writer).collect();
-            for _ in 0..READS_PER_WRITE {
+            let (mut others, place) =
+                (self.readers(states, write.key), self.point.conditions.read_at);
+            if others.len() > 1 {
+                others.retain(|peer| peer != writer);
+            }
+            // With a place, one read comes as soon as the write is likely to be acknowledged.
+            let (count, horizon) =
+                place.map_or((READS_PER_WRITE, horizon), |_| (1, acked.saturating_sub(*issued)));
+            for _ in 0..count {
                 // Squaring favours short delays, where the curve changes.
                 let delay = acked.saturating_sub(*issued) + horizon.mul_f64(random.f64().powi(2));
-                let read = Step { at: write.at + delay, is_read: true, ..write };
-                steps.extend(random.choice(&others).map(|reader| (**reader, read)));
+                let read = Step {
+                    at: write.at + delay,
+                    is_read: true,
+                    is_local: place == Some(ReadAt::Local),
+                    ..write
+                };
+                steps.extend(random.choice(&others).map(|reader| (*reader, read)));
             }
         }
         steps.sort_by_key(|(_, step)| step.at);
@@ -198,9 +299,9 @@ impl<R: Relay> Runner<'_, R> {
         session.ask_all(|peer| Command::Start(offsets[&peer].to_peer(start))).await?;
         let end = start + steps.last().map(|it| it.1.at).unwrap_or_default();
         Timer::after(end.saturating_sub(session.now())).await;
-        let deadline = Instant::now() + self.config.deadline;
+        let deadline = Instant::now() + self.point.config.deadline;
         let (mut sent, mut arrivals) = (self.converge(deadline).await?, Arrivals::default());
-        if session.is_current && steps.iter().all(|(_, step)| !step.is_read) {
+        if session.is_current() && steps.iter().all(|(_, step)| !step.is_read) {
             arrivals = self.await_dots(deadline).await?;
             sent = self.converge(deadline).await?;
         }
@@ -279,7 +380,8 @@ impl<R: Relay> Runner<'_, R> {
     /// What all peers know of the phase's writes.
     async fn writes(&self) -> Result<Writes, AttachError> {
         let (mut all, peers) = (Writes::default(), self.session.live());
-        let outcomes = self.ask_in_batches(&peers, self.config.writes, |_| Command::Writes).await?;
+        let outcomes =
+            self.ask_in_batches(&peers, self.point.config.writes, |_| Command::Writes).await?;
         for outcome in outcomes.into_values() {
             if let Outcome::Writes(Writes { own, losers }) = outcome {
                 all.own.extend(own);
@@ -308,7 +410,7 @@ impl<R: Relay> Runner<'_, R> {
         // Routes double a peer's records.
         let weight = 1 + usize::from(self.variation.is_some());
         let (peers, items) =
-            (self.session.live(), weight * steps.max(self.config.keys + READ_KEYS));
+            (self.session.live(), weight * steps.max(self.point.config.keys + READ_KEYS));
         let outcomes = self.ask_in_batches(&peers, items, |_| Command::Collect).await?;
         let records = outcomes.into_iter().filter_map(|(peer, outcome)| match outcome {
             Outcome::Records(records) => Some((peer, *records)),

@@ -10,6 +10,7 @@ use super::{AttachError, Relay};
 use crate::lock::Mutex;
 use crate::protocol::id::NodeId;
 use crate::protocol::model::level::LEVEL_0_7;
+use crate::server::rpc::member::{self, Done, Snapshot};
 use crate::server::rpc::probe::{
     Command, Description, LEASE, Outcome, Refusal, key_name, key_prefix,
 };
@@ -38,8 +39,8 @@ pub(super) struct Session<'a, R> {
     absent: Vec<(NodeId, String)>,
     /// Peers that no longer take part, and why.
     lost: Mutex<ByPeer<String>>,
-    /// Whether the cluster has wire level 26, at which nodes hide the probe keys and tell when dots arrive.
-    pub(super) is_current: bool,
+    /// The cluster's wire level; 0 if it is too old to tell.
+    pub(super) level: u8,
     /// The coordinator's clock at its last response.
     now: Mutex<Duration>,
 }
@@ -49,7 +50,7 @@ impl<'a, R: Relay> Session<'a, R> {
     pub(super) async fn discover(relay: &'a R, coordinator: NodeId) -> Result<Self, AttachError> {
         let (id, peers) = (fastrand::u64(..), vec![(coordinator, "the attached node".to_owned())]);
         let (absent, lost, now) = Default::default();
-        let mut session = Self { relay, id, peers, absent, lost, is_current: false, now };
+        let mut session = Self { relay, id, peers, absent, lost, level: 0, now };
         let members = session.ready().await?.into_values().flat_map(|it| it.members);
         session.peers = members.map(|(id, name)| (id, printable(&name))).collect();
         crate::text::distinguish(session.peers.iter_mut().map(|(id, name)| (*id, name)));
@@ -60,8 +61,40 @@ impl<'a, R: Relay> Session<'a, R> {
         session.absent.reverse();
         // A coordinator of release 0.6.0 refuses the request.
         let level = session.send(&[0], |_| Command::Level).await.unwrap_or_default().remove(&0);
-        session.is_current = matches!(level, Some(Some((Ok(Outcome::Level(LEVEL_0_7..)), _))));
+        if let Some(Some((Ok(Outcome::Level(level)), _))) = level {
+            session.level = level;
+        }
         Ok(session)
+    }
+
+    /// Whether nodes hide the probe keys, and tell when dots arrive.
+    pub(super) fn is_current(&self) -> bool {
+        self.level >= LEVEL_0_7
+    }
+
+    /// The states of those peers that answer.
+    pub(super) async fn snapshots(&self, peers: &[usize]) -> Result<ByPeer<Snapshot>, AttachError> {
+        let requests =
+            peers.iter().map(|it| (self.peers[*it].0, Request::Cluster(member::Command::Snapshot)));
+        let responses = self.relay.call_all(requests.collect()).await?.each;
+        Ok(ByPeer::from_iter(peers.iter().zip(responses).filter_map(|(peer, response)| {
+            match response?.0 {
+                Response::Cluster(Ok(Done::Snapshot(it) | Done::MeasuredSnapshot(it, _))) => {
+                    Some((*peer, *it))
+                }
+                _ => None,
+            }
+        })))
+    }
+
+    /// Leaves a peer out from now on. Fails for the coordinator.
+    pub(super) fn lose(&self, peer: usize, why: &str) -> Result<(), AttachError> {
+        let loss = format!("{} dropped out: {why}.", self.peers[peer].1);
+        if peer == 0 {
+            return Err(AttachError::Unreachable(loss));
+        }
+        self.lost.lock().insert(peer, loss + " Its writes and reads are left out from then on.");
+        Ok(())
     }
 
     pub(super) fn absent(&self) -> &[(NodeId, String)] {
@@ -128,13 +161,7 @@ impl<'a, R: Relay> Session<'a, R> {
                 Some((Err(why), _)) => return Err(AttachError::Refused(format!("{name}: {why}"))),
                 None => "it died or became unreachable".to_owned(),
             };
-            let loss = format!("{name} dropped out: {why}.");
-            if peer == 0 {
-                return Err(AttachError::Unreachable(loss));
-            }
-            self.lost
-                .lock()
-                .insert(peer, loss + " Its writes and reads are left out from then on.");
+            self.lose(peer, &why)?;
         }
         Ok(outcomes)
     }

@@ -1,4 +1,4 @@
-//! Finds the peer and the link with the longest median time from a write's issue to its arrival.
+//! Finds the peer and the link whose median time from a write's issue to its arrival is clearly the longest.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,6 +8,10 @@ use crate::lab::results::record::History;
 
 /// Enough for a steady median.
 const SAMPLES_PER_LINK_MAX: usize = 1_000;
+
+/// The slowest must exceed the next by this factor, and by this time.
+const CLEAR_FACTOR: f64 = 1.5;
+const CLEAR_TIME: Duration = Duration::from_millis(1);
 
 /// Delays by writer and receiver, over the runs of one configuration.
 #[derive(Default)]
@@ -27,25 +31,41 @@ impl Delays {
         }
     }
 
-    /// Names both; `None` if no write reached another peer.
+    /// `None` if no peer is clearly the slowest.
     pub(super) fn describe(self, names: &[String]) -> Option<String> {
         let mut by_peer: ByPeer<Vec<Duration>> = ByPeer::new();
         for ((_, peer), samples) in &self.0 {
             by_peer.entry(*peer).or_default().extend(samples);
         }
-        let ((peer, peer_ms), ((from, to), link_ms)) = (slowest(by_peer)?, slowest(self.0)?);
-        Some(format!(
-            "slowest peer {} ({peer_ms:.2} ms), link {} to {} ({link_ms:.2} ms)",
-            names[peer], names[from], names[to]
-        ))
+        let (peer, ms) = slowest(by_peer)?;
+        let link = slowest(self.0).map(|((from, to), ms)| {
+            format!(", link {} to {} ({ms:.2} ms)", names[from], names[to])
+        });
+        Some(format!("slowest peer {} ({ms:.2} ms){}", names[peer], link.unwrap_or_default()))
     }
 }
 
-/// The group with the greatest median, and that median in milliseconds.
+/// The group with clearly the greatest median, and that median in milliseconds.
 fn slowest<K>(groups: BTreeMap<K, Vec<Duration>>) -> Option<(K, f64)> {
     let medians = groups.into_iter().map(|(key, mut samples)| {
         samples.sort_unstable();
         (key, samples[samples.len() / 2])
     });
-    medians.max_by_key(|it| it.1).map(|(key, median)| (key, median.as_secs_f64() * 1e3))
+    let mut medians = Vec::from_iter(medians);
+    medians.sort_by_key(|it| it.1);
+    let ((key, median), (_, next)) = (medians.pop()?, medians.pop()?);
+    (median > next.mul_f64(CLEAR_FACTOR) + CLEAR_TIME).then_some((key, median.as_secs_f64() * 1e3))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_clearly_slowest_peer_is_named() {
+        let of = |last| {
+            slowest(BTreeMap::from([1, 10, last].map(|ms| (ms, vec![Duration::from_millis(ms)]))))
+        };
+        assert_eq!([of(12), of(20)], [None, Some((20, 20.0))]);
+    }
 }

@@ -36,7 +36,7 @@ impl Client {
         for pipeline in pipelines {
             let connections = &mut self.0[pipeline.node];
             connections.rotate_left(1);
-            let sent = connections[0].send(&pipeline.bytes, pipeline.reads + pipeline.writes);
+            let sent = connections[0].send(&pipeline.bytes(), pipeline.reads + pipeline.writes);
             sent.map_err(failed(pipeline.node))?;
             reads += pipeline.reads;
             writes += pipeline.writes;
@@ -148,7 +148,8 @@ mod tests {
 
     #[test]
     fn requests_count_only_if_all_succeed() {
-        let pipeline = Pipeline { reads: 1, writes: 2, ..Pipeline::default() };
+        let mut pipeline = Pipeline::default();
+        (pipeline.reads, pipeline.writes) = (1, 2);
         let replay = |last: &str| {
             let replies = format!("+OK\r\n$4\r\n\r\n-x\r\n+OK\r\n+OK\r\n+OK\r\n{last}");
             served(&replies, |mut client| client.replay([&pipeline; 2].into_iter()))

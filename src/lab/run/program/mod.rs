@@ -102,4 +102,24 @@ mod tests {
         assert!(cut.figures.unwrap().lost == 0 && cut.lost_with_partitions > Some(0), "{cut:?}");
         assert!(whole.warnings.is_empty(), "{whole:?}");
     }
+
+    #[test]
+    #[ignore = "needs Python, so tests/run runs it"]
+    fn a_misaddressed_reply_fails_a_challenge() {
+        let folder = tempfile::tempdir().unwrap();
+        let (file, time) = (folder.path().join("node.py"), Duration::from_secs(1));
+        let challenge = Challenge { load: time, recovery: time, .."3a".parse().unwrap() };
+        for (old, new, reason) in [
+            ("\"src\": self.name, ", "", "has no src"),
+            ("send(sender, reply)", "send('c9', reply)", "went to c9"),
+        ] {
+            let example = include_str!("../../../../examples/gossip_node.py");
+            std::fs::write(&file, example.replace(old, new)).unwrap();
+            let grade = block_on(grade(file.to_str().unwrap(), &challenge, Topology::Line, 1));
+            assert!(
+                grade.verdict == Verdict::Fail && format!("{grade:?}").contains(reason),
+                "{grade:?}"
+            );
+        }
+    }
 }

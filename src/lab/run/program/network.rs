@@ -14,7 +14,7 @@ use serde_json::value::RawValue;
 use super::processes::{Failure, Processes, excerpt};
 use crate::lab::results::result::Costs;
 use crate::protocol::profile::topology::Graph;
-use crate::protocol::profile::{Fate, LinkState, Profile};
+use crate::protocol::profile::{Fate, Junction, LinkState, Profile};
 
 /// The most bytes of messages on links and in front of nodes.
 const HELD_BYTES_MAX: usize = 32 << 20;
@@ -36,14 +36,21 @@ struct Envelope<'a> {
     body: &'a RawValue,
 }
 
+/// A message to a client. Client `c1` asks node `n0`.
+pub(super) struct Reply {
+    pub(super) client: usize,
+    pub(super) has_src: bool,
+    pub(super) body: Value,
+}
+
 pub(super) struct Network<'a> {
     processes: &'a mut Processes,
     nodes: usize,
     start: Instant,
-    /// By sender and receiver, each with its crossings of the medium. Empty until the load begins.
-    links: Vec<(LinkState, usize)>,
+    /// By sender and receiver. Empty until the load begins.
+    links: Vec<LinkState>,
     ports: Vec<Option<LinkState>>,
-    medium: Option<LinkState>,
+    junction: Junction,
     random: fastrand::Rng,
     /// Receivers and lines, by their time of arrival and their id.
     held: BTreeMap<(Duration, u64), (usize, String)>,
@@ -65,7 +72,7 @@ impl<'a> Network<'a> {
             start: Instant::now(),
             links: Vec::new(),
             ports: Vec::new(),
-            medium: None,
+            junction: Junction::default(),
             random: fastrand::Rng::with_seed(seed),
             held: BTreeMap::new(),
             held_bytes: 0,
@@ -80,14 +87,11 @@ impl<'a> Network<'a> {
     /// Starts the profile's timetable, the clock and the counts. Until then, messages arrive at once.
     pub(super) fn begin(&mut self, profile: &Profile) {
         self.deliver();
-        let link = |at: usize| {
-            let (from, to) = (at / self.nodes, at % self.nodes);
-            (LinkState::new(profile.link(from, to)), profile.crossings(from, Some(to)))
-        };
+        let link = |at: usize| LinkState::new(profile.link(at / self.nodes, at % self.nodes));
         self.links = (0..self.nodes * self.nodes).map(link).collect();
         self.ports = (0..self.nodes).map(|node| profile.port(node)).collect();
-        (self.medium, self.start, self.costs) =
-            (profile.medium(), Instant::now(), Costs::default());
+        (self.junction, self.start, self.costs) =
+            (Junction::of(profile), Instant::now(), Costs::default());
     }
 
     pub(super) fn now(&self) -> Duration {
@@ -116,8 +120,8 @@ impl<'a> Network<'a> {
         self.last_id
     }
 
-    /// Carries messages until one is for a client, and returns its body. `None` once it is `until`.
-    pub(super) async fn next_reply(&mut self, until: Duration) -> Result<Option<Value>, Failure> {
+    /// Carries messages until one is for a client, and returns it. `None` once it is `until`.
+    pub(super) async fn next_reply(&mut self, until: Duration) -> Result<Option<Reply>, Failure> {
         loop {
             self.deliver();
             let wake = self.held.keys().next().map_or(until, |(due, _)| until.min(*due));
@@ -157,8 +161,8 @@ impl<'a> Network<'a> {
         Err(Failure { node: self.processes.loudest(), what })
     }
 
-    /// Puts a message for a node on its link. Returns the body of one for a client.
-    fn route(&mut self, from: usize, line: &[u8]) -> Result<Option<Value>, String> {
+    /// Puts a message for a node on its link. Returns one for a client.
+    fn route(&mut self, from: usize, line: &[u8]) -> Result<Option<Reply>, String> {
         let line = line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(line).trim_ascii();
         if line.is_empty() {
             return Ok(None);
@@ -171,9 +175,14 @@ impl<'a> Network<'a> {
         };
         let Envelope { src, dest, body } = serde_json::from_slice(line).map_err(malformed)?;
         let number = |prefix: char| dest.strip_prefix(prefix)?.parse::<usize>().ok();
-        if number('c').is_some() {
+        if let Some(client) = number('c') {
             self.replies_left -= 1;
-            return serde_json::from_str(body.get()).map(Some).map_err(malformed);
+            let has_src = src.is_some_and(|it| it.get().starts_with('"'));
+            return Ok(Some(Reply {
+                client,
+                has_src,
+                body: serde_json::from_str(body.get()).map_err(malformed)?,
+            }));
         }
         let Some(to) = number('n').filter(|it| *it < self.nodes) else {
             return Err(format!(
@@ -188,9 +197,9 @@ impl<'a> Network<'a> {
         self.costs.messages += 1;
         self.costs.bytes += bytes as u64;
         let fate = match self.links.get_mut(from * self.nodes + to).filter(|_| from != to) {
-            Some((link, crossings)) => {
-                let wires =
-                    [(self.ports[from].as_mut(), now, 1), (self.medium.as_mut(), now, *crossings)];
+            Some(link) => {
+                let [medium, downlink] = self.junction.passages(from, Some(to), now);
+                let wires = [(self.ports[from].as_mut(), now, 1), medium, downlink];
                 link.fate_behind(wires, now, bytes, &mut self.random)
             }
             None => Fate::Deliver { after: Duration::ZERO, again: None },

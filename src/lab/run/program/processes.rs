@@ -11,9 +11,7 @@ use std::time::{Duration, Instant};
 use async_io::Timer;
 use async_process::{Child, ChildStdin, Command};
 use futures_lite::io::BufReader;
-use futures_lite::{
-    AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, StreamExt, future, stream,
-};
+use futures_lite::{AsyncBufReadExt, AsyncRead, AsyncWrite, StreamExt, future, stream};
 use futures_util::stream::SelectAll;
 
 use crate::system::ProcessGroup;
@@ -34,6 +32,8 @@ pub(super) struct Failure {
     pub(super) what: String,
 }
 
+type Unfinished = std::sync::Arc<crate::lock::Mutex<Vec<u8>>>;
+
 type Chunks = SelectAll<stream::Boxed<(usize, Vec<u8>)>>;
 
 pub(super) struct Processes {
@@ -53,6 +53,8 @@ struct Process {
     log: Vec<u8>,
     lines: u64,
     last_line: Vec<u8>,
+    /// The beginning of a line whose newline has yet to come.
+    unfinished: Unfinished,
     printed: Instant,
 }
 
@@ -65,7 +67,13 @@ impl Processes {
             shell.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
             let mut child = shell.kill_on_drop(true).spawn()?;
             group.adopt(child.id())?;
-            lines.push(lines_of(node, child.stdout.take().expect("a pipe"), line_bytes_max));
+            let unfinished = Unfinished::default();
+            lines.push(lines_of(
+                node,
+                child.stdout.take().expect("a pipe"),
+                unfinished.clone(),
+                line_bytes_max,
+            ));
             logs.push(chunks_of(node, child.stderr.take().expect("a pipe")));
             let input = child.stdin.take().expect("a pipe");
             all.push(Process {
@@ -75,6 +83,7 @@ impl Processes {
                 log: Vec::new(),
                 lines: 0,
                 last_line: Vec::new(),
+                unfinished,
                 printed: Instant::now(),
             });
         }
@@ -144,7 +153,7 @@ impl Processes {
             Poll::Pending
         });
         future::or(Timer::after(LAST_WORDS), listen).await;
-        let Process { child, log, lines, last_line, .. } = &mut self.all[node];
+        let Process { child, log, lines, last_line, unfinished, .. } = &mut self.all[node];
         let mut text = vec![format!("n{node} {what}.")];
         text.extend(
             child.try_status().ok().flatten().map(|status| format!("It ended with {status}.")),
@@ -153,6 +162,12 @@ impl Processes {
             0 => "It has printed no line.".to_owned(),
             _ => format!("Line {lines} of its output, the last: {}", excerpt(last_line)),
         });
+        let unfinished = excerpt(&unfinished.lock());
+        text.extend((!unfinished.is_empty()).then(|| {
+            format!(
+                "Its output ends without a newline, which must follow each message: {unfinished}"
+            )
+        }));
         let log = String::from_utf8_lossy(log);
         text.push(format!(
             "Its standard error {}",
@@ -187,14 +202,29 @@ pub(super) fn excerpt(text: &[u8]) -> String {
 fn lines_of(
     node: usize,
     pipe: impl AsyncRead + Unpin + Send + 'static,
+    unfinished: Unfinished,
     bytes_max: usize,
 ) -> stream::Boxed<(usize, Vec<u8>)> {
-    Box::pin(stream::unfold(BufReader::new(pipe), move |mut reader| async move {
-        let mut line = Vec::new();
-        let length = (&mut reader).take(bytes_max as u64).read_until(b'\n', &mut line).await;
-        line.truncate(length.unwrap_or(0));
-        Some(((node, line), reader))
-    }))
+    Box::pin(stream::unfold(
+        (BufReader::new(pipe), unfinished),
+        move |(mut reader, unfinished)| async move {
+            loop {
+                let chunk = reader.fill_buf().await.unwrap_or_default();
+                let mut line = unfinished.lock();
+                let length = memchr::memchr(b'\n', chunk)
+                    .map_or(chunk.len(), |at| at + 1)
+                    .min(bytes_max - line.len());
+                line.extend(&chunk[..length]);
+                reader.consume(length);
+                if length == 0 || line.ends_with(b"\n") || line.len() == bytes_max {
+                    return Some((
+                        (node, std::mem::take(&mut *line)),
+                        (reader, unfinished.clone()),
+                    ));
+                }
+            }
+        },
+    ))
 }
 
 fn chunks_of(

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::network::Network;
+use super::network::{Network, Reply};
 use super::processes::{Failure, excerpt};
 use crate::protocol::profile::topology::Graph;
 
@@ -28,7 +28,7 @@ pub(super) struct Requests<'a, T> {
     open: BTreeMap<u64, Request<T>>,
     /// The kinds of request that some node has answered.
     answered: BTreeSet<&'static str>,
-    /// The numbers and the unknown fields that Maelstrom would reject, once for each kind of request.
+    /// The addresses, numbers and unknown fields that Maelstrom would reject, once for each kind of request.
     pub(super) mistakes: BTreeMap<&'static str, String>,
     pub(super) warnings: BTreeMap<&'static str, String>,
 }
@@ -87,12 +87,19 @@ impl<'a, T> Requests<'a, T> {
         if now >= expiry {
             return Ok(self.open.pop_first().map(|(_, request)| (request, None)));
         }
-        let Some(reply) = self.network.next_reply(until.min(expiry)).await? else {
+        let Some(Reply { client, has_src, body: reply }) =
+            self.network.next_reply(until.min(expiry)).await?
+        else {
             return Ok(None);
         };
         // Like Maelstrom's clients, these ignore what answers no open request.
         let request = reply["in_reply_to"].as_f64().and_then(|id| self.open.remove(&(id as u64)));
-        if let Some(Request { kind, .. }) = request {
+        if let Some(Request { kind, node, .. }) = request {
+            if !has_src {
+                self.mistakes.insert(kind, format!("a reply to {kind} has no src, which Maelstrom rejects. Use the node_id of init"));
+            } else if client != node + 1 {
+                self.mistakes.insert(kind, format!("a reply to {kind} went to c{client}, but c{} asked, so Maelstrom would time out. Send it to the request's src", node + 1));
+            }
             self.answered.insert(kind);
             self.mistakes.extend(wrong_number(kind, &reply).map(|it| (kind, it)));
             self.warnings.extend(unknown_fields(kind, &reply).map(|it| (kind, it)));

@@ -1,0 +1,51 @@
+//! `quorumor link test`: measures the network of a running cluster.
+
+use std::io;
+use std::path::Path;
+
+use super::client::Endpoint;
+use super::compare::{COLUMNS_USUAL, attach, columns};
+use super::exit::{Exit, json_text, print};
+use crate::lab::results::network::Network;
+use crate::lab::run::link_test;
+use crate::system::advice::quoted;
+use crate::text::printable;
+
+pub(super) async fn run(endpoint: &Endpoint, json: bool, save: Option<&Path>) -> Exit {
+    if save.is_some_and(|it| !it.extension().is_some_and(|it| it.eq_ignore_ascii_case("toml"))) {
+        return Exit::Usage.because("the name of a profile ends in .toml: pass --save ours.toml");
+    }
+    let network = match measure(endpoint, "--http").await {
+        Ok(network) => network,
+        Err((exit, error)) => return exit.because(error),
+    };
+    let printed = print(&if json {
+        json_text(&network)
+    } else {
+        network.text(columns(io::stdout()).unwrap_or(COLUMNS_USUAL))
+    });
+    if let Some(path) = save {
+        let (name, nodes) =
+            (quoted(&printable(&path.display().to_string())).to_string(), network.members.len());
+        if let Err(error) = std::fs::write(path, network.profile()) {
+            return Exit::Failed.because(format!("cannot write {name}: {error}"));
+        }
+        eprintln!(
+            "\nWrote {name}. To replay this network:\n  quorumor compare --simulate --profiles {name}\n  quorumor dev --nodes {nodes} --profile {name}\n{}",
+            Network::LIMITS
+        );
+    }
+    match network.unmeasured.is_empty() {
+        true => printed,
+        false => Exit::Failed.because("a part of the network was not measured"),
+    }
+}
+
+/// `flag` is the one that names another node.
+pub(super) async fn measure(endpoint: &Endpoint, flag: &str) -> Result<Network, (Exit, String)> {
+    let coordinator = attach::coordinator(endpoint, flag).await?;
+    let progress = |step: &str| eprintln!("Measuring: {step}");
+    Box::pin(link_test::measure(endpoint, coordinator, &progress))
+        .await
+        .map_err(|error| attach::failure(endpoint, &error))
+}

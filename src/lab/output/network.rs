@@ -1,0 +1,125 @@
+//! The result of `link test` in words and as a table.
+
+use crate::lab::format::{listed, number, short, wrapped};
+use crate::lab::results::network::{LOSS_DIFFERENCE, Member, Network, is_longer};
+use crate::lab::table;
+use crate::text::{counted, printable};
+
+/// More pairs or names than this are only counted.
+const LISTED_MAX: usize = 8;
+
+impl Network {
+    pub(super) const COLUMNS: [&str; 4] =
+        ["Round trip (ms)", "Loss (%)", "Sends (Mbit/s)", "Receives (Mbit/s)"];
+
+    pub(super) const METHOD: &str = "Round trip and loss are medians over a member's links. Rates are measured against the \
+        fastest member, and its own against several at once. They leave out headers.";
+
+    pub(crate) fn text(&self, columns: usize) -> String {
+        let lines = self
+            .remarks()
+            .into_iter()
+            .chain([self.weakest()])
+            .map(|it| wrapped(&it, "  ", columns));
+        format!(
+            "{}{}\n{}",
+            table::compact(&Self::COLUMNS, &self.rows(), columns),
+            wrapped(Self::METHOD, "", columns),
+            String::from_iter(lines)
+        )
+    }
+
+    pub(super) fn rows(&self) -> Vec<(String, Vec<String>)> {
+        let cells = |it: &Member| {
+            vec![
+                short(it.round_trip_ms),
+                format!("{:.1}", it.loss_percent),
+                number(it.sends_mbit),
+                number(it.receives_mbit),
+            ]
+        };
+        self.members.iter().map(|it| (printable(&it.name), cells(it))).collect()
+    }
+
+    /// The pairs that differ, the medium, and what was not measured.
+    pub(super) fn remarks(&self) -> Vec<String> {
+        let odd = self.odd_pairs();
+        let mut all = Vec::from_iter(odd.iter().take(LISTED_MAX).map(|it| {
+            format!(
+                "The pair {} differs: {} ms, {:.1} % loss.",
+                it.names.join(" and "),
+                short(it.path.round_trip_ms),
+                it.path.loss_percent
+            )
+        }));
+        all.extend(
+            (odd.len() > LISTED_MAX)
+                .then(|| format!("{} pairs differ in all; --json has each.", odd.len())),
+        );
+        all.extend(self.medium_mbit.map(|rate| {
+            format!(
+                "Transfers of {} slow each other, as on Wi-Fi with {} Mbit/s for all.",
+                self.names(|it| it.wireless),
+                short(rate)
+            )
+        }));
+        all.extend(self.unmeasured.iter().map(|it| format!("Not measured: {it}")));
+        all.iter().map(|it| printable(it)).collect()
+    }
+
+    /// One sentence. Loss counts first, then the rate, then the round trip.
+    pub(super) fn weakest(&self) -> String {
+        let range = |of: fn(&Member) -> f64| {
+            [f64::min, f64::max].map(|pick| self.members.iter().map(of).fold(f64::NAN, pick))
+        };
+        let rate = |it: &Member| {
+            it.sends_mbit.unwrap_or(f64::NAN).min(it.receives_mbit.unwrap_or(f64::NAN))
+        };
+        let ([_, loss], [slow, fast], [near, far]) =
+            (range(|it| it.loss_percent), range(rate), range(|it| it.round_trip_ms));
+        let odd = self.odd_pairs().into_iter().find(|it| {
+            it.path.loss_percent >= LOSS_DIFFERENCE || is_longer(it.path.round_trip_ms, far)
+        });
+        let part = if loss >= LOSS_DIFFERENCE {
+            format!(
+                "the loss at {}: up to {loss:.0} % of the packets",
+                self.names(|it| it.loss_percent > loss / 2.0)
+            )
+        } else if fast > 2.0 * slow && self.medium_mbit.is_none_or(|it| slow < it / 3.0) {
+            format!(
+                "the rate of {}: down to {} Mbit/s, so 1 MB takes {} ms",
+                self.names(|it| rate(it) < 1.5 * slow),
+                short(slow),
+                short(8e3 / slow)
+            )
+        } else if let Some(medium) = self.medium_mbit {
+            format!("the shared medium of {} Mbit/s", short(medium))
+        } else if let Some(pair) = odd {
+            format!("the link between {}", printable(&pair.names.join(" and ")))
+        } else if is_longer(far, near) {
+            format!(
+                "the round trip of {}: up to {} ms",
+                self.names(|it| !is_longer(far, it.round_trip_ms)),
+                short(far)
+            )
+        } else {
+            let rate = if slow.is_nan() {
+                String::new()
+            } else {
+                format!(", and rates of at least {} Mbit/s", short(slow))
+            };
+            return format!(
+                "No measured member is clearly the weakest: they have round trips of up to {} ms{rate}.",
+                short(far)
+            );
+        };
+        format!("The weakest part is {part}.")
+    }
+
+    fn names(&self, is_meant: impl Fn(&Member) -> bool) -> String {
+        let names = Vec::from_iter(
+            self.members.iter().filter(|it| is_meant(it)).map(|it| printable(&it.name)),
+        );
+        if names.len() > LISTED_MAX { counted(names.len(), "member") } else { listed(names, "and") }
+    }
+}

@@ -1,0 +1,187 @@
+//! Writes a measured network as a profile.
+
+use crate::lab::format::{short, wrapped};
+use crate::lab::results::network::{Member, Network, Path, median};
+use crate::protocol::profile::Profile;
+use crate::text::printable;
+
+/// Keeps a profile within its limit of tables.
+const ODD_PAIRS_MAX: usize = 300;
+
+/// A member's rate is written only if it differs from the typical one by this factor.
+const RATE_FACTOR: f64 = 1.1;
+
+impl Network {
+    pub(crate) const LIMITS: &str =
+        "The simulator leaves out CPU time and disks, which dominate on a fast LAN.";
+
+    /// The TOML text. Nodes beyond the members belong to the largest group.
+    pub(crate) fn profile(&self) -> String {
+        let (groups, size) = (self.groups(), self.members.len());
+        let typical = (0..groups.len()).rev().max_by_key(|it| groups[*it].len()).unwrap_or(0);
+        let comment = |text: &str| {
+            wrapped(&format!("# {}", printable(text)), "# ", 100).trim_end().to_owned()
+        };
+        let mut lines =
+            vec![comment(&format!("Measured by `quorumor link test`. {}", Self::LIMITS))];
+        lines.extend(
+            self.unmeasured
+                .iter()
+                .map(|it| comment(&format!("Not measured, and not replayed: {it}"))),
+        );
+        lines.push(format!(
+            "description = {}",
+            quoted(&format!("A measured LAN of {size} members. {}", self.weakest()))
+        ));
+        lines.push(format!("nodes = {size}"));
+        // A rate near the medium's is the medium's, or only a lower bound.
+        let own = |rate: Option<f64>| {
+            rate.filter(|it| self.medium_mbit.is_none_or(|all| !(0.4..1.3).contains(&(it / all))))
+        };
+        let port =
+            own(median(groups[typical].iter().filter_map(|it| self.members[*it].sends_mbit)));
+        lines.push(format!("port = {}", rate(port)));
+        if self.medium_mbit.is_some() {
+            let wireless = (0..groups.len()).filter(|it| self.members[groups[*it][0]].wireless);
+            lines.push(format!(
+                "medium = {} # inferred from transfers that ran at once",
+                rate(self.medium_mbit)
+            ));
+            lines.push(format!(
+                "wireless = [{}] # inferred",
+                Vec::from_iter(wireless.map(group)).join(", ")
+            ));
+        }
+        lines.push("\n[groups]".to_owned());
+        lines.extend(
+            self.members
+                .iter()
+                .zip(0..)
+                .map(|(it, number)| format!("{} = {number}", key(&it.name))),
+        );
+        lines.push(
+            "# Inferred: members with like links. Further nodes join the largest group.".to_owned(),
+        );
+        for (at, members) in groups.iter().enumerate() {
+            let further = (at == typical).then(|| format!("\"{size}-\""));
+            lines.push(format!(
+                "{} = [{}]",
+                group(at),
+                Vec::from_iter(members.iter().map(usize::to_string).chain(further)).join(", ")
+            ));
+        }
+        let entry = |it: &Member, mbit| format!("{} = {}", key(&it.name), rate(own(mbit)));
+        let differs = |it: &&Member| match own(it.sends_mbit).zip(port) {
+            Some((one, other)) => one.max(other) > RATE_FACTOR * one.min(other),
+            None => it.sends_mbit.is_some() && own(it.sends_mbit) != port,
+        };
+        lines.push("\n[ports]".to_owned());
+        lines.extend(self.members.iter().filter(differs).map(|it| entry(it, it.sends_mbit)));
+        lines.push("\n[downlinks] # where the receiver was the limit".to_owned());
+        let is_limited = |member: &&Member| {
+            let mut others = self.members.iter().filter(|it| it.name != member.name);
+            own(member.receives_mbit)
+                .is_some_and(|rate| others.any(|it| it.sends_mbit > Some(1.5 * rate)))
+        };
+        lines.extend(self.members.iter().filter(is_limited).map(|it| entry(it, it.receives_mbit)));
+        let all = Vec::from_iter(0..size);
+        let usual =
+            self.between(&groups[typical], &groups[typical]).or_else(|| self.between(&all, &all));
+        lines.extend(usual.map(|it| {
+            format!("\n[default] # inferred: both directions of a link are equal\n{}", path(it.1))
+        }));
+        let link = |from, to, it| format!("\n[[link]]\nfrom = {from}\nto = {to}\n{}", path(it));
+        for (one, other) in
+            (0..groups.len()).flat_map(|one| (one..groups.len()).map(move |it| (one, it)))
+        {
+            let found = self
+                .between(&groups[one], &groups[other])
+                .filter(|_| (one, other) != (typical, typical));
+            lines.extend(found.map(|it| link(group(one), group(other), it.1)));
+        }
+        lines.extend(
+            self.odd_pairs()
+                .iter()
+                .take(ODD_PAIRS_MAX)
+                .map(|it| link(key(&it.names[0]), key(&it.names[1]), it.path)),
+        );
+        lines.join("\n") + "\n"
+    }
+}
+
+/// JSON's escapes are valid in TOML.
+fn quoted(text: &str) -> String {
+    serde_json::Value::from(printable(text)).to_string()
+}
+
+fn group(at: usize) -> String {
+    format!("\"group {}\"", at + 1)
+}
+
+/// A member's name, with a prefix if it would mean something else.
+fn key(name: &str) -> String {
+    let is_taken =
+        Profile::is_reserved(name) || name.starts_with("group ") || name.starts_with("member ");
+    quoted(&format!("{}{name}", if is_taken { "member " } else { "" }))
+}
+
+fn rate(mbit: Option<f64>) -> String {
+    mbit.map_or("\"unlimited\"".to_owned(), |it| format!("\"{} Mbit/s\"", short(it.max(0.01))))
+}
+
+fn path(Path { round_trip_ms, shortest_ms, loss_percent, .. }: Path) -> String {
+    let [latency, jitter] =
+        [round_trip_ms, round_trip_ms - shortest_ms].map(|it| (500.0 * it) as u64);
+    format!("latency = \"{latency}us\"\njitter = \"{jitter}us\"\nloss = \"{loss_percent:.1}%\"")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::lab::results::network::Pair;
+
+    #[test]
+    fn a_profile_replays_each_pair_whatever_the_members_are_called() {
+        let names = ["even", "3", "group 1", "member even", "a\"\\\n[x]\u{7f}", "*"];
+        let delays = [0.25, 0.25, 0.25, 0.25, 8.0, 8.0];
+        let trip = |one: usize, other: usize| {
+            if (one, other) == (3, 1) { 30.0 } else { delays[one] + delays[other] }
+        };
+        let mut network = Network::default();
+        for (one, name) in names.into_iter().enumerate() {
+            let rate = Some(if one < 4 { 800.0 } else { 4.0 });
+            network.members.push(Member {
+                name: name.into(),
+                round_trip_ms: delays[one] + 0.25,
+                sends_mbit: rate,
+                receives_mbit: rate,
+                ..Member::default()
+            });
+            network.pairs.extend((0..one).map(|other| Pair {
+                names: [name, names[other]].map(Into::into),
+                path: Path {
+                    round_trip_ms: trip(one, other),
+                    shortest_ms: 0.4,
+                    loss_percent: 0.0,
+                    packets: 200,
+                },
+            }));
+        }
+        let text = network.profile();
+        let profile = Profile::parse("ours", &text).unwrap();
+        for (one, other) in (0..6).flat_map(|one| (0..one).map(move |it| (one, it))) {
+            assert_eq!(
+                profile.link(other, one).latency.as_micros() as f64,
+                500.0 * trip(one, other),
+                "{text}"
+            );
+        }
+        assert_eq!(profile.link(9, 5), profile.link(0, 5));
+        assert_eq!(
+            [0, 5, 9].map(|it| profile.ports.rate(it).unwrap().get()),
+            [100_000_000, 500_000, 100_000_000]
+        );
+        assert_eq!(text.matches("[[link]]").count(), 3, "{text}");
+        assert!(network.weakest().ends_with("and *: down to 4.00 Mbit/s, so 1 MB takes 2000 ms."));
+    }
+}

@@ -1,0 +1,55 @@
+//! What every answer from a running cluster adds: who dropped out, the longest pause, and the mode that is missing.
+
+use std::collections::BTreeSet;
+
+use super::by_mode;
+use crate::lab::format::listed;
+use crate::lab::summary::criteria::{LONGEST_WAIT, Metric, TO_ALL, WORST};
+use crate::lab::summary::row::Row;
+use crate::text::printable;
+
+/// Without a dropout, a write counts as paused from this time on, and from this multiple of the median.
+const PAUSE_MS_MIN: f64 = 500.0;
+const PAUSE_FACTOR: f64 = 10.0;
+
+pub(super) fn remarks(rows: &[&Row], question: Option<&str>) -> impl Iterator<Item = String> {
+    let missing = match (question, by_mode(rows)) {
+        (Some("modes" | "reads"), [_, None]) => Some("strong"),
+        (Some("modes"), [None, _]) => Some("eventual"),
+        _ => None,
+    };
+    let flag = missing.map(|it| format!("to measure {it} mode too, add --consistency eventual,strong, which switches the cluster and back."));
+    pause(rows).filter(|_| question != Some("failover")).into_iter().chain(flag)
+}
+
+fn pause(rows: &[&Row]) -> Option<String> {
+    let dropouts = rows.iter().flat_map(|it| &it.runs).flat_map(|it| &it.detail.dropouts);
+    let seconds = (dropouts.clone().map(|it| it.unlinked_ms).fold(0.0, f64::max) / 1e3).floor();
+    let names = listed(BTreeSet::from_iter(dropouts.map(|it| printable(&it.name))), "and");
+    let is_paused = |row: &&Row| {
+        WORST.value(row) > TO_ALL.value(row).map(|it| PAUSE_MS_MIN.max(PAUSE_FACTOR * it))
+    };
+    let cause = match names.is_empty() {
+        true => rows.iter().any(is_paused).then(|| "there was a pause".to_owned())?,
+        false if seconds >= 1.0 => {
+            format!("during the run, {names} dropped out for over {seconds} s")
+        }
+        false => format!("during the run, {names} dropped out"),
+    };
+    let longest = |metric: Metric| {
+        let (time, row) = rows
+            .iter()
+            .filter_map(|it| Some((metric.value(it)?, it)))
+            .max_by(|a, b| a.0.total_cmp(&b.0))?;
+        Some(if time.is_finite() {
+            format!("up to {}", metric.figure(row))
+        } else {
+            "beyond the deadline".to_owned()
+        })
+    };
+    Some(format!(
+        "{cause}: writers waited {}, and reaching all measured peers took {}.",
+        longest(LONGEST_WAIT)?,
+        longest(WORST)?
+    ))
+}

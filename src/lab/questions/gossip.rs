@@ -1,0 +1,68 @@
+//! How the time to all nodes grows with their number, or with the interval, for pushes and for rounds alone.
+
+use super::view::{Plot, Topic};
+use super::{Attach, Question, Study, Subject};
+use crate::lab::format::{listed, short};
+use crate::lab::summary::criteria::{MESSAGES, TO_ALL};
+use crate::lab::summary::lists::{List, SIZE};
+use crate::lab::summary::row::Row;
+use crate::lab::summary::sweep::Swept;
+
+pub(super) const QUESTION: Question = Question {
+    name: "gossip",
+    defaults: "--simulate --profiles=lan --nodes=4,16,64,256 --consistency=eventual --strategies=eager+push-pull,push-pull --writes=100 --rate=50",
+    attach: Attach::With {
+        defaults: "--strategies=eager+push-pull,push-pull --interval=50ms,200ms,800ms --writes=100 --rate=25 --runs=1",
+        is_unattended: true,
+    },
+    subject: Subject::Load(Study {
+        topic: TOPIC,
+        lists: &[List::Strategy, SIZE],
+        answer: |rows| answer(rows, Swept::Nodes),
+    }),
+};
+
+/// A running cluster has one size.
+pub(super) const ATTACHED: Study = Study {
+    topic: Topic {
+        title: "How does the time to all nodes follow the gossip interval?",
+        plot: Plot::Curves(Swept::Interval, &[TO_ALL, MESSAGES]),
+        ..TOPIC
+    },
+    lists: &[List::Strategy, List::Number(Swept::Interval)],
+    answer: |rows| answer(rows, Swept::Interval),
+};
+
+const TOPIC: Topic = Topic {
+    title: "How fast does gossip reach all nodes?",
+    selects: |row, _| row.summary.writes > 0 && !row.is_strong(),
+    columns: |_| &[TO_ALL, MESSAGES],
+    plot: Plot::Curves(Swept::Nodes, &[TO_ALL, MESSAGES]),
+    note: "With eager push, a node sends each write at once, in a large cluster through relays. In a round, it compares its data \
+        with one random peer, so a write takes about log n rounds. Theory is a Monte Carlo model of that, for equal links.",
+};
+
+fn answer(rows: &[&Row], axis: Swept) -> Option<Vec<String>> {
+    let mut sentences = Vec::new();
+    for (is_eager, subject) in [(true, "pushes reached all nodes in"), (false, "rounds alone took")]
+    {
+        let mut own = Vec::from_iter(
+            rows.iter()
+                .filter(|it| it.summary.eager == is_eager)
+                .filter_map(|it| Some((it.value(axis)?, *it))),
+        );
+        own.sort_by(|one, other| one.0.total_cmp(&other.0));
+        let Some((last, rest)) = own.split_last() else { continue };
+        let ends = || rest.first().into_iter().chain([last]);
+        let times = ends().map(|(value, row)| {
+            format!("{} with {}{}", TO_ALL.figure(row), axis.label(*value), row.mark())
+        });
+        sentences.push(format!("{subject} {}.", listed(times, "and")));
+        let theory = Option::<Vec<_>>::from_iter(ends().map(|it| (TO_ALL.theory)(it.1).map(short)))
+            .filter(|_| !is_eager);
+        sentences.extend(
+            theory.map(|it| format!("for rounds, theory expects {} ms.", listed(it, "and"))),
+        );
+    }
+    Some(sentences)
+}

@@ -1,0 +1,130 @@
+//! What `link test` has measured, and which members and pairs are alike.
+
+use serde::{Deserialize, Serialize};
+
+use super::statistics::Spread;
+
+/// Round trips differ if one is this much longer, in ms and as a factor.
+const DIFFERENCE_MS: f64 = 1.0;
+const DIFFERENCE_FACTOR: f64 = 1.25;
+
+/// Losses differ from so many percentage points on, and twice the lower one.
+pub(in crate::lab) const LOSS_DIFFERENCE: f64 = 3.0;
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Network {
+    /// The nearest first.
+    pub(crate) members: Vec<Member>,
+    pub(in crate::lab) pairs: Vec<Pair>,
+    /// What the wireless members share, if there are any. Inferred.
+    pub(in crate::lab) medium_mbit: Option<f64>,
+    /// A sentence for each member or pair that could not be measured.
+    pub(crate) unmeasured: Vec<String>,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Member {
+    pub(in crate::lab) name: String,
+    /// To the nearer half of the others, so that a slow member does not count against them.
+    pub(in crate::lab) round_trip_ms: f64,
+    pub(in crate::lab) loss_percent: f64,
+    /// Without headers.
+    pub(in crate::lab) sends_mbit: Option<f64>,
+    pub(in crate::lab) receives_mbit: Option<f64>,
+    /// Whether its transfers slow those of other members. Inferred.
+    pub(in crate::lab) wireless: bool,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(in crate::lab) struct Pair {
+    pub(in crate::lab) names: [String; 2],
+    #[serde(flatten)]
+    pub(in crate::lab) path: Path,
+}
+
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub(in crate::lab) struct Path {
+    /// The median.
+    pub(in crate::lab) round_trip_ms: f64,
+    pub(in crate::lab) shortest_ms: f64,
+    /// In each direction, if both lose the same.
+    pub(in crate::lab) loss_percent: f64,
+    pub(in crate::lab) packets: u16,
+}
+
+pub(in crate::lab) fn median(numbers: impl IntoIterator<Item = f64>) -> Option<f64> {
+    Spread::of_numbers(Vec::from_iter(numbers)).median
+}
+
+pub(in crate::lab) fn is_longer(one_ms: f64, other_ms: f64) -> bool {
+    one_ms > other_ms * DIFFERENCE_FACTOR + DIFFERENCE_MS
+}
+
+fn differ([one, other]: [(f64, f64); 2], loss_difference: f64) -> bool {
+    is_longer(one.0, other.0)
+        || is_longer(other.0, one.0)
+        || (one.1 - other.1).abs() > loss_difference + one.1.min(other.1)
+}
+
+impl Path {
+    /// The median times and the mean loss.
+    pub(in crate::lab) fn typical(all: &[Self]) -> Option<Self> {
+        Some(Self {
+            round_trip_ms: median(all.iter().map(|it| it.round_trip_ms))?,
+            shortest_ms: median(all.iter().map(|it| it.shortest_ms))?,
+            loss_percent: all.iter().map(|it| it.loss_percent).sum::<f64>() / all.len() as f64,
+            packets: all[0].packets,
+        })
+    }
+}
+
+impl Network {
+    /// The numbers of the members, by like round trip and loss.
+    pub(in crate::lab) fn groups(&self) -> Vec<Vec<usize>> {
+        let mut groups: Vec<Vec<usize>> = Vec::new();
+        for (number, member) in self.members.iter().enumerate() {
+            let is_like = |first: &Member| {
+                first.wireless == member.wireless
+                    && !differ(
+                        [first, member].map(|it| (it.round_trip_ms, it.loss_percent)),
+                        LOSS_DIFFERENCE,
+                    )
+            };
+            match groups.iter_mut().find(|it| is_like(&self.members[it[0]])) {
+                Some(group) => group.push(number),
+                None => groups.push(vec![number]),
+            }
+        }
+        groups
+    }
+
+    /// The pairs with one end in each group, and their typical path.
+    pub(in crate::lab) fn between(
+        &self,
+        one: &[usize],
+        other: &[usize],
+    ) -> Option<(Vec<&Pair>, Path)> {
+        let has =
+            |group: &[usize], name: &String| group.iter().any(|it| self.members[*it].name == *name);
+        let pairs = Vec::from_iter(self.pairs.iter().filter(|Pair { names: [a, b], .. }| {
+            has(one, a) && has(other, b) || has(one, b) && has(other, a)
+        }));
+        Path::typical(&Vec::from_iter(pairs.iter().map(|it| it.path))).map(|path| (pairs, path))
+    }
+
+    /// The pairs that differ from others of their groups, the slowest first.
+    pub(in crate::lab) fn odd_pairs(&self) -> Vec<&Pair> {
+        let (groups, mut odd) = (self.groups(), Vec::new());
+        for (at, one) in groups.iter().enumerate() {
+            for (pairs, usual) in groups[at..].iter().filter_map(|it| self.between(one, it)) {
+                // A few lost packets are chance.
+                let margin = LOSS_DIFFERENCE.max(300.0 / f64::from(usual.packets));
+                odd.extend(pairs.into_iter().filter(|pair| {
+                    differ([pair.path, usual].map(|it| (it.round_trip_ms, it.loss_percent)), margin)
+                }));
+            }
+        }
+        odd.sort_by(|one, other| other.path.round_trip_ms.total_cmp(&one.path.round_trip_ms));
+        odd
+    }
+}

@@ -1,0 +1,147 @@
+//! Watches from the coordinator which peers drop out of a run, and how soon they catch up.
+
+use std::time::{Duration, Instant};
+
+use async_io::Timer;
+
+use super::session::{ByPeer, POLL_INTERVAL, Session};
+use super::{AttachError, Relay};
+use crate::lab::results::finished::Dropout;
+use crate::lab::results::statistics::milliseconds;
+use crate::protocol::id::NodeId;
+use crate::protocol::operation::Mode;
+use crate::protocol::version::VersionVector;
+use crate::server::rpc::member::Snapshot;
+
+/// The time between two looks while all peers are there. A silent peer loses its link only after about 2 s.
+const CALM_INTERVAL: Duration = Duration::from_millis(250);
+
+pub(super) struct Watch<'a, R> {
+    session: &'a Session<'a, R>,
+    /// The peers at the start, and those of them that were the primary of a shard.
+    peers: Vec<usize>,
+    primaries: Vec<usize>,
+    absences: ByPeer<Absence>,
+}
+
+struct Absence {
+    /// The last look at which it had no link.
+    missed: Instant,
+    began: Instant,
+    /// What the others held at its return.
+    targets: Option<Vec<Snapshot>>,
+    catch_up: Option<Duration>,
+}
+
+impl<'a, R: Relay> Watch<'a, R> {
+    pub(super) async fn new(session: &'a Session<'a, R>) -> Result<Self, AttachError> {
+        let (peers, ids) = (session.live(), session.ids());
+        let snapshots = session.snapshots(&peers).await?;
+        let primaries = snapshots
+            .iter()
+            .filter(|(peer, it)| is_primary(ids[**peer], it))
+            .map(|it| *it.0)
+            .collect();
+        Ok(Self { session, peers, primaries, absences: ByPeer::new() })
+    }
+
+    /// What the user is to do in a run of this length.
+    pub(super) fn instruction(&self, length: Duration) -> String {
+        let names = self.session.names();
+        let which = match self.primaries[..] {
+            [] => "Eventual mode has no primary, so any will do.".to_owned(),
+            [0] => {
+                format!("The primary is {}: to see it fail, attach to another member.", names[0])
+            }
+            [.., last] => format!(
+                "{} primary is {}.",
+                if self.primaries.len() > 1 { "A shard's" } else { "The" },
+                names[last]
+            ),
+        };
+        format!(
+            "Now unplug or stop one machine other than {}, and bring it back 5 s later. {which} The run ends in {} s.",
+            names[0],
+            length.as_secs()
+        )
+    }
+
+    /// Returns only an error. With `leaves_out`, a peer that drops out takes no further part.
+    pub(super) async fn run<T>(
+        &mut self,
+        leaves_out: bool,
+        notify: &(dyn Fn(&str) + Sync),
+    ) -> Result<T, AttachError> {
+        let (session, ids, names) = (self.session, self.session.ids(), self.session.names());
+        loop {
+            let is_calm = self.absences.values().all(|it| it.catch_up.is_some());
+            Timer::after(if is_calm { CALM_INTERVAL } else { POLL_INTERVAL }).await;
+            let missed = Instant::now();
+            let Some(own) = session.snapshots(&[0]).await?.remove(&0) else { continue };
+            let (linked, away): (Vec<usize>, Vec<usize>) = self
+                .peers
+                .iter()
+                .partition(|peer| **peer == 0 || own.sent.iter().any(|it| it.0 == ids[**peer]));
+            for peer in away {
+                let began = self
+                    .absences
+                    .get(&peer)
+                    .filter(|it| it.targets.is_none())
+                    .map_or(missed, |it| it.began);
+                if self
+                    .absences
+                    .insert(peer, Absence { missed, began, targets: None, catch_up: None })
+                    .is_none()
+                {
+                    notify(&format!("{} has dropped out.", names[peer]));
+                }
+                if leaves_out {
+                    session.lose(peer, "its link ended")?;
+                }
+            }
+            for (peer, absence) in self
+                .absences
+                .iter_mut()
+                .filter(|(peer, it)| linked.contains(peer) && it.catch_up.is_none())
+            {
+                let asked = if absence.targets.is_none() { &linked[..] } else { &[*peer] };
+                let mut all = session.snapshots(asked).await?;
+                let held = all.remove(peer);
+                let targets = absence.targets.get_or_insert_with(|| all.into_values().collect());
+                if held.is_some_and(|held| targets.iter().all(|it| covers(&held, it))) {
+                    absence.catch_up = Some(absence.missed.elapsed());
+                    notify(&format!("{} is back, and has caught up.", names[*peer]));
+                }
+            }
+        }
+    }
+
+    pub(super) fn dropouts(&self) -> Vec<Dropout> {
+        let (names, live) = (self.session.names(), self.session.live());
+        let gone =
+            self.peers.iter().filter(|it| self.absences.contains_key(it) || !live.contains(it));
+        Vec::from_iter(gone.map(|peer| Dropout {
+            name: names[*peer].clone(),
+            was_primary: self.primaries.contains(peer),
+            returned: self.absences.get(peer).is_some_and(|it| it.targets.is_some()),
+            unlinked_ms:
+                self.absences.get(peer).map_or(0.0, |it| milliseconds(it.missed - it.began)),
+            catch_up_ms: self.absences.get(peer).and_then(|it| it.catch_up).map(milliseconds),
+        }))
+    }
+}
+
+fn is_primary(node: NodeId, snapshot: &Snapshot) -> bool {
+    let shards = snapshot.replicas.values().map(|it| (it.mode, it.primary));
+    shards.chain([(snapshot.mode, snapshot.primary)]).any(|it| it == (Mode::Strong, Some(node)))
+}
+
+/// Whether a member holds what another does, in the shards that both have. One that has no replica yet does not.
+fn covers(held: &Snapshot, target: &Snapshot) -> bool {
+    let has = |held: &VersionVector, target: &VersionVector| target.without(held).dots() == 0;
+    has(&held.vector, &target.vector)
+        && (!held.replicas.is_empty() || target.replicas.is_empty())
+        && held.replicas.iter().all(|(shard, own)| {
+            target.replicas.get(shard).is_none_or(|it| has(&own.vector, &it.vector))
+        })
+}

@@ -1,0 +1,326 @@
+//! Measures the network of a running cluster through one member.
+//!
+//! 1. All pairs exchange single packets, for round trip and loss.
+//! 2. The nearest members find the fastest among them, the *hub*. Each member's rate is measured against it, both ways.
+//! 3. Two transfers that have no port in common run at once. If they slow each other, their members share a medium.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::attached::{AttachError, Relay};
+use crate::lab::results::network::{Member, Network, Pair, Path, median};
+use crate::lab::results::result::rounded;
+use crate::lab::results::statistics::milliseconds;
+use crate::protocol::id::NodeId;
+use crate::protocol::model::level::LEVEL_0_9;
+use crate::server::rpc::probe::{Command, Echoes, Outcome};
+use crate::server::rpc::{Request, Response};
+use crate::text::{distinguish, printable};
+
+/// The packets of all pairs together, and the most of one pair.
+const PINGS: usize = 15_000;
+const PAIR_PINGS_MAX: usize = 200;
+
+/// The time between two packets in the whole cluster: under 1 Mbit/s with their echoes.
+const PING_PAUSE: Duration = Duration::from_millis(2);
+
+/// The time of one transfer is this, divided by the members, within the bounds.
+const TRANSFERS_TIME: Duration = Duration::from_secs(16);
+const TRANSFER_TIME_MIN: Duration = Duration::from_millis(300);
+const TRANSFER_TIME_MAX: Duration = Duration::from_millis(700);
+
+const HUB_CANDIDATES: usize = 5;
+
+/// Two transfers keep 2.0 of their rates on a switch, and 1.0 on one medium.
+const SHARED_BELOW: f64 = 1.4;
+
+/// Faster transfers may slow each other in the hub's processor.
+const MEDIUM_MBIT_MAX: f64 = 300.0;
+
+struct Test<'a, R> {
+    relay: &'a R,
+    progress: &'a (dyn Fn(&str) + Sync),
+    names: BTreeMap<NodeId, String>,
+    /// Both ways.
+    paths: BTreeMap<(NodeId, NodeId), Path>,
+    network: Network,
+}
+
+pub(crate) async fn measure(
+    relay: &impl Relay,
+    coordinator: NodeId,
+    progress: &(dyn Fn(&str) + Sync),
+) -> Result<Network, AttachError> {
+    let (names, paths, network) = Default::default();
+    let mut test = Test { relay, progress, names, paths, network };
+    let able = test.find_members(coordinator).await?;
+    test.ping(&able).await?;
+    let mut members = Vec::from_iter(able.iter().filter_map(|it| Some((*it, test.member(*it)?))));
+    members.sort_by(|one, other| one.1.round_trip_ms.total_cmp(&other.1.round_trip_ms));
+    if members.is_empty() {
+        let why = test.network.unmeasured.join(" ");
+        return Err(AttachError::Refused(format!("there is no link to measure: start another peer, and check `quorumor members`. {why}").trim_end().to_owned()));
+    }
+    let hub =
+        test.find_hub(&Vec::from_iter(members.iter().map(|it| it.0).take(HUB_CANDIDATES))).await?;
+    test.measure_rates(hub, &mut members).await?;
+    let medium_mbit = test.find_medium(hub, &mut members).await?;
+    for (_, member) in
+        members.iter().filter(|(_, it)| it.sends_mbit.and(it.receives_mbit).is_none())
+    {
+        test.network.unmeasured.push(format!("A transfer with {} failed.", member.name));
+    }
+    Ok(Network {
+        members: members.into_iter().map(|it| it.1).collect(),
+        medium_mbit,
+        ..test.network
+    })
+}
+
+impl<R: Relay> Test<'_, R> {
+    async fn ask(
+        &self,
+        commands: Vec<(NodeId, Command)>,
+    ) -> Result<Vec<Option<Outcome>>, AttachError> {
+        let requests = commands.into_iter().map(|(node, it)| (node, Request::Probe(0, it)));
+        let responses = self.relay.call_all(requests.collect()).await?.each.into_iter();
+        Result::from_iter(responses.map(|response| match response {
+            Some((Response::Probe(result), _)) => {
+                result.map(Some).map_err(|why| AttachError::Refused(why.to_string()))
+            }
+            _ => Ok(None),
+        }))
+    }
+
+    /// The members that can take part, by name.
+    async fn find_members(&mut self, coordinator: NodeId) -> Result<Vec<NodeId>, AttachError> {
+        let answers = self
+            .ask(vec![(coordinator, Command::Describe), (coordinator, Command::Levels)])
+            .await?;
+        let [Some(Outcome::Described(cluster)), Some(Outcome::Levels(levels))] = &answers[..]
+        else {
+            return Err(AttachError::Unreachable("the node does not answer".to_owned()));
+        };
+        self.names = cluster.members.iter().map(|(id, name)| (*id, printable(name))).collect();
+        distinguish(self.names.iter_mut().map(|(id, name)| (*id, name)));
+        let mut able = vec![coordinator];
+        for (id, name) in self.names.iter().filter(|it| *it.0 != coordinator) {
+            match levels.iter().find(|it| it.0 == *id) {
+                Some((_, LEVEL_0_9..)) => able.push(*id),
+                Some(_) => self.network.unmeasured.push(format!("{name} is linked at an older wire level: run 0.9.0 or later, without --wire-level.")),
+                None => self.network.unmeasured.push(format!("{name} is unreachable.")),
+            }
+        }
+        self.names.entry(coordinator).or_insert_with(|| coordinator.to_string());
+        able.sort_by_key(|it| &self.names[it]);
+        Ok(able)
+    }
+
+    async fn ping(&mut self, nodes: &[NodeId]) -> Result<(), AttachError> {
+        (self.progress)("round trips and loss");
+        let size = nodes.len();
+        let count = (2 * PINGS / (size * size)).clamp(3, PAIR_PINGS_MAX) as u16;
+        // Each pair once, and about as many for each member.
+        let peers = |at: usize| {
+            Vec::from_iter(
+                (0..size)
+                    .filter(|it| *it != at && (at < *it) == (at + it).is_multiple_of(2))
+                    .map(|it| nodes[it]),
+            )
+        };
+        let commands = (0..size).map(|at| {
+            (nodes[at], Command::Ping { peers: peers(at), count, pause: PING_PAUSE * size as u32 })
+        });
+        let outcomes = self.ask(commands.collect()).await?;
+        let silent =
+            Vec::from_iter((0..size).filter(|at| outcomes[*at].is_none()).map(|at| nodes[at]));
+        for (at, outcome) in outcomes.into_iter().enumerate() {
+            let Some(Outcome::Echoes(all)) = outcome else {
+                self.network.unmeasured.push(format!("{} did not answer.", self.names[&nodes[at]]));
+                continue;
+            };
+            for (peer, echoes) in
+                peers(at).into_iter().zip(all).filter(|it| !silent.contains(&it.0))
+            {
+                let mut names = [nodes[at], peer].map(|it| self.names[&it].clone());
+                names.sort_unstable();
+                match path_of(echoes, count) {
+                    Ok(path) => {
+                        self.paths.extend([((nodes[at], peer), path), ((peer, nodes[at]), path)]);
+                        self.network.pairs.push(Pair { names, path });
+                    }
+                    Err(why) => {
+                        self.network.unmeasured.push(format!("{} {why}.", names.join(" and ")))
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// `None` without a direct link.
+    fn member(&self, node: NodeId) -> Option<Member> {
+        let paths = || self.paths.iter().filter(|it| it.0.0 == node).map(|it| it.1);
+        let better_half = |of: fn(&Path) -> f64| {
+            let mut all = Vec::from_iter(paths().map(of));
+            all.sort_by(f64::total_cmp);
+            all.get(all.len().saturating_sub(1) / 2).copied()
+        };
+        Some(Member {
+            name: self.names[&node].clone(),
+            round_trip_ms: better_half(|it| it.round_trip_ms)?,
+            loss_percent: better_half(|it| it.loss_percent)?,
+            ..Member::default()
+        })
+    }
+
+    /// Runs transfers at once, each from a sender to a receiver. Returns their rates in Mbit/s.
+    async fn rates(
+        &self,
+        flows: &[(NodeId, NodeId)],
+        time: Duration,
+    ) -> Result<Option<Vec<f64>>, AttachError> {
+        let mut commands = Vec::new();
+        for flow @ (from, to) in flows {
+            let Some(path) = self.paths.get(flow) else { return Ok(None) };
+            // A window needs some round trips to grow.
+            let time = time.max(Duration::from_secs_f64(20.0 * path.round_trip_ms / 1e3));
+            commands.push((*to, Command::Fetch(*from, time)));
+        }
+        Ok(Option::from_iter(self.ask(commands).await?.into_iter().map(|outcome| match outcome {
+            Some(Outcome::Rate(rate)) => rate.filter(|it| *it > 0.0).map(|it| f64::from(it) * 8e-6),
+            _ => None,
+        })))
+    }
+
+    async fn total(&self, flows: &[(NodeId, NodeId)]) -> Result<Option<f64>, AttachError> {
+        Ok(self.rates(flows, self.transfer_time()).await?.map(|it| rounded(it.iter().sum())))
+    }
+
+    fn transfer_time(&self) -> Duration {
+        (TRANSFERS_TIME / self.names.len() as u32).clamp(TRANSFER_TIME_MIN, TRANSFER_TIME_MAX)
+    }
+
+    async fn find_hub(&self, nodes: &[NodeId]) -> Result<NodeId, AttachError> {
+        (self.progress)("looking for the fastest member");
+        let mut sums = vec![0.0; nodes.len()];
+        for (one, other) in (0..nodes.len()).flat_map(|one| (0..one).map(move |it| (one, it))) {
+            let (from, to) =
+                if (one + other).is_multiple_of(2) { (one, other) } else { (other, one) };
+            let rate = self
+                .rates(&[(nodes[from], nodes[to])], TRANSFER_TIME_MIN)
+                .await?
+                .map_or(0.0, |it| it[0]);
+            (sums[one], sums[other]) = (sums[one] + rate, sums[other] + rate);
+        }
+        Ok(nodes[(0..nodes.len())
+            .max_by(|one, other| sums[*one].total_cmp(&sums[*other]))
+            .unwrap_or(0)])
+    }
+
+    /// The hub is measured against several members at once, since it may be faster than each.
+    async fn measure_rates(
+        &self,
+        hub: NodeId,
+        members: &mut [(NodeId, Member)],
+    ) -> Result<(), AttachError> {
+        let nearest = Vec::from_iter(members.iter().map(|it| it.0));
+        for (at, (node, member)) in members.iter_mut().enumerate() {
+            (self.progress)(&format!("rates of {} ({} of {})", member.name, at + 1, nearest.len()));
+            let linked = [&hub]
+                .into_iter()
+                .chain(&nearest)
+                .filter(|it| self.paths.contains_key(&(*node, **it)));
+            let partners =
+                Vec::from_iter(linked.take(if *node == hub { HUB_CANDIDATES } else { 1 }));
+            member.sends_mbit =
+                self.total(&Vec::from_iter(partners.iter().map(|it| (*node, **it)))).await?;
+            member.receives_mbit =
+                self.total(&Vec::from_iter(partners.iter().map(|it| (**it, *node)))).await?;
+        }
+        Ok(())
+    }
+
+    /// Marks the members that share a medium with the slowest sender, or else with a middling one. Returns its rate.
+    async fn find_medium(
+        &self,
+        hub: NodeId,
+        members: &mut [(NodeId, Member)],
+    ) -> Result<Option<f64>, AttachError> {
+        let mut slow = Vec::from_iter(
+            members
+                .iter()
+                .filter_map(|(node, it)| Some((*node, it.sends_mbit?, it.receives_mbit?))),
+        );
+        slow.retain(|(node, sends, receives)| {
+            *node != hub && sends.max(*receives) < MEDIUM_MBIT_MAX
+        });
+        slow.sort_by(|one, other| one.1.total_cmp(&other.1));
+        for first in [0, slow.len().div_ceil(2)] {
+            let Some([(anchor, sends, _), others @ ..]) = slow.get(first..) else { break };
+            let mut sharing = Vec::new();
+            for (node, _, receives) in others.iter().chain(slow[..first].iter().skip(1)) {
+                (self.progress)(&format!(
+                    "{} and {} at once",
+                    self.names[anchor], self.names[node]
+                ));
+                let both =
+                    self.rates(&[(*anchor, hub), (hub, *node)], self.transfer_time()).await?;
+                // On a medium both lose. If only one does, its acknowledgements have queued behind the other.
+                let kept = both.map(|it| [it[0] / sends, it[1] / receives]);
+                if kept
+                    .is_some_and(|[one, other]| one + other < SHARED_BELOW && one.max(other) < 0.9)
+                {
+                    sharing.push((*node, *receives));
+                }
+            }
+            let Some(rate) = median(sharing.iter().map(|it| it.1)) else { continue };
+            // Between two wireless members, a packet is on the air twice.
+            let is_hub_wireless = self.total(&[(*anchor, sharing[0].0)]).await?
+                > Some(0.75 * sends)
+                && sharing.len() + 2 == members.len();
+            for (node, member) in members {
+                member.wireless =
+                    is_hub_wireless || node == anchor || sharing.iter().any(|it| it.0 == *node);
+            }
+            return Ok(Some(if is_hub_wireless { 2.0 * rate } else { rate }));
+        }
+        self.find_lossy_medium(hub, members).await
+    }
+
+    /// Loss can keep two transfers from filling a medium. So the hub sends to several members while they send to it.
+    async fn find_lossy_medium(
+        &self,
+        hub: NodeId,
+        members: &mut [(NodeId, Member)],
+    ) -> Result<Option<f64>, AttachError> {
+        let lossy = members.iter().find(|(node, it)| *node == hub && it.loss_percent > 0.0);
+        let rates = lossy.and_then(|(_, it)| it.sends_mbit.zip(it.receives_mbit));
+        let Some((sends, receives)) =
+            rates.filter(|it| it.0.max(it.1) < MEDIUM_MBIT_MAX.min(1.5 * it.0.min(it.1)))
+        else {
+            return Ok(None);
+        };
+        let partners =
+            members.iter().filter(|it| self.paths.contains_key(&(hub, it.0))).take(HUB_CANDIDATES);
+        let flows = Vec::from_iter(partners.flat_map(|it| [(hub, it.0), (it.0, hub)]));
+        let medium =
+            self.total(&flows).await?.filter(|it| *it < SHARED_BELOW * sends.midpoint(receives));
+        members.iter_mut().for_each(|(node, it)| it.wireless = medium.is_some() && *node != hub);
+        Ok(medium)
+    }
+}
+
+fn path_of(echoes: Echoes, packets: u16) -> Result<Path, &'static str> {
+    let times = match echoes {
+        Echoes::NoLink => return Err("have no link"),
+        Echoes::Relayed => return Err("are linked only through a relay"),
+        Echoes::Direct(times) => Vec::from_iter(times.into_iter().map(milliseconds)),
+    };
+    Ok(Path {
+        round_trip_ms: rounded(median(times.iter().copied()).ok_or("lost every packet")?),
+        shortest_ms: times.iter().copied().fold(f64::MAX, f64::min),
+        loss_percent: rounded(100.0 * (1.0 - (times.len() as f64 / f64::from(packets)).sqrt())),
+        packets,
+    })
+}

@@ -1,0 +1,46 @@
+//! What two runs of one configuration may differ in, so that their ratio is not the program's doing.
+
+use crate::lab::format::listed;
+use crate::lab::results::finished::Run;
+
+const REPEATED: &str = "In one report all large values were equal and travelled only once, as before 0.9.0, so its times \
+    and bytes are too low. Measure it again.";
+
+/// Sentences on the differences. A number that an old report lacks is no difference.
+pub(super) fn differences(one: &Run, other: &Run) -> Vec<String> {
+    let differ = |of: fn(&Run) -> f64| of(one) != of(other) && of(one) > 0.0 && of(other) > 0.0;
+    let one_has = |has: fn(&Run) -> bool| has(one) != has(other);
+    let (a, b) = (&one.detail, &other.detail);
+    let all = [
+        (one_has(|it| it.result.simulated), "--simulate"),
+        (differ(|it| it.result.rate), "--rate"),
+        (differ(|it| it.result.keys as f64), "--keys"),
+        (differ(|it| it.result.value_bytes as f64), "--values"),
+        (differ(|it| it.result.interval_ms), "--interval"),
+        (differ(|it| it.result.fanout as f64), "--fanout"),
+        (
+            a.network.as_ref().zip(b.network.as_ref()).is_some_and(|(a, b)| a != b),
+            "the profile's description",
+        ),
+        (one_has(|it| it.detail.measures.medium_percent.is_some()), "whether links share a medium"),
+        (
+            one_has(|it| it.detail.measures.port_mbit.is_some()),
+            "whether a node's links share a port",
+        ),
+        (one_has(|it| it.detail.measures.zipf_ranks.is_some()), "the load on the hottest keys"),
+        (differ(|it| it.detail.measures.voters.unwrap_or(0) as f64), "the number of voters"),
+        (
+            a.conditions.faults.is_some() && one_has(|it| it.detail.stranded.is_some()),
+            "whether the failing node has clients",
+        ),
+    ];
+    let named = listed(all.into_iter().filter(|it| it.0).map(|it| it.1.to_owned()), "and");
+    let models = (!named.is_empty())
+        .then(|| format!("These are different experiments: they differ in {named}."));
+    models
+        .into_iter()
+        .chain(
+            (one.has_repeated_values() || other.has_repeated_values()).then(|| REPEATED.to_owned()),
+        )
+        .collect()
+}

@@ -1,0 +1,157 @@
+//! What `link test`, `status` and attached questions report on links with known rates and faults. Load only slows a
+//! machine down, so the tests check the bounds that it cannot break.
+
+#![allow(clippy::unwrap_used, reason = "a helper of tests fails the test")]
+
+use std::fs;
+use std::path::Path;
+use std::time::Duration;
+
+use serde_json::Value;
+
+use super::World;
+use super::attach::{
+    NAMES, assert_restored, begin, cluster, compare, ended, number, plain, report,
+};
+use crate::common::{eventually, finish, succeed};
+
+fn limit(world: &World, machine: &str, mbit: u32) {
+    let line = format!("qdisc add dev eth0 root tbf rate {mbit}mbit burst 16k latency 50ms");
+    succeed(world.on(machine, Path::new("tc")).args(line.split(' ')));
+}
+
+fn drop_arriving(world: &World, machine: &str, packets: &str) {
+    succeed(world.on(machine, Path::new("nft")).arg(format!(
+        "add table ip faults; add chain ip faults in {{ type filter hook input priority 0; }}; \
+         add rule ip faults in iif eth0 {packets} drop"
+    )));
+}
+
+fn one_line(text: &str) -> String {
+    Vec::from_iter(text.split_whitespace()).join(" ")
+}
+
+#[test]
+fn no_attached_time_or_byte_count_is_below_what_the_links_allow() {
+    let world = cluster(3, plain);
+    NAMES[..3].iter().for_each(|it| limit(&world, it, 20));
+    let flags = "7402 --consistency eventual,strong --values 1mb --writes 6 --rate 1 --even --runs 1 --deadline 30s";
+    let report = report(&mut compare(&world, "ada", flags));
+    for run in [0, 1].map(|at| &report["runs"][at]) {
+        // One copy, less the port's burst, takes 393 ms.
+        let time = number(&run["converge_from_issue_ms"]["p50"]) + number(&run["clock_error_ms"]);
+        assert!(time >= 393.0 && number(&run["bytes_per_write"]) >= 2e6, "{run}");
+    }
+}
+
+#[test]
+fn a_peer_that_is_unplugged_for_longer_than_its_lease_is_named_and_loses_nothing() {
+    let mut world = cluster(3, plain);
+    begin(&mut world, "--runs 1 --writes 440 --rate 20 --deadline 30s");
+    world.plug("cyd", None);
+    std::thread::sleep(Duration::from_secs(13));
+    world.plug("cyd", Some("lan"));
+    let said = one_line(&ended(&mut world, 0));
+    assert!(said.contains("cyd dropped out for over"), "{said}");
+    assert_restored(&world, &NAMES[..3], "eventual");
+}
+
+#[test]
+fn a_peer_that_loses_only_the_attached_member_deletes_no_probes() {
+    // The nodes of `dev` do not relay.
+    let mut world = World::new(&[]);
+    world.machine("ada", &[]);
+    let run = |world: &World, line: &str| finish(world.quorumor("ada").args(line.split(' ')));
+    world.spawn("dev", world.quorumor("ada").arg("dev"));
+    eventually("three nodes", || {
+        run(&world, "status").stdout.contains("In sync with 2").then_some(())
+    });
+    world.spawn("compare", &mut compare(&world, "ada", "7402 --runs 1 --writes 340 --rate 20"));
+    eventually("probe keys", || (number(&world.status("ada")["cells"]) > 15.0).then_some(()));
+    assert!(run(&world, "link cut dev1 dev3").status.success());
+    assert!(one_line(&ended(&mut world, 0)).contains("dev3 dropped out"));
+}
+
+#[test]
+fn an_attached_failover_waits_for_the_user_and_reports_the_catching_up() {
+    let mut world = cluster(3, plain);
+    let calm = finish(&mut compare(&world, "ada", "7402 failover --writes 20"));
+    assert!(
+        calm.status.code() == Some(1) && calm.stderr.contains("no peer dropped out"),
+        "{}",
+        calm.stderr
+    );
+    assert_restored(&world, &NAMES[..3], "eventual");
+
+    begin(&mut world, "failover --consistency strong --writes 500 --rate 20");
+    assert!(one_line(&world.said("compare")).contains("The primary is "));
+    world.plug("cyd", None);
+    eventually("the dropout", || {
+        world.said("compare").contains("cyd has dropped out").then_some(())
+    });
+    world.plug("cyd", Some("lan"));
+    let said = one_line(&ended(&mut world, 0));
+    assert!(
+        said.contains("strong mode, losing cyd") && said.contains("cyd caught up within"),
+        "{said}"
+    );
+    assert_restored(&world, &NAMES[..3], "eventual");
+
+    succeed(world.quorumor("ada").args(["mode", "strong"]));
+    let refused = finish(&mut compare(&world, "ada", "7402 failover --consistency eventual"));
+    assert!(refused.stderr.contains("could not be restored"), "{}", refused.stderr);
+}
+
+#[test]
+fn a_link_test_finds_the_slow_member_and_its_profile_replays_it() {
+    let world = cluster(3, plain);
+    NAMES.iter().zip([20, 20, 1]).for_each(|(name, mbit)| limit(&world, name, mbit));
+    let run = |line: &str| succeed(world.quorumor("bob").args(line.split(' ')));
+    let network: Value = serde_json::from_str(&run("link test --json --save ours.toml")).unwrap();
+    let cyd = network["members"].as_array().unwrap().iter().find(|it| it["name"] == "cyd").unwrap();
+    assert!(number(&cyd["sends_mbit"]) < 2.0, "{network}");
+    let profile = fs::read_to_string(world.folder.path().join("ours.toml")).unwrap();
+    assert!(profile.contains("The weakest part is") && profile.contains("\"cyd\" = "), "{profile}");
+    let replay = "compare --simulate --profiles ours.toml --nodes 3,5 --values 100kb --writes 30 --rate 1 --runs 1 \
+        --consistency eventual --strategies eager+push-pull --deadline 5m --json -";
+    let report: Value = serde_json::from_str(&run(replay)).unwrap();
+    assert!(number(&report["runs"][0]["converge_from_issue_ms"]["max"]) > 400.0, "{profile}");
+    assert_restored(&world, &NAMES[..3], "eventual");
+}
+
+#[test]
+fn a_link_test_names_what_it_cannot_measure_and_fails() {
+    let mut world = cluster(5, |world, name| {
+        if name == "cyd" {
+            drop_arriving(world, name, "ip saddr 10.77.0.2");
+        }
+        limit(world, name, 20);
+        world.start(name, "secret", if name == "ada" { &["--wire-level=27"] } else { &[] });
+    });
+    world.stop("eve");
+    world.meet(&NAMES[..4]);
+    let done = finish(world.quorumor("dan").args(["link", "test"]));
+    let said = one_line(&done.stdout);
+    assert_eq!(done.status.code(), Some(1), "{said}{}", done.stderr);
+    for gap in [
+        "ada is linked at an older",
+        "eve is unreachable",
+        "bob and cyd are linked only through a relay",
+    ] {
+        assert!(said.contains(gap), "{said}");
+    }
+}
+
+#[test]
+fn status_and_doctor_name_the_peer_that_loses_packets() {
+    let world = cluster(3, plain);
+    drop_arriving(&world, "cyd", "numgen inc mod 20 { 0, 7, 14 }");
+    let names_cyd = |command: &str, words: &str| {
+        (0..20).for_each(|_| world.set("ada", "k"));
+        let text = finish(world.quorumor("ada").arg(command)).stdout.replace("\n    ", " ");
+        let lines = Vec::from_iter(text.lines().filter(|it| it.contains(words)));
+        matches!(lines[..], [line] if line.contains("cyd")).then_some(())
+    };
+    eventually("the loss in status", || names_cyd("status", "of packets lost"));
+    eventually("the loss in doctor", || names_cyd("doctor", "packet loss"));
+}
