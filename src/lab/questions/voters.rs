@@ -30,17 +30,19 @@ const TOPIC: Topic = Topic {
     },
     columns: |_| &[AVAILABLE, TO_ALL, MESSAGES],
     plot: Plot::Curves(Swept::Down, &[AVAILABLE]),
-    note: "Random voters crash as the load begins. A cluster survives if it acknowledges every write and brings it \
+    note: "Random voters crash as the load begins. A cluster survives if it still acknowledges writes and brings them \
         to the nodes that are up.",
 };
 
 fn answer(rows: &[&Row]) -> Option<Vec<String>> {
     // Whether all rows survived, by voters and failures.
     let mut sets = BTreeMap::<usize, BTreeMap<usize, bool>>::new();
-    for totals in rows.iter().map(|it| &it.totals).filter(|it| it.conditions.faults.is_none()) {
+    for row @ Row { totals, .. } in
+        rows.iter().copied().filter(|it| it.totals.conditions.faults.is_none())
+    {
         let Some(voters) = totals.conditions.voters_wanted else { continue };
         *sets.entry(voters).or_default().entry(totals.conditions.down).or_insert(true) &=
-            totals.complete;
+            totals.complete || goes_on(row);
     }
     sets.first_key_value()?;
     let (mut survived, mut stopped, mut is_by_rule) = (Vec::new(), Vec::new(), true);
@@ -64,6 +66,13 @@ fn answer(rows: &[&Row]) -> Option<Vec<String>> {
     let rule = "Unless --deadline was too short, that contradicts the rule that 2f+1 voters survive f failures.";
     let all = [sentence(&survived, verb), limit, (!is_by_rule).then(|| rule.to_owned())];
     Some(all.into_iter().flatten().collect())
+}
+
+/// On slow links, some writes time out during a failover. A log without a majority acknowledges none.
+fn goes_on(row: &Row) -> bool {
+    row.runs.iter().all(|it| {
+        it.detail.layout.is_none() && it.result.acked > 0 && it.result.converged == it.result.acked
+    })
 }
 
 fn counts(counts: &[usize], noun: &str) -> String {
