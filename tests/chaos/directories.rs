@@ -165,7 +165,7 @@ fn copied_by_half() {
     }
     refuses(&mut nodes[0], &site.data(0), &["journal.blob is missing", "--salvage"]);
     nodes[0].start_again(&["--salvage"]);
-    assert!(nodes[0].output().contains("starts empty"), "{}", nodes[0].output());
+    eventually("the line", || nodes[0].output().contains("starts empty").then_some(()));
     whole(&nodes);
     assert_eq!(nodes[0].status()["node"], before);
 
@@ -208,7 +208,7 @@ fn copied_by_half() {
     fs::write(&format, bytes).expect("a file of ours");
     refuses(&mut nodes[0], &site.data(0), &["format is damaged", "--salvage"]);
     nodes[0].start_again(&["--salvage"]);
-    assert!(nodes[0].output().contains("rebuilt"), "{}", nodes[0].output());
+    eventually("the line", || nodes[0].output().contains("rebuilt").then_some(()));
     whole(&nodes);
 }
 

@@ -299,7 +299,9 @@ fn an_old_copy_votes_under_another_number() {
         goes_on();
         let mut copied = NodeProcess::launch(launch(&site, 3, |_| true));
         let second = votes_anew(&copied, &[original]);
-        assert!(copied.output().contains("stops using its voter id"), "{}", copied.output());
+        eventually("the line", || {
+            copied.output().contains("stops using its voter id").then_some(())
+        });
         eventually("the copy to be older", || {
             (copied.status()["uptime_seconds"].as_f64()? > 1.5).then_some(())
         });

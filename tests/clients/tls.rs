@@ -181,7 +181,7 @@ fn a_plain_client_is_told_to_use_tls_and_the_cli_still_works() {
     let node = start(&certificates());
     let reply = node.ask(&["PING"]);
     assert!(matches!(&reply, Reply::Error(text) if text.contains("requires TLS")), "{reply:?}");
-    assert!(node.output().contains("redis-cli --tls"), "{}", node.output());
+    eventually("the line", || node.output().contains("redis-cli --tls").then_some(()));
     succeed(quorumor().args(["status", &node.http.to_string()]));
 }
 

@@ -449,7 +449,7 @@ fn a_node_that_left_and_is_started_again_is_a_member_again() {
     assert!(!two.output().contains(words));
 
     two.start_again(&[]);
-    assert!(two.output().contains(words), "{}", two.output());
+    eventually("the line", || two.output().contains(words).then_some(()));
     eventually("it to be a member", || (state()? == ("up".to_owned(), id.clone())).then_some(()));
     eventually("what it missed", || {
         let agrees = one.status()["digest"] == two.status()["digest"];

@@ -222,7 +222,9 @@ fn a_new_secret_starts_a_clean_lesson_and_the_old_one_finds_its_data() {
         "{seen}"
     );
     assert_eq!(comment(&new[0], "this week").0, 200);
-    assert!(new[0].output().contains("this one uses quorumor-data-2"), "{}", new[0].output());
+    eventually("the line", || {
+        new[0].output().contains("this one uses quorumor-data-2").then_some(())
+    });
     drop(new);
 
     // A gap in the numbers hides nothing.

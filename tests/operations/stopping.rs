@@ -8,6 +8,7 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 
 use rustix::process::Signal;
 
+use crate::common::eventually;
 use crate::common::fleet::{Fleet, assert_loaded, load};
 use crate::common::{NodeProcess, PATIENCE, PROGRAM, free_port};
 use crate::harness::Setup;
@@ -82,12 +83,16 @@ fn a_node_that_can_get_no_vote_notifies_and_warns() {
                 fleet.nodes[1..].iter_mut().for_each(NodeProcess::kill);
                 fleet.nodes[1].start_again(&[]);
                 manager.await_notification();
-                assert!(warns(&fleet.nodes[1], "a quorum is missing"));
+                eventually("the warning", || {
+                    warns(&fleet.nodes[1], "a quorum is missing").then_some(())
+                });
 
                 fleet.nodes.iter_mut().for_each(NodeProcess::kill);
                 fleet.nodes[0].start_again(&[]);
                 manager.await_notification();
-                assert!(warns(&fleet.nodes[0], "the cluster waits for more nodes"));
+                eventually("the warning", || {
+                    warns(&fleet.nodes[0], "the cluster waits for more nodes").then_some(())
+                });
             });
         }
     });

@@ -52,7 +52,12 @@ fn shards_says_that_a_cluster_is_not_partitioned() {
 #[test]
 fn status_covers_the_replicas_of_one_node() {
     let mut fleet = Fleet::start(1, &["--shards=4", "--replicas=1"]);
-    assert!(fleet.nodes[0].output().contains("quorumor node --shards 4 --replicas 1 --instance 2"));
+    eventually("the line", || {
+        fleet.nodes[0]
+            .output()
+            .contains("quorumor node --shards 4 --replicas 1 --instance 2")
+            .then_some(())
+    });
     let empty = fleet.nodes[0].status();
     assert!(empty["keys"] == 0 && empty["consistency"] == "eventual", "{empty:#}");
     assert!(empty["strong"]["voters"] == Value::Array(Vec::new()), "{empty:#}");
