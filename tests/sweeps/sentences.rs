@@ -170,8 +170,8 @@ fn is_true(sentence: &str, first: &str, rows: &[Row]) -> bool {
     } else if let Some(rest) = after("the fullest node held ") {
         set.retain(|it| value("mode", it) == value("mode", &rows[0]));
         each(rest, "Memory, fullest node", &set)
-    } else if let Some(rest) = after("the store tolerates ") {
-        each(&rest.replace("no failure", "0 failures"), "Failures survived", &set)
+    } else if let Some(rest) = after(" mode tolerates ") {
+        each(&rest.replace("none", "0"), "Failures survived", &set)
     } else if let Some(rest) = after("the older write won ") {
         let shares = [rest, after(", and ").unwrap()];
         let hybrid = one("clock", "hybrid");

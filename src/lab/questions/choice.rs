@@ -21,7 +21,10 @@ const SPECIFIC: [&Question; 5] = [
 const GENERAL: [&Question; 4] =
     [&layouts::QUESTION, &clocks::QUESTION, &modes::QUESTION, &pictures::QUESTION];
 
-const NO_RANKING: &str = "over two lists vary, so nothing is ranked.";
+const NO_RANKING: &str = "too much varies, so nothing is ranked.";
+
+/// A ratio that needs more words for its conditions is left to the table.
+const WORDS_MAX: usize = 30;
 
 /// What a report leads with.
 pub(in crate::lab) struct Findings<'a> {
@@ -56,14 +59,19 @@ impl<'a> Findings<'a> {
             Vec::from_iter(misfit.map(|it| format!("these rows cannot answer `{}`.", it.name)));
         let answered = answered.or_else(|| fitting.find_map(ask));
         let views = views(answered.as_ref().map(|it| it.0), &all);
-        let ratio = |list: List| {
+        let ratio = |list: List, sentences| {
             let (scope, rows) = hold(all.clone(), |it| it == list);
-            paragraph(&scope, sweep::answer(list, &rows))
+            paragraph(&scope, sweep::answer(list, &rows).into_iter().take(sentences).collect())
         };
         parts.push(match (answered, &chosen[..]) {
             (Some((_, answer)), _) => answer,
-            (None, []) => ratio(List::Mode),
-            (None, [_] | [_, _]) => Vec::from_iter(chosen.iter().copied().map(ratio)).join(" "),
+            (None, [] | [_]) => ratio(chosen.first().copied().unwrap_or(List::Mode), usize::MAX),
+            (None, [_, _]) => {
+                let both = chosen.iter().map(|list| ratio(*list, 1));
+                let short =
+                    both.filter(|it| (1..=WORDS_MAX).contains(&it.split_whitespace().count()));
+                short.reduce(|one, other| format!("{one} {other}")).unwrap_or(NO_RANKING.to_owned())
+            }
             (None, _) => NO_RANKING.to_owned(),
         });
         parts.extend(attached::remarks(&all, name).filter(|_| is_attached));

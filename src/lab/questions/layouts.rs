@@ -33,16 +33,18 @@ fn answer(rows: &[&Row]) -> Option<Vec<String>> {
     let memory = each(&modes[0].1, |row| Some(MEMORY.figure(row) + row.mark()))?;
     let survived = modes.iter().filter_map(|(mode, rows)| {
         let counts = each(rows, |row| {
-            SURVIVED.value(row).map(|it| {
-                if it == 0.0 { "no failure".to_owned() } else { counted(it as usize, "failure") }
+            SURVIVED.value(row).map(|it| match it as usize {
+                count if std::ptr::eq(row, rows[0]) => counted(count, "failure"),
+                0 => "none".to_owned(),
+                count => count.to_string(),
             })
         })?;
-        Some(format!("in {mode} mode, the store tolerates {counts}."))
+        Some(format!("{mode} mode tolerates {counts}."))
     });
     Some([format!("the fullest node held {memory}.")].into_iter().chain(survived).collect())
 }
 
-fn each(rows: &[&Row], figure: fn(&Row) -> Option<String>) -> Option<String> {
+fn each(rows: &[&Row], figure: impl Fn(&Row) -> Option<String>) -> Option<String> {
     let parts = rows.iter().map(|row| {
         let shape = row.shape()?;
         let word = if shape.scheme == Scheme::Both { "with" } else { "when" };

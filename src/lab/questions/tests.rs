@@ -239,13 +239,13 @@ fn layouts() {
             "rounds_per_write": 0,
         }})
     };
-    for (bytes, survived, words) in [(200, 0, "no failure"), (900, 2, "2 failures")] {
+    for (bytes, survived, words) in [(200, 0, "none"), (900, 2, "2")] {
         check(
             &[row("replicated", 600, 2), row("partitioned", bytes, survived), row("both", 400, 1)],
             &format!(
-                "The fullest node held 600 B when replicated, {bytes} B when partitioned and 400 B with both. In \
-                 eventual mode, the store tolerates 2 failures when replicated, {words} when partitioned \
-                 and 1 failure with both."
+                "The fullest node held 600 B when replicated, {bytes} B when partitioned and 400 B with both. \
+                 Eventual mode tolerates 2 failures when replicated, {words} when partitioned \
+                 and 1 with both."
             ),
         );
     }
@@ -322,7 +322,7 @@ fn each_typed_list_is_compared() {
         nodes in 700 ms. With 2 nodes, eventual mode reached all nodes in 300 ms.",
     );
     rows.push(json!({"nodes": 8, "rate": 7}));
-    check(&rows, "Over two lists vary, so nothing is ranked.");
+    check(&rows, "Too much varies, so nothing is ranked.");
 }
 
 /// A projection of 0 is none.

@@ -22,7 +22,7 @@ fn the_simulated_lecture_makes_its_points_and_is_redrawn_from_its_json() {
     let page = read("a.html");
     let sections = Vec::from_iter(page.split("<h2>").skip(1));
     let points = [
-        "5 failures when replicated, no failure when partitioned and 2 failures with both",
+        "5 failures when replicated, none when partitioned and 2 with both",
         "times sooner than strong",
         "For rounds, theory expects",
         "strong mode had lost none",
