@@ -161,7 +161,7 @@ fn answers_hold_on_other_links_and_compare_the_list_that_was_typed() {
             "left writes waiting",
         ),
         ("partition", "eventual mode had discarded"),
-        ("layouts --nodes 6,12 --writes 100", "With 6 nodes"),
+        ("layouts --nodes 3,4 --writes 30 --consistency eventual", "With 3 nodes"),
     ] {
         let said = answer(line);
         assert!(said.contains(words), "{line}: {said}");
