@@ -180,6 +180,23 @@ fn a_picture_takes_the_better_way_on_each_network() -> Result<(), Broken> {
     Ok(())
 }
 
+/// One copy takes 0.4 T, and four take 1.6 T. Far links must not take the near ones' share of a port.
+#[test]
+fn stripes_win_beside_far_peers() -> Result<(), Broken> {
+    let mut cluster = Setup::EVENTUAL.start(5, 5, Links::ports(50).profile())?;
+    (0..).zip([1, 1, 1, 8, 8]).for_each(|(node, delay)| cluster.set_delay(node, delay * MS));
+    cluster.pass(10 * SECOND)?;
+    for (writer, bound) in [(0, 0.8), (4, 1.2)] {
+        let times = Result::<Vec<_>, _>::from_iter((0..7).map(|_| {
+            cluster.pass(SECOND / 2)?;
+            let key = cluster.set(writer, MB)?;
+            arrival(&mut cluster, &[key], None)
+        }))?;
+        assert_at_most(*median(&times[2..]), bound, &format!("{writer}: {times:.2?}"));
+    }
+    Ok(())
+}
+
 /// The ports carry 2.5 pictures a second, and the camera takes 4.
 #[test]
 fn the_peers_of_a_camera_skip_the_same_pictures() -> Result<(), Broken> {

@@ -70,9 +70,10 @@ pub(super) enum Frame {
     Echo(u64),
     /// The share of the sender's packets that this link loses, when it has changed. Level 28.
     Loss(f32),
-    /// Asks for `Padding`. Lost: the measured rate is 0. Level 28.
-    WantPadding(Budget),
+    /// Asks for `Padding`, under a number. Lost: the measured rate is 0. Level 28.
+    WantPadding(u8, Budget),
     Padding {
+        request: u8,
         mark: Option<u64>,
         is_last: bool,
         bytes: Bytes,

@@ -224,18 +224,16 @@ impl Transfers {
                 link.estimate.echo(sample, is_busy && !queue.is_gap(Time::from_nanos(sent)));
             }
             Frame::Loss(loss) => link.estimate.hear_loss(loss),
-            Frame::WantPadding(budget) => link.padding.owe(now, budget),
-            Frame::Padding { mark, is_last, bytes } => {
+            Frame::WantPadding(request, budget) => link.padding.owe(now, request, budget),
+            Frame::Padding { request, mark, is_last, bytes } => {
                 queue.observe(now, QUEUE_TIME);
-                link.padding.receive(now, bytes.len(), is_last);
+                link.padding.receive(now, request, bytes.len(), is_last);
                 if let Some(mark) = mark {
                     actions.say(from, &Frame::Ack { mark, unwanted: None, arrived: None });
                 }
             }
             Frame::Ack { mark, unwanted, arrived } => {
-                if let Some(delay) = link.acknowledge(now, mark, unwanted) {
-                    queue.observe(now, delay);
-                }
+                link.acknowledge(now, mark, unwanted, queue);
                 arrived.into_iter().for_each(|it| contest.report(now, links, from, it));
             }
             Frame::Done(offer) => {

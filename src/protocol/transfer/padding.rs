@@ -1,17 +1,18 @@
 //! Measures the rate from a peer by asking it for padding. That obeys the link's window, so votes still pass. Level 28.
+//!
+//! The rate is all bytes of one request over all of its time. Any part of that time can beat the link, since frames wait
+//! for a lost packet and then arrive together.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::STALL;
 use super::frame::Frame;
 use super::window::Window;
 use crate::protocol::model::estimate::Rate;
 use crate::protocol::model::time::Time;
-
-/// How long the last frame may take, besides two round trips.
-const PATIENCE: Duration = Duration::from_millis(200);
 
 /// Padding ends with whichever is used up first.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -23,8 +24,10 @@ pub(crate) struct Budget {
 /// Both directions of one link.
 #[derive(Debug, Default)]
 pub(super) struct Padding {
-    /// The bytes to send, and until when.
-    owed: Option<(usize, Time)>,
+    /// The number of the peer's request, the bytes to send, and until when.
+    owed: Option<(u8, usize, Time)>,
+    /// The number of this node's last request.
+    asked: u8,
     awaited: Option<Awaited>,
 }
 
@@ -34,9 +37,6 @@ struct Awaited {
     began: Time,
     deadline: Time,
     bytes: u64,
-    last: Time,
-    /// The time and the bytes after the first quarter, which a burst or a growing window distorts.
-    steady: Option<(Time, u64)>,
 }
 
 impl Budget {
@@ -49,41 +49,67 @@ impl Budget {
 
 impl Padding {
     pub(super) fn ask(&mut self, now: Time, round_trip: Duration, budget: Budget) -> Frame {
-        let (began, deadline) = (now + round_trip, now + budget.time + 2 * round_trip + PATIENCE);
-        self.awaited = Some(Awaited { began, deadline, bytes: 0, last: now, steady: None });
-        Frame::WantPadding(budget)
+        let (began, deadline) = (now + round_trip, now + budget.time + 2 * round_trip + STALL);
+        self.awaited = Some(Awaited { began, deadline, bytes: 0 });
+        self.asked = self.asked.wrapping_add(1);
+        Frame::WantPadding(self.asked, budget)
     }
 
     pub(super) fn is_awaited(&self) -> bool {
         self.awaited.is_some()
     }
 
-    pub(super) fn receive(&mut self, now: Time, bytes: usize, is_last: bool) {
-        let Some(it) = self.awaited.as_mut().filter(|it| now < it.deadline) else { return };
-        (it.bytes, it.last) = (it.bytes + bytes as u64, now);
-        if now.since(it.began) >= it.deadline.since(it.began) / 4 {
-            it.steady.get_or_insert((now, it.bytes));
+    pub(super) fn receive(&mut self, now: Time, request: u8, bytes: usize, is_last: bool) {
+        if let Some(it) =
+            self.awaited.as_mut().filter(|it| now < it.deadline && request == self.asked)
+        {
+            it.bytes += bytes as u64;
+            it.deadline = if is_last { now } else { it.deadline.max(now + STALL) };
         }
-        it.deadline = if is_last { now } else { it.deadline };
     }
 
     /// Ends a measurement that is complete or overdue.
     pub(super) fn take_rate(&mut self, now: Time) -> Option<Rate> {
         let it = self.awaited.take_if(|it| it.deadline <= now)?;
-        let is_most = |(at, _): &(Time, u64)| it.last.since(*at) > at.since(it.began);
-        let (since, before) = it.steady.filter(is_most).unwrap_or((it.began, 0));
-        Some(Rate::of(it.bytes - before, it.last.since(since), now))
+        Some(Rate::of(it.bytes, it.deadline.since(it.began), now))
     }
 
-    pub(super) fn owe(&mut self, now: Time, budget: Budget) {
-        self.owed = Some((budget.bytes, now + budget.time.min(Budget::TIME_MAX)));
+    pub(super) fn owe(&mut self, now: Time, request: u8, budget: Budget) {
+        self.owed = Some((request, budget.bytes, now + budget.time.min(Budget::TIME_MAX)));
     }
 
     pub(super) fn next_frame(&mut self, now: Time, window: &mut Window) -> Option<Frame> {
-        let (rest, until) = self.owed.take_if(|_| window.in_flight() < window.bytes())?;
+        let (request, rest, until) = self.owed.take_if(|_| window.in_flight() < window.bytes())?;
         let length = rest.min(window.bytes() / 4);
-        self.owed = (length < rest && now < until).then_some((rest - length, until));
+        self.owed = (length < rest && now < until).then_some((request, rest - length, until));
         let (mark, is_last) = (window.send(now, length, length), self.owed.is_none());
-        Some(Frame::Padding { mark, is_last, bytes: Bytes::from(vec![0; length]) })
+        Some(Frame::Padding { request, mark, is_last, bytes: Bytes::from(vec![0; length]) })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The Mbit/s that the second request measures. Each frame has 16 kB, its request, its time in ms, and `is_last`.
+    fn measured(frames: &[(u8, u64, bool)]) -> f32 {
+        let (mut padding, at) = (Padding::default(), |ms| Time::START + Duration::from_millis(ms));
+        let budget = Budget { bytes: usize::MAX, time: Duration::from_millis(700) };
+        (0..2).for_each(|_| drop(padding.ask(Time::START, Duration::ZERO, budget)));
+        for (request, ms, is_last) in frames {
+            padding.receive(at(*ms), *request, 16_000, *is_last);
+        }
+        padding.take_rate(at(9_000)).and_then(|it| it.at(at(9_000))).unwrap() * 8e-6
+    }
+
+    #[test]
+    fn stale_bunched_and_missing_frames_do_not_beat_a_link_of_1_mbit() {
+        let even = Vec::from_iter((1..=9).map(|it| (2, 128 * it, it == 9)));
+        let stale = [&[(1, 50, true)], &even[..]].concat();
+        let bunched = Vec::from_iter(even.iter().map(|it| (it.0, it.1.max(400), it.2)));
+        for frames in [even, stale, bunched] {
+            assert!((0.99..1.01).contains(&measured(&frames)), "{frames:?}");
+        }
+        assert!(measured(&[(2, 50, false)]) < 1.0);
     }
 }

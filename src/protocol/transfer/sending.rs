@@ -21,7 +21,7 @@ use super::padding::Padding;
 use super::queue::{Queue, Queued};
 use super::receiving::Receiving;
 use super::stripes::{STRIPED_BYTES_MIN, Striping};
-use super::window::Window;
+use super::window::{QueueDelay, Window};
 use super::{LinkFacts, STALL};
 use crate::protocol::model::estimate::Estimate;
 use crate::protocol::model::id::{NodeId, ShardId};
@@ -72,8 +72,6 @@ pub(super) struct Sending {
     pub(super) padding: Padding,
     /// The open offers whose receivers were named as each other's forwarders.
     striped: BTreeSet<u64>,
-    /// A striped offer that left an idle node, and when. The first request for it is an echo.
-    timed: Option<(u64, Time)>,
     window: Window,
     queue_delay: Duration,
     offers: BTreeMap<u64, Open>,
@@ -243,11 +241,7 @@ impl Sending {
                 self.offers.insert(self.last_id, open);
                 self.last_id
             });
-        if let Some(id) = id.filter(|_| is_contested) {
-            self.timed =
-                (self.striped.is_empty() && self.queue_delay.is_zero()).then_some((id, now));
-            self.striped.insert(id);
-        }
+        self.striped.extend(id.filter(|_| is_contested));
         let mark = self.window.send(now, carried, self.window.bytes() / 2);
         let offer = Offer { id, mark, shard, kind, segments };
         let frame = match own {
@@ -282,9 +276,6 @@ impl Sending {
     ) -> bool {
         let part = cache.get(name).filter(|_| !range.is_empty() && range.end <= name.bytes);
         let Some(part) = part else { return false };
-        if let Some((_, sent)) = self.timed.take_if(|(id, _)| Some(*id) == offer) {
-            self.estimate.echo(now.since(sent), false);
-        }
         self.enqueue(now, (name, range), offer, Some(part));
         true
     }
@@ -357,8 +348,7 @@ impl Sending {
             };
             // Nobody passes on what a loser fetches, so it gets the full window.
             let (length, mark) = if is_stripe && !has_lost {
-                let piece =
-                    self.window.stripe_piece(self.estimate.latest_round_trip(), bytes_max)?;
+                let piece = self.window.stripe_piece(self.round_trip(), bytes_max)?;
                 let length = if rest < piece + piece / 2 { rest } else { piece };
                 (length, Some(self.window.send_stripe(now, length)))
             } else {
@@ -377,16 +367,16 @@ impl Sending {
         None
     }
 
-    /// Returns how long the bytes were queued, if that exceeds the aim.
     pub(super) fn acknowledge(
         &mut self,
         now: Time,
         mark: u64,
         unwanted: Option<Name>,
-    ) -> Option<Duration> {
+        queue: &mut QueueDelay,
+    ) {
         self.moved = Some(now);
         unwanted.into_iter().for_each(|name| self.queue.remove_part(name));
-        self.window.acknowledge(now, self.round_trip(), mark)
+        self.window.acknowledge(now, mark, &self.estimate, queue);
     }
 
     /// Closes an offer. Returns its shard if that waits for the receipt.

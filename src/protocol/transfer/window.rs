@@ -6,6 +6,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use crate::protocol::model::estimate::Estimate;
 use crate::protocol::model::time::Time;
 
 /// The queue to aim for. It must outlast a busy receiver's pauses, or the link would idle.
@@ -28,6 +29,9 @@ const PIECE_TIME: Duration = Duration::from_millis(6);
 /// The seconds per byte that a new link is taken to need: a tenth of a port of 20 Mbit/s.
 const PACE_FIRST: f32 = 4e-6;
 
+/// The bytes per second with which a link's first stripes cover its round trip.
+const RATE_FIRST: f32 = 1e6;
+
 /// The longest queue that timers allow for. A longer delay is more likely a peer that was suspended.
 const DELAY_MAX: Duration = Duration::from_secs(1);
 
@@ -38,6 +42,9 @@ pub(super) struct QueueDelay {
     delay: Duration,
     until: Time,
     last_piece: Option<Time>,
+    /// The quickest acknowledgement on any link since the node was idle. The first met no queue, so a long time shows a
+    /// rise of the round trips before the estimates do.
+    quickest: Option<Duration>,
 }
 
 impl QueueDelay {
@@ -50,7 +57,9 @@ impl QueueDelay {
 
     pub(super) fn note_piece(&mut self, now: Time) {
         self.observe(now, QUEUE_TIME);
-        self.last_piece = Some(now);
+        if self.last_piece.replace(now).is_none_or(|it| now.since(it) > 5 * QUEUE_TIME) {
+            self.quickest = None;
+        }
     }
 
     /// Whether a transfer had just ended at this time, and left the queues.
@@ -81,6 +90,9 @@ pub(super) struct Window {
     last_mark: u64,
     /// The smoothed seconds per byte, beside whatever else this node sends.
     pace: f32,
+    /// The bytes of stripes in flight that only cover the distance. All links queue the same amount beyond it, so near
+    /// and far ones get equal shares of a port.
+    travelling: Option<usize>,
 }
 
 #[derive(Debug)]
@@ -104,6 +116,7 @@ impl Default for Window {
             unmarked: (0, Time::START),
             last_mark: 0,
             pace: PACE_FIRST,
+            travelling: None,
         }
     }
 }
@@ -122,20 +135,15 @@ impl Window {
         (time.as_secs_f32() / self.pace) as usize
     }
 
-    /// The size of the next piece of a stripe, up to `bytes_max`. `None` while two are in flight, besides the share
-    /// of the window that only covers the distance.
-    pub(super) fn stripe_piece(&self, round_trip: Duration, bytes_max: usize) -> Option<usize> {
-        // The window's floor would fill the queues if many near links each had a linear share of it.
-        let share = round_trip.div_duration_f32(QUEUE_TIME).min(1.0);
+    /// The size of the next piece of a stripe, up to `bytes_max`. `None` while two are in flight, besides `travelling`.
+    pub(super) fn stripe_piece(&mut self, round_trip: Duration, bytes_max: usize) -> Option<usize> {
         let travelling =
-            ((self.bytes as f32 * share * share) as usize).max(self.bytes_in(round_trip));
-        let piece = self
-            .bytes_in(PIECE_TIME)
-            .saturating_add(PIECE_SHARE_BYTES)
-            .max(travelling / 4)
-            .min(bytes_max);
+            *self.travelling.get_or_insert((RATE_FIRST * round_trip.as_secs_f32()) as usize);
+        // Pieces grow before their number does, since a third piece would give a link half as much again as the others.
+        let short = self.bytes_in(PIECE_TIME).saturating_add(PIECE_SHARE_BYTES).min(bytes_max);
+        let piece = (short + travelling / 2).min(bytes_max);
         let in_flight: usize = self.marks.iter().filter(|it| it.is_stripe).map(|it| it.bytes).sum();
-        (in_flight < travelling.saturating_add(piece + piece / 2)).then_some(piece)
+        (in_flight + piece / 2 < 2 * short + travelling).then_some(piece)
     }
 
     /// Counts a piece of a stripe, and returns its mark.
@@ -170,26 +178,40 @@ impl Window {
         self.last_mark
     }
 
-    /// Returns how long the bytes were queued, if that exceeds the aim.
     pub(super) fn acknowledge(
         &mut self,
         now: Time,
-        round_trip: Duration,
         id: u64,
-    ) -> Option<Duration> {
-        let at = self.marks.iter().position(|mark| mark.id == id)?;
-        let mark = self.marks.remove(at)?;
+        estimate: &Estimate,
+        queue: &mut QueueDelay,
+    ) {
+        let at = self.marks.iter().position(|mark| mark.id == id);
+        let Some(mark) = at.and_then(|at| self.marks.remove(at)) else { return };
         self.marked_bytes -= mark.bytes;
+        let round_trip = estimate.round_trip().unwrap_or_default();
         let (took, goal) = (now.since(mark.sent), round_trip * 3 / 2 + QUEUE_TIME);
         let fitting =
             (mark.behind as f32 * goal.div_duration_f32(took).min(2.0)) as usize + SHARE_BYTES;
         let bytes =
             if took <= goal { self.bytes.max(fitting) } else { (3 * self.bytes + fitting) / 4 };
         self.bytes = bytes.clamp(BYTES_MIN, BYTES_MAX);
+        let quickest = *queue.quickest.insert(queue.quickest.map_or(took, |it| it.min(took)));
+        if let Some(travelling) = self.travelling.as_mut().filter(|_| mark.is_stripe) {
+            let distance = estimate.latest_round_trip().max(quickest.saturating_sub(PIECE_TIME));
+            let needed = (mark.behind as f32 * distance.div_duration_f32(took).min(1.0)) as usize;
+            let was_queued = took > distance * 5 / 4 + PIECE_TIME.min(distance / 2);
+            *travelling = if was_queued {
+                (3 * *travelling + needed) / 4
+            } else {
+                (2 * needed).max(*travelling)
+            };
+        }
         if mark.is_sample {
             self.pace = (3.0 * self.pace + took.as_secs_f32() / mark.behind as f32) / 4.0;
         }
-        (took > goal).then(|| took - round_trip)
+        if took > goal {
+            queue.observe(now, took - round_trip);
+        }
     }
 
     /// Gives up the acknowledgements that are older than `age`.
