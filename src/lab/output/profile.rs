@@ -52,7 +52,7 @@ impl Network {
                 Vec::from_iter(wireless.map(group)).join(", ")
             ));
         }
-        lines.push("\n[groups]".to_owned());
+        lines.push("\n[groups] # node 0 is the first primary".to_owned());
         lines.extend(
             self.members
                 .iter()

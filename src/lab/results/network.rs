@@ -13,7 +13,7 @@ pub(in crate::lab) const LOSS_DIFFERENCE: f64 = 3.0;
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Network {
-    /// The nearest first.
+    /// The primary first, as in a profile, and then the nearest.
     pub(crate) members: Vec<Member>,
     pub(in crate::lab) pairs: Vec<Pair>,
     /// What the wireless members share, if there are any. Inferred.

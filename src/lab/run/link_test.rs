@@ -13,6 +13,8 @@ use crate::lab::results::result::rounded;
 use crate::lab::results::statistics::milliseconds;
 use crate::protocol::id::NodeId;
 use crate::protocol::model::level::LEVEL_0_9;
+use crate::protocol::operation::Mode;
+use crate::server::rpc::member::{self, Done};
 use crate::server::rpc::probe::{Command, Echoes, Outcome};
 use crate::server::rpc::{Request, Response};
 use crate::text::{distinguish, printable};
@@ -70,6 +72,8 @@ pub(crate) async fn measure(
     {
         test.network.unmeasured.push(format!("A transfer with {} failed.", member.name));
     }
+    let primary = test.primary(coordinator).await?;
+    members.sort_by_key(|it| Some(it.0) != primary);
     Ok(Network {
         members: members.into_iter().map(|it| it.1).collect(),
         medium_mbit,
@@ -114,6 +118,18 @@ impl<R: Relay> Test<'_, R> {
         self.names.entry(coordinator).or_insert_with(|| coordinator.to_string());
         able.sort_by_key(|it| &self.names[it]);
         Ok(able)
+    }
+
+    /// The primary of a cluster in strong mode without shards.
+    async fn primary(&self, node: NodeId) -> Result<Option<NodeId>, AttachError> {
+        let request = (node, Request::Cluster(member::Command::Snapshot));
+        Ok(match self.relay.call_all(vec![request]).await?.each.pop().flatten() {
+            Some((
+                Response::Cluster(Ok(Done::Snapshot(it) | Done::MeasuredSnapshot(it, _))),
+                _,
+            )) => it.primary.filter(|_| it.mode == Mode::Strong && it.replicas.is_empty()),
+            _ => None,
+        })
     }
 
     async fn ping(&mut self, nodes: &[NodeId]) -> Result<(), AttachError> {

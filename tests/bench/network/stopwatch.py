@@ -69,14 +69,14 @@ def main() -> None:
     for network, milliseconds in map(NETWORKS.get, options.networks):
         with running(store := build_of(options.program)("eventual", 5), network, delays) as folder:
             delays.set(dict(zip(HOSTS, milliseconds, strict=True)))
-            time.sleep(3)
-            profile, began = folder / "ours.toml", time.monotonic()
-            ask(store, f"link test --json --save {profile}")
-            name = f"{network.name} (link test: {time.monotonic() - began:.0f} s)"
+            profile = folder / "ours.toml"
             for mode in ("eventual", "strong"):
                 ask(store, f"mode {mode} --json")
                 # The primary may have to move.
-                time.sleep(8 if mode == "strong" else 0)
+                time.sleep(8 if mode == "strong" else 3)
+                began = time.monotonic()
+                ask(store, f"link test --json --save {profile}")
+                name = f"{network.name} (link test: {time.monotonic() - began:.0f} s)"
                 for label, (size, writes, rate) in LOADS.items():
                     # Each writer measures its links with its first large value.
                     stopwatch(store, size, len(HOSTS), 100)

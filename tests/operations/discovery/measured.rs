@@ -120,6 +120,21 @@ fn a_link_test_finds_the_slow_member_and_its_profile_replays_it() {
 }
 
 #[test]
+fn a_link_test_in_strong_mode_puts_the_primary_first() {
+    let world = cluster(3, plain);
+    NAMES[..3].iter().for_each(|it| limit(&world, it, 20));
+    let run = |line: &str| succeed(world.quorumor("bob").args(line.split(' ')));
+    run("mode strong");
+    let primary = || {
+        let mut states = NAMES[..3].iter().map(|name| (*name, world.status(name)));
+        states.find(|(_, it)| it["strong"]["primary"] == it["node"]).map(|it| it.0)
+    };
+    let before = primary();
+    let network: Value = serde_json::from_str(&run("link test --json")).unwrap();
+    assert!([before, primary()].contains(&network["members"][0]["name"].as_str()), "{network}");
+}
+
+#[test]
 fn a_link_test_names_what_it_cannot_measure_and_fails() {
     let mut world = cluster(5, |world, name| {
         if name == "cyd" {
