@@ -6,7 +6,7 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 
-use crate::common::{NodeProcess, eventually, finish, free_port, quorumor, succeed};
+use crate::common::{NodeProcess, await_output, eventually, finish, free_port, quorumor, succeed};
 use tempfile::{NamedTempFile, TempDir};
 
 /// An account's home directory.
@@ -56,6 +56,7 @@ impl Home {
 
 impl Running {
     fn said(&self) -> String {
+        await_output(self.0.id());
         fs::read_to_string(self.1.path()).unwrap()
     }
 

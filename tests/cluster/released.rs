@@ -62,6 +62,8 @@ fn settings_are_taken(fixture: &str) {
     let rule = second.ask(&["CONFIG", "GET", "conditional-writes"]).text();
     assert_eq!(rule, "conditional-writes local");
     drop(second);
+    // With one replica, it may have formed a cluster of its own by now.
+    fs::remove_dir_all(folder.path().join("data-2")).unwrap();
 
     let flags = [&data, "--cluster=class", "--clock=hybrid", "--shards=2", "--replicas=1"];
     let first = NodeProcess::start_with("instance", &[], &flags);

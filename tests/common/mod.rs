@@ -64,6 +64,16 @@ pub(crate) fn eventually<T>(what: &str, mut ask: impl FnMut() -> Option<T>) -> T
     }
 }
 
+/// Waits until a process has written the lines that it has queued: its output threads then sleep. Needs Linux's `/proc`.
+pub(crate) fn await_output(process: u32) {
+    let is_writing = |thread: fs::DirEntry| {
+        let state = fs::read_to_string(thread.path().join("stat")).unwrap_or_default();
+        state.contains("(output) R") || state.contains("(output) D")
+    };
+    let threads = || fs::read_dir(format!("/proc/{process}/task")).into_iter().flatten().flatten();
+    eventually("the queued output", || (!threads().any(is_writing)).then_some(()));
+}
+
 /// A free port for a program that cannot choose one. It is below those that systems give to whoever connects, one of
 /// which could be taken before the program comes to listen.
 pub(crate) fn free_port() -> u16 {
@@ -362,6 +372,7 @@ impl NodeProcess {
 
     /// What the node has printed so far.
     pub(crate) fn output(&self) -> String {
+        await_output(self.id());
         fs::read_to_string(self.folder.path().join("output")).unwrap_or_default()
     }
 

@@ -215,12 +215,7 @@ fn is_true(sentence: &str, first: &str, rows: &[Row]) -> bool {
                 [&run["voters_wanted"], &run["down"]].map(ToString::to_string) == [voters, down]
                     && run["faults"].is_null()
             };
-            let serves = |row: &Row| {
-                let goes_on =
-                    row.runs.iter().all(|it| it.0["acked"] != 0 && it.0["layout"].is_null());
-                row.is_complete() || goes_on && row.counts()[1] == 0
-            };
-            let found = Vec::from_iter(rows.iter().filter(is_it).map(serves));
+            let found = Vec::from_iter(rows.iter().filter(is_it).map(Row::is_complete));
             !found.is_empty() && found.contains(&false) == rest.contains("stopped")
         })
     } else if sentence.contains("nothing is ranked") {

@@ -161,6 +161,10 @@ impl World {
 
     /// What the process of that name has printed.
     fn said(&self, name: &str) -> String {
+        self.nodes
+            .iter()
+            .filter(|it| it.0 == name)
+            .for_each(|it| crate::common::await_output(it.1.id()));
         fs::read_to_string(self.output(name)).expect("a file of ours")
     }
 
