@@ -65,15 +65,7 @@ fn on_wifi_no_write_waits_over_600_ms_and_speed_is_normal_after_500() -> Result<
 
 #[test]
 fn on_a_wan_speed_is_normal_after_3_s() -> Result<(), Broken> {
-    let felt = [fail_over(Setup::STRONG, 3, "wan")?, fail_over(Setup::STRONG, 5, "wan")?];
+    let felt = fail_over_everywhere("wan")?;
     assert!(felt.iter().all(|it| it.normal_after <= 3 * SECOND), "{felt:.2?}");
-    Ok(())
-}
-
-#[test]
-#[ignore = "known to fail: a few failovers on a WAN take over 3 s, and this one takes 4.25"]
-fn known_fault_on_a_wan_a_shard_is_normal_after_3_s() -> Result<(), Broken> {
-    let felt = fail_over(Setup::SHARDS, 3, "wan")?;
-    assert!(felt.normal_after <= 3 * SECOND, "{felt:.2?}");
     Ok(())
 }

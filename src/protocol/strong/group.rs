@@ -437,20 +437,22 @@ impl Group {
         if count == 0 || count < window / 2 && Some(end) != change {
             return false;
         }
-        let mut hedged = self.replica.metrics().hedged;
+        let mut missing = 0;
         for _ in 0..count {
             self.lead += Duration::from_nanos(1);
-            hedged += u64::from(self.propose(now, entry.clone()).is_ok());
+            missing += u64::from(self.propose(now, entry.clone()).is_ok());
         }
         let last = self.at(now).0 + timing::HEDGE_MAX.as_nanos() as u64;
         for _ in 0..count + 2 * EARLY_MAX as u64 {
-            let is_needed = self.replica.metrics().hedged < hedged;
-            let Some(due) = self.replica.next_deadline().filter(|due| is_needed && due.0 <= last)
+            let Some(due) = self.replica.next_deadline().filter(|due| missing > 0 && due.0 <= last)
             else {
                 break;
             };
             self.lead = self.lead.max(Time::from_nanos(due.0).since(self.now));
+            let hedged = self.replica.metrics().hedged;
             self.wake(now);
+            // Entries whose timers fire together share one slot, as older ones do that are overdue.
+            missing -= u64::from(self.replica.metrics().hedged > hedged);
         }
         true
     }
