@@ -199,8 +199,9 @@ impl<R: Relay> Test<'_, R> {
         let mut commands = Vec::new();
         for flow @ (from, to) in flows {
             let Some(path) = self.paths.get(flow) else { return Ok(None) };
-            // A window needs some round trips to grow.
-            let time = time.max(Duration::from_secs_f64(20.0 * path.round_trip_ms / 1e3));
+            // A window needs some round trips to grow, but the whole test has its time.
+            let growing = Duration::from_secs_f64(20.0 * path.round_trip_ms / 1e3);
+            let time = time.max(growing.min(TRANSFERS_TIME / self.names.len() as u32));
             commands.push((*to, Command::Fetch(*from, time)));
         }
         Ok(Option::from_iter(self.ask(commands).await?.into_iter().map(|outcome| match outcome {
