@@ -4,6 +4,7 @@ use std::fmt::Display;
 use std::time::Duration;
 
 use hyper::Method;
+use serde_json::Value;
 
 use super::plan::Plan;
 use super::runs_bar;
@@ -71,12 +72,8 @@ pub(super) fn check(options: &super::Options) -> Result<(), String> {
             "loss" | "down" | "missed" => "that would harm the cluster's clients",
             "peak" => "full load would harm the cluster's clients",
             "workload" => "running nodes issue only plain writes and the reads that follow them",
-            "consistency"
-                if options.more.question.as_deref() == Some("failover")
-                    && options.lists.axes.levels.len() > 1 =>
-            {
-                "one failure shows one mode, so it takes a single value"
-            }
+            "against" => "that measures other servers from outside",
+            "challenge" => "that starts nodes of your own program",
             _ => continue,
         };
         return Err(format!("--{flag} cannot be used with --attach, because {why}"));
@@ -97,16 +94,18 @@ pub(in crate::cli) fn failure(endpoint: &Endpoint, error: &AttachError) -> (Exit
     (exit, format!("{endpoint}: {error}"))
 }
 
+pub(super) async fn status(endpoint: &Endpoint, flag: &str) -> Result<Value, (Exit, String)> {
+    let status = client::fetch(endpoint, Method::GET, "/status", Duration::ZERO).await;
+    status
+        .map_err(|error| (error.exit(), format!("{endpoint}: {}", explain(endpoint, flag, error))))
+}
+
 /// The id of the node at `endpoint`.
 pub(in crate::cli) async fn coordinator(
     endpoint: &Endpoint,
     flag: &str,
 ) -> Result<NodeId, (Exit, String)> {
-    let status = client::fetch(endpoint, Method::GET, "/status", Duration::ZERO).await;
-    let status = status.map_err(|error| {
-        (error.exit(), format!("{endpoint}: {}", explain(endpoint, flag, error)))
-    })?;
-    status["node"]
+    status(endpoint, flag).await?["node"]
         .as_str()
         .and_then(|id| id.parse().ok())
         .ok_or_else(|| failure(endpoint, &other_version()))

@@ -1,16 +1,18 @@
 //! `compare lecture`: asks every question in turn, and writes one page.
 
+use std::ffi::OsStr;
 use std::io;
 
 use futures_lite::{StreamExt, future};
 
-use super::{COLUMNS_USUAL, Options, check_outputs, load, named, peak, write_outputs};
+use super::{COLUMNS_USUAL, Options, attach, check_outputs, load, named, peak, write_outputs};
 use crate::cli::exit::json_text;
 use crate::cli::{Exit, link_test};
 use crate::lab::output::brief;
 use crate::lab::output::html::handout;
 use crate::lab::output::report::Outcome;
 use crate::lab::questions::{Attach, LECTURE, Question};
+use crate::lab::run::attached::AttachError;
 use crate::lab::summary::lecture::Lecture;
 use crate::system::{Signal, Signals};
 
@@ -22,16 +24,17 @@ pub(super) async fn run(options: &Options) -> Exit {
     if let Err(error) = check(options) {
         return Exit::Usage.because(error);
     }
-    let mut signals = match Signals::new([Signal::Int, Signal::Term]) {
+    let mut signals = match Signals::new([Signal::Int, Signal::Term, Signal::Hup]) {
         Ok(signals) => signals,
         Err(error) => return Exit::Failed.because(error),
     };
     let (mut lecture, mut errors, mut has_converged) = (Lecture::new(), Vec::new(), true);
     let endpoint = options.endpoint();
-    let (asked, left_out): (Vec<_>, Vec<_>) = LECTURE.into_iter().partition(|it| match endpoint {
-        Some(_) => matches!(it.attach, Attach::With { is_unattended: true, .. }),
-        None => !(it.is_peak() && options.args.simulate),
-    });
+    let (mut asked, mut left_out): (Vec<_>, Vec<_>) =
+        LECTURE.into_iter().partition(|it| match endpoint {
+            Some(_) => matches!(it.attach, Attach::With { is_unattended: true, .. }),
+            None => !(it.is_peak() && options.args.simulate),
+        });
     if let Some(endpoint) = &endpoint {
         eprintln!(
             "This takes a few minutes. Ctrl-C restores the cluster, and keeps the finished questions."
@@ -43,6 +46,13 @@ pub(super) async fn run(options: &Options) -> Exit {
         match future::or(interrupted, link_test::measure(endpoint, "--attach")).await {
             Ok(network) => lecture.network = Some(network),
             Err((exit, error)) => return exit.because(error),
+        }
+        let is_strong = attach::status(endpoint, "--attach")
+            .await
+            .is_ok_and(|it| it["consistency"] == "strong");
+        if is_strong && !options.lists.words.iter().any(|it| is_eventual(&it.1)) {
+            left_out.extend(asked.extract_if(.., |it| it.name == "gossip"));
+            lecture.notes.push(format!("Left out: gossip, as {}.", AttachError::NoGossip));
         }
         lecture.replays = left_out.iter().map(|it| (it.title().to_owned(), it.replay())).collect();
     } else {
@@ -91,9 +101,7 @@ fn check(options: &Options) -> Result<(), String> {
 async fn ask(question: &Question, typed: &Options) -> Result<(String, bool), String> {
     let mut typed = typed.clone();
     if question.name == "gossip" {
-        typed.lists.words.retain(|(flag, word)| {
-            flag != "consistency" || word.eq_ignore_ascii_case("--consistency=eventual")
-        });
+        typed.lists.words.retain(|(flag, word)| flag != "consistency" || is_eventual(word));
     }
     let options = named::with_defaults(question, &typed)?;
     if question.is_peak() {
@@ -104,6 +112,10 @@ async fn ask(question: &Question, typed: &Options) -> Result<(String, bool), Str
         Ok((report, None)) => Ok((report.json(), report.outcome() == Outcome::Ok)),
         Ok((_, Some((_, error)))) | Err((_, error)) => Err(error),
     }
+}
+
+fn is_eventual(word: &OsStr) -> bool {
+    word.eq_ignore_ascii_case("--consistency=eventual")
 }
 
 /// Without any answer, earlier files stay as they are.

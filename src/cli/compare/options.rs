@@ -210,7 +210,7 @@ pub(super) struct More {
     #[arg(conflicts_with_all = [
         "quick", "strategies", "profiles", "nodes", "consistency", "writes", "rate", "even", "keys", "values",
         "interval", "fanout", "runs", "deadline", "simulate", "fail_if", "baseline", "html", "export", "clock", "loss",
-        "down", "voters", "missed", "shards", "replicas", "attach", "against",
+        "down", "voters", "missed", "shards", "replicas", "against",
     ])]
     pub(super) challenge: Option<Challenge>,
 
@@ -243,7 +243,7 @@ pub(super) struct More {
     /// to compare stores.
     #[arg(long, value_name = "NAME=URL,URL,…")]
     #[arg(conflicts_with_all = [
-        "attach", "simulate", "profiles", "nodes", "clock", "loss", "down", "missed", "topology", "shards",
+        "simulate", "profiles", "nodes", "clock", "loss", "down", "missed", "topology", "shards",
         "replicas", "consistency", "strategies", "interval", "fanout", "keys",
     ])]
     pub(super) against: Vec<String>,

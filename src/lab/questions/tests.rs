@@ -453,3 +453,56 @@ fn a_peak_warns_of_a_busy_machine_and_ranks_nothing_that_diverged() {
     let none = "None, because the replicas did not converge in time after ycsb-a on 1 node (eventual, replicated, 1 thread).";
     assert!(check_peak(&rows, none).contains("FAILED"));
 }
+
+#[test]
+fn partition() {
+    for (lost, fate) in [(0, "lost none"), (1, "discarded 3")] {
+        let rows = [strong(json!({"cut_writers": [2, 3], "lost": lost}))];
+        let runs = runs(0, &merged(&[&json!(sample_run(0, 1)), &json!({"conflicts": 0})]), &rows);
+        let runs: Vec<Run> = serde_json::from_value(runs.into()).unwrap();
+        let text = Findings::of(&Row::group(&runs), Some("partition")).text;
+        assert!(
+            text.contains("2 of 3 nodes") && text.contains(&format!("strong mode had {fate}")),
+            "{text}"
+        );
+    }
+}
+
+#[test]
+fn an_attached_answer_names_pauses_dropouts_and_what_became_of_them() {
+    let answer = |name, row: Value| {
+        let base = json!({"clock_error_ms": 0.1, "ms": 10, "ack_ms": {"max": 7}});
+        let mut runs = runs(0, &merged(&[&json!(sample_run(0, 1)), &base]), &[row]);
+        runs.truncate(1);
+        runs[0]["converge_from_issue_ms"]["max"] =
+            runs[0]["longest_ms"].as_f64().unwrap_or(20.0).into();
+        let runs: Vec<Run> = serde_json::from_value(runs.into()).unwrap();
+        Findings::of(&Row::group(&runs), name).text
+    };
+    let dropout = |returned, catch_up_ms: Option<u32>| json!([{"name": "cyd", "was_primary": false, "returned": returned, "unlinked_ms": 4_200, "catch_up_ms": catch_up_ms}]);
+    let (calm, failover) = (answer(None, json!({})), Some("failover"));
+    assert!(!calm.contains("pause") && !calm.contains("dropped"), "{calm}");
+    for (name, row, words) in [
+        (
+            None,
+            json!({"longest_ms": 1_200}),
+            "There was a pause: writers waited up to 7.00 ms, and reaching all measured peers took up to 1200 ms.",
+        ),
+        (None, json!({"dropouts": dropout(true, Some(9))}), "cyd dropped out for over 4 s"),
+        (
+            failover,
+            json!({"dropouts": dropout(true, Some(9))}),
+            "wait 7.00 ms at most. Then cyd caught up within 9.00 ms",
+        ),
+        (failover, json!({"dropouts": dropout(true, None)}), "cyd returned, but did not catch up"),
+        (failover, json!({"dropouts": dropout(false, None)}), "cyd did not return"),
+        (
+            failover,
+            json!({"dropouts": dropout(false, None), "acked": 190}),
+            "left 10 writes unacknowledged",
+        ),
+    ] {
+        let text = answer(name, row);
+        assert!(text.contains(words), "{words}: {text}");
+    }
+}

@@ -24,10 +24,11 @@ use crate::protocol::model::level::LEVEL_0_9;
 use crate::protocol::operation::Mode;
 use crate::protocol::profile::Profile;
 use crate::protocol::transfer::VALUE_BYTES_MIN;
+use crate::server::rpc::member::{self, Done, Snapshot};
 use crate::server::rpc::probe::{
     Command, Description, LEASE, OPERATIONS_MAX, Structure, Terms, VALUES_BYTES_MAX, Variation,
 };
-use crate::server::rpc::{Request, Responses};
+use crate::server::rpc::{Request, Response, Responses};
 use disks::Disks;
 use run::{READ_KEYS, Runner};
 use session::Session;
@@ -46,6 +47,16 @@ const EQUAL_VALUES: &str = "The cluster is below wire level 28. Nodes before 0.9
 /// Reaches `Node::call_all` of the coordinator.
 pub(crate) trait Relay {
     async fn call_all(&self, requests: Vec<(NodeId, Request)>) -> Result<Responses, AttachError>;
+
+    /// The state of each of these members that answers.
+    async fn snapshots(&self, nodes: &[NodeId]) -> Result<Vec<Option<Snapshot>>, AttachError> {
+        let requests = nodes.iter().map(|it| (*it, Request::Cluster(member::Command::Snapshot)));
+        let responses = self.call_all(requests.collect()).await?.each.into_iter();
+        Ok(Vec::from_iter(responses.map(|response| match response?.0 {
+            Response::Cluster(Ok(Done::Snapshot(it) | Done::MeasuredSnapshot(it, _))) => Some(*it),
+            _ => None,
+        })))
+    }
 }
 
 /// Why an attached comparison is incomplete.
@@ -171,7 +182,11 @@ impl Attached<'_> {
         }
         if into.question.as_deref() == Some("failover") {
             let refuse = |why: &str| Err(AttachError::Refused(why.to_owned()));
-            if layout.and(fewest_replicas) == Some(1) {
+            if self.points(&cluster, session.names().len()).len() * self.config.runs > 1 {
+                return refuse(
+                    "one failure shows one run: give each flag a single value, and leave out --runs",
+                );
+            } else if layout.and(fewest_replicas) == Some(1) {
                 return refuse(
                     "a shard has only one replica up, so no other could take over: see `quorumor shards`",
                 );

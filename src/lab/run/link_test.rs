@@ -4,8 +4,14 @@
 //! 2. The nearest members find the fastest among them, the *hub*. Each member's rate is measured against it, both ways.
 //! 3. Two transfers that have no port in common run at once. If they slow each other, their members share a medium.
 
+#[cfg(test)]
+mod tests;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
+
+use async_io::Timer;
+use futures_lite::future;
 
 use super::attached::{AttachError, Relay};
 use crate::lab::results::network::{Member, Network, Pair, Path, median};
@@ -14,7 +20,6 @@ use crate::lab::results::statistics::milliseconds;
 use crate::protocol::id::NodeId;
 use crate::protocol::model::level::LEVEL_0_9;
 use crate::protocol::operation::Mode;
-use crate::server::rpc::member::{self, Done};
 use crate::server::rpc::probe::{Command, Echoes, Outcome};
 use crate::server::rpc::{Request, Response};
 use crate::text::{distinguish, printable};
@@ -39,8 +44,18 @@ const SHARED_BELOW: f64 = 1.4;
 /// Faster transfers may slow each other in the hub's processor.
 const MEDIUM_MBIT_MAX: f64 = 300.0;
 
-struct Test<'a, R> {
+/// How long the members refuse other measurements after a renewal, and the time between two.
+const RESERVATION: Duration = Duration::from_secs(3);
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Sends the commands of one test.
+struct Caller<'a, R> {
     relay: &'a R,
+    id: u64,
+}
+
+struct Test<'a, R> {
+    caller: &'a Caller<'a, R>,
     progress: &'a (dyn Fn(&str) + Sync),
     names: BTreeMap<NodeId, String>,
     /// Both ways.
@@ -53,40 +68,26 @@ pub(crate) async fn measure(
     coordinator: NodeId,
     progress: &(dyn Fn(&str) + Sync),
 ) -> Result<Network, AttachError> {
-    let (names, paths, network) = Default::default();
-    let mut test = Test { relay, progress, names, paths, network };
+    let (caller, (names, paths, network)) =
+        (&Caller { relay, id: fastrand::u64(..) }, Default::default());
+    let mut test = Test { caller, progress, names, paths, network };
     let able = test.find_members(coordinator).await?;
-    test.ping(&able).await?;
-    let mut members = Vec::from_iter(able.iter().filter_map(|it| Some((*it, test.member(*it)?))));
-    members.sort_by(|one, other| one.1.round_trip_ms.total_cmp(&other.1.round_trip_ms));
-    if members.is_empty() {
-        let why = test.network.unmeasured.join(" ");
-        return Err(AttachError::Refused(format!("there is no link to measure: start another peer, and check `quorumor members`. {why}").trim_end().to_owned()));
-    }
-    let hub =
-        test.find_hub(&Vec::from_iter(members.iter().map(|it| it.0).take(HUB_CANDIDATES))).await?;
-    test.measure_rates(hub, &mut members).await?;
-    let medium_mbit = test.find_medium(hub, &mut members).await?;
-    for (_, member) in
-        members.iter().filter(|(_, it)| it.sends_mbit.and(it.receives_mbit).is_none())
-    {
-        test.network.unmeasured.push(format!("A transfer with {} failed.", member.name));
-    }
-    let primary = test.primary(coordinator).await?;
-    members.sort_by_key(|it| Some(it.0) != primary);
-    Ok(Network {
-        members: members.into_iter().map(|it| it.1).collect(),
-        medium_mbit,
-        ..test.network
-    })
+    let result = async {
+        caller.reserve(&able, RESERVATION).await?;
+        future::or(Box::pin(test.run(coordinator, &able)), caller.keep_reserved(&able)).await
+    };
+    let result = result.await;
+    // A reservation that is not released expires.
+    drop(caller.reserve(&able, Duration::ZERO).await);
+    result
 }
 
-impl<R: Relay> Test<'_, R> {
+impl<R: Relay> Caller<'_, R> {
     async fn ask(
         &self,
         commands: Vec<(NodeId, Command)>,
     ) -> Result<Vec<Option<Outcome>>, AttachError> {
-        let requests = commands.into_iter().map(|(node, it)| (node, Request::Probe(0, it)));
+        let requests = commands.into_iter().map(|(node, it)| (node, Request::Probe(self.id, it)));
         let responses = self.relay.call_all(requests.collect()).await?.each.into_iter();
         Result::from_iter(responses.map(|response| match response {
             Some((Response::Probe(result), _)) => {
@@ -96,9 +97,64 @@ impl<R: Relay> Test<'_, R> {
         }))
     }
 
+    async fn reserve(&self, nodes: &[NodeId], time: Duration) -> Result<(), AttachError> {
+        self.ask(nodes.iter().map(|it| (*it, Command::Reserve(time))).collect()).await.map(drop)
+    }
+
+    /// Returns only an error. A silent member does not delay the next renewal.
+    async fn keep_reserved<T>(&self, nodes: &[NodeId]) -> Result<T, AttachError> {
+        Timer::after(RENEWAL_INTERVAL).await;
+        loop {
+            let renewal = async {
+                self.reserve(nodes, RESERVATION).await?;
+                future::pending().await
+            };
+            let pause = async {
+                Timer::after(RENEWAL_INTERVAL).await;
+                Ok::<_, AttachError>(())
+            };
+            future::or(renewal, pause).await?;
+        }
+    }
+}
+
+impl<R: Relay> Test<'_, R> {
+    async fn run(mut self, coordinator: NodeId, able: &[NodeId]) -> Result<Network, AttachError> {
+        self.ping(able).await?;
+        let mut members =
+            Vec::from_iter(able.iter().filter_map(|it| Some((*it, self.member(*it)?))));
+        members.sort_by(|one, other| one.1.round_trip_ms.total_cmp(&other.1.round_trip_ms));
+        if members.is_empty() {
+            let why = self.network.unmeasured.join(" ");
+            let advice =
+                "there is no link to measure: start another peer, and check `quorumor members`.";
+            return Err(AttachError::Refused(format!("{advice} {why}").trim_end().to_owned()));
+        }
+        let hub = self
+            .find_hub(&Vec::from_iter(members.iter().map(|it| it.0).take(HUB_CANDIDATES)))
+            .await?;
+        self.measure_rates(hub, &mut members).await?;
+        let medium_mbit = self.find_medium(hub, &mut members).await?;
+        let answers =
+            self.caller.ask(members.iter().map(|it| (it.0, Command::Levels)).collect()).await?;
+        for ((_, member), answer) in members.iter().zip(answers) {
+            if answer.is_none() {
+                self.network.unmeasured.push(format!("{} dropped out.", member.name));
+            } else if member.sends_mbit.and(member.receives_mbit).is_none() {
+                self.network.unmeasured.push(format!("A transfer with {} failed.", member.name));
+            }
+        }
+        let state = self.caller.relay.snapshots(&[coordinator]).await?.pop().flatten();
+        let primary = state.filter(|it| it.mode == Mode::Strong).and_then(|it| it.primary);
+        members.sort_by_key(|it| Some(it.0) != primary);
+        let members = members.into_iter().map(|it| it.1).collect();
+        Ok(Network { members, medium_mbit, ..self.network })
+    }
+
     /// The members that can take part, by name.
     async fn find_members(&mut self, coordinator: NodeId) -> Result<Vec<NodeId>, AttachError> {
         let answers = self
+            .caller
             .ask(vec![(coordinator, Command::Describe), (coordinator, Command::Levels)])
             .await?;
         let [Some(Outcome::Described(cluster)), Some(Outcome::Levels(levels))] = &answers[..]
@@ -107,29 +163,22 @@ impl<R: Relay> Test<'_, R> {
         };
         self.names = cluster.members.iter().map(|(id, name)| (*id, printable(name))).collect();
         distinguish(self.names.iter_mut().map(|(id, name)| (*id, name)));
-        let mut able = vec![coordinator];
-        for (id, name) in self.names.iter().filter(|it| *it.0 != coordinator) {
+        self.names.entry(coordinator).or_insert_with(|| coordinator.to_string());
+        let mut able = Vec::new();
+        for (id, name) in &self.names {
             match levels.iter().find(|it| it.0 == *id) {
                 Some((_, LEVEL_0_9..)) => able.push(*id),
+                Some(_) if *id == coordinator => {
+                    return Err(AttachError::Refused(format!(
+                        "{name} runs at an older wire level: restart it without --wire-level, or ask another member"
+                    )));
+                }
                 Some(_) => self.network.unmeasured.push(format!("{name} is linked at an older wire level: run 0.9.0 or later, without --wire-level.")),
                 None => self.network.unmeasured.push(format!("{name} is unreachable.")),
             }
         }
-        self.names.entry(coordinator).or_insert_with(|| coordinator.to_string());
         able.sort_by_key(|it| &self.names[it]);
         Ok(able)
-    }
-
-    /// The primary of a cluster in strong mode without shards.
-    async fn primary(&self, node: NodeId) -> Result<Option<NodeId>, AttachError> {
-        let request = (node, Request::Cluster(member::Command::Snapshot));
-        Ok(match self.relay.call_all(vec![request]).await?.each.pop().flatten() {
-            Some((
-                Response::Cluster(Ok(Done::Snapshot(it) | Done::MeasuredSnapshot(it, _))),
-                _,
-            )) => it.primary.filter(|_| it.mode == Mode::Strong && it.replicas.is_empty()),
-            _ => None,
-        })
     }
 
     async fn ping(&mut self, nodes: &[NodeId]) -> Result<(), AttachError> {
@@ -147,7 +196,7 @@ impl<R: Relay> Test<'_, R> {
         let commands = (0..size).map(|at| {
             (nodes[at], Command::Ping { peers: peers(at), count, pause: PING_PAUSE * size as u32 })
         });
-        let outcomes = self.ask(commands.collect()).await?;
+        let outcomes = self.caller.ask(commands.collect()).await?;
         let silent =
             Vec::from_iter((0..size).filter(|at| outcomes[*at].is_none()).map(|at| nodes[at]));
         for (at, outcome) in outcomes.into_iter().enumerate() {
@@ -190,28 +239,39 @@ impl<R: Relay> Test<'_, R> {
         })
     }
 
-    /// Runs transfers at once, each from a sender to a receiver. Returns their rates in Mbit/s.
+    /// Runs transfers at once, each from a sender to a receiver. Returns the rate in Mbit/s of each that succeeds.
     async fn rates(
         &self,
         flows: &[(NodeId, NodeId)],
         time: Duration,
-    ) -> Result<Option<Vec<f64>>, AttachError> {
+    ) -> Result<Vec<f64>, AttachError> {
         let mut commands = Vec::new();
         for flow @ (from, to) in flows {
-            let Some(path) = self.paths.get(flow) else { return Ok(None) };
+            let Some(path) = self.paths.get(flow) else { continue };
             // A window needs some round trips to grow, but the whole test has its time.
             let growing = Duration::from_secs_f64(20.0 * path.round_trip_ms / 1e3);
             let time = time.max(growing.min(TRANSFERS_TIME / self.names.len() as u32));
             commands.push((*to, Command::Fetch(*from, time)));
         }
-        Ok(Option::from_iter(self.ask(commands).await?.into_iter().map(|outcome| match outcome {
-            Some(Outcome::Rate(rate)) => rate.filter(|it| *it > 0.0).map(|it| f64::from(it) * 8e-6),
-            _ => None,
+        Ok(Vec::from_iter(self.caller.ask(commands).await?.into_iter().filter_map(|outcome| {
+            match outcome {
+                Some(Outcome::Rate(rate)) => {
+                    rate.filter(|it| *it > 0.0).map(|it| f64::from(it) * 8e-6)
+                }
+                _ => None,
+            }
         })))
     }
 
     async fn total(&self, flows: &[(NodeId, NodeId)]) -> Result<Option<f64>, AttachError> {
-        Ok(self.rates(flows, self.transfer_time()).await?.map(|it| rounded(it.iter().sum())))
+        let rates = self.rates(flows, self.transfer_time()).await?;
+        Ok((rates.len() == flows.len()).then(|| rounded(rates.iter().sum())))
+    }
+
+    /// The same without the transfers that fail, so that one partner's failure is not held against the hub.
+    async fn at_least(&self, flows: &[(NodeId, NodeId)]) -> Result<Option<f64>, AttachError> {
+        let rates = self.rates(flows, self.transfer_time()).await?;
+        Ok(rates.into_iter().reduce(|sum, it| sum + it).map(rounded))
     }
 
     fn transfer_time(&self) -> Duration {
@@ -227,7 +287,8 @@ impl<R: Relay> Test<'_, R> {
             let rate = self
                 .rates(&[(nodes[from], nodes[to])], TRANSFER_TIME_MIN)
                 .await?
-                .map_or(0.0, |it| it[0]);
+                .pop()
+                .unwrap_or(0.0);
             (sums[one], sums[other]) = (sums[one] + rate, sums[other] + rate);
         }
         Ok(nodes[(0..nodes.len())
@@ -251,11 +312,25 @@ impl<R: Relay> Test<'_, R> {
             let partners =
                 Vec::from_iter(linked.take(if *node == hub { HUB_CANDIDATES } else { 1 }));
             member.sends_mbit =
-                self.total(&Vec::from_iter(partners.iter().map(|it| (*node, **it)))).await?;
+                self.at_least(&Vec::from_iter(partners.iter().map(|it| (*node, **it)))).await?;
             member.receives_mbit =
-                self.total(&Vec::from_iter(partners.iter().map(|it| (**it, *node)))).await?;
+                self.at_least(&Vec::from_iter(partners.iter().map(|it| (**it, *node)))).await?;
+            if member.sends_mbit.and(member.receives_mbit).is_none() {
+                self.check_hub(hub).await?;
+            }
         }
         Ok(())
+    }
+
+    /// Without the hub, every transfer would fail.
+    async fn check_hub(&self, hub: NodeId) -> Result<(), AttachError> {
+        let answer = self.caller.ask(vec![(hub, Command::Levels)]).await?.pop().flatten();
+        answer.map(drop).ok_or_else(|| {
+            let name = &self.names[&hub];
+            AttachError::Unreachable(format!(
+                "{name} dropped out, and the rates are measured against it: repeat the test"
+            ))
+        })
     }
 
     /// Marks the members that share a medium with the slowest sender, or else with a middling one. Returns its rate.
@@ -284,7 +359,8 @@ impl<R: Relay> Test<'_, R> {
                 let both =
                     self.rates(&[(*anchor, hub), (hub, *node)], self.transfer_time()).await?;
                 // On a medium both lose. If only one does, its acknowledgements have queued behind the other.
-                let kept = both.map(|it| [it[0] / sends, it[1] / receives]);
+                let kept =
+                    <[f64; 2]>::try_from(both).ok().map(|it| [it[0] / sends, it[1] / receives]);
                 if kept
                     .is_some_and(|[one, other]| one + other < SHARED_BELOW && one.max(other) < 0.9)
                 {

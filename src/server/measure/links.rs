@@ -5,15 +5,39 @@ use std::time::{Duration, Instant};
 use async_std::future::timeout;
 use async_std::task;
 
+use crate::lock::Mutex;
 use crate::protocol::id::NodeId;
 use crate::protocol::transfer::Budget;
 use crate::server::host::Host;
-use crate::server::rpc::probe::{Echoes, OPERATIONS_MAX, Outcome, PING_TIME_MAX, Refusal};
+use crate::server::rpc::probe::{Echoes, LEASE, OPERATIONS_MAX, Outcome, PING_TIME_MAX, Refusal};
+
+const RESERVED: &str = "a link test is running: try again when it has ended";
 
 /// A packet counts as lost after this time and two round trips.
 const ECHO_PATIENCE: Duration = Duration::from_millis(500);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// The measurement that last had this node to itself, and until when; `None` once it has released the node.
+/// Two at once would halve each other's rates.
+#[derive(Default)]
+pub(super) struct Reservation(Mutex<(u64, Option<Instant>)>);
+
+impl Reservation {
+    /// Reserves the node for measurement `id`, unless another one has it.
+    pub(super) fn take(&self, id: u64, time: Duration) -> Result<(), Refusal> {
+        let (mut held, now) = (self.0.lock(), Instant::now());
+        match *held {
+            (holder, Some(until)) if holder != id && now < until => {
+                return Err(Refusal::Failed(RESERVED.to_owned()));
+            }
+            // A renewal may arrive after the release.
+            (holder, None) if holder == id => {}
+            _ => *held = (id, (!time.is_zero()).then(|| now + time.min(LEASE))),
+        }
+        Ok(())
+    }
+}
 
 pub(super) fn levels(host: &Host) -> Vec<(NodeId, u8)> {
     let net = host.net();

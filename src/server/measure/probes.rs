@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use super::links;
+use super::links::{self, Reservation};
 use super::phase::{InFlight, Phase, ProbeKeys, execute};
 use crate::lock::Mutex;
 use crate::msgpack;
@@ -54,6 +54,7 @@ pub(crate) struct Probes {
     admin: Arc<Admin>,
     session: Mutex<Option<Arc<Session>>>,
     phase: Mutex<Option<Arc<Phase>>>,
+    reservation: Reservation,
 }
 
 struct Session {
@@ -72,9 +73,11 @@ struct Session {
 impl Probes {
     /// Resumes the lease of a session that was open when the node stopped.
     pub(crate) fn resume(admin: &Arc<Admin>) -> Arc<Self> {
-        let (session, phase) = Default::default();
-        let (probes, home) =
-            (Arc::new(Self { admin: Arc::clone(admin), session, phase }), &admin.replicas.home);
+        let (session, phase, reservation) = Default::default();
+        let (probes, home) = (
+            Arc::new(Self { admin: Arc::clone(admin), session, phase, reservation }),
+            &admin.replicas.home,
+        );
         if let Some((database, (id, mut terms))) =
             admin.replicas.of_key(MARKER).and_then(|it| stored_marker(&it))
         {
@@ -134,14 +137,19 @@ impl Probes {
             }
             Command::Close => session()?.close(),
             Command::Waits => return Ok(Outcome::Waits(phase()?.waits.lock().clone())),
-            Command::Levels => return Ok(Outcome::Levels(links::levels(&admin.host))),
+            Command::Levels => {
+                let mut levels = links::levels(&admin.host);
+                levels.push((admin.host.id, admin.host.net().levels().max));
+                return Ok(Outcome::Levels(levels));
+            }
             Command::Check if session()?.has_ended() => return Err(Refusal::NoSession),
             Command::Check => {}
-            Command::Ping { .. } | Command::Fetch(..)
+            Command::Reserve(_)
                 if self.session.lock().as_ref().is_some_and(|it| !it.has_ended()) =>
             {
                 return Err(Refusal::Busy);
             }
+            Command::Reserve(time) => self.reservation.take(id, time)?,
             Command::Ping { peers, count, pause } => {
                 return links::ping(&admin.host, &peers, count, pause).await;
             }
@@ -162,6 +170,7 @@ impl Probes {
         if !terms.absent.is_empty() && level < LEVEL_0_3 {
             return Err(Refusal::Failed(UPGRADING.to_owned()));
         }
+        self.reservation.take(id, Duration::ZERO)?;
         // A new comparison shows that the one from which this node dropped out is over.
         let ended = self.session.lock().clone().filter(|it| it.has_ended());
         if let Some(session) = ended {

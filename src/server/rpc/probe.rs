@@ -94,6 +94,8 @@ pub(crate) enum Command {
     Fetch(NodeId, Duration),
     /// Refused unless the lease still runs. Does not renew it.
     Check,
+    /// Refuses other link tests and comparisons for so long, but at most for a [`LEASE`]. Zero releases the node for good.
+    Reserve(Duration),
 }
 
 /// The longest that a node sends packets for one [`Command::Ping`].
@@ -220,7 +222,7 @@ pub(crate) enum Outcome {
     Syncs(Syncs),
     /// How long each answered read of the phase took.
     Waits(Vec<Duration>),
-    /// The wire level of each link.
+    /// The wire level of each link, and the node's own highest.
     Levels(Vec<(NodeId, u8)>),
     Echoes(Vec<Echoes>),
     /// In bytes per second; `None` if the link is gone.

@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use super::World;
 use super::attach::{
-    NAMES, assert_restored, begin, cluster, compare, ended, number, plain, report,
+    NAMES, assert_restored, begin, cluster, compare, ended, kill, number, plain, report,
 };
 use crate::common::{eventually, finish, succeed};
 
@@ -75,6 +75,8 @@ fn a_peer_that_loses_only_the_attached_member_deletes_no_probes() {
 #[test]
 fn an_attached_failover_waits_for_the_user_and_reports_the_catching_up() {
     let mut world = cluster(3, plain);
+    let twice = finish(&mut compare(&world, "ada", "7402 failover --runs 2 --writes 20"));
+    assert!(twice.stderr.contains("one failure shows one run"), "{}", twice.stderr);
     let calm = finish(&mut compare(&world, "ada", "7402 failover --writes 20"));
     assert!(
         calm.status.code() == Some(1) && calm.stderr.contains("no peer dropped out"),
@@ -155,6 +157,103 @@ fn a_link_test_names_what_it_cannot_measure_and_fails() {
     ] {
         assert!(said.contains(gap), "{said}");
     }
+    let older = finish(world.quorumor("ada").args(["link", "test"]));
+    assert!(older.stderr.contains("ada runs at an older wire level"), "{}", older.stderr);
+    let large = report(&mut compare(&world, "dan", "7402 --runs 1 --writes 2 --values 20kb"));
+    assert!(large["notes"].to_string().contains("travels only once"), "{}", large["notes"]);
+}
+
+#[test]
+fn a_link_test_has_the_cluster_to_itself_and_serves_its_clients() {
+    let mut world = cluster(3, plain);
+    NAMES[..3].iter().for_each(|it| limit(&world, it, 20));
+    world.spawn("test", world.quorumor("ada").args(["link", "test"]));
+    eventually("the start", || world.said("test").contains("round trips").then_some(()));
+    for line in ["link test", "compare --attach"] {
+        let second = finish(world.quorumor("bob").args(line.split(' ')));
+        assert!(second.stderr.contains("a link test is running"), "{line}: {}", second.stderr);
+        assert_eq!(second.status.code(), Some(7));
+    }
+    eventually("the transfers", || world.said("test").contains("rates of").then_some(()));
+    assert_restored(&world, &NAMES[..3], "eventual");
+    assert!(world.await_end("test").success(), "{}", world.said("test"));
+    report(&mut compare(&world, "bob", "7402 --runs 1 --writes 5"));
+}
+
+#[test]
+fn an_attached_run_reports_the_writes_that_died_with_their_only_replica() {
+    let mut world = World::new(&["lan"]);
+    for (number, name) in (1..).zip(&NAMES[..3]) {
+        world.machine(name, &[("lan", &format!("10.77.0.{number}/24"))]);
+        world.start(name, "secret", &["--shards=6", "--replicas=1"]);
+    }
+    world.meet(&NAMES[..3]);
+    succeed(world.quorumor("ada").args(["shards", "--wait=50s"]));
+    let cells = |world: &World| number(&world.status("cyd")["cells"]);
+    let before = cells(&world);
+    world.spawn(
+        "compare",
+        &mut compare(&world, "ada", "7402 --runs 1 --writes 300 --rate 20 --deadline 5s"),
+    );
+    eventually("probe keys", || (cells(&world) > before + 20.0).then_some(()));
+    kill(&mut world, "cyd");
+    // The probe keys in the lost shards cannot be deleted either.
+    let said = one_line(&ended(&mut world, 1));
+    assert!(said.contains("writes are on no live replica"), "{said}");
+}
+
+/// Starts the lecture through ada, as process `compare`, and waits for each of its `questions` to begin.
+fn lecture(world: &mut World, flags: &str, questions: &[&str]) {
+    let line = format!("compare lecture --attach --deadline 45s --html ours.html{flags}");
+    world.spawn("compare", world.quorumor("ada").args(line.split(' ')));
+    for question in questions {
+        eventually(question, || world.said("compare").contains(question).then_some(()));
+    }
+}
+
+#[test]
+fn the_attached_lecture_leaves_a_strong_cluster_strong_and_names_the_flag() {
+    let mut world = cluster(3, plain);
+    NAMES[..3].iter().for_each(|it| limit(&world, it, 20));
+    succeed(world.quorumor("ada").args(["mode", "strong"]));
+    lecture(&mut world, "", &["1/3 modes", "2/3", "3/3"]);
+    let said = ended(&mut world, 0);
+    assert!(!said.contains("Switching the cluster"), "{said}");
+    let page = fs::read_to_string(world.folder.path().join("ours.html")).unwrap();
+    for words in [
+        "What is the network like?",
+        "to measure eventual mode too, add --consistency",
+        "left out: gossip",
+        "a picture of",
+        "at the primary",
+        "compare gossip --simulate --profiles ours.toml",
+    ] {
+        assert!(page.to_lowercase().contains(&words.to_lowercase()), "{words}: {said}");
+    }
+    assert_restored(&world, &NAMES[..3], "strong");
+}
+
+#[test]
+fn a_hangup_ends_the_attached_lecture_and_restores_the_cluster() {
+    let mut world = cluster(3, plain);
+    NAMES[..3].iter().for_each(|it| limit(&world, it, 20));
+    lecture(&mut world, " --consistency strong", &["1/4 modes", "2/4 gossip", "to strategy"]);
+    assert_eq!(world.signal("compare", "-HUP").code(), Some(1));
+    let said = world.said("compare");
+    assert!(said.contains("The lecture was interrupted") && !said.contains("3/4"), "{said}");
+    assert_restored(&world, &NAMES[..3], "eventual");
+}
+
+#[test]
+fn attached_rounds_are_never_faster_than_their_interval_allows() {
+    let world = cluster(3, plain);
+    let flags =
+        "7402 gossip --strategies push-pull --interval 50ms,800ms --writes 50 --deadline 30s";
+    let report = report(&mut compare(&world, "ada", flags));
+    assert_eq!([0, 1].map(|at| number(&report["runs"][at]["interval_ms"])), [50.0, 800.0]);
+    // Three nodes begin a round about every 270 ms, and half of the writes wait for over a third of that.
+    assert!(number(&report["runs"][1]["converge_from_issue_ms"]["p50"]) > 90.0, "{report}");
+    assert_restored(&world, &NAMES[..3], "eventual");
 }
 
 #[test]

@@ -10,7 +10,7 @@ use super::{AttachError, Relay};
 use crate::lock::Mutex;
 use crate::protocol::id::NodeId;
 use crate::protocol::model::level::LEVEL_0_7;
-use crate::server::rpc::member::{self, Done, Snapshot};
+use crate::server::rpc::member::Snapshot;
 use crate::server::rpc::probe::{
     Command, Description, LEASE, Outcome, Refusal, key_name, key_prefix,
 };
@@ -74,17 +74,9 @@ impl<'a, R: Relay> Session<'a, R> {
 
     /// The states of those peers that answer.
     pub(super) async fn snapshots(&self, peers: &[usize]) -> Result<ByPeer<Snapshot>, AttachError> {
-        let requests =
-            peers.iter().map(|it| (self.peers[*it].0, Request::Cluster(member::Command::Snapshot)));
-        let responses = self.relay.call_all(requests.collect()).await?.each;
-        Ok(ByPeer::from_iter(peers.iter().zip(responses).filter_map(|(peer, response)| {
-            match response?.0 {
-                Response::Cluster(Ok(Done::Snapshot(it) | Done::MeasuredSnapshot(it, _))) => {
-                    Some((*peer, *it))
-                }
-                _ => None,
-            }
-        })))
+        let nodes = Vec::from_iter(peers.iter().map(|it| self.peers[*it].0));
+        let states = peers.iter().zip(self.relay.snapshots(&nodes).await?);
+        Ok(states.filter_map(|(peer, state)| Some((*peer, state?))).collect())
     }
 
     /// Leaves a peer out from now on. Fails for the coordinator.
