@@ -74,6 +74,9 @@ pub(crate) struct Detail {
     /// The profile's description. Reports before 0.9.0 have none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(in crate::lab) network: Option<String>,
+    /// Tells two versions of a profile apart.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(in crate::lab) network_hash: Option<String>,
     /// Whether attached nodes were so old that all writes had one value.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(in crate::lab) equal_values: bool,
@@ -177,6 +180,7 @@ impl Run {
             layout: None,
             findings: Vec::new(),
             network: Some(configuration.profile.description().to_owned()),
+            network_hash: Some(format!("{:016x}", configuration.profile.hash)),
             equal_values: false,
             stranded: None,
             cut_writers: super::extras::cut_writers(point, &history),

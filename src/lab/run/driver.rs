@@ -63,7 +63,7 @@ pub(in crate::lab) async fn measure(
     }
 
     let first = placement.shards[0].primary(bed).unwrap_or(placement.shards[0].replicas[0]);
-    // Profiles and charts count from the first primary.
+    // Profiles, charts and exports count from the first primary.
     let mut numbers: Vec<_> = (0..bed.size()).collect();
     numbers.swap(0, first);
     let mut down = notes.failure_order.clone();
@@ -111,6 +111,7 @@ pub(in crate::lab) async fn measure(
 
     let mut run = Run::new(point, notes.run, &notes.recorder, observed);
     run.detail.stranded = stranded;
+    run.traces.iter_mut().for_each(|it| it.planned.node = numbers[it.planned.node]);
     (run.detail.busy_percent, run.detail.measures.queued_percent) =
         load.map(|it| (it.busy_percent, it.queued_percent)).unzip();
     let voters = Some(placement.shards[0].voters.len()).filter(|it| *it > 0);

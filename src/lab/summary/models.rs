@@ -3,8 +3,14 @@
 use crate::lab::format::listed;
 use crate::lab::results::finished::Run;
 
-const REPEATED: &str = "In one report all large values were equal and travelled only once, as before 0.9.0, so its times \
-    and bytes are too low. Measure it again.";
+const REPEATED: &str = "all large values were equal and travelled only once, as before 0.9.0, so its times and bytes \
+    are too low. Measure it again.";
+
+/// The warning about a report of an earlier release. A current one has its own note.
+pub(super) fn repeated_values(runs: &[Run]) -> Option<String> {
+    let is_affected = |run: &Run| run.has_repeated_values() && !run.detail.equal_values;
+    runs.iter().any(is_affected).then(|| format!("In this report {REPEATED}"))
+}
 
 /// Sentences on the differences. A number that an old report lacks is no difference.
 pub(super) fn differences(one: &Run, other: &Run) -> Vec<String> {
@@ -19,8 +25,8 @@ pub(super) fn differences(one: &Run, other: &Run) -> Vec<String> {
         (differ(|it| it.result.interval_ms), "--interval"),
         (differ(|it| it.result.fanout as f64), "--fanout"),
         (
-            a.network.as_ref().zip(b.network.as_ref()).is_some_and(|(a, b)| a != b),
-            "the profile's description",
+            a.network_hash.as_ref().zip(b.network_hash.as_ref()).is_some_and(|(a, b)| a != b),
+            "the profile's contents",
         ),
         (one_has(|it| it.detail.measures.medium_percent.is_some()), "whether links share a medium"),
         (
@@ -40,7 +46,8 @@ pub(super) fn differences(one: &Run, other: &Run) -> Vec<String> {
     models
         .into_iter()
         .chain(
-            (one.has_repeated_values() || other.has_repeated_values()).then(|| REPEATED.to_owned()),
+            (one.has_repeated_values() || other.has_repeated_values())
+                .then(|| format!("In one report {REPEATED}")),
         )
         .collect()
 }

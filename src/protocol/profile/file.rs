@@ -18,11 +18,13 @@ use std::time::Duration;
 
 use serde::de::{Deserializer, SeqAccess, Visitor};
 use serde::{Deserialize, de};
+use twox_hash::XxHash3_64;
 
 use super::{
     Between, Cut, Ends, Groups, Link, LinkChange, NodeRange, Nodes, Override, Partition, Ports,
     Profile, ProfileError,
 };
+use crate::msgpack;
 
 /// No link on or off this planet that QUIC's default timers survive is slower than this.
 const LATENCY_MAX: Duration = Duration::from_secs(60);
@@ -114,10 +116,13 @@ struct PartitionText {
 
 /// Reads and checks a whole profile.
 pub(super) fn parse(name: &str, text: &str) -> Result<Profile, ProfileError> {
-    let file: FileText = toml::from_str(text).map_err(|error| ProfileError::Syntax {
+    let syntax = |error: toml::de::Error| ProfileError::Syntax {
         profile: name.to_owned(),
         problem: error.to_string().trim_end().to_owned(),
-    })?;
+    };
+    let file: FileText = toml::from_str(text).map_err(syntax)?;
+    let mut keys: toml::Table = toml::from_str(text).map_err(syntax)?;
+    keys.remove("description");
     let check = Check { profile: name, ranges: std::cell::Cell::new(0) };
     if file.nodes.is_some_and(|nodes| !(1..=NODES_MAX).contains(&nodes)) {
         return Err(check.refuse("nodes", format!("must be from 1 to {NODES_MAX}")));
@@ -174,6 +179,7 @@ pub(super) fn parse(name: &str, text: &str) -> Result<Profile, ProfileError> {
         faults: faults.map_err(|why| check.refuse("down", why))?,
         name: name.to_owned(),
         description: file.description,
+        hash: XxHash3_64::oneshot(&msgpack::encode(&keys)),
         nodes: file.nodes,
         addresses,
         default: Arc::new(default),

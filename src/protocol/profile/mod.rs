@@ -89,6 +89,8 @@ const BUILTIN: [(&str, &str); 10] = [
 pub struct Profile {
     name: String,
     description: String,
+    /// Of the file's keys and values, without the description. Reports store it, so it must not change between releases.
+    pub(crate) hash: u64,
     nodes: Option<usize>,
     addresses: BTreeMap<SocketAddr, usize>,
     default: Arc<Link>,

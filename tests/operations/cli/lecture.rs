@@ -5,6 +5,7 @@ use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 
 use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
 
 use super::questions::{column, compare};
 use super::refuses;
@@ -112,6 +113,8 @@ fn mistakes_name_the_default_or_the_order() {
         ("scale-up --simulate", "defaults of `scale-up` are --peak"),
         ("voters --attach", "link test --save"),
         ("failover --attach --down 1", "would harm the cluster"),
+        ("--attach --against a=redis://127.0.0.1:1", "from outside"),
+        ("--attach --challenge 3b --program true", "your own program"),
         ("--attach modes --writes 0", "quorumor compare modes --attach"),
         ("lecture --nodes 3", "--nodes with a single question"),
         ("lecture --runs 0", "--runs 0"),
@@ -152,6 +155,30 @@ fn a_failing_node_strands_writes_with_rounds_alone_and_none_in_strong_mode() {
 }
 
 #[test]
+fn a_failover_can_lose_writes_with_eager_push_and_in_strong_mode() {
+    let flags = "failover --rate 10 --writes 20";
+    let said = answer(&format!(
+        "{flags} --consistency eventual --strategies eager+push-pull --profiles narrow --values 1mb --deadline 1m"
+    ));
+    assert!(said.contains("writes only at the dead node"), "{said}");
+
+    // Both voters that have the writes fail for good.
+    let folder = tempfile::tempdir().unwrap();
+    let links = "description = 'a'\ndown = ['n1@1s', 'n2@1s']\ndownlinks.2 = '100 kbit/s'";
+    let profile = super::file(&folder, "a.toml", links, 0o600);
+    let line = format!(
+        "compare {flags} --simulate --runs 1 --consistency strong --nodes 3 --values 10kb --deadline 5s --down 0 --profiles {profile}"
+    );
+    let done = super::run(&Vec::from_iter(line.split(' ')));
+    let said = Vec::from_iter(done.stdout.split_whitespace()).join(" ");
+    assert!(
+        done.status.code() == Some(5) && said.contains("acknowledged writes got lost"),
+        "{said}"
+    );
+    assert!(said.contains(", and lost ") && !said.contains("lost no write"), "{said}");
+}
+
+#[test]
 fn answers_hold_on_other_links_and_compare_the_list_that_was_typed() {
     for (line, words) in [
         ("voters --profiles glomers", "survived 1, 2 and 3 failures"),
@@ -183,5 +210,61 @@ fn the_limit_of_pictures_ignores_absent_nodes_and_a_report_names_another_model()
     for (other, differs) in [(&old, false), (&new, true)] {
         let page = succeed(quorumor().args(["report", &old, other, "--html=-"]));
         assert_eq!(page.contains("different experiments"), differs);
+    }
+}
+
+#[test]
+fn an_edited_profile_is_another_experiment_and_a_reworded_one_is_not() {
+    let folder = tempfile::tempdir().unwrap();
+    let measure = |profile: &str, more: &str| {
+        let profile = super::file(&folder, "a.toml", profile, 0o600);
+        compare(&format!(
+            "--simulate --consistency strong --runs 1 --writes 100 --profiles {profile}{more}"
+        ))
+    };
+    let save = |name, report: &Value| super::file(&folder, name, &report.to_string(), 0o600);
+    let old =
+        save("old.json", &measure("description = 'a'\nnodes = 3\ndefault.latency = '1ms'", ""));
+    for (profile, differs) in [
+        ("# Ours\ndefault = { latency = '1ms' }\nnodes = 3\ndescription = 'b'", false),
+        ("description = 'a'\nnodes = 3\ndefault.latency = '30ms'", true),
+    ] {
+        let new = measure(profile, &format!(" --baseline {old}"));
+        assert_eq!(new.to_string().contains("the profile's contents"), differs, "{profile}");
+        let text = succeed(quorumor().args(["report", &old, &save("new.json", &new)]));
+        assert_eq!(text.contains("the profile's contents"), differs, "{text}");
+    }
+}
+
+#[test]
+fn an_older_attached_report_of_large_values_gets_a_warning() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut report = compare("--simulate --consistency strong --runs 1 --writes 5 --values 20kb");
+    report["runs"][0]["clock_error_ms"] = 0.1.into();
+    let new = super::file(&folder, "new.json", &report.to_string(), 0o600);
+    report["runs"][0]["network"] = Value::Null;
+    let old = super::file(&folder, "old.json", &report.to_string(), 0o600);
+    for (files, warns) in [(&[&new][..], false), (&[&old], true), (&[&old, &new], true)] {
+        let page = succeed(quorumor().arg("report").args(files).arg("--html=-"));
+        assert_eq!(page.contains("travelled only once"), warns, "{files:?}");
+    }
+}
+
+#[test]
+fn exported_nodes_have_the_numbers_of_the_profile() {
+    let folder = tempfile::tempdir().unwrap();
+    let links = "description = 'a'\ndefault.latency = '1ms'\nports.0 = '1 Mbit/s'";
+    let profile = super::file(&folder, "a.toml", links, 0o600);
+    for seed in 1..=4 {
+        let export = folder.path().join(seed.to_string());
+        compare(&format!(
+            "--simulate --consistency strong --nodes 3 --runs 1 --seed {seed} --writes 20 --rate 0.2 --even --values 100kb \
+             --profiles {profile} --export {}",
+            export.display()
+        ));
+        for line in fs::read_to_string(export.join("writes.csv")).unwrap().lines().skip(1) {
+            let cells = Vec::from_iter(line.split(','));
+            assert_eq!(cells[3] == "0", cells[6].parse::<f64>().unwrap() > 700.0, "{seed}: {line}");
+        }
     }
 }
