@@ -5,12 +5,16 @@ Needs root, iproute2 and nftables. Prints a Markdown table, whose terms docs/fig
 """
 
 import argparse
+import collections
+import csv
 import json
 import os
 import select
 import statistics
 import subprocess
+import tempfile
 import time
+from pathlib import Path
 
 from lan import Delays, bypass, enter
 from pictures import MB
@@ -25,28 +29,40 @@ NETWORKS = {
 }
 # The bytes of a value, the writes, and the writes per second.
 LOADS = {"100 B": (100, 100, 20), "1 MB": (MB, 15, 0.8)}
+# For each write, its second and its host.
+Schedule = list[tuple[float, str]]
 
 
-def stopwatch(store: Quorumor, size: int, writes: int, rate: float) -> float:
-    """The median ms from a SET until every host has announced its key. The hosts take turns to write."""
-    writers, listeners = ([store.connect(host) for host in store.hosts] for _ in range(2))
+def stopwatch(store: Quorumor, size: int, schedule: Schedule) -> float:
+    """The median ms from a SET until every host has announced its key. As in `compare`, no write waits for another."""
+    listeners = [store.connect(host) for host in store.hosts]
     for listener in listeners:
         listener.ask("CONFIG SET notify-keyspace-events E$")
         listener.ask("SUBSCRIBE __keyevent@0__:set")
-    times = []
-    for number in range(writes):
-        key, writer = os.urandom(8).hex().encode(), writers[number % len(writers)]
-        request = b"*3\r\n$3\r\nSET\r\n$16\r\n%b\r\n$%d\r\n%b\r\n" % (key, size, os.urandom(size))
-        waiting, began = {it.socket for it in listeners}, time.monotonic()
-        writer.socket.sendall(request)
-        while waiting:
-            if not (ready := select.select(waiting, [], [], 30)[0]):
-                raise TimeoutError("a write did not arrive")
-            waiting -= {it for it in ready if key in it.recv(4096)}
-        times.append(1000 * (time.monotonic() - began))
-        writer.replies.readline()
-        time.sleep(max(0, began + 1 / rate - time.monotonic()))
-    return statistics.median(times)
+    writers, due = [store.connect(host) for _, host in schedule], collections.deque()
+    for (second, _), writer in zip(schedule, writers, strict=True):
+        key = os.urandom(8).hex().encode()
+        due.append((second, writer, key, b"*3\r\n$3\r\nSET\r\n$16\r\n%b\r\n$%d\r\n%b\r\n" % (key, size, os.urandom(size))))
+    unread, sent, announced, times, began = {it.socket: b"" for it in listeners}, {}, collections.Counter(), [], time.monotonic()
+    while len(times) < len(schedule):
+        pause = began + due[0][0] - time.monotonic() if due else 30
+        if pause <= 0:
+            _, writer, key, request = due.popleft()
+            sent[key] = time.monotonic()
+            writer.socket.sendall(request)
+            continue
+        ready, now = select.select(unread, [], [], pause)[0], time.monotonic()
+        if not ready and not due:
+            raise TimeoutError("a write did not arrive")
+        for socket in ready:
+            *lines, unread[socket] = (unread[socket] + socket.recv(4096)).split(b"\r\n")
+            for key in sent.keys() & lines:
+                announced[key] += 1
+                if announced[key] == len(listeners):
+                    times.append(1000 * (now - sent[key]))
+    if refusals := {it.replies.readline() for it in writers} - {"+OK\n"}:
+        raise RuntimeError(f"writes were refused: {refusals}")
+    return statistics.median_low(times)
 
 
 def ask(store: Quorumor, arguments: str) -> dict:
@@ -54,6 +70,16 @@ def ask(store: Quorumor, arguments: str) -> dict:
     if done.returncode != 0:
         raise RuntimeError(f"{arguments}: {done.stderr.decode()}")
     return json.loads(done.stdout)
+
+
+def check(store: Quorumor, size: int, flags: str, hosts: list[str]) -> list[str]:
+    """Runs `compare`, whose nodes are `hosts`, and times the same writes from outside. Returns two cells."""
+    with tempfile.TemporaryDirectory() as folder:
+        report = ask(store, f"compare --json - --runs 1 --even --values {size} --export {folder} {flags}")
+        with Path(folder, "writes.csv").open(newline="") as writes:
+            schedule = [(float(it["issued_ms"]) / 1000, hosts[int(it["node"])]) for it in csv.DictReader(writes)]
+    reported, true = report["runs"][0]["converge_from_issue_ms"]["p50"], stopwatch(store, size, schedule)
+    return [f"{reported:.1f} ({reported / true - 1:+.0%})", f"{true:.1f}"]
 
 
 def main() -> None:
@@ -65,7 +91,7 @@ def main() -> None:
     for host in HOSTS:
         bypass(host)
     delays = Delays(HOSTS)
-    head("Network", "Mode", "Value", "Stopwatch, ms", "Attached", "Simulated")
+    head("Network", "Mode", "Value", "Attached, ms", "Stopwatch", "Simulated, ms", "Stopwatch")
     for network, milliseconds in map(NETWORKS.get, options.networks):
         with running(store := build_of(options.program)("eventual", 5), network, delays) as folder:
             delays.set(dict(zip(HOSTS, milliseconds, strict=True)))
@@ -75,16 +101,12 @@ def main() -> None:
                 # The primary may have to move.
                 time.sleep(8 if mode == "strong" else 3)
                 began = time.monotonic()
-                ask(store, f"link test --json --save {profile}")
+                members = [it["name"] for it in ask(store, f"link test --json --save {profile}")["members"]]
                 name = f"{network.name} (link test: {time.monotonic() - began:.0f} s)"
+                simulate = f"--simulate --profiles {profile} --consistency {mode} --strategies eager+push-pull --interval 1s"
                 for label, (size, writes, rate) in LOADS.items():
-                    # Each writer measures its links with its first large value.
-                    stopwatch(store, size, len(HOSTS), 100)
-                    true = stopwatch(store, size, writes, rate)
-                    load = f"compare --json - --runs 1 --even --values {size} --writes {writes} --rate {rate}"
-                    ways = ["--attach", f"--simulate --profiles {profile} --consistency {mode} --strategies eager+push-pull --interval 1s"]
-                    times = [ask(store, f"{load} {way}")["runs"][0]["converge_from_issue_ms"]["p50"] for way in ways]
-                    row(name, mode, label, f"{true:.1f}", *(f"{it:.1f} ({it / true - 1:+.0%})" for it in times))
+                    load = f"--writes {writes} --rate {rate}"
+                    row(name, mode, label, *check(store, size, f"{load} --attach", HOSTS), *check(store, size, f"{load} {simulate}", members))
                     name = ""
 
 
