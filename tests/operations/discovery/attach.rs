@@ -208,12 +208,15 @@ fn another_machine_needs_the_password_and_learns_the_slowest_peer() {
         fs::set_permissions(password, fs::Permissions::from_mode(0o600)).expect("a file of ours");
         let flags: &[&str] = match name {
             "bob" => &["--http=0.0.0.0:7402", "--requirepass-file=../password"],
-            "cyd" => &["--profile=glomers"],
+            "cyd" => &["--profile=../far.toml"],
             _ => &["--http=0.0.0.0:7402"],
         };
         world.start(name, "secret", flags);
     };
     let mut world = World::new(&["lan"]);
+    // A busy machine delays the other peers by tens of milliseconds.
+    let far = "description = 'far'\ndefault.latency = '400ms'";
+    fs::write(world.folder.path().join("far.toml"), far).expect("a file of ours");
     for (number, name) in (1..).zip(&NAMES[..4]) {
         world.machine(name, &[("lan", &format!("10.77.0.{number}/24"))]);
         start(&mut world, name);
