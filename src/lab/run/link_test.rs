@@ -120,9 +120,6 @@ impl<R: Relay> Caller<'_, R> {
 
 impl<R: Relay> Test<'_, R> {
     async fn run(mut self, coordinator: NodeId, able: &[NodeId]) -> Result<Network, AttachError> {
-        // The transfers can move the primary for a while.
-        let state = self.caller.relay.snapshots(&[coordinator]).await?.pop().flatten();
-        let primary = state.filter(|it| it.mode == Mode::Strong).and_then(|it| it.primary);
         self.ping(able).await?;
         let mut members =
             Vec::from_iter(able.iter().filter_map(|it| Some((*it, self.member(*it)?))));
@@ -147,6 +144,8 @@ impl<R: Relay> Test<'_, R> {
                 self.network.unmeasured.push(format!("A transfer with {} failed.", member.name));
             }
         }
+        let state = self.caller.relay.snapshots(&[coordinator]).await?.pop().flatten();
+        let primary = state.filter(|it| it.mode == Mode::Strong).and_then(|it| it.primary);
         members.sort_by_key(|it| Some(it.0) != primary);
         let members = members.into_iter().map(|it| it.1).collect();
         Ok(Network { members, medium_mbit, ..self.network })

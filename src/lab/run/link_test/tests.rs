@@ -2,7 +2,6 @@
 
 use super::*;
 use crate::lock::Mutex;
-use crate::server::rpc::member::{Done, Snapshot};
 use crate::server::rpc::probe::Description;
 use crate::server::rpc::{Responses, Timing};
 
@@ -102,15 +101,10 @@ impl Relay for Lan {
         }));
         let mut longest = Duration::ZERO;
         let each = Vec::from_iter(requests.iter().map(|(node, request)| {
-            let timing = Timing { caller: Default::default(), callee: Default::default() };
-            let Request::Probe(_, command) = request else {
-                // The transfers move the primary.
-                let primary = Some(NodeId(if self.elapsed.lock().is_zero() { 2 } else { 1 }));
-                let state = Snapshot { mode: Mode::Strong, primary, ..Snapshot::default() };
-                return Some((Response::Cluster(Ok(Done::Snapshot(state.into()))), timing));
-            };
+            let Request::Probe(_, command) = request else { return None };
             let (outcome, time) = self.serve(node.0 as usize, command, &flows);
             longest = longest.max(time);
+            let timing = Timing { caller: Default::default(), callee: Default::default() };
             self.is_up(*node).then_some((Response::Probe(Ok(outcome)), timing))
         }));
         *self.elapsed.lock() += longest;
@@ -159,10 +153,4 @@ fn a_member_that_drops_out_is_named_and_no_other() {
     let slow = Machine { mbit: 10.0, ..WIRED };
     let error = Lan::new(3, &[slow, slow, leaving(1e3, 4)]).test().unwrap_err().to_string();
     assert!(error.starts_with("m2 dropped out"), "{error}");
-}
-
-#[test]
-fn the_first_member_is_the_primary_from_before_the_transfers() {
-    let network = future::block_on(measure(&Lan::new(5, &[]), NodeId(0), &|_| ())).unwrap();
-    assert_eq!(network.members[0].name, "m2");
 }
