@@ -263,13 +263,8 @@ impl<R: Relay> Test<'_, R> {
         })))
     }
 
+    /// Leaves out the transfers that fail, so that one partner's failure is not held against the hub.
     async fn total(&self, flows: &[(NodeId, NodeId)]) -> Result<Option<f64>, AttachError> {
-        let rates = self.rates(flows, self.transfer_time()).await?;
-        Ok((rates.len() == flows.len()).then(|| rounded(rates.iter().sum())))
-    }
-
-    /// The same without the transfers that fail, so that one partner's failure is not held against the hub.
-    async fn at_least(&self, flows: &[(NodeId, NodeId)]) -> Result<Option<f64>, AttachError> {
         let rates = self.rates(flows, self.transfer_time()).await?;
         Ok(rates.into_iter().reduce(|sum, it| sum + it).map(rounded))
     }
@@ -312,9 +307,9 @@ impl<R: Relay> Test<'_, R> {
             let partners =
                 Vec::from_iter(linked.take(if *node == hub { HUB_CANDIDATES } else { 1 }));
             member.sends_mbit =
-                self.at_least(&Vec::from_iter(partners.iter().map(|it| (*node, **it)))).await?;
+                self.total(&Vec::from_iter(partners.iter().map(|it| (*node, **it)))).await?;
             member.receives_mbit =
-                self.at_least(&Vec::from_iter(partners.iter().map(|it| (**it, *node)))).await?;
+                self.total(&Vec::from_iter(partners.iter().map(|it| (**it, *node)))).await?;
             if member.sends_mbit.and(member.receives_mbit).is_none() {
                 self.check_hub(hub).await?;
             }
@@ -397,8 +392,9 @@ impl<R: Relay> Test<'_, R> {
         let partners =
             members.iter().filter(|it| self.paths.contains_key(&(hub, it.0))).take(HUB_CANDIDATES);
         let flows = Vec::from_iter(partners.flat_map(|it| [(hub, it.0), (it.0, hub)]));
-        let medium =
-            self.total(&flows).await?.filter(|it| *it < SHARED_BELOW * sends.midpoint(receives));
+        let all = self.rates(&flows, self.transfer_time()).await?;
+        let medium = Some(rounded(all.iter().sum()))
+            .filter(|it| all.len() == flows.len() && *it < SHARED_BELOW * sends.midpoint(receives));
         members.iter_mut().for_each(|(node, it)| it.wireless = medium.is_some() && *node != hub);
         Ok(medium)
     }
