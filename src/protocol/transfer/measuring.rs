@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::frame::Frame;
 use super::padding::Budget;
+use super::window::QUEUE_TIME;
 use super::{Actions, Packet, State, TICK, Transfers};
 use crate::protocol::model::estimate::{Quality, Rate, Reading};
 use crate::protocol::model::id::NodeId;
@@ -14,7 +15,10 @@ impl Transfers {
     /// Takes the transport's readings, once per [`TICK`].
     pub(crate) fn read_links(&self, now: Time, readings: &[(NodeId, Reading)]) -> Vec<Packet> {
         let is_measuring = self.awaits_padding(now);
-        let State { links, queue, load, is_loaded, .. } = &mut *self.0.lock();
+        let State { links, queue, load, is_loaded, tested_until, .. } = &mut *self.0.lock();
+        if now < *tested_until {
+            queue.observe(now, QUEUE_TIME);
+        }
         let bytes = readings.iter().map(|(_, it)| it.sent_bytes + it.received_bytes).sum();
         let rate = links.values().filter_map(|it| it.estimate.receiving.at(now)).reduce(f32::max);
         *is_loaded = load.is_high(bytes, (rate.unwrap_or(0.0) * TICK.as_secs_f32()) as u64)
@@ -49,6 +53,11 @@ impl Transfers {
             }
         }
         actions.send
+    }
+
+    /// Counts the transfers of a link test as this node's own, so that their queues on a shared medium raise no round trip.
+    pub(crate) fn expect_load(&self, until: Time) {
+        self.0.lock().tested_until = until;
     }
 
     pub(crate) fn round_trip(&self, peer: NodeId) -> Option<Duration> {

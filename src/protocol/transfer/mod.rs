@@ -115,6 +115,8 @@ struct State {
     load: Load,
     /// Whether this node's own traffic may have delayed the last readings.
     is_loaded: bool,
+    /// Until when a link test may fill queues with the transfers of other members.
+    tested_until: Time,
 }
 
 impl Transfers {

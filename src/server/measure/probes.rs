@@ -149,7 +149,10 @@ impl Probes {
             {
                 return Err(Refusal::Busy);
             }
-            Command::Reserve(time) => self.reservation.take(id, time)?,
+            Command::Reserve(time) => {
+                self.reservation.take(id, time)?;
+                admin.host.transfers.expect_load(admin.host.now() + time.min(LEASE));
+            }
             Command::Ping { peers, count, pause } => {
                 return links::ping(&admin.host, &peers, count, pause).await;
             }

@@ -136,6 +136,38 @@ fn a_link_test_in_strong_mode_puts_the_primary_first() {
     assert!([before, primary()].contains(&network["members"][0]["name"].as_str()), "{network}");
 }
 
+/// The primary follows the round trips.
+#[test]
+fn a_link_test_on_a_shared_medium_raises_no_round_trip() {
+    let mut world = World::new(&[]);
+    world.machine("ada", &[]);
+    let profile = "description = 'air'\nmedium = '10 Mbit/s'\nwireless = '0-'";
+    fs::write(world.folder.path().join("air.toml"), profile).unwrap();
+    let line = "dev --nodes 5 --profile air.toml --consistency strong";
+    world.spawn("dev", world.quorumor("ada").args(line.split(' ')));
+    let run =
+        |world: &World, line: &str| finish(world.quorumor("ada").args(line.split(' '))).stdout;
+    eventually("five nodes", || run(&world, "status").contains("In sync with 4").then_some(()));
+    let round_trips = |world: &World| {
+        let members: Value = serde_json::from_str(&run(world, "members --json")).unwrap();
+        members
+            .as_array()
+            .unwrap()
+            .iter()
+            .filter_map(|it| it["round_trip_ms"].as_f64())
+            .sum::<f64>()
+    };
+    world.spawn("test", world.quorumor("ada").args(["link", "test"]));
+    eventually("the transfers", || world.said("test").contains("fastest").then_some(()));
+    let before = round_trips(&world);
+    assert!(before > 0.0);
+    eventually("the end", || {
+        let (now, has_ended) = (round_trips(&world), world.said("test").contains("weakest"));
+        assert!(has_ended || now <= before, "from {before} ms to {now}");
+        has_ended.then_some(())
+    });
+}
+
 #[test]
 fn a_link_test_names_what_it_cannot_measure_and_fails() {
     let mut world = cluster(5, |world, name| {
