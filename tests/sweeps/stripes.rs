@@ -126,6 +126,19 @@ fn stripes_cost_little_where_they_gain_nothing() -> Result<(), Broken> {
     assert_no_slower(&Links::ports(20).profile(), 5)
 }
 
+/// Each port needs 32 ms for four copies. The windows outgrow a picture one after another.
+#[test]
+fn writers_on_a_fast_lan_do_not_hold_up_their_own_requests() -> Result<(), Broken> {
+    let mut cluster = Setup::EVENTUAL.start(5, 5, builtin("lan"))?;
+    for round in 0..6 {
+        let keys = Result::<Vec<_>, _>::from_iter((0..5).map(|it| cluster.set(it, MB)))?;
+        let time = T.mul_f64(arrival(&mut cluster, &keys, None)?);
+        assert!(round == 0 || time < 40 * MS, "round {round}: {time:?}");
+        cluster.settle()?;
+    }
+    Ok(())
+}
+
 #[test]
 fn a_fast_writer_is_not_slowed_by_peers_that_send_slower_than_they_receive() -> Result<(), Broken> {
     assert_no_slower(&Links::ports(20).with_port(0, 1_000).profile(), 1)
@@ -193,6 +206,31 @@ fn stripes_win_beside_far_peers() -> Result<(), Broken> {
             arrival(&mut cluster, &[key], None)
         }))?;
         assert_at_most(*median(&times[2..]), bound, &format!("{writer}: {times:.2?}"));
+    }
+    Ok(())
+}
+
+/// A picture with a probe takes 0.9 T and more here. One receiver's chance share of it must not cause another, or end its stripes.
+#[test]
+fn only_the_first_picture_of_a_writer_is_slow_beside_far_peers() -> Result<(), Broken> {
+    let links = profile(
+        "port = '48 Mbit/s'
+        default = { latency = '2300us', jitter = '100us' }
+        link = [{ from = '0-2', to = '3-4', latency = '9300us' }, { from = 3, to = 4, latency = '16300us' }]",
+    );
+    for (seed, writer) in (1..=4).flat_map(|seed| [0, 4].map(|it| (seed, it))) {
+        let mut conditions = Conditions::new(5, links.clone());
+        conditions.seed = seed;
+        let mut cluster = Cluster::new(conditions);
+        cluster.form(Mode::Eventual)?;
+        cluster.pass(10 * SECOND)?;
+        let times = Result::<Vec<_>, _>::from_iter((0..4).map(|_| {
+            cluster.pass(SECOND)?;
+            let key = cluster.set(writer, MB)?;
+            arrival(&mut cluster, &[key], None)
+        }))?;
+        let slowest = times[1..].iter().copied().fold(0.0, f64::max);
+        assert_at_most(slowest, 0.85, &format!("seed {seed}, writer {writer}: {times:.2?}"));
     }
     Ok(())
 }

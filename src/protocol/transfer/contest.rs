@@ -1,7 +1,7 @@
 //! Decides by measurement whether a sender's receivers exchange stripes.
 //!
-//! 1. In a *probe*, they fetch everything from the sender until their total rate stops growing. That is each link's rate
-//!    for whole copies.
+//! 1. In a *probe*, they fetch everything from the sender until their total rate stops growing. Its mean is each link's
+//!    rate for whole copies: how they share the sender's port in so short a time is chance.
 //! 2. Then they exchange stripes, and their acknowledgements say how much has arrived from anybody.
 //! 3. If those that are still fetching do not clearly beat their rates, they *lose*: they fetch the rest from the sender,
 //!    and get whole copies until the verdict expires.
@@ -37,6 +37,7 @@ const JUDGED_BYTES_MAX: f32 = 1e6;
 pub(super) struct Contest {
     /// When each of the last rounds of the running probe began.
     probe: Option<Vec<Time>>,
+    repeats_from: Time,
 }
 
 /// One receiver's part in the contest.
@@ -51,7 +52,6 @@ pub(super) struct Score {
     striped: f32,
     whole: f32,
     lost_until: Time,
-    repeats_from: Time,
 }
 
 impl Score {
@@ -70,20 +70,21 @@ impl Contest {
         self.probe.is_some()
     }
 
-    /// Starts a probe if a forwarder's rate is unknown.
+    /// Starts a probe if a forwarder's rate is unknown, or the earlier values have gained little.
     pub(super) fn enter(
         &mut self,
         now: Time,
         links: &BTreeMap<NodeId, Sending>,
         forwarders: &[NodeId],
     ) {
-        self.probe.take_if(|_| !links.values().any(Sending::has_stripes));
-        if forwarders
-            .iter()
-            .filter_map(|it| links.get(it))
-            .any(|it| it.estimate.sending.at(now).is_none())
-        {
+        let is_idle = !links.values().any(Sending::has_stripes);
+        self.probe.take_if(|_| is_idle);
+        let all = || forwarders.iter().filter_map(|it| links.get(it));
+        let lead: f32 = all().map(|it| it.score.striped - GAIN_SURE * it.score.whole).sum();
+        if all().any(|it| it.estimate.sending.at(now).is_none()) {
             self.probe.get_or_insert_default();
+        } else if is_idle && lead < 0.0 && self.repeats_from <= now {
+            (self.probe, self.repeats_from) = (Some(Vec::new()), now + RATE_LIFETIME);
         }
     }
 
@@ -133,8 +134,6 @@ impl Contest {
         if self.is_probing() {
             estimate.sending = Rate::of(score.arrived - before, last.since(began), now);
             (score.striped, score.whole) = (0.0, 0.0);
-        } else if score.striped < GAIN_SURE * score.whole && score.repeats_from <= now {
-            (estimate.sending, score.repeats_from) = (Rate::default(), now + RATE_LIFETIME);
         }
     }
 
@@ -159,9 +158,9 @@ impl Contest {
                 ) =>
             {
                 self.probe = None;
+                let mean = Rate::of(both / trips.len() as u64, now.since(earlier), now);
                 for Sending { score, estimate, .. } in contestants(links, now) {
-                    estimate.sending =
-                        Rate::of(score.arrived - score.marks[0], now.since(earlier), now);
+                    estimate.sending = mean;
                     (score.striped, score.whole, score.fetching) =
                         (0.0, 0.0, Some(((now, score.arrived), now)));
                 }

@@ -3,7 +3,7 @@
 //! A node has one [`Transfers`] for all of its shards, between the encoded messages and the links.
 //!
 //! 1. The sender cuts a message into an [`Outline`]: small inline segments, and *parts*, which are named by their hash.
-//! 2. It *offers* the outline. A part goes along if the peer is not known to have it and the link's window has room.
+//! 2. It *offers* the outline. A part goes along if the peer is not known to have it, it is quick to send, and the window has room.
 //! 3. The receiver parks the message, and asks one peer for each part that it lacks, however many messages name it.
 //! 4. That peer sends the part in *pieces*, within the window.
 //! 5. The receiver restores the exact bytes. To the rest of the protocol, all this is only delay or loss.

@@ -149,9 +149,9 @@ impl Sending {
         self.estimate.round_trip().unwrap_or_default()
     }
 
-    /// Whether a whole copy takes so little time that stripes would only add round trips.
-    pub(super) fn is_quick_with(&self, bytes: usize) -> bool {
-        bytes <= self.window.bytes_in(QUICK_TIME + 4 * self.round_trip())
+    /// The most bytes that take so little time that stripes, or a request for them, would only add round trips.
+    pub(super) fn quick_bytes(&self) -> usize {
+        self.window.bytes_in(QUICK_TIME + 4 * self.round_trip())
     }
 
     /// Whether the peer knows the frames `Pending`, `Busy` and `Withdrawn`.
@@ -260,10 +260,15 @@ impl Sending {
             && sizes.clone().sum::<usize>() - sizes.max().unwrap_or(0) >= bytes_max
     }
 
-    /// The bytes of parts that may go along with an offer.
+    /// The bytes of parts that may go along with an offer. A long one would hold up this node's requests to other senders.
     fn room(&self) -> usize {
         let (window, used) = (self.window.bytes(), self.window.in_flight());
-        if used < 2 * window { window.saturating_sub(used).max(CARRIED_BYTES_MIN) } else { 0 }
+        let most = self.quick_bytes().max(STRIPED_BYTES_MIN);
+        if used < 2 * window {
+            window.saturating_sub(used).clamp(CARRIED_BYTES_MIN, most)
+        } else {
+            0
+        }
     }
 
     /// Queues a range of a part, unless that is gone. A stripe takes the rank of its `offer`, ahead of later values.

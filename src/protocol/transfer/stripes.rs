@@ -83,7 +83,7 @@ pub(super) fn forwarders(
     }
     let linked = receivers.iter().filter_map(|peer| links.get_key_value(peer));
     let able = linked.filter(|(_, link)| link.suits_stripes(now));
-    let gains = able.clone().filter(|(_, link)| !link.is_quick_with(bytes)).count() >= 2;
+    let gains = able.clone().filter(|(_, link)| bytes > link.quick_bytes()).count() >= 2;
     able.filter(|_| gains).map(|(peer, _)| *peer).collect()
 }
 
