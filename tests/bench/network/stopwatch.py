@@ -21,11 +21,10 @@ from pictures import MB
 from stores import HOSTS, Quorumor
 from uneven import Network, build_of, head, row, running
 
-# With the one-way delay of each host, in ms.
 NETWORKS = {
-    "switch": (Network("A switch of 20 Mbit/s", 5, 20), [1] * 5),
-    "delays": (Network("Two of five hosts are 8 ms away", 5, 50), [1, 1, 1, 8, 8]),
-    "air": (Network("Four of five hosts share 50 Mbit/s", 5, air=50), [0, 2, 2, 2, 2]),
+    "switch": Network("A switch of 20 Mbit/s", 5, 20, delays_ms=(1,) * 5),
+    "delays": Network("Two of five hosts are 8 ms away", 5, 50, delays_ms=(1, 1, 1, 8, 8)),
+    "air": Network("Four of five hosts share 50 Mbit/s", 5, air=50, delays_ms=(0, 2, 2, 2, 2)),
 }
 # The bytes of a value, the writes, and the writes per second.
 LOADS = {"100 B": (100, 100, 20), "1 MB": (MB, 15, 0.8)}
@@ -92,9 +91,8 @@ def main() -> None:
         bypass(host)
     delays = Delays(HOSTS)
     head("Network", "Mode", "Value", "Attached, ms", "Stopwatch", "Simulated, ms", "Stopwatch")
-    for network, milliseconds in map(NETWORKS.get, options.networks):
+    for network in map(NETWORKS.get, options.networks):
         with running(store := build_of(options.program)("eventual", 5), network, delays) as folder:
-            delays.set(dict(zip(HOSTS, milliseconds, strict=True)))
             profile = folder / "ours.toml"
             for mode in ("eventual", "strong"):
                 ask(store, f"mode {mode} --json")

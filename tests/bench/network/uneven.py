@@ -27,23 +27,23 @@ Builds = dict[str, Callable[..., Quorumor]]
 
 @dataclass
 class Network:
-    """Rates are in Mbit/s. The first host writes."""
+    """Rates are in Mbit/s, and `delays_ms` has the one-way delay of each host. The first host writes."""
 
     name: str
     size: int
     rate: int = 1000
     first_rate: int = 0
     air: int = 0
-    round_trip_ms: float = 0
     later_round_trip_ms: float = 0
+    delays_ms: tuple[float, ...] = ()
 
 
 NETWORKS = [
     Network("A wired writer; five laptops share 30 Mbit/s", 6, air=30),
     Network("Three nodes at 50 Mbit/s; the round trip grows to 20 ms", 3, 50, later_round_trip_ms=20),
     Network("The writer sends at 100 Mbit/s, five peers at 2", 6, 2, 100),
-    Network("Six at 20 Mbit/s, round trip 1.5 ms", 6, 20, round_trip_ms=1.5),
-    Network("Six at 20 Mbit/s, round trip 2.9 ms", 6, 20, round_trip_ms=2.9),
+    Network("Six at 20 Mbit/s, round trip 1.5 ms", 6, 20, delays_ms=(1.5 / 4,) * 6),
+    Network("Six at 20 Mbit/s, round trip 2.9 ms", 6, 20, delays_ms=(2.9 / 4,) * 6),
     Network("Five at 1 Gbit/s", 5),
     *(Network(f"{size} at 20 Mbit/s", size, 20) for size in (4, 12, 20)),
 ]
@@ -55,7 +55,7 @@ def running(store: Store, network: Network, delays: Delays) -> Iterator[Path]:
     for host in hosts:
         limit(host, (host == hosts[0] and network.first_rate) or network.rate)
     access_point(hosts, hosts[1:] if network.air else [], network.air or 1)
-    delays.set(dict.fromkeys(hosts if network.round_trip_ms else [], network.round_trip_ms / 4))
+    delays.set(dict(zip(hosts, network.delays_ms, strict=False)))
     with tempfile.TemporaryDirectory() as folder:
         try:
             store.start(Path(folder) / "store")
@@ -158,7 +158,7 @@ def sync(size: int, build: Callable[..., Quorumor], delays: Delays) -> float:
 
 
 def idle(mode: str, build: Callable[..., Quorumor], delays: Delays) -> float:
-    with running(store := build(mode, 5), Network("", 5, round_trip_ms=6), delays):
+    with running(store := build(mode, 5), Network("", 5, delays_ms=(6 / 4,) * 5), delays):
         time.sleep(5)
         before = sent(store)
         time.sleep(20)
