@@ -26,8 +26,9 @@ NETWORKS = {
     "delays": Network("Two of five hosts are 8 ms away", 5, 50, delays_ms=(1, 1, 1, 8, 8)),
     "air": Network("Four of five hosts share 50 Mbit/s", 5, air=50, delays_ms=(0, 2, 2, 2, 2)),
 }
-# The bytes of a value, the writes, and the writes per second.
-LOADS = {"100 B": (100, 100, 20), "1 MB": (MB, 15, 0.8)}
+# The bytes of a value, the writes, and the writes per second. Each writer measures its links with one large value in
+# 30 s. Those must be a small share, or the median falls among them by chance.
+LOADS = {"100 B": (100, 100, 20), "1 MB": (MB, 45, 0.8)}
 # For each write, its second and its host.
 Schedule = list[tuple[float, str]]
 
