@@ -218,7 +218,8 @@ fn only_the_first_picture_of_a_writer_is_slow_beside_far_peers() -> Result<(), B
         default = { latency = '2300us', jitter = '100us' }
         link = [{ from = '0-2', to = '3-4', latency = '9300us' }, { from = 3, to = 4, latency = '16300us' }]",
     );
-    for (seed, writer) in (1..=4).flat_map(|seed| [0, 4].map(|it| (seed, it))) {
+    // With seed 15, one receiver gets so large a share that stripes would lose against it.
+    for (seed, writer) in (1..=4).chain([15]).flat_map(|seed| [0, 4].map(|it| (seed, it))) {
         let mut conditions = Conditions::new(5, links.clone());
         conditions.seed = seed;
         let mut cluster = Cluster::new(conditions);
