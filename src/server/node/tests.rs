@@ -8,6 +8,7 @@ use crate::net::{NodeIdentity, Secret};
 use crate::protocol::boundary::{Reply, Request};
 use crate::protocol::config::Durability;
 use crate::server::config::{NodeConfig, StorageConfig};
+use crate::server::rpc::timeline::Note;
 
 fn pair() -> (Node, Node) {
     async_std::task::block_on(async {
@@ -111,6 +112,34 @@ fn who_looks_does_not_stop_the_clock() {
     while rounds(&first) < before + 5 || second.get("m").is_none() {
         assert!(Instant::now() < deadline, "no rounds after a push");
     }
+}
+
+/// The dashboard takes a delta for idle unless its receiver's next note is a new position.
+#[test]
+fn a_receipt_is_recorded_together_with_its_effect() {
+    let (first, second) = pair();
+    let notes = |node: &Node| node.home().timeline(None, usize::MAX);
+    let (_, start) = (notes(&first), notes(&second).cursor);
+    first.enter().set(b"k", b"v");
+    let deadline = Instant::now() + Duration::from_secs(30);
+    while second.get("k").is_none() {
+        assert!(Instant::now() < deadline, "the write did not arrive");
+        std::thread::sleep(Duration::from_millis(5));
+    }
+    let carriers = Vec::from_iter(notes(&first).notes.iter().filter_map(|(_, note)| match note {
+        Note::Sent { identity, narration, .. } => {
+            narration.commands.iter().any(|it| it == "SET k v").then_some(*identity)
+        }
+        _ => None,
+    }));
+    let notes = second.home().timeline(Some(start), usize::MAX).notes;
+    let shows_effect = notes.windows(2).any(|pair| match pair {
+        [(received, Note::Received { identity, .. }), (reached, Note::Reached(..))] => {
+            carriers.contains(identity) && received == reached
+        }
+        _ => false,
+    });
+    assert!(shows_effect, "{notes:#?}");
 }
 
 /// A node without live peers is not said to agree with anybody.

@@ -187,6 +187,11 @@ impl Replica {
             Work::Agent(event) => return self.take_event(data, now, event),
         };
         let is_message = matches!(input, Input::Message(..));
+        if let Input::Message(peer, envelope) = &input
+            && self.recorder.is_on()
+        {
+            self.recorder.received(now, *peer, &envelope.message);
+        }
         // It may have waited.
         let input = if let Input::Wake(_) = input { Input::Wake(wall()) } else { input };
         let Guarded { shard, output, .. } = &mut *data;

@@ -205,9 +205,6 @@ impl Replica {
 
     /// Takes in a peer's message for this shard.
     pub(crate) fn receive(&self, peer: NodeId, envelope: Envelope) {
-        if self.recorder.is_on() {
-            self.recorder.received(self.host.now(), peer, &envelope.message);
-        }
         self.handle(Input::Message(peer, envelope));
     }
 

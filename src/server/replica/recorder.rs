@@ -77,6 +77,7 @@ impl Recorder {
         }
     }
 
+    /// Call it under the shard's lock, right before the message is handled: viewers take the next notes for its effect.
     pub(super) fn received(&self, now: Time, from: NodeId, message: &Message) {
         self.record(now, |tape| {
             tape.push(now, Note::Received { from, identity: identity(message) })
