@@ -8,6 +8,7 @@ use crate::lab::plan::peak::Setup;
 use crate::lab::results::peak::Run;
 use crate::lab::results::statistics::Spread;
 use crate::lab::run::peak::cores;
+use crate::protocol::transfer::VALUE_BYTES_MIN;
 use crate::text::counted;
 
 /// Tells this report from the others of `compare --json`.
@@ -15,6 +16,9 @@ pub(super) const KIND: &str = "peak";
 
 /// The load fills the cores by itself, so only the share of other processes shows a busy machine.
 const OTHERS_PERCENT_MAX: f64 = 20.0;
+
+const REPEATED: &str = "Note: before 0.9.0, the load repeated its large values, and some travelled only once, so \
+    these rates may be too high. Measure them again.";
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Report {
@@ -59,14 +63,22 @@ impl Report {
         self.runs.iter().all(Run::has_converged)
     }
 
-    /// The stored notes, and one if the machine was busy.
+    /// The stored notes, and warnings about a busy machine and repeated values.
     pub(in crate::lab) fn all_notes(&self) -> Vec<String> {
         let others = self.runs.iter().filter_map(|it| it.others_percent).fold(0.0, f64::max);
         let busy = (others > OTHERS_PERCENT_MAX).then(|| format!(
             "Note: {SATURATED}: other processes took up to {others} % of the cores, so rates and projections are \
              unreliable. Repeat on an idle machine."
         ));
-        self.notes.iter().cloned().chain(busy).collect()
+        let repeated = self.has_repeated_values().then(|| REPEATED.to_owned());
+        self.notes.iter().cloned().chain(busy).chain(repeated).collect()
+    }
+
+    /// Whether a release that repeated its values wrote large ones. Only the command records their size.
+    fn has_repeated_values(&self) -> bool {
+        let size = self.command.split(' ').skip_while(|it| *it != "--values").nth(1);
+        matches!(self.version.as_str(), "0.7.0" | "0.8.0")
+            && size.and_then(|it| it.parse().ok()).is_some_and(|it: usize| it >= VALUE_BYTES_MIN)
     }
 
     pub(in crate::lab) fn legend(&self) -> String {

@@ -76,6 +76,21 @@ fn a_released_report_is_drawn_and_its_fields_are_still_written() {
 }
 
 #[test]
+fn a_released_report_of_large_values_gets_a_warning() {
+    let folder = tempfile::tempdir().unwrap();
+    for release in ["0.7.0", "0.8.0"] {
+        let small = fs::read_to_string(fixture(&format!("peak-{release}.json"))).unwrap();
+        let large = small.replace("--values 8 ", "--values 8192 ");
+        let current = large.replace(release, env!("CARGO_PKG_VERSION"));
+        for (report, warns) in [(small, false), (large, true), (current, false)] {
+            let file = super::file(&folder, "peak.json", &report, 0o600);
+            let page = succeed(quorumor().args(["report", "--html", "-"]).arg(file));
+            assert_eq!(page.contains("travelled only once"), warns, "{report}");
+        }
+    }
+}
+
+#[test]
 fn flags_that_would_have_no_effect_are_refused() {
     for (flags, advice) in [
         ("--simulate", "with --simulate"),
