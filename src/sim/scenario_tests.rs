@@ -44,7 +44,7 @@ fn every_scenario_with_pictures_holds() {
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn the_seed_chooses_the_wire_level() {
-    for (seed, flag) in [(CURRENT, "--wire-level 28"), (PREVIOUS, "--wire-level 27")] {
+    for (seed, flag) in [(CURRENT, "--wire-level 29"), (PREVIOUS, "--wire-level 28")] {
         let mut stories: [Story; 3] = Default::default();
         trial::run(scenario::SCENARIOS[0].plan(seed, Some(1)), Some(&mut stories[0]));
         partitioned::SCENARIOS[0].run(seed, Some(1), Some(&mut stories[1]));

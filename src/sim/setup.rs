@@ -8,7 +8,7 @@ use super::plan::{Plan, Wires, wall_at};
 use crate::protocol::clock::Clock;
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::cluster::table::Stored;
-use crate::protocol::model::level::{LEVEL_0_8, LEVEL_FIRST, LEVEL_MAX};
+use crate::protocol::model::level::{LEVEL_0_9, LEVEL_FIRST, LEVEL_MAX};
 use crate::protocol::operation::Mode;
 use crate::protocol::overlay::Overlay;
 #[cfg(test)]
@@ -23,7 +23,7 @@ const OLDEST_LEVEL_EVERY: u64 = 16;
 const PREVIOUS_LEVEL_EVERY: u64 = 4;
 
 /// The level at which a cluster runs while it is upgraded to this build.
-pub(super) const LEVEL_PREVIOUS: u8 = LEVEL_0_8;
+pub(super) const LEVEL_PREVIOUS: u8 = LEVEL_0_9;
 
 /// One trial in this many has the default backlog. The others have none, so that retired members must join.
 const BACKLOG_EVERY: u64 = 3;

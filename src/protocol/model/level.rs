@@ -24,5 +24,8 @@ pub(crate) const LEVEL_0_8: u8 = 27;
 /// The level of 0.9.0.
 pub(crate) const LEVEL_0_9: u8 = 28;
 
+/// The level of 0.10.0.
+pub(crate) const LEVEL_0_10: u8 = 29;
+
 /// The highest level of this build.
-pub(crate) const LEVEL_MAX: u8 = LEVEL_0_9;
+pub(crate) const LEVEL_MAX: u8 = LEVEL_0_10;
