@@ -6,6 +6,9 @@ use std::path::{Path, PathBuf};
 
 use tempfile::TempDir;
 
+use super::NodeProcess;
+use super::fleet::{await_highest_level, await_mode};
+
 pub(crate) fn fixture(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures").join(name)
 }
@@ -31,4 +34,25 @@ pub(crate) fn unpacked(name: &str) -> TempDir {
     let data = tempfile::tempdir().expect("a temporary directory");
     unpack(&fixture(name), data.path()).expect("a readable fixture");
     data
+}
+
+/// Starts the three nodes of a fixture in strong mode, and waits until they use this build's wire level.
+pub(crate) fn start_strong(
+    release: &str,
+    name: &str,
+    flags: &[&str],
+) -> ([TempDir; 3], Vec<NodeProcess>) {
+    let directories = [0, 1, 2].map(|at| unpacked(&format!("{release}/{name}-{at}")));
+    let mut nodes: Vec<NodeProcess> = Vec::new();
+    for (at, directory) in directories.iter().enumerate() {
+        let data = format!("--data={}", directory.path().display());
+        let peers: Vec<_> = nodes.iter().map(|node| node.listen).collect();
+        let flags = [flags, &[&data]].concat();
+        nodes.push(NodeProcess::start_with(&format!("{name}-{at}"), &peers, &flags));
+    }
+    for node in &nodes {
+        await_mode(node, "strong");
+        await_highest_level(node);
+    }
+    (directories, nodes)
 }

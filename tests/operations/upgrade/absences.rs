@@ -159,6 +159,7 @@ fn late_writes_and_tickets_survive() {
     late_writes_survive(("late", &[], "0.6.0"));
     late_writes_survive(("late", &[], "0.7.0"));
     late_writes_survive(("late", &[], "0.8.0"));
+    late_writes_survive(("late", &[], "0.9.0"));
 }
 
 #[test]
@@ -167,4 +168,5 @@ fn late_writes_and_tickets_survive_with_shards() {
     late_writes_survive(("sharded-late", SHARDS, "0.6.0"));
     late_writes_survive(("sharded-late", SHARDS, "0.7.0"));
     late_writes_survive(("sharded-late", SHARDS, "0.8.0"));
+    late_writes_survive(("sharded-late", SHARDS, "0.9.0"));
 }

@@ -1,11 +1,11 @@
 //! What 0.7.0 added to a data directory: the records of conflicts, past origins, copies in the log and database 16.
 //! `conflicts` in `fixtures/write.sh` has their history.
 
-use crate::common::fixtures::{fixture, unpacked};
-use crate::common::fleet::{await_highest_level, await_mode, command, run};
+use crate::common::fixtures::{fixture, start_strong};
+use crate::common::fleet::{command, run};
 use crate::common::{NodeProcess, eventually};
 
-const RELEASES: [&str; 2] = ["0.7.0", "0.8.0"];
+const RELEASES: [&str; 3] = ["0.7.0", "0.8.0", "0.9.0"];
 
 /// The node has the fixture's keys, and shows none of its probes.
 fn assert_keys(node: &NodeProcess) {
@@ -22,18 +22,7 @@ fn assert_keys(node: &NodeProcess) {
 }
 
 fn records_and_names_survive(release: &str, name: &str, flags: &[&str]) {
-    let directories = [0, 1, 2].map(|at| unpacked(&format!("{release}/{name}-{at}")));
-    let mut nodes: Vec<NodeProcess> = Vec::new();
-    for (at, directory) in directories.iter().enumerate() {
-        let data = format!("--data={}", directory.path().display());
-        let peers: Vec<_> = nodes.iter().map(|node| node.listen).collect();
-        let flags = [flags, &[&data]].concat();
-        nodes.push(NodeProcess::start_with(&format!("{name}-{at}"), &peers, &flags));
-    }
-    for node in &nodes {
-        await_mode(node, "strong");
-        await_highest_level(node);
-    }
+    let (_directories, nodes) = start_strong(release, name, flags);
     let answered = |arguments: &[&str]| {
         eventually("all members to answer", || {
             Some(command(&nodes[1], arguments)).filter(|it| it.status.success())

@@ -5,6 +5,7 @@
 
 mod absences;
 mod conflicts;
+mod cutoffs;
 mod released;
 
 use std::sync::atomic::{AtomicBool, Ordering};
