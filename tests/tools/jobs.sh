@@ -2,13 +2,21 @@
 
 declare -A background=()
 
+# timed NAME COMMAND...: then prints its time, and the CPU time of its processes. $logs/times.log collects these lines.
+timed() {
+  local TIMEFORMAT="== $1: %0R s; CPU %0U s user, %0S s system =="
+  mkdir -p "$logs"
+  # The subshell keeps other jobs out of the CPU time. Only `time` writes to the pipe.
+  { { set +e; time (set -e; "${@:2}" >&3 2>&4); } 2>&1 | tee -a "$logs/times.log"; } 3>&1 4>&2
+}
+
 # start NAME NICENESS COMMAND...
 start() {
   local name=$1 niceness=$2
   mkdir -p "$logs"
   (
     renice -n "$niceness" -p "$BASHPID" >/dev/null || true
-    "${@:3}"
+    timed "$name" "${@:3}"
   ) >"$logs/$name.log" 2>&1 </dev/null &
   background[$name]=$!
 }
