@@ -283,7 +283,9 @@ impl Running<'_> {
         // Only stripes need a link before its first message.
         if ids.len() <= STRIPES_MAX + 1 {
             for peer in ids.iter().filter(|it| **it != id_of(self.host.number)) {
-                self.host.transfers.link_up(*peer, self.setup.link(&self.plan.wires, round_trip));
+                self.host
+                    .transfers
+                    .assume_link(*peer, self.setup.link(&self.plan.wires, round_trip));
             }
         }
         if let Some(Replica { shard, .. }) = self.host.replicas.last_mut() {

@@ -1,6 +1,7 @@
 //! One picture to many peers, which pass its stripes on. T is the time of one copy through a port of 20 Mbit/s.
 
 use std::collections::BTreeSet;
+use std::process::Command;
 use std::time::Duration;
 
 use quorumor::protocol::operation::Mode;
@@ -260,4 +261,37 @@ fn the_peers_of_a_camera_skip_the_same_pictures() -> Result<(), Broken> {
         cluster.settle()?;
     }
     Ok(())
+}
+
+/// Simulates 30 writes of 200 kB on a profile with these keys, and checks the median time until all nodes have one.
+fn assert_short_values_arrive_within(milliseconds: u32, keys: &str, flags: &str) {
+    let folder = tempfile::tempdir().expect("a temporary directory");
+    let text = format!("description = 'test'\n{keys}\ndefault.latency = '250us'");
+    std::fs::write(folder.path().join("test.toml"), text).expect("a writable directory");
+    let flags = format!(
+        "compare --simulate --profiles test.toml --strategies eager+push-pull --values 200000 --writes 30 --even \
+        --runs 1 --fail-if issue.p50>{milliseconds}ms {flags}"
+    );
+    let mut command = Command::new(env!("CARGO_BIN_EXE_quorumor"));
+    let output = command.args(flags.split(' ')).current_dir(&folder).output().expect("a program");
+    let [stdout, stderr] = [&output.stdout, &output.stderr].map(|it| String::from_utf8_lossy(it));
+    assert!(output.status.success(), "{flags}\n{stdout}{stderr}");
+}
+
+/// One copy takes 80 ms, and two take 160. The probe has sent most of each stripe when it ends.
+#[test]
+fn short_values_keep_their_stripes_on_a_switch() {
+    for mode in ["eventual", "strong"] {
+        let flags = format!("--nodes 3 --rate 3 --consistency {mode}");
+        assert_short_values_arrive_within(108, "port = '20 Mbit/s'", &flags);
+    }
+}
+
+/// A laptop's whole copies are on the air 9 times, which takes 480 ms.
+#[test]
+fn short_values_lose_their_stripes_at_an_access_point() {
+    for mode in ["eventual", "strong"] {
+        let flags = format!("--nodes 6 --rate 0.75 --consistency {mode}");
+        assert_short_values_arrive_within(528, "medium = '30 Mbit/s'\nwireless = '1-'", &flags);
+    }
 }

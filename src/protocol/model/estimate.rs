@@ -87,7 +87,8 @@ pub(crate) struct Estimate {
     usual: Duration,
     /// The readings in a row without a reply.
     silences: u8,
-    first_read: Option<Time>,
+    /// When the link stops being new. Its first reading sets this.
+    old_from: Option<Time>,
     /// The long samples in a row that were ignored because of load.
     ignored: u8,
     /// The sent and the lost packets, weighted by their age.
@@ -98,8 +99,6 @@ pub(crate) struct Estimate {
     read_at: Time,
     /// The bytes per second that arrived during the last reading.
     incoming: f32,
-    /// What the peer gets while this node sends whole copies to all.
-    pub(crate) sending: Rate,
     /// What this node gets when it asks the peer for padding.
     pub(crate) receiving: Rate,
 }
@@ -161,7 +160,12 @@ impl Estimate {
     }
 
     pub(crate) fn is_new(&self, now: Time) -> bool {
-        self.first_read.is_none_or(|it| now < it + NEW_TIME)
+        self.old_from.is_none_or(|it| now < it)
+    }
+
+    #[cfg(any(test, feature = "cli"))]
+    pub(crate) fn assume_old(&mut self) {
+        self.old_from = Some(Time::START);
     }
 
     pub(crate) fn incoming(&self) -> f32 {
@@ -187,7 +191,7 @@ impl Estimate {
             }
             _ => 0,
         };
-        self.first_read.get_or_insert(now);
+        self.old_from.get_or_insert(now + NEW_TIME);
         (self.told_loss, self.peers_loss) =
             (self.told_loss * kept, self.peers_loss.map(|it| it * kept));
         self.has_new_loss = reading.lost_packets > 0;

@@ -3,17 +3,18 @@
 //! 1. In a *probe*, they fetch everything from the sender until their total rate stops growing. Its mean is each link's
 //!    rate for whole copies: how they share the sender's port in so short a time is chance.
 //! 2. Then they exchange stripes, and their acknowledgements say how much has arrived from anybody.
-//! 3. If those that are still fetching do not clearly beat their rates, they *lose*: they fetch the rest from the sender,
+//! 3. If those that are still fetching do not clearly beat whole copies, they *lose*: they fetch the rest from the sender,
 //!    and get whole copies until the verdict expires.
 //!
 //! Receivers are judged together, since on a shared medium one gains what the others lose. Fast ones finish first, so
-//! the verdict on slow ones is their own.
+//! the verdict on slow ones is their own. A probe or a lost contest can take all of a short value, so a result lasts for
+//! several values even if those are minutes apart.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::sending::Sending;
-use crate::protocol::model::estimate::{RATE_LIFETIME, Rate};
+use crate::protocol::model::estimate::RATE_LIFETIME;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::time::Time;
 
@@ -25,13 +26,22 @@ const ROUND_BYTES_MAX: u64 = 256 << 10;
 /// The ratios between two rounds at which the rate is steady.
 const STEADY: std::ops::Range<f32> = 0.5..1.25;
 
+/// From this total rate on, in bytes per second, the rounds of a probe outlast a striped value.
+const FAST_RATE: usize = 20_000_000;
+
 /// Stripes must be this much faster than whole copies. Below [`GAIN_SURE`], the probe is repeated once.
 const GAIN_MIN: f32 = 1.15;
 const GAIN_SURE: f32 = 1.5;
 
 /// The bytes of whole copies, per receiver, after which there is a verdict, and after which older ones count half.
-const JUDGED_BYTES_MIN: f32 = 150e3;
+const JUDGED_BYTES_MIN: f32 = 100e3;
 const JUDGED_BYTES_MAX: f32 = 1e6;
+
+/// A verdict also needs this much time with stripes, since the windows of new forwarders have yet to grow.
+const JUDGED_TIME_MIN: Duration = Duration::from_millis(10);
+
+/// A probed rate and a verdict last for [`RATE_LIFETIME`], and for at least this many values.
+const LIFETIME_VALUES: u8 = 8;
 
 #[derive(Debug, Default)]
 pub(super) struct Contest {
@@ -48,20 +58,95 @@ pub(super) struct Score {
     marks: [u64; 2],
     /// Its first report since it began to fetch, and the time of its last one.
     fetching: Option<((Time, u64), Time)>,
-    /// What it has got with stripes, and what whole copies would have brought in that time.
+    /// The bytes per second that it got in the last probe.
+    rate: Option<f32>,
+    rate_lifetime: Lifetime,
+    tally: Tally,
+    defeat: Lifetime,
+}
+
+/// The bytes that receivers have got with stripes.
+#[derive(Clone, Copy, Debug, Default)]
+struct Tally {
     striped: f32,
-    whole: f32,
-    lost_until: Time,
+    /// Those of them that came from this node.
+    direct: f32,
+    /// What the probed rates would have brought in the same time.
+    probed: f32,
+    time: Duration,
+}
+
+/// How long a result still counts. The default has expired.
+#[derive(Clone, Copy, Debug, Default)]
+struct Lifetime {
+    until: Time,
+    values: u8,
+}
+
+impl Lifetime {
+    fn from(now: Time) -> Self {
+        Self { until: now + RATE_LIFETIME, values: LIFETIME_VALUES }
+    }
+
+    fn lasts(self, now: Time) -> bool {
+        now < self.until || self.values > 0
+    }
+}
+
+impl Tally {
+    fn add(self, other: Self) -> Self {
+        Self {
+            striped: self.striped + other.striped,
+            direct: self.direct + other.direct,
+            probed: self.probed + other.probed,
+            time: self.time + other.time,
+        }
+    }
+
+    fn halved(self) -> Self {
+        let Self { striped, direct, probed, time } = self;
+        Self { striped: striped / 2.0, direct: direct / 2.0, probed: probed / 2.0, time: time / 2 }
+    }
+
+    /// What whole copies would have brought. A probe may have been too short, but this node can send what it has sent.
+    fn whole(self) -> f32 {
+        self.probed.max(self.direct)
+    }
+
+    fn is_long_enough(self, receivers: u32) -> bool {
+        self.time >= receivers * JUDGED_TIME_MIN
+    }
+}
+
+/// Whether the tallies of some receivers suffice for a verdict, and show less than this gain.
+fn gain_is_below(gain: f32, tallies: impl Iterator<Item = Tally>) -> bool {
+    let (count, sum) =
+        tallies.fold((0, Tally::default()), |(count, sum), it| (count + 1, sum.add(it)));
+    sum.is_long_enough(count)
+        && sum.whole() >= count as f32 * JUDGED_BYTES_MIN
+        && sum.striped < gain * sum.whole()
 }
 
 impl Score {
     pub(super) fn has_lost(&self, now: Time) -> bool {
-        now < self.lost_until
+        self.defeat.lasts(now)
     }
 
     /// Forgets results that a dead or busy forwarder may have spoilt.
     pub(super) fn annul(&mut self) {
-        (self.lost_until, self.striped, self.whole) = Default::default();
+        (self.defeat, self.tally) = Default::default();
+    }
+
+    /// Notes that the receiver has fetched a value that was long enough for stripes.
+    pub(super) fn count_value(&mut self) {
+        for lifetime in [&mut self.rate_lifetime, &mut self.defeat] {
+            lifetime.values = lifetime.values.saturating_sub(1);
+        }
+    }
+
+    pub(super) fn set_rate(&mut self, now: Time, bytes: u64, time: Duration) {
+        self.rate = Some(bytes as f32 / time.as_secs_f32().max(1e-6));
+        (self.rate_lifetime, self.tally) = (Lifetime::from(now), Tally::default());
     }
 }
 
@@ -70,31 +155,39 @@ impl Contest {
         self.probe.is_some()
     }
 
-    /// Starts a probe if a forwarder's rate is unknown, or the earlier values have gained little.
+    /// Starts a probe if a forwarder's rate is unknown, or the earlier values have gained little. On links that have
+    /// already been fast, the first probe waits for one lifetime, so that a writer of a few values never pays for it.
     pub(super) fn enter(
         &mut self,
         now: Time,
-        links: &BTreeMap<NodeId, Sending>,
+        links: &mut BTreeMap<NodeId, Sending>,
         forwarders: &[NodeId],
     ) {
         let is_idle = !links.values().any(Sending::has_stripes);
         self.probe.take_if(|_| is_idle);
-        let all = || forwarders.iter().filter_map(|it| links.get(it));
-        let lead: f32 = all().map(|it| it.score.striped - GAIN_SURE * it.score.whole).sum();
-        if all().any(|it| it.estimate.sending.at(now).is_none()) {
+        let mut all =
+            Vec::from_iter(links.iter_mut().filter(|it| forwarders.contains(it.0)).map(|it| it.1));
+        if all.iter().all(|it| it.recent_rate() >= FAST_RATE / forwarders.len()) {
+            for link in all.iter_mut().filter(|it| it.score.rate.is_none()) {
+                link.score.set_rate(now, link.recent_rate() as u64, Duration::from_secs(1));
+            }
+        }
+        let gains_little = || gain_is_below(GAIN_SURE, all.iter().map(|it| it.score.tally));
+        if all.iter().any(|it| !it.score.rate_lifetime.lasts(now)) {
             self.probe.get_or_insert_default();
-        } else if is_idle && lead < 0.0 && self.repeats_from <= now {
+        } else if is_idle && self.repeats_from <= now && gains_little() {
             (self.probe, self.repeats_from) = (Some(Vec::new()), now + RATE_LIFETIME);
         }
     }
 
-    /// Takes a receiver's count of the bytes that have reached it.
+    /// Takes a receiver's count of the bytes that have reached it. With it, the receiver has acknowledged `direct` bytes.
     pub(super) fn report(
         &mut self,
         now: Time,
         links: &mut BTreeMap<NodeId, Sending>,
         from: NodeId,
         arrived: u64,
+        direct: usize,
     ) {
         let Some(link) = links.get_mut(&from) else { return };
         let (takes_part, score) = (is_contestant(link, now), &mut link.score);
@@ -109,31 +202,29 @@ impl Contest {
             return self.advance_probe(now, links);
         }
         // Forwarded pieces take one more hop.
-        if let Some(rate) = link.estimate.sending.at(now)
+        if let Some(rate) = score.rate.filter(|_| score.rate_lifetime.lasts(now))
             && now.since(first.0) > 2 * link.estimate.latest_round_trip()
         {
-            let kept = if score.whole > JUDGED_BYTES_MAX { 0.5 } else { 1.0 };
-            score.striped = score.striped * kept + new as f32;
-            score.whole = score.whole * kept + rate * now.since(last).as_secs_f32();
-        }
-        let (count, striped, whole) = contestants(links, now).fold((0.0, 0.0, 0.0), |sum, it| {
-            (sum.0 + 1.0, sum.1 + it.score.striped, sum.2 + it.score.whole)
-        });
-        if whole >= count * JUDGED_BYTES_MIN && striped < GAIN_MIN * whole {
-            // A receiver that is catching up forwards late, which says nothing about the network.
-            if contestants(links, now).any(|it| it.estimate.is_new(now)) {
-                return contestants(links, now).for_each(|it| it.score.annul());
+            if score.tally.whole() > JUDGED_BYTES_MAX && score.tally.halved().is_long_enough(1) {
+                score.tally = score.tally.halved();
             }
-            contestants(links, now).for_each(|it| it.score.lost_until = now + RATE_LIFETIME);
+            score.tally = score.tally.add(Tally {
+                striped: new as f32,
+                // The acknowledged bytes may belong to another node's part, which this one forwards.
+                direct: new.min(direct as u64) as f32,
+                probed: rate * now.since(last).as_secs_f32(),
+                time: now.since(last),
+            });
         }
+        judge(now, links);
     }
 
-    /// Notes that a receiver has all that it was offered.
-    pub(super) fn finish(&self, now: Time, Sending { score, estimate, .. }: &mut Sending) {
+    /// Notes that a receiver has all that it was offered. If that ends its probe, the others get its share of the port.
+    pub(super) fn finish(&mut self, now: Time, score: &mut Score) {
         let Some(((began, before), last)) = score.fetching.take() else { return };
-        if self.is_probing() {
-            estimate.sending = Rate::of(score.arrived - before, last.since(began), now);
-            (score.striped, score.whole) = (0.0, 0.0);
+        if let Some(rounds) = &mut self.probe {
+            rounds.clear();
+            score.set_rate(now, score.arrived - before, last.since(began));
         }
     }
 
@@ -158,11 +249,9 @@ impl Contest {
                 ) =>
             {
                 self.probe = None;
-                let mean = Rate::of(both / trips.len() as u64, now.since(earlier), now);
-                for Sending { score, estimate, .. } in contestants(links, now) {
-                    estimate.sending = mean;
-                    (score.striped, score.whole, score.fetching) =
-                        (0.0, 0.0, Some(((now, score.arrived), now)));
+                for Sending { score, .. } in contestants(links, now) {
+                    score.set_rate(now, both / trips.len() as u64, now.since(earlier));
+                    score.fetching = Some(((now, score.arrived), now));
                 }
             }
             _ => {
@@ -172,6 +261,25 @@ impl Contest {
                     .values_mut()
                     .for_each(|it| it.score.marks = [it.score.marks[1], it.score.arrived]);
             }
+        }
+    }
+}
+
+/// Lets the receivers that are still fetching lose, if stripes have gained them too little.
+fn judge(now: Time, links: &mut BTreeMap<NodeId, Sending>) {
+    if !gain_is_below(GAIN_MIN, contestants(links, now).map(|it| it.score.tally)) {
+        return;
+    }
+    // A receiver that is catching up forwards late, which says nothing about the network.
+    let is_early = contestants(links, now).any(|it| it.estimate.is_new(now));
+    // The network may have become slower since an old probe.
+    let is_stale = contestants(links, now).any(|it| it.score.rate_lifetime.until <= now);
+    for Sending { score, .. } in contestants(links, now) {
+        score.annul();
+        if is_stale {
+            score.rate_lifetime = Lifetime::default();
+        } else if !is_early {
+            score.defeat = Lifetime::from(now);
         }
     }
 }

@@ -125,6 +125,13 @@ impl Transfers {
         self.0.lock().links.entry(peer).or_default().set_link(facts);
     }
 
+    /// Notes a link that has been up for long, as those of a simulated comparison.
+    #[cfg(any(test, feature = "cli"))]
+    pub(crate) fn assume_link(&self, peer: NodeId, facts: LinkFacts) {
+        self.link_up(peer, facts);
+        self.0.lock().links.entry(peer).or_default().estimate.assume_old();
+    }
+
     /// Drops the messages to and from a peer.
     pub(crate) fn link_down(&self, peer: NodeId) {
         let mut state = self.0.lock();
@@ -235,13 +242,13 @@ impl Transfers {
                 }
             }
             Frame::Ack { mark, unwanted, arrived } => {
-                link.acknowledge(now, mark, unwanted, queue);
-                arrived.into_iter().for_each(|it| contest.report(now, links, from, it));
+                let direct = link.acknowledge(now, mark, unwanted, queue);
+                arrived.into_iter().for_each(|it| contest.report(now, links, from, it, direct));
             }
             Frame::Done(offer) => {
                 actions.wake = link.confirm(offer);
                 if !link.has_stripes() {
-                    contest.finish(now, link);
+                    contest.finish(now, &mut link.score);
                 }
             }
             Frame::Moving(shards) => activity.moved.extend(shards.into_iter().map(|it| (it, now))),

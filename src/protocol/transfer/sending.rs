@@ -33,6 +33,9 @@ use crate::protocol::model::time::Time;
 /// The bytes that go along with an offer although pieces fill the window, so that small writes pass large ones.
 const CARRIED_BYTES_MIN: usize = 16 << 10;
 
+/// The bytes that may go along with an offer if the window has room, although they are not quick to send.
+const CARRIED_BYTES_MAX: usize = 256 << 10;
+
 /// The most bytes that wait for a peer before messages are dropped that the protocol would repeat.
 const OFFERED_BYTES_MAX: usize = 128 << 20;
 
@@ -154,6 +157,11 @@ impl Sending {
         self.window.bytes_in(QUICK_TIME + 4 * self.round_trip())
     }
 
+    /// The bytes per second that the link has lately delivered, beside whatever else this node sent.
+    pub(super) fn recent_rate(&self) -> usize {
+        self.window.bytes_in(Duration::from_secs(1))
+    }
+
     /// Whether the peer knows the frames `Pending`, `Busy` and `Withdrawn`.
     pub(super) fn has_reports(&self) -> bool {
         self.level >= LEVEL_0_7
@@ -263,7 +271,7 @@ impl Sending {
     /// The bytes of parts that may go along with an offer. A long one would hold up this node's requests to other senders.
     fn room(&self) -> usize {
         let (window, used) = (self.window.bytes(), self.window.in_flight());
-        let most = self.quick_bytes().max(STRIPED_BYTES_MIN);
+        let most = self.quick_bytes().max(CARRIED_BYTES_MAX);
         if used < 2 * window {
             window.saturating_sub(used).clamp(CARRIED_BYTES_MIN, most)
         } else {
@@ -372,22 +380,26 @@ impl Sending {
         None
     }
 
+    /// Returns the acknowledged bytes.
     pub(super) fn acknowledge(
         &mut self,
         now: Time,
         mark: u64,
         unwanted: Option<Name>,
         queue: &mut QueueDelay,
-    ) {
+    ) -> usize {
         self.moved = Some(now);
         unwanted.into_iter().for_each(|name| self.queue.remove_part(name));
-        self.window.acknowledge(now, mark, &self.estimate, queue);
+        self.window.acknowledge(now, mark, &self.estimate, queue)
     }
 
     /// Closes an offer. Returns its shard if that waits for the receipt.
     pub(super) fn confirm(&mut self, id: u64) -> Option<ShardId> {
         let open = self.close(id)?;
         open.receipt.0.store(true, Ordering::Release);
+        if open.new.iter().any(|it| it.bytes >= STRIPED_BYTES_MIN) {
+            self.score.count_value();
+        }
         (open.kind == Kind::Stage).then_some(open.shard)
     }
 

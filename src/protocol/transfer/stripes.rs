@@ -30,6 +30,10 @@ pub(crate) const STRIPES_MAX: usize = 64;
 /// A stripe lags if more than this fraction is missing when the sender has nothing left to send.
 const LAG_DIVISOR: usize = 4;
 
+/// A probe gives the source a head start, and forwarders get twice its time to catch up. This much of it does not count:
+/// so short a probe means a fast source, which sends the rest sooner than new forwarders would.
+const HEAD_START_IGNORED: Duration = Duration::from_millis(20);
+
 /// Who forwards which stripe of a message's large parts.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Striping {
@@ -56,7 +60,10 @@ pub(super) struct Assembly {
     /// Empty until the first piece.
     bytes: Vec<u8>,
     stripes: Vec<Stripe>,
-    is_alone: bool,
+    /// Since when all stripes come from the source, if they do.
+    alone_since: Option<Time>,
+    /// Until when no forwarder lags, because the source has had a head start.
+    excused_until: Time,
 }
 
 /// A range of a part, which arrives from front to back.
@@ -135,7 +142,13 @@ impl Assembly {
             grown: now,
         };
         let stripes = (0..count).map(|at| stripe((at + own % count) % count)).collect();
-        Self { length, bytes: Vec::new(), stripes, is_alone: *is_alone }
+        Self {
+            length,
+            bytes: Vec::new(),
+            stripes,
+            alone_since: is_alone.then_some(now),
+            excused_until: now,
+        }
     }
 
     pub(super) fn is_striped(&self) -> bool {
@@ -167,8 +180,11 @@ impl Assembly {
 
     /// Moves the open stripes to the source, or to their forwarders. Returns each forwarder, and what is missing.
     pub(super) fn set_alone(&mut self, now: Time, is_alone: bool) -> Vec<(NodeId, Range<usize>)> {
-        if std::mem::replace(&mut self.is_alone, is_alone) == is_alone {
+        if self.alone_since.is_some() == is_alone {
             return Vec::new();
+        }
+        if let Some(since) = std::mem::replace(&mut self.alone_since, is_alone.then_some(now)) {
+            self.excused_until = now + 2 * now.since(since).saturating_sub(HEAD_START_IGNORED);
         }
         let moved = self
             .stripes
@@ -207,6 +223,7 @@ impl Assembly {
         }
         let lags = |it: &&mut Stripe| {
             it.missing.len() > (it.missing.end - it.start) / LAG_DIVISOR
+                && self.excused_until <= now
                 || !it.missing.is_empty() && now.since(it.grown) >= patience
         };
         let stripe = self.stripes.iter_mut().filter(lags).max_by_key(|it| it.missing.len())?;

@@ -6,7 +6,6 @@ use super::frame::Piece;
 use super::*;
 use crate::msgpack;
 use crate::protocol::command::operation::{End, Expiry, Operation};
-use crate::protocol::model::estimate::Rate;
 use crate::protocol::model::id::Origin;
 use crate::protocol::model::stamp::Dot;
 
@@ -44,7 +43,7 @@ impl Mesh {
         let (writer, receivers) = (&self.nodes[0], Vec::from_iter((1..NODES as u128).map(NodeId)));
         // Stripes win against this rate, and need no probe.
         for link in writer.0.lock().links.values_mut().filter(|_| !self.probes) {
-            link.estimate.sending = Rate::of(0, TICK, self.now);
+            link.score.set_rate(self.now, 0, TICK);
         }
         // The mesh's one queue is no round trip.
         writer.0.lock().queue.observe(self.now, QUEUE_TIME);

@@ -178,15 +178,16 @@ impl Window {
         self.last_mark
     }
 
+    /// Returns the bytes that the mark stood for.
     pub(super) fn acknowledge(
         &mut self,
         now: Time,
         id: u64,
         estimate: &Estimate,
         queue: &mut QueueDelay,
-    ) {
+    ) -> usize {
         let at = self.marks.iter().position(|mark| mark.id == id);
-        let Some(mark) = at.and_then(|at| self.marks.remove(at)) else { return };
+        let Some(mark) = at.and_then(|at| self.marks.remove(at)) else { return 0 };
         self.marked_bytes -= mark.bytes;
         let round_trip = estimate.round_trip().unwrap_or_default();
         let (took, goal) = (now.since(mark.sent), round_trip * 3 / 2 + QUEUE_TIME);
@@ -212,6 +213,7 @@ impl Window {
         if took > goal {
             queue.observe(now, took - round_trip);
         }
+        mark.bytes
     }
 
     /// Gives up the acknowledgements that are older than `age`.
