@@ -10,7 +10,7 @@
 //! - For each link the handler hears `Up` once, then frames, then `Down` once, in this order and
 //!   never two at a time ([`Gate`]).
 //! - A full queue refuses the newest frame. Nothing waits for a slow peer but its own writer.
-//! - A datagram of one byte belongs to `outage.rs` or `round_trip.rs`; longer ones are frames.
+//! - A datagram of one byte belongs to `outage.rs` or `announcement.rs`; longer ones are frames, or the counts of `loss.rs`.
 //! - What a peer sends is bounded before it is kept: frames by their size, all frames under way
 //!   together by [`Limits::receive_bytes_max`](super::Limits).
 
@@ -32,6 +32,7 @@ use super::driver::{self, Alarm};
 use super::fallback::Fallback;
 use super::frame::{self, Frame, FrameReader, STREAM_EXCHANGE, STREAM_PUSH};
 use super::hello::{Ending, Farewell, FarewellCode, PeerHello, Seniority};
+use super::loss::{Count, Suspects};
 use super::outage::Outage;
 use super::paths::Path;
 use super::probes::Probes;
@@ -43,7 +44,7 @@ use super::{Handler, Lane, Net, NetEvent, PeerInfo, Sent, URGENT_EXCHANGE};
 use crate::lock::Mutex;
 use crate::protocol::id::NodeId;
 use crate::protocol::model::estimate::Reading;
-use crate::protocol::model::level::{LEVEL_0_4, LEVEL_0_5};
+use crate::protocol::model::level::{LEVEL_0_4, LEVEL_0_5, LEVEL_0_10};
 use crate::protocol::transfer::PIECES;
 
 /// Exchanges of a link that may be written, or wait for a stream, at once: a few times what a peer
@@ -122,6 +123,7 @@ pub(super) struct Link {
     watch: Arc<Watch>,
     /// The connection's counters at the last reading.
     counted: Mutex<[u64; 4]>,
+    suspects: Mutex<Suspects>,
 }
 
 /// What the handler has heard of a link.
@@ -243,6 +245,7 @@ impl Link {
             announced: Announced::default(),
             watch: Watch::of(&connection),
             counted: Mutex::default(),
+            suspects: Mutex::default(),
             connection,
             handler,
             gate: Mutex::new(Gate::New),
@@ -311,12 +314,31 @@ impl Link {
         let before = std::mem::replace(&mut *self.counted.lock(), now);
         let [sent_packets, lost_packets, sent_bytes, received_bytes] =
             [0, 1, 2, 3].map(|at| now[at].saturating_sub(before[at]));
-        Reading {
-            sample: self.watch.take_sample(),
-            sent_packets,
-            lost_packets,
-            sent_bytes,
-            received_bytes,
+        let sample = self.watch.take_sample();
+        let reading =
+            Reading { sample, sent_packets, sent_bytes, received_bytes, ..Reading::default() };
+        if self.level < LEVEL_0_10 {
+            return Reading { lost_packets, ..reading };
+        }
+        let mut suspects = self.suspects.lock();
+        let lost_share = suspects.settle();
+        suspects.add(lost_packets);
+        if !suspects.is_empty() {
+            // A probe for a larger packet size may be lost on a healthy link.
+            let sent = stats.udp_tx.datagrams.saturating_sub(stats.path.lost_plpmtud_probes);
+            self.send_datagram(Count::Sent(sent.cast_signed()).encode());
+        }
+        Reading { suspect_packets: lost_packets, lost_share, ..reading }
+    }
+
+    fn receive_count(&self, count: Count) {
+        match count {
+            Count::Sent(sent) => {
+                let missing =
+                    sent.saturating_sub_unsigned(self.connection.stats().udp_rx.datagrams);
+                self.send_datagram(Count::Missing(missing).encode());
+            }
+            Count::Missing(missing) => self.suspects.lock().hear(missing),
         }
     }
 
@@ -627,6 +649,10 @@ impl Link {
                 self.announced.receive(net.now(), byte);
             }
             if bytes.len() < DATAGRAM_BYTES_MIN {
+                continue;
+            }
+            if let Some(count) = Count::decode(&bytes).filter(|_| self.level >= LEVEL_0_10) {
+                self.receive_count(count);
                 continue;
             }
             let gate = self.gate.lock();

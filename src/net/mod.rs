@@ -21,7 +21,7 @@
 //! - `identity`: the secret, keys, certificates, ids; `tuning`: QUIC's settings and their reasons.
 //! - `driver`, `watchdog`: the thread that QUIC runs on; `socket`: UDP under quinn; `emulation`: a profile's network in between.
 //! - `faults`: cuts, latency and loss set at run time.
-//! - `announcement`: latencies that faults add.
+//! - `announcement`: latencies that faults add; `loss`: which packets were lost, and which only late.
 //! - `hello`: the first words on a connection, and the words at its end; `listener`: who gets in;
 //!   `twins`: two nodes with one key; `affiliation`: data directories of other clusters.
 //! - `obstacle`: why a peer is not linked; `unlinked`: the table of such peers; `trial`: a handshake
@@ -78,6 +78,7 @@ pub(crate) mod invitation;
 mod link;
 mod links;
 mod listener;
+mod loss;
 mod obstacle;
 mod outage;
 mod paths;

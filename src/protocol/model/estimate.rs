@@ -54,6 +54,10 @@ pub(crate) struct Reading {
     pub(crate) sample: Option<Duration>,
     pub(crate) sent_packets: u64,
     pub(crate) lost_packets: u64,
+    /// Packets that are lost or only late. A later `lost_share` tells which.
+    pub(crate) suspect_packets: u64,
+    /// The share of lost ones among the suspects of earlier readings, since the last such share.
+    pub(crate) lost_share: Option<f32>,
     pub(crate) sent_bytes: u64,
     pub(crate) received_bytes: u64,
 }
@@ -93,6 +97,8 @@ pub(crate) struct Estimate {
     ignored: u8,
     /// The sent and the lost packets, weighted by their age.
     packets: (f32, f32),
+    /// The suspect packets, each with the weight of its reading.
+    suspects: f32,
     has_new_loss: bool,
     told_loss: f32,
     peers_loss: Option<f32>,
@@ -182,9 +188,13 @@ impl Estimate {
         let elapsed = now.since(std::mem::replace(&mut self.read_at, now));
         let kept = 1.0 / (1.0 + std::f32::consts::LN_2 * elapsed.div_duration_f32(LOSS_HALF_LIFE));
         let (sent, lost) = (reading.sent_packets as f32, reading.lost_packets as f32);
+        let suspects = reading.suspect_packets as f32;
         // An outage is not loss, and QUIC counts its packets only when it ends.
-        let weight =
-            if self.silences >= 2 { 0.0 } else { LOSS_PACKETS / sent.max(lost).max(LOSS_PACKETS) };
+        let packets = sent.max(lost + suspects).max(LOSS_PACKETS);
+        let weight = if self.silences >= 2 { 0.0 } else { LOSS_PACKETS / packets };
+        let confirmed =
+            reading.lost_share.map_or(0.0, |it| it * std::mem::take(&mut self.suspects));
+        self.suspects += suspects * weight;
         self.silences = match reading {
             Reading { sample: None, received_bytes: 0, .. } => {
                 self.silences.saturating_add((sent > 0.0).into())
@@ -194,11 +204,13 @@ impl Estimate {
         self.old_from.get_or_insert(now + NEW_TIME);
         (self.told_loss, self.peers_loss) =
             (self.told_loss * kept, self.peers_loss.map(|it| it * kept));
-        self.has_new_loss = reading.lost_packets > 0;
+        self.has_new_loss = reading.lost_packets > 0 || confirmed > 0.0;
         // A quiet link keeps enough packets to know its loss.
         let kept = if self.packets.0 > 2.0 * LOSS_PACKETS { kept } else { 1.0 };
-        self.packets =
-            (self.packets.0 * kept + sent * weight, self.packets.1 * kept + lost * weight);
+        self.packets = (
+            self.packets.0 * kept + sent * weight,
+            self.packets.1 * kept + lost * weight + confirmed,
+        );
         self.incoming = reading.received_bytes as f32 / elapsed.as_secs_f32().max(1e-3);
         if let Some(sample) = reading.sample {
             self.add((sample.saturating_sub(SAMPLE_ERROR_MAX), sample), is_loaded);
@@ -353,6 +365,19 @@ mod tests {
         for (received_bytes, lost_packets) in [(99, 0), (0, 0), (0, 0), (0, 0), (99, 30), (99, 0)] {
             let reading =
                 Reading { sent_packets: 10, lost_packets, received_bytes, ..Reading::default() };
+            estimate.read(Time::START, reading, false);
+        }
+        assert_eq!(estimate.own_loss(), Some(0.0));
+    }
+
+    #[test]
+    fn an_outage_is_not_loss_when_the_peer_confirms_it() {
+        let mut estimate = Estimate::default();
+        for (received_bytes, suspect_packets, lost_share) in
+            [(99, 0, None), (0, 0, None), (0, 0, None), (99, 30, None), (99, 0, Some(1.0))]
+        {
+            let quiet = Reading { sent_packets: 10, ..Reading::default() };
+            let reading = Reading { received_bytes, suspect_packets, lost_share, ..quiet };
             estimate.read(Time::START, reading, false);
         }
         assert_eq!(estimate.own_loss(), Some(0.0));

@@ -7,6 +7,7 @@
 
 mod attach;
 mod clients;
+mod detour;
 mod directories;
 mod first;
 mod graphs;

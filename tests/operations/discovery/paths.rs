@@ -1,13 +1,12 @@
-//! Links that change their path, and relays on narrow links.
+//! Links that change their path or reorder packets, and relays on narrow links.
 
-use std::net::{SocketAddr, UdpSocket};
+use std::io::{Read, Write};
+use std::net::TcpStream;
 use std::path::Path;
-use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
-use std::sync::atomic::Ordering::Relaxed;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use super::detour::Detour;
 use super::unlinked::lan;
 use super::{World, ip};
 use crate::common::needs::require;
@@ -149,53 +148,54 @@ fn a_relay_uses_the_stream_for_as_long_as_its_udp_packets_are_lost() {
     exchange_messages(&world, "narrowed");
 }
 
-/// Another address of `target` for one client, with a delay each way. It passes packets while its switch is on.
-fn detour(target: SocketAddr, delay: Duration) -> (SocketAddr, Arc<AtomicBool>) {
-    let (socket, switch) = (
-        Arc::new(UdpSocket::bind("127.0.0.1:0").expect("a port")),
-        Arc::new(AtomicBool::new(true)),
-    );
-    let (address, is_on, out) =
-        (socket.local_addr().expect("an address"), Arc::downgrade(&switch), socket.clone());
-    let (sender, line) = std::sync::mpsc::channel::<(Instant, Vec<u8>, SocketAddr)>();
-    socket.set_read_timeout(Some(Duration::from_secs(1))).expect("a timeout");
-    thread::spawn(move || {
-        let (mut client, mut buffer) = (target, [0; 8192]);
-        while let Some(is_on) = is_on.upgrade() {
-            if let Ok((length, from)) = socket.recv_from(&mut buffer)
-                && is_on.load(Relaxed)
-            {
-                client = if from == target { client } else { from };
-                let to = if from == target { client } else { target };
-                sender
-                    .send((Instant::now() + delay, buffer[..length].to_vec(), to))
-                    .expect("a receiver");
-            }
-        }
+const NEAR: Option<Duration> = Some(Duration::ZERO);
+const FAR: Option<Duration> = Some(Duration::from_millis(50));
+
+fn await_path(node: &NodeProcess, path: &Detour) {
+    eventually("the best path", || {
+        (node.status()["peers"][0]["address"] == path.address.to_string()).then_some(())
     });
-    thread::spawn(move || {
-        for (due, packet, to) in line {
-            thread::sleep(due.saturating_duration_since(Instant::now()));
-            out.send_to(&packet, to).ok();
-        }
-    });
-    (address, switch)
 }
 
 #[test]
 fn a_link_returns_to_the_faster_path_and_stays() {
     let one = NodeProcess::start("one", &[]);
-    let [(lan, cable), (vpn, _on)] =
-        [0, 50].map(|it| detour(one.listen, Duration::from_millis(it)));
-    let other = NodeProcess::start("other", &[lan, vpn]);
-    for (is_plugged, address) in [(true, lan), (false, vpn), (true, lan)] {
-        cable.store(is_plugged, Relaxed);
-        eventually("the best path", || {
-            (other.status()["peers"][0]["address"] == address.to_string()).then_some(())
-        });
-    }
+    let (lan, vpn) = (Detour::to(one.listen, |_| NEAR), Detour::to(one.listen, |_| FAR));
+    let other = NodeProcess::start("other", &[lan.address, vpn.address]);
+    await_path(&other, &lan);
+    lan.set(|_| None);
+    await_path(&other, &vpn);
+    lan.set(|_| NEAR);
+    await_path(&other, &lan);
     thread::sleep(Duration::from_secs(6));
     let said = other.output();
-    let since = said.rsplit_once(&format!("link up: one at {vpn}")).unwrap().1;
+    let since = said.rsplit_once(&format!("link up: one at {}", vpn.address)).unwrap().1;
     assert_eq!(since.matches("link up").count(), 1, "{said}");
+}
+
+#[test]
+fn reordered_packets_are_not_loss_and_lost_ones_among_them_are() {
+    const LATE: Option<Duration> = Some(Duration::from_millis(30));
+    let one = NodeProcess::start("one", &[]);
+    let path = Detour::to(one.listen, |number| if number.is_multiple_of(4) { LATE } else { NEAR });
+    let other = NodeProcess::start("other", &[path.address]);
+    await_path(&other, &path);
+    let mut connection = TcpStream::connect(other.resp).unwrap();
+    let mut losses = || {
+        for _ in 0..50 {
+            connection.write_all(b"SET key value\r\n").unwrap();
+            connection.read_exact(&mut [0; 5]).unwrap();
+            thread::sleep(Duration::from_millis(3));
+        }
+        [&one, &other].map(|it| it.status()["packet_loss"].as_object()?.values().next()?.as_f64())
+    };
+    let began = Instant::now();
+    let reordered = eventually("a measured loss", || {
+        Some(losses()).filter(|it| began.elapsed().as_secs() >= 4 && !it.contains(&None))
+    });
+    assert!(reordered.iter().all(|it| *it < Some(0.03)), "{reordered:?}");
+    path.set(|number| [LATE, NEAR, None, NEAR][number as usize % 4]);
+    eventually("the loss at both ends", || {
+        losses().iter().all(|it| *it > Some(0.07)).then_some(())
+    });
 }

@@ -1,0 +1,170 @@
+//! Tells lost packets from late ones, from wire level 29.
+//!
+//! QUIC declares a packet lost once later ones are acknowledged (RFC 9002, section 6.1), and quinn does not take that back
+//! when the packet arrives after all. So such a packet is only a *suspect*. While a link has suspects, it sends the peer its
+//! count of sent packets with each reading, and the peer answers how many of them are missing. Suspects are lost as far
+//! as that number has grown. A link without suspects sends nothing.
+//!
+//! Left out: the peer counts duplicates too, so each hides one lost packet.
+
+use bytes::Bytes;
+
+/// Begins a datagram that is a [`Count`]. None of the failure detector begins with this byte.
+const MARK: [u8; 4] = *b"\xc1CNT";
+
+/// How many packets a difference between the suspects and the missing ones may carry over. Packets that pass a question, or
+/// are passed by it, cause a difference that the next answer cancels. Duplicates cause one that only grows.
+const CARRY_PACKETS_MAX: i64 = 32;
+
+/// A datagram about the packets of one direction. If it is lost, the next reading asks again.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Count {
+    /// The packets that the sender has sent on this link.
+    Sent(i64),
+    /// The answer: how many fewer had arrived.
+    Missing(i64),
+}
+
+/// The suspects of one link.
+#[derive(Debug, Default)]
+pub(super) struct Suspects {
+    packets: i64,
+    /// The missing packets that earlier suspects account for.
+    accounted: i64,
+    /// The peer's answer since the last reading.
+    missing: Option<i64>,
+}
+
+impl Count {
+    pub(super) fn encode(self) -> Bytes {
+        let (kind, packets) = match self {
+            Self::Sent(packets) => (0, packets),
+            Self::Missing(packets) => (1, packets),
+        };
+        [&MARK[..], &[kind], &packets.to_be_bytes()].concat().into()
+    }
+
+    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
+        let (kind, packets) = bytes.strip_prefix(&MARK)?.split_first()?;
+        let packets = i64::from_be_bytes(packets.try_into().ok()?);
+        match kind {
+            0 => Some(Self::Sent(packets)),
+            1 => Some(Self::Missing(packets)),
+            _ => None,
+        }
+    }
+}
+
+impl Suspects {
+    pub(super) fn add(&mut self, packets: u64) {
+        self.packets = self.packets.saturating_add_unsigned(packets);
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.packets == 0
+    }
+
+    pub(super) fn hear(&mut self, missing: i64) {
+        self.missing = Some(missing);
+    }
+
+    /// If the peer has answered, removes the suspects and returns the share of them that was lost.
+    pub(super) fn settle(&mut self) -> Option<f32> {
+        let missing = self.missing.take().filter(|_| !self.is_empty())?;
+        let suspects = std::mem::take(&mut self.packets);
+        let unaccounted = missing.saturating_sub(self.accounted);
+        let lost = unaccounted.clamp(0, suspects);
+        let carry = (unaccounted - lost).clamp(-CARRY_PACKETS_MAX, CARRY_PACKETS_MAX);
+        self.accounted = missing.saturating_sub(carry);
+        Some(lost as f32 / suspects as f32)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::protocol::model::estimate::{Estimate, Reading};
+    use crate::protocol::model::time::Time;
+
+    /// A sender and the estimate that its readings feed.
+    #[derive(Default)]
+    struct Sender {
+        suspects: Suspects,
+        estimate: Estimate,
+        now: Time,
+        missing: i64,
+    }
+
+    impl Sender {
+        /// Takes a reading in which QUIC has declared the `lost` and the `late` packets lost. The peer's answer is off by
+        /// `error`, or is lost too.
+        fn read(&mut self, sent: u64, lost: u64, late: u64, error: Option<i64>) -> f32 {
+            let reading = Reading {
+                sent_packets: sent,
+                suspect_packets: lost + late,
+                lost_share: self.suspects.settle(),
+                received_bytes: 99,
+                ..Reading::default()
+            };
+            self.suspects.add(lost + late);
+            self.missing += lost as i64;
+            if let Some(error) = error.filter(|_| !self.suspects.is_empty()) {
+                self.suspects.hear(self.missing + error);
+            }
+            self.now = self.now + Duration::from_millis(500);
+            self.estimate.begin(Duration::from_millis(1));
+            self.estimate.read(self.now, reading, false);
+            self.estimate.quality().unwrap().loss.unwrap_or(0.0)
+        }
+    }
+
+    #[test]
+    fn the_estimate_follows_the_lost_packets_whatever_is_late() {
+        for seed in 0..40 {
+            let (mut random, mut sender) = (fastrand::Rng::with_seed(seed), Sender::default());
+            let (sent, late) = (random.u64(20..400), 0.4 * random.f32());
+            for truth in [0.0, 0.15, 0.0, 0.3] {
+                let mut loss = 0.0;
+                for _ in 0..300 {
+                    let [lost, late] = [truth, late]
+                        .map(|share| (0..sent).filter(|_| random.f32() < share).count() as u64);
+                    let error = (random.f32() < 0.6).then(|| random.i64(-5..=5));
+                    loss = sender.read(sent, lost, late, error);
+                }
+                assert!((loss - truth).abs() < 0.035, "seed {seed}: {loss} for {truth}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_loss_counts_against_the_burst_in_which_it_happened() {
+        let mut sender = Sender::default();
+        sender.read(5_000, 500, 500, Some(0));
+        let loss = sender.read(0, 0, 0, None);
+        assert!((0.04..=0.1).contains(&loss), "{loss}");
+    }
+
+    #[test]
+    fn old_duplicates_hide_no_later_loss() {
+        let mut sender = Sender { missing: -100_000, ..Sender::default() };
+        let loss = (0..200).map(|_| sender.read(20, 3, 0, Some(0))).last().unwrap();
+        assert!(loss > 0.12, "{loss}");
+    }
+
+    #[test]
+    fn any_count_is_harmless_and_other_datagrams_are_none() {
+        let mut suspects = Suspects::default();
+        for packets in [i64::MIN, i64::MAX, -1, i64::MIN, 0, i64::MAX] {
+            for count in [Count::Sent(packets), Count::Missing(packets)] {
+                let bytes = count.encode();
+                assert_eq!(Count::decode(&bytes), Some(count));
+                assert!((0..bytes.len()).all(|end| Count::decode(&bytes[..end]).is_none()));
+            }
+            suspects.add(3);
+            suspects.hear(packets);
+            assert!((0.0..=1.0).contains(&suspects.settle().unwrap()));
+        }
+    }
+}
