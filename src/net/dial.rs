@@ -181,14 +181,15 @@ impl Net {
             let has_failed = || is_other && link.outage.is_stalled();
             let is_gone = || current().is_none_or(|it| !Arc::ptr_eq(&it, &link));
             let better = async {
-                while is_other && link.path().can_be_beaten() {
+                loop {
+                    until(&self.inner.links_changed, || is_other && link.path().can_be_beaten())
+                        .await;
                     let next = tick(PROBE_INTERVAL);
                     if self.is_better_at(address, &link).await {
                         return;
                     }
                     next.await;
                 }
-                future::pending().await
             };
             let changed = until(&self.inner.links_changed, || is_gone() || has_failed());
             let changed = future::or(changed, self.healing(address));

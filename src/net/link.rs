@@ -124,6 +124,8 @@ pub(super) struct Link {
     /// The connection's counters at the last reading.
     counted: Mutex<[u64; 4]>,
     suspects: Mutex<Suspects>,
+    /// The round trip of the link's estimate, once the server has given it.
+    pub(super) estimate: Mutex<Option<Duration>>,
 }
 
 /// What the handler has heard of a link.
@@ -246,6 +248,7 @@ impl Link {
             watch: Watch::of(&connection),
             counted: Mutex::default(),
             suspects: Mutex::default(),
+            estimate: Mutex::default(),
             connection,
             handler,
             gate: Mutex::new(Gate::New),
@@ -272,7 +275,12 @@ impl Link {
     }
 
     pub(super) fn path(&self) -> Path {
-        Path { hops: self.hops(), round_trip: self.connection.min_rtt() }
+        let estimate = *self.estimate.lock();
+        // An estimate begins with the round trip of the handshake.
+        Path {
+            hops: self.hops(),
+            round_trip: estimate.unwrap_or_else(|| self.connection.min_rtt()),
+        }
     }
 
     pub(super) fn has_sideband(&self) -> bool {

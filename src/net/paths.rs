@@ -12,7 +12,7 @@ use async_std::channel::Receiver;
 use super::Net;
 use super::emulation::canonical;
 use super::link::Link;
-use super::outage::PULSE;
+use super::outage::{self, PULSE};
 use super::sideband::{Addresses, Kind, Packet};
 use super::wait::unless;
 use crate::protocol::id::NodeId;
@@ -29,7 +29,7 @@ pub(super) const PROBE_INTERVAL: Duration = Duration::from_millis(4500);
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct Path {
     pub(super) hops: u8,
-    /// The least that was measured, as queues pass.
+    /// A link's recent estimate, which leaves out queues, or the time of a probe.
     pub(super) round_trip: Duration,
 }
 
@@ -45,6 +45,18 @@ impl Path {
 }
 
 impl Net {
+    /// Takes the estimated round trip of each link, by which paths are compared.
+    pub(crate) fn note_round_trips(&self, estimate: impl Fn(NodeId) -> Option<Duration>) {
+        // The latency of a fault belongs to the peer, so no other path escapes it.
+        for link in self.links().iter().filter(|it| it.announced.delay(self.now()).is_zero()) {
+            let (could_be_beaten, round_trip) = (link.path().can_be_beaten(), estimate(link.peer));
+            *link.estimate.lock() = round_trip;
+            if !could_be_beaten && link.path().can_be_beaten() {
+                self.inner.links_changed.notify(usize::MAX);
+            }
+        }
+    }
+
     /// Whether there is a link to `peer` that has not stalled.
     pub(super) fn reaches(&self, peer: NodeId) -> bool {
         self.link(peer).is_some_and(|link| !link.outage.is_stalled())
@@ -53,7 +65,7 @@ impl Net {
     /// Lets a stalled link answer before it is replaced: the peer may have just come back on all paths.
     pub(super) async fn await_recovery(&self, peer: NodeId) {
         if let Some(link) = self.link(peer).filter(|link| link.outage.is_stalled()) {
-            let pause = self.pause(3 * PULSE + link.connection.min_rtt());
+            let pause = self.pause(3 * PULSE + link.path().round_trip);
             unless(pause, link.connection.closed()).await;
         }
     }
@@ -92,6 +104,8 @@ impl Net {
             if !is_echoed || !(Path { hops, round_trip: sent.elapsed() }).beats(link.path()) {
                 return false;
             }
+            // An idle link may have become faster too. The acknowledgement lowers its estimate.
+            outage::ping(link);
             self.pause(PROBE_GAP).await;
         }
         true

@@ -174,6 +174,19 @@ fn a_link_returns_to_the_faster_path_and_stays() {
 }
 
 #[test]
+fn a_link_leaves_a_path_that_has_become_slow() {
+    let one = NodeProcess::start("one", &[]);
+    let (first, second) = (Detour::to(one.listen, |_| NEAR), Detour::to(one.listen, |_| FAR));
+    let other = NodeProcess::start("other", &[first.address, second.address]);
+    await_path(&other, &first);
+    // By then both handshakes have ended, and the link has seen how fast its path is.
+    thread::sleep(Duration::from_secs(3));
+    first.set(|_| FAR);
+    second.set(|_| NEAR);
+    await_path(&other, &second);
+}
+
+#[test]
 fn reordered_packets_are_not_loss_and_lost_ones_among_them_are() {
     const LATE: Option<Duration> = Some(Duration::from_millis(30));
     let one = NodeProcess::start("one", &[]);
