@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use async_std::future::timeout;
 use http_body_util::{BodyExt, Either};
@@ -15,6 +15,7 @@ use crate::facetwit::http::{Response, message};
 use crate::facetwit::listener::Permits;
 use crate::lock::Mutex;
 use crate::server::StartError;
+use crate::system::Deadline;
 
 /// The keys and values of one peer.
 const DATA_BYTES_MAX: usize = 4 << 20;
@@ -48,11 +49,13 @@ pub(super) struct Room {
     site: Site,
     requests: Permits,
     uploaded_bytes: AtomicU64,
-    used_at: Mutex<Instant>,
+    idle_max: Duration,
+    /// Each request renews it.
+    closes: Mutex<Deadline>,
 }
 
 impl Room {
-    pub(super) async fn start(label: Label) -> Result<Self, StartError> {
+    pub(super) async fn start(label: Label, idle_max: Duration) -> Result<Self, StartError> {
         let cluster = Site::start_peers().await?;
         cluster.nodes().iter().for_each(|node| node.enter().limit_memory(Some(DATA_BYTES_MAX)));
         let Label { number, code, name } = &label;
@@ -63,12 +66,13 @@ impl Room {
             label,
             requests: Permits::new(REQUESTS_MAX),
             uploaded_bytes: AtomicU64::new(0),
-            used_at: Mutex::new(Instant::now()),
+            idle_max,
+            closes: Mutex::new(Deadline::after(idle_max)),
         })
     }
 
     pub(super) async fn respond(&self, source: IpAddr, request: Request<Incoming>) -> Response {
-        *self.used_at.lock() = Instant::now();
+        *self.closes.lock() = Deadline::after(self.idle_max);
         let Some(permit) = self.requests.try_acquire() else {
             let why = "Too many pages of this room are open. Close some, or open another room.";
             return message(StatusCode::TOO_MANY_REQUESTS, why);
@@ -115,15 +119,15 @@ impl Room {
         }
     }
 
-    /// The time since the last request. A visible page sends several per second.
-    pub(super) fn idle(&self) -> Duration {
-        self.used_at.lock().elapsed()
+    /// Whether it has had no request for too long. A visible page sends several per second.
+    pub(super) fn has_expired(&self) -> bool {
+        self.closes.lock().has_passed()
     }
 
     /// The room as the teacher sees it.
     pub(super) async fn overview(&self) -> Value {
         let mut overview = self.site.app.overview().await;
-        overview["idle_seconds"] = json!(self.idle().as_secs());
+        overview["idle_seconds"] = json!(self.closes.lock().elapsed().as_secs());
         overview
     }
 

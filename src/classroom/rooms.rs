@@ -52,7 +52,8 @@ impl Rooms {
         let number =
             (1..=self.limits.rooms).find(is_free).ok_or(RoomError::Full(self.limits.rooms))?;
         let code = random_code(CODE_LENGTH).map_err(crate::server::StartError::Random)?;
-        let room = Room::start(Label { number, code: code.clone(), name }).await?;
+        let room =
+            Room::start(Label { number, code: code.clone(), name }, self.limits.idle).await?;
         self.open.lock().push(Arc::new(room));
         Ok(code)
     }
@@ -61,7 +62,7 @@ impl Rooms {
     pub(super) async fn reset(&self, code: &str) -> Result<(), RoomError> {
         let _starting = self.starting.lock().await;
         let label = self.find(code).ok_or(RoomError::Closed)?.label.clone();
-        let mut room = Arc::new(Room::start(label).await?);
+        let mut room = Arc::new(Room::start(label, self.limits.idle).await?);
         if let Some(place) = self.open.lock().iter_mut().find(|it| it.label.code == code) {
             std::mem::swap(place, &mut room);
         }
@@ -74,8 +75,9 @@ impl Rooms {
         join_all(closing.iter().map(|room| room.close())).await;
     }
 
+    /// An expired room is not found, even before it is closed.
     pub(super) fn find(&self, code: &str) -> Option<Arc<Room>> {
-        self.open.lock().iter().find(|room| room.label.code == code).cloned()
+        self.open.lock().iter().find(|room| room.label.code == code && !room.has_expired()).cloned()
     }
 
     pub(super) fn all(&self) -> Vec<Arc<Room>> {

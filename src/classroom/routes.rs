@@ -78,7 +78,7 @@ impl Class {
         let sweep = async {
             loop {
                 task::sleep(SWEEP_INTERVAL).await;
-                self.rooms.close_if(|room| room.idle() > self.rooms.limits.idle).await;
+                self.rooms.close_if(|room| room.has_expired()).await;
             }
         };
         future::or(accept, sweep).await;

@@ -9,7 +9,6 @@ use std::num::NonZeroU16;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use async_std::future::timeout;
 use clap::Args;
 use futures_lite::future;
 use hyper::Method;
@@ -25,7 +24,7 @@ use super::stored::Stored;
 use crate::api::http::HttpListener;
 use crate::embed::joined::{CODE_LIFETIME_MAX, Terms};
 use crate::net::Secret;
-use crate::net::invitation::{Code, GUESSES_MAX, Invitation};
+use crate::net::invitation::{Code, End, GUESSES_MAX, Invitation};
 use crate::server::Node;
 use crate::task;
 use crate::text::{counted, printable};
@@ -166,7 +165,7 @@ async fn serve(
 ) -> Result<(usize, Option<(Exit, String)>), Exit> {
     let terms = terms(member)?;
     let code = Code::generate().map_err(|error| Exit::Failed.because(error))?;
-    let invitation = open(member.listen, code, endpoint).await.map_err(|error| {
+    let invitation = open(member.listen, code, lifetime, endpoint).await.map_err(|error| {
         Exit::Failed.because(format!(
             "cannot listen on TCP {}: {error}. Run this on the member's machine, and end any other `quorumor invite` \
              there. If another program has that port, restart the member with another --listen",
@@ -192,12 +191,12 @@ async fn serve(
             }
             None => eprintln!("a wrong code from {}", address.ip()),
         });
-    let end = match timeout(lifetime, served).await {
-        Ok(true) => None,
-        Ok(false) => {
+    let end = match served.await {
+        End::UsedUp => None,
+        End::Guessed => {
             Some((Exit::Refused, format!("the code is void after {GUESSES_MAX} wrong guesses")))
         }
-        Err(_) => Some((Exit::Failed, "the code has expired".to_owned())),
+        End::Expired => Some((Exit::Failed, "the code has expired".to_owned())),
     };
     Ok((admitted, end))
 }
@@ -206,11 +205,12 @@ async fn serve(
 async fn open(
     address: SocketAddr,
     code: Code,
+    lifetime: Duration,
     endpoint: Option<&Endpoint>,
 ) -> io::Result<Invitation> {
     let is_taken =
         |it: &io::Result<_>| it.as_ref().is_err_and(|it| it.kind() == io::ErrorKind::AddrInUse);
-    let mut opened = Invitation::open(address, code).await;
+    let mut opened = Invitation::open(address, code, lifetime).await;
     if let Some(endpoint) = endpoint.filter(|_| is_taken(&opened))
         && fetch(endpoint, Method::POST, "/invitation", Duration::ZERO)
             .await
@@ -219,7 +219,7 @@ async fn open(
         eprintln!("The code that --create has printed is no longer valid.");
         for _ in 0..PORT_TRIES {
             task::sleep(PORT_INTERVAL).await;
-            opened = Invitation::open(address, code).await;
+            opened = Invitation::open(address, code, lifetime).await;
             if !is_taken(&opened) {
                 break;
             }

@@ -3,12 +3,11 @@
 use std::time::Duration;
 
 use async_lock::{Mutex, MutexGuard};
-use async_std::future::timeout;
 
 use super::error::Error;
 use super::joined::{CODE_LIFETIME_MAX, Terms};
 use super::replica::Replica;
-use crate::net::invitation::{Code, GUESSES_MAX, Invitation};
+use crate::net::invitation::{Code, End, GUESSES_MAX, Invitation};
 use crate::task::{self, JoinHandle};
 
 /// A node has one code at a time, because the invitation takes its port.
@@ -43,7 +42,7 @@ impl Inviter {
         let (mut serving, address) = (self.end().await, member.node.address());
         member.check_running()?;
         let code = Code::generate().map_err(|why| Error::Unavailable(why.to_string()))?;
-        let invitation = Invitation::open(address, code).await.map_err(|why| {
+        let invitation = Invitation::open(address, code, lifetime).await.map_err(|why| {
             Error::Unavailable(format!(
                 "cannot listen on TCP {address}: {why}; free that port, or set `listen`"
             ))
@@ -54,7 +53,7 @@ impl Inviter {
                 Some(name) => log::info!("admitted {name:?} at {}", address.ip()),
                 None => log::warn!("a wrong code from {}", address.ip()),
             });
-            if timeout(lifetime, served).await == Ok(false) {
+            if served.await == End::Guessed {
                 log::warn!("the code is void after {GUESSES_MAX} wrong guesses");
             }
         }));

@@ -20,8 +20,7 @@ use crate::protocol::id::NodeId;
 
 impl Net {
     pub(super) fn check_quarantine(&self, peer: NodeId) -> Result<(), Farewell> {
-        let until = self.inner.quarantine.lock().get(&peer).copied();
-        let left = until.map(|until| until.saturating_duration_since(self.now()));
+        let left = self.inner.quarantine.lock().get(&peer).map(|until| until.left());
         match left {
             Some(left) if !left.is_zero() => Err(Farewell::new(
                 FarewellCode::Quarantined,

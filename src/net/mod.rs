@@ -58,6 +58,7 @@ use crate::protocol::cluster::layout::Layout;
 use crate::protocol::id::NodeId;
 use crate::protocol::model::estimate::Reading;
 use crate::protocol::wire::level::Levels;
+use crate::system::Deadline;
 
 mod affiliation;
 mod announcement;
@@ -167,7 +168,7 @@ struct Inner {
     links_changed: Event,
     candidates: Mutex<Candidates>,
     discovery: Discovery,
-    quarantine: Mutex<HashMap<NodeId, Instant>>,
+    quarantine: Mutex<HashMap<NodeId, Deadline>>,
     refusals: Mutex<Refusals>,
     affiliation: Mutex<Affiliation>,
     unlinked: Unlinked,
@@ -442,14 +443,14 @@ impl Net {
 
     /// Ends the link to a peer, telling it why, and does not let it back in for `quarantine`.
     pub fn disconnect(&self, peer: NodeId, reason: &str, quarantine: Duration) {
-        let now = self.now();
         let mut quarantined = self.inner.quarantine.lock();
-        quarantined.retain(|_, until| *until > now);
+        quarantined.retain(|_, until| !until.has_passed());
         if quarantined.len() >= QUARANTINED_MAX {
-            let soonest = quarantined.iter().min_by_key(|(_, until)| **until).map(|(id, _)| *id);
+            let soonest =
+                quarantined.iter().min_by_key(|(_, until)| until.left()).map(|(id, _)| *id);
             soonest.and_then(|id| quarantined.remove(&id));
         }
-        quarantined.insert(peer, now + quarantine);
+        quarantined.insert(peer, Deadline::after(quarantine));
         drop(quarantined);
         if let Some(link) = self.link(peer) {
             link.close(&Farewell::new(FarewellCode::Quarantined, reason));

@@ -4,6 +4,7 @@
 //! module only tests ask which system this is. `docs/design.md` lists the differences and their sources.
 
 pub(crate) mod advice;
+mod deadline;
 mod files;
 #[cfg(any(windows, test))]
 mod sddl;
@@ -22,6 +23,7 @@ use std::time::Duration;
 
 use socket2::{Domain, Protocol, Socket, Type};
 
+pub(crate) use deadline::Deadline;
 pub(crate) use files::{ClientFile, ExtraFiles, client_files, reserved_files};
 #[cfg(unix)]
 pub(crate) use unix::*;

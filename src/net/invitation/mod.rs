@@ -37,6 +37,7 @@ pub(crate) use code::Code;
 pub(crate) use miss::{Miss, Misses};
 
 use super::socket::pause;
+use crate::system::Deadline;
 use crate::task;
 
 /// Names the protocol and its version.
@@ -81,6 +82,16 @@ struct Session {
 pub(crate) struct Invitation {
     listener: TcpListener,
     code: Code,
+    deadline: Deadline,
+}
+
+/// Why an invitation has ended.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum End {
+    UsedUp,
+    /// [`GUESSES_MAX`] codes were wrong.
+    Guessed,
+    Expired,
 }
 
 /// A guest whose code was judged: its name if that was right, and its address.
@@ -95,17 +106,22 @@ pub(crate) enum Refused {
 }
 
 impl Invitation {
-    pub(crate) async fn open(address: SocketAddr, code: Code) -> io::Result<Self> {
-        Ok(Self { listener: TcpListener::bind(address).await?, code })
+    pub(crate) async fn open(
+        address: SocketAddr,
+        code: Code,
+        lifetime: Duration,
+    ) -> io::Result<Self> {
+        let listener = TcpListener::bind(address).await?;
+        Ok(Self { listener, code, deadline: Deadline::after(lifetime) })
     }
 
-    /// Gives `terms` to so many `machines`, unless [`GUESSES_MAX`] codes are wrong first. Returns whether it did.
+    /// Gives `terms` to so many `machines`, unless the invitation ends first.
     pub(crate) async fn serve(
         self,
         terms: &[u8],
         machines: usize,
         mut report: impl FnMut(Visit),
-    ) -> bool {
+    ) -> End {
         let (sender, proofs) = channel::bounded(CONNECTIONS_MAX);
         let judge = async {
             let (mut admitted, mut wrong) = (0, 0);
@@ -113,6 +129,9 @@ impl Invitation {
                 && wrong < GUESSES_MAX
                 && let Ok((mut session, proof)) = proofs.recv().await
             {
+                if self.deadline.has_passed() {
+                    return End::Expired;
+                }
                 let name = Session::open(&session, Side::Guest, proof);
                 let reply =
                     if name.is_some() { session.seal(Side::Inviter, terms) } else { Vec::new() };
@@ -124,13 +143,17 @@ impl Invitation {
                     session.address,
                 ));
             }
-            admitted == machines
+            if admitted == machines { End::UsedUp } else { End::Guessed }
         };
-        future::or(judge, self.accept(sender)).await
+        let expiry = async {
+            future::or(self.deadline.wait(), self.accept(sender.clone())).await;
+            End::Expired
+        };
+        future::or(judge, expiry).await
     }
 
     /// Passes on the third message of each guest. Never completes.
-    async fn accept(&self, proofs: Sender<(Session, Vec<u8>)>) -> bool {
+    async fn accept(&self, proofs: Sender<(Session, Vec<u8>)>) {
         let (id, places) = (fastrand::u64(..), Arc::new(Semaphore::new(CONNECTIONS_MAX)));
         loop {
             let place = places.acquire_arc().await;

@@ -15,11 +15,12 @@ fn guess(number: u64) -> Code {
     Code::checked(1_234_000_000 + number)
 }
 
-type Ending = (bool, Vec<Option<String>>);
+type Ending = (End, Vec<Option<String>>);
 
 /// An invitation's address, and how it ends.
 fn invite(code: Code, machines: usize) -> (SocketAddr, task::JoinHandle<Ending>) {
-    let invitation = task::block_on(Invitation::open(([127, 0, 0, 1], 0).into(), code)).unwrap();
+    let opening = Invitation::open(([127, 0, 0, 1], 0).into(), code, Duration::from_secs(600));
+    let invitation = task::block_on(opening).unwrap();
     let address = invitation.listener.local_addr().unwrap();
     let serving = task::spawn(async move {
         let mut names = Vec::new();
@@ -44,7 +45,7 @@ fn a_rush_admits_only_the_stated_number() {
     let (address, serving) = invite(code(), 2);
     let told = rush(std::iter::repeat_n(code(), 6), address);
     assert_eq!(told.iter().filter(|it| it.as_deref() == Ok(TERMS)).count(), 2, "{told:?}");
-    assert_eq!(task::block_on(serving), (true, vec![Some("bob".to_owned()); 2]));
+    assert_eq!(task::block_on(serving), (End::UsedUp, vec![Some("bob".to_owned()); 2]));
 }
 
 #[test]
@@ -52,7 +53,7 @@ fn guesses_at_once_end_the_invitation_like_guesses_in_turn() {
     let (address, serving) = invite(code(), 1);
     let told = rush((0..8).map(guess), address);
     assert_eq!(told.iter().filter(|it| **it == Err(Refused::WrongCode)).count(), GUESSES_MAX);
-    assert_eq!(task::block_on(serving), (false, vec![None; GUESSES_MAX]));
+    assert_eq!(task::block_on(serving), (End::Guessed, vec![None; GUESSES_MAX]));
 }
 
 #[test]

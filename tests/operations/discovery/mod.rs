@@ -20,6 +20,7 @@ mod paths;
 mod pictures;
 mod platforms;
 mod readme;
+mod sleep;
 mod unlinked;
 
 use std::fs;

@@ -1,0 +1,60 @@
+//! Deadlines that guard access, which must pass also while the machine sleeps.
+//!
+//! The monotonic clock stops in sleep on Linux and macOS, and the wall clock can be set back. So as much time has
+//! passed as the faster of the two says. Setting the wall clock forward ends a deadline early.
+
+use std::time::{Duration, Instant, SystemTime};
+
+use async_io::Timer;
+
+/// How often a wait reads the clocks, since timers stop in sleep too.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A time limit that ends when either clock says so. Check it where access is granted: a timer fires too late after sleep.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Deadline {
+    began: (Instant, SystemTime),
+    length: Duration,
+}
+
+impl Deadline {
+    pub(crate) fn after(length: Duration) -> Self {
+        Self { began: (Instant::now(), SystemTime::now()), length }
+    }
+
+    /// The time since it was set.
+    pub(crate) fn elapsed(self) -> Duration {
+        self.began.0.elapsed().max(self.began.1.elapsed().unwrap_or_default())
+    }
+
+    pub(crate) fn left(self) -> Duration {
+        self.length.saturating_sub(self.elapsed())
+    }
+
+    pub(crate) fn has_passed(self) -> bool {
+        self.left().is_zero()
+    }
+
+    /// Completes when it has passed, or up to [`POLL_INTERVAL`] after the machine wakes.
+    pub(crate) async fn wait(self) {
+        while !self.has_passed() {
+            Timer::after(self.left().min(POLL_INTERVAL)).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn either_clock_ends_a_deadline() {
+        let (hour, now) = (Duration::from_secs(3600), SystemTime::now());
+        let with = |wall, length| Deadline { began: (Instant::now(), wall), length };
+        assert!(!with(now, hour).has_passed() && !with(now, Duration::MAX).has_passed());
+        assert!(with(now - 12 * hour, hour).has_passed());
+        let set_back = with(now + 12 * hour, Duration::from_millis(5));
+        futures_lite::future::block_on(set_back.wait());
+        assert!((set_back.length..hour).contains(&set_back.elapsed()));
+    }
+}
