@@ -12,7 +12,7 @@ use super::settings::{LookOnLan, Settings};
 use super::stored::{self, Stored};
 pub(super) use crate::embed::joined::heading;
 use crate::embed::joined::{self, Admission, JoinError};
-use crate::net::invitation::{Code, Miss};
+use crate::net::invitation::Code;
 
 /// How many instances of this machine are tried at their default ports. They may be in another folder.
 const LOCAL_INSTANCES: usize = 5;
@@ -108,27 +108,21 @@ async fn find(settings: &Settings, code: Code) -> Result<Admission, Exit> {
             Err(error) => eprintln!("warning: cannot resolve {peer}: {error}"),
         }
     }
-    let mut local = Vec::new();
+    let mut guesses = Vec::new();
     if settings.peer.iter().flatten().next().is_none() {
-        local = siblings::running(settings);
-        local.extend(Instance::all().take(LOCAL_INSTANCES).map(siblings::default_address));
+        addresses = siblings::running(settings);
+        guesses.extend(Instance::all().take(LOCAL_INSTANCES).map(siblings::default_address));
     }
     let lan = browses.then(|| settings.listen_with(true));
-    let misses = match joined::redeem(code, &name, local, addresses, lan).await {
+    let misses = match joined::redeem(code, &name, guesses, addresses, lan).await {
         Ok(admission) => return Ok(admission),
         Err(why @ JoinError::WrongCode) => return Err(Exit::Refused.because(why)),
         Err(why @ JoinError::Unreadable) => return Err(Exit::Failed.because(why)),
         Err(JoinError::NoInviter(misses)) => misses,
     };
-    if misses.0.values().any(|it| matches!(it, Miss::OtherCode | Miss::Interrupted)) {
-        return Err(
-            Exit::Unreachable.because(format!("found no invitation with this code.\n{misses}"))
-        );
+    let mut text = misses.explain("`quorumor invite`", "--peer");
+    if browses && misses.0.keys().all(|it| it.ip().is_loopback()) {
+        text += "\nmDNS found no node on the LAN. Without multicast, pass the --peer that the inviter prints.";
     }
-    let is_lan_empty = browses && misses.0.keys().all(|it| it.ip().is_loopback());
-    Err(Exit::Unreachable.because(format!(
-        "found no invitation.\n{misses}{}While `quorumor invite` runs on a member, pass the --peer that it prints. \
-         A member in WSL or a virtual machine needs mirrored or bridged networking",
-        if is_lan_empty { "  mDNS: no node on the LAN answered\n" } else { "" }
-    )))
+    Err(Exit::Unreachable.because(text))
 }

@@ -48,7 +48,7 @@ pub(crate) enum JoinError {
     WrongCode,
     #[error("cannot read the invitation; run the same version of Quorumor as the inviter")]
     Unreadable,
-    #[error("found no invitation.\n{0}While a member invites, name its address with `peer`")]
+    #[error("{}", .0.explain("`Db::invite` or `quorumor invite`", "`peer`"))]
     NoInviter(Misses),
 }
 
@@ -99,22 +99,26 @@ impl Terms {
     }
 }
 
-/// Looks for the inviter at the `local` and other `addresses`, and then on the LAN of a node that listens at `lan`.
+/// Looks for the inviter at `addresses` and `guesses`, and then on the LAN of a node that listens at `lan`. The error
+/// names a guess only if an inviter answered there.
 pub(crate) async fn redeem(
     code: Code,
     name: &str,
-    mut local: Vec<SocketAddr>,
+    mut guesses: Vec<SocketAddr>,
     mut addresses: Vec<SocketAddr>,
     lan: Option<SocketAddr>,
 ) -> Result<Admission, JoinError> {
     let mut searches = lan.into_iter().cycle().take(SEARCHES);
     let mut misses = Misses::default();
     let (inviter, terms) = loop {
-        let tried = [std::mem::take(&mut local), addresses.clone()].concat();
+        let tried = [std::mem::take(&mut guesses), addresses.clone()].concat();
         match invitation::redeem(code, name, &tried).await {
             Ok(redeemed) => break redeemed,
             Err(Refused::WrongCode) => return Err(JoinError::WrongCode),
-            Err(Refused::NoInviter(more)) => misses.0.extend(more.0),
+            Err(Refused::NoInviter(Misses(mut more))) => {
+                more.retain(|address, miss| addresses.contains(address) || miss.is_of_inviter());
+                misses.0.extend(more);
+            }
         }
         let Some(listen) = searches.next() else { return Err(JoinError::NoInviter(misses)) };
         addresses = invitation::browse(listen).await;

@@ -1,4 +1,4 @@
-//! What a guest has observed at the addresses where it found no invitation.
+//! What a guest has observed at the addresses where it found no invitation, and what that most likely means.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -21,7 +21,7 @@ pub(crate) enum Miss {
     OwnAddress,
 }
 
-/// The last result at each address that was tried. It prints a line for each kind of result.
+/// The last result at each address that was tried.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Misses(pub(crate) BTreeMap<SocketAddr, Miss>);
 
@@ -42,13 +42,61 @@ impl Miss {
             _ => Self::HungUp,
         }
     }
+
+    /// Whether an inviter has answered.
+    pub(crate) fn is_of_inviter(&self) -> bool {
+        matches!(self, Self::OtherCode | Self::Interrupted)
+    }
+}
+
+impl Misses {
+    /// The likeliest cause with one action, and then a line for each kind of result. The texts call the ways to `invite` and
+    /// to name a `peer` as given.
+    pub(crate) fn explain(&self, invite: &str, peer: &str) -> String {
+        let mut groups = BTreeMap::<_, Vec<_>>::new();
+        for (address, miss) in &self.0 {
+            groups.entry(miss).or_default().push(*address);
+        }
+        let is_blocked = |miss: &Miss| matches!(miss, Miss::Silent | Miss::Unreachable(_));
+        let blocked_port =
+            self.0.iter().find(|(_, miss)| is_blocked(miss)).map(|(it, _)| it.port());
+        let likeliest = self.0.values().min();
+        let ended =
+            format!("the code is probably used up or has expired. Run {invite} on a member");
+        let name_one = format!("Run {invite} on a member, and name its address with {peer}");
+        let lead = match (likeliest, blocked_port) {
+            (None, _) => format!("no member was found. {name_one}"),
+            (Some(Miss::HungUp | Miss::OtherProgram), _) => {
+                format!("another program has that port. {name_one}")
+            }
+            (Some(Miss::Silent | Miss::Unreachable(_)), Some(port)) => {
+                format!(
+                    "a firewall or a wrong address is in the way. Open TCP port {port} on the member that invites"
+                )
+            }
+            // The member that refuses may not be the one that invites.
+            (Some(Miss::Closed), Some(port)) => {
+                format!("{ended}; if one still shows this code, open TCP port {port} there")
+            }
+            _ => format!("{ended} for a new one"),
+        };
+        let mut text = format!("found no invitation: {lead}.");
+        for (miss, addresses) in groups {
+            let addresses = Vec::from_iter(addresses.iter().map(ToString::to_string));
+            text += &format!("\n  TCP {}: {miss}", addresses.join(", "));
+        }
+        if likeliest.is_none_or(is_blocked) {
+            text += "\nA member in WSL or a virtual machine needs mirrored or bridged networking.";
+        }
+        text
+    }
 }
 
 impl fmt::Display for Miss {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::OtherCode => "the inviter there has another code; use the one that it shows now",
-            Self::Interrupted => "the inviter hung up before it judged the code; ask for a new invitation",
+            Self::Interrupted => "the inviter hung up before it judged the code",
             Self::HungUp => "connected, but it hung up; it is another program, or an older inviter with another code",
             Self::OtherProgram => "connected, but no inviter answered; name the member's peer port, 7400 by default",
             Self::Closed => "connection refused; a member listens on its peer port, 7400 by default, only while it invites",
@@ -61,12 +109,29 @@ impl fmt::Display for Miss {
     }
 }
 
-impl fmt::Display for Misses {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut groups = BTreeMap::<_, Vec<_>>::new();
-        for (address, miss) in &self.0 {
-            groups.entry(miss).or_default().push(address.to_string());
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_first_line_has_the_likeliest_cause_and_one_action() {
+        let unreachable = Miss::Unreachable("no route".to_owned());
+        for (misses, action) in [
+            (vec![], "with PEER"),
+            (vec![Miss::Closed], "expired. Run INVITE"),
+            (vec![Miss::OwnAddress], "expired. Run INVITE"),
+            (vec![Miss::Silent, Miss::Interrupted], "expired. Run INVITE"),
+            (vec![Miss::OwnAddress, Miss::Silent], "Open TCP port 7401"),
+            (vec![unreachable], "Open TCP port 7400"),
+            (vec![Miss::Closed, Miss::Closed, Miss::Silent], "open TCP port 7402"),
+            (vec![Miss::Closed, Miss::OtherProgram], "with PEER"),
+        ] {
+            let addresses = (7400..).map(|port| SocketAddr::from(([10, 0, 0, 1], port)));
+            let misses = Misses(addresses.zip(misses).collect());
+            let text = misses.explain("INVITE", "PEER");
+            let (first, rest) = text.split_once('\n').unwrap();
+            assert!(first.contains(action) && !first.contains("10.0.0.1"), "{text}");
+            assert!(misses.0.keys().all(|it| rest.contains(&it.to_string())), "{text}");
         }
-        groups.iter().try_for_each(|(miss, all)| writeln!(f, "  TCP {}: {miss}", all.join(", ")))
     }
 }

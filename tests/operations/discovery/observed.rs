@@ -37,6 +37,27 @@ fn a_failed_join_lists_each_address_and_blames_only_a_refused_code() {
     assert_line(&join(other, "10.77.0.1"), &["10.77.0.1:7400", "has another code"]);
 }
 
+#[test]
+fn a_failed_join_leads_with_the_likeliest_cause_and_lists_no_guessed_port() {
+    let mut world = lan(&["ada", "bob", "cyd"]);
+    world.start("ada", "secret", &[]);
+    let code = world.invite("ada", &[PROGRAM], &[]);
+    world.launch("bob", &[PROGRAM], &["--join", &code]);
+    world.await_end("invite");
+    let join = |flags: &[&str], lead: &[&str]| {
+        let done = finish(world.quorumor("cyd").args(["node", "--join", &code]).args(flags));
+        let (first, rest) = done.stderr.split_once('\n').unwrap();
+        assert_eq!(done.status.code(), Some(3), "{}", done.stderr);
+        assert_line(first, lead);
+        assert!(rest.contains("10.77.0.1:7400") && !rest.contains("127.0.0.1"), "{rest}");
+    };
+    join(&[], &["used up or has expired", "Run `quorumor invite` on a member"]);
+    succeed(world.on("ada", "nft".as_ref()).arg(
+        "add table ip t; add chain ip t in { type filter hook input priority 0; }; add rule ip t in tcp dport 7400 drop",
+    ));
+    join(&["--peer=10.77.0.1"], &["firewall", "Open TCP port 7400"]);
+}
+
 /// As under Vagrant, each machine has the same address on the card with the default route.
 #[test]
 fn the_printed_command_joins_machines_with_two_cards() {
