@@ -1,22 +1,36 @@
 //! Sends and receives on a UDP socket: with quinn-udp's batches and offloads, or one plain datagram at a time where
 //! the system refuses their socket options.
+//!
+//! A reply must come from the address that was dialled, or QUIC discards it. On macOS quinn-udp names an IPv4 source in a
+//! way that the kernel ignores. So wherever there is no segmentation offload, as on macOS, such a datagram is sent by
+//! [`system::send_from`]. It then has no congestion mark (ECN).
 
 use std::io::{self, ErrorKind, IoSliceMut};
+use std::net::IpAddr;
 
 use mio::net::UdpSocket;
 use quinn::udp::{RecvMeta, Transmit, UdpSocketState};
+use socket2::SockRef;
+
+use crate::system;
 
 /// How a socket is used.
 #[derive(Debug)]
 pub(super) enum Datagrams {
-    Batched(UdpSocketState),
+    Batched {
+        state: UdpSocketState,
+        /// Whether the socket is bound to all addresses.
+        is_wildcard: bool,
+    },
     Plain,
 }
 
 impl Datagrams {
     /// Sets the socket's options, or does without them.
     pub(super) fn of(socket: &std::net::UdpSocket) -> Self {
-        UdpSocketState::new(socket.into()).map(Self::Batched).unwrap_or_else(|error| {
+        let is_wildcard = socket.local_addr().is_ok_and(|it| it.ip().is_unspecified());
+        let batched = |state| Self::Batched { state, is_wildcard };
+        UdpSocketState::new(socket.into()).map(batched).unwrap_or_else(|error| {
             log::debug!(
                 "the system refuses QUIC's socket options, so datagrams are plain: {error}"
             );
@@ -26,12 +40,26 @@ impl Datagrams {
 
     /// Fails only with `WouldBlock`. Any other error counts as a lost packet.
     pub(super) fn send(&self, socket: &UdpSocket, transmit: &Transmit<'_>) -> io::Result<()> {
-        match self {
-            Self::Batched(state) => state.send(socket.into(), transmit),
-            Self::Plain => match socket.send_to(transmit.contents, transmit.destination) {
-                Err(error) if error.kind() == ErrorKind::WouldBlock => Err(error),
-                _ => Ok(()),
-            },
+        let Transmit { destination, contents, segment_size, src_ip, .. } = *transmit;
+        let sent = match self {
+            Self::Batched { state, is_wildcard } => {
+                if *is_wildcard
+                    && state.max_gso_segments() == 1
+                    && segment_size.is_none()
+                    && let Some(IpAddr::V4(source)) = src_ip.map(|it| it.to_canonical())
+                    && let Some(sent) =
+                        system::send_from(&SockRef::from(socket), source, destination, contents)
+                {
+                    sent
+                } else {
+                    return state.send(socket.into(), transmit);
+                }
+            }
+            Self::Plain => socket.send_to(contents, destination),
+        };
+        match sent {
+            Err(error) if error.kind() == ErrorKind::WouldBlock => Err(error),
+            _ => Ok(()),
         }
     }
 
@@ -42,10 +70,10 @@ impl Datagrams {
         buffers: &mut [IoSliceMut<'_>],
         metas: &mut [RecvMeta],
     ) -> io::Result<(usize, bool)> {
-        if let Self::Batched(state) = self {
+        if let Self::Batched { state, .. } = self {
             // On Windows, mio has to see the `WouldBlock`, or it never reports the socket again.
             let count = socket.try_io(|| state.recv(socket.into(), buffers, metas))?;
-            return Ok((count, crate::system::READS_UNTIL_BLOCKED || count == buffers.len()));
+            return Ok((count, system::READS_UNTIL_BLOCKED || count == buffers.len()));
         }
         let (len, addr) = socket.recv_from(&mut buffers[0])?;
         metas[0] = RecvMeta { addr, len, stride: len, ecn: None, dst_ip: None };
@@ -55,14 +83,14 @@ impl Datagrams {
     /// How many datagrams one call may send, and how many may arrive in one buffer.
     pub(super) fn segments_max(&self) -> (usize, usize) {
         match self {
-            Self::Batched(state) => (state.max_gso_segments(), state.gro_segments()),
+            Self::Batched { state, .. } => (state.max_gso_segments(), state.gro_segments()),
             Self::Plain => (1, 1),
         }
     }
 
     pub(super) fn may_fragment(&self) -> bool {
         match self {
-            Self::Batched(state) => state.may_fragment(),
+            Self::Batched { state, .. } => state.may_fragment(),
             Self::Plain => true,
         }
     }

@@ -2,7 +2,7 @@
 
 use std::ffi::OsStr;
 use std::fs::{self, DirBuilder, File, OpenOptions};
-use std::io;
+use std::io::{self, IoSlice};
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::os::unix::process::CommandExt;
@@ -10,12 +10,13 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use nix::libc::{IP_PKTINFO, IPPROTO_IP, cmsghdr, in_pktinfo};
 use nix::sys::resource::{UsageWho, getrusage};
 use nix::sys::time::{TimeVal, TimeValLike};
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::io::Errno;
 use rustix::process::{Resource, Rlimit, geteuid, getrlimit, setrlimit};
-use socket2::Socket;
+use socket2::{MsgHdr, SockAddr, Socket};
 
 pub(crate) use async_signal::{Signal, Signals};
 pub(crate) use std::fs::rename;
@@ -173,6 +174,31 @@ pub(crate) fn bind_to_group(socket: &Socket, group: SocketAddr, interface: u32) 
         SocketAddr::V6(_) => (Ipv6Addr::UNSPECIFIED, group.port()).into(),
     };
     socket.bind(&address.into())
+}
+
+/// Sends a datagram from the address `source` of a socket that is bound to all addresses. On any other socket, macOS
+/// would also undo the binding. `None` on systems where quinn-udp always sets the source.
+///
+/// xnu takes the source only from `IP_PKTINFO` (`udp_check_pktinfo` in `bsd/netinet/udp_usrreq.c`).
+pub(crate) fn send_from(
+    socket: &Socket,
+    source: Ipv4Addr,
+    destination: SocketAddr,
+    bytes: &[u8],
+) -> Option<io::Result<usize>> {
+    const LENGTH: usize = size_of::<cmsghdr>() + size_of::<in_pktinfo>();
+    let length: &[u8] = match cfg!(target_os = "macos") {
+        true => &(LENGTH as u32).to_ne_bytes(),
+        false => &LENGTH.to_ne_bytes(),
+    };
+    let header = [length, &IPPROTO_IP.to_ne_bytes(), &IP_PKTINFO.to_ne_bytes()];
+    // The fields of `in_pktinfo`: any interface, the source, and one for received packets.
+    let fields = [[0; 4], source.octets(), [0; 4]];
+    let control =
+        Vec::from_iter(header.into_iter().flatten().chain(fields.as_flattened()).copied());
+    let (address, buffers) = (SockAddr::from(destination), [IoSlice::new(bytes)]);
+    let message = MsgHdr::new().with_addr(&address).with_buffers(&buffers).with_control(&control);
+    Some(socket.sendmsg(&message, 0))
 }
 
 pub(crate) fn usage() -> Option<Usage> {

@@ -34,6 +34,16 @@ pub(crate) fn await_closed_output() -> bool {
     false
 }
 
+/// Returns `None`: here quinn-udp sets a datagram's source.
+pub(crate) fn send_from(
+    _socket: &Socket,
+    _source: Ipv4Addr,
+    _destination: SocketAddr,
+    _bytes: &[u8],
+) -> Option<io::Result<usize>> {
+    None
+}
+
 /// The pauses between attempts to rename a file that a virus scanner or indexer has open: 1 s in all.
 const RENAME_PAUSES_MS: [u64; 6] = [1, 4, 15, 60, 220, 700];
 

@@ -12,6 +12,7 @@ mod directories;
 mod first;
 mod graphs;
 mod invite;
+mod mac;
 mod measured;
 mod mistakes;
 mod observed;
