@@ -56,8 +56,12 @@ pub fn interfaces() -> io::Result<Vec<Interface>> {
     let mut found: Vec<Interface> = Vec::new();
     let mut cards = if_addrs::get_if_addrs()?;
     cards.sort_by_key(|card| (card.index, card.ip()));
+    let loopbacks = Vec::from_iter(cards.iter().filter(|it| it.is_loopback()).map(|it| it.index));
     for card in cards {
-        let (Some(index), false, true) = (card.index, card.is_loopback(), card.is_oper_up()) else {
+        // macOS has `fe80::1` on its loopback interface.
+        let is_internal =
+            card.is_loopback() || card.is_link_local() && loopbacks.contains(&card.index);
+        let (Some(index), false, true) = (card.index, is_internal, card.is_oper_up()) else {
             continue;
         };
         if let Some(last) = found.last_mut().filter(|last| last.index == index) {
@@ -75,19 +79,25 @@ pub fn interfaces() -> io::Result<Vec<Interface>> {
 pub(crate) fn lan_indexes(cards: &[Interface]) -> Vec<u32> {
     let all = if_addrs::get_if_addrs().unwrap_or_default();
     let rank = |card: &Interface| {
-        let is_virtual = VIRTUAL_NAMES.split(' ').any(|it| card.name.starts_with(it))
-            || all.iter().any(|it| it.index == Some(card.index) && it.is_p2p());
         let is_link_local = |address: &IpAddr| match address {
             IpAddr::V4(ip) => ip.is_link_local(),
             IpAddr::V6(ip) => ip.is_unicast_link_local(),
         };
-        (is_virtual, card.addresses.iter().all(is_link_local))
+        (card.is_virtual(&all), card.addresses.iter().all(is_link_local))
     };
     let best = cards.iter().map(rank).min();
     cards.iter().filter(|card| Some(rank(card)) == best).map(|card| card.index).collect()
 }
 
 impl Interface {
+    /// Whether it is a tunnel, a bridge for guests, or a loopback interface with a further address, as in WSL.
+    fn is_virtual(&self, all: &[if_addrs::Interface]) -> bool {
+        VIRTUAL_NAMES.split(' ').any(|it| self.name.starts_with(it))
+            || all
+                .iter()
+                .any(|it| it.index == Some(self.index) && (it.is_p2p() || it.is_loopback()))
+    }
+
     /// The ways to talk on it.
     pub(super) fn ways(&self) -> Vec<Via> {
         let v4 = self.addresses.iter().find_map(|address| match address {

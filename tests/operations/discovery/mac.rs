@@ -7,7 +7,7 @@ use std::path::Path;
 use super::unlinked::lan;
 use super::{World, ip};
 use crate::common::needs::tool;
-use crate::common::{PROGRAM, succeed};
+use crate::common::{PROGRAM, eventually, finish, succeed};
 
 /// The start of a command line whose program sends as on a Mac.
 fn on_a_mac(world: &World) -> Vec<String> {
@@ -37,4 +37,25 @@ fn a_mac_answers_from_the_address_that_was_dialled() {
         assert_eq!(world.status("bob")["peers"][0]["address"], "10.77.0.11:7400");
         ["mac", "bob"].into_iter().for_each(|it| world.stop(it));
     }
+}
+
+#[test]
+fn an_address_on_the_loopback_interface_is_no_network() {
+    let mut world = lan(&["mac"]);
+    let (mac, secret) = (world.namespace("mac"), world.secret("secret"));
+    ip(&mac, "addr add fe80::1/64 dev lo");
+    ip(&mac, "link set eth0 down");
+    let report = finish(world.quorumor("mac").args(["doctor", "--secret-file", &secret])).stdout;
+    assert!(report.contains("no external network interface is up"), "{report}");
+
+    ip(&mac, "addr add 10.255.255.254/32 dev lo");
+    ip(&mac, "link set eth0 up");
+    eventually("the LAN's card", || {
+        succeed(world.on("mac", "ip".as_ref()).args(["link", "show", "eth0"]))
+            .contains("state UP")
+            .then_some(())
+    });
+    world.launch("mac", &[PROGRAM], &["--create"]);
+    world.code("mac");
+    assert!(world.said("mac").contains("--peer 10.77.0.1:7400\n"), "{}", world.said("mac"));
 }
