@@ -118,6 +118,7 @@ async fn find(settings: &Settings, code: Code) -> Result<Admission, Exit> {
         Ok(admission) => return Ok(admission),
         Err(why @ JoinError::WrongCode) => return Err(Exit::Refused.because(why)),
         Err(why @ JoinError::Unreadable) => return Err(Exit::Failed.because(why)),
+        Err(why @ JoinError::Denied) => return Err(Exit::Unreachable.because(why)),
         Err(JoinError::NoInviter(misses)) => misses,
     };
     let mut text = misses.explain("`quorumor invite`", "--peer");

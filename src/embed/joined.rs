@@ -11,12 +11,14 @@ use std::{fs, io};
 use serde::{Deserialize, Serialize};
 
 use crate::net::Secret;
-use crate::net::invitation::{self, Code, Misses, Refused};
+use crate::net::discovery::is_lan_denied;
+use crate::net::invitation::{self, Code, Miss, Misses, Refused};
 use crate::server::Layout;
 use crate::server::admin::cluster_file::ClusterRecord;
 use crate::server::host::addresses::is_link_local;
 use crate::storage::{self, Directory};
 use crate::system;
+use crate::system::advice::{DENIED, PERMIT};
 use crate::text::{self, SMALL_FILE_BYTES_MAX};
 
 /// The longest lifetime of a code: a lesson.
@@ -50,6 +52,8 @@ pub(crate) enum JoinError {
     Unreadable,
     #[error("{}", .0.explain("`Db::invite` or `quorumor invite`", "`peer`"))]
     NoInviter(Misses),
+    #[error("found no invitation: {DENIED}. To fix: {PERMIT}.")]
+    Denied,
 }
 
 /// A pair of files in the data directory.
@@ -120,7 +124,11 @@ pub(crate) async fn redeem(
                 misses.0.extend(more);
             }
         }
-        let Some(listen) = searches.next() else { return Err(JoinError::NoInviter(misses)) };
+        let Some(listen) = searches.next() else {
+            let is_denied =
+                !misses.0.values().any(Miss::is_of_inviter) && lan.is_some_and(is_lan_denied);
+            return Err(if is_denied { JoinError::Denied } else { JoinError::NoInviter(misses) });
+        };
         addresses = invitation::browse(listen).await;
     };
     let Terms { secret, mut settings } =

@@ -147,12 +147,17 @@ impl Net {
         }
     }
 
-    /// Reports silence where a node is expected: at a seed that never linked, or one announced lately.
+    /// Reports silence where a node is expected: at a seed that never linked, or one announced lately. A member
+    /// that is silent is merely down, unless this machine refuses to send to it.
     fn unanswered(&self, address: SocketAddr, known: Option<NodeId>) {
         let announced = self.inner.candidates.lock().announced(address, self.now());
         let is_expected = announced.is_some() || (known.is_none() && self.is_seed(address));
         if is_expected && self.linked_at(address).is_none() {
             self.report_silence(address, announced);
+        } else if known.is_some_and(|peer| !self.is_linked(peer))
+            && let Some(denial) = Obstacle::denial(self.local_address().ip(), address)
+        {
+            self.report(log::Level::Warn, address, known, &denial);
         }
     }
 

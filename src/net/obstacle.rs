@@ -14,6 +14,7 @@ use serde::Serialize;
 use super::RefusedReason;
 use super::affiliation::FOREIGN;
 use super::socket::pause;
+use crate::system::advice::{DENIED, PERMIT, is_denial};
 
 /// How long a diagnosis waits for an ICMP error. Linux gives up on ARP after 3 seconds.
 const DIAGNOSIS_MAX: Duration = Duration::from_secs(5);
@@ -80,9 +81,19 @@ impl Obstacle {
         )
     }
 
+    /// The obstacle if this machine refuses to send from `local` to `address`. Sends a datagram, which a node ignores.
+    pub(super) fn denial(local: IpAddr, address: SocketAddr) -> Option<Self> {
+        // A new socket has seen no ICMP error yet.
+        let error = bind_towards(local, address).ok()?.send_to(&[0], address).err()?;
+        is_denial(&error).then(|| Self::new("denied", DENIED, PERMIT))
+    }
+
     /// Finds out why `address` does not answer a node that listens on `local`. A UDP probe leaves every `interval`,
     /// because a host sends only about one ICMP error per second.
     pub(super) async fn diagnose(local: IpAddr, address: SocketAddr, interval: Duration) -> Self {
+        if let Some(denial) = Self::denial(local, address) {
+            return denial;
+        }
         let silence = async {
             pause(DIAGNOSIS_MAX).await;
             Self::new(

@@ -1,5 +1,6 @@
 //! The commands that messages suggest, as this system's shell takes them.
 
+use std::io::{self, ErrorKind};
 use std::path::Path;
 
 const fn pick<T: Copy>(linux: T, macos: T, windows: T) -> T {
@@ -78,12 +79,22 @@ pub(crate) fn make_private(path: &Path) -> String {
     )
 }
 
-/// What to check if packets cannot be sent on the LAN.
-pub(crate) const ALLOW_LAN: &str = pick(
-    "check the firewall's rules for outgoing UDP",
-    "allow the terminal under System Settings, Privacy & Security, Local Network",
-    "check the firewall's rules for outgoing UDP",
-);
+/// Whether a send that failed at once, so not by an ICMP error, looks like macOS without the Local Network permission.
+pub(crate) fn is_denial(error: &io::Error) -> bool {
+    error.kind() == ErrorKind::HostUnreachable
+}
+
+/// The cause to report after [`is_denial`].
+pub(crate) const DENIED: &str = "this machine does not let the program send to the local network";
+
+/// Its remedy. A route can cause the same error, on any system.
+pub(crate) const PERMIT: &str = "on macOS, allow the app that started it, such as the terminal, under System Settings, \
+    Privacy & Security, Local Network; otherwise check the routes and any VPN";
+
+/// What to check if a send to the LAN has failed with `error`.
+pub(crate) fn allow_lan(error: &io::Error) -> &'static str {
+    if is_denial(error) { PERMIT } else { "check the firewall's rules for outgoing UDP" }
+}
 
 /// How to give a directory to this account.
 pub(crate) fn take_over(path: &Path) -> String {

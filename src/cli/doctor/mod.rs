@@ -4,7 +4,7 @@
 //! is not, a fix that can be typed. The checks change nothing: a port that is bound is let go, a file
 //! that is written to see whether one can is removed.
 //!
-//! - `network`: ports, network cards, multicast.
+//! - `network`: ports, the permission to use the LAN, network cards, multicast.
 //! - `firewall`: the rules that packets pass.
 //! - `machine`: clock, limits, buffers.
 //! - `files`: the secret and the data directory.
@@ -183,6 +183,10 @@ pub fn run(args: &DoctorArgs) -> Exit {
         let port = network::tcp_port("join port", "--listen", listen, node);
         findings.push(Finding { health: port.health.min(Health::Warn), ..port });
     }
+    // Also before a join, while the node would stay on loopback.
+    let needs_links =
+        !listen.ip().is_loopback() && !running.as_ref().is_some_and(Running::has_all_links);
+    findings.extend(network::permission(settings.listen_with(true), needs_links));
     findings.extend(network::cards(listen));
     findings.extend(firewall::firewall(listen));
     findings.extend(peers::handshakes(&settings, data, running.as_ref()));

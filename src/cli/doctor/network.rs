@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr, TcpListener, UdpSocket};
 use listeners::{Listener, Process, Protocol, SocketState};
 
 use super::{Finding, Health};
-use crate::net::discovery::{Interface, comes_back, interfaces, lan_indexes};
+use crate::net::discovery::{Interface, comes_back, interfaces, is_lan_denied, lan_indexes};
 use crate::system::{self, advice};
 
 /// The port of multicast DNS.
@@ -110,6 +110,12 @@ fn holder(protocol: &str, port: u16) -> Option<Process> {
     Some(listeners::get_all().ok()?.into_iter().find(holds)?.process)
 }
 
+/// Reports that a node at `listen` could not send to the LAN. That fails only one that `needs_links`.
+pub(super) fn permission(listen: SocketAddr, needs_links: bool) -> Option<Finding> {
+    let report = if needs_links { Finding::fail } else { Finding::warn };
+    is_lan_denied(listen).then(|| report("permission", advice::DENIED, advice::PERMIT))
+}
+
 /// What the network cards are and can do.
 pub(super) fn cards(listen: SocketAddr) -> Vec<Finding> {
     if listen.ip().is_loopback() {
@@ -187,7 +193,7 @@ fn multicast(card: &Interface) -> Vec<Finding> {
             format!("{name} ({ip}): {error}"),
             fix(&format!(
                 "{}, turn on multicast for {name}, and look for 224.0.0.0/4 in {}",
-                advice::ALLOW_LAN,
+                advice::allow_lan(&error),
                 advice::ROUTES
             )),
         ),

@@ -44,13 +44,13 @@ use super::socket::pause;
 use super::unlinked::OTHER_CLUSTERS_MAX;
 use super::{Net, NodeId};
 use crate::lock::Mutex;
-use crate::system::advice::ALLOW_LAN;
+use crate::system::advice::allow_lan;
 use crate::task;
 pub(super) use browse::browse;
 use message::{ADDRESSES_MAX, Announcement, Heard, PACKET_BYTES_MAX, Tag};
 use sockets::Via;
 pub use sockets::{Interface, interfaces};
-pub(crate) use sockets::{comes_back, lan_indexes};
+pub(crate) use sockets::{comes_back, is_lan_denied, lan_indexes};
 
 /// How often the network cards are looked at.
 const LOOK_INTERVAL: Duration = Duration::from_secs(5);
@@ -516,7 +516,7 @@ impl Channel {
         const FAILURES_MIN: u32 = 6;
         let failures = self.failures.lock();
         let (_, error) = failures.as_ref().filter(|(count, _)| *count >= FAILURES_MIN)?;
-        Some(format!("cannot send mDNS on {}: {error}; {ALLOW_LAN}", self.name))
+        Some(format!("cannot send mDNS on {}: {error}; {}", self.name, allow_lan(error)))
     }
 
     fn may_answer(&self, now: Instant) -> bool {

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use socket2::{Domain, Protocol, Socket, Type};
 
 use super::message;
+use crate::system::advice::is_denial;
 
 /// The port of multicast DNS (RFC 6762).
 const PORT: u16 = 5353;
@@ -87,6 +88,21 @@ pub(crate) fn lan_indexes(cards: &[Interface]) -> Vec<u32> {
     };
     let best = cards.iter().map(rank).min();
     cards.iter().filter(|card| Some(rank(card)) == best).map(|card| card.index).collect()
+}
+
+/// Whether the system denies this program the LAN of a node at `listen`: it refuses an mDNS question on a real interface,
+/// and sends one on none. Virtual ones say nothing, since every Mac has some that refuse multicast.
+pub(crate) fn is_lan_denied(listen: SocketAddr) -> bool {
+    let (all, mut cards) =
+        (if_addrs::get_if_addrs().unwrap_or_default(), interfaces().unwrap_or_default());
+    cards.retain(|card| listen.ip().is_unspecified() || card.addresses.contains(&listen.ip()));
+    let ask = |index, via| open(index, via)?.send_to(&message::question(), group(index, via));
+    let lans = lan_indexes(&cards);
+    let real = cards.iter().filter(|card| lans.contains(&card.index) && !card.is_virtual(&all));
+    let sent = Vec::from_iter(
+        real.flat_map(|card| card.ways().into_iter().map(|via| ask(card.index, via))),
+    );
+    sent.iter().all(Result::is_err) && sent.iter().any(|it| it.as_ref().is_err_and(is_denial))
 }
 
 impl Interface {

@@ -3,15 +3,19 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::io::{self, ErrorKind};
-use std::net::{SocketAddr, UdpSocket};
+use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 
 use super::CONNECT_TIME;
+use crate::net::Obstacle;
+use crate::system::advice::{DENIED, PERMIT, is_denial};
 
 /// What happened at one address, from the most telling to the least.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Miss {
     OtherCode,
     Interrupted,
+    /// This machine refuses to send there.
+    Denied,
     /// An inviter of 0.8.0 or earlier also does this if it has another code.
     HungUp,
     OtherProgram,
@@ -27,6 +31,9 @@ pub(crate) struct Misses(pub(crate) BTreeMap<SocketAddr, Miss>);
 
 impl Miss {
     pub(super) fn of_connect(error: &io::Error, mut address: SocketAddr) -> Self {
+        if is_denied(error, address) {
+            return Self::Denied;
+        }
         address.set_port(0);
         match error.kind() {
             ErrorKind::ConnectionRefused if UdpSocket::bind(address).is_ok() => Self::OwnAddress,
@@ -36,8 +43,9 @@ impl Miss {
         }
     }
 
-    pub(super) fn of_exchange(error: io::Error) -> Self {
+    pub(super) fn of_exchange(error: &io::Error, address: SocketAddr) -> Self {
         match error.kind() {
+            _ if is_denied(error, address) => Self::Denied,
             ErrorKind::InvalidData | ErrorKind::TimedOut => Self::OtherProgram,
             _ => Self::HungUp,
         }
@@ -66,6 +74,7 @@ impl Misses {
         let name_one = format!("Run {invite} on a member, and name its address with {peer}");
         let lead = match (likeliest, blocked_port) {
             (None, _) => format!("no member was found. {name_one}"),
+            (Some(Miss::Denied), _) => format!("{DENIED}. To fix: {PERMIT}"),
             (Some(Miss::HungUp | Miss::OtherProgram), _) => {
                 format!("another program has that port. {name_one}")
             }
@@ -97,6 +106,7 @@ impl fmt::Display for Miss {
         f.write_str(match self {
             Self::OtherCode => "the inviter there has another code; use the one that it shows now",
             Self::Interrupted => "the inviter hung up before it judged the code",
+            Self::Denied => "no packet could be sent",
             Self::HungUp => "connected, but it hung up; it is another program, or an older inviter with another code",
             Self::OtherProgram => "connected, but no inviter answered; name the member's peer port, 7400 by default",
             Self::Closed => "connection refused; a member listens on its peer port, 7400 by default, only while it invites",
@@ -107,6 +117,11 @@ impl fmt::Display for Miss {
             Self::OwnAddress => "that is this machine, where no invitation is open",
         })
     }
+}
+
+/// TCP reports a missing host with the same error as a denial, so a datagram decides.
+fn is_denied(error: &io::Error, address: SocketAddr) -> bool {
+    is_denial(error) && Obstacle::denial(Ipv4Addr::UNSPECIFIED.into(), address).is_some()
 }
 
 #[cfg(test)]
@@ -122,6 +137,7 @@ mod tests {
             (vec![Miss::OwnAddress], "expired. Run INVITE"),
             (vec![Miss::Silent, Miss::Interrupted], "expired. Run INVITE"),
             (vec![Miss::OwnAddress, Miss::Silent], "Open TCP port 7401"),
+            (vec![Miss::OwnAddress, Miss::Denied], "Local Network"),
             (vec![unreachable], "Open TCP port 7400"),
             (vec![Miss::Closed, Miss::Closed, Miss::Silent], "open TCP port 7402"),
             (vec![Miss::Closed, Miss::OtherProgram], "with PEER"),

@@ -221,12 +221,13 @@ async fn handshake(address: SocketAddr, code: Code) -> Result<([u8; 8], Session)
         send(&mut stream, &[MAGIC, &code.name(), &own].concat()).await?;
         receive(&mut stream).await
     });
-    let reply = reply.await.map_err(Miss::of_exchange)?;
+    let missed = |error| Miss::of_exchange(&error, address);
+    let reply = reply.await.map_err(missed)?;
     if reply.is_empty() {
         return Err(Miss::OtherCode);
     }
     let (id, theirs) = reply.split_first_chunk().ok_or(Miss::OtherProgram)?;
-    Ok((*id, Session::new(stream, address, exchange, theirs).map_err(Miss::of_exchange)?))
+    Ok((*id, Session::new(stream, address, exchange, theirs).map_err(missed)?))
 }
 
 /// The inviter's part of messages 1 to 3.

@@ -22,12 +22,6 @@ static int is_denied(const struct sockaddr *to) {
   return is_remote;
 }
 
-int connect(int socket, __CONST_SOCKADDR_ARG to, socklen_t length) {
-  int type = 0;
-  getsockopt(socket, SOL_SOCKET, SO_TYPE, &type, &(socklen_t){sizeof type});
-  return type == SOCK_STREAM && is_denied(to.__sockaddr__) ? -1 : REAL(connect)(socket, to, length);
-}
-
 ssize_t send(int socket, const void *bytes, size_t count, int flags) {
   struct sockaddr_storage peer = {0};
   getpeername(socket, (struct sockaddr *)&peer, &(socklen_t){sizeof peer});

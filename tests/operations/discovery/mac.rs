@@ -2,12 +2,13 @@
 
 #![allow(clippy::unwrap_used, reason = "a helper of tests fails the test")]
 
+use std::fs;
 use std::path::Path;
 
-use super::unlinked::lan;
+use super::unlinked::{assert_explained, lan};
 use super::{World, ip};
 use crate::common::needs::tool;
-use crate::common::{PROGRAM, eventually, finish, succeed};
+use crate::common::{Finished, PROGRAM, eventually, finish, succeed};
 
 /// The start of a command line whose program sends as on a Mac.
 fn on_a_mac(world: &World) -> Vec<String> {
@@ -58,4 +59,59 @@ fn an_address_on_the_loopback_interface_is_no_network() {
     world.launch("mac", &[PROGRAM], &["--create"]);
     world.code("mac");
     assert!(world.said("mac").contains("--peer 10.77.0.1:7400\n"), "{}", world.said("mac"));
+}
+
+/// Runs a command of `program` in the Mac's folder.
+fn run(world: &World, program: &[&str], line: &str) -> Finished {
+    let folder = world.folder.path().join("mac");
+    fs::create_dir_all(&folder).unwrap();
+    let mut command = world.on("mac", program[0].as_ref());
+    finish(command.args(&program[1..]).args(line.split(' ')).current_dir(folder))
+}
+
+const PERMISSION: &str = "Privacy & Security, Local Network";
+
+#[test]
+fn the_local_network_permission_is_named_before_a_join() {
+    let mut world = lan(&["ada", "mac"]);
+    world.launch("ada", &[PROGRAM], &["--create"]);
+    let (program, code) = (on_a_mac(&world), world.code("ada"));
+    let program = Vec::from_iter(program.iter().map(String::as_str));
+    assert!(!run(&world, &program, "doctor").stdout.contains(PERMISSION));
+    fs::write(world.folder.path().join("denied"), "").unwrap();
+    for peer in ["", " --peer 10.77.0.1"] {
+        let Finished { status, stderr, .. } =
+            run(&world, &program, &format!("node --join {code}{peer}"));
+        assert_eq!(status.code(), Some(3), "{stderr}");
+        assert!(
+            stderr.lines().next().unwrap().contains(PERMISSION) && !stderr.contains("WSL"),
+            "{stderr}"
+        );
+        let report = run(&world, &program, &format!("doctor{peer}")).stdout;
+        assert!(report.contains(PERMISSION) && !report.contains("firewall or router"), "{report}");
+    }
+    // The library cannot fail a `connect`, which bypasses libc. A route can.
+    ip(&world.namespace("mac"), "route add unreachable 10.77.0.1");
+    let said = run(&world, &[PROGRAM], &format!("node --join {code} --peer 10.77.0.1")).stderr;
+    assert!(said.contains(PERMISSION), "{said}");
+}
+
+#[test]
+fn the_local_network_permission_is_named_after_a_join_until_it_is_given() {
+    let mut world = lan(&["ada", "mac"]);
+    world.launch("ada", &[PROGRAM], &["--create"]);
+    let (program, denied) = (on_a_mac(&world), world.folder.path().join("denied"));
+    let program = Vec::from_iter(program.iter().map(String::as_str));
+    world.launch("mac", &program, &["--join", &world.code("ada")]);
+    world.meet(&["ada", "mac"]);
+    world.stop("mac");
+    fs::write(&denied, "").unwrap();
+    let Finished { status, stdout, .. } = run(&world, &program, "doctor");
+    assert!(status.code() == Some(1) && stdout.contains(PERMISSION), "{stdout}");
+    world.launch("mac", &program, &["--discovery=off"]);
+    assert_explained(&world, "mac", "10.77.0.1:7400", "does not let the program send");
+    assert!(world.said("mac").contains(PERMISSION), "{}", world.said("mac"));
+    fs::remove_file(denied).unwrap();
+    world.meet(&["ada", "mac"]);
+    assert_eq!(world.status("mac")["unlinked"], serde_json::json!([]));
 }
