@@ -48,8 +48,6 @@ const MARK_BLOB: &str = "journal";
 const DAMAGED_PREFIX: &str = "damaged-";
 /// What is not finished yet, and of no use after a crash.
 pub(super) const NEW_SUFFIX: &str = ".new";
-/// Made by the file system itself at the top of a disk.
-const LOST_AND_FOUND: &str = "lost+found";
 /// Longer than any number of a process.
 const HOLDER_BYTES_MAX: u64 = 32;
 
@@ -260,7 +258,7 @@ pub(super) fn check_contents(path: &Path) -> Result<bool, StorageError> {
         return Ok(false);
     }
     let mark = format!("{MARK_BLOB}{BLOB_SUFFIX}");
-    let mut harmless = vec![LOCK_FILE.to_owned(), LOST_AND_FOUND.to_owned()];
+    let mut harmless = vec![LOCK_FILE.to_owned()];
     harmless.extend([FORMAT_FILE, &mark].map(|name| format!("{name}{NEW_SUFFIX}")));
     if matches!(read_mark(path), Ok(Some(0))) {
         harmless.push(mark);
@@ -287,7 +285,7 @@ fn is_ours(name: &str) -> bool {
 /// Whether a name may be in a directory of ours.
 pub(super) fn is_known(name: &str) -> bool {
     let format = name.strip_suffix(NEW_SUFFIX).unwrap_or(name) == FORMAT_FILE;
-    format || [LOCK_FILE, LOST_AND_FOUND].contains(&name) || is_ours(name)
+    format || name == LOCK_FILE || is_ours(name)
 }
 
 /// As [`Directory::has_journal`], of a directory that need not be open.
@@ -320,12 +318,13 @@ pub(super) fn mark_path(path: &Path) -> PathBuf {
     path.join(format!("{MARK_BLOB}{BLOB_SUFFIX}"))
 }
 
-/// What is in a directory, in order.
+/// What is in a directory, in order, except for what the system has put there.
 pub(super) fn file_names(path: &Path) -> Result<Vec<String>, StorageError> {
     let listing = fs::read_dir(path).and_then(Iterator::collect::<io::Result<Vec<_>>>);
     let listing = listing.map_err(|source| StorageError::io("list", path, source))?;
     let mut names: Vec<String> =
         listing.iter().map(|entry| entry.file_name().to_string_lossy().into_owned()).collect();
+    names.retain(|name| !system::is_clutter(name));
     names.sort();
     Ok(names)
 }
@@ -641,12 +640,24 @@ mod tests {
         let directory = Directory::open(folder.path()).unwrap();
         assert!(!directory.has_journal().unwrap());
         drop(directory);
-        let names = ["format", "journal.blob", "lock", "lost+found"];
+        let names = ["format", "journal.blob", "lock"];
         assert_eq!(file_names(folder.path()).unwrap(), names);
         // Between the mark and the format.
         fs::remove_file(folder.path().join("format")).unwrap();
         drop(Directory::open(folder.path()).unwrap());
         assert_eq!(file_names(folder.path()).unwrap(), names);
+    }
+
+    #[test]
+    fn what_a_file_manager_leaves_is_ignored_and_kept() {
+        let (folder, names) =
+            (folder(), [".DS_Store", "._journal.blob", "._segment-1", "Thumbs.db"]);
+        names.iter().for_each(|name| fs::write(folder.path().join(name), "other").unwrap());
+        fs::create_dir(folder.path().join(".Trashes")).unwrap();
+        assert!(!Directory::open(folder.path()).unwrap().has_journal().unwrap());
+        fs::write(folder.path().join("format"), "damaged").unwrap();
+        Directory::salvage(folder.path()).unwrap();
+        assert!(names.iter().all(|name| folder.path().join(name).exists()));
     }
 
     /// A newer format is named; every flipped bit and every cut of the format file is noticed.

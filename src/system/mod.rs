@@ -141,6 +141,33 @@ pub(crate) fn is_at_end(stream: &mio::net::TcpStream) -> bool {
     }
 }
 
+/// Whether a file manager or a file system has put this name into a directory by itself. The lists of all systems apply,
+/// since drives are shared.
+pub(crate) fn is_clutter(name: &str) -> bool {
+    const NAMES: &[&str] = &[
+        "lost+found",
+        ".directory",
+        ".DS_Store",
+        ".localized",
+        "Icon\r",
+        ".VolumeIcon.icns",
+        ".apdisk",
+        ".fseventsd",
+        ".Spotlight-V100",
+        ".TemporaryItems",
+        ".DocumentRevisions-V100",
+        ".metadata_never_index",
+        "desktop.ini",
+        "Thumbs.db",
+        "$RECYCLE.BIN",
+        "System Volume Information",
+    ];
+    // macOS keeps a file's attributes in `._NAME` where the file system has none.
+    name.starts_with("._")
+        || name.starts_with(".Trash")
+        || NAMES.iter().any(|it| it.eq_ignore_ascii_case(name))
+}
+
 /// Syncs the directory that contains `path`, so that a new file's name survives a power cut.
 pub(crate) fn sync_parent(path: &Path) -> io::Result<()> {
     use ErrorKind::{InvalidInput, PermissionDenied, Unsupported};
