@@ -18,7 +18,7 @@ use std::fmt;
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::net::{SocketAddr, UdpSocket};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use socket2::{Domain, Protocol, Socket, Type};
@@ -166,6 +166,19 @@ pub(crate) fn is_clutter(name: &str) -> bool {
     name.starts_with("._")
         || name.starts_with(".Trash")
         || NAMES.iter().any(|it| it.eq_ignore_ascii_case(name))
+}
+
+/// The files of a directory that is absent, or empty except for files that are [clutter](is_clutter). Otherwise `None`.
+pub(crate) fn only_clutter(directory: &Path) -> io::Result<Option<Vec<PathBuf>>> {
+    let entries = match fs::read_dir(directory) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Some(Vec::new())),
+        entries => entries?,
+    };
+    let clutter = |entry: fs::DirEntry| {
+        let path = entry.path();
+        (is_clutter(&entry.file_name().to_string_lossy()) && path.is_file()).then_some(path)
+    };
+    entries.map(|entry| entry.map(clutter)).collect()
 }
 
 /// Syncs the directory that contains `path`, so that a new file's name survives a power cut.

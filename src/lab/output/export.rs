@@ -30,7 +30,7 @@ impl Export {
     /// Refuses a directory with files, which could be overwritten or taken for results.
     pub(crate) fn create(directory: &Path) -> io::Result<Self> {
         fs::create_dir_all(directory)?;
-        if fs::read_dir(directory)?.next().is_some() {
+        if crate::system::only_clutter(directory)?.is_none() {
             return Err(io::Error::other("it is not empty; name a new directory"));
         }
         let mut writes = csv::Writer::from_path(directory.join(WRITES))?;

@@ -504,13 +504,9 @@ pub fn make_directory(
     source: impl Read,
     progress: impl FnMut(u64),
 ) -> Result<Made, MakeError> {
-    let is_free = match fs::read_dir(path) {
-        Ok(mut entries) => entries.next().is_none(),
-        Err(error) => error.kind() == io::ErrorKind::NotFound,
-    };
-    if !is_free {
+    let Ok(Some(clutter)) = system::only_clutter(path) else {
         return Err(MakeError::Exists { path: path.to_owned() });
-    }
+    };
     let mut unfinished = path.as_os_str().to_owned();
     unfinished.push(".");
     unfinished.push(UNFINISHED_SUFFIX);
@@ -520,6 +516,7 @@ pub fn make_directory(
     }
     let made = fill_directory(&unfinished, source, progress).and_then(|made| {
         let rename = |source| MakeError::Rename { path: path.to_owned(), source };
+        clutter.iter().try_for_each(fs::remove_file).map_err(rename)?;
         // Windows does not rename onto an empty directory.
         let _ = fs::remove_dir(path);
         system::rename(&unfinished, path)

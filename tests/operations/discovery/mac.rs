@@ -115,3 +115,29 @@ fn the_local_network_permission_is_named_after_a_join_until_it_is_given() {
     world.meet(&["ada", "mac"]);
     assert_eq!(world.status("mac")["unlinked"], serde_json::json!([]));
 }
+
+#[test]
+fn a_folder_that_was_opened_in_the_finder_is_still_empty() {
+    let mut world = lan(&["mac"]);
+    let folder = world.folder.path().join("mac");
+    for name in ["quorumor-data", "restored", "results", "thesis"] {
+        fs::create_dir_all(folder.join(name)).unwrap();
+        fs::write(folder.join(name).join(".DS_Store"), "icons").unwrap();
+    }
+    fs::write(folder.join("thesis/draft.txt"), "words").unwrap();
+    let works = |world: &World, line| run(world, &[PROGRAM], line).status.success();
+    assert!(works(&world, "doctor"));
+    world.launch("mac", &[PROGRAM], &[]);
+    world.set("mac", "key");
+    assert!(works(&world, "backup saved") && works(&world, "restore saved --data restored"));
+    assert!(
+        !works(&world, "restore saved --data thesis") && folder.join("thesis/.DS_Store").exists()
+    );
+    assert!(works(
+        &world,
+        "compare --simulate --profiles lan --nodes 3 --runs 1 --writes 20 --export results"
+    ));
+    world.stop("mac");
+    world.launch("mac", &[PROGRAM], &["--data=restored"]);
+    assert_eq!(world.ask("mac", "EXISTS key"), ":1");
+}
