@@ -1,6 +1,6 @@
 //! Parsers for values in flags, environment variables and the configuration file.
 
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::num::ParseIntError;
 use std::path::PathBuf;
 use std::str::FromStr;
@@ -34,15 +34,29 @@ impl FromStr for Listen {
             return Ok(Self::Port(port));
         }
         let address = bind_address(text, PEER_PORT)?;
-        let label =
-            |name: &str| name.trim().split(['.', ':']).next().unwrap_or_default().to_lowercase();
-        let is_own_name = label(text) == label(&machine_name()) && label(text) != "localhost";
-        Ok(if is_own_name && address.ip().is_loopback() {
+        let resolve = |name: &str| Some(bind_address(name, PEER_PORT).ok()?.ip());
+        let is_own = |(host, _): (String, u16)| {
+            names_machine(&host, &machine_name(), |it| resolve(it) == Some(address.ip()))
+        };
+        Ok(if address.ip().is_loopback() && host_and_port(text, PEER_PORT).is_ok_and(is_own) {
             Self::OwnName(address)
         } else {
             Self::Address(address)
         })
     }
+}
+
+/// Whether `host` is the name of this `machine`, and not one that is meant for loopback. With another domain, the
+/// machine's name must also resolve to the same address.
+fn names_machine(host: &str, machine: &str, is_same_address: impl Fn(&str) -> bool) -> bool {
+    let [host, machine] = [host, machine].map(|it| it.trim_end_matches('.').to_lowercase());
+    let first = machine.split('.').next().unwrap_or_default();
+    if host.split('.').any(|it| it == "localhost") || host.parse::<IpAddr>().is_ok() {
+        return false;
+    }
+    host == machine
+        || host == first
+        || host.split('.').next() == Some(first) && is_same_address(&machine)
 }
 
 pub(super) fn resp(text: &str) -> Result<SocketAddr, String> {
@@ -114,6 +128,28 @@ pub(in crate::cli) fn layout(
         (Some(shards), replicas) => {
             let layout = Layout::new(shards, replicas.unwrap_or(Layout::REPLICAS_DEFAULT));
             layout.map(Some).map_err(|error| error.to_string())
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_that_only_begins_like_the_machines_stays_on_loopback() {
+        for (host, machine, is_same_address, is_own) in [
+            ("Ada.", "ada", false, true),
+            ("ada", "ada.local", false, true),
+            ("ada.example.org", "ada", true, true),
+            ("ada.test", "ada", false, false),
+            ("ada.localhost", "ada", true, false),
+            ("ada.LOCALHOST.", "ada.localhost", true, false),
+            ("localhost.localdomain", "localhost.localdomain", true, false),
+            ("127.0.0.1", "127", true, false),
+            ("bob", "ada", true, false),
+        ] {
+            assert_eq!(names_machine(host, machine, |_| is_same_address), is_own, "{host}");
         }
     }
 }

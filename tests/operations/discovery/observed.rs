@@ -91,6 +91,19 @@ fn the_machines_own_name_listens_on_the_lan() {
 }
 
 #[test]
+fn a_loopback_name_below_the_machines_own_stays_on_loopback() {
+    let mut world = lan(&["ada", "bob"]);
+    let hosts = "127.0.0.1 ada.localhost bob.test\n127.0.1.1 ada bob\n";
+    fs::write(world.folder.path().join("hosts"), hosts).unwrap();
+    for (name, host) in [("ada", "ada.localhost"), ("bob", "bob.test")] {
+        let script = format!(r#"hostname {name} && exec "$0" "$@""#);
+        let named = ["unshare", "--uts", "sh", "-c", &script, PROGRAM];
+        world.launch(name, &named, &["--create", "--listen", host]);
+        assert_eq!(world.status(name)["listen"], "127.0.0.1:7400");
+    }
+}
+
+#[test]
 fn doctor_names_a_node_on_loopback_and_what_it_could_not_check() {
     let mut world = lan(&["ada", "bob"]);
     world.start("ada", "secret", &["--listen=127.0.1.1"]);
