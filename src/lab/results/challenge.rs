@@ -214,11 +214,14 @@ impl Grade {
         }
     }
 
-    /// Adds the run with partitions, in which only lost values count.
+    /// Adds the run with partitions, in which only lost values count, and mistakes of a program that had passed.
     pub(in crate::lab) fn add_partitions(&mut self, run: Result<History, String>) {
         self.lost_with_partitions = run.as_ref().ok().map(|it| it.lost().count());
         let failure = match run {
-            Ok(history) => history.describe_loss().map(|it| (Verdict::Fail, it)),
+            Ok(history) => {
+                let mistake = history.mistakes.first().filter(|_| self.verdict == Verdict::Pass);
+                history.describe_loss().or(mistake.cloned()).map(|it| (Verdict::Fail, it))
+            }
             Err(error) => Some((Verdict::Error, error)),
         };
         if let Some((verdict, reason)) = failure {

@@ -35,8 +35,9 @@ pub(super) async fn run(
     challenge: &Challenge,
     topology: Topology,
     seed: u64,
-    network: Network<'_>,
+    mut network: Network<'_>,
 ) -> Result<History, Failure> {
+    network.is_strict = true;
     let profile = challenge.profile();
     let graph = topology.graph(challenge.nodes, &profile);
     let mut requests =
@@ -52,6 +53,7 @@ pub(super) async fn run(
     }
     clients.history.messages = clients.requests.network.costs.messages;
     clients.history.mistakes = clients.requests.mistakes.into_values().collect();
+    clients.history.mistakes.extend(clients.requests.network.mistake);
     clients.history.warnings = clients.requests.warnings.into_values().collect();
     Ok(clients.history)
 }

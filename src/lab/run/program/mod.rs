@@ -2,11 +2,12 @@
 //!
 //! `clients` makes the requests, `network` carries them and the nodes' messages to the `processes`, and `readings`
 //! turns the replies into the per-write records that every other run has. `challenge` has the clients of `--challenge`.
-//! Both kinds of client keep their open `requests` alike.
+//! Both kinds of client keep their open `requests` alike. `envelope` finds the lines that Maelstrom would reject.
 
 mod challenge;
 mod clients;
 mod command;
+mod envelope;
 mod network;
 mod processes;
 mod readings;
@@ -105,13 +106,15 @@ mod tests {
 
     #[test]
     #[ignore = "needs Python, so tests/run runs it"]
-    fn a_misaddressed_reply_fails_a_challenge() {
+    fn a_malformed_or_misaddressed_reply_fails_a_challenge() {
         let folder = tempfile::tempdir().unwrap();
         let (file, time) = (folder.path().join("node.py"), Duration::from_secs(1));
         let challenge = Challenge { load: time, recovery: time, .."3a".parse().unwrap() };
         for (old, new, reason) in [
             ("\"src\": self.name, ", "", "has no src"),
             ("send(sender, reply)", "send('c9', reply)", "went to c9"),
+            ("flush=True", "end='\\n\\n', flush=True", "an empty line"),
+            ("\"dest\": to", "\"msg_id\": 1, \"dest\": to", "msg_id beside the body"),
         ] {
             let example = include_str!("../../../../examples/gossip_node.py");
             std::fs::write(&file, example.replace(old, new)).unwrap();

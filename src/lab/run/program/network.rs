@@ -11,6 +11,7 @@ use serde::Deserialize;
 use serde_json::Value;
 use serde_json::value::RawValue;
 
+use super::envelope;
 use super::processes::{Failure, Processes, excerpt};
 use crate::lab::results::result::Costs;
 use crate::protocol::profile::topology::Graph;
@@ -62,6 +63,10 @@ pub(super) struct Network<'a> {
     pub(super) costs: Costs,
     /// The senders and receivers of those messages.
     pairs: BTreeSet<(usize, usize)>,
+    /// Whether lines are also checked as Maelstrom does.
+    pub(super) is_strict: bool,
+    /// What was wrong with the first line that it would reject.
+    pub(super) mistake: Option<String>,
 }
 
 impl<'a> Network<'a> {
@@ -81,6 +86,8 @@ impl<'a> Network<'a> {
             replies_left: STRAY_REPLIES_MAX,
             costs: Costs::default(),
             pairs: BTreeSet::new(),
+            is_strict: false,
+            mistake: None,
         }
     }
 
@@ -163,6 +170,10 @@ impl<'a> Network<'a> {
 
     /// Puts a message for a node on its link. Returns one for a client.
     fn route(&mut self, from: usize, line: &[u8]) -> Result<Option<Reply>, String> {
+        if self.is_strict && self.mistake.is_none() {
+            let flaw = envelope::flaw(line, self.nodes);
+            self.mistake = flaw.map(|it| format!("Maelstrom rejects a line of n{from}: {it}"));
+        }
         let line = line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(line).trim_ascii();
         if line.is_empty() {
             return Ok(None);

@@ -102,7 +102,8 @@ impl<'a, T> Requests<'a, T> {
             }
             self.answered.insert(kind);
             self.mistakes.extend(wrong_number(kind, &reply).map(|it| (kind, it)));
-            self.warnings.extend(unknown_fields(kind, &reply).map(|it| (kind, it)));
+            let warning = unknown_fields(kind, &reply).or_else(|| missing_values(&reply));
+            self.warnings.extend(warning.map(|it| (kind, it)));
         }
         Ok(request.map(|it| (it, Some(reply))))
     }
@@ -191,6 +192,12 @@ fn unknown_fields(kind: &str, reply: &Value) -> Option<String> {
     })
 }
 
+/// Go leaves an empty list out, if the field has `omitempty`.
+fn missing_values(reply: &Value) -> Option<String> {
+    (reply["type"] == "read_ok" && reply.get("messages").is_none())
+        .then(|| "Maelstrom rejects a read_ok without messages: print an empty list".to_owned())
+}
+
 /// In Maelstrom 1.0 differs from 1, and the schemas take no null for a `msg_id`.
 fn wrong_number(kind: &str, reply: &Value) -> Option<String> {
     let ids = ["in_reply_to", "msg_id"].into_iter().filter_map(|it| Some((it, reply.get(it)?)));
@@ -228,6 +235,12 @@ mod tests {
             let found = wrong_number(kind, &reply).map(|it| it.contains(wrong.unwrap_or("")));
             assert_eq!(found, wrong.map(|_| true), "{reply}");
         }
+    }
+
+    #[test]
+    fn a_read_must_name_its_values() {
+        assert!(missing_values(&json!({"type": "read_ok"})).is_some());
+        assert_eq!(missing_values(&json!({"type": "read_ok", "messages": null})), None);
     }
 
     #[test]
