@@ -42,8 +42,8 @@ pub(super) async fn measure(options: &Options) -> Result<(Report, Option<Failure
     let export = options.more.export.as_deref().map(Export::create).transpose();
     let mut export = export.map_err(|it| usage(export_failed(it)))?;
 
-    let mut measured =
-        Measurements { question: options.more.question.clone(), ..Measurements::default() };
+    let (question, has_contrast) = (options.more.question.clone(), options.lists.has_contrast);
+    let mut measured = Measurements { question, has_contrast, ..Measurements::default() };
     let mut failed = match options.endpoint() {
         Some(endpoint) => attach::measure(&endpoint, &mut plan, &mut measured).await.err(),
         None => runs::measure(&plan, baseline.as_ref(), &mut measured, export.as_mut())

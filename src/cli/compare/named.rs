@@ -27,6 +27,8 @@ pub(super) fn with_defaults(question: &Question, typed: &Options) -> Result<Opti
         typed.explain(cause)
     })?;
     options.more.question = Some(question.name.to_owned());
+    options.lists.has_contrast =
+        question.adds_contrast(typed.endpoint().is_some()) && !given.contains(&"strategies");
     Ok(options)
 }
 

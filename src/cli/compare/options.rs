@@ -64,6 +64,8 @@ pub(super) struct Lists {
     pub(super) typed: Vec<String>,
     /// Each of their values as an argument, after the flag's name.
     pub(super) words: Vec<(String, OsString)>,
+    /// See [`Question::adds_contrast`](crate::lab::questions::Question::adds_contrast).
+    pub(super) has_contrast: bool,
 }
 
 impl FromArgMatches for Lists {
@@ -102,7 +104,7 @@ impl FromArgMatches for Lists {
             rates: given(matches, "rate"),
             ..Axes::default()
         };
-        Ok(Self { axes, ambiguous, typed, words })
+        Ok(Self { axes, ambiguous, typed, words, has_contrast: false })
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {

@@ -110,6 +110,9 @@ const DEFINITION_THEORY: &str = "theory: p50 and p99 of the rounds that this sch
      with the latency of the links; in brackets where the p50 of nine in ten single runs lies, as \
      the phases of a run are fixed";
 
+const CONTRAST: &str = "Fixed bounds of --fail-if skip the rows of rounds alone. To judge them too, name them with \
+    --strategies.";
+
 /// A comparison, done.
 #[derive(Debug, Clone)]
 pub struct Report {
@@ -135,6 +138,8 @@ pub struct Report {
     /// Each of `rows` with the baseline's row.
     pairs: Vec<Option<Pair>>,
     unknown: Vec<String>,
+    /// Whether the baseline, if any, has enough samples of every row that needs them.
+    is_comparable: bool,
     /// Parallel to `runs`.
     details: Vec<Detail>,
     /// Parallel to `configurations`.
@@ -215,7 +220,7 @@ impl Report {
         thresholds: &[Threshold],
         baseline: Option<&Baseline>,
     ) -> Self {
-        let Measurements { runs, mut notes, command, question } = measurements;
+        let Measurements { runs, mut notes, command, question, has_contrast } = measurements;
         notes.extend(warnings::of_profiles(config, &runs));
         let rows = Row::group(&runs);
         let (runs, details): (Vec<_>, _) =
@@ -233,7 +238,15 @@ impl Report {
             |it: &Pair| Match { now: it.now.summary.clone(), before: it.before.summary.clone() };
         let matches: Option<Vec<_>> =
             baseline.map(|_| pairs.iter().map(|it| it.as_ref().map(matched)).collect());
-        let (crossed, unknown) = check_all(thresholds, &rows, matches.as_deref());
+        let is_contrast = |row: &Row| has_contrast && !row.is_strong() && !row.summary.eager;
+        let (crossed, unknown) = check_all(thresholds, &rows, matches.as_deref(), is_contrast);
+        if rows.iter().any(is_contrast) && thresholds.iter().any(|it| !it.needs_baseline()) {
+            notes.push(CONTRAST.to_owned());
+        }
+        let has_enough = |(found, row): (&Option<Match>, &Row)| {
+            found.as_ref().map_or(is_contrast(row), Match::enough)
+        };
+        let is_comparable = matches.iter().flatten().zip(&rows).all(has_enough);
         let worst = runs.iter().map(|run| run.verdict).max().unwrap_or_default();
         let crossing = if crossed.is_empty() { Verdict::Ok } else { Verdict::Threshold };
         Self {
@@ -250,6 +263,7 @@ impl Report {
             baseline: matches,
             pairs,
             unknown,
+            is_comparable,
             details,
             rows,
             notes,
@@ -258,10 +272,8 @@ impl Report {
 
     /// What the exit code is about. A failure outweighs a lack of samples.
     pub fn outcome(&self) -> Outcome {
-        let enough = |found: &Option<Match>| found.as_ref().is_some_and(Match::enough);
-        let comparable = self.baseline.as_ref().is_none_or(|found| found.iter().all(enough));
         match self.verdict {
-            Verdict::Ok if comparable && self.unknown.is_empty() => Outcome::Ok,
+            Verdict::Ok if self.is_comparable && self.unknown.is_empty() => Outcome::Ok,
             Verdict::Ok => Outcome::TooFewSamples,
             _ => Outcome::Failed,
         }
@@ -605,16 +617,21 @@ pub(in crate::lab) fn definitions<'a>(
     [DEFINITIONS, if has_layouts { layouts::DEFINITIONS } else { &[] }].concat()
 }
 
-/// Holds every condition against every configuration: what was crossed, and what is unknown.
+/// Holds every condition against every configuration: what was crossed, and what is unknown. A contrast is only held
+/// against its own baseline.
 fn check_all(
     thresholds: &[Threshold],
     configurations: &[Row],
     matches: Option<&[Option<Match>]>,
+    is_contrast: impl Fn(&Row) -> bool,
 ) -> (Vec<Crossed>, Vec<String>) {
     let (mut crossed, mut unknown) = (Vec::new(), Vec::new());
     for threshold in thresholds {
         for (index, found) in threshold.judged(configurations) {
             let matched = matches.and_then(|matches| matches[index].as_ref());
+            if is_contrast(found) && !(threshold.needs_baseline() && matched.is_some()) {
+                continue;
+            }
             let enough = !threshold.needs_baseline() || matched.is_some_and(Match::enough);
             let now =
                 matched.filter(|_| threshold.needs_baseline()).map_or(&found.summary, |it| &it.now);

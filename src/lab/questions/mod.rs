@@ -98,6 +98,12 @@ impl Question {
         }
     }
 
+    /// Whether its default strategies include rounds alone only as a contrast. Such rows fail no condition that was
+    /// written for the others, and a baseline may lack them.
+    pub(crate) fn adds_contrast(&self, is_attached: bool) -> bool {
+        self.name == failover::QUESTION.name && !is_attached
+    }
+
     /// The command that asks it on the profile from `link test --save ours.toml`, as far as the network matters.
     pub(crate) fn replay(&self) -> String {
         let links = if self.is_peak() { "" } else { " --simulate --profiles ours.toml" };

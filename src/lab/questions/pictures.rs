@@ -76,11 +76,9 @@ fn receivers(row: &Row) -> usize {
 fn sending(row: &Row, copies: usize) -> Spread {
     let bits = 8.0 * row.runs[0].result.value_bytes as f64 * copies as f64;
     // On a shared medium, the ports are not the limit.
-    let ports = row
-        .runs
-        .iter()
-        .map(|it| it.detail.measures)
-        .map(|it| it.port_mbit.filter(|_| it.medium_percent.is_none()));
+    let ports = row.runs.iter().map(|it| it.detail.measures).map(|it| {
+        it.port_mbit.filter(|_| it.medium_percent.is_none() && !it.writer_port_unlimited)
+    });
     Spread::of(&Vec::from_iter(ports.map(|rate| Some(bits / rate? / 1e3))))
 }
 

@@ -44,8 +44,11 @@ pub(in crate::lab) struct Measures {
     pub(in crate::lab) latency_ms: Option<f64>,
     /// The bytes of all messages, as a share of what a shared medium carries during the load, or in a second.
     pub(in crate::lab) medium_percent: Option<f64>,
-    /// The rate of the writer's port for the median write, in Mbit/s.
+    /// The rate of the writer's port for the median write, in Mbit/s. If that has no limit, the profile's lowest rate.
     pub(in crate::lab) port_mbit: Option<f64>,
+    /// Whether `port_mbit` is the rate of another node's port.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(in crate::lab) writer_port_unlimited: bool,
     /// The ranks that a YCSB workload hashed onto its keys.
     pub(in crate::lab) zipf_ranks: Option<f64>,
     /// The median delay of packets on emulated links: as the profile asked, and as this machine kept it.
@@ -113,7 +116,8 @@ impl Measures {
             Vec::from_iter(history.writes.iter().map(|it| ports.rate(number(it.planned.node))));
         rates.sort_unstable_by_key(|it| it.unwrap_or(std::num::NonZeroU64::MAX));
         let port = rates.get(rates.len() / 2).copied().unwrap_or(ports.rate(0));
-        measures.port_mbit = port.map(|it| it.get() as f64 * 8.0 / 1e6);
+        measures.port_mbit = port.or(ports.lowest()).map(|it| it.get() as f64 * 8.0 / 1e6);
+        measures.writer_port_unlimited = port.is_none() && measures.port_mbit.is_some();
         if let Some(k) = point.conditions.rumor {
             measures.note_rumors(history, observed);
             let theory = rounded(100.0 * theory::rumor_residue(k));

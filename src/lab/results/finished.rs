@@ -32,6 +32,9 @@ pub(crate) struct Measurements {
     pub(crate) command: Option<String>,
     /// The name of the question that was asked.
     pub(crate) question: Option<String>,
+    /// Whether the question, and not the user, has added the rows of rounds alone, as a contrast.
+    #[serde(skip)]
+    pub(crate) has_contrast: bool,
 }
 
 /// One run of one configuration.

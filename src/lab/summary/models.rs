@@ -17,6 +17,9 @@ pub(super) fn differences(one: &Run, other: &Run) -> Vec<String> {
     let differ = |of: fn(&Run) -> f64| of(one) != of(other) && of(one) > 0.0 && of(other) > 0.0;
     let one_has = |has: fn(&Run) -> bool| has(one) != has(other);
     let (a, b) = (&one.detail, &other.detail);
+    let is_same_profile = a.network_hash.is_some()
+        && a.network_hash == b.network_hash
+        && (a.measures.writer_port_unlimited || b.measures.writer_port_unlimited);
     let all = [
         (one_has(|it| it.result.simulated), "--simulate"),
         (differ(|it| it.result.rate), "--rate"),
@@ -30,7 +33,8 @@ pub(super) fn differences(one: &Run, other: &Run) -> Vec<String> {
         ),
         (one_has(|it| it.detail.measures.medium_percent.is_some()), "whether links share a medium"),
         (
-            one_has(|it| it.detail.measures.port_mbit.is_some()),
+            // 0.9.0 reported no port where the writer had none.
+            one_has(|it| it.detail.measures.port_mbit.is_some()) && !is_same_profile,
             "whether a node's links share a port",
         ),
         (one_has(|it| it.detail.measures.zipf_ranks.is_some()), "the load on the hottest keys"),

@@ -88,7 +88,7 @@ impl Saved {
             let report: peak::Report = serde_json::from_str(json)?;
             return (!report.runs.is_empty()).then_some(Self::Peak(report)).ok_or(ReadError::Empty);
         }
-        let Measurements { runs, mut notes, command, question } = serde_json::from_str(json)?;
+        let Measurements { runs, mut notes, command, question, .. } = serde_json::from_str(json)?;
         if runs.is_empty() {
             return Err(ReadError::Empty);
         }

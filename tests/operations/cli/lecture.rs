@@ -214,6 +214,44 @@ fn the_limit_of_pictures_ignores_absent_nodes_and_a_report_names_another_model()
 }
 
 #[test]
+fn one_limited_port_is_reported_and_is_no_limit_for_other_writers() {
+    let folder = tempfile::tempdir().unwrap();
+    let profile = super::file(&folder, "a.toml", "description = 'a'\nports.4 = '20 Mbit/s'", 0o600);
+    let flags = format!("pictures --nodes 5 --writes 9 --values 20kb --profiles {profile}");
+    let mut report = compare(&flags);
+    assert_eq!((column(&report, "/port_mbit"), &report["format_version"]), (vec![20.0], &8.into()));
+    let new = super::file(&folder, "new.json", &report.to_string(), 0o600);
+    assert!(!succeed(quorumor().args(["report", &new])).contains("One copy alone"));
+
+    // As 0.9.0 wrote it.
+    let run = report["runs"][0].as_object_mut().unwrap();
+    run.retain(|name, _| name != "writer_port_unlimited");
+    run["port_mbit"] = Value::Null;
+    let old = super::file(&folder, "old.json", &report.to_string(), 0o600);
+    assert!(!succeed(quorumor().args(["report", &old, &new])).contains("different experiments"));
+}
+
+#[test]
+fn the_rounds_that_failover_adds_need_no_baseline_and_cross_no_fixed_bound() {
+    let folder = tempfile::tempdir().unwrap();
+    let flags = "failover --simulate --consistency eventual --rate 50 --writes 120";
+    let save = |name, report: Value| super::file(&folder, name, &report.to_string(), 0o600);
+    // 0.8.0 had only this strategy.
+    let old = save("old.json", compare(&format!("{flags} --strategies eager+push-pull")));
+    let report = compare(&format!("{flags} --baseline {old} --fail-if issue.p50>50ms,p50>1.5x"));
+    assert!(column(&report, "/converge_from_issue_ms/p50").iter().any(|it| *it > 50.0));
+
+    let new = save("new.json", report);
+    let crossed = |more: &str| {
+        let line = format!("compare {flags} --runs 1 --json - {more}");
+        let done = super::run(&Vec::from_iter(line.split(' ')));
+        serde_json::from_str::<Value>(&done.stdout).unwrap()["crossed"].as_array().unwrap().len()
+    };
+    assert_eq!(crossed(&format!("--baseline {new} --fail-if issue.p50==1x")), 4);
+    assert_eq!(crossed("--strategies eager+push-pull,push-pull --fail-if issue.p50>50ms"), 2);
+}
+
+#[test]
 fn an_edited_profile_is_another_experiment_and_a_reworded_one_is_not() {
     let folder = tempfile::tempdir().unwrap();
     let measure = |profile: &str, more: &str| {
