@@ -285,7 +285,11 @@ impl ShardGuard<'_> {
     /// Makes a client's request that only eventual mode answers.
     fn ask_at_once(&mut self, request: Request<'_>) -> Reply {
         let looks = matches!(request, Request::Operate { operation, .. } if !operation.is_write());
-        if !looks && !self.takes_writes() {
+        let grows = match request {
+            Request::Operate { operation, .. } => operation.may_grow(),
+            request => !matches!(request, Request::Delete(_)),
+        };
+        if !looks && !self.takes_writes() || grows && self.is_short_of_space() {
             return Reply::Unwritable;
         } else if !self.is_direct() {
             return Reply::Refused(Refusal::Later);

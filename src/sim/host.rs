@@ -204,7 +204,8 @@ impl Replica {
     ) -> Option<T> {
         let Self { shard, output, agent, .. } = self;
         let wall = setup.wall(super::world::number_of(shard.config().node), now);
-        let mut step = Step { shard, output, now, wall, unwritable: None, is_stopping: false };
+        let mut step =
+            Step { shard, output, now, wall, unwritable: None, is_stopping: false, shortage: None };
         agent.as_mut().map(|agent| run(agent, &mut step))
     }
 }

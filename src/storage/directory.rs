@@ -25,7 +25,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use crc32c::{crc32c, crc32c_append};
 
 use super::error::StorageError;
-use super::reserve::Reserve;
+use super::reserve::{Purpose, Reserve, Space};
 use crate::system;
 
 /// The newest layout of a directory that this program knows.
@@ -114,7 +114,7 @@ impl Directory {
 
     /// Whether the journal could grow by so many bytes and leave room to the next snapshot.
     pub fn has_room(&self, bytes: u64) -> bool {
-        self.inner.reserve.admits(&self.inner.path, bytes).is_ok()
+        Space::of(self.path()).is_none_or(|it| self.reserved().admits(it, Purpose::Records, bytes))
     }
 
     /// Reads a small named piece of data; `None` if it was never written.

@@ -38,6 +38,7 @@ use super::directory::Directory;
 use super::error::{Rejected, Stopped, StorageError};
 use super::frame::{self, FRAME_HEADER_BYTES, Kind, PAYLOAD_BYTES_MAX};
 use super::recovery::{self, Progress, RecoveredFrame, Recovery};
+use super::reserve::Space;
 use super::writer;
 use crate::lock::{Condvar, Mutex};
 
@@ -322,6 +323,7 @@ impl Journal {
             return position;
         }
         queue.bytes += FRAME_HEADER_BYTES + bytes;
+        self.shared.directory.reserved().append((FRAME_HEADER_BYTES + bytes) as u64);
         match own {
             Some(chunk) => queue.chunks.push(chunk),
             None => frame::push(queue.shared_chunk(), Kind::Data, shared, crc),
@@ -420,7 +422,7 @@ impl Journal {
         }
     }
 
-    /// Waits until the journal goes over to another segment, and so has grown by about [`SEGMENT_BYTES`], or is
+    /// Waits until the journal goes over to another segment, and so has grown by up to [`SEGMENT_BYTES`], or is
     /// closed.
     pub async fn segment_begun(&self) {
         let begun = self.shared.segment_begun.listen();
@@ -442,6 +444,27 @@ impl Journal {
     /// The bytes that segments and snapshots take on disk.
     pub fn disk_bytes(&self) -> u64 {
         self.shared.counters.disk_bytes()
+    }
+
+    /// The bytes of all records that were appended and not discarded at once.
+    pub(crate) fn appended_bytes(&self) -> u64 {
+        self.directory().reserved().appended()
+    }
+
+    /// Measures the disk for [`Self::shortfall`]. `None` if the system does not say.
+    pub(crate) fn measure_space(&self) -> Option<Space> {
+        let stored = {
+            let queue = self.shared.queue.lock();
+            self.appended_bytes().saturating_sub(queue.bytes as u64)
+        };
+        Space::of(self.directory().path())
+            .inspect(|space| self.directory().reserved().measure(*space, stored))
+    }
+
+    /// How many more bytes must be free before the caller may add data. Records are taken all the same.
+    #[inline]
+    pub(crate) fn shortfall(&self) -> u64 {
+        self.directory().reserved().shortfall()
     }
 
     /// What has happened so far.

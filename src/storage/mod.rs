@@ -28,7 +28,8 @@
 //! be made, never in the middle of a record. From then on records are discarded and counted, and the
 //! [`State`] says so. When there is room again, the journal needs a new snapshot before it is worth
 //! anything. `journal` has the picture of the states. It counts as full while there is still room for a
-//! snapshot, as far as whoever writes those has said how much that is ([`Directory::reserve`]).
+//! snapshot, as far as whoever writes those has said how much that is ([`Directory::reserve`]). `reserve` has the
+//! limits, and the earlier one at which the caller should stop adding data.
 //!
 //! # The files
 //!
@@ -82,5 +83,6 @@ pub use journal::{
 pub use recovery::{
     Cut, FrameKind, Progress, RecoveredFrame, Recovery, SEGMENT_BYTES_MAX, Skipped,
 };
+pub(crate) use reserve::Space;
 pub use segment::SEGMENT_BYTES;
 pub use snapshot::{Snapshot, SnapshotWriter};

@@ -10,7 +10,8 @@ use std::thread::{self, JoinHandle};
 
 use super::directory::Directory;
 use super::error::StorageError;
-use super::segment::{Segment, segment_path};
+use super::reserve::{Purpose, Space};
+use super::segment::{SEGMENT_OVERHEAD_BYTES, Segment, segment_path};
 use crate::lock::{Condvar, Mutex};
 
 /// Makes one segment ahead.
@@ -40,7 +41,7 @@ enum Slot {
 }
 
 impl Preparer {
-    /// Starts the thread. Segments will have this length.
+    /// Starts the thread. Segments will have this length while space is ample.
     pub(super) fn start(directory: Directory, bytes: usize) -> Result<Self, StorageError> {
         let shared = Arc::new(Shared::default());
         let (inside, its_directory) = (Arc::clone(&shared), directory.clone());
@@ -67,22 +68,17 @@ impl Preparer {
 
     /// A segment with that number and at least that much room: the one made ahead if it fits,
     /// otherwise a new one. Blocks while one is being made.
-    ///
-    /// With `spare`, room is left to the next snapshot.
     pub(super) fn take(
         &self,
         number: u64,
         bytes: usize,
-        spare: bool,
+        purpose: Purpose,
     ) -> Result<Segment, StorageError> {
         match self.take_ready().filter(|it| it.number == number && it.bytes >= bytes) {
             Some(segment) => Ok(segment),
             // Takes the place of one that is too short.
             None => {
-                let bytes = bytes.max(self.bytes);
-                if spare {
-                    leave_room(&self.directory, number, bytes)?;
-                }
+                let bytes = allot(&self.directory, number, purpose, bytes, self.bytes)?;
                 Segment::create(&self.directory, number, bytes, false)
             }
         }
@@ -122,15 +118,17 @@ impl Drop for Preparer {
     }
 }
 
-/// Fails, as on a full disk, where a segment would take the room that the next snapshot needs.
-pub(super) fn leave_room(
+/// The length of a new segment. Fails, as on a full disk, if it would take the space of the next snapshot.
+pub(super) fn allot(
     directory: &Directory,
     number: u64,
-    bytes: usize,
-) -> Result<(), StorageError> {
-    directory.reserved().admits(directory.path(), bytes as u64).map_err(|source| {
-        let path = segment_path(directory.path(), number);
-        StorageError::io("write", &path, source).with_need(bytes as u64)
+    purpose: Purpose,
+    least: usize,
+    usual: usize,
+) -> Result<usize, StorageError> {
+    let space = Space::of(directory.path());
+    directory.reserved().segment_bytes(space, purpose, least, usual).map_err(|source| {
+        StorageError::io("write", &segment_path(directory.path(), number), source)
     })
 }
 
@@ -142,8 +140,9 @@ fn run(shared: &Shared, directory: &Directory, bytes: usize) {
             Slot::Wanted(number) => {
                 *slot = Slot::Working;
                 drop(slot);
-                let made = leave_room(directory, number, bytes)
-                    .and_then(|()| Segment::create(directory, number, bytes, false));
+                let made =
+                    allot(directory, number, Purpose::Records, SEGMENT_OVERHEAD_BYTES, bytes)
+                        .and_then(|bytes| Segment::create(directory, number, bytes, false));
                 slot = shared.slot.lock();
                 // Whoever needs it tries again and hears why it cannot be made.
                 *slot = made.map_or(Slot::Empty, Slot::Ready);

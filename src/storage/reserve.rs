@@ -1,143 +1,282 @@
-//! The room on the disk that the journal leaves to the next snapshot.
+//! The disk space that is kept for the next snapshot.
 //!
-//! The journal gives its room back only once a snapshot has taken its place, and that needs room of its
-//! own, beside all that it replaces. A journal that took that as well would fill the disk for good.
+//! Only a snapshot frees the journal's space, and it needs its own space first. Free space is therefore spent in this
+//! order, so that deleting data still works when adding data no longer does:
 //!
-//! Something more is left until a snapshot is begun: that is for the journal while it is being written. What the
-//! journal takes meanwhile stays beside the new snapshot, and the next one has to find room as well.
+//! | Free space | What happens |
+//! |---|---|
+//! | Below the snapshot and 2 margins | [`Reserve::shortfall`] is positive, and the caller stops adding data |
+//! | Below the snapshot and 1 margin | The journal stops until a snapshot has replaced it |
+//! | Below the snapshot | Nothing is left to protect, so the journal goes on and records the deletes that shrink the snapshot |
+//! | Below 1 margin | The journal stops. The margin takes the snapshot of an emptied store. |
+//!
+//! Segments are short near these limits, so that the journal can use the space between them.
 
 use std::io;
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64};
 
 use super::segment::SEGMENT_BYTES;
 
-/// Which part of the disk is left beyond the snapshot's bytes, and how much at most.
+/// A margin is this part of the disk, up to a bound.
 const MARGIN_PART: u64 = 16;
 const MARGIN_BYTES_MAX: u64 = 4 * SEGMENT_BYTES as u64;
+
+/// A short segment is shorter than a usual one by this factor.
+pub(super) const SHORT_SEGMENT: usize = 16;
+
+/// One measurement of a disk.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Space {
+    pub(crate) free: u64,
+    pub(crate) margin: u64,
+}
+
+/// What a new segment is for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Purpose {
+    /// Records that become durable.
+    Records,
+    /// Records after a gap, which are useless unless a snapshot fits.
+    CatchingUp,
+    /// The start of a snapshot.
+    Snapshot,
+}
 
 /// What a snapshot needs.
 #[derive(Debug, Default)]
 pub(super) struct Reserve {
-    /// As a whole; 0 if nobody has said how much it is.
-    bytes: AtomicU64,
+    /// Its estimated size; 0 if nobody has given one.
+    estimate: AtomicU64,
     /// What the one that is being written has taken already.
     written: AtomicU64,
     /// What it will take the place of.
     replaced: AtomicU64,
     is_begun: AtomicBool,
+    /// The bytes of all appended records.
+    appended: AtomicU64,
+    /// The most that `appended` and the snapshot may take together, by the last measurement.
+    budget: Budget,
+}
+
+#[derive(Debug)]
+struct Budget(AtomicI64);
+
+impl Default for Budget {
+    fn default() -> Self {
+        Self(AtomicI64::new(i64::MAX))
+    }
+}
+
+impl Space {
+    /// `None` if the system does not say. A write will then.
+    pub(super) fn of(path: &Path) -> Option<Self> {
+        let disk = fs4::statvfs(path).ok().filter(|it| it.total_space() > 0)?;
+        let margin = (disk.total_space() / MARGIN_PART).min(MARGIN_BYTES_MAX);
+        Some(Self { free: disk.available_space(), margin })
+    }
 }
 
 impl Reserve {
-    /// A snapshot takes about so many bytes: an eighth more is kept.
+    /// A snapshot takes about so many bytes.
     pub(super) fn set(&self, bytes: u64) {
-        self.bytes.store(bytes + bytes / 8, Ordering::Relaxed);
+        self.estimate.store(bytes, Relaxed);
     }
 
     /// A snapshot is about to be written. Until it is known what it replaces, that is taken for enough.
     pub(super) fn begin(&self) {
-        self.replaced.store(u64::MAX / 2, Ordering::Relaxed);
-        self.is_begun.store(true, Ordering::Relaxed);
+        self.replaced.store(u64::MAX / 2, Relaxed);
+        self.is_begun.store(true, Relaxed);
     }
 
     /// So many bytes will be free again once it is whole.
     pub(super) fn replace(&self, bytes: u64) {
-        self.replaced.store(bytes, Ordering::Relaxed);
+        self.replaced.store(bytes, Relaxed);
     }
 
     /// So many bytes more of it have been written.
     pub(super) fn take(&self, bytes: u64) {
-        self.written.fetch_add(bytes, Ordering::Relaxed);
+        self.written.fetch_add(bytes, Relaxed);
     }
 
     /// It is whole, or given up: the next one needs all of it.
     pub(super) fn end(&self) {
-        self.is_begun.store(false, Ordering::Relaxed);
-        self.written.store(0, Ordering::Relaxed);
+        self.is_begun.store(false, Relaxed);
+        self.written.store(0, Relaxed);
     }
 
-    /// Whether the journal may take so many bytes more on the disk of `path`.
-    pub(super) fn admits(&self, path: &Path, bytes: u64) -> io::Result<()> {
-        // Where the system does not say, a write will.
-        let Ok(disk) = fs4::statvfs(path) else { return Ok(()) };
-        let (free, all) = (disk.available_space(), disk.total_space());
-        if self.leaves_room(free, (all / MARGIN_PART).min(MARGIN_BYTES_MAX) + bytes, bytes) {
-            return Ok(());
-        }
-        let why = "the remaining space is reserved for the snapshot that compacts the journal";
-        Err(io::Error::new(io::ErrorKind::StorageFull, why))
+    /// Counts an appended record. Callers hold the journal's lock, so this needs no atomic addition.
+    #[inline]
+    pub(super) fn append(&self, bytes: u64) {
+        self.appended.store(self.appended() + bytes, Relaxed);
     }
 
-    /// Whether the next snapshot has room when so much is taken, and the one that is being written when `bytes` are.
-    fn leaves_room(&self, free: u64, with_margin: u64, bytes: u64) -> bool {
-        let reserved = self.bytes.load(Ordering::Relaxed);
-        if reserved == 0 {
-            return true;
+    #[inline]
+    pub(super) fn appended(&self) -> u64 {
+        self.appended.load(Relaxed)
+    }
+
+    /// Takes a measurement, before which the disk had got so many of the appended bytes.
+    pub(super) fn measure(&self, space: Space, stored: u64) {
+        let budget = signed(self.free_for_snapshot(space).saturating_add(stored));
+        self.budget.0.store(budget - signed(2 * space.margin), Relaxed);
+    }
+
+    /// How many more bytes must be free before data may be added. It needs no system call and is never late, because
+    /// it counts what was appended since the last measurement.
+    #[inline]
+    pub(super) fn shortfall(&self) -> u64 {
+        let needed = signed(self.kept().saturating_add(self.appended()));
+        u64::try_from(needed.saturating_sub(self.budget.0.load(Relaxed))).unwrap_or(0)
+    }
+
+    /// The length of the next segment: at least `least`, and `usual` while space is ample.
+    pub(super) fn segment_bytes(
+        &self,
+        space: Option<Space>,
+        purpose: Purpose,
+        least: usize,
+        usual: usize,
+    ) -> io::Result<usize> {
+        let (long, short) = (least.max(usual), least.max(usual / SHORT_SEGMENT));
+        let Some(space) = space else { return Ok(long) };
+        // The snapshot after a gap may be much larger than the files that it replaces.
+        let growth = if purpose == Purpose::CatchingUp { self.kept() } else { 0 };
+        if self.admits(
+            space,
+            purpose,
+            ((long + usual) as u64 + 2 * space.margin).saturating_add(growth),
+        ) {
+            Ok(long)
+        } else if purpose == Purpose::Snapshot || self.admits(space, purpose, short as u64) {
+            Ok(short)
+        } else {
+            let why = "the remaining space is reserved for the snapshot that compacts the journal";
+            Err(io::Error::new(io::ErrorKind::StorageFull, why))
         }
-        if !self.is_begun.load(Ordering::Relaxed) {
-            return leaves_room(free, reserved, with_margin);
+    }
+
+    /// Whether the journal may take so many bytes more.
+    pub(super) fn admits(&self, space: Space, purpose: Purpose, bytes: u64) -> bool {
+        let (estimate, kept) = (self.estimate.load(Relaxed), self.kept());
+        let (free, with_margin) = (self.free_for_snapshot(space), space.margin + bytes);
+        if estimate == 0 {
+            true
+        } else if purpose == Purpose::CatchingUp {
+            free >= estimate.saturating_add(bytes)
+        } else if free < kept {
+            free >= with_margin
+        } else if self.is_begun.load(Relaxed) {
+            // What the journal takes now stays beside the new snapshot, and the next one has to fit as well.
+            let free_then = (free - kept).saturating_add(self.replaced.load(Relaxed));
+            free - kept >= bytes && (free_then < kept || free_then - kept >= with_margin)
+        } else {
+            free - kept >= with_margin
         }
-        let rest = reserved.saturating_sub(self.written.load(Ordering::Relaxed));
-        let free_then = (free + self.replaced.load(Ordering::Relaxed)).saturating_sub(rest);
-        leaves_room(free, rest, bytes) && leaves_room(free_then, reserved, with_margin)
+    }
+
+    /// The space for a snapshot: an eighth more than its estimate.
+    #[inline]
+    fn kept(&self) -> u64 {
+        let estimate = self.estimate.load(Relaxed);
+        estimate.saturating_add(estimate / 8)
+    }
+
+    /// The free space, with what a running snapshot has taken of it.
+    fn free_for_snapshot(&self, space: Space) -> u64 {
+        space.free.saturating_add(self.written.load(Relaxed))
     }
 }
 
-/// Whether a snapshot still has room when `bytes` of what is free are taken; also where it has none anyway.
-fn leaves_room(free: u64, reserved: u64, bytes: u64) -> bool {
-    free < reserved || free >= reserved + bytes
+#[inline]
+fn signed(bytes: u64) -> i64 {
+    i64::try_from(bytes).unwrap_or(i64::MAX)
 }
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+
     use super::*;
 
-    /// Story: a disk of 1,000 bytes is filled by 100 at a time, and a snapshot will take 350.
-    #[test]
-    fn the_journal_stops_before_a_snapshot_has_no_room() {
-        let mut free = 1_000;
-        while leaves_room(free, 350, 100) {
-            free -= 100;
-        }
-        assert_eq!(free, 400);
-        assert!(leaves_room(300, 350, 100), "there is none to be kept");
-    }
-
-    /// Story: a snapshot of 350 bytes is written on a disk of 1,000, in the place of 200. What the journal takes
-    /// meanwhile leaves room to this one, and to the next when this one is whole.
-    #[test]
-    fn the_journal_leaves_room_to_the_next_snapshot_as_well() {
+    /// A reserve that keeps 360 bytes.
+    fn reserve() -> Reserve {
         let reserve = Reserve::default();
         reserve.set(320);
-        assert_eq!(reserve.bytes.load(Ordering::Relaxed), 360);
-        reserve.begin();
-        let mut free = 800;
-        assert!(reserve.leaves_room(free, 150, 100), "nobody knows yet what goes");
-        reserve.replace(200);
-        while reserve.leaves_room(free, 150, 100) {
-            free -= 100;
-        }
-        // The rest of this one takes 360, what goes gives 200 back: 440 are left then.
-        assert_eq!(free, 600);
-        reserve.take(360);
-        free -= 360;
-        reserve.end();
-        free += 200;
-        assert!(free >= 360 && !reserve.leaves_room(free, 150, 100));
+        reserve
     }
 
-    /// Story: more than any disk has is wanted, then what a snapshot takes is written, and it is given up.
+    /// What is left of `free` when the journal has taken all that it may, 10 bytes at a time. The margin is 50.
+    fn left_by_journal(reserve: &Reserve, purpose: Purpose, mut free: u64) -> u64 {
+        while reserve.admits(Space { free, margin: 50 }, purpose, 10) {
+            free -= 10;
+        }
+        free
+    }
+
     #[test]
-    fn what_a_snapshot_has_taken_is_not_kept_for_it() {
-        let reserve = Reserve::default();
-        let admits = |bytes| reserve.admits(Path::new("."), bytes).is_ok();
-        assert!(admits(u64::MAX / 4), "nobody wants any");
-        reserve.set(1);
-        assert!(!admits(u64::MAX / 4));
+    fn the_journal_leaves_a_margin_and_the_space_of_a_snapshot_that_fits() {
+        let left = |purpose, free| left_by_journal(&reserve(), purpose, free);
+        assert_eq!(left(Purpose::Records, 1_000), 410);
+        assert_eq!(left(Purpose::Records, 350), 50);
+        assert_eq!(left(Purpose::CatchingUp, 1_000), 320);
+        assert_eq!(left(Purpose::CatchingUp, 310), 310);
+    }
+
+    /// A snapshot replaces 200 bytes. What the journal takes meanwhile leaves space to this one and to the next.
+    #[test]
+    fn the_journal_leaves_space_to_the_next_snapshot_as_well() {
+        let reserve = reserve();
         reserve.begin();
-        reserve.take(1);
-        assert!(admits(0));
-        reserve.end();
-        assert!(!admits(u64::MAX / 4));
+        assert_eq!(left_by_journal(&reserve, Purpose::Records, 800), 360);
+        reserve.replace(200);
+        // This one takes 360 and frees 200, which leaves 410.
+        assert_eq!(left_by_journal(&reserve, Purpose::Records, 800), 570);
+        reserve.take(300);
+        assert_eq!(left_by_journal(&reserve, Purpose::Records, 500), 270);
+    }
+
+    #[test]
+    fn segments_get_short_before_they_are_refused() {
+        let bytes = |purpose, free| {
+            reserve().segment_bytes(Some(Space { free, margin: 50 }), purpose, 1, 160).ok()
+        };
+        assert_eq!(
+            [830, 829, 420, 419].map(|it| bytes(Purpose::Records, it)),
+            [Some(160), Some(10), Some(10), None]
+        );
+        assert_eq!(bytes(Purpose::Snapshot, 419), Some(10));
+        assert_eq!([1_100, 1_099].map(|it| bytes(Purpose::CatchingUp, it)), [Some(160), Some(10)]);
+    }
+
+    proptest! {
+        /// Records are appended while there is no shortfall, some of them as new data. However rarely the disk is
+        /// measured, the journal can then still take a margin, less the last record and its space in the snapshot.
+        #[test]
+        fn a_shortfall_comes_a_margin_before_the_journal_stops(
+            steps in prop::collection::vec((1..100_u64, any::<bool>(), prop::bool::weighted(0.05)), 1..50),
+        ) {
+            let (reserve, mut space, mut data) = (Reserve::default(), Space { free: 16_000, margin: 1_000 }, 1);
+            reserve.set(data);
+            reserve.measure(space, 0);
+            for &(bytes, is_new, measures) in steps.iter().cycle() {
+                if reserve.shortfall() > 0 {
+                    break;
+                }
+                data += if is_new { bytes } else { 0 };
+                reserve.set(data);
+                reserve.append(bytes);
+                space.free -= bytes;
+                if measures {
+                    reserve.measure(space, reserve.appended());
+                }
+            }
+            prop_assert!(reserve.admits(space, Purpose::Records, 1_000 - 215));
+            prop_assert!(!reserve.admits(space, Purpose::Records, 1_000));
+            space.free += reserve.shortfall();
+            reserve.measure(space, reserve.appended());
+            prop_assert_eq!(reserve.shortfall(), 0);
+        }
     }
 }

@@ -25,16 +25,15 @@ use super::frame::{self, Kind};
 use super::journal::{
     HANDOVER_BYTES, JournalOptions, OnDurable, Position, Queue, Shared, State, Sync, Waiting,
 };
-use super::prepare::{Preparer, leave_room};
+use super::prepare::{Preparer, allot};
 use super::recovery::SEGMENT_BYTES_MAX;
+use super::reserve::{Purpose, SHORT_SEGMENT};
 use super::segment::{SEGMENT_OVERHEAD_BYTES, Segment};
 
 /// The first segment after a start: short, so that the start is.
 const FIRST_SEGMENT_BYTES: usize = 1 << 20;
 /// In [`Sync::Interval`], how long records gather before they are handed to the operating system.
 const HANDOVER: Duration = Duration::from_millis(10);
-/// Where there is no room for a segment, one that is shorter by this factor is tried.
-const SHORT_SEGMENT: usize = 16;
 /// How often room is looked for on a full disk.
 const RETRY: Duration = Duration::from_secs(1);
 /// The next segment is made when this part of the current one is used: early enough to be ready.
@@ -278,7 +277,8 @@ impl Writer {
                 }
                 rest = rest.get_mut(bytes..).unwrap_or_default();
                 if !rest.is_empty() {
-                    self.rotate(frame::pushed_bytes(rest))?;
+                    let purpose = if self.gap { Purpose::CatchingUp } else { Purpose::Records };
+                    self.rotate(frame::pushed_bytes(rest), purpose)?;
                 }
             }
         }
@@ -335,12 +335,11 @@ impl Writer {
     }
 
     /// Goes over to the next segment, with room for a frame of that length.
-    fn rotate(&mut self, frame_bytes: usize) -> Result<(), Trouble> {
+    fn rotate(&mut self, frame_bytes: usize, purpose: Purpose) -> Result<(), Trouble> {
         self.sync()?;
         let Some(segment) = &mut self.segment else { return Ok(()) };
         let bytes = frame_bytes + SEGMENT_OVERHEAD_BYTES;
-        // After a gap a snapshot is under way, which must not miss anything again.
-        let next = self.preparer.take(segment.number + 1, bytes, !self.gap)?;
+        let next = self.preparer.take(segment.number + 1, bytes, purpose)?;
         let ended = segment.end(Kind::Rotated).map_err(|error| {
             Trouble::Failed(format!("cannot finalize {}: {error}", segment.path.display()))
         })?;
@@ -354,7 +353,7 @@ impl Writer {
     fn rotate_for_snapshot(&mut self) {
         let rotated = match &self.segment {
             Some(segment) if segment.is_empty() => Ok(()),
-            _ => self.rotate(0),
+            _ => self.rotate(0, Purpose::Snapshot),
         };
         let refused = match rotated {
             Ok(()) => None,
@@ -431,18 +430,19 @@ impl Writer {
         self.shared.tell_state();
     }
 
-    /// Tries to make a segment on a disk that was full: a short one, if there is no room for another. It may be
-    /// the journal that fills the disk, and with any segment a snapshot can take its place.
+    /// Tries to make a segment on a disk that was full, once a snapshot fits too: a short one, if there is no room
+    /// for another. It may be the journal that fills the disk, and with any segment a snapshot can take its place.
     fn look_for_room(&mut self) {
         let shared = Arc::clone(&self.shared);
         let lost = |written: u64| shared.queue.lock().appended != written;
         let after_gap = self.gap || lost(self.written);
-        let begun = leave_room(&shared.directory, self.next, self.segment_bytes)
-            .and_then(|()| self.begin(self.segment_bytes, after_gap))
-            .or_else(|error| {
-                let short = self.segment_bytes / SHORT_SEGMENT;
-                if error.is_no_room() { self.begin(short, after_gap) } else { Err(error) }
-            });
+        let (least, usual) = (SEGMENT_OVERHEAD_BYTES, self.segment_bytes);
+        let allotted = allot(&shared.directory, self.next, Purpose::CatchingUp, least, usual);
+        let begun = allotted.and_then(|bytes| match self.begin(bytes, after_gap) {
+            // A quota can be lower than the free space.
+            Err(error) if error.is_no_room() => self.begin(usual / SHORT_SEGMENT, after_gap),
+            begun => begun,
+        });
         match begun {
             Ok(()) => {}
             Err(error) if error.is_no_room() => {

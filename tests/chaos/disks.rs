@@ -133,8 +133,14 @@ fn full() {
             let (load, why) = write_until_refused(&nodes[0]);
             expected.extend(load);
             assert!(why.starts_with("MISCONF"), "{why}");
-            assert!(why.contains("no space") && why.contains("segment-"), "{why}");
-            let refused = nodes[0].status()["writes_refused"].to_string();
+            assert!(why.contains("no space"), "{why}");
+            // The node may have refused before its journal was full. A peer's writes fill the rest.
+            let ballast = ".".repeat(20 * VALUE_BYTES);
+            let refused = eventually("the journal to be full", || {
+                nodes[1].ask(&["SET", "ballast", &ballast]);
+                let refused = nodes[0].status()["writes_refused"].to_string();
+                refused.contains("segment-").then_some(refused)
+            });
             assert!(refused.contains("no space"), "{refused}");
             goes_on(&nodes[0], &nodes[1], &mut expected, round);
             site.make_room(0);

@@ -35,6 +35,7 @@ mod power;
 mod resources;
 mod sealed;
 mod site;
+mod space;
 mod strangers;
 mod strong;
 mod strong_clients;

@@ -202,6 +202,14 @@ impl Site {
         }
     }
 
+    /// Frees so many bytes of a disk that was filled.
+    pub(crate) fn free(&self, index: usize, bytes: usize) {
+        let ballast = fs::File::options().write(true).open(self.disk(index).join("ballast"));
+        let ballast = ballast.expect("a file of ours");
+        let length = ballast.metadata().expect("a file of ours").len();
+        ballast.set_len(length - bytes as u64).expect("a file of ours");
+    }
+
     /// Makes room on a disk that was filled.
     pub(crate) fn make_room(&self, index: usize) {
         let removed = fs::remove_file(self.disk(index).join("ballast"));

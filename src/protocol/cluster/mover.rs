@@ -199,6 +199,7 @@ mod tests {
                 wall: WallTime(0),
                 unwritable: None,
                 is_stopping: false,
+                shortage: None,
             };
             Mover::new(1).leave(&mut step, &placement, &mut outbox);
             assert_eq!(outbox.is_empty(), left_out);

@@ -36,6 +36,8 @@ pub(crate) struct Step<'a> {
     pub(crate) unwritable: Option<&'a str>,
     /// Whether the reason is that the node stops.
     pub(crate) is_stopping: bool,
+    /// Why the node refuses writes that add data.
+    pub(crate) shortage: Option<&'a str>,
 }
 
 /// What reaches a replica from outside.

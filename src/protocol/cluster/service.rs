@@ -225,7 +225,8 @@ impl Service {
     ) -> Option<Outcome> {
         let (kind, ticket) = (call.kind, call.ticket.as_deref().copied());
         let moment = Moment { wall: step.wall, dice: self.rng.u64(..) };
-        if let Some(why) = step.unwritable.filter(|_| task.step.is_write()) {
+        let shortage = || step.shortage.filter(|_| task.step.needs_space());
+        if let Some(why) = step.unwritable.filter(|_| task.step.is_write()).or_else(shortage) {
             return Some(Outcome::failed(Failure::Unwritable(why.to_owned())));
         }
         self.tokens += 1;
@@ -280,8 +281,9 @@ impl Service {
 
 /// Declines writes that the node cannot store, so that another replica takes them.
 fn unwritable(step: &Step<'_>, caller: NodeId, batch: &Batch) -> Option<Decline> {
-    let why =
-        step.unwritable.filter(|_| batch.calls.iter().any(|it| it.kind == CallKind::Write))?;
+    let writes = || batch.calls.iter().filter(|it| it.kind == CallKind::Write);
+    let shortage = || step.shortage.filter(|_| writes().any(|it| Task::needs_space(&it.operation)));
+    let why = step.unwritable.filter(|_| writes().next().is_some()).or_else(shortage)?;
     if step.is_stopping && caller != step.shard.config().node {
         // Nothing has failed. The caller keeps trying, and finds the shard down once the last link has ended.
         return Some(Decline::Loading);

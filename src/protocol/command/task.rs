@@ -131,6 +131,14 @@ impl<'a> Step<'a> {
         })
     }
 
+    /// Whether it is refused while disk space is short. A script that writes is, unless it has the flag `allow-oom`:
+    /// another replica may take it, so the decision must come before it runs.
+    pub(crate) fn needs_space(&self) -> bool {
+        self.may_grow()
+            || self
+                .any(|step| matches!(step, Self::Script(it) if !it.is_read_only && !it.allows_oom))
+    }
+
     pub(crate) fn has_script(&self) -> bool {
         self.any(|step| matches!(step, Self::Script(_)))
     }
@@ -358,6 +366,11 @@ impl<'a> Task<'a> {
         let context = Context { is_full, level, is_copy, ..self.context };
         msgpack::append(&mut bytes, &(context, &self.step));
         bytes
+    }
+
+    /// Whether an encoded task is refused while disk space is short.
+    pub(crate) fn needs_space(bytes: &'a [u8]) -> bool {
+        Self::decode(bytes).is_ok_and(|task| task.step.needs_space())
     }
 
     /// Whether an encoded task is more than a plain operation.

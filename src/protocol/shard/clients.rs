@@ -155,7 +155,13 @@ impl Shard {
     pub(crate) fn memory_usage(&mut self, is_serving: bool) -> Usage {
         self.eviction.forget_changed(&self.state);
         let usage = self.eviction.usage(&self.state, || is_serving && self.may_evict());
-        usage.with_log(self.strong.log().tail_bytes())
+        usage.with_log(self.log_bytes())
+    }
+
+    /// The bytes of the log's tail, which a snapshot includes.
+    #[inline]
+    pub(crate) fn log_bytes(&self) -> usize {
+        self.strong.log().tail_bytes()
     }
 
     /// Deletes keys that the node has chosen to evict.

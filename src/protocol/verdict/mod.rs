@@ -107,21 +107,26 @@ impl Judge {
         self.findings.extend(replica::judge(replica, &self.members).map(|it| (shard, it)));
     }
 
-    /// `unwritable` says why the journal takes no writes.
-    pub(crate) fn conclude(mut self, unwritable: Option<&str>) -> Verdict {
+    /// `only` says what the disk limits the node to, and why, as in "reads: the disk failed".
+    pub(crate) fn conclude(mut self, only: Option<&str>) -> Verdict {
         let mode = self.mode.map_or("switching the mode".to_owned(), |it| format!("{it} mode"));
-        let (service, situation, step) = match (self.worst(), unwritable) {
+        let (service, situation, step) = match (self.worst(), only) {
             (Some((scope, it)), _) if it.service >= Service::Waiting => {
                 let yet = if it.service == Service::Waiting { " yet" } else { "" };
                 (it.service, format!("Not serving{scope}{yet}: {}", it.what), it.step)
             }
-            (_, Some(why)) => (Service::Blocked, format!("Serving only reads: {why}"), None),
+            (_, Some(only)) => (Service::Blocked, format!("Serving only {only}"), None),
             (Some((_, it)), None) => (it.service, format!("Serving, {mode}: {}", it.what), it.step),
             (None, None) => self.members.summary(&mode),
         };
-        let is_summary = self.findings.is_empty() && unwritable.is_none();
+        let is_summary = self.findings.is_empty() && only.is_none();
         self.members.awaits_round = false;
-        let lasting = if is_summary { self.members.summary(&mode).1 } else { situation.clone() };
+        let lasting = match only {
+            _ if is_summary => self.members.summary(&mode).1,
+            // The reason has a figure that changes with every write of a peer.
+            Some(_) => situation.replace(|it: char| it.is_ascii_digit(), ""),
+            None => situation.clone(),
+        };
         let advice = match (step.as_ref().map(|it| self.advice(it)), self.caution) {
             (Some(advice), Some(caution)) => format!("{advice} {caution}."),
             (advice, _) => advice.unwrap_or_default(),

@@ -109,7 +109,7 @@ impl Partitioned {
     /// Judges the node apart from its replicas.
     pub(super) async fn readiness(&self) -> Readiness {
         let overview = self.partition.overview();
-        if let Some(why) = self.replicas.home.refuses_writes() {
+        if let Some(why) = self.replicas.home.refuses_growth() {
             return Readiness::Unready(format!("refuses writes: {why}"));
         }
         let node = readiness::node(&overview, self.replicas.home.lock().shard(), self.host.now());

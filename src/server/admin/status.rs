@@ -348,7 +348,7 @@ fn without_data(admin: &Admin) -> Status {
         }
     }
     let (storage, writes_refused) =
-        (home.durable.as_deref().map(StorageStatus::of), home.refuses_writes());
+        (home.durable.as_deref().map(StorageStatus::of), home.refuses_growth());
     let (refused, detector) = (host.net().stats().refused.values().sum(), host.detector.counters());
     let (discovery, guard) = (host.net().discovery(), home.lock());
     let shard = guard.shard();

@@ -40,7 +40,9 @@ pub(crate) fn of(admin: &Admin) -> Verdict {
     for replica in admin.requests.router.serving().iter().filter(|it| it.is_placed) {
         judge.add_replica(replica.lock().shard());
     }
-    let verdict = judge.conclude(home.refuses_writes().as_deref());
+    let limit = home.refuses_writes().map(|why| format!("reads: {why}"));
+    let limit = limit.or_else(|| Some(format!("reads and deletes: {}", home.shortage()?)));
+    let verdict = judge.conclude(limit.as_deref());
     *admin.outage.lock() = (verdict.service == Service::Blocked).then(|| verdict.to_string());
     verdict
 }

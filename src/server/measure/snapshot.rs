@@ -17,7 +17,7 @@ pub(super) fn of(admin: &Admin) -> Snapshot {
     let mut convergence = replicas.sampler.recent(host.now(), replicas.data());
     convergence.retain(|time| *time != NOT_ARRIVED || level >= LEVEL_0_6);
     let data = if host.layout.is_some() { of_partition(replicas) } else { of_replica(home) };
-    let (uptime, writes_refused) = (host.uptime(), home.refuses_writes());
+    let (uptime, writes_refused) = (host.uptime(), home.refuses_growth());
     // Older dashboards attribute every wait to strong mode.
     let held = holding::of(admin).into_iter().next().filter(|_| level >= LEVEL_0_5);
     let waits = data.waits.or(held.map(|it| it.reason.to_string()));

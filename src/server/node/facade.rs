@@ -150,7 +150,7 @@ impl Node {
 
     /// Why clients' writes are refused now, if they are.
     pub fn refuses_writes(&self) -> Option<String> {
-        self.home().refuses_writes()
+        self.home().refuses_growth()
     }
 
     /// Waits until this node's writes so far are durable. Returns at once without a data directory.

@@ -10,7 +10,7 @@
 //! node is another origin.
 //!
 //! # When the journal takes nothing
-//! On a full disk, and after a failed write or sync, clients' writes are refused with the reason;
+//! Before the disk is full, only writes that add data are refused (`space`). On a full disk, and after a failed write or sync, clients' writes are refused with the reason;
 //! reads and gossip go on, in memory. When there is room again a snapshot is written, and then writes
 //! are taken again. A failed sync is never tried again: that lasts until a restart.
 //!
@@ -54,6 +54,7 @@ mod lag;
 pub(crate) mod layout;
 pub(crate) mod open;
 mod replay;
+mod space;
 mod tag;
 pub(crate) mod unsynced;
 
@@ -77,6 +78,7 @@ pub(crate) struct Durable {
     replicas: Arc<Replicas>,
     pub(crate) recovered: Recovered,
     snapshotting: AtomicBool,
+    sizes: space::Sizes,
     /// Why the last snapshot was given up, if it was.
     hindered: Mutex<Option<String>>,
     /// The identity in place of one that was lost, until the directory has it.
@@ -187,9 +189,16 @@ impl Durable {
     pub(crate) fn refusal(&self) -> Option<String> {
         match self.journal.state() {
             State::Open => None,
-            State::Full { reason } => Some(format!("no space in the data directory: {reason}")),
+            State::Full { reason } => Some(format!(
+                "no space in the data directory: {}, or delete keys at another node ({reason})",
+                self.space_advice()
+            )),
             State::CatchingUp => Some(match &*self.hindered.lock() {
                 None => "the data directory is being brought up to date, try again soon".to_owned(),
+                Some(why) if self.is_short() => format!(
+                    "the data directory cannot be brought up to date: {} ({why})",
+                    self.space_advice()
+                ),
                 Some(why) => format!("the data directory cannot be brought up to date: {why}"),
             }),
             State::Failed { reason } => {
@@ -322,7 +331,7 @@ pub(crate) async fn keep_state(weak: Weak<Replica>, journal: Journal) {
             ),
         }
         let next = journal.state_changed(&seen).await;
-        if next == State::Open {
+        if next == State::Open && journal.shortfall() == 0 {
             log::info!("writes are accepted again");
         }
         seen = next;

@@ -21,6 +21,7 @@ impl Replica {
     pub(crate) fn flush(&self, data: &mut Guarded, now: Time) -> Option<Position> {
         let routed = self.complete_output(data, now);
         self.publish_memory(data);
+        self.publish_size(data);
         let Guarded { shard, output, placed } = data;
 
         let waits = self.append(&mut output.append);

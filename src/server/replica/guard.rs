@@ -170,7 +170,7 @@ impl<'a> ShardGuard<'a> {
     #[inline]
     pub(crate) fn submit(&mut self, submission: Submission<'_>) -> Option<Outcome> {
         let (token, writes) = (submission.token, submission.task.step.is_write());
-        if writes && let Some(why) = self.replica.unwritable() {
+        if writes && let Some(why) = self.replica.refuses(&submission.task.step) {
             self.replica.sample_refusal(&self.data.shard, self.now);
             return Some(Outcome::failed(Failure::Unwritable(why)));
         }
@@ -189,7 +189,7 @@ impl<'a> ShardGuard<'a> {
     /// See [`Shard::set`].
     #[inline]
     pub(crate) fn set_plain(&mut self, key: &[u8], value: &[u8]) -> Option<Outcome> {
-        if !self.takes_writes() {
+        if !self.takes_writes() || self.is_short_of_space() {
             return None;
         }
         let outcome = self.change(|shard, now, output| shard.set(now, key, value, output))?;
@@ -227,6 +227,11 @@ impl<'a> ShardGuard<'a> {
     /// Whether clients' writes are taken.
     pub(crate) fn takes_writes(&self) -> bool {
         self.replica.takes_writes()
+    }
+
+    /// Whether writes that add data are refused for lack of disk space.
+    pub(crate) fn is_short_of_space(&self) -> bool {
+        self.replica.is_short_of_space()
     }
 
     /// False for a data shard's replica that is moving or catching up.

@@ -61,6 +61,8 @@ pub(crate) struct Replica {
     pub(crate) reader: Reader,
     pub(crate) durable: Option<Arc<Durable>>,
     unsynced: Unsynced,
+    /// Its published part of the next snapshot.
+    snapshot_bytes: AtomicU64,
     pub(crate) host: Arc<Host>,
     /// Who waits for the reply to a request that is no task.
     replies: Mailboxes<Reply>,
@@ -122,6 +124,7 @@ impl Replica {
             reader: data.shard.reader(),
             durable,
             unsynced: Unsynced::default(),
+            snapshot_bytes: AtomicU64::new(0),
             replies: Mailboxes::default(),
             is_placed: data.placed.is_some(),
             heard: Signal::new(),

@@ -57,6 +57,7 @@ impl Replica {
             self.serves_directly.store(false, Ordering::Release);
             self.durable.iter().for_each(|durable| durable.detach(self.id));
             self.publish_memory(data);
+            self.publish_size(data);
         }
         Some(fate)
     }
@@ -126,7 +127,7 @@ impl Replica {
     ) -> Option<T> {
         let Guarded { shard, output, placed } = data;
         let agent = &mut placed.as_mut()?.agent;
-        let refusal = self.unwritable();
+        let (refusal, shortage) = (self.unwritable(), self.shortage());
         let is_stopping = refusal.is_some() && !self.host.is_serving();
         Some(run(
             agent,
@@ -137,6 +138,7 @@ impl Replica {
                 wall: wall(),
                 unwritable: refusal.as_deref(),
                 is_stopping,
+                shortage: shortage.as_deref(),
             },
         ))
     }

@@ -188,7 +188,8 @@ impl<'a> Batch<'a> {
     #[inline]
     fn may_write(&mut self, own: Own<'a>) -> Result<bool, Busy> {
         let guard = self.locks.lock(own, true).ok_or(Busy)?;
-        Ok(!own.replica.is_placed || own.replica.serves_directly() && guard.takes_writes())
+        Ok(!own.replica.is_placed
+            || own.replica.serves_directly() && guard.takes_writes() && !guard.is_short_of_space())
     }
 
     /// Answers a read from the replica's own data.

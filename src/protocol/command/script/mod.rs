@@ -80,7 +80,7 @@ pub(crate) struct Invocation<'a> {
     pub(super) keys: Vec<Argument<'a>>,
     arguments: Vec<Argument<'a>>,
     pub(super) is_read_only: bool,
-    allows_oom: bool,
+    pub(super) allows_oom: bool,
 }
 
 /// The SHA-1 digest in lowercase hexadecimal.

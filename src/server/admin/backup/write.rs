@@ -28,7 +28,7 @@ pub(crate) async fn write(
             if !guard.is_serving() {
                 break;
             }
-            if let Some(reason) = replica.unwritable() {
+            if let Some(reason) = replica.refuses_growth() {
                 return Err(RestoreError::Unwritable { reason });
             }
             guard.change(|shard, now, output| shard.restore(now, cells, BATCH_BYTES, total, output))
@@ -58,7 +58,7 @@ async fn push_through_log(
         part.continues = counts.restored > 0;
         let (key, moment) = (part.key(), moment());
         let propose = |guard: &mut ShardGuard<'_>, token| {
-            if let Some(why) = replica.unwritable() {
+            if let Some(why) = replica.refuses_growth() {
                 return Some(Outcome::failed(Failure::Reported(why)));
             } else if guard.shard().is_full() {
                 return Some(Outcome::failed(Failure::OutOfMemory));

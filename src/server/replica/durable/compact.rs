@@ -14,11 +14,10 @@ use crate::net::tick;
 use crate::protocol::id::Origin;
 use crate::protocol::model::integrity::Duty;
 use crate::protocol::record::Append;
-use crate::protocol::shard::Shard;
 use crate::protocol::stamp::Dot;
 use crate::protocol::store::Cursor;
 use crate::server::replica::Replica;
-use crate::storage::{Position, SEGMENT_BYTES, SnapshotWriter, StorageError};
+use crate::storage::{Position, SEGMENT_BYTES, SnapshotWriter, Space, StorageError};
 use crate::task;
 
 /// How long the journal may become before the state is written again, however large the state is:
@@ -45,15 +44,6 @@ const SLICE_BYTES: usize = 256 * 1024;
 /// What the journal may take while a snapshot is being written: the segment made ahead, and another.
 const SEGMENTS_AHEAD_BYTES: u64 = 2 * SEGMENT_BYTES as u64;
 
-/// About what a cell takes on disk beside its key and value.
-const CELL_BYTES_EXTRA: u64 = 24;
-
-/// About how many bytes a snapshot of this takes.
-pub(super) fn live_bytes(shard: &Shard) -> u64 {
-    let store = shard.store();
-    (store.bytes() + shard.orphan_bytes()) as u64 + CELL_BYTES_EXTRA * store.cells() as u64
-}
-
 impl Durable {
     /// Closes the journal and unlocks the directory, once no snapshot writes to it. Blocks.
     pub(in crate::server) fn close(&self) {
@@ -77,11 +67,13 @@ impl Durable {
         journal >= enough.min(JOURNAL_BYTES_MAX)
     }
 
-    /// Whether the journal grows towards the end of the disk: soon it could only be refused, as a snapshot would
-    /// have no room any more.
-    fn is_pressed(&self, disk_bytes: u64, live_bytes: u64) -> bool {
-        let journal = disk_bytes.saturating_sub(live_bytes);
-        journal >= live_bytes / 4 && !self.journal.directory().has_room(SEGMENTS_AHEAD_BYTES)
+    /// Whether a snapshot is due for its space: it would end or prevent the refusal of writes.
+    fn is_pressed(&self, space: Space, has_grown: bool) -> bool {
+        let garbage = self.sizes.garbage(self.journal.appended_bytes());
+        let is_near = || !self.journal.directory().has_room(space.margin + SEGMENTS_AHEAD_BYTES);
+        // Deletes have one margin, so half of it leaves them the other half while the snapshot is written.
+        garbage >= space.margin / 2
+            && (self.is_short() || has_grown && garbage >= self.sizes.live() / 4 && is_near())
     }
 }
 
@@ -107,18 +99,20 @@ pub(in crate::server) async fn keep_compact(weak: Weak<Replica>) {
             return;
         };
         let Some(durable) = &replica.durable else { return };
-        let replicas = alive(&durable.replicas).into_iter();
-        let live_bytes = replicas.map(|replica| live_bytes(replica.lock().shard())).sum();
+        let (live_bytes, space) = (durable.sizes.live(), durable.journal.measure_space());
         let position = durable.journal.appended();
         let records = position.0 - std::mem::replace(&mut before, position).0;
         // The tick after a new segment may come at once.
         let had_grown = std::mem::replace(&mut grew, has_grown);
         let is_quiet = !has_grown && !had_grown && records <= QUIET_RECORDS_MAX;
         let disk_bytes = durable.journal.disk_bytes();
+        // Two replicas that publish at once may have left an older sum.
         durable.journal.directory().reserve(live_bytes);
+        // A snapshot that does not fit would only fill the disk, and so stop the journal.
         let due = durable.is_open()
+            && space.is_none_or(|it| it.free >= live_bytes)
             && (durable.wants_snapshot(disk_bytes, live_bytes, is_quiet)
-                || has_grown && durable.is_pressed(disk_bytes, live_bytes));
+                || space.is_some_and(|it| durable.is_pressed(it, has_grown)));
         drop(replica);
         if due {
             snapshot(&weak).await;
@@ -135,8 +129,12 @@ pub(super) async fn snapshot(weak: &Weak<Replica>) {
         if durable.snapshotting.swap(true, Ordering::AcqRel) {
             return;
         }
-        match durable.write_snapshot() {
+        let (live_bytes, appended_bytes) = (durable.sizes.live(), durable.journal.appended_bytes());
+        let written = durable.write_snapshot();
+        durable.journal.measure_space();
+        match written {
             Ok(Some(bytes)) => {
+                durable.sizes.note_compaction(live_bytes.max(durable.sizes.live()), appended_bytes);
                 log::info!("wrote a snapshot of {bytes} bytes");
                 durable.unkept.keep();
                 *durable.hindered.lock() = None;

@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 use event_listener::Event;
 use futures_lite::future;
 
-use super::compact::live_bytes;
 use super::layout::Settled;
 use super::replay::Replay;
+use super::space::{Sizes, live_bytes};
 use super::tag;
 use super::{Durable, Recovered, Replicas, alive};
 use crate::lock::Mutex;
@@ -157,7 +157,9 @@ pub(crate) fn rise(
         future::block_on(journal.synced(position))?;
     }
     let took = started.elapsed();
+    journal.measure_space();
     let durable = Durable {
+        sizes: Sizes::new(journal.disk_bytes(), journal.appended_bytes()),
         journal,
         durability: storage.durability,
         sync_interval: storage.sync_interval,

@@ -1,0 +1,163 @@
+//! Data that outgrows its disk: growth is refused early, deletes work, and writes resume without a restart.
+
+use std::time::{Duration, Instant};
+
+use crate::common::{NodeProcess, Reply, eventually};
+use crate::sealed;
+use crate::site::Site;
+
+const DISK_BYTES: usize = 32 << 20;
+const TAKES: Duration = Duration::from_secs(60);
+
+/// A node counts as full once it has refused for so long: it measures its disk every second.
+const REFUSED_FOR: Duration = Duration::from_millis(1_500);
+
+const STRONG: &str = "--consistency=strong";
+const SHARDS: &str = "--shards=2";
+
+fn start(site: &Site, durability: &str, flags: &[&str]) -> Vec<NodeProcess> {
+    let launch = |index| {
+        let mut launch = site.launch(index, durability);
+        launch.arguments.extend(flags.iter().map(|it| (*it).to_owned()));
+        NodeProcess::launch(launch)
+    };
+    let nodes: Vec<_> = (0..site.size()).map(launch).collect();
+    nodes.iter().for_each(await_writes);
+    nodes.iter().for_each(NodeProcess::await_ready);
+    nodes
+}
+
+/// Writes 48 KiB under a key of its own.
+fn add(node: &NodeProcess, number: usize) -> String {
+    let value = format!("{number}{}", ".".repeat(48 << 10));
+    node.ask(&["SET", &format!("key{number}"), &value]).text()
+}
+
+fn await_writes(node: &NodeProcess) {
+    eventually("writes to be taken", || {
+        (node.ask(&["SET", "k", "v"]).text() == "OK").then_some(())
+    });
+}
+
+fn await_refusal(node: &NodeProcess, words: &str) -> String {
+    eventually(words, || refusal(node).filter(|it| it.contains(words)))
+}
+
+fn refusal(node: &NodeProcess) -> Option<String> {
+    node.status()["writes_refused"].as_str().map(str::to_owned)
+}
+
+/// Adds keys until they are refused for good, and returns why.
+fn fill(node: &NodeProcess) -> String {
+    let (mut number, mut taken_at) = (0, Instant::now());
+    loop {
+        match add(node, number) {
+            reply if reply == "OK" => (number, taken_at) = (number + 1, Instant::now()),
+            why if taken_at.elapsed() > REFUSED_FOR => return why,
+            _ => std::thread::sleep(Duration::from_millis(50)),
+        }
+    }
+}
+
+fn a_full_cluster_is_emptied(durability: &str, flags: &[&str]) {
+    sealed::run(TAKES, || {
+        let site = Site::sealed(3, DISK_BYTES);
+        let mut nodes = start(&site, durability, flags);
+        let why = fill(&nodes[0]);
+        assert_eq!(nodes[0].ask(&["DEL", "key0"]), Reply::Integer(1), "after {why}");
+        assert!(why.starts_with("MISCONF") && why.contains("deletes work"), "{why}");
+        for node in &nodes {
+            assert_eq!(node.status()["storage"]["records_discarded"], 0);
+        }
+
+        // The delete shares its batch with a write that may be refused.
+        let mut client = nodes[1].client();
+        client.send(b"SET {key1}a b\r\nDEL key1\r\n");
+        client.reply().unwrap();
+        assert_eq!(client.reply().unwrap(), Reply::Integer(1));
+
+        nodes[2].kill();
+        nodes[0].kill();
+        nodes[0].start_again(&[]);
+        eventually("a flush", || (nodes[0].ask(&["FLUSHALL"]).text() == "OK").then_some(()));
+        nodes[2].start_again(&[]);
+        for node in &nodes {
+            eventually("the refusal to end", || refusal(node).is_none().then_some(()));
+            await_writes(node);
+            eventually("the keys to be gone", || {
+                (node.ask(&["EXISTS", "key2", "key3"]) == Reply::Integer(0)).then_some(())
+            });
+        }
+    });
+}
+
+#[test]
+fn deletes_cure_eventual_mode() {
+    a_full_cluster_is_emptied("interval", &[]);
+}
+
+#[test]
+fn deletes_cure_strong_mode() {
+    a_full_cluster_is_emptied("interval", &[STRONG]);
+}
+
+#[test]
+fn deletes_cure_eventual_shards() {
+    a_full_cluster_is_emptied("always", &[SHARDS]);
+}
+
+#[test]
+fn deletes_cure_strong_shards() {
+    a_full_cluster_is_emptied("always", &[STRONG, SHARDS]);
+}
+
+/// A node has a quarter of its peer's space, and the peer's writes stop its journal twice.
+#[test]
+fn a_disk_that_peers_fill_recovers_by_deletes_or_by_the_bytes_that_it_names() {
+    sealed::run(TAKES, || {
+        let site = Site::sealed(2, DISK_BYTES);
+        site.fill(0);
+        site.free(0, DISK_BYTES / 4);
+        let nodes = start(&site, "interval", &[]);
+        let overfill = || {
+            (0..200).for_each(|number| assert_eq!(add(&nodes[1], number), "OK"));
+            eventually("the last key", || {
+                (nodes[0].ask(&["EXISTS", "key199"]) == Reply::Integer(1)).then_some(())
+            });
+            await_refusal(&nodes[0], "no space")
+        };
+        overfill();
+        assert_eq!(nodes[1].ask(&["FLUSHALL"]).text(), "OK");
+        await_writes(&nodes[0]);
+
+        overfill();
+        // Until the next measurement, the figure can lack the latest segments.
+        std::thread::sleep(REFUSED_FOR);
+        let why = await_refusal(&nodes[0], " MiB on the disk of ");
+        let mebibytes = why.split(" MiB").next().and_then(|it| it.rsplit(' ').next());
+        site.free(0, mebibytes.unwrap().parse::<usize>().unwrap() << 20);
+        await_writes(&nodes[0]);
+    });
+}
+
+/// Another program leaves a node too little space for growth. Its clients' writes go to the other replica, until that
+/// has too little as well.
+#[test]
+fn another_replica_takes_what_one_has_no_space_for() {
+    sealed::run(TAKES, || {
+        let site = Site::sealed(2, DISK_BYTES);
+        let nodes = start(&site, "interval", &[SHARDS, "--replicas=2"]);
+        let script = |flags: &str| {
+            let script = format!("#!lua{flags}\nreturn redis.call('DEL', KEYS[1])");
+            nodes[0].ask(&["EVAL", &script, "1", "key0"]).text()
+        };
+        for (index, reply) in [(0, "OK"), (1, "MISCONF")] {
+            site.fill(index);
+            site.free(index, 3 << 20);
+            await_refusal(&nodes[index], "deletes work");
+            assert!(add(&nodes[0], 0).starts_with(reply));
+        }
+        assert!(script("").starts_with("MISCONF"));
+        assert_eq!(script(" flags=allow-oom"), "1");
+    });
+}
