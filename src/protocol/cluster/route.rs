@@ -16,6 +16,7 @@ use self::hedge::Hedge;
 use super::message::{Batch, Call, CallKind, Decline, Message, Outgoing};
 use super::reply::Reply;
 use super::table::Placement;
+use crate::protocol::command::task::Task;
 use crate::protocol::model::estimate::is_clearly_longer;
 use crate::protocol::model::id::{NodeId, ShardId};
 use crate::protocol::model::level::LEVEL_0_9;
@@ -469,8 +470,14 @@ impl<T> Route<T> {
                 self.avoided.insert(from, now);
                 self.pinned.take_if(|pinned| *pinned == from);
                 if self.writable().next().is_none() {
-                    let is_read = |call: &Call| call.kind != CallKind::Write;
-                    return self.repeat_only(now, pending, is_read, Failure::Unwritable(why), out);
+                    // A replica that is only short of space takes the deletes, once they come alone.
+                    let is_repeated: fn(&Call) -> bool =
+                        match pending.calls.iter().any(|it| Task::needs_space(&it.operation)) {
+                            true => |call| !Task::needs_space(&call.operation),
+                            false => |call| call.kind != CallKind::Write,
+                        };
+                    let failure = Failure::Unwritable(why);
+                    return self.repeat_only(now, pending, is_repeated, failure, out);
                 }
             }
             Decline::Moved | Decline::Loading => {}
