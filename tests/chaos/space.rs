@@ -161,3 +161,22 @@ fn another_replica_takes_what_one_has_no_space_for() {
         assert_eq!(script(" flags=allow-oom"), "1");
     });
 }
+
+/// A member with a large disk and no vote cannot fill the only voter's.
+#[test]
+fn a_voter_without_space_returns_forwarded_growth() {
+    sealed::run(TAKES, || {
+        let site = Site::sealed(2, DISK_BYTES);
+        let nodes = start(&site, "interval", &[STRONG, "--voters=1"]);
+        let status = nodes[0].status();
+        let voter = usize::from(status["strong"]["voters"][0]["node"] != status["node"]);
+        site.fill(voter);
+        site.free(voter, 3 << 20);
+        await_refusal(&nodes[voter], "deletes work");
+        assert_eq!(nodes[1 - voter].ask(&["DEL", "k"]), Reply::Integer(1));
+        let reply = add(&nodes[1 - voter], 0);
+        assert!(reply.contains("nothing was changed"), "{reply}");
+        site.make_room(voter);
+        await_writes(&nodes[1 - voter]);
+    });
+}

@@ -72,8 +72,7 @@ pub(crate) enum StrongInput<'a> {
     SendDecisions,
     /// The records up to this token are durable.
     Durable(u64),
-    /// Whether the disk refuses writes.
-    Unwritable(bool),
+    Disk(Disk),
     ClockSetBack,
     /// A slot to apply as if the log had decided it.
     #[cfg(test)]
@@ -163,4 +162,14 @@ impl<'a> Submission<'a> {
             author: None,
         }
     }
+}
+
+/// Which writes this node's disk takes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) enum Disk {
+    #[default]
+    Writable,
+    /// Only those that add no data.
+    Short,
+    Unwritable,
 }

@@ -21,6 +21,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use super::LOOK_INTERVAL;
+use super::event::Disk;
 use super::log::Log;
 #[cfg(test)]
 use crate::protocol::command::operation;
@@ -144,8 +145,7 @@ pub(crate) struct Requests {
     answered: Answered,
     /// Each member's recently forwarded requests, to drop duplicates.
     taken: BTreeMap<NodeId, (Origin, Taken)>,
-    /// Whether this node's disk refuses writes. It then returns forwarded writes to their senders.
-    is_unwritable: bool,
+    disk: Disk,
     next_entry: u64,
     /// The slot after the last one that was applied whole.
     next_slot: Option<u64>,
@@ -229,15 +229,17 @@ impl Requests {
         self.reads.extend(self.question.take().into_iter().flat_map(|it| it.reads));
     }
 
-    /// While set, forwarded writes are returned, so that a voter with a working disk takes them.
-    pub(crate) fn set_unwritable(&mut self, is_unwritable: bool) {
-        self.is_unwritable = is_unwritable;
+    /// Forwarded writes that the disk does not take are returned, so that another voter takes them.
+    pub(crate) fn set_disk(&mut self, disk: Disk) {
+        self.disk = disk;
     }
 
     /// Counts a call as waiting. Returns `None` if it is refused or sent back.
     pub(crate) fn admit(&mut self, now: Time, asker: Asker, call: Call) -> Option<Call> {
         if let Asker::Peer(peer, _) = asker
-            && (self.returns(peer) || self.is_unwritable && writes(&call))
+            && (self.returns(peer)
+                || self.disk == Disk::Unwritable && writes(&call)
+                || self.disk == Disk::Short && Task::needs_space(&call.operation))
         {
             self.send_elsewhere(asker, call);
             return None;

@@ -139,7 +139,7 @@ impl Turn<'_> {
             In::Flush => self.propose_all(),
             In::SendDecisions => self.log.tell_decisions(self.state, self.now, self.output),
             In::Durable(token) => self.note_durable(token),
-            In::Unwritable(is_unwritable) => self.requests.set_unwritable(is_unwritable),
+            In::Disk(disk) => self.requests.set_disk(disk),
             #[cfg(test)]
             In::Decided(slot, entries) => self.apply_slot(slot, entries),
             In::ClockSetBack => self.log.report_clock(),

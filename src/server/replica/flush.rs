@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use super::{Guarded, Replica, has_data};
 use crate::net::Lane;
 use crate::protocol::message::{Message, Published};
-use crate::protocol::strong::event::StrongInput;
+use crate::protocol::strong::event::{Disk, StrongInput};
 use crate::protocol::time::Time;
 use crate::server::host::wakeup::NEVER;
 use crate::storage::Position;
@@ -25,8 +25,12 @@ impl Replica {
         let Guarded { shard, output, placed } = data;
 
         let waits = self.append(&mut output.append);
-        let is_unwritable = self.durable.as_ref().is_some_and(|it| !it.is_open());
-        shard.feed(now, StrongInput::Unwritable(is_unwritable), output);
+        let disk = match &self.durable {
+            Some(durable) if !durable.is_open() => Disk::Unwritable,
+            Some(durable) if durable.is_short() => Disk::Short,
+            _ => Disk::Writable,
+        };
+        shard.feed(now, StrongInput::Disk(disk), output);
         if let Some(placed) = placed {
             self.serves_directly.store(placed.serves_directly(shard), Ordering::Release);
         } else {
