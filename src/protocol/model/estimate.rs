@@ -2,7 +2,7 @@
 //!
 //! The transport gives a [`Reading`] twice a second. Its samples include a delayed acknowledgement, so they only bound the
 //! round trip. The estimate moves when it leaves the bounds of the last few samples: down at once, and up when all agree.
-//! Echoes make a rise exact. A steady link needs none.
+//! Echoes make a rise exact. A steady link needs none, unless its round trip keeps a voter from being the primary.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -29,6 +29,9 @@ const NEW_TIME: Duration = Duration::from_secs(2);
 
 /// The echoes that make an estimate exact.
 const ECHOES: u8 = 3;
+
+/// The time between the echoes that look for a fall of the round trip.
+const WATCH_INTERVAL: Duration = Duration::from_secs(20);
 
 /// How long a measured rate counts.
 pub(crate) const RATE_LIFETIME: Duration = Duration::from_secs(30);
@@ -83,6 +86,8 @@ pub(crate) struct Estimate {
     settled: Duration,
     was_refined: bool,
     echoes_due: u8,
+    /// The round trip that is echoed until it changes, and the time of the next echo.
+    watched: (Option<Duration>, Time),
     /// The readings of a busy link since the last that was near the estimate.
     long_samples: usize,
     /// The echoes that are worth their cost only to a voter.
@@ -212,6 +217,12 @@ impl Estimate {
             self.packets.1 * kept + lost * weight + confirmed,
         );
         self.incoming = reading.received_bytes as f32 / elapsed.as_secs_f32().max(1e-3);
+        if let (Some(watched), at) = &mut self.watched
+            && self.round_trip == Some(*watched)
+            && *at <= now
+        {
+            (*at, self.echoes_due) = (now + WATCH_INTERVAL, self.echoes_due.max(1));
+        }
         if let Some(sample) = reading.sample {
             self.add((sample.saturating_sub(SAMPLE_ERROR_MAX), sample), is_loaded);
             if self.round_trip.is_none_or(|it| !is_clearly_longer(sample, it)) {
@@ -237,6 +248,12 @@ impl Estimate {
         if too_high && !std::mem::replace(&mut self.was_refined, true) {
             self.echoes_due = ECHOES;
         }
+    }
+
+    /// Asks for an echo now and then, until the round trip changes. Samples cannot show a fall that is smaller than the
+    /// delay of their acknowledgements, so a choice that holds the round trip against this node would last for ever.
+    pub(crate) fn watch_for_fall(&mut self) {
+        self.watched.0 = self.round_trip;
     }
 
     /// Whether to ask for an echo now.

@@ -188,6 +188,15 @@ impl ShardTransfers {
         }
     }
 
+    /// Has the round trip to a peer echoed now and then, until it changes.
+    pub(crate) fn watch_for_fall(&self, peer: NodeId) {
+        if let Some((transfers, _)) = &self.node
+            && let Some(link) = transfers.0.lock().links.get_mut(&peer)
+        {
+            link.estimate.watch_for_fall();
+        }
+    }
+
     /// The bytes per second that are arriving from a peer, for any shard.
     pub(crate) fn incoming(&self, peer: NodeId) -> f32 {
         self.ask(|state, _| state.links.get(&peer).map_or(0.0, |it| it.estimate.incoming()))
