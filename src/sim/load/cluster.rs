@@ -512,4 +512,6 @@ impl Cluster {
 }
 
 #[cfg(test)]
+mod primary_tests;
+#[cfg(test)]
 mod verdict_tests;

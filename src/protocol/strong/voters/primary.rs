@@ -189,7 +189,11 @@ cx.roster.label(cx.state.config().node),
         peers.retain(|it| cx.gossip.peers().live(*it).is_some());
         let may_be_far = is_clearly_longer(cost, Duration::ZERO);
         peers.iter().for_each(|it| cx.state.transfers().refine(*it, may_be_far));
-        peers.retain(|it| self.confirmed.get(it) != Some(told));
+        let told = *told;
+        if self.is_far(cx.state.config().node) {
+            peers.iter().for_each(|it| cx.state.transfers().watch_for_fall(*it));
+        }
+        peers.retain(|it| self.confirmed.get(it) != Some(&told));
         if !peers.is_empty() && self.tell_at <= cx.now {
             self.tell_at = cx.now + RETRY;
             peers.iter().for_each(|it| self.tell(cx, *it, None));

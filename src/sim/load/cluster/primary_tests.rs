@@ -1,0 +1,28 @@
+//! A choice of the primary is taken back when its reason has gone. `tests/sweeps` has the other cases.
+
+use super::*;
+
+const MS: Duration = Duration::from_millis(1);
+
+/// On a quiet link every acknowledgement is 5 ms late, which hides all or a part of such a fall.
+#[test]
+fn the_preferred_primary_returns_after_a_small_delay_has_ended() {
+    for delay in [2 * MS, 3 * MS] {
+        let mut conditions = Conditions::new(3, Profile::builtin("lan").unwrap());
+        conditions.layout = Layout::new(1, 3).ok();
+        let mut cluster = Cluster::new(conditions);
+        cluster.form(Mode::Strong).unwrap();
+        cluster.pass(2_000 * MS).unwrap();
+        let preferred = cluster.primary().unwrap();
+        // New links begin with the exact round trip.
+        cluster.crash(preferred);
+        cluster.set_delay(preferred, delay);
+        cluster.pass(5_000 * MS).unwrap();
+        cluster.bring_back(preferred).unwrap();
+        cluster.pass(15_000 * MS).unwrap();
+        assert_ne!(cluster.primary(), Some(preferred), "{delay:?}");
+        cluster.set_delay(preferred, Duration::ZERO);
+        cluster.pass(30_000 * MS).unwrap();
+        assert_eq!(cluster.primary(), Some(preferred), "{delay:?}");
+    }
+}
