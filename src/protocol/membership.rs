@@ -18,6 +18,7 @@
 //! - **Any frame is a sign of life** ([`MembershipInput::Heard`]), not only SWIM's.
 //! - **A slow link gets more time**: its slack (see `slack`) is added to the silence that is tolerated on it.
 //! - **Time in which the node itself did not run does not count** (see `clock`).
+//! - **A node that hears nobody doubts its own link first** (see `health`).
 //!
 //! What must stay true: nothing that a datagram says is believed about a third node beyond its state
 //! under a name that the node itself has told us, so a liar can start questions, but neither accuse,
@@ -27,6 +28,7 @@
 //! What is left out: who belongs to the cluster (this is about who answers), and nodes without links.
 
 mod clock;
+mod health;
 mod peer;
 mod swim;
 mod wire;
@@ -38,6 +40,7 @@ use crate::protocol::model::id::NodeId;
 use crate::protocol::model::slack;
 use crate::protocol::model::time::Time;
 use clock::Clock;
+use health::LocalHealth;
 use peer::Peer;
 use swim::Swim;
 use wire::{Identity, Talk};
@@ -140,6 +143,7 @@ pub struct MembershipCounters {
 pub struct Membership {
     me: NodeId,
     clock: Clock,
+    health: LocalHealth,
     now: Time,
     swim: Swim,
     peers: BTreeMap<NodeId, Peer>,
@@ -154,6 +158,7 @@ impl Membership {
         Self {
             me,
             clock: Clock::new(now),
+            health: LocalHealth::default(),
             now: Time::START,
             swim: Swim::new(Identity { node: me, renewal }, seed),
             peers: BTreeMap::new(),
@@ -324,6 +329,9 @@ impl Membership {
         {
             peer.doubt(self.now);
         }
+        for node in self.health.check(&self.peers, self.now) {
+            self.send(node, wire::question(None), output);
+        }
         let patience = self.clock.patience();
         let nodes: Vec<NodeId> = self.peers.keys().copied().collect();
         for node in nodes {
@@ -365,7 +373,7 @@ impl Membership {
         let silent_max = if peer.linked { CONFIRM_AFTER } else { UNLINKED_AFTER } * patience;
         let refutable = REFUTE_WITHIN * patience;
         let down = peer.state == PeerState::Suspected
-            && peer.silent_for(self.now) >= silent_max
+            && peer.silent_for(self.now) >= silent_max + self.health.allowance(self.now)
             && peer.is_given_up_by_swim(self.now, refutable);
         if down && peer.become_state(PeerState::Down, now) {
             self.counters.downs += 1;
@@ -434,14 +442,14 @@ impl Membership {
             }
             // One that others hear is looked at again when they no longer do.
             let vouched = peer.swim.is_some_and(|view| view.state == foca::State::Alive);
-            (!vouched).then(|| {
-                (since + peer.excused() + UNLINKED_AFTER * patience).max(self.now + ASK_INTERVAL)
-            })
+            let verdict = since + peer.excused() + UNLINKED_AFTER * patience;
+            let roll_call = Some(since + SUSPECT_AFTER).filter(|at| *at > self.now);
+            (!vouched).then(|| roll_call.unwrap_or(verdict.max(self.now + ASK_INTERVAL)))
         });
         let any_linked = self.peers.values().any(|peer| peer.linked);
         let handshake = any_linked.then_some(self.announce_at);
         let dues = self.swim.due().into_iter().chain(watch).chain(handshake).chain(silent);
-        dues.min()
+        dues.chain(self.health.due()).min()
     }
 
     /// Lets rumours live longer the more there are to hear them.

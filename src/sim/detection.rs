@@ -359,3 +359,88 @@ impl std::fmt::Debug for Detection {
 fn pair(a: usize, b: usize) -> (usize, usize) {
     (a.min(b), a.max(b))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::profile::Profile;
+
+    const MS: Duration = Duration::from_millis(1);
+
+    /// A cluster on a LAN, at a point of its probe cycles that follows from the seed.
+    fn cluster(nodes: usize, seed: u64) -> Detection {
+        let link = Profile::builtin("lan").unwrap().default_link();
+        let mut detection = Detection::new(nodes, link, seed);
+        detection.run(MS * (4_000 + seed as u32 * 37 % 1_000));
+        detection
+    }
+
+    impl Detection {
+        fn isolate(&mut self, node: usize, is_cut: bool) {
+            for other in 0..self.members.len() {
+                self.cut(node, other, is_cut);
+                self.cut(other, node, is_cut);
+            }
+        }
+
+        /// When a node has declared a peer down.
+        fn downs(&self, by: usize) -> Vec<Time> {
+            let is_down = |it: &&Told| it.by == by && matches!(it.event, MembershipEvent::Down(_));
+            self.told.iter().filter(is_down).map(|it| it.at).collect()
+        }
+
+        /// Kills a node. Returns how long the last of the others takes to declare it down.
+        fn time_failure(&mut self, dead: usize) -> Duration {
+            let killed = self.now;
+            self.kill(dead);
+            self.run(6_000 * MS);
+            let others =
+                (0..self.members.len()).filter(|it| *it != dead && self.members[*it].alive);
+            others.map(|it| self.downs(it).pop().unwrap().since(killed)).max().unwrap()
+        }
+    }
+
+    #[test]
+    fn a_node_whose_link_naps_for_two_seconds_declares_nobody_down() {
+        for (nodes, seed) in (0..30).flat_map(|seed| [(3, seed), (4, seed), (8, seed)]) {
+            let mut detection = cluster(nodes, seed);
+            detection.isolate(0, true);
+            detection.run(MS * [2_000, 2_000, 1_400][seed as usize % 3]);
+            detection.isolate(0, false);
+            detection.run(5_000 * MS);
+            assert_eq!(detection.downs(0), [], "{nodes} nodes, seed {seed}");
+            let is_up = |peer| detection.state(0, peer) == Some(PeerState::Up);
+            assert!((1..nodes).all(is_up), "{nodes} nodes, seed {seed}");
+        }
+    }
+
+    #[test]
+    fn a_node_that_loses_all_peers_doubts_itself_for_at_most_one_and_a_half_seconds() {
+        for (nodes, seed) in (0..20).flat_map(|seed| [(3, seed), (5, seed)]) {
+            let mut detection = cluster(nodes, seed);
+            let killed = detection.now();
+            (1..nodes).for_each(|node| detection.kill(node));
+            detection.run(10_000 * MS);
+            let downs = detection.downs(0);
+            assert_eq!(downs.len(), nodes - 1, "{nodes} nodes, seed {seed}");
+            assert!(downs[0].since(killed) <= 3_200 * MS, "{nodes} nodes, seed {seed}: {downs:?}");
+        }
+    }
+
+    /// The neighbour needs 1.7 s, and its suspicion makes the others ask for 1 s.
+    #[test]
+    fn a_single_failure_is_detected_without_self_doubt() {
+        for (nodes, seed) in (0..20).flat_map(|seed| [(2, seed), (3, seed), (5, seed)]) {
+            let mut detection = cluster(nodes, seed);
+            // The only other peer may be on a slow link.
+            if nodes == 3 && seed % 2 == 0 {
+                (0..2).for_each(|node| detection.set_latency(node, 2, 100 * MS));
+                detection.run(3_000 * MS);
+            }
+            for dead in 1..nodes.min(3) {
+                let time = detection.time_failure(dead);
+                assert!(time <= 2_450 * MS, "{nodes} nodes, seed {seed}, node {dead}: {time:?}");
+            }
+        }
+    }
+}
