@@ -160,8 +160,13 @@ impl Attached<'_> {
         relay: &'r R,
         into: &mut Measurements,
     ) -> Result<(Session<'r, R>, Description), AttachError> {
-        let session = Session::discover(relay, self.coordinator).await?;
+        let mut session = Session::discover(relay, self.coordinator).await?;
         let mut others = session.ready().await?;
+        if !session.absent().is_empty() && others.get(&0).is_some_and(|it| self.switches(it)) {
+            self.notify("Waiting a few seconds for the members that do not answer.");
+            session = session.await_absent().await?;
+            others = session.ready().await?;
+        }
         let Some(cluster) = others.remove(&0).filter(|_| !others.is_empty()) else {
             let why = "the node reaches no peer: start another and check `quorumor members`";
             return Err(AttachError::Refused(why.to_owned()));

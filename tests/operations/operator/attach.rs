@@ -258,6 +258,25 @@ fn a_comparison_leaves_out_a_minority() {
 }
 
 #[test]
+fn a_comparison_waits_for_a_member_that_has_lost_its_links_for_a_moment() {
+    let fleet = Fleet::start(3, &[]);
+    await_links(&fleet.nodes);
+    fleet.await_ready();
+    fleet.nodes.iter().for_each(await_highest_level);
+    let mut command = quorumor();
+    command.args(COMPARE.split(' ')).arg(fleet.nodes[0].http.to_string());
+    let comparison = fleet.nodes[2].while_paused(|| {
+        await_links(&fleet.nodes[..2]);
+        let comparison = std::thread::spawn(move || finish(&mut command));
+        // The outage goes on while the command looks for the members.
+        std::thread::sleep(Duration::from_secs(1));
+        comparison
+    });
+    let done = comparison.join().unwrap();
+    assert!(!assert_measured(&done, 3).contains("leaves out"), "{}", done.stderr);
+}
+
+#[test]
 fn a_comparison_does_not_switch_without_half_of_the_members() {
     let fleet = with_two_up(4, "eventual");
     let Finished { status, stderr, .. } = compare(&fleet.nodes[0]);

@@ -23,6 +23,12 @@ const CLOCK_SAMPLES: usize = 10;
 /// How long the peers may take to become ready, or to clean up.
 const SETTLE_TIME: Duration = Duration::from_secs(20);
 
+/// How long a switch waits for a member that no peer reaches. A Wi-Fi that naps for 2 s is back by then.
+const ABSENT_PATIENCE: Duration = Duration::from_secs(3);
+
+/// How long it waits for one that only the coordinator cannot reach: two of the longest pauses between dials.
+const RELINK_PATIENCE: Duration = Duration::from_secs(10);
+
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Values by peer number.
@@ -65,6 +71,38 @@ impl<'a, R: Relay> Session<'a, R> {
             session.level = level;
         }
         Ok(session)
+    }
+
+    /// Finds the members again until the absent ones are back or seem to be off, so that a switch may leave them out.
+    /// Fails if another peer is linked with one of them, and the coordinator still is not.
+    pub(super) async fn await_absent(mut self) -> Result<Self, AttachError> {
+        let began = self.now();
+        while !self.absent.is_empty() {
+            let waited = self.now().saturating_sub(began);
+            match self.reached_by_others().await? {
+                None if waited >= ABSENT_PATIENCE => break,
+                Some((member, peer)) if waited >= RELINK_PATIENCE => {
+                    return Err(AttachError::Refused(format!(
+                        "{member} is up, but the attached node cannot reach it, and a switch would \
+                         leave it out: attach to {peer}, or leave out --consistency. Nothing was changed"
+                    )));
+                }
+                _ => {}
+            }
+            Timer::after(4 * POLL_INTERVAL).await;
+            self = Self::discover(self.relay, self.peers[0].0).await?;
+        }
+        Ok(self)
+    }
+
+    /// The names of an absent member that the coordinator has no link to, and of a peer that has one.
+    async fn reached_by_others(&self) -> Result<Option<(&str, &str)>, AttachError> {
+        let snapshots = self.snapshots(&self.live()).await?;
+        Ok(self.absent.iter().find_map(|(id, name)| {
+            let (peer, _) =
+                snapshots.iter().find(|(_, it)| it.sent.iter().any(|it| it.0 == *id))?;
+            (*peer != 0).then(|| (name.as_str(), self.peers[*peer].1.as_str()))
+        }))
     }
 
     /// Whether nodes hide the probe keys, and tell when dots arrive.
@@ -224,5 +262,73 @@ impl<'a, R: Relay> Session<'a, R> {
             Timer::after(POLL_INTERVAL).await;
         }
         Err(AttachError::NotRestored)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::operation::Mode;
+    use crate::server::rpc::Responses;
+    use crate::server::rpc::member::Done;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    /// Members 0 to 2. Member 2 gets its links to the other two at these times.
+    struct Lan {
+        linked_at: [Duration; 2],
+        now: Mutex<Duration>,
+    }
+
+    impl Lan {
+        fn serve(&self, node: NodeId, request: &Request, now: Duration) -> Option<Response> {
+            let has_link = |at: u128| self.linked_at.get(at as usize).is_none_or(|it| *it <= now);
+            let response = match request {
+                Request::Probe(..) => Response::Probe(Ok(Outcome::Described(Description {
+                    mode: Mode::Eventual,
+                    epoch: 0,
+                    unready: None,
+                    spreading: Default::default(),
+                    interval: Duration::ZERO,
+                    fanout: 0,
+                    clock: Default::default(),
+                    members: (0..3).map(|it| (NodeId(it), format!("m{it}"))).collect(),
+                    structure: None,
+                }))),
+                _ => {
+                    let sent = Vec::from_iter(has_link(node.0).then_some((NodeId(2), 0)));
+                    let snapshot = Box::new(Snapshot { sent, ..Snapshot::default() });
+                    Response::Cluster(Ok(Done::Snapshot(snapshot)))
+                }
+            };
+            (node.0 < 2 || has_link(0)).then_some(response)
+        }
+    }
+
+    impl Relay for Lan {
+        async fn call_all(&self, all: Vec<(NodeId, Request)>) -> Result<Responses, AttachError> {
+            *self.now.lock() += SECOND / 3;
+            let now = *self.now.lock();
+            let timing = Timing { caller: Default::default(), callee: Default::default() };
+            let each = all.iter().map(|(node, it)| Some((self.serve(*node, it, now)?, timing)));
+            Ok(Responses { each: each.collect(), now })
+        }
+    }
+
+    fn absent(linked_at: [Duration; 2]) -> Result<usize, String> {
+        let lan = Lan { linked_at, now: Mutex::default() };
+        let session = async { Session::discover(&lan, NodeId(0)).await?.await_absent().await };
+        let session = futures_lite::future::block_on(session);
+        session.map(|it| it.absent().len()).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn a_switch_leaves_out_only_a_member_that_nobody_reaches_for_a_while() {
+        let (always, never) = (Duration::ZERO, Duration::MAX);
+        assert_eq!(absent([never, never]), Ok(1));
+        assert_eq!(absent([3 * SECOND, 3 * SECOND]), Ok(0));
+        assert_eq!(absent([8 * SECOND, always]), Ok(0));
+        let refusal = absent([never, always]).unwrap_err();
+        assert!(refusal.starts_with("m2 is up") && refusal.contains("attach to m1"), "{refusal}");
     }
 }
