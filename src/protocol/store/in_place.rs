@@ -153,12 +153,13 @@ impl Books {
     /// Merges the next value of a large key's cell that only one origin has written.
     #[inline]
     fn merge_next(&mut self, entry: &mut Entry, field: &[u8], new: &NewCell) -> bool {
+        let may_be_hidden = self.may_have_rival(new.stamp) && entry.has_other_type(field);
         let Entry { key, slot, whole, fields: Some(fields) } = entry else { return false };
         let of_role = Role::of(field);
         let is_steady = matches!(of_role, Role::Hash | Role::Set | Role::Sorted)
             && fields.cells.are_many()
             && fields.live(Role::Deadline) + fields.live(Role::End) == 0
-            && !(self.may_have_rival(new.stamp) && fields.is_new_type(of_role))
+            && !may_be_hidden
             && whole.as_ref().is_none_or(|it| it.stamp() <= new.stamp);
         let Some(at) = is_steady.then(|| fields.cells.place(field)).flatten() else { return false };
         let old = fields.cells.placed_at(at.place()).map(|(_, old)| old);

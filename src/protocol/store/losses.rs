@@ -5,7 +5,10 @@
 //! 2. Provably, neither writer had seen the other. A write that only arrives after its successor has no record.
 //! 3. After the whole input, a read lacks the effect of one of them (`readings`).
 
+use std::collections::BTreeSet;
+
 use super::Store;
+use super::hidden::Candidates;
 use super::version::Cell;
 use super::view::CellView;
 use crate::protocol::model::cell::{Field, Key, SEEN_DOTS_MAX};
@@ -25,6 +28,7 @@ pub(super) struct Losses {
     pub(super) is_on: bool,
     pub(super) records: Vec<Record>,
     skipped: u64,
+    pub(super) hidden: Candidates,
 }
 
 /// What [`Store::take_losses`] returns.
@@ -33,7 +37,7 @@ pub(crate) struct Lost {
     /// Each record, and whether this replica must report it. The loser's writer does, unless its cell is only hidden:
     /// that conflict may show nowhere but here.
     pub(crate) records: Vec<(Record, bool)>,
-    /// The losers beyond [`PAIRS_PER_WRITE_MAX`] that one write has replaced.
+    /// The losers beyond [`PAIRS_PER_WRITE_MAX`] that one write has replaced, and the hidden ones without room.
     pub(crate) skipped: u64,
     /// The TTLs that have lost, with or without a record. They apply to the lost values before them.
     pub(crate) ttls: Vec<(Key, Stamp, WallTime)>,
@@ -129,7 +133,8 @@ impl Store {
     /// Takes the records of the pairs of which a read at `now` lacks one.
     #[inline]
     pub(in crate::protocol) fn take_losses(&mut self, now: WallTime) -> Option<Lost> {
-        (!self.books.losses.records.is_empty()).then(|| self.judge_pairs(now))
+        let Losses { records, hidden, .. } = &self.books.losses;
+        (!records.is_empty() || !hidden.is_empty()).then(|| self.judge_pairs(now))
     }
 
     #[cold]
@@ -154,6 +159,10 @@ impl Store {
             }
         }
         lost.skipped = if lost.records.is_empty() { 0 } else { unjudged };
+        let recorded = BTreeSet::from_iter(lost.records.iter().map(|(it, _)| it.loser.dot()));
+        let (records, skipped) = self.take_hidden(&recorded);
+        lost.records.extend(records.into_iter().map(|it| (it, true)));
+        lost.skipped += skipped;
         lost
     }
 }

@@ -31,6 +31,7 @@ mod entry;
 pub(in crate::protocol) mod flushed;
 mod folding;
 mod footprint;
+mod hidden;
 mod homes;
 mod in_place;
 pub(crate) mod index;
@@ -389,8 +390,21 @@ impl Store {
         let entry = &mut *guard;
         let before = Before::of(&entry.view(), entry.slot, books);
         let (first_loss, deadline) = (books.losses.records.len(), before.deadline());
+        let is_recorded = books.losses.is_on && !key.is_reserved();
+        let is_removal = content.value().is_none() && !field.is_empty();
+        let contested = (is_recorded && is_removal).then(|| entry.contested_kind(field)).flatten();
         let mut merged =
             entry.merge(key, field, provenances.cell(stamp, seq, content, seen), books);
+        if let Some(shown) = contested {
+            books.losses.hidden.add_overturned(entry, shown);
+        } else if is_recorded
+            && !is_removal
+            && matches!(merged, Merged::Won { .. })
+            && books.may_have_rival(stamp)
+            && entry.has_other_type(field)
+        {
+            books.losses.hidden.add_arrival(key, field, stamp);
+        }
         if !known.entries().is_empty() && matches!(merged, Merged::Won { .. }) {
             entry.cell_mut(field).into_iter().for_each(|cell| cell.learn(known));
         }

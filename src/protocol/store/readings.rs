@@ -1,9 +1,13 @@
 //! Decides which of two concurrent writes a reader has lost, if any. The winner is what a read shows instead.
 
+use std::collections::BTreeMap;
+
+use super::hidden::Candidate;
 use super::losses::side_of;
 use super::shown::Shown;
 use super::view::{CellView, View};
 use super::{Kind, Reader, Store};
+use crate::protocol::model::cell::Key;
 use crate::protocol::model::conflict::{Record, Side};
 use crate::protocol::model::number;
 use crate::protocol::model::role::{self, Role};
@@ -75,6 +79,42 @@ impl Store {
         let loser = std::mem::replace(&mut record.winner, shown);
         Some(Record { loser, was_held: !record.was_held, ..record.clone() })
     }
+
+    /// The records of the candidates that a later, concurrent value of another type hides. It reads the key once.
+    pub(super) fn judge_hidden(&self, key: &Key, candidates: &[Candidate]) -> Vec<Record> {
+        let Some(entry) = self.map.get(key).filter(|_| !key.is_internal()) else {
+            return Vec::new();
+        };
+        let entry = &entry.view();
+        let reading = Reading { entry, shown: Shown::of(Some(entry), WallTime(0)) };
+        let mut latest = BTreeMap::new();
+        for cell in entry.cells().filter(|it| reading.is_of_shown_type(it)) {
+            let kept = latest.entry(cell.stamp().origin).or_insert(cell);
+            *kept = std::cmp::max_by_key(*kept, cell, |it| (it.stamp(), it.dot()));
+        }
+        let judge = |candidate: &Candidate| {
+            let cell = entry.cell(&candidate.field).filter(|it| it.stamp() == candidate.stamp)?;
+            let mut loser = side_of(cell);
+            let follows = |it: &CellView<'_>| {
+                it.stamp().origin == cell.stamp().origin || it.context().0.contains(cell.dot())
+            };
+            // A delete has not lost if a writer that had seen it has created the key again.
+            let is_undone = !cell.shows() && entry.cells().any(|it| it.shows() && follows(&it));
+            if is_undone || reading.shows(&loser) {
+                return None;
+            }
+            // Nobody adds another type to a value that they have seen. After a delete, only the writer knows what it saw.
+            let is_concurrent = |it: &&CellView<'_>| {
+                !follows(it) && (cell.shows() || self.books.witness.wrote(it.dot()))
+            };
+            let winner = latest.values().filter(is_concurrent).max_by_key(|it| it.stamp());
+            let mut winner = side_of(*winner.filter(|it| it.stamp() > cell.stamp())?);
+            [winner.expires, loser.expires] = [entry.deadline().map(WallTime); 2];
+            let (key, was_held) = (key.clone(), candidate.was_held);
+            Some(Record { key, winner, loser, was_held, at: WallTime(0), number: 0 })
+        };
+        candidates.iter().filter_map(judge).collect()
+    }
 }
 
 impl Reader {
@@ -90,6 +130,13 @@ impl Reading<'_> {
     /// Whether the store still has the write's cell.
     fn keeps(&self, side: &Side) -> bool {
         self.entry.cell(&side.field).is_some_and(|it| it.dot() == side.dot())
+    }
+
+    /// Whether a cell is a value of the type that a read shows.
+    fn is_of_shown_type(&self, cell: &CellView<'_>) -> bool {
+        let field = cell.field();
+        let of_role = if field.is_whole_key() { Role::Count } else { Role::of(&field) };
+        cell.shows() && self.shown.kind().map(Kind::role) == Some(of_role)
     }
 
     /// Whether a read shows the write's effect, whichever cell has it.
@@ -129,18 +176,13 @@ impl Reading<'_> {
     /// What a read shows instead of `loser`, which has met `other`. `None` if the loser's own writer has caused that.
     fn winner(&self, other: Side, loser: &Side) -> Option<Side> {
         let Some(kind) = self.shown.kind() else { return Some(other) };
-        let is_shown = |cell: &CellView<'_>| {
-            let field = cell.field();
-            cell.shows()
-                && kind.role() == if field.is_whole_key() { Role::Count } else { Role::of(&field) }
-        };
         let is_concurrent = |cell: &CellView<'_>| {
             let ((seen, known), dot) = (cell.context(), loser.dot());
             let successor = Dot { seq: dot.seq.saturating_add(1), ..dot };
             let is_rewritten = loser.content.value().is_none() && known.contains(successor);
             cell.dot().origin != dot.origin && !seen.contains(dot) && !is_rewritten
         };
-        let fits = |cell: &CellView<'_>| is_shown(cell) && is_concurrent(cell);
+        let fits = |cell: &CellView<'_>| self.is_of_shown_type(cell) && is_concurrent(cell);
         if self.keeps(loser) {
             let met = self.entry.cell(&other.field).filter(|it| !it.field().is_whole_key());
             let elements = std::iter::once_with(|| self.entry.elements(kind.role())).flatten();

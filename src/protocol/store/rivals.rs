@@ -28,7 +28,7 @@ use crate::protocol::model::version::VersionVector;
 const OWN_ORIGINS_MAX: usize = 16;
 
 /// The roles of which each is a type of value.
-const TYPES: [Role; 6] =
+pub(super) const TYPES: [Role; 6] =
     [Role::Count, Role::Hash, Role::Set, Role::List, Role::Sorted, Role::Other];
 
 /// What a replica knows about who had seen what, beyond what the cells say.
@@ -97,7 +97,7 @@ fn acts_on((field, cell): (&[u8], &Cell), (other_field, other): (&[u8], &Cell)) 
 
 impl Fields {
     /// Whether a role has one value, beside values of another type.
-    pub(super) fn is_new_type(&self, of_role: Role) -> bool {
+    fn is_new_type(&self, of_role: Role) -> bool {
         self.live(of_role) == 1 && TYPES.iter().any(|it| *it != of_role && self.live(*it) > 0)
     }
 }
@@ -191,6 +191,20 @@ impl Store {
     /// Finishes [`Search::AmongOwn`]. It reads this replica's cells above `stamp` or those of the key, whichever are
     /// fewer, so that an `EXPIRE` of a large key stays cheap.
     pub(super) fn own_rival(&self, key: &Key, field: &[u8], stamp: Stamp) -> Option<Loser> {
+        let own = self.own_dots_above(key, stamp);
+        let entry = self.map.get(key)?;
+        let entry = entry.unpacked();
+        let new = (field, entry.cell(field)?);
+        let Some(own) = own else { return first_rival(entry.cells(), new, &self.books) };
+        let in_key = |dot| {
+            let home = self.books.index.home(dot).filter(|home| home.slot == entry.slot)?;
+            entry.find(dot, home.place)
+        };
+        first_rival(own.into_iter().filter_map(in_key), new, &self.books)
+    }
+
+    /// The dots of this replica's cells above `stamp`, in any key. `None` unless they are fewer than the cells of `key`.
+    pub(super) fn own_dots_above(&self, key: &Key, stamp: Stamp) -> Option<Vec<Dot>> {
         let size = self.map.get(key)?.view().field_count();
         let above = |last: &Dot| {
             let (origin, index) = (last.origin, &self.books.index);
@@ -200,16 +214,6 @@ impl Store {
                 .take_while(|dot| self.stamp(*dot) > Some(stamp))
         };
         let own: Vec<_> = self.books.witness.own.iter().flat_map(above).take(size).collect();
-        let entry = self.map.get(key)?;
-        let entry = entry.unpacked();
-        let new = (field, entry.cell(field)?);
-        if own.len() == size {
-            return first_rival(entry.cells(), new, &self.books);
-        }
-        let in_key = |dot| {
-            let home = self.books.index.home(dot).filter(|home| home.slot == entry.slot)?;
-            entry.find(dot, home.place)
-        };
-        first_rival(own.into_iter().filter_map(in_key), new, &self.books)
+        (own.len() < size).then_some(own)
     }
 }

@@ -165,7 +165,7 @@ fn name_writers(replicas: &Replicas) {
     }
 }
 
-/// Lists the values that a delete replaced at least `age` ago, unless they are back.
+/// Lists the values that were deleted or hidden at least `age` ago, unless they are back.
 fn settle(replicas: &Replicas, age: Duration) {
     let (host, now) = (&replicas.home.host, wall().0);
     let until =

@@ -21,8 +21,9 @@ pub(crate) struct Conflicts {
     /// The writers of the newest records. They are looked up at once, because a replica that is leaving may be deleted
     /// right after it has seen its writes lose.
     writers: BTreeMap<Origin, Option<String>>,
-    /// Values that a delete has just replaced, each with whether this node reports it. The delete's writer may be writing the
-    /// same value again, as a set-up script does, so they wait for a second look.
+    /// Values that a delete has just replaced or another type has just hidden, each with whether this node reports it.
+    /// They wait for a second look: the delete's writer may be writing the same value again, as a set-up script does, and
+    /// the rest of a delta may put the hidden type on top.
     doubted: Vec<(Record, bool)>,
     doubted_bytes: usize,
     /// Whether the records differ from their file.
@@ -82,7 +83,8 @@ impl Host {
                 conflicts.writers.entry(origin).or_insert_with(|| Version::name(shard, origin));
             }
             let is_deleted = record.winner.field.is_whole_key() && !record.winner.has_value();
-            if is_deleted && conflicts.doubted_bytes + record.bytes() <= DOUBTED_BYTES_MAX {
+            let may_return = is_deleted || shard.store().may_uncover(&record);
+            if may_return && conflicts.doubted_bytes + record.bytes() <= DOUBTED_BYTES_MAX {
                 conflicts.doubted_bytes += record.bytes();
                 conflicts.doubted.push((record, is_reported));
             } else {

@@ -41,6 +41,8 @@ mod redis;
 mod stories_tests;
 #[cfg(test)]
 mod switch_tests;
+#[cfg(test)]
+mod types_tests;
 
 pub(crate) use oracle::Coverage;
 pub(crate) use random::{SCENARIOS, Scenario, run};

@@ -44,14 +44,14 @@ fn layouts() -> [Option<Layout>; 2] {
 
 impl Lan {
     /// Sends commands that lack their key.
-    fn write(&mut self, node: usize, key: &str, commands: &[&str]) {
+    pub(super) fn write(&mut self, node: usize, key: &str, commands: &[&str]) {
         for command in commands.iter().filter(|it| !it.is_empty()) {
             let (name, rest) = command.split_once(' ').unwrap_or((command, ""));
             self.unmodelled(node, &[format!("{name} {key} {rest}").trim_end()]);
         }
     }
 
-    fn read(&self, node: usize, key: &str) -> Contents {
+    pub(super) fn read(&self, node: usize, key: &str) -> Contents {
         let (_, shard) = serving(&self.world, key).find(|(at, _)| *at == node).unwrap();
         contents(shard, key, self.wall())
     }

@@ -1,0 +1,139 @@
+//! Records of values that stay in the store, hidden by a concurrent value of another type.
+//!
+//! `rivals` finds one pair of cells per conflict, which is enough to count it. But a type hides all elements of another,
+//! and a merge that replaces one cell may be hidden by a second. So a merge notes what it may have hidden, whatever else
+//! it has found, and one reading of the key after the input decides. Only keys that hold several types pay for that.
+//!
+//! A value is hidden either as it arrives or by a later merge. The winner's writer sees the first case, so the second
+//! needs no search, except where a removal leaves another type on top.
+//!
+//! Left out: that exception in large keys, where every removal would have to read the whole key.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::Store;
+use super::entry::Entry;
+use super::rivals::TYPES;
+use super::shown::Kind;
+use crate::protocol::model::cell::{Field, Key};
+use crate::protocol::model::conflict::{RECORDS_PER_KEY, Record};
+use crate::protocol::model::role::Role;
+use crate::protocol::model::stamp::{Dot, Stamp};
+use crate::protocol::model::time::WallTime;
+
+/// A key with at most this many cells is small: reading it costs about as much as a few merges.
+const SMALL_CELLS_MAX: usize = 64;
+
+/// The cells that the present input may have hidden, by key.
+#[derive(Default)]
+pub(super) struct Candidates(BTreeMap<Key, Vec<Candidate>>);
+
+pub(super) struct Candidate {
+    pub(super) field: Field,
+    pub(super) stamp: Stamp,
+    /// Whether this node has shown its value.
+    pub(super) was_held: bool,
+}
+
+impl Candidates {
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Notes a cell that has arrived beside values of another type.
+    #[cold]
+    pub(super) fn add_arrival(&mut self, key: &Key, field: &Field, stamp: Stamp) {
+        let candidate = Candidate { field: field.clone(), stamp, was_held: false };
+        self.0.entry(key.clone()).or_default().push(candidate);
+    }
+
+    /// Notes the values of the type that was `shown` before a removal, if another type shows now.
+    #[cold]
+    pub(super) fn add_overturned(&mut self, entry: &Entry, shown: Kind) {
+        let view = entry.view();
+        if view.kind(WallTime(0)) != Some(shown) {
+            let values = view.elements(shown.role());
+            self.0.entry(entry.key.clone()).or_default().extend(values.map(|it| Candidate {
+                field: it.field(),
+                stamp: it.stamp(),
+                was_held: true,
+            }));
+        }
+    }
+}
+
+impl Entry {
+    /// Whether the key holds values of another type than the cell at `field`. A string and counts are one type only if
+    /// the string is a number, which the reading finds out.
+    #[inline]
+    pub(super) fn has_other_type(&self, field: &[u8]) -> bool {
+        let Some(fields) = &self.fields else { return false };
+        if field.is_empty() {
+            return self.view().live_elements() > 0;
+        }
+        let of_role = Role::of(field);
+        TYPES.contains(&of_role)
+            && (self.view().live_elements() > fields.live(of_role)
+                || of_role != Role::Count && self.whole.as_ref().is_some_and(|it| it.shows()))
+    }
+
+    /// The type that a small key shows, if a removal at `field` could leave another one on top.
+    #[inline]
+    pub(super) fn contested_kind(&self, field: &[u8]) -> Option<Kind> {
+        let is_contested = !field.is_empty()
+            && self.has_other_type(field)
+            && self.view().field_count() <= SMALL_CELLS_MAX;
+        is_contested.then(|| self.view().kind(WallTime(0)))?
+    }
+}
+
+impl Store {
+    /// Whether a record's loser is only hidden, in a small key. The rest of its delta may bring it back.
+    pub(crate) fn may_uncover(&self, record: &Record) -> bool {
+        self.stamp(record.loser.dot()).is_some() && self.is_small(&record.key)
+    }
+
+    /// Takes the records of the candidates that a read lacks, except the `recorded` ones, and the number of those for
+    /// which their key has no room.
+    pub(super) fn take_hidden(&mut self, recorded: &BTreeSet<Dot>) -> (Vec<Record>, u64) {
+        let (mut records, mut skipped) = (Vec::new(), 0);
+        for (key, mut candidates) in std::mem::take(&mut self.books.losses.hidden.0) {
+            if !self.is_small(&key) && !self.must_read(&key, &candidates) {
+                continue;
+            }
+            candidates
+                .sort_by(|one, other| (one.stamp, &one.field).cmp(&(other.stamp, &other.field)));
+            candidates
+                .dedup_by(|one, other| (one.stamp, &one.field) == (other.stamp, &other.field));
+            let mut lost = self.judge_hidden(&key, &candidates);
+            lost.retain(|it| !recorded.contains(&it.loser.dot()));
+            let excess = lost.len().saturating_sub(RECORDS_PER_KEY);
+            skipped += excess as u64;
+            records.extend(lost.drain(excess..));
+        }
+        (records, skipped)
+    }
+
+    fn is_small(&self, key: &Key) -> bool {
+        self.map.get(key).is_none_or(|it| it.view().field_count() <= SMALL_CELLS_MAX)
+    }
+
+    /// Whether this replica reads a large key: for a late write, or if it has written another type above a candidate.
+    /// So the key's later writes, which are all of one type, cost no reading.
+    fn must_read(&self, key: &Key, candidates: &[Candidate]) -> bool {
+        let Some(lowest) = candidates.iter().map(|it| it.stamp).min() else { return false };
+        if self.books.newest.is_some_and(|it| it.epoch > lowest.epoch) {
+            return true;
+        }
+        let role_of = |field: &[u8]| (!field.is_empty()).then(|| Role::of(field));
+        let roles = BTreeSet::from_iter(candidates.iter().map(|it| role_of(&it.field)));
+        let Some(own) = self.own_dots_above(key, lowest) else { return true };
+        own.into_iter()
+            .filter_map(|dot| {
+                self.find(dot, |view, cell| {
+                    view.key() == &**key && roles.iter().any(|it| *it != role_of(&cell.field()))
+                })
+            })
+            .any(|is_other_type| is_other_type)
+    }
+}

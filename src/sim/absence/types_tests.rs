@@ -1,0 +1,215 @@
+//! Keys that change their type during a partition: every value that a reader loses must have a record.
+//!
+//! The model knows no merge rule. A write is lost if its side read it before the partition healed, and nobody does after.
+
+use std::collections::BTreeSet;
+
+use super::command::{Action, Contents, Type, pair};
+use super::lan::{Conditions, HOME, Lan, SECOND, SERVERS};
+use super::oracle::serving;
+use crate::protocol::cluster::layout::Layout;
+use crate::protocol::model::role::{self, Role};
+use crate::protocol::stamp::Stamp;
+use crate::sim::records::text;
+
+const KEYS: usize = 150;
+const ROUNDS: usize = 6;
+
+/// `#` is a number below 1,000 that no other write has, and `%` its own bit of the thousands.
+const COMMANDS: [&str; 13] = [
+    "SET v#",
+    "SET #",
+    "INCRBY %000",
+    "DEL",
+    "HSET f v#",
+    "HSET g v#",
+    "HSET f# v",
+    "HDEL f",
+    "SADD m#",
+    "RPUSH e#",
+    "ZADD # m",
+    "ZADD # m#",
+    "ZREM m",
+];
+
+struct Write {
+    side: usize,
+    command: String,
+    action: Action,
+    stamp: Stamp,
+}
+
+impl Write {
+    /// Whether a reader sees its value, or that it has deleted the key.
+    fn shows_in(&self, read: &Contents) -> bool {
+        let has =
+            |of, item: &str| read.of == Some(of) && read.value.split(' ').any(|it| it == item);
+        let number = read.value.parse::<i64>().ok().filter(|_| read.of == Some(Type::String));
+        match &self.action {
+            Action::Set(value) => {
+                has(Type::String, value) || number.is_some_and(|it| Ok(it % 1_000) == value.parse())
+            }
+            Action::Increment(by) => number.is_some_and(|it| (it / 1_000) & (by / 1_000) != 0),
+            Action::Put(of, name, value) => has(*of, &pair(name, value)),
+            Action::Push(_, element) => has(Type::List, element),
+            Action::Delete => read.of.is_none(),
+            _ => false,
+        }
+    }
+
+    /// Whether this write takes the place of an `earlier` one, which then needs no record of its own.
+    fn continues(&self, earlier: &Self) -> bool {
+        let is_continued = match (&earlier.action, &self.action) {
+            // A counter's record has its node's total.
+            (Action::Increment(_), Action::Increment(_)) => {
+                self.stamp.origin == earlier.stamp.origin
+            }
+            // The later delete has had the same effect.
+            (Action::Delete, Action::Delete) => true,
+            (Action::Delete, _) => self.side == earlier.side,
+            _ => false,
+        };
+        is_continued && self.stamp > earlier.stamp
+    }
+}
+
+/// Runs a random command, after a `DEL` if the key has another type. Adds those that change the key to `writes`.
+fn write(
+    lan: &mut Lan,
+    rng: &mut fastrand::Rng,
+    (side, node): (usize, usize),
+    key: &str,
+    writes: &mut Vec<Write>,
+) {
+    let parse = |command: &str| {
+        let (name, rest) = command.split_once(' ').unwrap_or((command, ""));
+        Action::parse(format!("{name} {key} {rest}").trim_end()).1
+    };
+    let of = lan.read(node, key).of;
+    let is_other_type = |it: &str| parse(it).needs().zip(of).is_some_and(|(needs, is)| needs != is);
+    let number = writes.len() + 1;
+    let mut commands = std::iter::repeat_with(|| COMMANDS[rng.usize(..COMMANDS.len())])
+        .map(|it| it.replace('#', &number.to_string()).replace('%', &(1u64 << number).to_string()));
+    // The second draw makes collections of several elements likelier.
+    let command = commands.next().filter(|it| !is_other_type(it)).or_else(|| commands.next());
+    let command = command.unwrap();
+    let delete = is_other_type(&command).then(|| "DEL".to_owned());
+    for command in delete.into_iter().chain([command]) {
+        let before = lan.read(node, key);
+        lan.write(node, key, &[&command]);
+        if lan.read(node, key) != before {
+            let (_, shard) = serving(&lan.world, key).find(|(at, _)| *at == node).unwrap();
+            let stamp = shard.store().cells_of(key.as_bytes()).iter().map(|it| it.0).max().unwrap();
+            writes.push(Write { side, action: parse(&command), command, stamp });
+        }
+    }
+}
+
+/// Returns how many writes were lost, and the faults.
+fn run(seed: u64) -> (usize, Vec<String>) {
+    let mut rng = fastrand::Rng::with_seed(seed);
+    let layout = Layout::new(2, SERVERS + 2).ok().filter(|_| seed % 2 == 1);
+    let (has_three_sides, has_small_chunks) = (seed % 4 >= 2, seed % 8 >= 4);
+    let chunk_bytes = if has_small_chunks { 200 } else { Conditions::default().chunk_bytes };
+    let mut lan = Lan::new(Conditions { seed, layout, chunk_bytes, ..Conditions::default() });
+    let mut keys = Vec::from_iter((0..KEYS).map(|it| (format!("k{it}"), Vec::new())));
+    for (key, writes) in &mut keys {
+        (0..rng.u8(..3)).for_each(|_| write(&mut lan, &mut rng, (usize::MAX, 0), key, writes));
+    }
+    lan.leave(&[SERVERS, SERVERS + 1]);
+    let mut sides = vec![0..SERVERS, SERVERS..SERVERS + 2];
+    if has_three_sides {
+        lan.carry(&[SERVERS], HOME + 1);
+        sides.splice(1.., [SERVERS..SERVERS + 1, SERVERS + 1..SERVERS + 2]);
+    }
+    lan.pass(3 * SECOND);
+    for _ in 0..ROUNDS {
+        for (side, nodes) in sides.iter().enumerate() {
+            rng.shuffle(&mut keys);
+            for (key, writes) in &mut keys[..KEYS / 2] {
+                let node = rng.usize(nodes.clone());
+                write(&mut lan, &mut rng, (side, node), key, writes);
+            }
+        }
+        lan.pass(SECOND / 2);
+    }
+    let reads = |key: &str| Vec::from_iter(sides.iter().map(|it| lan.read(it.start, key)));
+    let reads = Vec::from_iter(keys.iter().map(|(key, _)| reads(key)));
+    lan.restart(rng.usize(..SERVERS + 2));
+    lan.meet();
+    assert_eq!(lan.verdict().fault.map(|it| it.what), None, "seed {seed}");
+
+    let (mut count, mut faults) = (0, Vec::new());
+    for ((key, writes), before) in keys.iter().zip(reads) {
+        let after = lan.read(0, key);
+        let records = lan.witness.records.iter().filter(|it| *it.key == *key.as_bytes());
+        let listed = BTreeSet::from_iter(records.map(|it| it.loser.stamp));
+        for write in writes {
+            let Some(before) = before.get(write.side) else { continue };
+            let is_continued = writes.iter().any(|it| it.continues(write));
+            let is_lost = write.shows_in(before) && !is_continued && !write.shows_in(&after);
+            // Otherwise the key passes through states in which other writes are hidden.
+            let is_exact = !has_three_sides && !has_small_chunks && write.action != Action::Delete;
+            count += usize::from(is_lost);
+            let what = match listed.contains(&write.stamp) {
+                false if is_lost => "is lost without a record",
+                true if is_exact && write.shows_in(&after) => "has a record, but is not lost",
+                _ => continue,
+            };
+            let mut all = Vec::from_iter(writes.iter().map(|it| (it.stamp, it.side, &it.command)));
+            all.sort();
+            let all = Vec::from_iter(all.iter().map(|(_, side, it)| (*side as isize, it)));
+            faults.push(format!(
+                "seed {seed}, {key}: {} of side {} {what}; {all:?} leave {:?}",
+                write.command, write.side, after.value
+            ));
+        }
+    }
+    (count, faults)
+}
+
+fn assert_lists_every_loss(seeds: impl Iterator<Item = u64>) {
+    let (counts, faults): (Vec<_>, Vec<_>) = seeds.map(run).unzip();
+    let faults = faults.concat();
+    assert!(faults.is_empty(), "{} faults, {counts:?} lost:\n{}", faults.len(), faults.join("\n"));
+    assert!(counts.iter().all(|count| *count > KEYS / 2), "{counts:?}");
+}
+
+#[test]
+fn every_lost_value_is_listed_when_keys_change_their_type() {
+    assert_lists_every_loss(0..1);
+}
+
+#[test]
+#[ignore = "needs the optimised build of tests/run"]
+fn the_same_holds_with_shards_three_sides_and_small_chunks() {
+    assert_lists_every_loss(1..8);
+}
+
+#[test]
+fn hidden_fields_are_listed_once_in_a_large_key_and_after_a_removal() {
+    let listed = |lan: &mut Lan| {
+        let records = std::mem::take(&mut lan.witness.records);
+        let fields = records.iter().filter(|it| Role::of(&it.loser.field) == Role::Hash);
+        BTreeSet::from_iter(fields.map(|it| text(role::name(&it.loser.field))))
+    };
+    let members = String::from_iter((0..100).map(|it| format!(" m{it}")));
+    let mut lan = Lan::new(Conditions::default());
+    lan.leave(&[SERVERS]);
+    lan.write(SERVERS, "large", &["HSET a 1 b 2 c 3"]);
+    lan.write(SERVERS, "small", &["HSET d 4 e 5"]);
+    lan.write(0, "busy", &["SET 1"; 20]);
+    lan.write(0, "small", &["SADD m"]);
+    lan.write(0, "large", &[&format!("SADD{members}")]);
+    lan.write(SERVERS, "busy", &["SET 1"; 300]);
+    lan.write(SERVERS, "small", &["HSET top 6"]);
+    lan.meet();
+    assert_eq!(lan.read(0, "small").of, Some(Type::Hash));
+    assert_eq!(Vec::from_iter(listed(&mut lan)), ["a", "b", "c"]);
+
+    (0..SERVERS).for_each(|node| lan.write(node, "large", &["SADD more", "SREM m1"]));
+    lan.write(1, "small", &["HDEL top"]);
+    lan.meet();
+    assert_eq!(lan.read(0, "small").value, "m");
+    assert_eq!(Vec::from_iter(listed(&mut lan)), ["d", "e"]);
+}
