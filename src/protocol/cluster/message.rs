@@ -1,6 +1,7 @@
 //! What nodes of a partitioned cluster say to each other beside replication.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -46,6 +47,9 @@ pub(crate) struct Batch {
     /// The sender's term. Level 28.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) term: Option<Term>,
+    /// How long ago the calls reached the sender, unless this is their first attempt. Level 29.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) age: Option<Duration>,
 }
 
 /// One operation of a batch.

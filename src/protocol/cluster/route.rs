@@ -19,10 +19,12 @@ use super::table::Placement;
 use crate::protocol::command::task::Task;
 use crate::protocol::model::estimate::is_clearly_longer;
 use crate::protocol::model::id::{NodeId, ShardId};
-use crate::protocol::model::level::LEVEL_0_9;
+use crate::protocol::model::level::{LEVEL_0_9, LEVEL_0_10};
 use crate::protocol::model::silence::Silence;
 use crate::protocol::model::stamp::{Dot, Epoch, Stamp};
 use crate::protocol::model::time::Time;
+use crate::protocol::model::{doubt, slack};
+use crate::protocol::strong::requests::{HELD_PATIENCE, ROUND_TRIPS_MAX};
 use crate::protocol::transfer::{LARGE_BYTES, ShardTransfers, Transfers};
 use crate::protocol::wire::cutoff::Term;
 use crate::protocol::wire::outcome::{Failure, Outcome, Refusal};
@@ -84,6 +86,8 @@ pub(crate) struct Route<T> {
     is_open: bool,
     /// The epoch of the shard's last switch.
     epoch: Epoch,
+    /// Whether a switch is running, during which the replicas hold requests.
+    is_switching: bool,
     own: Option<OwnReplica>,
     /// The serving replicas that can be reached, the preferred one first, and since when.
     replicas: Vec<NodeId>,
@@ -104,6 +108,7 @@ pub(crate) struct Route<T> {
     tickets: Issuer,
     /// This node's term in the shard; `None` below level 28.
     term: Option<Term>,
+    level: u8,
     silence: Silence,
     transfers: ShardTransfers,
     /// Whether a batch had waited half of its time to a hedge at the last tick.
@@ -125,6 +130,9 @@ struct Pending<T> {
     askers: Vec<Option<T>>,
     unanswered: usize,
     bytes: usize,
+    /// When the calls reached this node, and since when they may have been executed.
+    asked: Time,
+    sent: Time,
     /// When the batch began to look for a replica, or was sent to `target`.
     began: Time,
     target: Option<(NodeId, Time)>,
@@ -195,6 +203,8 @@ impl<T> Pending<T> {
             calls: Arc::new(calls),
             askers,
             bytes,
+            asked: now,
+            sent: now,
             began: now,
             target: None,
             after: Vec::new(),
@@ -232,6 +242,7 @@ impl<T> Route<T> {
             shard,
             is_open: false,
             epoch: Epoch(0),
+            is_switching: false,
             own: None,
             replicas: Vec::new(),
             replicas_since: Time::START,
@@ -245,6 +256,7 @@ impl<T> Route<T> {
             incarnation: None,
             tickets: Issuer::default(),
             term: None,
+            level: 0,
             silence: Silence::default(),
             transfers: ShardTransfers::new(transfers, shard),
             hedges_soon: false,
@@ -304,6 +316,7 @@ impl<T> Route<T> {
     ) {
         let (me, placement) = (self.me, placement.filter(|placement| placement.is_open));
         self.epoch = placement.map_or(self.epoch, |it| it.epoch);
+        self.is_switching = placement.is_some_and(|it| !it.is_settled);
         // A former replica has handed over its writes.
         self.recent.retain(|write| placement.is_some_and(|it| it.role(write.holder).is_some()));
         let serving = placement.into_iter().flat_map(Placement::serving);
@@ -339,7 +352,7 @@ impl<T> Route<T> {
     /// Gives strong writes to other nodes a ticket from now on, so that they survive the loss of their replica.
     pub(crate) fn use_tickets(&mut self, incarnation: u64, level: u8) {
         self.term = self.term.or((level >= LEVEL_0_9).then(Term::default));
-        self.incarnation = Some(incarnation);
+        (self.incarnation, self.level) = (Some(incarnation), level);
     }
 
     fn begin(&mut self, now: Time, pending: Pending<T>, out: &mut Routed<T>) {
@@ -509,6 +522,7 @@ impl<T> Route<T> {
         let shortest = trips.clone().min().map(|it| it.0).unwrap_or_default();
         self.far = trips.filter(|it| is_clearly_longer(it.0, shortest)).map(|it| it.1).collect();
         self.note_excuses(now);
+        self.give_up_writes(now, out);
         let is_due = |(_, it): &(&u64, &Pending<T>)| {
             it.target
                 .is_none_or(|(_, at)| self.transfers.is_overdue(at + REPLY_TIME, it.excused, now))
@@ -524,12 +538,33 @@ impl<T> Route<T> {
         self.hedge(now, out);
     }
 
+    /// Answers the writes that have been in doubt for too long. The node's own replica does that for those that only it has.
+    fn give_up_writes(&mut self, now: Time, out: &mut Routed<T>) {
+        let is_overdue = |(_, it): &(&u64, &Pending<T>)| {
+            let Some(deadline) = doubt::deadline(it.asked, it.sent).filter(|at| *at <= now) else {
+                return false;
+            };
+            let trips = self.replicas.iter().filter_map(|node| self.transfers.round_trip(*node));
+            let slack = ROUND_TRIPS_MAX * slack::of(trips.max().unwrap_or_default());
+            let mut open = it.calls.iter().zip(&it.askers).filter(|(_, asker)| asker.is_some());
+            (it.is_in_doubt || it.target.is_some_and(|(to, _)| to != self.me))
+                && open.any(|(call, _)| call.kind == CallKind::Write)
+                && self.transfers.is_overdue(deadline + slack, it.excused, now)
+        };
+        for id in Vec::from_iter(self.pending.iter().filter(is_overdue).map(|(id, _)| *id)) {
+            let Some(pending) = self.pending.remove(&id) else { continue };
+            self.repeat_only(now, pending, is_independent_read, Refusal::Unknown.into(), out);
+        }
+    }
+
     /// Notes the work that old batches wait for: their own at a peer, or bytes that a replica needs before it takes them.
     fn note_excuses(&mut self, now: Time) {
         let may_have_late = self.may_have_late_writes();
-        let old = self.pending.iter_mut().filter(|(_, it)| now.since(it.began) >= SEARCH_TIME / 2);
+        let old = self.pending.iter_mut().filter(|(_, it)| now.since(it.asked) >= SEARCH_TIME / 2);
         for (id, pending) in old {
             pending.excused = pending.excused.max(match pending.target {
+                // The replica holds it, and refuses it if the switch takes too long.
+                Some((_, at)) if self.is_switching && now < at + HELD_PATIENCE => Some(now),
                 Some((to, _)) if to != self.me => {
                     let second = pending.hedge.second.map(|it| self.transfers.pending_at(it, *id));
                     self.transfers.pending_at(to, *id).max(second.flatten())
@@ -581,12 +616,9 @@ impl<T> Route<T> {
             self.give_up(pending.term);
         }
         if !repeated.calls.is_empty() {
-            let Pending { has_left, is_in_doubt, term, .. } = pending;
-            self.begin(
-                now,
-                Pending { has_left, is_in_doubt, term, ..Pending::new(now, repeated) },
-                out,
-            );
+            let Pending { asked, sent, has_left, is_in_doubt, term, .. } = pending;
+            let fresh = Pending::new(now, repeated);
+            self.begin(now, Pending { asked, sent, has_left, is_in_doubt, term, ..fresh }, out);
         }
     }
 
@@ -613,14 +645,17 @@ impl<T> Route<T> {
             if to != self.me && !std::mem::replace(&mut pending.has_left, true) {
                 self.issue_tickets(&mut pending);
             }
-            let batch = self.batch(self.next_id, to, &pending);
+            if !pending.is_in_doubt {
+                pending.sent = now;
+            }
+            let batch = self.batch(now, self.next_id, to, &pending);
             pending.after.clone_from(&batch.after);
             out.send.push(Outgoing { to, message: Message::Batch(batch) });
         }
         self.pending.insert(self.next_id, pending);
     }
 
-    fn batch(&self, id: u64, to: NodeId, pending: &Pending<T>) -> Batch {
+    fn batch(&self, now: Time, id: u64, to: NodeId, pending: &Pending<T>) -> Batch {
         let elsewhere = self.recent.iter().filter(|write| write.holder != to);
         let epoch = elsewhere.clone().map(|write| write.epoch).max().unwrap_or_default();
         Batch {
@@ -629,6 +664,9 @@ impl<T> Route<T> {
             epoch,
             calls: Arc::clone(&pending.calls),
             term: pending.term,
+            age: pending.term.filter(|_| self.level >= LEVEL_0_10 && now > pending.asked).map(
+                |_| now.since(pending.asked) + self.transfers.round_trip(to).unwrap_or_default(),
+            ),
         }
     }
 

@@ -190,7 +190,6 @@ impl Service {
     ) {
         let (layout, shard) = (self.layout, step.shard.config().shard);
         let (mut index, mut tasks) = (0, Vec::with_capacity(batch.calls.len().min(GROUP)));
-        let author = batch.term.map(|term| Author::new(node, term));
         for group in batch.calls.chunks(GROUP) {
             tasks.extend(group.iter().map(|call| Task::decode(&call.operation).ok()));
             if step.shard.is_local() {
@@ -202,7 +201,7 @@ impl Service {
                 let is_scan = task.as_ref().is_some_and(split::is_scan);
                 let caller = Caller { node, batch: batch.id, index, is_scan };
                 let outcome = match task.map(|it| split::confined(layout, shard, Cow::Owned(it))) {
-                    Some(task) => self.perform(step, caller, &task, call, author),
+                    Some(task) => self.perform(step, caller, &task, call, batch),
                     None => Some(Outcome::answered(Refused::Syntax.into())),
                 };
                 if let Some(outcome) = outcome {
@@ -221,7 +220,7 @@ impl Service {
         caller: Caller,
         task: &Task<'_>,
         call: &Call,
-        author: Option<Author>,
+        batch: &Batch,
     ) -> Option<Outcome> {
         let (kind, ticket) = (call.kind, call.ticket.as_deref().copied());
         let moment = Moment { wall: step.wall, dice: self.rng.u64(..) };
@@ -232,8 +231,10 @@ impl Service {
         self.tokens += 1;
         let (token, in_order) = (Token(TOKEN_MARK | self.tokens), kind == CallKind::OrderedRead);
         let accepts_stale = kind == CallKind::StaleRead;
+        let author = batch.term.map(|term| Author::new(caller.node, term));
+        let age = batch.age.unwrap_or_default();
         let submission =
-            Submission { token, task, moment, accepts_stale, in_order, ticket, author };
+            Submission { token, task, moment, accepts_stale, in_order, ticket, author, age };
         let outcome = step.shard.submit(step.now, submission, step.output);
         if outcome.is_none() {
             self.open.insert(token, caller);

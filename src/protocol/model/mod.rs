@@ -5,6 +5,7 @@ pub mod config;
 pub(crate) mod conflict;
 pub(crate) mod database;
 pub mod digest;
+pub(crate) mod doubt;
 pub(crate) mod estimate;
 pub(crate) mod fold;
 pub mod glob;

@@ -41,6 +41,11 @@ impl Time {
     pub fn since(self, earlier: Self) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
     }
+
+    /// The instant `duration` before this one, or the start.
+    pub(crate) fn before(self, duration: Duration) -> Self {
+        Self::START + self.since(Self::START + duration)
+    }
 }
 
 impl Add<Duration> for Time {

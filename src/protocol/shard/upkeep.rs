@@ -25,11 +25,13 @@ use crate::protocol::wire::notice::Notice;
 impl Shard {
     /// Takes note of the time as people count it.
     pub(crate) fn hear_time(&mut self, now: Time, wall: WallTime, output: &mut Output) {
-        let is_set_back = self.state.wall().0.saturating_sub(wall.0) > STEP_MILLISECONDS_MIN;
+        let expected = self.state.wall();
         self.state.set_wall(now, wall);
-        if is_set_back {
-            self.expiry.rewind(now, wall);
-            self.feed(now, StrongInput::ClockSetBack, output);
+        if expected > WallTime(0) && expected.0.abs_diff(wall.0) > STEP_MILLISECONDS_MIN {
+            if wall < expected {
+                self.expiry.rewind(now, wall);
+            }
+            self.feed(now, StrongInput::ClockSet, output);
         }
     }
 

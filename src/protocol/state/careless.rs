@@ -34,6 +34,8 @@ pub(crate) enum Careless {
     CutsNobodyOff,
     /// A TTL counts from the time by which keys expire.
     StartsTtlsEarly,
+    /// A voter acknowledges a TTL without readings from after its command arrived.
+    TrustsOwnClocks,
     /// A voter answers writes before they are decided.
     AnswersEarly,
     /// A voter says that records are durable before they are.

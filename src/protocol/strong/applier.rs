@@ -4,14 +4,14 @@ use super::Batch;
 use crate::protocol::command::flush;
 use crate::protocol::command::operation::{Answer, Mode, Moment, Refused};
 use crate::protocol::lifecycle::restore::Restored;
-use crate::protocol::model::cell::{CellWrite, Cells, Content, Write};
-use crate::protocol::model::role;
+use crate::protocol::model::cell::{CellWrite, Content, Write};
+use crate::protocol::model::role::{self, Role};
 use crate::protocol::model::stamp::Epoch;
 use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::store::prefetch::GROUP;
 use crate::protocol::strong::late::LateBatch;
 use crate::protocol::strong::log::{Action, Log};
-use crate::protocol::strong::requests::{Asker, Requests};
+use crate::protocol::strong::requests::{Asker, Lease, Requests};
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::cutoff::Author;
 use crate::protocol::wire::ledger::Ledger;
@@ -87,8 +87,9 @@ impl Applier<'_> {
         operations: &mut [Action<'_>],
     ) -> Vec<(Asker, Call)> {
         let (is_own, count) = (Some(by) == self.log.incarnation(), calls.len());
-        let askers = if is_own { self.requests.decided(number) } else { None };
-        let mut askers = askers.into_iter().flatten();
+        let (askers, lease) =
+            if is_own { self.requests.decided(number) } else { Default::default() };
+        let (mut askers, now) = (askers.into_iter(), self.writer.state.now());
         let mut outcomes = Vec::with_capacity(if is_own { 0 } else { count });
         if ttl_start.is_none() && !is_own {
             outcomes.resize(count, Outcome::failed(Refusal::Busy));
@@ -119,13 +120,20 @@ impl Applier<'_> {
             if let Action::Operate(task) = operation {
                 task.context.ttl_start = ttl_start;
             }
-            let outcome = match call.ticket {
+            let (outcome, start) = match call.ticket {
                 Some(ticket) => self.apply_once(ticket, operation, call.moment),
                 None => self.apply_call(operation, call.moment, asker.is_some()),
             };
             match asker {
-                Some(asker) => self.requests.answer(asker, outcome),
+                Some(asker) => {
+                    let lease = lease.zip(start).map(|(it, start)| Lease { start, ..it });
+                    self.requests.answer_applied(now, asker, outcome, lease)
+                }
                 None if is_own => {}
+                // The proposer could confirm only its own start, and this one is from an earlier copy.
+                None if start.is_some_and(|it| it < ttl_start) => {
+                    outcomes.push(Outcome::failed(Refusal::Unknown))
+                }
                 None => outcomes.push(outcome),
             }
         }
@@ -136,37 +144,50 @@ impl Applier<'_> {
     }
 
     /// Applies a forwarded call unless it is a duplicate. Every voter keeps the reply, as any may get a retry.
-    fn apply_once(&mut self, ticket: Ticket, action: &mut Action<'_>, moment: Moment) -> Outcome {
+    fn apply_once(
+        &mut self,
+        ticket: Ticket,
+        action: &mut Action<'_>,
+        moment: Moment,
+    ) -> (Outcome, Option<WallTime>) {
         let Ledger { opened, slot, .. } = &mut self.standing.ledger;
         let Some(opened) = opened.as_mut().filter(|it| it.epoch == ticket.epoch) else {
-            return Outcome::failed(Refusal::Busy);
+            return (Outcome::failed(Refusal::Busy), None);
         };
         if !opened.extension.sessions.redeem(ticket, *slot) {
             return self.requests.replies.recall(ticket);
         }
-        let outcome = self.apply_call(action, moment, true);
-        self.requests.replies.keep(ticket, &outcome);
-        outcome
+        let (outcome, start) = self.apply_call(action, moment, true);
+        self.requests.replies.keep(ticket, &outcome, start);
+        (outcome, start)
     }
 
-    /// Executes a call. A read advances the log's time at every voter, but runs only if `is_asked`.
-    fn apply_call(&mut self, action: &mut Action<'_>, moment: Moment, is_asked: bool) -> Outcome {
+    /// Executes a call, and returns with its outcome the start of any relative TTL that it has set. A read advances the
+    /// log's time at every voter, but runs only if `is_asked`.
+    fn apply_call(
+        &mut self,
+        action: &mut Action<'_>,
+        moment: Moment,
+        is_asked: bool,
+    ) -> (Outcome, Option<WallTime>) {
         let Some((origin, moment)) = self.log.begin_call(self.writer.state, self.standing, moment)
         else {
-            return Outcome::answered(Refused::Syntax.into());
+            return (Outcome::answered(Refused::Syntax.into()), None);
         };
-        let (outcome, cells) = match action {
-            Action::Restore(batch) => return self.apply_restore(batch),
-            Action::Merge(batch) => return Outcome::answered(self.apply_late(batch)),
+        match action {
+            Action::Restore(batch) => (self.apply_restore(batch), None),
+            Action::Merge(batch) => (Outcome::answered(self.apply_late(batch)), None),
             Action::Operate(task) if is_asked || task.step.is_write() => {
                 task.raise_level(
                     self.standing.ledger.opened.as_ref().and_then(|it| it.extension.level),
                 );
-                self.log.execute(self.writer.state, task, origin, moment)
+                let (outcome, cells) = self.log.execute(self.writer.state, task, origin, moment);
+                let sets_ttl = task.step.uses_ttl_start() && cells.iter().any(is_deadline);
+                let start = sets_ttl.then(|| moment.wall.max(task.context.ttl_start));
+                (outcome.with(self.write_log(cells)), start)
             }
-            Action::Operate(_) => (Outcome::failed(Refusal::Unknown), Cells::new()),
-        };
-        outcome.with(self.write_log(cells))
+            Action::Operate(_) => (Outcome::failed(Refusal::Unknown), None),
+        }
     }
 
     /// Merges late writes, or refuses all of them.
@@ -263,4 +284,8 @@ impl Applier<'_> {
             self.writer.gossip.push_to(self.writer.state, &to, write, self.output);
         }
     }
+}
+
+fn is_deadline(cell: &CellWrite) -> bool {
+    Role::of(cell.field.as_bytes()) == Role::Deadline && !matches!(cell.content, Content::Tombstone)
 }

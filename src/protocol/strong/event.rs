@@ -1,5 +1,7 @@
 //! The interface of [`Strong`](super::Strong): its inputs, the components that it borrows, and its effects.
 
+use std::time::Duration;
+
 use super::generation::RecoveryPlan;
 use crate::protocol::command::operation::{Mode, Moment};
 use crate::protocol::command::task::Task;
@@ -73,7 +75,8 @@ pub(crate) enum StrongInput<'a> {
     /// The records up to this token are durable.
     Durable(u64),
     Disk(Disk),
-    ClockSetBack,
+    /// This node's wall clock was set, or its machine has slept.
+    ClockSet,
     /// A slot to apply as if the log had decided it.
     #[cfg(test)]
     Decided(u64, Vec<bytes::Bytes>),
@@ -147,6 +150,8 @@ pub(crate) struct Submission<'a> {
     pub(crate) ticket: Option<Ticket>,
     /// Set by a router, which then renews the task if the log voids it.
     pub(crate) author: Option<Author>,
+    /// Set by a router: how long ago the task reached its client's node.
+    pub(crate) age: Duration,
 }
 
 impl<'a> Submission<'a> {
@@ -160,6 +165,7 @@ impl<'a> Submission<'a> {
             in_order: false,
             ticket: None,
             author: None,
+            age: Duration::ZERO,
         }
     }
 }

@@ -118,9 +118,8 @@ impl Recall {
             }
             Self::Answer { by, entries } if Some(by) == cx.log.incarnation() => {
                 for (number, outcomes) in entries {
-                    for (asker, outcome) in
-                        requests.decided(number).into_iter().flatten().zip(outcomes)
-                    {
+                    let (askers, lease) = requests.decided(number);
+                    for (asker, outcome) in askers.into_iter().zip(outcomes) {
                         let outcome = outcome.open(cx.state.config().shard);
                         // The client's next write may run locally, and needs a later stamp.
                         if let Some((stamp, _)) = outcome.last_write()
@@ -128,7 +127,9 @@ impl Recall {
                         {
                             cx.state.reach(stamp.lamport);
                         }
-                        requests.answer(asker, outcome);
+                        // An outcome does not tell whether its write has set a TTL.
+                        let lease = lease.filter(|_| outcome.may_have_written());
+                        requests.answer_applied(cx.state.now(), asker, outcome, lease);
                     }
                 }
             }

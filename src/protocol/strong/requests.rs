@@ -10,7 +10,8 @@
 //! Small requests pass other clients' large ones (`queue`), and a large entry travels before it is proposed
 //! (`proposing`, `staging`). If a batch times out, the requests that overflowed it are refused without effect.
 //!
-//! A write that was given up cannot take effect after a later request of its node (`terms`).
+//! A write that was given up cannot take effect after a later request of its node (`terms`). The reply to one
+//! that sets a TTL waits for the voters' clocks (`leases`).
 //!
 //! Only work that a request waits for extends its deadline: its own bytes, earlier slots (`log_wait`) or a long command.
 //!
@@ -28,6 +29,7 @@ use crate::protocol::command::operation;
 
 use crate::protocol::command::task::Task;
 use crate::protocol::gossip::Peers;
+use crate::protocol::model::doubt;
 use crate::protocol::model::id::{NodeId, Origin};
 use crate::protocol::model::replica_state::{ServiceState, Wait};
 #[cfg(test)]
@@ -42,6 +44,7 @@ use crate::protocol::wire::ledger::{CALL_BYTES_MAX, Call, Phase};
 use crate::protocol::wire::outcome::Failure;
 use crate::protocol::wire::outcome::{Answered, Outcome, Refusal, Token};
 use crate::protocol::wire::standing::Standing;
+pub(crate) use leases::Lease;
 use log_wait::LogDelay;
 use proposing::{Draft, Proposed};
 use queue::Queue;
@@ -49,6 +52,7 @@ use reads::Question;
 use staging::{Staging, Stragglers};
 
 mod in_flight;
+mod leases;
 mod linking;
 mod log_wait;
 mod passing;
@@ -62,13 +66,14 @@ mod terms;
 mod tests;
 
 /// The timeout after which a request fails with an unknown outcome or no quorum. It outlasts any minority failure.
+/// A client's write in doubt is answered sooner (`model::doubt`).
 pub(crate) const PATIENCE: Duration = Duration::from_secs(5);
 
 /// The round trips added to timeouts on slow links: for forwarding, a takeover and a contested slot.
-const ROUND_TRIPS_MAX: u32 = 10;
+pub(crate) const ROUND_TRIPS_MAX: u32 = 10;
 
 /// How long a request waits for the end of a switch.
-const HELD_PATIENCE: Duration = Duration::from_secs(20);
+pub(crate) const HELD_PATIENCE: Duration = Duration::from_secs(20);
 
 /// The most requests that wait at one member.
 pub(crate) const WAITING_MAX: usize = 262_144;
@@ -82,14 +87,31 @@ const GAPS_MAX: usize = 1_024;
 /// The recipient of a request's outcome.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Asker {
-    /// A client here.
-    Client(Token),
+    /// A client here or at a router, and when the request reached that node.
+    Client(Token, Time),
     /// This member's late writes: see [`Requests::take_late`].
     Late,
-    /// The member that forwarded the request, and its request number.
-    Peer(NodeId, u64),
+    /// The member that forwarded the request, its request number, and when the request reached it.
+    Peer(NodeId, u64, Time),
     /// An internal request, such as a clock tick or an eviction.
     Nobody,
+    /// A client that was told `UNKNOWN`, while others still wait for the same entry. Its call is never proposed again.
+    GivenUp,
+}
+
+impl Asker {
+    fn asked_at(self) -> Option<Time> {
+        match self {
+            Self::Client(_, at) | Self::Peer(.., at) => Some(at),
+            Self::Late | Self::Nobody | Self::GivenUp => None,
+        }
+    }
+
+    /// When a client's write that is in doubt since `sent` is to be answered.
+    fn doubt_deadline(self, sent: Time) -> Option<Time> {
+        let Self::Client(_, asked) = self else { return None };
+        doubt::deadline(asked, sent)
+    }
 }
 
 /// The components that `Requests` borrows.
@@ -128,6 +150,7 @@ pub(crate) struct Requests {
     /// Whether a queued write may use a relative TTL, and since when the queue has waited for the voters' clocks.
     has_ttls: bool,
     awaits_clocks: Option<Time>,
+    unconfirmed: leases::Unconfirmed,
     /// Forwarded requests that await a reply.
     passed: in_flight::InFlight,
     pub(super) replies: replies::Replies,
@@ -205,6 +228,7 @@ impl Requests {
             || !self.reads.is_empty()
             || !self.held.is_empty()
             || !self.proposed.is_empty()
+            || !self.unconfirmed.is_empty()
             || self.question.is_some()
             || !self.passed.is_empty()
             || !self.returned.is_empty()
@@ -236,7 +260,7 @@ impl Requests {
 
     /// Counts a call as waiting. Returns `None` if it is refused or sent back.
     pub(crate) fn admit(&mut self, now: Time, asker: Asker, call: Call) -> Option<Call> {
-        if let Asker::Peer(peer, _) = asker
+        if let Asker::Peer(peer, ..) = asker
             && (self.returns(peer)
                 || self.disk == Disk::Unwritable && writes(&call)
                 || self.disk == Disk::Short && Task::needs_space(&call.operation))
@@ -303,7 +327,7 @@ impl Requests {
             ServiceState::Wait(_) => {
                 self.held.push_back((cx.now, asker, call));
             }
-            _ if matches!(asker, Asker::Client(_) | Asker::Late)
+            _ if matches!(asker, Asker::Client(..) | Asker::Late)
                 && cx.awaits_handshakes(service) =>
             {
                 self.held.push_back((cx.now, asker, call));
@@ -327,7 +351,7 @@ impl Requests {
         let proposed: usize = self.proposed.values().map(|entry| entry.askers.len()).sum();
         let asked = self.question.as_ref().map_or(&[][..], |question| &question.reads);
         let gathered = self.writes.len() + self.reads.len() + self.passing.len();
-        let gathered = gathered + self.returned.len();
+        let gathered = gathered + self.returned.len() + self.unconfirmed.len();
         self.waiting = proposed + asked.len() + gathered + self.held.len() + self.passed.size().0;
         let queued = self.writes.iter().chain(&self.reads).chain(self.passing.iter()).chain(asked);
         let held: usize = self.held.iter().map(|(.., call)| call.operation.len()).sum();
@@ -342,12 +366,12 @@ impl Requests {
     /// Delivers an outcome to its asker.
     pub(crate) fn answer(&mut self, asker: Asker, outcome: Outcome) {
         match asker {
-            Asker::Client(token) => self.answered.push((token, outcome)),
+            Asker::Client(token, _) => self.answered.push((token, outcome)),
             Asker::Late => self.late = Some(outcome),
-            Asker::Peer(peer, number) => {
+            Asker::Peer(peer, number, _) => {
                 self.outcomes.entry(peer).or_default().push((number, outcome.into()));
             }
-            Asker::Nobody => {}
+            Asker::Nobody | Asker::GivenUp => {}
         }
     }
 
@@ -438,6 +462,7 @@ impl Requests {
         for (asker, refusal) in refused {
             self.answer(asker, Outcome::failed(refusal));
         }
+        self.confirm_leases(cx);
         self.fail_over(cx);
         self.report_pending(cx);
     }

@@ -89,8 +89,9 @@ impl Turn<'_> {
     fn handle(&mut self, input: StrongInput<'_>) {
         use StrongInput as In;
         match input {
-            In::Task(Submission { token, task, moment, in_order, ticket, author, .. }) => {
-                let (asker, is_full) = (Asker::Client(token), self.state.is_full());
+            In::Task(Submission { token, task, moment, in_order, ticket, author, age, .. }) => {
+                let (asker, is_full) =
+                    (Asker::Client(token, self.now.before(age)), self.state.is_full());
                 if is_full && task.step.may_grow() {
                     return self.requests.answer(asker, Outcome::failed(Refusal::OutOfMemory));
                 }
@@ -126,7 +127,7 @@ impl Turn<'_> {
                 self.log.retime(self.state, self.gossip.peers(), self.standing, self.now);
             }
             In::LinkDown(peer) => {
-                self.log.forget_bound(peer);
+                self.log.end_readings(self.standing, peer);
                 self.control.voters.primary.link_down(peer);
                 self.with_requests(|requests, cx| requests.lost_peer(cx, peer));
                 self.handle(In::PollSoon);
@@ -142,7 +143,7 @@ impl Turn<'_> {
             In::Disk(disk) => self.requests.set_disk(disk),
             #[cfg(test)]
             In::Decided(slot, entries) => self.apply_slot(slot, entries),
-            In::ClockSetBack => self.log.report_clock(),
+            In::ClockSet => self.log.note_clock_set(self.now),
 
             In::Launched => self.step(|it, cx| it.switch.store_flag(cx)),
             In::Replaces(member) => self.step(|_, cx| mode::inherit_flag(cx, member)),

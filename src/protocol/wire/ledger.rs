@@ -11,6 +11,7 @@
 //! of that one lacks its dot. A switch that is given up goes on to the next eventual epoch, never back.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use twox_hash::XxHash3_64;
@@ -151,6 +152,9 @@ pub struct Call {
     /// The client's node, if it has forwarded or routed the call. Level 28.
     #[serde(default)]
     pub(crate) author: Option<Author>,
+    /// In a copy for a second voter, how long ago the call reached its client's node. Never in the log. Level 29.
+    #[serde(default)]
+    pub(crate) age: Option<Duration>,
     /// The number of its [run](crate::protocol::order) at this member.
     #[serde(skip)]
     pub(crate) run: u64,
@@ -187,13 +191,18 @@ impl Serialize for CallRef<'_> {
 
 impl Serialize for Call {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        CallRef::from(self).serialize(serializer)
+        let Self { operation, moment, in_order, ticket, author, age, .. } = self;
+        match age {
+            None => CallRef::from(self).serialize(serializer),
+            Some(_) => (serde_bytes::Bytes::new(operation), moment, in_order, ticket, author, age)
+                .serialize(serializer),
+        }
     }
 }
 
 impl Call {
     pub(crate) fn new(operation: Vec<u8>, moment: Moment) -> Self {
-        Self { operation, moment, in_order: false, ticket: None, author: None, run: 0 }
+        Self { operation, moment, in_order: false, ticket: None, author: None, age: None, run: 0 }
     }
 
     /// A call that only advances the log's time.
@@ -223,6 +232,7 @@ impl From<CallRef<'_>> for Call {
             in_order: call.in_order,
             ticket: call.ticket,
             author: call.author,
+            age: None,
             run: 0,
         }
     }

@@ -74,8 +74,10 @@ impl<T> Route<T> {
                 other.filter(|_| pending.calls.iter().all(|it| is_repeatable(it) && !blocks(it)))
             {
                 pending.hedge.second = Some(to);
-                out.send
-                    .push(Outgoing { to, message: Message::Batch(self.batch(id, to, &pending)) });
+                out.send.push(Outgoing {
+                    to,
+                    message: Message::Batch(self.batch(now, id, to, &pending)),
+                });
             }
             self.pending.insert(id, pending);
         }

@@ -50,8 +50,18 @@ impl Clocks {
 
 impl Log {
     /// A member reports its wall clock.
-    pub(crate) fn hear_clock(&mut self, now: Time, peer: NodeId, wall: WallTime) {
-        self.clocks.hear(now, peer, wall);
+    pub(crate) fn hear_clock(
+        &mut self,
+        state: &Replicated,
+        standing: &Standing,
+        peer: NodeId,
+        wall: WallTime,
+    ) {
+        self.clocks.hear(state.now(), peer, wall);
+        let has_clocks = wall.min(state.wall()) > WallTime(0);
+        if has_clocks && standing.votes() && standing.ledger.voter_of(peer).is_some() {
+            self.readings.compare(state, peer, wall);
+        }
     }
 
     /// A member's clock, extrapolated to `now`.
@@ -92,9 +102,12 @@ impl Log {
         (most < limit).then_some(most.max(own))
     }
 
-    /// Reports this node's clock to the voters soon, even if the log is idle.
-    pub(crate) fn report_clock(&mut self) {
+    /// Reports this node's clock to the voters soon and reads theirs, even if the log is idle.
+    pub(crate) fn note_clock_set(&mut self, now: Time) {
         self.progress.told = (u64::MAX, None);
+        if self.group().is_some() {
+            self.readings.doubt(now);
+        }
     }
 
     /// The time that a proposal would get now; `None` if too few clocks are known.

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::Log;
+use super::{Log, readings};
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::level::LEVEL_0_7;
 use crate::protocol::model::time::Time;
@@ -19,7 +19,7 @@ use crate::protocol::wire::strong_message::StrongMessage;
 const GATED_MAX: usize = 1_024;
 
 impl Log {
-    /// Sends a message to a member, after the decisions that were delayed for it.
+    /// Sends a message to a member, after the clock probes and decisions that were delayed for it.
     pub(crate) fn say(
         &mut self,
         state: &mut Replicated,
@@ -27,9 +27,11 @@ impl Log {
         word: StrongMessage,
         output: &mut Output,
     ) {
-        let bundles =
-            state.level().get() >= LEVEL_0_7 && self.group().is_some_and(Group::is_pipelined);
-        for word in self.batching.take_decisions(to).chain([word]) {
+        let probes = self.take_probes(state, to, &word);
+        let bundles = probes.iter().any(Option::is_some)
+            || state.level().get() >= LEVEL_0_7 && self.group().is_some_and(Group::is_pipelined);
+        let delayed = probes.into_iter().flatten().chain(self.batching.take_decisions(to));
+        for word in delayed.chain([word]) {
             if bundles && bundle(state, to, &word, output).is_some() {
                 continue;
             }
@@ -40,6 +42,19 @@ impl Log {
             };
             state.sender().send(to, lane, message, output);
         }
+    }
+
+    /// Takes the clock probes that have waited for a consensus message like `next`.
+    fn take_probes(
+        &mut self,
+        state: &Replicated,
+        node: NodeId,
+        next: &StrongMessage,
+    ) -> [Option<StrongMessage>; 2] {
+        let &StrongMessage::Core { to, from, applied, .. } = next else { return [None, None] };
+        self.readings.take_waiting(state, self.incarnation(), node).map(|probe| {
+            Some(StrongMessage::Core { to, from, applied, bytes: aside(readings::PREFIX, &probe?) })
+        })
     }
 
     /// Sends a voter a message of ours in the envelope of the library's, behind a prefix that tells them apart.
@@ -54,14 +69,8 @@ impl Log {
         let Some((to, from)) = standing.ledger.voter_of(node).zip(self.signature(node)) else {
             return;
         };
-        let (mut bytes, applied) = (prefix.to_vec(), self.slots_applied(standing));
-        crate::msgpack::append(&mut bytes, message);
-        self.say(
-            state,
-            node,
-            StrongMessage::Core { to, from, applied, bytes: bytes.into() },
-            output,
-        );
+        let (bytes, applied) = (aside(prefix, message), self.slots_applied(standing));
+        self.say(state, node, StrongMessage::Core { to, from, applied, bytes }, output);
     }
 
     /// Sends a message once all records so far are durable.
@@ -221,6 +230,12 @@ impl Log {
             self.say(state, peer, StrongMessage::Mark { from: to, number, mark }, output);
         }
     }
+}
+
+fn aside(prefix: &[u8], message: &impl serde::Serialize) -> Bytes {
+    let mut bytes = prefix.to_vec();
+    crate::msgpack::append(&mut bytes, message);
+    bytes.into()
 }
 
 /// Adds a consensus message to the one before it in `output`, if that is one too and both are short.

@@ -7,7 +7,7 @@
 //! - `messages`, `progress`: messages between voters.
 //! - `takeover`: replacing a primary that is down.
 //! - `apply`, `catching_up`: applying slots, and state transfer.
-//! - `clock`, `rewind`: the time by which keys expire. `lease`: the time from which a TTL counts.
+//! - `clock`, `rewind`: the time by which keys expire. `lease`, `readings`: the time from which a TTL counts.
 //! - `status`: read-only queries.
 
 mod apply;
@@ -18,6 +18,7 @@ mod halt;
 mod lease;
 mod messages;
 mod progress;
+mod readings;
 mod recording;
 mod replay;
 mod rewind;
@@ -31,7 +32,7 @@ mod tests;
 pub(crate) use apply::{Action, Base};
 pub(crate) use catching_up::Installed;
 pub(crate) use clock::STEP_MILLISECONDS_MIN;
-pub(crate) use lease::ClockProbe;
+pub(crate) use readings::{ClockProbe, linked_voters};
 pub use recording::LogRecords;
 pub(super) use recording::parts;
 pub use status::{StrongStatus, VoterStatus};
@@ -85,7 +86,8 @@ pub(crate) struct Log {
     pub(super) outcomes: Outcomes,
 
     clocks: Clocks,
-    bounds: lease::Bounds,
+    readings: readings::Readings,
+    has_warned_of_clocks: bool,
     log_time: LogTime,
     batching: Batching,
 
@@ -355,6 +357,7 @@ impl Log {
             || standing.ledger.voter_of(state.config().node) != standing.voter
             || self.is_behind(standing)
             || self.log_time.is_ahead()
+            || self.readings.is_in_doubt()
             || self.syncs.unhurried
             || self.is_aging(state.now())
             || self.group().is_some() && self.progress.told.0 != standing.ledger.slot

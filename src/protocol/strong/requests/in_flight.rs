@@ -8,14 +8,13 @@
 //! that has a reply therefore counts only from the same voter, or from one that is asked after that reply.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use smallvec::{SmallVec, smallvec};
 
 use super::queue::size;
-use super::{Asker, PATIENCE, RequestContext, writes};
+use super::{Asker, PATIENCE, ROUND_TRIPS_MAX, RequestContext, writes};
 use crate::protocol::model::id::NodeId;
-use crate::protocol::model::level::LEVEL_0_5;
+use crate::protocol::model::level::{LEVEL_0_5, LEVEL_0_10};
 use crate::protocol::model::silence::{SILENCE_MIN, Silence};
 use crate::protocol::model::time::Time;
 use crate::protocol::state::Replicated;
@@ -79,8 +78,7 @@ impl Forwarded {
         times.max().flatten()
     }
 
-    fn is_overdue(&self, cx: &RequestContext<'_>, number: u64, patience: Duration) -> bool {
-        let deadline = self.sent + patience;
+    fn is_overdue(&self, cx: &RequestContext<'_>, number: u64, deadline: Time) -> bool {
         deadline <= cx.now
             && cx.state.transfers().is_overdue(deadline, self.pending_at(cx, number), cx.now)
     }
@@ -240,13 +238,19 @@ impl InFlight {
         let due = self.requests.values().filter(|it| it.may_go_to(cx, voter));
         let due = BTreeSet::from_iter(due.map(|it| it.message));
         let mut messages = BTreeMap::<_, Vec<_>>::new();
+        let has_ages = cx.state.level().get() >= LEVEL_0_10;
+        let round_trip = cx.peers.live(voter).map(|link| link.round_trip).unwrap_or_default();
         for (number, request) in self
             .requests
             .iter_mut()
             .filter(|(_, it)| due.contains(&it.message) && it.is_new_to(voter))
         {
             request.attempts.push((voter, Attempt::Open));
-            messages.entry(request.message).or_default().push((*number, request.call.clone()));
+            // The voter may recall a reply, and must know how old a TTL in it may be when this arrives.
+            let asked = request.asker.asked_at().filter(|_| has_ages && request.writes);
+            let age = asked.map(|at| cx.now.since(at) + round_trip);
+            let call = Call { age, ..request.call.clone() };
+            messages.entry(request.message).or_default().push((*number, call));
         }
         Some((voter, messages.into_values()))
     }
@@ -260,7 +264,7 @@ impl InFlight {
         voters: &[NodeId],
     ) -> bool {
         self.requests.get_mut(&number).is_some_and(|it| {
-            !it.is_overdue(cx, number, PATIENCE / 2)
+            !it.is_overdue(cx, number, it.sent + PATIENCE / 2)
                 && voters.iter().any(|other| it.is_new_to(*other))
                 && it.end_attempt(voter, Attempt::Refused)
         })
@@ -355,13 +359,13 @@ impl InFlight {
     }
 
     /// Removes the stranded and overdue requests.
-    pub(super) fn give_up(
-        &mut self,
-        cx: &RequestContext<'_>,
-        patience: Duration,
-    ) -> Vec<Forwarded> {
+    pub(super) fn give_up(&mut self, cx: &RequestContext<'_>) -> Vec<Forwarded> {
+        let slack = cx.peers.slack.times(ROUND_TRIPS_MAX, cx.now);
         let hopeless = self.requests.extract_if(.., |number, it| {
-            !it.has(Attempt::Open) || it.is_overdue(cx, *number, patience)
+            // A read behind a write is in the same pipeline, whose client waits for all replies.
+            let sooner = it.asker.doubt_deadline(it.sent).filter(|_| !it.is_query());
+            let deadline = sooner.unwrap_or(it.sent + PATIENCE) + slack;
+            !it.has(Attempt::Open) || it.is_overdue(cx, *number, deadline)
         });
         hopeless.map(|(_, it)| it).inspect(|it| self.bytes -= it.call.operation.len()).collect()
     }

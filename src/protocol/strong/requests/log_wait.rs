@@ -9,7 +9,7 @@ use crate::protocol::model::time::Time;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LogWait {
-    timeout: Time,
+    pub(super) began: Time,
     /// The slot by which the log has served the request, unless it has lost it.
     last_slot: u64,
     /// When work that it must follow was last seen.
@@ -43,7 +43,7 @@ impl LogDelay {
 
 impl LogWait {
     pub(super) fn new(now: Time) -> Self {
-        Self { timeout: now + PATIENCE, last_slot: 0, excused: None }
+        Self { began: now, last_slot: 0, excused: None }
     }
 
     /// Notes that the request's own bytes are moving.
@@ -53,13 +53,19 @@ impl LogWait {
 
     /// Whether the request has timed out. Call it at every poll.
     pub(super) fn is_over(&mut self, cx: &RequestContext<'_>, delay: &LogDelay) -> bool {
-        if cx.now < self.timeout || self.last_slot == 0 {
+        let timeout = self.began + PATIENCE;
+        if cx.now < timeout || self.last_slot == 0 {
             self.last_slot = delay.end;
         }
         if cx.standing.ledger.slot < self.last_slot {
             self.excused = self.excused.max(delay.held_up);
         }
-        let deadline = self.timeout + cx.peers.slack.times(ROUND_TRIPS_MAX, cx.now);
+        self.has_passed(cx, timeout)
+    }
+
+    /// Whether a deadline has passed, with its extensions as of the last [`Self::is_over`].
+    pub(super) fn has_passed(&self, cx: &RequestContext<'_>, deadline: Time) -> bool {
+        let deadline = deadline + cx.peers.slack.times(ROUND_TRIPS_MAX, cx.now);
         cx.state.transfers().is_overdue(deadline, self.excused, cx.now)
     }
 }

@@ -32,16 +32,17 @@ impl Requests {
     pub(super) fn send_elsewhere(&mut self, asker: Asker, call: Call) {
         match asker {
             // The ticket is a router's. It retries without one, unless a lost replica may have applied the write.
-            Asker::Client(token) if call.ticket.is_some() => {
+            Asker::Client(token, _) if call.ticket.is_some() => {
                 self.answered.push((token, Outcome::failed(Failure::TicketUnused)))
             }
-            Asker::Client(_) | Asker::Late => self.passing.push((asker, call)),
-            Asker::Peer(peer, number) => {
+            Asker::Client(..) | Asker::Late => self.passing.push((asker, call)),
+            Asker::Peer(peer, number, _) => {
                 if let Some((_, taken)) = self.taken.get_mut(&peer) {
                     taken.returns = true;
                 }
                 self.outcomes.entry(peer).or_default().push((number, Relayed::Returned(call)));
             }
+            Asker::GivenUp => {}
             // Evictions are forwarded, as a non-voter has a memory limit too. Other internal calls are left to voters.
             Asker::Nobody => {
                 if Task::decode(&call.operation)
@@ -55,7 +56,7 @@ impl Requests {
 
     /// Tells a call's author that the log has voided it, and which term is `current`.
     pub(crate) fn return_void(&mut self, asker: Asker, call: Call, current: Author) {
-        let Asker::Peer(peer, number) = asker else {
+        let Asker::Peer(peer, number, _) = asker else {
             return self.answer(asker, Outcome::failed(Failure::Void(current.term)));
         };
         let call = Call { ticket: None, author: Some(current), ..call };
@@ -80,7 +81,7 @@ impl Requests {
         };
         match asker {
             _ if !ended.extension.sessions.is_unused(ticket) => {
-                self.answer(asker, self.replies.recall(ticket))
+                self.answer(asker, self.replies.recall(ticket).0)
             }
             Asker::Peer(..) => self.send_elsewhere(asker, Call { ticket: None, ..call }),
             _ => self.answer(asker, Outcome::failed(Failure::TicketExpired)),
@@ -279,7 +280,7 @@ impl Requests {
             .chain(self.proposed.values().flat_map(|it| &it.askers))
             .chain(self.held.iter().map(|(_, asker, _)| asker));
         let forwarded = askers.filter_map(|asker| match asker {
-            Asker::Peer(peer, number) => Some((*peer, *number)),
+            Asker::Peer(peer, number, _) => Some((*peer, *number)),
             _ => None,
         });
         cx.state.transfers_mut().report_pending(cx.now, forwarded);
@@ -318,8 +319,7 @@ impl Requests {
         if let Some(at) = self.passed.silent_at(cx) {
             cx.log.poll_by(cx.now, at);
         }
-        let slack = cx.peers.slack.times(ROUND_TRIPS_MAX, cx.now);
-        let hopeless = self.passed.give_up(cx, PATIENCE + slack);
+        let hopeless = self.passed.give_up(cx);
         // A write in doubt may still be applied, and the rest of its pipeline must not overtake it.
         let in_doubt = hopeless.iter().filter(|it| it.may_have_written());
         for (message, sent) in BTreeSet::from_iter(in_doubt.map(|it| (it.message, it.sent))) {

@@ -8,9 +8,9 @@ use bytes::Bytes;
 use super::log_wait::{LogDelay, LogWait};
 use super::queue::BATCH_BYTES;
 use super::staging::Staging;
-use super::{Asker, RequestContext, Requests, Waiting};
+use super::{Asker, Lease, RequestContext, Requests, Waiting};
 use crate::protocol::command::script::SharedCode;
-use crate::protocol::model::level::LEVEL_0_9;
+use crate::protocol::model::level::{LEVEL_0_9, LEVEL_0_10};
 #[cfg(test)]
 use crate::protocol::state::Careless;
 use crate::protocol::strong::group::Refused;
@@ -37,6 +37,8 @@ pub(super) struct Proposed {
     bytes: usize,
     is_large: bool,
     pub(super) askers: Vec<Asker>,
+    /// The start of its TTLs, if that is to be confirmed.
+    lease: Option<Lease>,
     /// The entry, while the log has it and this voter has applied every slot since.
     watched: Option<Bytes>,
     /// Its parts, if it was staged. The majority that has them need not include the primary.
@@ -154,9 +156,9 @@ impl Requests {
         self.proposed.keys().copied().collect()
     }
 
-    /// Removes a proposed entry, and returns its askers.
-    pub(crate) fn decided(&mut self, number: u64) -> Option<Vec<Asker>> {
-        self.proposed.remove(&number).map(|entry| entry.askers)
+    /// Removes a proposed entry, and returns its askers and the start of its TTLs.
+    pub(crate) fn decided(&mut self, number: u64) -> (Vec<Asker>, Option<Lease>) {
+        self.proposed.remove(&number).map(|entry| (entry.askers, entry.lease)).unwrap_or_default()
     }
 
     /// Notes the slot of an entry that was decided and not applied.
@@ -182,7 +184,8 @@ impl Requests {
         self.proposed.values().filter_map(|it| it.watched.clone()).collect()
     }
 
-    /// Fails the entries that have timed out or whose slot was skipped, and refuses the writes that must not overtake them.
+    /// Fails the entries that have timed out or whose slot was skipped, and the clients whose writes have been in doubt for
+    /// too long. Refuses the writes that must not overtake them.
     pub(super) fn give_up_entries(
         &mut self,
         cx: &RequestContext<'_>,
@@ -193,28 +196,28 @@ impl Requests {
             self.proposed.entry(*number).and_modify(|it| it.wait.excuse(cx.now));
         }
         let primary = cx.log.primary().and_then(|it| cx.standing.node_of(it));
-        let is_over = |_: &u64, it: &mut Proposed| {
+        self.proposed.retain(|number, it| {
             if let Some((outline, primary)) = it.outline.as_ref().zip(primary)
                 && cx.state.transfers().is_sending_parts(outline, primary, cx.now)
             {
                 it.wait.excuse(cx.now);
             }
-            it.slot.is_some_and(|slot| slot < cx.standing.ledger.slot) || it.wait.is_over(cx, delay)
-        };
-        for (number, entry) in self.proposed.extract_if(.., is_over) {
-            refused.extend(
-                self.writes
-                    .take_overflow(number)
-                    .into_iter()
-                    .map(|(asker, _)| (asker, Refusal::Busy)),
-            );
-            let refusal =
-                self.staged.remove(&number).map_or(Refusal::Unknown, |_| Refusal::NoQuorum);
-            if refusal == Refusal::Unknown && !entry.askers.is_empty() {
-                self.terms.give_up(entry.proposer);
+            let is_over = it.slot.is_some_and(|slot| slot < cx.standing.ledger.slot)
+                || it.wait.is_over(cx, delay);
+            let askers = if is_over { std::mem::take(&mut it.askers) } else { it.take_overdue(cx) };
+            if !is_over && askers.is_empty() {
+                return true;
             }
-            refused.extend(entry.askers.into_iter().map(|asker| (asker, refusal)));
-        }
+            let overflow = self.writes.take_overflow(*number);
+            refused.extend(overflow.into_iter().map(|(asker, _)| (asker, Refusal::Busy)));
+            let refusal =
+                self.staged.remove(number).map_or(Refusal::Unknown, |_| Refusal::NoQuorum);
+            if refusal == Refusal::Unknown && !askers.is_empty() {
+                self.terms.give_up(it.proposer);
+            }
+            refused.extend(askers.into_iter().map(|asker| (asker, refusal)));
+            it.askers.iter().any(|asker| *asker != Asker::GivenUp)
+        });
     }
 
     fn small_bytes(&self) -> usize {
@@ -245,6 +248,15 @@ impl Requests {
             let start = self.has_ttls.then(|| cx.log.ttl_start(cx.state, cx.peers, cx.standing));
             Header { proposer, cutoffs, ttl_start: start.flatten().unwrap_or_default() }
         });
+        let lease = header
+            .as_ref()
+            .filter(|it| it.ttl_start.0 > 0 && cx.state.level().get() >= LEVEL_0_10)
+            .map(|it| Lease { start: it.ttl_start, proposed: cx.state.now() });
+        #[cfg(test)]
+        let lease = lease.filter(|_| !cx.state.is_careless(Careless::TrustsOwnClocks));
+        if lease.is_some() {
+            cx.log.request_readings_beside(cx.state, cx.peers, cx.standing, cx.output);
+        }
         let draft = Draft::new(cx, number, calls, header);
         let staging =
             draft.incarnation.and_then(|_| Staging::begin(cx, &draft.entry, self.small_bytes()));
@@ -256,6 +268,7 @@ impl Requests {
             bytes: draft.entry.len(),
             is_large,
             askers,
+            lease,
             watched: None,
             outline: None,
         };
@@ -284,7 +297,7 @@ impl Requests {
             });
             return;
         };
-        let askers = self.decided(number).unwrap_or_default();
+        let (askers, _) = self.decided(number);
         if why == Refused::Stopped {
             let requests = askers.into_iter().zip(calls).chain(self.writes.take_overflow(number));
             return requests.for_each(|(asker, call)| self.send_elsewhere(asker, call));
@@ -296,6 +309,18 @@ impl Requests {
             let overflow = self.writes.take_overflow(number);
             self.refuse_all(overflow, Refusal::Busy);
         }
+    }
+}
+
+impl Proposed {
+    /// Takes the clients whose writes have been in doubt for too long. The log has not seen a staged entry.
+    fn take_overdue(&mut self, cx: &RequestContext<'_>) -> Vec<Asker> {
+        let is_overdue = |asker: &&mut Asker| {
+            let deadline = self.proposal.and(asker.doubt_deadline(self.wait.began));
+            deadline.is_some_and(|it| self.wait.has_passed(cx, it))
+        };
+        let overdue = self.askers.iter_mut().filter(is_overdue);
+        overdue.map(|asker| std::mem::replace(asker, Asker::GivenUp)).collect()
     }
 }
 

@@ -2,37 +2,40 @@
 
 use std::collections::BTreeMap;
 
+use crate::protocol::model::time::WallTime;
 use crate::protocol::wire::outcome::{Outcome, Refusal};
 use crate::protocol::wire::ticket::Ticket;
 
 /// Beyond this size, all replies are dropped.
 const BYTES_MAX: usize = 32 << 20;
 
-/// By sender, incarnation and number.
+/// By sender, incarnation and number. A write that has set a relative TTL has that TTL's start with it.
 #[derive(Debug, Default)]
 pub(crate) struct Replies {
-    kept: BTreeMap<(u64, u64, u64), Outcome>,
+    kept: BTreeMap<(u64, u64, u64), (Outcome, Option<WallTime>)>,
     bytes: usize,
 }
 
 impl Replies {
     /// Keeps a reply, and drops those that its sender no longer waits for.
-    pub(crate) fn keep(&mut self, ticket: Ticket, outcome: &Outcome) {
+    pub(crate) fn keep(&mut self, ticket: Ticket, outcome: &Outcome, ttl_start: Option<WallTime>) {
         let Ticket { sender, incarnation, number, oldest, .. } = ticket;
         let received =
             self.kept.extract_if((sender, 0, 0)..(sender, incarnation, oldest), |_, _| true);
-        self.bytes -= received.map(|(_, it)| size(&it)).sum::<usize>();
+        self.bytes -= received.map(|(_, (it, _))| size(&it)).sum::<usize>();
         self.bytes += size(outcome);
         match self.bytes <= BYTES_MAX {
-            true => _ = self.kept.insert((sender, incarnation, number), outcome.clone()),
+            true => {
+                _ = self.kept.insert((sender, incarnation, number), (outcome.clone(), ttl_start))
+            }
             false => *self = Self::default(),
         }
     }
 
     /// The reply to a write that was applied before. Unknown after a restart, a state transfer or an overflow.
-    pub(crate) fn recall(&self, ticket: Ticket) -> Outcome {
+    pub(crate) fn recall(&self, ticket: Ticket) -> (Outcome, Option<WallTime>) {
         let kept = self.kept.get(&(ticket.sender, ticket.incarnation, ticket.number));
-        kept.cloned().unwrap_or_else(|| Outcome::failed(Refusal::Unknown))
+        kept.cloned().unwrap_or_else(|| (Outcome::failed(Refusal::Unknown), None))
     }
 }
 

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use super::RequestContext;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::time::Time;
+use crate::protocol::strong::log::linked_voters;
 use crate::protocol::transfer::{Kind, Outline, Receipt, VALUE_BYTES_MIN};
 
 /// The pause before an unconfirmed entry is offered again while nothing moves.
@@ -27,17 +28,6 @@ pub(super) struct Staging {
     ready_at: Option<Time>,
 }
 
-/// The other voters that have a link.
-fn linked_voters(cx: &RequestContext<'_>) -> Vec<NodeId> {
-    cx.standing
-        .ledger
-        .voter_set
-        .values()
-        .copied()
-        .filter(|it| cx.peers.live(*it).is_some())
-        .collect()
-}
-
 impl Staging {
     /// Returns `None` if the entry fits into the links to a majority, beside `inline_bytes` of undecided entries.
     pub(super) fn begin(
@@ -48,7 +38,8 @@ impl Staging {
         if entry.len() < VALUE_BYTES_MIN || !cx.state.uses_transfers() {
             return None;
         }
-        let (transfers, voters) = (cx.state.transfers(), linked_voters(cx));
+        let (transfers, voters) =
+            (cx.state.transfers(), Vec::from_iter(linked_voters(cx.peers, cx.standing)));
         let fits =
             |voter: &&NodeId| inline_bytes + entry.len() <= transfers.window_bytes(**voter) / 2;
         if 1 + voters.iter().filter(fits).count() >= cx.standing.ledger.majority() {
@@ -81,7 +72,7 @@ impl Staging {
         if self.retry_at <= cx.now {
             self.retry_at = cx.now + RETRY + cx.peers.slack.times(2, cx.now);
         }
-        let voters = linked_voters(cx);
+        let voters = Vec::from_iter(linked_voters(cx.peers, cx.standing));
         self.receipts.retain(|voter, it| {
             voters.contains(voter) && (it.is_open() && !is_stalled || it.is_confirmed())
         });

@@ -17,7 +17,7 @@ fn held_requests_time_out_in_order() {
     let cx =
         &mut RequestContext { state, peers, standing, log, now: Time::START, output: &mut output };
     let service = ServiceState::Wait(Wait::StrongStart);
-    let askers = [0, 1].map(|token| Asker::Client(Token(token)));
+    let askers = [0, 1].map(|token| Asker::Client(Token(token), Time::START));
     let late = Time::START + PATIENCE;
     for (asker, at) in askers.into_iter().zip([Time::START, late]) {
         cx.now = at;
@@ -35,11 +35,11 @@ fn a_peers_requests_are_given_back_until_it_has_heard_of_that() {
     let (mut requests, peer) = (Requests::default(), NodeId(2));
     assert!(requests.takes(peer, Origin(1), 1));
     assert!(!requests.takes(peer, Origin(1), 1), "a duplicate");
-    requests.send_elsewhere(Asker::Peer(peer, 1), call(1));
-    assert!(requests.admit(Time::START, Asker::Peer(peer, 2), call(1)).is_none());
+    requests.send_elsewhere(Asker::Peer(peer, 1, Time::START), call(1));
+    assert!(requests.admit(Time::START, Asker::Peer(peer, 2, Time::START), call(1)).is_none());
     assert_eq!(requests.outcomes[&peer], [1, 2].map(|number| (number, Relayed::Returned(call(1)))));
     requests.stop_returning(peer);
-    assert!(requests.admit(Time::START, Asker::Peer(peer, 3), call(1)).is_some());
+    assert!(requests.admit(Time::START, Asker::Peer(peer, 3, Time::START), call(1)).is_some());
 }
 
 #[test]

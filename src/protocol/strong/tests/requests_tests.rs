@@ -120,7 +120,11 @@ fn what_was_passed_on_is_answered_when_it_is_durable() {
     let set = Operation::set("key", "value", Expiry::None);
     let call = Call::new(set.encode(), Moment::default());
     let mut output = Output::default();
-    shard.feed(cluster.now, StrongInput::Call(Asker::Peer(peer, 7), call), &mut output);
+    shard.feed(
+        cluster.now,
+        StrongInput::Call(Asker::Peer(peer, 7, cluster.now), call),
+        &mut output,
+    );
     shard.finish(cluster.now, &mut output);
     let is_outcome = |send: &crate::protocol::wire::boundary::Send| matches!(&send.envelope.message, Message::Strong(word) if matches!(**word, StrongMessage::Forwarded { .. }));
     assert!(!output.append.records.is_empty() && !output.send.iter().any(is_outcome));

@@ -122,7 +122,8 @@ fn every_wait_is_reached_and_explained() {
 
 /// The error that a client gets in the end.
 fn refusal(cluster: &mut Cluster, at: usize) -> String {
-    let call = StrongInput::Call(Asker::Client(Token(1 << 40)), Call::tick(WallTime(0)));
+    let call =
+        StrongInput::Call(Asker::Client(Token(1 << 40), cluster.now), Call::tick(WallTime(0)));
     let (now, shard, output) =
         (cluster.now, cluster.shards[at].as_mut().unwrap(), &mut Output::default());
     shard.feed(now, call, output);

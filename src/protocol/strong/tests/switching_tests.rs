@@ -467,6 +467,7 @@ fn rubbish_is_passed_over() {
     let mut cluster = Cluster::new(3, strong);
     cluster.write(0, "k", "1");
     let call = Call {
+        age: None,
         operation: b"\xff\xff".to_vec(),
         moment: Moment::default(),
         in_order: false,

@@ -55,7 +55,7 @@ impl Turn<'_> {
             StrongMessage::Applied { from, slot, wall, primary }
                 if self.standing.node_of(from.0) == Some(peer) =>
             {
-                self.log.hear_clock(self.now, peer, wall);
+                self.log.hear_clock(self.state, self.standing, peer, wall);
                 self.log.hear_of(self.standing, from.0, from.1, slot);
                 self.log.hear_of_primary(primary);
             }
@@ -83,9 +83,10 @@ impl Turn<'_> {
                 if anew {
                     self.requests.stop_returning(peer);
                 }
-                for (number, call) in calls {
+                for (number, mut call) in calls {
                     if self.requests.takes(peer, origin, number) {
-                        self.dispatch(Asker::Peer(peer, number), call);
+                        let asked = self.now.before(call.age.take().unwrap_or_default());
+                        self.dispatch(Asker::Peer(peer, number, asked), call);
                     }
                 }
                 self.requests.end_run();
@@ -129,7 +130,7 @@ impl Turn<'_> {
         let verdict = ours.relate_groups(&theirs, self.state.epoch());
         match handshake.knows.clone() {
             Some(knows) => {
-                self.log.hear_clock(self.now, peer, knows.wall);
+                self.log.hear_clock(self.state, self.standing, peer, knows.wall);
                 knows.ledger.iter().for_each(|it| self.requests.terms.follow(self.state, it));
                 self.step(|it, cx| it.voters.receive_knows(cx, peer, epoch, *knows, verdict))
             }

@@ -13,6 +13,7 @@ use crate::protocol::strong::group::Done;
 use crate::protocol::strong::late;
 use crate::protocol::strong::log::decode_entry;
 use crate::protocol::strong::log::{Action, Base, Installed, Log};
+use crate::protocol::strong::requests::Asker;
 use crate::protocol::wire::event::Distrust;
 use crate::protocol::wire::ledger::Entry;
 use crate::protocol::wire::notice::Notice;
@@ -34,7 +35,10 @@ impl Turn<'_> {
                     && !self.with_requests(|requests, cx| requests.hasten_reconfiguration(cx))
                     && !self.continue_takeover()
                 {
-                    return self.with_requests(|requests, cx| requests.settle_question(cx));
+                    return self.with_requests(|requests, cx| {
+                        requests.confirm_leases(cx);
+                        requests.settle_question(cx)
+                    });
                 }
                 continue;
             };
@@ -100,7 +104,8 @@ impl Turn<'_> {
                 Log::follow_rewinds(self.standing, rewinds, &mut calls);
                 let mut applier = self.applier();
                 let ttl_start = applier.admit_entry(epoch, rewinds, header);
-                let undone = applier.apply_calls(by, number, ttl_start, calls, operations);
+                let mut undone = applier.apply_calls(by, number, ttl_start, calls, operations);
+                undone.retain(|(asker, _)| *asker != Asker::GivenUp);
                 if !undone.is_empty() {
                     // Requeue the unapplied calls ahead of newer writes.
                     let later = self.requests.begin_requeue();

@@ -90,6 +90,7 @@ impl Turn<'_> {
         }
         self.with_requests(|requests, cx| requests.propose_cutoffs(cx));
         self.with_requests(|requests, cx| requests.catch_up(cx));
+        self.log.poll_readings(self.state, self.gossip.peers(), self.standing, self.output);
         self.with_requests(|requests, cx| requests.ask_marks_again(cx));
         self.step(|it, cx| it.voters.poll_voter_set(cx));
         self.log.tell_applied(

@@ -64,7 +64,11 @@ async fn push_through_log(
                 return Some(Outcome::failed(Failure::OutOfMemory));
             }
             guard.change(|shard, now, out| {
-                shard.feed(now, StrongInput::Call(Asker::Client(token), part.call(moment)), out)
+                shard.feed(
+                    now,
+                    StrongInput::Call(Asker::Client(token, now), part.call(moment)),
+                    out,
+                )
             });
             None
         };

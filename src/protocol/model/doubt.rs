@@ -1,0 +1,24 @@
+//! When a write in doubt is answered with `UNKNOWN`, whether it was proposed, forwarded or routed.
+//!
+//! Common clients give up after 5 s and silently repeat the command, which then may be applied twice. So the reply must
+//! come sooner, counted from when the write reached its client's node. Callers extend the deadline for slow links and
+//! moving bytes.
+
+use std::time::Duration;
+
+use super::time::Time;
+
+/// The default timeout of redis-py.
+const CLIENT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Leaves time for the next poll, and for the reply to reach the client.
+const DOUBT_TIME: Duration = Duration::from_millis(4_500);
+
+/// The least time for a write that has waited in a queue until about its deadline.
+const ATTEMPT_TIME_MIN: Duration = Duration::from_millis(100);
+
+/// The deadline of a write that arrived at `asked` and is in doubt since `sent`. `None` if it was held for so long, as
+/// during a mode switch, that its client evidently has a longer timeout.
+pub(crate) fn deadline(asked: Time, sent: Time) -> Option<Time> {
+    (sent < asked + CLIENT_TIMEOUT).then(|| (asked + DOUBT_TIME).max(sent + ATTEMPT_TIME_MIN))
+}

@@ -1,0 +1,314 @@
+//! Reads the other voters' clocks by request and reply, which bounds each from both sides. Wire level 28.
+//!
+//! A voter asks while it has commands that need readings (`lease`), and when a clock seems to have been set. From level
+//! 29, a request and its reply can also wait for the next consensus message, and then cost no message of their own.
+//!
+//! The last reading of a voter that is down *stands in* for it, as long as the other clocks have kept their offsets
+//! since before that reading was requested. So a clock that a majority has outvoted stays outvoted.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use smallvec::SmallVec;
+
+use super::Log;
+use super::clock::{STEP_MILLISECONDS_MIN, extrapolate};
+use crate::msgpack;
+use crate::protocol::gossip::Peers;
+use crate::protocol::model::id::NodeId;
+use crate::protocol::model::level::LEVEL_0_9;
+use crate::protocol::model::time::{Time, WallTime};
+use crate::protocol::state::Replicated;
+use crate::protocol::wire::boundary::Output;
+use crate::protocol::wire::standing::Standing;
+
+pub(super) const PREFIX: &[u8] = b"QT\x01";
+
+/// How long a reading counts. Two clocks drift apart by about 1 ms in that time.
+const READING_TIME: Duration = Duration::from_secs(10);
+
+/// The time between two requests while replies are missing.
+pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The most by which two clocks may differ and still count as equal, where the measurement cannot tell them apart.
+pub(super) const SKEW_MILLISECONDS_MAX: u64 = 50;
+
+/// A request for a voter's clock, which the reply repeats. It is sent again if either is lost.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct ClockProbe {
+    /// The asking voter's incarnation, and its monotonic and wall clocks when it asked.
+    by: u64,
+    asked_at: Duration,
+    asker_wall: WallTime,
+    reading: Option<WallTime>,
+    /// Present if the reply may wait for a consensus message. In the reply, how long it has waited. Level 29.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    held: Option<Duration>,
+}
+
+/// A voter's last reply.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Reading {
+    pub(super) asked_at: Time,
+    asker_wall: WallTime,
+    wall: WallTime,
+    round_trip: Duration,
+    /// By how many milliseconds the voter's clock has been ahead of this node's, to within the skew.
+    offset: i64,
+    /// False once the link has ended, or a later reading has shown a change of any offset.
+    is_current: bool,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Readings {
+    by_voter: BTreeMap<NodeId, Reading>,
+    /// When a change of an offset was last seen.
+    steady_since: Option<Time>,
+    /// When all voters were last asked.
+    pub(super) asked_at: Option<Time>,
+    /// Since when all clocks are to be read again, with or without commands.
+    doubted_at: Option<Time>,
+    /// The requests, and the replies with the time of their reading, that wait for a consensus message.
+    waiting_requests: BTreeSet<NodeId>,
+    waiting_replies: BTreeMap<NodeId, (ClockProbe, Time)>,
+}
+
+impl ClockProbe {
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
+        msgpack::decode(bytes.strip_prefix(PREFIX)?).ok()
+    }
+
+    fn request(by: u64, state: &Replicated, held: Option<Duration>) -> Self {
+        let (asked_at, asker_wall) = (state.now().since(Time::START), state.wall());
+        Self { by, asked_at, asker_wall, reading: None, held }
+    }
+}
+
+impl Reading {
+    /// The latest that the voter's clock can show now. `None` if the reading is old, or this node's clock was set since.
+    pub(super) fn upper_bound(&self, state: &Replicated, peers: &Peers) -> Option<WallTime> {
+        let (now, own) = (state.now(), state.wall());
+        let run_on = |wall| extrapolate((wall, self.asked_at), now);
+        let is_valid = self.is_current
+            && now.since(self.asked_at) <= READING_TIME + peers.slack.times(1, now)
+            && own.0.abs_diff(run_on(self.asker_wall).0) <= SKEW_MILLISECONDS_MAX;
+        is_valid.then(|| if self.agrees() { own } else { run_on(self.wall) })
+    }
+
+    /// The earliest that it can show now.
+    pub(super) fn lower_bound(&self, now: Time) -> WallTime {
+        extrapolate((self.wall, self.asked_at + self.round_trip), now)
+    }
+
+    /// Whether the reply rules out that the offset has grown by more than the skew and `delay`.
+    pub(super) fn keeps_offset(&self, delay: Duration) -> bool {
+        let growth = difference(self.wall, self.asker_wall).saturating_sub(self.offset);
+        growth <= SKEW_MILLISECONDS_MAX as i64 + delay.as_millis() as i64
+    }
+
+    /// Healthy voters thus all start a TTL by their own clocks, and none reports more than was set.
+    fn agrees(&self) -> bool {
+        let resolution = (self.round_trip.as_millis() as u64 + 2).min(SKEW_MILLISECONDS_MAX);
+        self.wall.0.abs_diff(self.asker_wall.0) <= resolution
+    }
+}
+
+impl Readings {
+    pub(super) fn of(&self, node: NodeId) -> Option<&Reading> {
+        self.by_voter.get(&node)
+    }
+
+    /// The latest that a voter's clock can show if it has kept its offset, as the clocks that still answer have.
+    pub(super) fn stand_in(&self, node: NodeId, own: WallTime) -> Option<WallTime> {
+        let reading = self.of(node).filter(|it| Some(it.asked_at) >= self.steady_since)?;
+        let offset = difference(reading.wall, reading.asker_wall);
+        Some(if reading.agrees() { own } else { WallTime(own.0.saturating_add_signed(offset)) })
+    }
+
+    /// Notes a time that a voter has sent unasked. It may have been delayed, so it only leads to a request.
+    pub(super) fn compare(&mut self, state: &Replicated, node: NodeId, wall: WallTime) {
+        let reading = self.of(node);
+        let (offset, delay) = reading.map(|it| (it.offset, it.round_trip)).unwrap_or_default();
+        let is_off = difference(wall, state.wall()).abs_diff(offset)
+            > STEP_MILLISECONDS_MIN + delay.as_millis() as u64;
+        let is_outdated = reading.map(|it| it.asked_at) < self.steady_since;
+        if is_off || is_outdated {
+            self.doubt(state.now());
+        }
+    }
+
+    /// Has all clocks read again.
+    pub(super) fn doubt(&mut self, now: Time) {
+        self.doubted_at.get_or_insert(now);
+    }
+
+    pub(super) fn is_in_doubt(&self) -> bool {
+        self.doubted_at.is_some()
+    }
+
+    /// Takes the probes that go along with a consensus message.
+    pub(super) fn take_waiting(
+        &mut self,
+        state: &Replicated,
+        incarnation: Option<u64>,
+        to: NodeId,
+    ) -> [Option<ClockProbe>; 2] {
+        let by = self.waiting_requests.take(&to).and(incarnation);
+        let reply = self.waiting_replies.remove(&to);
+        [
+            by.map(|by| ClockProbe::request(by, state, Some(Duration::ZERO))),
+            reply.map(|(it, at)| ClockProbe { held: Some(state.now().since(at)), ..it }),
+        ]
+    }
+
+    fn insert(&mut self, now: Time, node: NodeId, mut reading: Reading) {
+        let last = self.of(node);
+        if last.is_some_and(|it| it.asked_at > reading.asked_at) {
+            return;
+        }
+        let (known, most) =
+            (last.map_or(0, |it| it.offset), difference(reading.wall, reading.asker_wall));
+        let nearest = known.clamp(most.saturating_sub(reading.round_trip.as_millis() as i64), most);
+        reading.offset = known;
+        if nearest.abs_diff(known) > SKEW_MILLISECONDS_MAX {
+            // It may be this node's clocks that stood still, which makes the earlier readings too low.
+            let earlier = self.by_voter.values_mut().filter(|it| it.asked_at < reading.asked_at);
+            earlier.for_each(|it| it.is_current = false);
+            (reading.offset, self.steady_since, self.doubted_at) = (nearest, Some(now), Some(now));
+        }
+        self.by_voter.insert(node, reading);
+    }
+}
+
+impl Log {
+    /// Asks all voters for their clocks, unless that was done within `interval`.
+    pub(super) fn request_readings(
+        &mut self,
+        state: &mut Replicated,
+        peers: &Peers,
+        standing: &Standing,
+        interval: Duration,
+        output: &mut Output,
+    ) {
+        if self.readings.asked_at.is_none_or(|at| state.now().since(at) >= interval) {
+            self.readings.asked_at = Some(state.now());
+            for node in linked_voters(peers, standing) {
+                self.request_reading(state, standing, node, output);
+            }
+        }
+    }
+
+    /// Asks for readings beside the entry that is being proposed, so that a majority's arrive no later than its decision.
+    pub(crate) fn request_readings_beside(
+        &mut self,
+        state: &mut Replicated,
+        peers: &Peers,
+        standing: &Standing,
+        output: &mut Output,
+    ) {
+        self.readings.waiting_requests.extend(linked_voters(peers, standing));
+        let lacking = standing.ledger.majority().saturating_sub(2);
+        if lacking == 0 || self.is_primary(standing) {
+            return;
+        }
+        // A backup exchanges consensus messages only with the primary. It also asks those that answered best.
+        let primary = self.primary().and_then(|it| standing.node_of(it));
+        let mut others: SmallVec<[NodeId; 8]> =
+            linked_voters(peers, standing).filter(|it| Some(*it) != primary).collect();
+        let rank = |it: &Reading| (state.now().since(it.asked_at), it.round_trip);
+        others.sort_by_key(|it| self.readings.of(*it).map_or((Duration::MAX, Duration::MAX), rank));
+        for node in others.into_iter().take(lacking) {
+            self.request_reading(state, standing, node, output);
+        }
+    }
+
+    /// Reads all clocks while one seems to have been set, so that a majority has judged it before a voter goes down.
+    pub(crate) fn poll_readings(
+        &mut self,
+        state: &mut Replicated,
+        peers: &Peers,
+        standing: &Standing,
+        output: &mut Output,
+    ) {
+        let Some(since) = self.readings.doubted_at else { return };
+        let is_read = |node| self.readings.of(node).is_some_and(|it| it.asked_at >= since);
+        if !standing.has_log()
+            || !standing.votes()
+            || state.level().get() < LEVEL_0_9
+            || state.now().since(since) > READING_TIME
+            || linked_voters(peers, standing).all(is_read)
+        {
+            self.readings.doubted_at = None;
+        } else {
+            let interval = RETRY_INTERVAL + peers.slack.times(1, state.now());
+            self.request_readings(state, peers, standing, interval, output);
+        }
+    }
+
+    pub(crate) fn receive_probe(
+        &mut self,
+        state: &mut Replicated,
+        standing: &Standing,
+        peer: NodeId,
+        probe: ClockProbe,
+        output: &mut Output,
+    ) {
+        let now = state.now();
+        let Some(wall) = probe.reading else {
+            let reply = ClockProbe { reading: Some(state.wall()), ..probe };
+            return match probe.held {
+                Some(_) => _ = self.readings.waiting_replies.insert(peer, (reply, now)),
+                None => self.say_aside(state, standing, peer, (PREFIX, &reply), output),
+            };
+        };
+        let since = now.since(Time::START).checked_sub(probe.asked_at);
+        if let Some(since) = since
+            && Some(probe.by) == self.incarnation()
+            && wall > WallTime(0)
+        {
+            let reading = Reading {
+                asked_at: Time::START + probe.asked_at,
+                asker_wall: probe.asker_wall,
+                wall,
+                round_trip: since.saturating_sub(probe.held.unwrap_or_default()),
+                offset: 0,
+                is_current: true,
+            };
+            self.clocks.hear(now, peer, reading.lower_bound(now));
+            self.readings.insert(now, peer, reading);
+        }
+    }
+
+    /// A link has ended, perhaps because all of this machine's clocks stood still.
+    pub(crate) fn end_readings(&mut self, standing: &Standing, peer: NodeId) {
+        let Readings { by_voter, waiting_requests, waiting_replies, .. } = &mut self.readings;
+        by_voter.entry(peer).and_modify(|it| it.is_current = false);
+        by_voter.retain(|node, _| standing.ledger.voter_of(*node).is_some());
+        waiting_requests.remove(&peer);
+        waiting_replies.remove(&peer);
+    }
+
+    fn request_reading(
+        &mut self,
+        state: &mut Replicated,
+        standing: &Standing,
+        node: NodeId,
+        output: &mut Output,
+    ) {
+        let Some(by) = self.incarnation() else { return };
+        self.readings.waiting_requests.remove(&node);
+        let request = ClockProbe::request(by, state, None);
+        self.say_aside(state, standing, node, (PREFIX, &request), output);
+    }
+}
+
+/// The other voters that have a link.
+pub(crate) fn linked_voters(peers: &Peers, standing: &Standing) -> impl Iterator<Item = NodeId> {
+    standing.ledger.voter_set.values().copied().filter(|it| peers.live(*it).is_some())
+}
+
+/// By how many milliseconds `one` is later than `other`.
+fn difference(one: WallTime, other: WallTime) -> i64 {
+    one.0.wrapping_sub(other.0) as i64
+}

@@ -1,0 +1,85 @@
+//! Holds the reply to a write that has set a relative TTL, until the voters' clocks confirm the TTL's start. Wire level 29.
+//!
+//! The readings travel beside the entry, so they are normally there when it is applied. If they are past the start, the
+//! proposer's clocks had stood still. The write has then taken effect with too short a TTL, and its client gets `UNKNOWN`.
+//!
+//! A recalled reply has the start that its first proposer chose, and is judged by when the client's node got the request.
+
+use std::collections::VecDeque;
+
+use super::{Asker, PATIENCE, ROUND_TRIPS_MAX, RequestContext, Requests};
+use crate::protocol::model::doubt;
+use crate::protocol::model::time::{Time, WallTime};
+use crate::protocol::wire::outcome::{Outcome, Refusal};
+
+/// The start of a TTL, and when this voter proposed the entry by which it replies.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Lease {
+    pub(crate) start: WallTime,
+    pub(crate) proposed: Time,
+}
+
+/// The replies that wait, in the order of the log.
+pub(super) type Unconfirmed = VecDeque<Reply>;
+
+#[derive(Debug)]
+pub(super) struct Reply {
+    asker: Asker,
+    outcome: Outcome,
+    lease: Option<Lease>,
+    applied: Time,
+}
+
+impl Requests {
+    /// Delivers the outcome of a call that was applied `now`, once its `lease` is confirmed.
+    pub(crate) fn answer_applied(
+        &mut self,
+        now: Time,
+        asker: Asker,
+        outcome: Outcome,
+        lease: Option<Lease>,
+    ) {
+        // Published messages keep the order of the log.
+        if lease.is_some() || outcome.effects.is_some() && !self.unconfirmed.is_empty() {
+            self.unconfirmed.push_back(Reply { asker, outcome, lease, applied: now });
+        } else {
+            self.answer(asker, outcome);
+        }
+    }
+
+    /// Delivers the replies that the clocks have confirmed or refuted, and asks for the readings that are missing.
+    pub(crate) fn confirm_leases(&mut self, cx: &mut RequestContext<'_>) {
+        let now = cx.state.now();
+        let mut known: Option<((Time, Time), _)> = None;
+        while let Some(reply) = self.unconfirmed.pop_front() {
+            let Reply { asker, lease, applied, .. } = reply;
+            let Some((lease, asked)) = lease.zip(asker.asked_at()) else {
+                self.answer(asker, reply.outcome);
+                continue;
+            };
+            // The calls of one entry share the readings.
+            let entry = (lease.proposed, applied);
+            known.take_if(|(of, _)| *of != entry);
+            let (_, time) = *known.get_or_insert_with(|| {
+                (entry, cx.log.time_after(cx.state, cx.peers, cx.standing, entry))
+            });
+            if time.is_some_and(|it| it.confirms(lease.start, now.since(asked))) {
+                self.answer(asker, reply.outcome);
+                continue;
+            }
+            let deadline = doubt::deadline(asked, applied).unwrap_or(applied + PATIENCE)
+                + cx.peers.slack.times(ROUND_TRIPS_MAX, now);
+            if time.is_none_or(|it| it.expects_more) && now < deadline {
+                self.unconfirmed.push_front(reply);
+                return cx.log.read_clocks_again(
+                    cx.state,
+                    cx.peers,
+                    cx.standing,
+                    applied,
+                    cx.output,
+                );
+            }
+            self.answer(asker, Outcome::failed(Refusal::Unknown));
+        }
+    }
+}
