@@ -50,6 +50,7 @@ use proposing::{Draft, Proposed};
 use queue::Queue;
 use reads::Question;
 use staging::{Staging, Stragglers};
+pub(crate) use terms::CutoffRequest;
 
 mod in_flight;
 mod leases;

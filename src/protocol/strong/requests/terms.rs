@@ -1,16 +1,21 @@
 //! This node's term, and the cutoffs that it owes the log as a voter. `wire::cutoff` has the rule.
 //!
 //! A write raises its author's cutoff when it is applied. A read takes no slot, and a node that is down sends nothing,
-//! so for those a voter proposes an entry without calls.
+//! so for those a voter proposes an entry without calls. If its own entry does not commit, as when its disk hangs, it asks
+//! the other voters to propose one.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 use super::RequestContext;
+use crate::msgpack;
 use crate::protocol::model::id::NodeId;
-use crate::protocol::model::level::LEVEL_0_9;
+use crate::protocol::model::level::{LEVEL_0_9, LEVEL_0_10};
 use crate::protocol::model::time::Time;
 use crate::protocol::state::Replicated;
+use crate::protocol::strong::log::linked_voters;
 use crate::protocol::wire::cutoff::{Author, CUTOFFS_MAX, Term};
 use crate::protocol::wire::ledger::Ledger;
 use crate::protocol::wire::standing::Standing;
@@ -22,11 +27,30 @@ const RETURN_TIME: Duration = Duration::from_secs(2);
 /// The most nodes that a member remembers as down. A non-voter never proposes their cutoffs.
 const DOWN_MAX: usize = 16 * CUTOFFS_MAX;
 
+/// How long reads wait for a cutoff before the other voters are asked, and between repeats: many commits on a LAN.
+const REQUEST_INTERVAL: Duration = Duration::from_millis(200);
+
+const PREFIX: &[u8] = b"QC\x01";
+
+/// Asks a voter to propose the cutoffs that the sender's reads wait for. It is repeated until they are applied. Level 29.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct CutoffRequest(Vec<Author>);
+
+impl CutoffRequest {
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
+        msgpack::decode(bytes.strip_prefix(PREFIX)?).ok()
+    }
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct Terms {
     own: Term,
     /// The terms of waiting reads that are ahead of the ledger, by node.
     awaited: BTreeMap<u64, Term>,
+    /// When they began to wait, or the other voters were last asked for them.
+    awaited_since: Option<Time>,
+    /// The terms that other voters' reads wait for.
+    requested: BTreeMap<u64, Term>,
     /// The nodes that are down, each with the term that cuts it off.
     down: BTreeMap<u64, Term>,
     returned_at: Option<Time>,
@@ -75,7 +99,30 @@ impl Terms {
 
     pub(super) fn holds_reads(&mut self, standing: &Standing) -> bool {
         drop_settled(&mut self.awaited, standing);
+        self.awaited_since.take_if(|_| self.awaited.is_empty());
         !self.awaited.is_empty()
+    }
+
+    /// Asks the other voters for the cutoffs that reads have waited for too long.
+    pub(crate) fn request_cutoffs(&mut self, cx: &mut RequestContext<'_>) {
+        if !self.holds_reads(cx.standing) || cx.state.level().get() < LEVEL_0_10 {
+            return;
+        }
+        let since = self.awaited_since.get_or_insert(cx.now);
+        if cx.now.since(*since) >= REQUEST_INTERVAL + cx.peers.slack.times(2, cx.now) {
+            *since = cx.now;
+            let request = CutoffRequest(authors(self.awaited.iter()));
+            for node in linked_voters(cx.peers, cx.standing) {
+                cx.log.say_aside(cx.state, cx.standing, node, (PREFIX, &request), cx.output);
+            }
+        }
+    }
+
+    pub(crate) fn receive(&mut self, CutoffRequest(authors): CutoffRequest) {
+        let room = CUTOFFS_MAX.saturating_sub(self.requested.len());
+        for Author { node, term } in authors.into_iter().take(room) {
+            self.requested.entry(node).or_default().reach(term);
+        }
     }
 
     pub(crate) fn link_up(&mut self, peer: NodeId) {
@@ -116,7 +163,9 @@ impl Terms {
     /// Whether this voter has cutoffs to propose, now or soon.
     pub(crate) fn owes_cutoffs(&mut self, cx: &RequestContext<'_>) -> bool {
         drop_settled(&mut self.down, cx.standing);
+        drop_settled(&mut self.requested, cx.standing);
         (self.holds_reads(cx.standing)
+            || !self.requested.is_empty()
             || !self.down.is_empty() && cx.state.level().get() >= LEVEL_0_9)
             && cx.log.follows(cx.standing)
             && cx.log.hears_what_it_puts(cx.standing)
@@ -130,9 +179,14 @@ impl Terms {
         }
         self.follow(cx.state, &cx.standing.ledger);
         let has_links = self.returned_at.is_none_or(|at| cx.now.since(at) >= RETURN_TIME);
-        let all = self.awaited.iter().chain(self.down.iter().filter(|_| has_links));
-        all.map(|(node, term)| Author { node: *node, term: *term }).take(CUTOFFS_MAX).collect()
+        let down = self.down.iter().filter(|_| has_links);
+        authors(self.awaited.iter().chain(&self.requested).chain(down))
     }
+}
+
+/// As many as one entry takes.
+fn authors<'a>(terms: impl Iterator<Item = (&'a u64, &'a Term)>) -> Vec<Author> {
+    terms.map(|(node, term)| Author { node: *node, term: *term }).take(CUTOFFS_MAX).collect()
 }
 
 /// Outside strong mode the log applies no write, so nothing needs a cutoff.

@@ -8,7 +8,7 @@ use crate::protocol::strong::group::Bundle;
 use crate::protocol::strong::history::History;
 use crate::protocol::strong::log::ClockProbe;
 use crate::protocol::strong::recall::Recall;
-use crate::protocol::strong::requests::Asker;
+use crate::protocol::strong::requests::{Asker, CutoffRequest};
 use crate::protocol::strong::voters;
 use crate::protocol::wire::member::Handshake;
 use crate::protocol::wire::strong_message::StrongMessage;
@@ -38,6 +38,10 @@ impl Turn<'_> {
                     }
                     if let Some(report) = voters::CostReport::decode(&bytes) {
                         self.step(|it, cx| it.voters.primary.receive(cx, peer, report));
+                        continue;
+                    }
+                    if let Some(request) = CutoffRequest::decode(&bytes) {
+                        self.requests.terms.receive(request);
                         continue;
                     }
                     match Recall::decode(&bytes) {

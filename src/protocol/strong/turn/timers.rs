@@ -89,6 +89,7 @@ impl Turn<'_> {
             self.go_on_following();
         }
         self.with_requests(|requests, cx| requests.propose_cutoffs(cx));
+        self.with_requests(|requests, cx| requests.terms.request_cutoffs(cx));
         self.with_requests(|requests, cx| requests.catch_up(cx));
         self.log.poll_readings(self.state, self.gossip.peers(), self.standing, self.output);
         self.with_requests(|requests, cx| requests.ask_marks_again(cx));
