@@ -66,7 +66,9 @@ fn a_write_from_the_past_is_caught() {
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_lock_that_ends_early_is_caught() {
-    is_caught("log-away", careless(Careless::StartsTtlsEarly), None, &["lease"]);
+    for breach in [Careless::StartsTtlsEarly, Careless::TrustsOwnClocks] {
+        is_caught("log-away", careless(breach), None, &["lease"]);
+    }
 }
 
 /// A write that is answered before it is decided may not come to pass.

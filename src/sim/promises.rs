@@ -2,7 +2,8 @@
 //!
 //! - `past`: a write without an outcome does not first appear after it was settled. A later successful request at its
 //!   node settles it, and so does a majority that has served without that node for [`CUTOFF_TIME`].
-//! - `lease`: by the world's true time, a lock lasts its TTL from when it was requested.
+//! - `lease`: by the world's true time, a lock lasts its TTL from when it was requested. From level 29, that includes
+//!   locks from a virtual machine whose clocks have stood still.
 //!
 //! Both hold within one strong epoch, from wire level 28.
 
@@ -10,8 +11,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::happening::Timer;
+use super::plan::Act;
 use super::requests::{Command, Told};
-use super::world::World;
+use super::world::{CLOCK_STOP_MIN, World};
 use crate::protocol::model::level::LEVEL_0_9;
 use crate::protocol::operation::{Answer, Mode};
 use crate::protocol::shard::Shard;
@@ -47,6 +49,8 @@ pub(super) struct Promises {
     grants: Vec<(Epoch, Time, Time)>,
     /// Whether a wrong clock has ever been among fewer than three voters.
     lacks_right_clocks: bool,
+    /// When the virtual machine resumes from a short pause, after which it is asked for the lock.
+    resumes_at: Option<Time>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -85,7 +89,8 @@ impl Promises {
             it.has_log() && Some(it.state().epoch()) == epoch(world) && it.wire_level() >= LEVEL_0_9
         };
         let Some(epoch) = epoch(world).filter(|_| replicas(world).all(is_ready)) else { return };
-        let Some(node) = world.any_node(None) else { return };
+        let resumed = self.resumes_at.take_if(|at| *at < now).and(world.setup.virtual_machine);
+        let Some(node) = resumed.or_else(|| world.any_node(None)) else { return };
         let has_level = world.shard(node).is_some_and(|it| it.wire_level() >= LEVEL_0_9);
         if !has_level
             || !world.is_responsive(node)
@@ -94,6 +99,10 @@ impl Promises {
             return;
         }
         let (number, kind) = (self.requests.len(), world.network.rng().u8(..5));
+        let kind = if resumed.is_some() { 0 } else { kind };
+        if kind == 1 && world.setup.virtual_machine == Some(node) {
+            self.pause_briefly(world, node);
+        }
         let command = match kind {
             0 | 1 => Command::new(["SET", LOCK, "held", "NX", "PX", &TTL.as_millis().to_string()]),
             2 => Command::new(["GET", &mark_key(0)]),
@@ -147,8 +156,19 @@ impl Promises {
         Ok(())
     }
 
+    /// Pauses a machine that has just read the clocks. Longer pauses end its links, which discards those readings.
+    fn pause_briefly(&mut self, world: &mut World, node: usize) {
+        let begin = world.now() + CLOCK_STOP_MIN / 2;
+        let end = begin + CLOCK_STOP_MIN + world.up_to(CLOCK_STOP_MIN);
+        if self.resumes_at.is_none() && end < world.faults_end() {
+            world.add_act(begin, Act::Pause(node));
+            world.add_act(end, Act::Resume(node));
+            self.resumes_at = Some(end);
+        }
+    }
+
     fn observe(&mut self, world: &World) -> Result<(), Objection> {
-        if let Some((node, _)) = world.setup.wrong_clock {
+        if let Some(node) = world.setup.wrong_clock.map(|it| it.0).or(world.setup.virtual_machine) {
             self.lacks_right_clocks |= replicas(world)
                 .any(|it| it.ledger().voter_set.len() < 3 && it.votes(world.id(node)));
         }

@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::defect::Defect;
-use super::plan::{Plan, Wires, wall_at};
+use super::plan::{Act, Plan, Wires, wall_at};
 use crate::protocol::clock::Clock;
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::cluster::table::Stored;
-use crate::protocol::model::level::{LEVEL_0_9, LEVEL_FIRST, LEVEL_MAX};
+use crate::protocol::model::level::{LEVEL_0_9, LEVEL_0_10, LEVEL_FIRST, LEVEL_MAX};
 use crate::protocol::operation::Mode;
 use crate::protocol::overlay::Overlay;
 #[cfg(test)]
@@ -30,6 +30,9 @@ const BACKLOG_EVERY: u64 = 3;
 
 /// Well within the 60 s that leases tolerate.
 const CLOCK_ERROR_MILLISECONDS_MAX: i64 = 20_000;
+
+/// Once a virtual machine's clocks have missed this much, they run through its pauses, to stay within those 60 s too.
+const CLOCK_LAG_MAX: Duration = Duration::from_secs(20);
 
 #[derive(Clone, Debug)]
 pub(super) struct Setup {
@@ -64,6 +67,8 @@ pub(super) struct Setup {
     pub(super) clock: Clock,
     /// A node whose wall clock is ahead by so many milliseconds.
     pub(super) wrong_clock: Option<(usize, i64)>,
+    /// A virtual machine: while it is paused, its wall clock and its monotonic clock stand still, and both stay behind.
+    pub(super) virtual_machine: Option<usize>,
     /// When a node's links get which extra delay, until the faults end.
     pub(super) delays: Vec<(Duration, usize, Duration)>,
     /// Present in a comparison, which also traces the writes of data shards.
@@ -107,6 +112,7 @@ impl Setup {
             is_always_strong: plan.settings.strong.is_some_and(|strong| strong.is_judged),
             clock: Clock::default(),
             wrong_clock: None,
+            virtual_machine: None,
             delays: Vec::new(),
             overlay: None,
             sync_time_max: Duration::from_millis(3),
@@ -147,12 +153,23 @@ impl Setup {
         }
     }
 
-    /// For odd seeds in strong mode, sets one node's clock wrong; more often slow than fast.
+    /// For odd seeds in strong mode, sets one node's clock wrong; more often slow than fast. For 3 seeds in 8, the first
+    /// node that is paused is a virtual machine. No other clock is wrong then.
     pub(super) fn draw_wrong_clock(&mut self, plan: &Plan) {
         let mut rng = fastrand::Rng::with_seed(plan.seed);
         let (node, error) = (rng.usize(..plan.nodes), rng.i64(100..CLOCK_ERROR_MILLISECONDS_MAX));
         let error = if rng.u8(..3) == 0 { error } else { -error };
+        let has_machine =
+            self.is_always_strong && self.level >= LEVEL_0_10 && matches!(plan.seed % 8, 0 | 3 | 4);
+        let paused = |(_, act): &(_, Act)| if let Act::Pause(it) = act { Some(*it) } else { None };
+        self.virtual_machine = plan.acts.iter().find_map(paused).filter(|_| has_machine);
+        let node = self.virtual_machine.unwrap_or(node);
         self.wrong_clock = (self.is_always_strong && plan.seed % 2 == 1).then_some((node, error));
+    }
+
+    /// Whether a pause stops a node's clocks, which have missed `lag` so far.
+    pub(super) fn stops_clocks(&self, node: usize, lag: Duration) -> bool {
+        self.virtual_machine == Some(node) && lag < CLOCK_LAG_MAX
     }
 
     /// What a right clock shows. It begins late enough that a slow one is past 1970.

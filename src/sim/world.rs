@@ -39,6 +39,9 @@ use crate::protocol::wire::outcome::Token;
 /// The least time until a node with several replicas is woken again, so that one step serves several of them.
 const WAKE_PAUSE_MIN: Duration = Duration::from_micros(20);
 
+/// After a shorter pause, a virtual machine's clocks catch up. Leases count up to 50 ms and a round trip as skew.
+pub(super) const CLOCK_STOP_MIN: Duration = Duration::from_millis(200);
+
 /// A message that was handed to the network, for the story.
 #[derive(Clone, Debug)]
 pub struct Sent {
@@ -65,6 +68,9 @@ pub(super) struct Node {
     last_incarnation: u64,
     pub(super) disk: Disk,
     pub(super) paused: bool,
+    /// Since when its clocks stand still, and how much time they have missed before.
+    clocks_stopped: Option<Time>,
+    clock_lag: Duration,
     /// Whether it has left or was destroyed, and never starts again.
     is_gone: bool,
     /// Whether it may be dialled: it is a seed, or has joined the cluster. Two other nodes never meet, as enough
@@ -128,6 +134,13 @@ impl Sent {
 impl Node {
     pub(super) fn is_up(&self) -> bool {
         self.host.is_some()
+    }
+
+    /// Returns whether it was paused.
+    fn unpause(&mut self, now: Time) -> bool {
+        let missed = self.clocks_stopped.take().map(|at| now.since(at));
+        self.clock_lag += missed.filter(|it| *it >= CLOCK_STOP_MIN).unwrap_or_default();
+        std::mem::take(&mut self.paused)
     }
 }
 
@@ -319,6 +332,12 @@ impl World {
         (0..self.nodes.len()).filter_map(|node| Some((node, self.host(node)?)))
     }
 
+    /// What a node's monotonic clock shows. Its wall clock follows from that.
+    pub(super) fn clock(&self, node: usize) -> Time {
+        let Node { clocks_stopped, clock_lag, .. } = self.nodes[node];
+        Time::START + clocks_stopped.unwrap_or(self.now).since(Time::START + clock_lag)
+    }
+
     /// Whether a node runs and is not paused.
     pub(super) fn is_responsive(&self, node: usize) -> bool {
         self.nodes[node].is_up() && !self.is_paused(node)
@@ -412,13 +431,14 @@ impl World {
 
     /// Gives a running node an input, and carries out its syncs, messages and timer.
     pub(super) fn with_host(&mut self, node: usize, input: impl FnOnce(&mut Running<'_>)) {
-        let Self { now, plan, setup, nodes, effects, .. } = self;
+        let (now, lag) = (self.clock(node), self.nodes[node].clock_lag);
+        let Self { plan, setup, nodes, effects, .. } = self;
         let Node { host: Some(host), disk, incarnation, .. } = &mut nodes[node] else { return };
-        let mut running = Running { now: *now, plan, setup, host, disk, effects };
+        let mut running = Running { now, plan, setup, host, disk, effects };
         input(&mut running);
         running.settle();
         let pause = setup.layout.map_or(Duration::ZERO, |_| WAKE_PAUSE_MIN);
-        let (wake, instance) = (host.wake_at().map(|at| at.max(*now + pause)), *incarnation);
+        let (wake, instance) = (host.wake_at().map(|at| at.max(now + pause) + lag), *incarnation);
         for (after, frames) in self.effects.syncs.drain(..) {
             self.schedule.push(self.now + after, Due::Sync { node: small(node), instance, frames });
         }
@@ -471,6 +491,11 @@ impl World {
             Due::PeerUp(node, peer) => {
                 let (node, peer) = (node as usize, peer as usize);
                 self.unless_paused(Happening::PeerUp { node, peer })
+            }
+            // No timeout ends while the clocks stand still.
+            Due::PeerDown { node, .. } if self.nodes[node as usize].clocks_stopped.is_some() => {
+                self.schedule.push(self.now + self.plan.detection, due);
+                None
             }
             Due::PeerDown { node, peer, connection } => {
                 let (node, peer) = (node as usize, peer as usize);
@@ -588,7 +613,11 @@ impl World {
                 self.links_changed();
             }
             Act::Pause(node) => {
-                self.nodes[node].paused = self.nodes[node].is_up();
+                let state = &mut self.nodes[node];
+                state.paused = state.is_up();
+                if state.paused && self.setup.stops_clocks(node, state.clock_lag) {
+                    state.clocks_stopped.get_or_insert(self.now);
+                }
                 self.review_links(node);
             }
             Act::Resume(node) => self.resume(node),
@@ -642,7 +671,7 @@ impl World {
     }
 
     fn resume(&mut self, node: usize) {
-        if !std::mem::replace(&mut self.nodes[node].paused, false) {
+        if !self.nodes[node].unpause(self.now) {
             return;
         }
         for late in std::mem::take(&mut self.nodes[node].backlog) {
@@ -672,7 +701,7 @@ impl World {
         let Some(host) = state.host.take() else { return };
         state.last_incarnation =
             state.last_incarnation.max(host.home().map_or(0, |it| it.config().incarnation));
-        state.paused = false;
+        state.unpause(self.now);
         state.backlog.clear();
         state.unread.clear();
         state.wants_wake = None;

@@ -78,7 +78,7 @@ impl World {
             id_of(to),
             self.setup.link(&self.plan.wires, self.network.round_trip(from, to)),
         );
-        Some(Cargo::Transfer(transfers.offer(self.now, id_of(to), outline)?.0))
+        Some(Cargo::Transfer(transfers.offer(self.clock(from), id_of(to), outline)?.0))
     }
 
     fn send_packets(&mut self, from: usize, packets: Vec<Packet>) {
@@ -101,10 +101,11 @@ impl World {
         let readings = Vec::from_iter(
             self.network.take_readings(node).into_iter().map(|(peer, it)| (id_of(peer), it)),
         );
+        let now = self.clock(node);
         let (state, mut packets) = (&mut self.nodes[node], Vec::new());
         if let Some(host) = state.host.as_mut().filter(|_| !state.paused) {
-            packets = host.transfers.read_links(self.now, &readings);
-            packets.extend(host.transfers.tick(self.now));
+            packets = host.transfers.read_links(now, &readings);
+            packets.extend(host.transfers.tick(now));
             if !readings.is_empty() && host.note_round_trips() {
                 self.set_wake(node, Some(self.now));
             }
@@ -150,11 +151,12 @@ impl World {
 
     /// Returns the first message that the frame completes, and schedules the others.
     fn receive_transfer(&mut self, from: usize, to: usize, frame: &[u8]) -> Option<Incident> {
+        let now = self.clock(to);
         let host = self.nodes[to].host.as_mut()?;
-        let actions = host.transfers.receive(self.now, id_of(from), frame);
+        let actions = host.transfers.receive(now, id_of(from), frame);
         let Actions { send, arrived, wake } = actions.expect("what was encoded can be decoded");
         if let Some(shard) = wake {
-            host.wake_soon(self.now, shard);
+            host.wake_soon(now, shard);
             self.set_wake(to, Some(self.now));
         }
         self.send_packets(to, send);

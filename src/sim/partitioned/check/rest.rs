@@ -56,7 +56,7 @@ pub(in crate::sim::partitioned) fn check(
 
 /// Why a node would not be ready if it were asked for the first time now.
 fn unready(world: &World, at: usize) -> Option<String> {
-    let ((overview, reports), host, now) = (survey(world, at)?, world.host(at)?, world.now());
+    let ((overview, reports), host, now) = (survey(world, at)?, world.host(at)?, world.clock(at));
     let reason = |it| if let Readiness::Unready(why) = it { Some(why) } else { None };
     let role = |id| overview.table().placement(id)?.role(overview.me);
     let mut serving = host.data_shards().filter(|(id, _)| role(*id) == Some(Role::Serving));

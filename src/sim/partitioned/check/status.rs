@@ -75,8 +75,9 @@ pub(in crate::sim::partitioned) fn survey(world: &World, at: usize) -> Option<(O
     let overview = Overview::of(node.shard(CONTROL)?, stored, setup.layout?, flag);
     let report = |id: &NodeId| {
         let node = world.host(number_of(*id)).filter(|_| world.is_responsive(number_of(*id)))?;
+        let now = world.clock(number_of(*id));
         let replica = |(id, shard)| {
-            let mut report = ReplicaReport::of(shard, world.now(), wall_at(world.now()));
+            let mut report = ReplicaReport::of(shard, now, wall_at(now));
             report.owes_vote &= !setup.has(Defect::HidesVoters);
             (id, report)
         };
