@@ -69,6 +69,8 @@ mod steering;
 pub mod story;
 mod streams;
 pub mod tally;
+#[cfg(test)]
+mod timing_tests;
 pub mod trial;
 pub mod turns;
 pub mod world;
