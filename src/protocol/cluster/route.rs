@@ -150,7 +150,7 @@ struct Pending<T> {
     hedge: Hedge,
     /// For each run of reads that is answered in parts: the replica that has begun, and the last index that it has answered.
     readers: BTreeMap<u32, (NodeId, u32)>,
-    /// The replicas that have refused the whole batch for lack of a quorum, or cannot tell its outcome.
+    /// The replicas that have refused the whole batch for lack of a quorum or of space, or cannot tell its outcome.
     isolated: Vec<NodeId>,
     /// Whether a replica has declined it until it has caught up.
     awaits_copy: bool,
@@ -482,13 +482,21 @@ impl<T> Route<T> {
             Decline::Unwritable(why) => {
                 self.avoided.insert(from, now);
                 self.pinned.take_if(|pinned| *pinned == from);
-                if self.writable().next().is_none() {
-                    // A replica that is only short of space takes the deletes, once they come alone.
-                    let is_repeated: fn(&Call) -> bool =
-                        match pending.calls.iter().any(|it| Task::needs_space(&it.operation)) {
-                            true => |call| !Task::needs_space(&call.operation),
-                            false => |call| call.kind != CallKind::Write,
-                        };
+                pending.isolated.push(from);
+                let grows = pending.calls.iter().any(|it| Task::needs_space(&it.operation));
+                // A replica that has declined other batches may only be short of space, and then takes deletes.
+                let is_hopeless = if grows {
+                    self.writable().next().is_none()
+                } else {
+                    self.replicas.iter().all(|it| pending.isolated.contains(it))
+                };
+                if is_hopeless {
+                    // The deletes go on alone, unless they could overtake a write that is in doubt.
+                    let is_repeated: fn(&Call) -> bool = if grows && !pending.is_in_doubt {
+                        |call| !Task::needs_space(&call.operation)
+                    } else {
+                        |call| call.kind != CallKind::Write
+                    };
                     let failure = Failure::Unwritable(why);
                     return self.repeat_only(now, pending, is_repeated, failure, out);
                 }

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::protocol::cluster::table::Role;
-use crate::protocol::command::operation::Answer;
+use crate::protocol::command::operation::{Answer, Expiry, Operation};
 use crate::protocol::model::id::Origin;
 use crate::protocol::model::replica_state::Wait;
 use crate::protocol::model::stamp::{Epoch, Lamport, Stamp};
@@ -242,4 +242,55 @@ fn two_replicas_never_share_the_reads_of_one_client() {
     assert_eq!(settled(B, &[0]), [(0, true)]);
     assert_eq!(settled(A, &[0, 1, 2]), [(2, true)]);
     assert_eq!(settled(B, &[1, 2]), [(1, true)]);
+}
+
+impl Story {
+    /// Submits a `SET` for each `true`, and a write that adds no data for each `false`.
+    fn submit_writes(&mut self, grows: &[bool]) {
+        let mut all = Calls::default();
+        for (at, grows) in grows.iter().enumerate() {
+            let set = Operation::set("key", "value", Expiry::None).encode();
+            let operation = if *grows { set } else { Vec::new() };
+            all.push(1, Call { operation, kind: CallKind::Write, ticket: None, run: 0 }, at);
+        }
+        self.0.submit(NOW, all, &mut self.1);
+    }
+
+    /// The replica that has the only batch declines it for lack of space.
+    fn decline_for_space(&mut self, now: Time) -> NodeId {
+        let (to, batch) = self.sent();
+        self.0.declined(now, to, batch.id, Decline::Unwritable("no space".to_owned()), &mut self.1);
+        to
+    }
+}
+
+#[test]
+fn a_delete_is_refused_only_when_every_replica_has_declined_it() {
+    let mut story = Story::new();
+    story.submit_writes(&[true]);
+    story.decline_for_space(NOW);
+    story.decline_for_space(NOW);
+    assert_eq!(std::mem::take(&mut story.1.replies).len(), 1);
+
+    let later = NOW + DECLINE_PAUSE;
+    story.submit_writes(&[false]);
+    let first = story.decline_for_space(later);
+    assert_eq!(story.1.replies, []);
+    assert_ne!(story.decline_for_space(later), first);
+    assert_eq!(story.1.replies, [(0, Outcome::failed(Failure::Unwritable("no space".to_owned())))]);
+}
+
+#[test]
+fn a_delete_does_not_overtake_a_write_in_doubt() {
+    let mut story = Story::new();
+    story.0.epoch = Epoch(1);
+    story.0.use_tickets(5, LEVEL_0_9);
+    story.submit_writes(&[true, false]);
+    story.sent();
+    story.place(&[A, B], &[B]);
+    story.0.unlinked(NOW, A, &mut story.1);
+    story.decline_for_space(NOW);
+    let unknown = Outcome::failed(Refusal::Unknown);
+    assert_eq!(story.1.replies, [(0, unknown.clone()), (1, unknown)]);
+    assert!(story.1.send.is_empty());
 }
