@@ -365,25 +365,8 @@ fn the_check_of_a_ttl_costs_no_time_and_few_messages() {
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn locks_are_granted_beside_large_values_and_a_slow_voter() {
-    set_ttls_beside_a_slow_voter(LEVEL_MAX, 6);
-}
-
-#[test]
-#[ignore = "a write ends in UNKNOWN, although a majority is connected"]
-fn known_fault_large_values_time_out_if_the_majority_needs_a_voter_300_ms_away() {
-    set_ttls_beside_a_slow_voter(LEVEL_MAX, 12);
-}
-
-#[test]
-#[ignore = "the same at the previous wire level"]
-fn known_fault_large_values_time_out_at_level_28_too() {
-    set_ttls_beside_a_slow_voter(LEVEL_0_9, 12);
-}
-
-/// Runs 12 rounds of writes with a TTL, the first `loaded_rounds` beside large values. The near backup fails after 6.
-fn set_ttls_beside_a_slow_voter(level: u8, loaded_rounds: u8) {
     for is_partitioned in [false, true] {
-        let mut lan = Lan::with(is_partitioned, 3, "narrow", |it| it.level = level);
+        let mut lan = Lan::with(is_partitioned, 3, "narrow", |_| ());
         lan.world.network.set_delay(lan.voters[2], 150 * MS);
         let mut tokens = Vec::new();
         for round in 0..12 {
@@ -392,7 +375,7 @@ fn set_ttls_beside_a_slow_voter(level: u8, loaded_rounds: u8) {
                 lan.pass(5 * SECOND);
             }
             let nodes = [lan.voters[0], lan.voters[2], lan.outsider];
-            if round % 2 == 0 && round < loaded_rounds {
+            if round % 2 == 0 {
                 let value = char::from(b'a' + round).to_string().repeat(1_000_000);
                 let line = format!("SET picture {value} EX 9");
                 tokens.push(lan.send(nodes[usize::from(round) / 2 % 3], &line));
