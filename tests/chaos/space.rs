@@ -162,21 +162,41 @@ fn another_replica_takes_what_one_has_no_space_for() {
     });
 }
 
+/// Starts the nodes in strong mode, and leaves their only voter too little space for growth. Returns its index too.
+fn with_a_short_voter(site: &Site) -> (Vec<NodeProcess>, usize) {
+    let nodes = start(site, "interval", &[STRONG, "--voters=1"]);
+    let status = nodes[0].status();
+    let voter = usize::from(status["strong"]["voters"][0]["node"] != status["node"]);
+    site.fill(voter);
+    site.free(voter, 3 << 20);
+    await_refusal(&nodes[voter], "deletes work");
+    (nodes, voter)
+}
+
 /// A member with a large disk and no vote cannot fill the only voter's.
 #[test]
 fn a_voter_without_space_returns_forwarded_growth() {
     sealed::run(TAKES, || {
         let site = Site::sealed(2, DISK_BYTES);
-        let nodes = start(&site, "interval", &[STRONG, "--voters=1"]);
-        let status = nodes[0].status();
-        let voter = usize::from(status["strong"]["voters"][0]["node"] != status["node"]);
-        site.fill(voter);
-        site.free(voter, 3 << 20);
-        await_refusal(&nodes[voter], "deletes work");
+        let (nodes, voter) = with_a_short_voter(&site);
         assert_eq!(nodes[1 - voter].ask(&["DEL", "k"]), Reply::Integer(1));
         let reply = add(&nodes[1 - voter], 0);
         assert!(reply.contains("nothing was changed"), "{reply}");
         site.make_room(voter);
         await_writes(&nodes[1 - voter]);
+    });
+}
+
+#[test]
+#[ignore = "the member's other requests wait behind the returned write, and fail with it"]
+fn known_fault_growth_that_no_voter_takes_holds_up_reads() {
+    sealed::run(TAKES, || {
+        let site = Site::sealed(2, DISK_BYTES);
+        let (nodes, voter) = with_a_short_voter(&site);
+        let mut writer = nodes[1 - voter].client();
+        writer.send(b"SET more data\r\n");
+        std::thread::sleep(Duration::from_millis(100));
+        assert_eq!(nodes[1 - voter].ask(&["GET", "k"]).text(), "v");
+        assert!(writer.reply().unwrap().text().starts_with("MISCONF"));
     });
 }

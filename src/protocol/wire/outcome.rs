@@ -129,7 +129,8 @@ pub enum Refusal {
     #[error(
         "UNKNOWN the outcome is not known: the write may or may not have happened. In strong mode, a successful read \
          at this node settles it, and shows whether to repeat it. At another node that holds only once a majority has \
-         served with this one down for 3 s, and then taken a write. Later commands of a pipeline still run"
+         served with this one down for 3 s, and then taken a write. A lock that the read finds may end early. \
+         Later commands of a pipeline still run"
     )]
     Unknown,
     /// A switch of the mode takes too long. Nothing was changed.

@@ -190,7 +190,7 @@ impl Durable {
         match self.journal.state() {
             State::Open => None,
             State::Full { reason } => Some(format!(
-                "no space in the data directory: {}, or delete keys at another node ({reason})",
+                "no space in the data directory: {}, or delete keys at a peer that has space ({reason})",
                 self.space_advice()
             )),
             State::CatchingUp => Some(match &*self.hindered.lock() {
