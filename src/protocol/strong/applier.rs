@@ -126,7 +126,11 @@ impl Applier<'_> {
             };
             match asker {
                 Some(asker) => {
-                    let lease = lease.zip(start).map(|(it, start)| Lease { start, ..it });
+                    let lease = lease.zip(start).map(|(it, start)| Lease {
+                        start,
+                        is_repeat: start < it.start,
+                        ..it
+                    });
                     self.requests.answer_applied(now, asker, outcome, lease)
                 }
                 None if is_own => {}

@@ -17,6 +17,8 @@ use crate::protocol::wire::outcome::{Outcome, Refusal};
 pub(crate) struct Lease {
     pub(crate) start: WallTime,
     pub(crate) proposed: Time,
+    /// Whether an earlier copy of the call has set the TTL.
+    pub(crate) is_repeat: bool,
 }
 
 /// The replies that wait, in the order of the log.
@@ -63,7 +65,9 @@ impl Requests {
             let (_, time) = *known.get_or_insert_with(|| {
                 (entry, cx.log.time_after(cx.state, cx.peers, cx.standing, entry))
             });
-            if time.is_some_and(|it| it.confirms(lease.start, now.since(asked))) {
+            // Counted from its arrival, a wait in the queue would hide most of a pause, and the rest would pass as skew.
+            let age = now.since(if lease.is_repeat { asked } else { lease.proposed });
+            if time.is_some_and(|it| it.confirms(lease.start, age)) {
                 self.answer(asker, reply.outcome);
                 continue;
             }

@@ -251,7 +251,7 @@ impl Requests {
         let lease = header
             .as_ref()
             .filter(|it| it.ttl_start.0 > 0 && cx.state.level().get() >= LEVEL_0_10)
-            .map(|it| Lease { start: it.ttl_start, proposed: cx.state.now() });
+            .map(|it| Lease { start: it.ttl_start, proposed: cx.state.now(), is_repeat: false });
         #[cfg(test)]
         let lease = lease.filter(|_| !cx.state.is_careless(Careless::TrustsOwnClocks));
         if lease.is_some() {
