@@ -89,7 +89,9 @@ impl Replica {
     #[inline]
     pub(crate) fn shortage(&self) -> Option<String> {
         let advice = self.durable.as_ref().filter(|it| it.is_short())?.space_advice();
-        Some(format!("no space for more data; as an exception, deletes work: delete keys, or {advice}"))
+        Some(format!(
+            "no space for more data; as an exception, deletes work: delete keys, or {advice}"
+        ))
     }
 
     /// Why some or all of the clients' writes are refused now.
