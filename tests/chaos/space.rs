@@ -73,8 +73,8 @@ fn a_full_cluster_is_emptied(durability: &str, flags: &[&str]) {
         // The delete shares its batch with a write that may be refused.
         let mut client = nodes[1].client();
         client.send(b"SET {key1}a b\r\nDEL key1\r\n");
-        client.reply().unwrap();
-        assert_eq!(client.reply().unwrap(), Reply::Integer(1));
+        client.reply().expect("a reply to the write");
+        assert_eq!(client.reply().expect("a reply to the delete"), Reply::Integer(1));
 
         nodes[2].kill();
         nodes[0].kill();
