@@ -162,41 +162,42 @@ fn another_replica_takes_what_one_has_no_space_for() {
     });
 }
 
-/// Starts the nodes in strong mode, and leaves their only voter too little space for growth. Returns its index too.
-fn with_a_short_voter(site: &Site) -> (Vec<NodeProcess>, usize) {
-    let nodes = start(site, "interval", &[STRONG, "--voters=1"]);
-    let status = nodes[0].status();
-    let voter = usize::from(status["strong"]["voters"][0]["node"] != status["node"]);
-    site.fill(voter);
-    site.free(voter, 3 << 20);
-    await_refusal(&nodes[voter], "deletes work");
-    (nodes, voter)
-}
-
-/// A member with a large disk and no vote cannot fill the only voter's.
-#[test]
-fn a_voter_without_space_returns_forwarded_growth() {
+/// A member with a large disk and no vote cannot fill the voters' disks, and its other requests go on.
+fn growth_that_no_voter_takes_is_refused(voter_count: usize) {
     sealed::run(TAKES, || {
-        let site = Site::sealed(2, DISK_BYTES);
-        let (nodes, voter) = with_a_short_voter(&site);
-        assert_eq!(nodes[1 - voter].ask(&["DEL", "k"]), Reply::Integer(1));
-        let reply = add(&nodes[1 - voter], 0);
-        assert!(reply.contains("nothing was changed"), "{reply}");
-        site.make_room(voter);
-        await_writes(&nodes[1 - voter]);
+        let site = Site::sealed(voter_count + 1, DISK_BYTES);
+        let nodes = start(&site, "interval", &[STRONG, &format!("--voters={voter_count}")]);
+        let (voters, others): (Vec<_>, Vec<_>) = (0..nodes.len()).partition(|index| {
+            let status = nodes[*index].status();
+            (0..voter_count).any(|it| status["strong"]["voters"][it]["node"] == status["node"])
+        });
+        let member = &nodes[others[0]];
+        for voter in &voters {
+            assert_eq!(add(member, *voter), "OK", "one voter with space is enough");
+            site.fill(*voter);
+            site.free(*voter, 3 << 20);
+            await_refusal(&nodes[*voter], "deletes work");
+        }
+
+        let mut writer = member.client();
+        writer.send(b"SET more data\r\nGET k\r\nSET more data\r\nDEL more\r\n");
+        assert_eq!(member.ask(&["GET", "k"]).text(), "v");
+        for expected in ["MISCONF", "v", "MISCONF", "0"] {
+            let reply = writer.reply().expect("a reply").text();
+            assert!(reply.starts_with(expected), "{reply}");
+        }
+        assert_eq!(member.ask(&["DEL", "k"]), Reply::Integer(1));
+        site.make_room(voters[0]);
+        await_writes(member);
     });
 }
 
 #[test]
-#[ignore = "the member's other requests wait behind the returned write, and fail with it"]
-fn known_fault_growth_that_no_voter_takes_holds_up_reads() {
-    sealed::run(TAKES, || {
-        let site = Site::sealed(2, DISK_BYTES);
-        let (nodes, voter) = with_a_short_voter(&site);
-        let mut writer = nodes[1 - voter].client();
-        writer.send(b"SET more data\r\n");
-        std::thread::sleep(Duration::from_millis(100));
-        assert_eq!(nodes[1 - voter].ask(&["GET", "k"]).text(), "v");
-        assert!(writer.reply().unwrap().text().starts_with("MISCONF"));
-    });
+fn growth_that_the_only_voter_cannot_take_is_refused() {
+    growth_that_no_voter_takes_is_refused(1);
+}
+
+#[test]
+fn growth_that_none_of_three_voters_can_take_is_refused() {
+    growth_that_no_voter_takes_is_refused(3);
 }

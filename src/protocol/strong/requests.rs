@@ -52,6 +52,7 @@ use reads::Question;
 use staging::{Staging, Stragglers};
 pub(crate) use terms::CutoffRequest;
 
+mod avoided;
 mod in_flight;
 mod leases;
 mod linking;
@@ -161,8 +162,7 @@ pub(crate) struct Requests {
     returned_by: BTreeSet<NodeId>,
     /// Since when voters have returned every request.
     returned_since: Option<Time>,
-    /// Busy, lagging or silent voters, and until when to avoid each.
-    refusing: BTreeMap<NodeId, Time>,
+    avoided: avoided::AvoidedVoters,
     outcomes: BTreeMap<NodeId, Vec<(u64, Relayed)>>,
     /// When members were last told which of their requests wait here.
     reported: Time,

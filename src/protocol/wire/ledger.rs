@@ -155,6 +155,9 @@ pub struct Call {
     /// In a copy for a second voter, how long ago the call reached its client's node. Never in the log. Level 29.
     #[serde(default)]
     pub(crate) age: Option<Duration>,
+    /// In a returned call, whether the voter has no disk space for it. Never in the log. Level 29.
+    #[serde(default)]
+    pub(crate) lacks_space: bool,
     /// The number of its [run](crate::protocol::order) at this member.
     #[serde(skip)]
     pub(crate) run: u64,
@@ -191,18 +194,27 @@ impl Serialize for CallRef<'_> {
 
 impl Serialize for Call {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let Self { operation, moment, in_order, ticket, author, age, .. } = self;
-        match age {
-            None => CallRef::from(self).serialize(serializer),
-            Some(_) => (serde_bytes::Bytes::new(operation), moment, in_order, ticket, author, age)
-                .serialize(serializer),
+        let Self { operation, moment, in_order, ticket, author, age, lacks_space, .. } = self;
+        if age.is_none() && !lacks_space {
+            return CallRef::from(self).serialize(serializer);
         }
+        let operation = serde_bytes::Bytes::new(operation);
+        (operation, moment, in_order, ticket, author, age, lacks_space).serialize(serializer)
     }
 }
 
 impl Call {
     pub(crate) fn new(operation: Vec<u8>, moment: Moment) -> Self {
-        Self { operation, moment, in_order: false, ticket: None, author: None, age: None, run: 0 }
+        Self {
+            operation,
+            moment,
+            in_order: false,
+            ticket: None,
+            author: None,
+            age: None,
+            lacks_space: false,
+            run: 0,
+        }
     }
 
     /// A call that only advances the log's time.
@@ -227,6 +239,7 @@ impl<'a> From<&'a Call> for CallRef<'a> {
 impl From<CallRef<'_>> for Call {
     fn from(call: CallRef<'_>) -> Self {
         Self {
+            lacks_space: false,
             operation: call.operation.to_vec(),
             moment: call.moment,
             in_order: call.in_order,

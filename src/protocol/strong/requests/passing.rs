@@ -13,8 +13,10 @@ use crate::protocol::gossip::Peers;
 use crate::protocol::model::config::Durability;
 use crate::protocol::model::estimate::is_clearly_longer;
 use crate::protocol::model::id::NodeId;
+use crate::protocol::model::level::LEVEL_0_10;
 use crate::protocol::model::replica_state::ServiceState;
 use crate::protocol::state::Replicated;
+use crate::protocol::strong::event::Disk;
 use crate::protocol::strong::log::Log;
 use crate::protocol::transfer::{Kind, REPORT_INTERVAL};
 use crate::protocol::wire::cutoff::Author;
@@ -25,6 +27,10 @@ use crate::protocol::wire::strong_message::StrongMessage;
 
 /// How long a voter is avoided after a refusal or silence.
 const REFUSING_TIME: Duration = Duration::from_secs(1);
+
+/// The reason that a client gets for a write that every voter has returned for lack of space.
+const NO_SPACE: &str = "no voter has space for more data; as an exception, deletes work: delete keys, or free the \
+    space that `quorumor status` names at the voters";
 
 impl Requests {
     /// Forwards a client's request to a voter, or returns a forwarded request to its sender. The sender's later
@@ -106,7 +112,7 @@ impl Requests {
             if standing.has_late_writes && may_drop {
                 return None;
             }
-            let is_avoided = self.refusing.get(node).is_some_and(|until| state.now() < *until);
+            let is_avoided = self.avoided.contains(*node, state.now());
             // Requests to another voter could overtake those in flight.
             let is_other = is_avoided || self.passed.target() != Some(*node);
             // A voter that never reported progress may not follow yet.
@@ -134,7 +140,7 @@ impl Requests {
             }
             return true;
         }
-        let refuses = |to| self.refusing.get(&to).is_some_and(|until| cx.state.now() < *until);
+        let refuses = |to| self.avoided.needs_backoff(to, cx.state.now());
         if !self.passed.is_empty()
             || cx.standing.has_log()
                 && self
@@ -224,13 +230,27 @@ impl Requests {
         let is_returned = matches!(outcome, Relayed::Returned(_));
         let until = cx.now + REFUSING_TIME + cx.peers.slack.times(1, cx.now);
         if is_returned || matches!(outcome, Relayed::Refused(Refusal::Busy | Refusal::NoQuorum)) {
-            self.refusing.insert(peer, until);
+            self.avoided.record_refusal(peer, until);
         }
         if !is_returned {
             self.returned_since = None;
         }
         let is_first = is_returned && self.returned_by.insert(peer);
         let Some(request) = settled else { return is_first };
+        if matches!(&outcome, Relayed::Returned(call) if call.lacks_space) {
+            let voters = self.ranked_voters(cx.state, cx.peers, cx.standing, cx.log);
+            // The record must last until the write has tried the other voters, however long it takes to send.
+            let tour = cx.now.since(request.sent) * voters.len() as u32;
+            self.avoided.record_lack_of_space(peer, until + tour);
+            if voters.iter().all(|it| self.avoided.lacks_space(*it, cx.now)) {
+                self.returned_since = None;
+                self.answer(
+                    request.asker,
+                    Outcome::failed(Failure::Unwritable(NO_SPACE.to_owned())),
+                );
+                return is_first;
+            }
+        }
         let patience = PATIENCE + cx.peers.slack.times(ROUND_TRIPS_MAX, cx.now);
         match outcome {
             Relayed::Returned(call)
@@ -245,8 +265,8 @@ impl Requests {
 
     /// Keeps a call that has had no effect, to be sent as a new one.
     fn keep_returned(&mut self, number: u64, request: &Forwarded, call: Call) {
-        let call =
-            Call { ticket: None, author: request.author().filter(|_| request.is_routed), ..call };
+        let author = request.author().filter(|_| request.is_routed);
+        let call = Call { ticket: None, author, lacks_space: false, ..call };
         self.returned.insert(number, (request.sent, (request.asker, call)));
     }
 
@@ -254,6 +274,13 @@ impl Requests {
     pub(crate) fn send_forwarded(&mut self, cx: &mut RequestContext<'_>) {
         // A logged write is already durable at a majority. A local write still needs this node's sync.
         let waits = cx.output.append.awaited && cx.state.config().durability == Durability::Always;
+        if self.disk == Disk::Short && cx.state.level().get() >= LEVEL_0_10 {
+            for (_, outcome) in self.outcomes.values_mut().flatten() {
+                if let Relayed::Returned(call) = outcome {
+                    call.lacks_space = Task::needs_space(&call.operation);
+                }
+            }
+        }
         for (peer, mut outcomes) in std::mem::take(&mut self.outcomes) {
             while !outcomes.is_empty() {
                 let sizes = outcomes.iter().map(|(_, outcome)| outcome.bytes());
@@ -290,7 +317,7 @@ impl Requests {
     pub(crate) fn lost_peer(&mut self, cx: &mut RequestContext<'_>, peer: NodeId) {
         self.terms.link_down(cx, peer);
         self.outcomes.remove(&peer);
-        self.refusing.remove(&peer);
+        self.avoided.remove(peer);
         self.passed.lose(peer);
         self.fail_over(cx);
     }
@@ -313,7 +340,9 @@ impl Requests {
             voters.retain(|voter| is_urgent || cx.peers.knows(*voter, cx.state.config().origin));
             voters.sort_by_key(|voter| Some(*voter) == silent);
             let Some((to, messages)) = self.passed.resend(cx, &voters) else { break };
-            self.refusing.extend(silent.map(|it| (it, cx.now + REFUSING_TIME)));
+            if let Some(voter) = silent {
+                self.avoided.record_refusal(voter, cx.now + REFUSING_TIME);
+            }
             messages.for_each(|calls| self.forward(cx, to, calls));
         }
         if let Some(at) = self.passed.silent_at(cx) {

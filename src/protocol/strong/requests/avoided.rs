@@ -1,0 +1,43 @@
+//! Tracks the voters that a forwarding member avoids for a while, because they were busy, lagging, silent or out of
+//! disk space. The member still uses such a voter if it has no other.
+
+use std::collections::BTreeMap;
+
+use crate::protocol::model::id::NodeId;
+use crate::protocol::model::time::Time;
+
+/// Each map holds the time until which a voter is avoided.
+#[derive(Debug, Default)]
+pub(super) struct AvoidedVoters {
+    refusing: BTreeMap<NodeId, Time>,
+    out_of_space: BTreeMap<NodeId, Time>,
+}
+
+impl AvoidedVoters {
+    pub(super) fn record_refusal(&mut self, voter: NodeId, until: Time) {
+        self.refusing.insert(voter, until);
+    }
+
+    pub(super) fn record_lack_of_space(&mut self, voter: NodeId, until: Time) {
+        self.out_of_space.insert(voter, until);
+    }
+
+    pub(super) fn remove(&mut self, voter: NodeId) {
+        self.refusing.remove(&voter);
+        self.out_of_space.remove(&voter);
+    }
+
+    pub(super) fn contains(&self, voter: NodeId, now: Time) -> bool {
+        self.refusing.get(&voter).is_some_and(|until| now < *until) || self.lacks_space(voter, now)
+    }
+
+    pub(super) fn lacks_space(&self, voter: NodeId, now: Time) -> bool {
+        self.out_of_space.get(&voter).is_some_and(|until| now < *until)
+    }
+
+    /// Whether returned requests should wait before they go to this voter. One that lacks space takes reads and
+    /// deletes at once, and has returned them only to keep them behind a write.
+    pub(super) fn needs_backoff(&self, voter: NodeId, now: Time) -> bool {
+        self.contains(voter, now) && !self.lacks_space(voter, now)
+    }
+}
