@@ -29,16 +29,18 @@ const STEADY: std::ops::Range<f32> = 0.5..1.25;
 /// From this total rate on, in bytes per second, the rounds of a probe outlast a striped value.
 const FAST_RATE: usize = 20_000_000;
 
-/// Stripes must be this much faster than whole copies. Below [`GAIN_SURE`], the probe is repeated once.
+/// Stripes must be this much faster than whole copies.
 const GAIN_MIN: f32 = 1.15;
-const GAIN_SURE: f32 = 1.5;
+
+/// The round trips after a probe that do not count, because receivers must first learn of its end and ask their forwarders.
+const SETTLING_ROUND_TRIPS: u32 = 4;
 
 /// The bytes of whole copies, per receiver, after which there is a verdict, and after which older ones count half.
 const JUDGED_BYTES_MIN: f32 = 100e3;
 const JUDGED_BYTES_MAX: f32 = 1e6;
 
 /// A verdict also needs this much time with stripes, since the windows of new forwarders have yet to grow.
-const JUDGED_TIME_MIN: Duration = Duration::from_millis(10);
+const JUDGED_TIME_MIN: Duration = Duration::from_millis(15);
 
 /// A probed rate and a verdict last for [`RATE_LIFETIME`], and for at least this many values.
 const LIFETIME_VALUES: u8 = 8;
@@ -47,14 +49,18 @@ const LIFETIME_VALUES: u8 = 8;
 pub(super) struct Contest {
     /// When each of the last rounds of the running probe began.
     probe: Option<Vec<Time>>,
-    repeats_from: Time,
+    /// When the receivers should have moved from the last probe to stripes.
+    settled_at: Time,
 }
 
 /// One receiver's part in the contest.
 #[derive(Debug, Default)]
 pub(super) struct Score {
-    /// The bytes of this node's parts that have reached it, in all and when the last two rounds began.
+    /// The receiver's last count of the bytes of this node's parts that have reached it, from anybody.
     arrived: u64,
+    /// How many of those bytes it has fetched from this node, in all and when the last two rounds of a probe began.
+    /// A probe cannot use `arrived`, whose first report for a value includes the forwarded end of the previous one.
+    fetched: u64,
     marks: [u64; 2],
     /// Its first report since it began to fetch, and the time of its last one.
     fetching: Option<((Time, u64), Time)>,
@@ -118,13 +124,13 @@ impl Tally {
     }
 }
 
-/// Whether the tallies of some receivers suffice for a verdict, and show less than this gain.
-fn gain_is_below(gain: f32, tallies: impl Iterator<Item = Tally>) -> bool {
+/// Whether the tallies of some receivers suffice for a verdict, and show less than [`GAIN_MIN`].
+fn gains_too_little(tallies: impl Iterator<Item = Tally>) -> bool {
     let (count, sum) =
         tallies.fold((0, Tally::default()), |(count, sum), it| (count + 1, sum.add(it)));
     sum.is_long_enough(count)
         && sum.whole() >= count as f32 * JUDGED_BYTES_MIN
-        && sum.striped < gain * sum.whole()
+        && sum.striped < GAIN_MIN * sum.whole()
 }
 
 impl Score {
@@ -155,7 +161,7 @@ impl Contest {
         self.probe.is_some()
     }
 
-    /// Starts a probe if a forwarder's rate is unknown, or the earlier values have gained little. On links that have
+    /// Starts a probe if a forwarder's rate is unknown. On links that have
     /// already been fast, the first probe waits for one lifetime, so that a writer of a few values never pays for it.
     pub(super) fn enter(
         &mut self,
@@ -172,11 +178,8 @@ impl Contest {
                 link.score.set_rate(now, link.recent_rate() as u64, Duration::from_secs(1));
             }
         }
-        let gains_little = || gain_is_below(GAIN_SURE, all.iter().map(|it| it.score.tally));
         if all.iter().any(|it| !it.score.rate_lifetime.lasts(now)) {
             self.probe.get_or_insert_default();
-        } else if is_idle && self.repeats_from <= now && gains_little() {
-            (self.probe, self.repeats_from) = (Some(Vec::new()), now + RATE_LIFETIME);
         }
     }
 
@@ -192,26 +195,28 @@ impl Contest {
         let Some(link) = links.get_mut(&from) else { return };
         let (takes_part, score) = (is_contestant(link, now), &mut link.score);
         let new = arrived.saturating_sub(score.arrived);
+        // The acknowledged bytes may belong to another node's part, which this one forwards.
+        let direct = new.min(direct as u64);
         score.arrived += new;
+        score.fetched += direct;
         if !takes_part {
             return score.fetching = None;
         }
-        let (first, last) = score.fetching.unwrap_or(((now, score.arrived), now));
+        let (first, last) = score.fetching.unwrap_or(((now, score.fetched), now));
         score.fetching = Some((first, now));
         if self.is_probing() {
             return self.advance_probe(now, links);
         }
         // Forwarded pieces take one more hop.
         if let Some(rate) = score.rate.filter(|_| score.rate_lifetime.lasts(now))
-            && now.since(first.0) > 2 * link.estimate.latest_round_trip()
+            && now.since(first.0.max(self.settled_at)) > 2 * link.estimate.latest_round_trip()
         {
             if score.tally.whole() > JUDGED_BYTES_MAX && score.tally.halved().is_long_enough(1) {
                 score.tally = score.tally.halved();
             }
             score.tally = score.tally.add(Tally {
                 striped: new as f32,
-                // The acknowledged bytes may belong to another node's part, which this one forwards.
-                direct: new.min(direct as u64) as f32,
+                direct: direct as f32,
                 probed: rate * now.since(last).as_secs_f32(),
                 time: now.since(last),
             });
@@ -224,7 +229,7 @@ impl Contest {
         let Some(((began, before), last)) = score.fetching.take() else { return };
         if let Some(rounds) = &mut self.probe {
             rounds.clear();
-            score.set_rate(now, score.arrived - before, last.since(began));
+            score.set_rate(now, score.fetched - before, last.since(began));
         }
     }
 
@@ -232,14 +237,15 @@ impl Contest {
         let Some(rounds) = &mut self.probe else { return };
         let [both, last] = [0, 1].map(|at| {
             contestants(links, now)
-                .map(|it| it.score.arrived - it.score.marks[at])
+                .map(|it| it.score.fetched - it.score.marks[at])
                 .fold(0, u64::saturating_add)
         });
         let mut trips =
             Vec::from_iter(contestants(links, now).map(|it| it.estimate.latest_round_trip()));
         trips.sort_unstable();
-        let length = (if last < ROUND_BYTES_MAX { ROUND_TIME } else { Duration::ZERO })
-            .max(2 * trips.get(trips.len() / 2).copied().unwrap_or_default());
+        let round_trip = trips.get(trips.len() / 2).copied().unwrap_or_default();
+        let length =
+            (if last < ROUND_BYTES_MAX { ROUND_TIME } else { Duration::ZERO }).max(2 * round_trip);
         match rounds[..] {
             [.., began] if now.since(began) < length || last < ROUND_BYTES_MIN => {}
             [_, earlier, began]
@@ -249,9 +255,10 @@ impl Contest {
                 ) =>
             {
                 self.probe = None;
+                self.settled_at = now + SETTLING_ROUND_TRIPS * round_trip;
                 for Sending { score, .. } in contestants(links, now) {
                     score.set_rate(now, both / trips.len() as u64, now.since(earlier));
-                    score.fetching = Some(((now, score.arrived), now));
+                    score.fetching = Some(((now, score.fetched), now));
                 }
             }
             _ => {
@@ -259,7 +266,7 @@ impl Contest {
                 rounds.push(now);
                 links
                     .values_mut()
-                    .for_each(|it| it.score.marks = [it.score.marks[1], it.score.arrived]);
+                    .for_each(|it| it.score.marks = [it.score.marks[1], it.score.fetched]);
             }
         }
     }
@@ -267,7 +274,7 @@ impl Contest {
 
 /// Lets the receivers that are still fetching lose, if stripes have gained them too little.
 fn judge(now: Time, links: &mut BTreeMap<NodeId, Sending>) {
-    if !gain_is_below(GAIN_MIN, contestants(links, now).map(|it| it.score.tally)) {
+    if !gains_too_little(contestants(links, now).map(|it| it.score.tally)) {
         return;
     }
     // A receiver that is catching up forwards late, which says nothing about the network.

@@ -206,7 +206,7 @@ impl Transfers {
                 let waiting =
                     links.iter_mut().filter_map(|(to, it)| it.resume(piece.name).then_some(*to));
                 unblocked.extend(waiting);
-                queue.note_piece(now);
+                queue.note_received_piece(now);
                 receiving.piece(now, (from, &links[&from]), piece, cache, &mut actions);
             }
             Frame::Gone(names) => receiving.gone(now, from, &names, &mut actions),

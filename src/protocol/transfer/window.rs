@@ -32,6 +32,9 @@ const PACE_FIRST: f32 = 4e-6;
 /// The bytes per second with which a link's first stripes cover its round trip.
 const RATE_FIRST: f32 = 1e6;
 
+/// Two pieces in flight cover a round trip below this. More would only queue ahead of other links' pieces.
+const NEAR_ROUND_TRIP: Duration = Duration::from_millis(1);
+
 /// The longest queue that timers allow for. A longer delay is more likely a peer that was suspended.
 const DELAY_MAX: Duration = Duration::from_secs(1);
 
@@ -60,6 +63,12 @@ impl QueueDelay {
         if self.last_piece.replace(now).is_none_or(|it| now.since(it) > 5 * QUEUE_TIME) {
             self.quickest = None;
         }
+    }
+
+    /// Records a piece from a peer. Others are then sending too, so a late acknowledgement shows no rise of a round trip.
+    pub(super) fn note_received_piece(&mut self, now: Time) {
+        self.note_piece(now);
+        self.quickest = Some(Duration::ZERO);
     }
 
     /// Whether a transfer had just ended at this time, and left the queues.
@@ -199,6 +208,7 @@ impl Window {
         let quickest = *queue.quickest.insert(queue.quickest.map_or(took, |it| it.min(took)));
         if let Some(travelling) = self.travelling.as_mut().filter(|_| mark.is_stripe) {
             let distance = estimate.latest_round_trip().max(quickest.saturating_sub(PIECE_TIME));
+            let distance = if distance < NEAR_ROUND_TRIP { Duration::ZERO } else { distance };
             let needed = (mark.behind as f32 * distance.div_duration_f32(took).min(1.0)) as usize;
             let was_queued = took > distance * 5 / 4 + PIECE_TIME.min(distance / 2);
             *travelling = if was_queued {
