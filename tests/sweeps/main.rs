@@ -4,6 +4,7 @@ mod batching;
 mod detection;
 mod failover;
 mod first_screen;
+mod grid;
 mod laptops;
 mod pictures;
 mod primary;
