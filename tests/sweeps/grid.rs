@@ -36,15 +36,17 @@ struct Network {
     /// The keys of its profile, unless `name` is a built-in one.
     profile: Option<&'static str>,
     sizes: &'static [usize],
-    /// The rate at which the slowest writer sends whole copies. It spaces the writes, so that they do not overlap.
+    /// The rate at which the slowest writer sends whole copies. It sets the time between writes.
     mbit: f64,
+    /// Whether the writes come so fast that only stripes keep up.
+    is_busy: bool,
     /// Whether only the writes of node 0 are timed.
     times_first_node: bool,
 }
 
 impl Network {
     const fn built_in(name: &'static str, sizes: &'static [usize], mbit: f64) -> Self {
-        Self { name, profile: None, sizes, mbit, times_first_node: false }
+        Self { name, profile: None, sizes, mbit, is_busy: false, times_first_node: false }
     }
 
     const fn custom(
@@ -76,6 +78,10 @@ const NETWORKS: &[Network] = &[
     Network::custom("fast-writer", &[6], 2.0, FAST_WRITER).timing_first_node(),
     Network::custom("rtt-1500us", &[6], 20.0, "port = '20 Mbit/s'\ndefault.latency = '750us'"),
     Network::custom("rtt-2900us", &[6], 20.0, "port = '20 Mbit/s'\ndefault.latency = '1450us'"),
+    Network {
+        is_busy: true,
+        ..Network::custom("busy", &[5], 20.0, "port = '20 Mbit/s'\ndefault.latency = '250us'")
+    },
     Network::custom("rtt-20ms", &[3], 50.0, "port = '50 Mbit/s'\ndefault.latency = '10ms'"),
 ];
 
@@ -151,8 +157,9 @@ impl Cell {
             fs::write(folder.path().join("grid.toml"), text).expect("a writable directory");
             "grid.toml"
         });
-        let copies_seconds = (8 * value_bytes * nodes) as f64 / (network.mbit * 1e6);
-        let rate = (0.8 / copies_seconds).min(3.0);
+        let (copies, rate_max) = if network.is_busy { (1, 10.0) } else { (nodes, 3.0) };
+        let copies_seconds = (8 * value_bytes * copies) as f64 / (network.mbit * 1e6);
+        let rate = (0.8 / copies_seconds).min(rate_max);
         let writes = (4 * nodes).max(30);
         let flags = format!(
             "compare --simulate --profiles {profile} --nodes {nodes} --consistency {mode} --values {value_bytes} \

@@ -51,6 +51,8 @@ pub(super) struct Contest {
     probe: Option<Vec<Time>>,
     /// When the receivers should have moved from the last probe to stripes.
     settled_at: Time,
+    /// Until when another node's transfer shares the network, so that the probed rates do not hold.
+    shared_until: Time,
 }
 
 /// One receiver's part in the contest.
@@ -157,6 +159,11 @@ impl Score {
 }
 
 impl Contest {
+    /// Records a piece of another node's part. Its transfer slows the stripes, but would slow whole copies too.
+    pub(super) fn record_other_traffic(&mut self, now: Time) {
+        self.shared_until = now + ROUND_TIME;
+    }
+
     pub(super) fn is_probing(&self) -> bool {
         self.probe.is_some()
     }
@@ -214,6 +221,7 @@ impl Contest {
             if score.tally.whole() > JUDGED_BYTES_MAX && score.tally.halved().is_long_enough(1) {
                 score.tally = score.tally.halved();
             }
+            let rate = if now < self.shared_until { 0.0 } else { rate };
             score.tally = score.tally.add(Tally {
                 striped: new as f32,
                 direct: direct as f32,

@@ -207,6 +207,7 @@ impl Transfers {
                     links.iter_mut().filter_map(|(to, it)| it.resume(piece.name).then_some(*to));
                 unblocked.extend(waiting);
                 queue.note_received_piece(now);
+                contest.record_other_traffic(now);
                 receiving.piece(now, (from, &links[&from]), piece, cache, &mut actions);
             }
             Frame::Gone(names) => receiving.gone(now, from, &names, &mut actions),
