@@ -29,7 +29,7 @@ use crate::protocol::wire::strong_message::StrongMessage;
 const REFUSING_TIME: Duration = Duration::from_secs(1);
 
 /// The reason that a client gets for a write that every voter has returned for lack of space.
-const NO_SPACE: &str = "no voter has space for more data; as an exception, deletes work: delete keys, or free the \
+const NO_SPACE: &str = "no reachable voter has space for more data; as an exception, deletes work: delete keys, or free the \
     space that `quorumor status` names at the voters";
 
 impl Requests {
