@@ -81,6 +81,16 @@ fn late_writes_of_a_retired_replica_raise_no_alarm() {
     assert_eq!(fault.map(|it| it.to_string()), None);
 }
 
+/// Messages that waited during the pause bring the log's time to within the allowed skew.
+#[test]
+fn a_paused_machine_that_has_nearly_caught_up_grants_no_short_lock() {
+    let scenario = STRONG.iter().find(|it| it.name == "log").unwrap();
+    for seed in [31_070_300, 31_070_307] {
+        let fault = trial::run(scenario.plan(seed, None), None).fault;
+        assert_eq!(fault.map(|it| it.to_string()), None);
+    }
+}
+
 /// Progress with large values on narrow links.
 #[test]
 fn every_scenario_with_pictures_holds_over_many_seeds() {

@@ -187,7 +187,10 @@ impl Applier<'_> {
                 );
                 let (outcome, cells) = self.log.execute(self.writer.state, task, origin, moment);
                 let sets_ttl = task.step.uses_ttl_start() && cells.iter().any(is_deadline);
-                let start = sets_ttl.then(|| moment.wall.max(task.context.ttl_start));
+                // The clocks must confirm the proposer's start. The log's time may be later, but it is only a lower
+                // bound: after a pause it would make up most of the error, and the rest would pass as skew.
+                let proposed = Some(task.context.ttl_start).filter(|it| it.0 > 0);
+                let start = sets_ttl.then(|| proposed.unwrap_or(moment.wall));
                 (outcome.with(self.write_log(cells)), start)
             }
             Action::Operate(_) => (Outcome::failed(Refusal::Unknown), None),
