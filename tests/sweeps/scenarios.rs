@@ -236,7 +236,7 @@ fn rare_loads_with_pictures_make_progress() {
 
 #[test]
 fn rare_loads_with_shards_make_progress() {
-    assert_pictures_hold("shards-pictures", &[1_250_416]);
+    assert_pictures_hold("shards-pictures", &[1_250_416, 31_070_311]);
 }
 
 #[test]

@@ -73,6 +73,10 @@ const STALL: Duration = Duration::from_secs(1);
 /// The longest that anything waits for a transfer: a full request queue takes over 3 minutes at 20 Mbit/s.
 const WAIT_MAX: Duration = Duration::from_secs(300);
 
+/// How long a sender that keeps long queues pauses after it loses a peer. That peer may have been a primary, and its
+/// replacement takes over 100 round trips, which behind those queues would outlast the clients' timeout.
+const FAILOVER_TICKS: u8 = 3;
+
 /// A node's transfers in both directions. Clones share their state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Transfers(Arc<Mutex<State>>);
@@ -117,6 +121,8 @@ struct State {
     is_loaded: bool,
     /// Until when a link test may fill queues with the transfers of other members.
     tested_until: Time,
+    /// The ticks until pieces are sent again; see [`FAILOVER_TICKS`].
+    paused_ticks: u8,
 }
 
 impl Transfers {
@@ -136,6 +142,9 @@ impl Transfers {
     pub(crate) fn link_down(&self, peer: NodeId) {
         let mut state = self.0.lock();
         state.links.remove(&peer);
+        if state.queue.is_long() && state.links.values().any(|it| !it.is_empty()) {
+            state.paused_ticks = FAILOVER_TICKS;
+        }
         state.links.values_mut().for_each(|it| it.score.annul());
         state.activity.busy.remove(&Some(peer));
         state.receiving.link_down(peer);
@@ -189,8 +198,8 @@ impl Transfers {
         frame: &[u8],
     ) -> Result<Actions, rmp_serde::decode::Error> {
         let (frame, mut actions) = (Frame::decode(frame)?, Actions::default());
-        let State { cache, links, receiving, activity, queue, contest, is_loaded, .. } =
-            &mut *self.0.lock();
+        let state = &mut *self.0.lock();
+        let State { cache, links, receiving, activity, queue, contest, is_loaded, .. } = state;
         let link = links.entry(from).or_default();
         link.set_queue_delay(queue.at(now));
         let mut unblocked: SmallVec<[NodeId; 1]> = smallvec![from];
@@ -257,19 +266,7 @@ impl Transfers {
             Frame::Busy => drop(activity.busy.insert(Some(from), now)),
             Frame::Withdrawn(offers) => receiving.withdrawn(from, &offers),
         }
-        for to in unblocked {
-            let link = links.entry(to).or_default();
-            while let Some(frame) = link.next_padding(now).or_else(|| {
-                link.next_piece(now, cache, receiving, contest.is_probing()).map(Frame::Piece)
-            }) {
-                let lane = Lane::Exchange { round: PIECES, last: false };
-                actions.send.push(Packet { to, lane, bytes: frame.encode() });
-                match frame {
-                    Frame::Piece(_) => queue.note_piece(now),
-                    _ => queue.observe(now, QUEUE_TIME),
-                }
-            }
-        }
+        state.send_pieces(now, unblocked, &mut actions);
         Ok(actions)
     }
 
@@ -285,8 +282,12 @@ impl Transfers {
 
     /// Retries stalled transfers, frees memory, and tells the peers which shards and replies wait for this node's bytes.
     pub(crate) fn tick(&self, now: Time) -> Vec<Packet> {
-        let State { cache, links, receiving, activity, .. } = &mut *self.0.lock();
-        let mut actions = Actions::default();
+        let (state, mut actions) = (&mut *self.0.lock(), Actions::default());
+        if state.paused_ticks > 0 {
+            state.paused_ticks -= 1;
+            state.send_pieces(now, state.links.keys().copied().collect(), &mut actions);
+        }
+        let State { cache, links, receiving, activity, .. } = state;
         receiving.tick(now, &mut actions);
         links.values_mut().for_each(|link| link.tick(now, receiving));
         cache.sweep(now);
@@ -326,6 +327,29 @@ impl Transfers {
         state.cache.is_empty()
             && state.receiving.is_empty()
             && state.links.values().all(Sending::is_empty)
+    }
+}
+
+impl State {
+    /// Fills the windows of the links to `peers`.
+    fn send_pieces(&mut self, now: Time, peers: SmallVec<[NodeId; 1]>, actions: &mut Actions) {
+        if self.paused_ticks > 0 {
+            return;
+        }
+        let Self { cache, links, receiving, queue, contest, .. } = self;
+        for to in peers {
+            let link = links.entry(to).or_default();
+            while let Some(frame) = link.next_padding(now).or_else(|| {
+                link.next_piece(now, cache, receiving, contest.is_probing()).map(Frame::Piece)
+            }) {
+                let lane = Lane::Exchange { round: PIECES, last: false };
+                actions.send.push(Packet { to, lane, bytes: frame.encode() });
+                match frame {
+                    Frame::Piece(_) => queue.note_piece(now),
+                    _ => queue.observe(now, QUEUE_TIME),
+                }
+            }
+        }
     }
 }
 

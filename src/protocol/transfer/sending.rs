@@ -176,7 +176,6 @@ impl Sending {
         STALL + 4 * (self.round_trip() + self.queue_delay)
     }
 
-    #[cfg(any(test, feature = "cli"))]
     pub(super) fn is_empty(&self) -> bool {
         self.queue.len() == 0
     }

@@ -7,6 +7,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use crate::protocol::model::estimate::Estimate;
+use crate::protocol::model::slack::ROUND_TRIP_COVERED;
 use crate::protocol::model::time::Time;
 
 /// The queue to aim for. It must outlast a busy receiver's pauses, or the link would idle.
@@ -80,6 +81,11 @@ impl QueueDelay {
     /// Whether pieces have moved within this time.
     pub(super) fn was_busy(&self, now: Time, time: Duration) -> bool {
         !self.delay.is_zero() && now < self.until + time
+    }
+
+    /// Whether the last measured queue is so long that the protocol's fixed timeouts do not cover it.
+    pub(super) fn is_long(&self) -> bool {
+        self.delay > ROUND_TRIP_COVERED
     }
 
     pub(super) fn at(&self, now: Time) -> Duration {
