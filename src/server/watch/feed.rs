@@ -1,7 +1,8 @@
-//! One watch's events from replicas of this node.
+//! A feed: the events for one watch from this node's replicas.
 //!
-//! A mirror's feed queues changes before it lists, and reads a value only when its event is taken. So the last event of
-//! a key always has the replica's present value, however listing and writes interleave.
+//! A *mirror* is a watch that keeps a copy of the values, so its feed also lists the existing keys. The feed starts to
+//! queue changes before it lists, and reads a value only when its event is taken. So the last event of a key always has
+//! the replica's present value, however listing and writes interleave.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -27,20 +28,21 @@ use crate::server::rpc::watch::{Batch, Event, PIECE_BYTES, Query, Status};
 /// How often a busy or stalled feed checks its replicas. An idle one is woken instead.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How long a batch searches for keys with a rare prefix, before the executor gets its thread back.
+/// How long a batch may scan for keys with a rare prefix before it yields its thread to the executor.
 const SEARCH_TIME: Duration = Duration::from_millis(2);
 
 /// A batch of values ends after this size.
 const BATCH_BYTES: usize = 4 * PIECE_BYTES;
 
-/// The most that a read counts for, per byte of its value. If it takes longer, its thread was interrupted.
+/// The cap on the measured duration of a read, per byte of its value. A read takes longer only if its thread was
+/// preempted.
 const COST_PER_BYTE_MAX: Duration = Duration::from_nanos(20);
 
 /// Follows some shards until it is dropped.
 pub(super) struct Feed {
     admin: Arc<Admin>,
     queue: Arc<ChangeQueue>,
-    /// Where the listing goes on in each shard that it has not finished.
+    /// The `SCAN` cursor of each shard that is not fully listed yet.
     cursors: Vec<(ShardId, u64)>,
     /// The keys of the listing's last page that are not read yet.
     listed: Vec<Vec<u8>>,
@@ -49,7 +51,7 @@ pub(super) struct Feed {
 }
 
 impl Feed {
-    /// Reports every change from now on.
+    /// Opens a feed that reports every change from now on.
     pub(super) fn open(admin: &Arc<Admin>, query: Query, shards: Vec<ShardId>) -> Self {
         let cursors =
             shards.iter().filter(|_| query.is_mirror()).map(|shard| (*shard, 0)).collect();
@@ -83,7 +85,7 @@ impl Feed {
         let mut batch = Batch { events: self.queue.take_events(), status: self.status.clone() };
         let is_running = matches!(self.status, Status::Listing | Status::Live);
         if is_running && self.queue.query.is_mirror() {
-            // A replica that is gone reports a loss.
+            // The result is ignored: a replica that is gone reports the loss through the queue.
             self.read_values(&mut batch.events);
         }
         let is_due = !is_running || batch.has_loss() || self.checked_at.elapsed() >= CHECK_INTERVAL;
@@ -93,7 +95,7 @@ impl Feed {
         Batch { status: self.status.clone(), ..batch }
     }
 
-    /// What keeps the replicas from reporting all changes.
+    /// Returns `Ended` or `Stalled`, with the reason, if the replicas cannot report all changes.
     fn obstacle(&mut self) -> Option<Status> {
         self.checked_at = Instant::now();
         let Admin { host, requests, .. } = &*self.admin;
@@ -118,7 +120,7 @@ impl Feed {
         why.map(Status::Stalled)
     }
 
-    /// Reads changed and listed keys in turn, so that neither kind starves.
+    /// Reads changed and listed keys alternately, so that neither kind starves. Returns `None` if a replica is gone.
     fn read_values(&mut self, events: &mut Vec<Event>) -> Option<()> {
         let (began, mut bytes) = (Instant::now(), 0);
         while bytes < BATCH_BYTES {
@@ -144,6 +146,7 @@ impl Feed {
         Some(())
     }
 
+    /// Scans the next page of keys into `listed`.
     fn list_page(&mut self) -> Option<()> {
         let (shard, cursor) = *self.cursors.last()?;
         let (replica, pattern) =
@@ -175,7 +178,7 @@ impl Feed {
         Some(())
     }
 
-    /// Returns a key's value, and for how long that has held the shard.
+    /// Returns a key's value, and how long the read held the shard's lock.
     fn read(&self, name: &[u8], wall: WallTime) -> Option<(Event, Duration)> {
         let replica = self.admin.replicas.of_key(name)?;
         // The lock keeps the type and the value together.

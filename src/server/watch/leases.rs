@@ -1,4 +1,4 @@
-//! The feeds that this node keeps for watches at its peers.
+//! The feeds that this node keeps for watches at its peers. Each has a lease, which the peer's requests renew.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::task;
 /// A feed ends after this time without a request.
 const LEASE_TIME: Duration = PEER_TIME.saturating_mul(3);
 
-/// The most feeds for peers: 20 watches at each of 50 nodes.
+/// The maximum number of feeds for peers: 20 watches at each of 50 nodes.
 const LEASES_MAX: usize = 1_000;
 
 /// The feeds by their random ids.
@@ -29,7 +29,7 @@ struct Lease {
 }
 
 impl Leases {
-    /// Answers at once: requests that waited for changes would use up the places of other calls.
+    /// Answers a peer's request at once. Requests that waited for changes would use up the slots for other calls.
     pub(crate) fn serve(&self, admin: &Arc<Admin>, id: u64, request: Request) -> Option<Piece> {
         match request {
             Request::Open(query, shards) => self.open(admin, id, query, shards),
@@ -45,7 +45,7 @@ impl Leases {
         })
     }
 
-    /// Answers a peer that runs 0.5.0. It names its shards in every request.
+    /// Answers a peer that runs 0.5.0. Such a peer names its shards in every request.
     pub(crate) fn serve_0_5(
         &self,
         admin: &Arc<Admin>,
@@ -72,6 +72,7 @@ impl Leases {
         }
     }
 
+    /// Renews a lease and applies `then` to it. Returns `None` if there is no such lease.
     fn renew<T>(&self, id: u64, then: impl FnOnce(&mut Lease) -> T) -> Option<T> {
         self.0.lock().get_mut(&id).map(|lease| {
             lease.renewed_at = Instant::now();
@@ -79,6 +80,7 @@ impl Leases {
         })
     }
 
+    /// Opens a feed unless the limit is reached, and spawns a task that removes it when its lease expires.
     fn open(&self, admin: &Arc<Admin>, id: u64, query: Query, shards: Vec<ShardId>) {
         let mut all = self.0.lock();
         if all.len() >= LEASES_MAX {

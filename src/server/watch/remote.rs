@@ -24,7 +24,7 @@ struct Remote {
     query: Query,
     shards: Vec<ShardId>,
     status: Status,
-    /// The position at a peer that runs 0.5.0.
+    /// The position in the feed, if the peer runs 0.5.0.
     cursor: Option<changes::Cursor>,
 }
 
