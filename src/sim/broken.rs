@@ -1,10 +1,9 @@
-//! Every checker can fail: runs in which one rule is broken on purpose, and the checker that notices.
+//! Mutation tests for the checkers of eventual mode: each test injects one bug and expects a checker to detect it.
 //!
-//! A rule is broken from outside, in the messages that a node sends or by what becomes of a node, so
-//! the protocol under test is the one of the product. Each test takes the first seed of a scenario at
-//! which the expected checker speaks up, wants to hear the expected words, and then shows that the
-//! very same run, unbroken, passes. Checkers that would notice earlier are told to keep quiet where a
-//! later one is to be shown.
+//! A bug is injected by tampering with a node's messages, by crashing a node without notifying the checkers, or by a
+//! `Careless` switch. The protocol under test is otherwise the production code. Each test finds the first seed of a
+//! scenario at which the expected checker fails with the expected text, and then shows that the same run passes without
+//! the bug. To reach a later checker, a test mutes the checkers that would fail first.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -26,36 +25,35 @@ use crate::protocol::stamp::Dot;
 use crate::protocol::store::Fingerprint;
 use crate::protocol::version::VersionVector;
 
-/// How many seeds are tried until the checker speaks up.
+/// The maximum number of seeds that a test tries.
 const SEEDS_MAX: u64 = 1_000;
 
-/// A rule to be broken.
+/// A bug to inject, with the run that should expose it.
 struct Breach {
     scenario: &'static str,
-    /// Changes the plan; most leave it.
+    /// Modifies the plan. Most tests leave it unchanged.
     plan: fn(&mut Plan),
     tamper: fn() -> Tamper,
-    /// Checkers that keep quiet.
+    /// The checkers whose failures are ignored.
     muted: &'static [&'static str],
-    /// What becomes of a node that the checkers hear nothing of.
     fate: Fate,
-    /// The most exchanges that the checkers put up with.
+    /// The limit on concurrent exchanges that the checkers enforce.
     exchanges_max: usize,
     careless: Careless,
-    /// Where the search starts: for a rare breach, at a seed that is known to show it.
+    /// The first seed to try. For a bug that rarely shows, it is a seed known to expose it.
     first_seed: u64,
 }
 
-/// What becomes of a node behind the checkers' back.
+/// A loss of a node's data about which the checkers are not notified.
 #[derive(Clone, Copy, PartialEq)]
 enum Fate {
-    /// Nothing.
+    /// No such loss.
     Incarnations,
-    /// It dies and starts empty, as a new origin.
+    /// The node crashes and restarts empty, as a new origin.
     Dies,
-    /// It dies and starts empty, under the origin that it had.
+    /// The node crashes and restarts empty, under its previous origin.
     Forgets,
-    /// Whenever it starts, its disk has forgotten half of what it said was durable.
+    /// At every start, the node's disk has lost half of what it had reported as durable.
     Lied,
 }
 
@@ -82,7 +80,7 @@ impl Breach {
         let mut plan = scenario.plan(seed, None);
         (self.plan)(&mut plan);
         if self.fate == Fate::Forgets {
-            // With a roster such a node notices that others know more of it, and resyncs.
+            // With a roster, such a node would notice that its peers hold more of its writes than it does, and resync.
             plan.settings.roster = false;
         }
         if broken && matches!(self.fate, Fate::Dies | Fate::Forgets) {
@@ -106,7 +104,8 @@ impl Breach {
         trial::conduct(checks, world, None).fault
     }
 
-    /// Runs one seed after the other until a checker speaks up in these words.
+    /// Tries seeds until `checker` fails with a message that contains `words`, and asserts that this seed passes
+    /// without the bug.
     fn is_noticed(&self, checker: &str, words: &str) {
         let mut others = BTreeMap::<String, u64>::new();
         for seed in (self.first_seed..=SEEDS_MAX).chain(1..self.first_seed) {
@@ -121,12 +120,12 @@ impl Breach {
     }
 }
 
-/// Changes nothing.
+/// Leaves all messages unchanged.
 fn nothing() -> Tamper {
     Box::new(|_, _, _| true)
 }
 
-/// Has nodes die in turn, ten times over.
+/// Crashes and restarts the nodes in turn, each ten times.
 fn keep_dying(plan: &mut Plan) {
     for turn in 0..10 * plan.nodes {
         let at = plan.faults_end.mul_f64(turn as f64 / (10 * plan.nodes) as f64);
@@ -135,20 +134,20 @@ fn keep_dying(plan: &mut Plan) {
     }
 }
 
-/// Has all nodes crash at once, after the last write.
+/// Crashes all nodes at once, after the last write.
 fn crash_all_in_the_end(plan: &mut Plan) {
     plan.settings.durability = Durability::Always;
     plan.acts.retain(|(_, act)| matches!(act, Act::Ask { .. }));
     plan.acts.extend((0..plan.nodes).map(|node| (plan.faults_end, Act::Crash(node))));
 }
 
-/// Makes writes stay where they are for a while.
+/// Turns off eager push and slows the rounds, so that a write stays on one node for a while.
 fn spread_slowly(plan: &mut Plan) {
     plan.settings.eager = false;
     plan.settings.interval = Duration::from_secs(1);
 }
 
-/// Has the first part of a delta end it: the vector is merged before the other parts have come.
+/// Marks the first chunk of a delta as its last, so the receiver merges the vector before the other chunks arrive.
 fn merge_early() -> Tamper {
     Box::new(|shard, _, envelope| {
         if let Message::Delta { chunk, .. } = &mut envelope.message
@@ -164,7 +163,7 @@ fn merge_early() -> Tamper {
     })
 }
 
-/// Leaves out of a delta what took the place of cells while it was being sent.
+/// Removes from a delta the writes that superseded its cells while it was being sent.
 fn skip_superseding() -> Tamper {
     let mut captured = BTreeMap::new();
     Box::new(move |shard: &Shard, to, envelope| {
@@ -193,13 +192,13 @@ fn change_writes(change: fn(&Shard, &mut Write)) -> Tamper {
     })
 }
 
-/// The hole: a vector that is merged early claims what has not come yet.
+/// A vector that is merged early contains dots whose cells have not arrived.
 #[test]
 fn a_vector_merged_early_is_noticed() {
     Breach::of("bulk", merge_early).is_noticed("vector", "claims");
 }
 
-/// The same hole, by its first consequence: what then comes is taken for known and passed over.
+/// After an early merge of the vector, the receiver skips the later chunks' cells as already known.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_vector_merged_early_loses_what_comes_later() {
@@ -207,27 +206,25 @@ fn a_vector_merged_early_loses_what_comes_later() {
     breach.is_noticed("shown", "has reached it");
 }
 
-/// The same hole, by what it does in the end: everybody claims the same and shows something else,
-/// and nothing ever repairs it.
+/// After an early merge of the vector, nodes have equal vectors but different data, which rounds never repair.
 #[test]
 fn a_vector_merged_early_makes_nodes_differ_for_ever() {
     let muted = &["vector", "shown", "batch", "conflict", "alarm", "acknowledged"];
     Breach::of("bulk", merge_early).muting(muted).is_noticed("same", "differ");
 }
 
-/// The hole's other side: a cell that was replaced while the delta was sent, and not what took its
-/// place.
+/// A cell is superseded while a delta is sent, and the receiver gets neither the cell nor its replacement.
 #[test]
 fn a_superseded_cell_that_is_skipped_is_noticed() {
     Breach::of("bulk", skip_superseding).is_noticed("vector", "claims");
 }
 
-/// And what comes of it: the node with the replacement dies, and the others differ for ever.
+/// If the only node with the skipped replacement then crashes, the others differ permanently.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_superseded_cell_that_is_skipped_makes_nodes_differ_for_ever() {
     let muted = &["vector", "shown", "batch", "conflict", "alarm", "acknowledged"];
-    // Unless damage is repaired, which would hide it.
+    // Repair is turned off, because it would hide the divergence.
     let careless = Careless::LeavesDamage;
     let breach = Breach {
         plan: keep_dying,
@@ -245,7 +242,7 @@ fn a_value_that_nobody_wrote_is_noticed() {
     Breach::of("calm", forge).is_noticed("invented", "forged");
 }
 
-/// A node that takes every message for the word of the oracle shows the forged value itself.
+/// With the check of messages muted, the forged value is detected when a node serves it.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_value_that_shows_and_nobody_wrote_is_noticed() {
@@ -376,7 +373,7 @@ fn a_deletion_that_is_undone_is_noticed() {
     breach.muting(muted).is_noticed("order", "has come back after its deletion");
 }
 
-/// A node forgets what only it had, and nobody is told that it died.
+/// A node loses writes that only it held, and the checkers are not notified of its crash.
 #[test]
 fn an_acknowledged_write_that_is_lost_is_noticed() {
     let breach = Breach::of("calm", nothing);
@@ -393,14 +390,14 @@ fn a_disk_that_forgets_what_it_had_synced_is_noticed() {
     breach.muting(muted).is_noticed("acknowledged", "was acknowledged");
 }
 
-/// Bounds that are narrower than those of the protocol are overstepped.
+/// The checker is given a lower limit than the protocol's, so a normal run exceeds it.
 #[test]
 fn too_many_exchanges_are_noticed() {
     let breach = Breach { exchanges_max: 0, ..Breach::of("bulk", nothing) };
     breach.is_noticed("bounds", "at once");
 }
 
-/// Where nodes are let in that lack what was collected, they bring back what was deleted.
+/// Gossip with a node that lacks collected tombstones resurrects deleted keys.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn an_open_gate_is_noticed() {
@@ -408,7 +405,7 @@ fn an_open_gate_is_noticed() {
     breach.muting(&["vector"]).is_noticed("order", "has come back after its deletion");
 }
 
-/// Tombstones of which a member never hears stay for ever.
+/// If the members' reports are dropped, tombstones are never collected.
 #[test]
 fn a_tombstone_that_stays_is_noticed() {
     let withhold = || -> Tamper {
@@ -417,7 +414,7 @@ fn a_tombstone_that_stays_is_noticed() {
     Breach::of("deletes", withhold).is_noticed("collected", "tombstones are left");
 }
 
-/// Who is quiet where what a tombstone had beaten is to be seen to come back.
+/// The checkers to mute so that `resurrection` is the one that fails.
 const BUT_RESURRECTION: &[&str] = &[
     "vector",
     "shown",
@@ -430,13 +427,13 @@ const BUT_RESURRECTION: &[&str] = &[
     "collected",
 ];
 
-/// A breach of the rules of collection.
+/// Returns a bug in tombstone collection or in the purging of expired keys.
 fn collecting(scenario: &'static str, careless: Careless) -> Breach {
     Breach { careless, ..Breach::of(scenario, nothing) }
 }
 
-/// A tombstone that is collected before everybody has it: what it had beaten shows again, at nodes
-/// that claim to hold the deletion.
+/// If a tombstone is collected before every node has it, the deleted value reappears at nodes whose vector contains the
+/// delete.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_tombstone_that_goes_too_early_is_noticed() {
@@ -446,8 +443,8 @@ fn a_tombstone_that_goes_too_early_is_noticed() {
     }
 }
 
-/// A write is on its slow way to a relay while its writer dies. Meanwhile a deletion with a greater
-/// stamp spreads and is collected, also by the writer's next incarnation, of which the relay does not hear.
+/// Scripts a write that travels over a slow link to a relay while its writer crashes. Meanwhile a delete with a greater
+/// stamp spreads and is collected, also by the writer's next incarnation, which the relay does not learn of.
 fn late_at_a_relay(plan: &mut Plan) {
     const WRITER: usize = 0;
     const RELAY: usize = 1;
@@ -470,7 +467,7 @@ fn late_at_a_relay(plan: &mut Plan) {
     let cut = |from, to| Act::Cut { from, to, one_way: true };
     plan.acts = vec![
         (at(10_000), ask(3, vec![set("before")])),
-        // From now on the writer hears nobody, and only the relay will hear of it.
+        // From now on the writer receives nothing, and its messages reach only the relay.
         (at(12_000), cut(vec![RELAY, 2, 3], vec![WRITER])),
         (at(12_000), cut(vec![WRITER], others())),
         (at(12_100), ask(WRITER, vec![set("late")])),
@@ -488,7 +485,7 @@ fn late_at_a_relay(plan: &mut Plan) {
     plan.faults_end = at(15_000);
 }
 
-/// A relay that passes on what has lost: it comes to a node that has collected what it lost to.
+/// A relay forwards a write that has lost to a delete. It reaches a node that has already collected that delete.
 #[test]
 fn a_relay_of_losers_is_noticed() {
     let breach = collecting("deletes", Careless::RelaysLosers);
@@ -496,8 +493,8 @@ fn a_relay_of_losers_is_noticed() {
     breach.is_noticed("order", "has come back after its deletion");
 }
 
-/// What an earlier incarnation of a member had its present one may have lost: it comes to claim a deletion that
-/// it never got.
+/// A member may have lost data that its earlier incarnation reported. If that report still counts, the member's vector
+/// comes to contain a delete that it never received.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_row_of_an_earlier_life_is_noticed() {
@@ -505,7 +502,7 @@ fn a_row_of_an_earlier_life_is_noticed() {
     Breach { plan: keep_dying, ..breach }.is_noticed("vector", "claims");
 }
 
-/// What a member had sent before it had the deletion is on its way while the others collect.
+/// A write that a member sent before it had the delete is still in flight while the others collect the tombstone.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_vector_that_does_not_cover_the_rows_is_noticed() {
@@ -514,7 +511,6 @@ fn a_vector_that_does_not_cover_the_rows_is_noticed() {
     breach.is_noticed("order", " after ");
 }
 
-/// A key that has ended and is never taken out.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_key_that_stays_after_its_end_is_noticed() {
@@ -522,8 +518,8 @@ fn a_key_that_stays_after_its_end_is_noticed() {
     breach.is_noticed("expired", "keys with deadlines that have passed are left");
 }
 
-/// A key that is taken out before the others have claimed anything: who still has it takes that for
-/// damage.
+/// An expired key is purged before the other nodes have reported their expiry watermarks. A node that still has the key
+/// reports corruption.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_key_that_is_taken_out_too_early_is_noticed() {

@@ -1,8 +1,8 @@
-//! Clusters in strong mode that break a rule on purpose: each is caught, so the judge bites.
+//! Mutation tests for the checkers of strong mode: each test injects one bug and expects a checker to catch it.
 //!
-//! The rules are those on which strong mode stands: reads ask a majority, writes are answered when they are
-//! decided, what a voter says it has is durable, and nobody goes on alone. The last one is why f+1 nodes
-//! do not suffice: while they fail in turn, each goes on without what the other one has.
+//! The bugs break the rules that strong mode depends on: a read queries a majority, a write is acknowledged only once
+//! it is decided, a voter acknowledges only durable records, and no node continues without a majority. The last rule is
+//! why f+1 nodes do not suffice: if they fail in turn, each continues without the other's writes.
 
 use super::defect::Defect;
 use super::judged::Judged;
@@ -13,10 +13,10 @@ use super::world::World;
 use crate::protocol::model::level::{LEVEL_FIRST, LEVEL_MAX};
 use crate::protocol::shard::Careless;
 
-/// How many seeds are tried until the breach shows.
+/// The maximum number of seeds that a test tries.
 const SEEDS: u64 = 60;
 
-/// Whether some seed shows the breach, by one of these checkers, while none of the same seeds does without it.
+/// Asserts that one of `checkers` catches the bug at some seed, and that this seed passes without the bug.
 fn is_caught(scenario: &str, breach: impl Fn(&mut Setup), nodes: Option<usize>, checkers: &[&str]) {
     let scenario = Scenario::named(scenario).expect("it is one");
     let mut others = Vec::new();
@@ -39,14 +39,14 @@ fn careless(careless: Careless) -> impl Fn(&mut Setup) {
     move |setup| setup.careless = careless
 }
 
-/// A read that asks nobody shows what has been replaced.
+/// A read that queries no other voter can return a stale value.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_read_without_a_majority_is_caught() {
     is_caught("log", careless(Careless::ReadsAlone), Some(3), &["linearizable"]);
 }
 
-/// `WATCH` goes through the log because of a TTL, and the `GET` behind it asks a majority.
+/// `WATCH` goes through the log because of a TTL, while the `GET` after it queries a majority.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_read_that_overtakes_another_is_caught() {
@@ -71,14 +71,14 @@ fn a_lock_that_ends_early_is_caught() {
     }
 }
 
-/// A write that is answered before it is decided may not come to pass.
+/// A write that is acknowledged before it is decided may never be committed.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn an_answer_before_the_decision_is_caught() {
     is_caught("log", careless(Careless::AnswersEarly), Some(3), &["linearizable"]);
 }
 
-/// A voter that has not synced forgets what it has said.
+/// A voter that acknowledges records before it syncs them can lose them in a crash.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn an_answer_before_the_sync_is_caught() {
@@ -90,7 +90,7 @@ fn an_answer_before_the_sync_is_caught() {
     );
 }
 
-/// The flip-flop of the lecture: two nodes of which each goes on alone lose what the other one was told.
+/// The flip-flop scenario: two nodes fail in turn and each continues alone, so each loses the other's writes.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn two_that_go_on_alone_are_caught() {
@@ -102,7 +102,7 @@ fn two_that_go_on_alone_are_caught() {
     );
 }
 
-/// Scripts, transactions and the stream are part of the load, and are judged.
+/// Shows that the workload includes scripts, transactions and a stream, and that their results are checked.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn defects_of_scripts_transactions_and_streams_are_caught() {

@@ -1,4 +1,4 @@
-//! The scenarios of all kinds, by name.
+//! Lists the simulator's scenarios of all kinds, and runs one by name.
 
 use super::absence::{self, Coverage};
 use super::story::Story;
@@ -20,7 +20,7 @@ impl AnyScenario {
         scenario::all().map(|it| (it.name, it.about)).chain(others)
     }
 
-    /// The error lists all names.
+    /// Looks up a scenario. The error lists all names.
     pub(crate) fn named(name: &str) -> Result<Self, String> {
         scenario::Scenario::named(name).map(Self::Replicated).or_else(|error| {
             let names = || Vec::from_iter(Self::others().map(|it| it.0)).join(", ");

@@ -1,9 +1,9 @@
-//! How the nodes of a world find and lose each other.
+//! Opens and closes the connections between simulated nodes.
 //!
-//! Two nodes that could talk dial, and are connected after a moment; a connection over which nothing
-//! comes through for the time of detection ends, as it does by the idle timeout of QUIC; the two ends
-//! notice at slightly different times. A node that comes back from the dead replaces the connection
-//! of which its peers may not have noticed the end.
+//! Two nodes that can reach each other dial, and are connected after a short delay. A connection is *stuck* while its
+//! link is cut or one end is paused. If that lasts for the plan's detection time, the connection closes, as by QUIC's
+//! idle timeout. The two ends notice at slightly different times. A restarted node's new connection replaces the old
+//! one, whose loss its peers may not have noticed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use super::happening::Happening;
 use super::schedule::{Due, small};
 use super::world::{Node, World};
 
-/// The longest that a node waits before it dials a peer with which it could talk.
+/// The longest delay before a node dials a reachable peer.
 const REDIAL_MAX: Duration = Duration::from_millis(500);
 
 impl World {
@@ -26,7 +26,7 @@ impl World {
         }
     }
 
-    /// Takes note of whether a node can talk to each of the others.
+    /// Re-evaluates a node's links to all other nodes.
     pub(super) fn review_links(&mut self, node: usize) {
         (0..self.nodes.len()).for_each(|peer| self.link_changed(node, peer));
     }
@@ -37,8 +37,8 @@ impl World {
         }
     }
 
-    /// Takes note of whether two nodes can talk: a connection that is stuck too long ends, and two
-    /// nodes that could have one dial.
+    /// Re-evaluates the link between two nodes. Schedules a timeout if their connection is stuck, or a dial if they
+    /// could connect.
     pub(super) fn link_changed(&mut self, one: usize, other: usize) {
         if one == other {
             return;
@@ -59,7 +59,8 @@ impl World {
         }
     }
 
-    /// Follows the cuts of a link's description, from one change to the next.
+    /// Applies the cuts that the profile describes for a link, and schedules the next call for when a cut starts or
+    /// ends.
     pub(super) fn follow_description(&mut self, one: usize, other: usize) {
         self.link_changed(one, other);
         let there = self.network.described(one, other);
@@ -89,7 +90,8 @@ impl World {
         self.link_changed(one, other);
     }
 
-    /// The two ends of a connection notice its end at slightly different times.
+    /// Schedules a `PeerDown` with random jitter, so that the two ends of a connection notice its loss at different
+    /// times.
     pub(super) fn tell_down_later(&mut self, node: usize, peer: usize, after: Duration) {
         let wait = after + self.up_to(self.plan.detection / 8);
         self.tell_down_after(node, peer, wait);
@@ -120,7 +122,7 @@ impl World {
         self.network.connect(one, other);
         let connection = self.network.connection(one, other);
         for (node, peer) in [(one, other), (other, one)] {
-            // A new connection replaces one of which the end was not noticed.
+            // A new connection replaces one whose loss the node has not noticed.
             if std::mem::replace(&mut self.nodes[node].sees[peer], connection) != 0 {
                 let late = Box::new(Happening::PeerDown { node, peer }.into());
                 self.schedule.push(self.now, Due::Late(late));

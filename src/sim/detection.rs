@@ -1,15 +1,15 @@
-//! Failure detectors in virtual time: who is said to be down, when, and at what cost.
+//! Simulates failure detectors in virtual time, to measure which nodes they declare down, when, and with how much
+//! traffic.
 //!
-//! A [`Detection`] runs the detectors of some nodes and nothing else, with every pair linked, over
-//! links that lose and delay datagrams as a profile says. Nodes are killed, and stopped for a while;
-//! directions are cut. A stopped node keeps what arrives and finds all of it, and its overdue wake
-//! before it, when it goes on: the order that is hardest on it.
+//! A [`Detection`] runs only the nodes' detectors. Every pair has a link, which drops and delays datagrams according to
+//! a profile. The caller can kill and pause nodes, and cut links in one direction. A paused node queues what arrives.
+//! When it resumes, it handles its overdue timer before those datagrams, which is the worst order for a detector.
 //!
-//! Links are played as the server plays them: who gives a peer up ends the link, the peer hears that
-//! if it can, and both are linked again a moment later if they live and hear each other. A kill is
-//! noticed by nobody but the detectors: QUIC would notice only after seven seconds.
+//! Links behave as in the server. A node that declares a peer down closes the link, and the peer is notified if
+//! possible. They reconnect shortly afterwards if both are alive and reachable. Only the detectors notice a kill,
+//! because QUIC would take seven seconds.
 //!
-//! The run follows from the seed alone.
+//! The seed alone determines the run.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -23,21 +23,21 @@ use crate::protocol::membership::{
 use crate::protocol::profile::{Fate, Link, LinkState};
 use crate::protocol::time::Time;
 
-/// How long after a link was lost it is tried again.
+/// The delay before a lost link is dialled again.
 const REDIAL_AFTER: Duration = Duration::from_millis(300);
-/// What nodes take for the number of their first run.
+/// The run number with which every node first starts.
 pub const FIRST_RUN: u64 = 1_000_000;
-/// What UDP, QUIC and its checksum add to a datagram, without the header of IP.
+/// The bytes that UDP, QUIC and its checksum add to a datagram, without the IP header.
 const OVERHEAD_BYTES: u64 = 31;
 
-/// Something that a detector said.
+/// An event that a detector emitted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Told {
-    /// When.
+    /// The virtual time of the event.
     pub at: Time,
-    /// By which node.
+    /// The index of the node that emitted it.
     pub by: usize,
-    /// What.
+    /// The event.
     pub event: MembershipEvent,
 }
 
@@ -53,9 +53,9 @@ enum Due {
 struct Member {
     detector: Membership,
     alive: bool,
-    /// Which wake counts.
+    /// The number of the latest wake-up. Earlier ones are ignored.
     wakes: u32,
-    /// What waits while the node is stopped, with it.
+    /// The queued inputs while the node is paused; `None` while it runs.
     stopped: Option<Vec<Due>>,
 }
 
@@ -68,7 +68,8 @@ pub struct Detection {
     places: BTreeMap<NodeId, usize>,
     ways: BTreeMap<(usize, usize), LinkState>,
     shape: Arc<Link>,
-    /// The links that are up, lower number first, by which is told from the last between the two.
+    /// The links that are up, by pair of nodes with the lower index first. The value distinguishes a link from the
+    /// pair's earlier ones.
     links: BTreeMap<(usize, usize), u32>,
     links_made: u32,
     cuts: BTreeSet<(usize, usize)>,
@@ -78,7 +79,7 @@ pub struct Detection {
 }
 
 impl Detection {
-    /// So many nodes, each linked with each other from the start.
+    /// Creates a full mesh of `nodes` detectors, whose links all have the profile `shape`.
     pub fn new(nodes: usize, shape: Arc<Link>, seed: u64) -> Self {
         let mut rng = fastrand::Rng::with_seed(seed);
         let ids: Vec<NodeId> = (0..nodes).map(|_| NodeId(rng.u128(..))).collect();
@@ -107,7 +108,7 @@ impl Detection {
         };
         for a in 0..nodes {
             for b in a + 1..nodes {
-                // Over the first second, as processes start.
+                // Links come up during the first second, as when processes start.
                 let after = Duration::from_micros(detection.rng.u64(0..1_000_000));
                 detection.schedule(after, Due::Link(a, b));
             }
@@ -115,12 +116,12 @@ impl Detection {
         detection
     }
 
-    /// The time that it is in there.
+    /// Returns the virtual time.
     pub fn now(&self) -> Time {
         self.now
     }
 
-    /// What was said so far.
+    /// Returns all events so far.
     pub fn told(&self) -> &[Told] {
         &self.told
     }
@@ -130,12 +131,12 @@ impl Detection {
         self.bytes
     }
 
-    /// What one node's detector counted.
+    /// Returns the counters of a node's detector.
     pub fn counters(&self, node: usize) -> Option<MembershipCounters> {
         self.members.get(node).map(|member| member.detector.counters())
     }
 
-    /// What one node thinks of another.
+    /// Returns the state of the peer `of` according to the detector of `node`.
     pub fn state(&self, node: usize, of: usize) -> Option<PeerState> {
         let id = self.ids.get(of)?;
         let mut peers = self.members.get(node)?.detector.peers();
@@ -147,27 +148,27 @@ impl Detection {
         self.ids.get(node).copied()
     }
 
-    /// The number of the node with that id.
+    /// Returns the index of the node with this id.
     pub fn place(&self, id: NodeId) -> Option<usize> {
         self.places.get(&id).copied()
     }
 
-    /// Ends a node as `kill -9` does.
+    /// Kills a node, as `kill -9` does.
     pub fn kill(&mut self, node: usize) {
         if let Some(member) = self.members.get_mut(node) {
             member.alive = false;
         }
     }
 
-    /// Starts a node that was killed again, under the same name. `run` is what it takes for the number
-    /// of its run: it is to be greater than the last, and is not if its clock was set back.
+    /// Restarts a killed node under the same id. `run` is its new run number. That is normally greater than the last
+    /// one, but not if the node's clock was set back.
     pub fn restart(&mut self, node: usize, run: u64) {
         let (Some(id), seed) = (self.ids.get(node).copied(), self.rng.u64(..)) else { return };
         let Some(member) = self.members.get_mut(node) else { return };
         member.detector = Membership::new(id, run, seed, self.now);
         member.alive = true;
         for peer in (0..self.members.len()).filter(|peer| *peer != node) {
-            // The peer sees by the new link that the old one is none any more.
+            // The new link shows the peer that the old one is gone.
             if let Some(link) = self.links.remove(&pair(node, peer)) {
                 self.schedule(Duration::ZERO, Due::Unlinked { node: peer, peer: node, link });
             }
@@ -175,7 +176,7 @@ impl Detection {
         }
     }
 
-    /// Stops a node for a while.
+    /// Pauses a node for `length`.
     pub fn stop(&mut self, node: usize, length: Duration) {
         if let Some(member) = self.members.get_mut(node) {
             member.stopped.get_or_insert_default();
@@ -183,7 +184,7 @@ impl Detection {
         }
     }
 
-    /// Lets nothing pass from one node to another, or lets it pass again.
+    /// Cuts or restores one direction of a link.
     pub fn cut(&mut self, from: usize, to: usize, cut: bool) {
         if cut {
             self.cuts.insert((from, to))
@@ -207,7 +208,7 @@ impl Detection {
         }
     }
 
-    /// Lets so much time pass.
+    /// Advances virtual time by `length`.
     pub fn run(&mut self, length: Duration) {
         let end = self.now + length;
         while let Some((at, due)) = self.due.pop_until(end) {
@@ -250,7 +251,7 @@ impl Detection {
                 }
             }
             Due::Unlinked { node, peer, link } => {
-                // A newer link has told of the end of the old one already.
+                // A newer link has already reported the end of the old one.
                 if self.links.get(&pair(node, peer)).is_none_or(|newer| *newer == link)
                     && let Some(peer) = self.ids.get(peer).copied()
                 {
@@ -340,7 +341,7 @@ impl Detection {
         }
     }
 
-    /// Ends a link from one side.
+    /// Closes a link from one side, and schedules a new dial.
     fn give_up(&mut self, node: usize, peer: NodeId) {
         let Some(peer) = self.place(peer) else { return };
         let Some(link) = self.links.remove(&pair(node, peer)) else { return };
@@ -383,7 +384,7 @@ mod tests {
             }
         }
 
-        /// When a node has declared a peer down.
+        /// Returns the times at which node `by` declared a peer down.
         fn downs(&self, by: usize) -> Vec<Time> {
             let is_down = |it: &&Told| it.by == by && matches!(it.event, MembershipEvent::Down(_));
             self.told.iter().filter(is_down).map(|it| it.at).collect()
@@ -427,7 +428,7 @@ mod tests {
         }
     }
 
-    /// The neighbour needs 1.7 s, and its suspicion makes the others ask for 1 s.
+    /// The failed node's neighbour needs 1.7 s, and its suspicion makes the others probe for 1 s.
     #[test]
     fn a_single_failure_is_detected_without_self_doubt() {
         for (nodes, seed) in (0..20).flat_map(|seed| [(2, seed), (3, seed), (5, seed)]) {

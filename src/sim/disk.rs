@@ -1,8 +1,8 @@
-//! A node's journal, shared by all its replicas.
+//! A simulated node's journal, shared by all its replicas.
 //!
-//! It is a list of frames, of which a prefix is durable; a position is a number of frames. A crash keeps that
-//! prefix and any number of the frames after it, as a journal does that cuts off torn frames. Frames are never
-//! damaged here; `storage` tests that.
+//! It is a list of frames, of which a prefix is durable; a position is a number of frames. A crash keeps that prefix
+//! and any number of the frames after it, like a real journal that truncates torn frames. Frames are never corrupted
+//! here; `storage` tests that.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -12,20 +12,20 @@ use crate::protocol::id::ShardId;
 use crate::protocol::record::Append;
 use crate::protocol::recovery::Recovery;
 
-/// How long between two syncs where writes are answered before.
+/// The interval between syncs if writes are acknowledged before they are durable.
 pub const SYNC_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How much longer a sync of a slow disk takes: one that is shared, worn out, or far away.
+/// The extra time that a sync takes on a slow disk, such as a shared, worn or remote one.
 const SLOW_SYNC: Range<Duration> = Duration::from_millis(50)..Duration::from_millis(500);
 
 #[derive(Debug, Default)]
 pub(super) struct Disk {
-    /// `None` deletes the shard's replica.
+    /// Each frame's shard and records. `None` deletes the shard's replica.
     frames: Vec<(ShardId, Option<Vec<u8>>)>,
     durable: usize,
     /// The position that the latest sync covers.
     syncing: usize,
-    /// How many of the frames were durable when it was last copied.
+    /// How many frames were durable when the disk was last copied.
     copied: Option<usize>,
     pub(super) is_slow: bool,
 }
@@ -39,7 +39,7 @@ impl Disk {
         self.durable
     }
 
-    /// Writes records in the pieces that a journal would be given, all of which it must take.
+    /// Appends records in the same pieces as a real journal gets, and asserts that a real journal would accept them.
     pub(super) fn append(&mut self, shard: ShardId, append: &Append) {
         append.check_pieces();
         self.frames.extend(append.pieces().map(|piece| (shard, Some(piece.to_vec()))));
@@ -83,7 +83,7 @@ impl Disk {
         self.copied = Some(self.durable);
     }
 
-    /// Goes back to the latest copy, if there is one.
+    /// Rolls back to the latest copy, if there is one.
     pub(super) fn bring_back(&mut self) {
         self.keep(self.copied.unwrap_or(self.end()));
     }

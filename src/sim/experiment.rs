@@ -1,14 +1,14 @@
-//! A measured run in virtual time: writes at given instants, and what became of each.
+//! A measurement in virtual time: issues writes at given times, and reports when each is acknowledged and visible.
 //!
-//! The nodes run the same core, the
-//! links follow the same profiles, and messages are as large as they would be; they are not encoded
-//! but measured, and arrive as QUIC would bring them ([`Reliable`](super::plan::Delivery::Reliable)). Handling takes no
-//! time here, so what is measured is the protocol over the links, without the machine.
+//! The nodes run the server's protocol code, and the links follow the same profiles as real emulated links. Messages
+//! have their real size, although they are only measured and not encoded, and are delivered as by QUIC
+//! ([`Reliable`](super::plan::Delivery::Reliable)). Processing takes no time, so an experiment measures the protocol
+//! and the links, but not the machine.
 //!
-//! The cluster warms up first: every node is connected with every other, and the rounds with new
-//! peers are over, when the times of the writes and of the profile's partitions begin.
+//! The cluster first warms up, until all nodes are connected and their first rounds are over. The times of the writes
+//! and of the profile's partitions count from then.
 //!
-//! No checkers run; whoever measures judges by what the nodes hold at the end.
+//! No checkers run. The caller validates the run by the nodes' final contents.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -24,14 +24,14 @@ use crate::protocol::profile::Profile;
 use crate::protocol::stamp::Stamp;
 use crate::protocol::time::Time;
 
-/// The most nodes. Where all pairs have to meet, as in [`run`], memory grows with the square: 2,000 nodes then take
-/// about two gigabytes.
+/// The maximum number of nodes. If all pairs exchange messages, as in [`run`], memory grows quadratically: 2,000 nodes
+/// then take about two gigabytes.
 pub const NODES_MAX: usize = 10_000;
 
-/// The least time for warming up.
+/// The minimum warm-up time.
 const WARM_UP_MIN: Duration = Duration::from_millis(500);
 
-/// How often it is looked at whether all nodes hold the same, once the last write was issued.
+/// How often convergence is checked after the last write was issued.
 const LOOK_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A run to be measured.
@@ -39,15 +39,15 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(5);
 pub struct Experiment {
     /// How many nodes; at most [`NODES_MAX`].
     pub nodes: usize,
-    /// What the links do.
+    /// The behaviour of the links.
     pub profile: Profile,
-    /// What every node is told when it starts.
+    /// The settings of every node.
     pub settings: Settings,
     /// The writes, in the order of time.
     pub writes: Vec<Write>,
-    /// How long after the last write to wait until all nodes hold the same.
+    /// How long to wait for convergence after the last write.
     pub deadline: Duration,
-    /// Decides what links do and everything random in the nodes.
+    /// The seed for all randomness in the links and the nodes.
     pub seed: u64,
 }
 
@@ -64,48 +64,48 @@ pub struct Write {
     pub value: Vec<u8>,
 }
 
-/// Something worth measuring. Times count from the start of the load.
+/// An event that an experiment reports. Times count from the start of the load.
 #[derive(Clone, Debug)]
 pub enum Observation<'a> {
-    /// A write was acknowledged: at once in eventual mode, as handling takes no time. One that is not
-    /// told of was not acknowledged.
+    /// A write was acknowledged. In eventual mode that is immediate, because processing takes no time. A write without
+    /// this observation was not acknowledged.
     Written {
-        /// The place in the list.
+        /// The write's index in `Experiment::writes`.
         write: usize,
         /// Its stamp.
         stamp: Stamp,
-        /// When.
+        /// The time of the acknowledgement.
         at: Duration,
     },
-    /// A node shows the version of a key with this stamp from now on.
+    /// A version of a key became visible at a node.
     Visible {
         /// The node.
         node: usize,
         /// The key.
         key: &'a Key,
-        /// The stamp.
+        /// The version's stamp.
         stamp: Stamp,
-        /// When.
+        /// The time at which it became visible.
         at: Duration,
     },
 }
 
-/// What came of an experiment, apart from what was observed.
+/// The overall result of an experiment.
 #[derive(Debug)]
 pub struct Outcome {
-    /// Whether all nodes held the same before the deadline.
+    /// Whether all nodes converged before the deadline.
     pub converged: bool,
     /// From the start of the load until the end.
     pub lasted: Duration,
     /// Messages sent since the start of the load.
     pub tally: Tally,
-    /// Writes that lost to a concurrent one, each counted once however many nodes told it.
+    /// Writes that lost to a concurrent one, each counted once however many nodes reported it.
     pub conflicts: usize,
     /// The nodes as they are at the end: see [`World::shard`].
     pub world: World,
 }
 
-/// Runs an experiment; `observe` is told what happens, in the order of time.
+/// Runs an experiment, and calls `observe` for each event in time order.
 pub fn run(experiment: &Experiment, mut observe: impl FnMut(Observation<'_>)) -> Outcome {
     let plan = experiment.plan();
     let begin = Time::START + plan.warm_up;
@@ -115,7 +115,7 @@ pub fn run(experiment: &Experiment, mut observe: impl FnMut(Observation<'_>)) ->
     let mut losers = BTreeSet::new();
     let (mut converged, mut answered) = (false, 0);
     while world.now() < deadline {
-        // Nothing is worth a look while writes are still to come.
+        // Convergence is not checked before the last write.
         let look = if world.now() < begin + load_end { begin + load_end } else { world.now() };
         let look = (look + LOOK_INTERVAL).min(deadline);
         while let Some(happening) = world.next(look) {
@@ -153,7 +153,7 @@ pub fn run(experiment: &Experiment, mut observe: impl FnMut(Observation<'_>)) ->
 }
 
 impl Experiment {
-    /// How many round trips it takes until all is as it should be when the load begins.
+    /// Returns how many round trips the warm-up needs.
     fn round_trips(&self) -> u32 {
         if self.settings.strong.is_some() { 50 } else { 3 }
     }
@@ -169,7 +169,7 @@ impl Experiment {
         };
         let wires = Wires::Profile(Box::new(self.profile.clone()));
         Plan {
-            // A round with each new peer takes up to two round trips; a log has to be founded.
+            // A round with each new peer takes up to two round trips, and strong mode has to bootstrap its log.
             warm_up: self.warm_up_min().max(wires.latency_max(self.nodes) * self.round_trips() * 2),
             encode: false,
             acts: self.writes.iter().map(ask).collect(),
@@ -185,7 +185,7 @@ mod tests {
     use super::*;
     use crate::protocol::config::Strategy;
 
-    /// For each write how long after its acknowledgement it was visible at the last node.
+    /// Runs an experiment. Also returns, for each write, the time from its acknowledgement until the last node had it.
     fn measure(experiment: &Experiment) -> (Outcome, Vec<Option<Duration>>) {
         let mut written = BTreeMap::new();
         let mut seen: BTreeMap<Stamp, (usize, Duration)> = BTreeMap::new();
@@ -223,7 +223,7 @@ mod tests {
         }
     }
 
-    /// Every write takes a hop to whoever gets it from its writer, and nothing else.
+    /// A write reaches each peer directly from its writer, after exactly one link latency.
     #[test]
     fn a_pushed_write_takes_one_hop() {
         let (outcome, times) = measure(&experiment("glomers", 5, 20, 10.0));
@@ -242,7 +242,7 @@ mod tests {
         assert_eq!(one.0.lasted, other.0.lasted);
     }
 
-    /// What is lost is sent again: no write waits for a round, which would be a second away.
+    /// Lost packets are retransmitted, so no write has to wait for the next round.
     #[test]
     fn lost_packets_cost_time_and_nothing_else() {
         // In the second case nearly everything happens after the last write was issued.
@@ -258,8 +258,8 @@ mod tests {
         }
     }
 
-    /// Packets that were lost to a partition arrive when it heals, in less than the interval of
-    /// rounds; and the profile's times begin with the load.
+    /// Packets that a partition dropped arrive when it heals, sooner than the next round. The profile's times count
+    /// from the start of the load.
     #[test]
     fn a_partition_delays_and_heals() {
         let mut experiment = experiment("split", 4, 50, 10.0);
@@ -275,8 +275,7 @@ mod tests {
         }
     }
 
-    /// Rounds alone reach everybody in every direction, and far more than the fan-out are reached by
-    /// relays.
+    /// Rounds alone reach all nodes with every strategy, and relayed pushes reach far more nodes than the fan-out.
     #[test]
     #[ignore = "needs the optimised build of tests/run"]
     fn every_strategy_reaches_everybody() {

@@ -1,4 +1,5 @@
-//! The steps of a world.
+//! The events that a simulated world executes, one per step: requests, messages, link changes, timers and injected
+//! faults.
 
 use std::sync::Arc;
 
@@ -6,17 +7,17 @@ use super::plan::{Act, ClientRequest};
 use crate::protocol::message::Envelope;
 use crate::protocol::wire::outcome::Token;
 
-/// How many bits of a token say which of the requests of an act it is.
+/// The number of low bits of a token that hold the request's index within its act.
 const REQUEST_BITS: u32 = 16;
 
-/// One thing that happens.
+/// A simulation event, which the world executes as one step.
 #[derive(Debug)]
 pub enum Happening {
-    /// A client asks a node for changes, all at once.
+    /// A client sends a pipeline of requests to a node.
     Requests {
         /// The node.
         node: usize,
-        /// The changes, each with what pairs the reply with it; see [`token`].
+        /// The requests, each with the token that identifies its reply; see [`token`].
         requests: Vec<(Token, ClientRequest)>,
     },
     /// A message arrives.
@@ -42,23 +43,23 @@ pub enum Happening {
         /// The peer.
         peer: usize,
     },
-    /// A node wakes.
+    /// A node's timer fires.
     Wake {
         /// The node.
         node: usize,
     },
-    /// What a node has written is durable.
+    /// A sync of a node's disk completes.
     Synced {
         /// The node.
         node: usize,
-        /// So many frames of its disk.
+        /// The number of frames that are now durable.
         frames: usize,
     },
-    /// Something happens to the cluster from outside.
+    /// An action of the plan: an injected fault, a repair or an operator's command.
     Act(Act),
 }
 
-/// Any step of a world. [`Happening`] is the released part.
+/// Any simulation event. [`Happening`] is the subset in the public API.
 #[derive(Debug)]
 #[allow(clippy::large_enum_variant, reason = "nearly all incidents are of the large variant")]
 pub(super) enum Incident {
@@ -72,7 +73,7 @@ pub(super) enum Incident {
     Timer(Timer),
 }
 
-/// Whose turn it is outside the cluster.
+/// A timer of a simulated client or operator.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Timer {
     /// The stream's client.
@@ -83,9 +84,9 @@ pub(super) enum Timer {
     Promise,
     /// A client of a partitioned cluster, by its number.
     Client(u32),
-    /// The operator looks at the cluster.
+    /// The operator polls the cluster.
     Operator,
-    /// The operator gets the order with this number.
+    /// The operator's order with this number becomes due.
     Order(u32),
 }
 
@@ -106,7 +107,7 @@ impl From<Happening> for Incident {
 }
 
 impl Happening {
-    /// The node at which it happens, if at one.
+    /// Returns the node that handles the event, or `None` for an action of the plan.
     pub fn node(&self) -> Option<usize> {
         match self {
             Self::Requests { node, .. }
@@ -120,13 +121,13 @@ impl Happening {
     }
 }
 
-/// What pairs a reply with a request: the number of the act in the plan, and which of the act's
-/// requests it is.
+/// Builds the token that pairs a reply with its request, from the act's index in the plan and the request's index in
+/// the act.
 pub fn token(act: usize, request: usize) -> Token {
     Token((act as u64) << REQUEST_BITS | request as u64)
 }
 
-/// The act that a token belongs to.
+/// Returns the index of the act that a token belongs to.
 pub fn act_of(token: Token) -> usize {
     usize::try_from(token.0 >> REQUEST_BITS).unwrap_or(usize::MAX)
 }

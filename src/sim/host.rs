@@ -1,8 +1,8 @@
-//! A running node: a list of replicas, and what waits for their journal.
+//! A running simulated node: its replicas, and the replies and messages that wait for a sync of their journal.
 //!
-//! Without a layout the list has one entry, the *home* replica, which takes all requests. With a layout the home
-//! replica is the control shard, and `partition` adds the data replicas and the routes. Every output is carried out
-//! in the server's order: append, send, emit events, reply, set the timer.
+//! Without a shard layout the node has only its *home* replica, which takes all requests. With a layout the home
+//! replica is the control shard, and `partition` adds the data replicas and the routes. Every output is processed in
+//! the server's order: append, send, emit events, reply, set the timer.
 
 mod connection;
 mod partition;
@@ -42,29 +42,29 @@ use connection::Connection;
 use partition::Partition;
 pub(super) use partition::Report;
 
-/// The state of a node between its start and its end.
+/// The in-memory state of a node, which is lost when it stops.
 pub(super) struct Host {
     number: usize,
     seed: u64,
     incarnation: u64,
     rng: fastrand::Rng,
-    /// By shard id, so the home replica is the last.
+    /// Sorted by shard id, so the home replica is the last.
     replicas: Vec<Replica>,
     partition: Option<Box<Partition>>,
-    /// How the reply to each open command is read.
+    /// How to decode the reply to each pending command.
     asked: BTreeMap<Token, Shape>,
     /// The connections whose next command waits for earlier ones.
     connections: Vec<Connection>,
-    /// What waits for a position of the journal.
+    /// Actions that are deferred until the journal is durable up to a position.
     waiting: Vec<(usize, ShardId, Deferred)>,
-    /// Whether it was told to leave, and so refuses clients' writes.
+    /// Whether the node is leaving the cluster, and so refuses clients' writes.
     pub(super) is_leaving: bool,
     pub(super) transfers: Transfers,
-    /// The links whose new round trip a replica gets at the next wake.
+    /// Changed round-trip times, which the replicas receive at the next wake-up.
     retimed: Vec<(ShardId, NodeId, Duration)>,
 }
 
-/// A host with what one input to it needs.
+/// A host, borrowed with the context that it needs to handle one input.
 pub(super) struct Running<'a> {
     pub(super) now: Time,
     pub(super) plan: &'a Plan,
@@ -83,10 +83,11 @@ pub(super) struct Effects {
     pub(super) sources: Vec<(usize, ShardId)>,
     pub(super) routed: Vec<(ShardId, Outgoing)>,
     pub(super) packets: Vec<Packet>,
-    /// When each new sync ends, and its position.
+    /// The duration and journal position of each new sync.
     pub(super) syncs: Vec<(Duration, usize)>,
-    /// The replies that have reached their clients, and what those to commands mean.
+    /// The tokens of the replies that have reached their clients.
     pub(super) released: Vec<Token>,
+    /// The decoded form of those replies that answer commands.
     pub(super) told: Vec<(Token, Told)>,
     pub(super) reports: Vec<Report>,
     /// The records of conflicts.
@@ -123,7 +124,7 @@ impl Effects {
 }
 
 impl Host {
-    /// A host without replicas; see [`Running::start`]. `incarnation` counts only without a disk.
+    /// Creates a host without replicas; see [`Running::start`]. `incarnation` is used only if the node has no disk.
     pub(super) fn new(number: usize, incarnation: u64, seed: u64) -> Self {
         Self {
             number,
@@ -166,7 +167,7 @@ impl Host {
         self.replicas.iter().filter_map(|replica| replica.wake_at).chain(pass_at).min()
     }
 
-    /// Reads the links' estimates. Returns whether any has changed.
+    /// Reads the links' round-trip estimates. Returns whether any has changed.
     pub(super) fn note_round_trips(&mut self) -> bool {
         let changed = self.replicas.iter().flat_map(|replica| {
             let changed = replica.shard.changed_round_trips(|peer| self.transfers.round_trip(peer));
@@ -232,7 +233,7 @@ impl Running<'_> {
         self.disk.synced(self.disk.end());
     }
 
-    /// Ends in order: records that, and syncs.
+    /// Shuts down gracefully: journals the shutdown and syncs.
     pub(super) fn end(&mut self) {
         for at in 0..self.host.replicas.len() {
             let replica = &mut self.host.replicas[at];
@@ -264,7 +265,7 @@ impl Running<'_> {
         }
     }
 
-    /// The link to a peer has begun with this round trip, or has ended.
+    /// Handles a link that has come up with this round-trip time, or has gone down (`None`).
     pub(super) fn link(&mut self, peer: usize, round_trip: Option<Duration>) {
         let peer = id_of(peer);
         match round_trip {
@@ -308,12 +309,12 @@ impl Running<'_> {
         self.carry_out(shard);
     }
 
-    /// Makes a request of the home replica whose reply does not matter.
+    /// Sends a request to the home replica and ignores its reply.
     pub(super) fn order(&mut self, request: Request<'_>) {
         self.input(self.home(), Input::Request(Token(u64::MAX), request));
     }
 
-    /// Takes the requests of a plan, which has no layout. They need not keep their order.
+    /// Submits a plan's requests to an unpartitioned node. They need not execute in order.
     pub(super) fn request(&mut self, pipeline: &[(Token, ClientRequest)]) {
         for (token, request) in pipeline {
             let Some(Replica { shard, output, .. }) = self.host.replicas.last_mut() else { return };
@@ -333,7 +334,7 @@ impl Running<'_> {
         self.finish_pipeline();
     }
 
-    /// Does what no longer waits for the journal, and whatever follows from that within the node.
+    /// Runs the deferred actions whose records are now durable, including any that those trigger within the node.
     pub(super) fn settle(&mut self) {
         let durable = self.disk.durable();
         while let Some(at) = self.host.waiting.iter().position(|it| it.0 <= durable) {
@@ -397,7 +398,7 @@ impl Running<'_> {
         self.setup.flag.filter(|_| self.setup.layout.is_none())
     }
 
-    /// How the home replica is started.
+    /// Returns the start-up parameters of the home replica.
     fn launch(&mut self) -> Launch {
         let number = self.host.number;
         let address = (Ipv4Addr::from_bits(0x0a00_0001 + number as u32), 7400).into();

@@ -1,18 +1,16 @@
-//! The judge of an unpartitioned cluster that uses strong mode.
+//! The checker for an unpartitioned cluster that uses strong mode.
 //!
-//! What must be true of such a run is not what eventual mode promises, so other rules are checked than
-//! in `check`:
-//! - `linearizable`: all that clients were told, in a cluster that stays in strong mode, and otherwise in each of its
-//!   strong `periods`;
-//! - `kept`: in one that switches, what was acknowledged is there in the end, or what the same node's clients have
-//!   written over it, unless it is a justified orphan;
-//! - `sees`: in one that switches, a client is shown what was acknowledged before it asked, while strong mode holds,
-//!   and what the node claims to hold otherwise;
-//! - `forgets`: where keys have deadlines, nothing is left of those that have ended;
-//! - `replay`: voters that have applied equally much of the log hold the same;
-//! - `stream`: see `streams`; `order` and `lost-update`: see `pipelines`; `past` and `lease`: see `promises`;
-//! - `goes-on`: once the faults have ended, all nodes come to hold the same, and each of them answers a
-//!   read and takes a write.
+//! Strong mode has other guarantees than eventual mode, so these checks replace those in `check`:
+//! - `linearizable`: the clients' history is linearizable. If the cluster switches modes, this holds for each of its
+//!   strong `periods`.
+//! - `kept`: in a cluster that switches, an acknowledged write is present at the end, unless a client of the same node
+//!   overwrote it or it is a justified orphan.
+//! - `sees`: in a cluster that switches, a strong read reflects all writes acknowledged before it was sent. An eventual
+//!   read reflects all writes in its node's version vector.
+//! - `forgets`: expired keys are eventually purged.
+//! - `replay`: voters that have applied the same prefix of the log have the same data.
+//! - `stream`: see `streams`. `order` and `lost-update`: see `pipelines`. `past` and `lease`: see `promises`.
+//! - `goes-on`: once the faults have ended, all nodes converge, and each serves a read and a write.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -39,15 +37,16 @@ use crate::protocol::strong::{Posture, StrongEvent};
 use crate::protocol::wire::member::State;
 use crate::protocol::wire::outcome::Token;
 
-/// How often a world is asked whether it has come to rest, and whether a last request is answered.
+/// How often the checker polls for convergence.
 const LOOK_INTERVAL: Duration = Duration::from_millis(50);
+/// How often it polls for the reply to a final request.
 const REPLY_INTERVAL: Duration = Duration::from_millis(5);
 
-/// How long after the faults all nodes may take until they hold the same, and how long each may take to
-/// answer: voters get their seats, switches are given up, and requests are.
+/// The time limit for convergence after the faults, and for each final request. It allows for voter changes, and for
+/// switches and requests that time out.
 const PATIENCE: Duration = Duration::from_secs(90);
 
-/// Tokens of what is asked in the end; those of the plan are far below.
+/// The first token of the final requests. The plan's tokens are far below it.
 const LAST_TOKENS: u64 = 1 << 60;
 
 /// The key that every node writes in the end.
@@ -55,9 +54,9 @@ const LAST_KEY: &str = "last";
 
 #[derive(Default)]
 pub(super) struct Judged {
-    /// A record's client is its node.
+    /// The clients' history. A record's client number is its node's index.
     records: Records,
-    /// What voters held at each point of the log, and who said so first.
+    /// For each (epoch, slot) of the log, the first voter that reached it and that voter's fingerprint there.
     points: BTreeMap<(u32, u64), (usize, Fingerprint)>,
     /// The members that a switch may leave out: those that were named or retired.
     excluded: BTreeSet<usize>,
@@ -152,7 +151,7 @@ impl Judge for Judged {
     }
 
     fn count(&self, verdict: &mut Verdict) {
-        // A switch that was given up has left out an epoch.
+        // An aborted switch skips an epoch, and does not count.
         let is_next =
             |epoch: &&u32| epoch.checked_sub(1).is_some_and(|it| self.epochs.contains(&it));
         verdict.switches = self.epochs.iter().filter(is_next).count();
@@ -168,7 +167,8 @@ impl Trial<'_, Judged> {
         })
     }
 
-    /// Nothing is left of keys that have ended, a few claims of each member after the last deadline.
+    /// Waits until all expired keys are purged. After the last expiry, each member must first publish a few expiry
+    /// watermarks.
     fn await_collection(&mut self) -> Result<(), Fault> {
         if self.wait_for(ENDING_MAX + 3 * GRACE, LOOK_INTERVAL, |it| it.world.has_collected())? {
             return Ok(());
@@ -181,7 +181,7 @@ impl Trial<'_, Judged> {
         Err(self.fault(None, "forgets", left.join("; ")))
     }
 
-    /// Whether all nodes are up, agree on the mode and hold the same, and no client waits.
+    /// Whether all nodes are up, agree on the mode and have the same data, and no client waits.
     fn is_at_rest(&self) -> bool {
         let world = &self.world;
         let all: Vec<_> = world.shards().map(|(_, shard)| shard.strong_status()).collect();
@@ -210,7 +210,7 @@ impl Trial<'_, Judged> {
             };
         }
         let writes = self.judge.writes_to(record.key());
-        // A lock is set only by those who find nothing there.
+        // Locks are set with `SET NX`, so only one write may succeed.
         let done = writes.iter().filter(|it| done_at(it).is_some());
         if record.key().starts_with("lock") && done.count() > 1 {
             let what = format!("was set twice where nothing was: {}", listed(&writes));
@@ -225,20 +225,21 @@ impl Trial<'_, Judged> {
         }
     }
 
-    /// A client was shown a key of a cluster that switches. In strong mode it sees all that was acknowledged before
-    /// it asked, in whatever mode that was; in eventual mode all that its node claims to hold. Other nodes may
-    /// still lack an eventual write of a member that was left out.
+    /// Whether `read` may return `shown` in a cluster that switches modes. A strong read must reflect all writes
+    /// acknowledged before it was sent, in either mode. An eventual read must reflect all writes in its node's vector.
+    /// An eventual write of a member that a switch left out may still be missing at other nodes.
     fn may_see(&self, read: &Record, shown: Option<&str>, writes: &[&Record]) -> bool {
         let (judge, asked) = (&self.judge, read.operation.asked);
         let Some(shard) = self.world.shard(read.operation.client) else { return true };
         if writes.is_empty() || shard.is_filling() {
             return true;
         }
-        // Held requests are answered in one go with what changes the answers of others.
+        // A held read is answered in the same step as writes that may follow it, so only immediate answers can be
+        // compared with the node's state.
         let at_once = asked == self.world.now();
         let status = shard.strong_status();
         let is_newest = judge.epochs.last().is_none_or(|newest| *newest == status.epoch);
-        // Nobody writes in an epoch before all is there that the log of an earlier one has written.
+        // A node writes in an epoch only once it holds all writes of earlier strong epochs.
         let is_of_log = |stamp: Stamp| stamp.epoch.0 % 2 == 1 && stamp.epoch.0 < status.epoch;
         let orphans = self.orphans();
         let may_be_late = |it: &Record| {
@@ -265,7 +266,7 @@ impl Trial<'_, Judged> {
         Orphans::of(&self.world.setup, shards.map(|(_, shard)| shard))
     }
 
-    /// Asks every node for a write, and then for every key.
+    /// Sends a final write to every node, and then reads every key at every node.
     fn ask_all(&mut self) -> Result<(), Fault> {
         let (nodes, is_always_strong) =
             (self.world.plan().nodes, self.world.setup.is_always_strong);
@@ -292,8 +293,8 @@ impl Trial<'_, Judged> {
         Ok(())
     }
 
-    /// Repeats a request until it succeeds, and returns its record. A node may not have heard of all others yet, a
-    /// new voter may be behind, and over slow links a request can come to nothing.
+    /// Repeats a request until it succeeds, and returns the index of its record. Retries are needed because a node may
+    /// not be connected to all others yet, a new voter may be behind, and a request can time out over slow links.
     fn insist(
         &mut self,
         node: usize,
@@ -322,7 +323,7 @@ impl Trial<'_, Judged> {
                 .map_err(|what| self.fault(None, "linearizable", what));
         }
         let verdict = self.judge.records.history().check(Budget { steps: 100_000 });
-        // Of values that are only set and read every history can be decided, however long.
+        // Keys that start with `p` are only set and read, so their histories must be decidable at any length.
         let is_open = match &verdict {
             linearizable::Verdict::Undecided(keys) => keys.iter().any(|key| key.starts_with('p')),
             _ => false,

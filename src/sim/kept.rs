@@ -1,20 +1,19 @@
-//! What clients may be shown of a key that the clients of one node write, whatever mode there is.
+//! Defines the valid reads, in any mode, of a key written through a single node.
 //!
-//! Such a node makes the writes one after the other, so everybody can say which was the last, unless several
-//! were under way at the same time.
+//! That node serializes the writes, so the last one is known unless several were in flight together.
 
 use super::linearizable::Answer;
 use super::records::Record;
 use crate::protocol::time::Time;
 
-/// When the client was told that its write had changed the key.
+/// Returns when a write was acknowledged, or `None` if it was not or changed nothing.
 pub(super) fn done_at(write: &Record) -> Option<Time> {
     let operation = &write.operation;
     operation.answered().filter(|_| operation.answer() != Some(&Answer::Changed(false)))
 }
 
-/// Whether `shown` may show to who must see those writes that `is_known` holds for: it was written, and not
-/// followed by one of them. Of two that overlapped either may be the last.
+/// Whether a reader that must see the writes selected by `is_known` may read `shown`. The value must have been written,
+/// and not overwritten by one of those writes. Of two overlapping writes, either may be the last.
 pub(super) fn may_show(
     writes: &[&Record],
     shown: Option<&str>,
@@ -37,7 +36,7 @@ mod tests {
     use super::*;
     use crate::sim::linearizable::{Action, Operation, Outcome};
 
-    /// What was overwritten does not come back, unless nobody can say which of two was the last.
+    /// An overwritten value is invalid, unless its write overlapped the later one or has an unknown outcome.
     #[test]
     fn what_was_overwritten_does_not_show() {
         let at = |millis| Time::START + Duration::from_millis(millis);

@@ -1,34 +1,37 @@
-//! Whole clusters in virtual time, from a seed, in one thread.
+//! A deterministic simulator: it runs whole clusters in virtual time, from a seed, in one thread.
 //!
-//! The protocol owns no clock, socket or random source, so the simulator runs the server's code with its own. It
-//! loses, duplicates and reorders messages, cuts links, pauses and kills nodes, and drops unsynced writes. A seed
-//! decides everything, so a failure can be replayed.
+//! The protocol owns no clock, socket or random source, so the simulator runs the same code as the server and supplies
+//! virtual ones. It loses, duplicates and reorders messages, cuts links, pauses and kills nodes, and drops unsynced
+//! writes. A seed decides everything, so a failure can be replayed.
 //!
-//! # From a seed to a verdict
-//! 1. A `scenario` draws a `plan`: nodes, links, requests and faults. `setup` adds the layout, the wire level and
-//!    any injected `defect`. `partitioned` has the scenarios with a layout.
-//! 2. A `world` carries the plan out, one `happening` at a time, in the order of its `schedule`. `network` decides
-//!    the fate of each message by the model that also shapes real links, and `connect` when nodes notice.
+//! # From a seed to a result
+//! 1. A `scenario` generates a `plan`: nodes, links, requests and faults. `setup` adds the shard layout, the wire level
+//!    and any injected `defect`. `partitioned` has the scenarios with a layout.
+//! 2. A `world` executes the plan, one event (a `happening`) at a time, in the order of its `schedule`. `network`
+//!    delays or drops each message by the model that also shapes real links. `connect` decides when nodes notice that a
+//!    link has come up or gone down.
 //! 3. A running node is a `host`: a list of replicas that share one `disk`. Without a layout the list has one entry.
 //!    `requests` parses clients' commands into tasks, some of them as scripts and transactions.
-//! 4. A `trial` drives the world and shows each step to a judge: `check` for eventual mode, `judged` for a cluster
-//!    with a log, or `partitioned`. The last two judge clients' `records`, with `linearizable`, `periods` and `kept`,
-//!    a stream (`streams`), `pipelines` and `promises`. The result is a verdict with the command that replays the run; `story` is its trace.
+//! 4. A `trial` drives the world and passes each step to a checker: `check` for eventual mode, `judged` for a cluster
+//!    with a log, or `partitioned`. The last two check the clients' `records`, using `linearizable`, `periods`, `kept`,
+//!    `streams`, `pipelines` and `promises`. The result includes the command that replays the run; `story` prints its
+//!    trace.
 //!
-//! An `experiment` runs a world without checkers, to measure how fast writes spread among up to 10,000 nodes.
-//! `absence` compares clusters whose members leave and return with a model of the merge rules, and `load` checks
-//! progress with large values on narrow links; both use `steering`. `detection` runs
-//! failure detectors alone, which the hosts of a world do not have.
+//! An `experiment` runs a world without checkers, to measure how fast writes spread among up to 10,000 nodes. `absence`
+//! compares clusters whose members leave and return with a model of the merge rules, and `load` checks progress with
+//! large values on narrow links; both use `steering`. `detection` simulates failure detectors on their own, because the
+//! hosts of a world have none.
 //!
 //! # What must stay true
-//! The same plan gives the same run on every machine: no clock, no randomness but the seed's, no order of a hash
-//! map. Each checker can fail: `broken`, `broken_log` and [`partitioned::Defect`] show that.
+//! The same plan gives the same run on every machine: nothing depends on a real clock, on randomness other than the
+//! seed's, or on the order of a hash map. Each checker can fail: `broken`, `broken_log` and [`partitioned::Defect`]
+//! inject bugs to show that.
 //!
 //! # What is left out
-//! Damaged disks, snapshots, memory limits, clock drift, blocking commands, and the time that handling takes.
+//! Damaged disks, snapshots, memory limits, clock drift, blocking commands, and processing time.
 //!
-//! Sources: a simulator as the second caller of the same code is FoundationDB's idea ("Testing Distributed Systems
-//! with Deterministic Simulation", Wilson 2014); checkers apart from the world that they judge are TigerBeetle's.
+//! Sources: a simulator as the second caller of the same code is FoundationDB's idea ("Testing Distributed Systems with
+//! Deterministic Simulation", Wilson 2014); keeping the checkers separate from the simulated world is TigerBeetle's.
 
 #![deny(clippy::disallowed_macros, clippy::disallowed_methods, clippy::disallowed_types)]
 

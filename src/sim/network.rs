@@ -1,14 +1,13 @@
-//! The links and connections of a world.
+//! The simulated network: links, connections and retransmission.
 //!
-//! A *link* is one direction between two nodes: what the wires' description says becomes of packets
-//! on it ([`LinkState::fate`], the very function that the emulated sockets of real nodes use), and
-//! whether an act of the plan has cut it. A *connection* is what two nodes have over their two
-//! links. A cut that lasts longer than the time of detection ends it, as QUIC's idle timeout does;
-//! once both directions carry again, the nodes connect again. While neither has noticed, messages
-//! are lost (or sent again and again, see [`Delivery`]).
+//! A *link* is one direction between two nodes. The plan's link profile decides whether each packet is delayed or
+//! dropped ([`LinkState::fate`], the same function that real nodes' emulated sockets use), and the plan's actions can
+//! cut the link. A *connection* uses both links of a pair. A cut that outlasts the detection time closes it, as QUIC's
+//! idle timeout does, and the nodes reconnect once both directions work. Until either node notices a cut, messages are
+//! lost or retransmitted; see [`Delivery`].
 //!
-//! What must stay true: a message never reaches another incarnation of its receiver than the one that it
-//! was sent to, since no transport would bring it there.
+//! What must stay true: a message reaches only the incarnation of its receiver that it was sent to, as with a real
+//! transport.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -23,23 +22,23 @@ use crate::protocol::model::estimate::{ACK_DELAY_MAX, Reading};
 use crate::protocol::profile::{DropReason, Fate, Junction, Link, LinkState};
 use crate::protocol::time::Time;
 
-/// The bytes of a message that fit into one packet: what is left of QUIC's smallest datagram.
+/// The message bytes that fit into one packet: the payload of QUIC's smallest datagram.
 const PACKET_BYTES: usize = 1_200;
 
-/// The longest that a lost packet waits before it is sent again, however often it was lost: the real
-/// nodes probe a link that has fallen silent this often, and send again when an answer comes.
+/// The cap on the retransmission backoff. Real nodes probe a silent link this often, and retransmit when a probe is
+/// answered.
 const RESEND_MAX: Duration = Duration::from_millis(100);
 
-/// The least that QUIC adds to a probe timeout for the spread of round trips.
+/// The minimum that QUIC adds to a probe timeout for round-trip variance.
 const SPREAD_MIN: Duration = Duration::from_millis(1);
 
 /// How many doublings of the probe timeout are counted; by then every connection has ended.
 const BACKOFF_DOUBLINGS_MAX: u32 = 10;
 
-/// What became of a message at its sending.
+/// The result of sending a message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Sending {
-    /// It arrives at this time, and a second copy later.
+    /// It arrives at the first time. If the link duplicates it, the copy arrives at the second.
     Arrives(Time, Option<Time>),
     /// Some packets were lost and will be sent again.
     Delayed,
@@ -49,21 +48,22 @@ pub enum Sending {
     Unconnected,
 }
 
-/// Two nodes, whatever their order.
+/// The connection state of an unordered pair of nodes.
 #[derive(Clone, Copy, Debug, Default)]
 struct Pair {
-    /// The number of their connection, the present or the last one.
+    /// The number of their current or last connection.
     connection: u32,
     connected: bool,
-    /// Since when nothing has come through, if it does not now.
+    /// Since when the link has been cut or one end paused, if that is so now.
     stuck_since: Option<Time>,
 }
 
-/// Messages of one stream that wait for the ones before them.
+/// An ordered stream, whose messages wait until all earlier ones have arrived.
 #[derive(Debug, Default)]
 struct Stream {
+    /// Each message with its arrival time, or `None` while packets of it are missing.
     waiting: VecDeque<(Parcel, Option<Time>)>,
-    /// The number of the first that waits.
+    /// The sequence number of the first waiting message.
     first: u64,
     last_arrival: Time,
 }
@@ -74,22 +74,22 @@ pub(super) struct Network {
     nodes: usize,
     wires: Wires,
     delivery: Delivery,
-    /// When the times in the wires' description begin.
+    /// The instant from which the profile's times count.
     begin: Time,
-    /// Which node is number 0 there, and the other way round.
+    /// The node that swaps numbers with node 0 in the profile.
     first: usize,
     junction: Junction,
-    /// By the numbers of the description.
+    /// Each node's uplink, indexed by its number in the profile.
     ports: Vec<Option<LinkState>>,
     links: Sparse<Option<LinkState>>,
-    /// What each node adds to the delay of its links, in each direction.
+    /// The extra delay of each node's links, in each direction.
     delays: Vec<Duration>,
-    /// What each node's transport has seen of each peer since it was last read. Empty if nobody reads them.
+    /// Each node's transport statistics per peer, since they were last taken. Empty if links are not measured.
     readings: Vec<BTreeMap<usize, Reading>>,
     cut: Sparse<bool>,
     pairs: Sparse<Pair>,
     streams: BTreeMap<StreamKey, Stream>,
-    /// The number of streams at which those that are done are swept out.
+    /// The number of streams at which idle ones are removed.
     sweep_at: usize,
     rng: fastrand::Rng,
 }
@@ -132,7 +132,7 @@ impl Network {
         &mut self.pairs[index]
     }
 
-    /// The number of the connection of two nodes, the present or the last one.
+    /// Returns the number of two nodes' current or last connection.
     pub(super) fn connection(&self, one: usize, other: usize) -> u32 {
         self.pairs[self.index(one.min(other), one.max(other))].connection
     }
@@ -155,7 +155,7 @@ impl Network {
         self.pairs.fill(Pair { connection: 1, connected: true, stuck_since: None });
     }
 
-    /// A new connection.
+    /// Opens a new connection between two nodes.
     pub(super) fn connect(&mut self, one: usize, other: usize) {
         let pair = self.pair(one, other);
         pair.connection += 1;
@@ -163,7 +163,7 @@ impl Network {
         pair.stuck_since = None;
     }
 
-    /// The end of a connection.
+    /// Closes the connection between two nodes.
     pub(super) fn disconnect(&mut self, one: usize, other: usize) {
         let pair = self.pair(one, other);
         pair.connected = false;
@@ -176,7 +176,7 @@ impl Network {
         self.cut[index] = cut;
     }
 
-    /// Delays all links of a node. No node is told.
+    /// Delays all links of a node, without notifying any node.
     pub(super) fn set_delay(&mut self, node: usize, delay: Duration) {
         self.delays[node] = delay;
     }
@@ -185,7 +185,7 @@ impl Network {
         self.cut.fill(false);
     }
 
-    /// From now on packets neither get lost nor doubled nor out of turn, and nothing is cut.
+    /// Ends all cuts, extra delays, packet loss, duplication and reordering.
     pub(super) fn end_faults(&mut self) {
         self.heal();
         self.delays.fill(Duration::ZERO);
@@ -199,18 +199,18 @@ impl Network {
         self.links.fill(None);
     }
 
-    /// The links are as described from now on, cuts included; `first` is node 0 of the description.
+    /// Starts the profile's timeline, including its cuts. Node `first` plays the profile's node 0.
     pub(super) fn begin(&mut self, now: Time, first: usize) {
         (self.begin, self.first) = (now, first);
         self.links.fill(None);
     }
 
-    /// What the direction from one node to another is described to do.
+    /// Returns the profile's parameters for one link.
     pub(super) fn described(&self, from: usize, to: usize) -> Arc<Link> {
         self.wires.link(self.part(from), self.part(to))
     }
 
-    /// Which node of the description a node is.
+    /// Returns a node's number in the profile.
     fn part(&self, node: usize) -> usize {
         match node {
             0 => self.first,
@@ -219,7 +219,7 @@ impl Network {
         }
     }
 
-    /// The time in the terms of the wires' description.
+    /// Converts `now` to the profile's timeline.
     pub(super) fn described_time(&self, now: Time) -> Duration {
         now.since(if now < self.begin { Time::START } else { self.begin })
     }
@@ -233,7 +233,7 @@ impl Network {
             || self.link(now, other, one).link().is_cut(at)
     }
 
-    /// Takes note of whether two nodes can talk; says since when not, if that is new.
+    /// Records whether two nodes are unable to communicate. Returns `now` if they have just become so.
     pub(super) fn set_stuck(
         &mut self,
         now: Time,
@@ -247,7 +247,7 @@ impl Network {
         pair.stuck_since.filter(|_| before.is_none())
     }
 
-    /// Whether two nodes are connected but have not been able to talk since then.
+    /// Whether two nodes are connected, but have been unable to communicate ever since `since`.
     pub(super) fn is_stuck_since(&self, one: usize, other: usize, since: Time) -> bool {
         let pair = &self.pairs[self.index(one.min(other), one.max(other))];
         pair.connected && pair.stuck_since == Some(since)
@@ -265,7 +265,7 @@ impl Network {
             + self.delays[to]
     }
 
-    /// How often a packet takes the medium.
+    /// Returns how many times a packet crosses the shared medium.
     pub(super) fn crossings(&self, from: usize, to: usize) -> usize {
         self.junction.crossings(self.part(from), Some(self.part(to)))
     }
@@ -283,7 +283,7 @@ impl Network {
         self.links[index].as_mut().expect("made just now")
     }
 
-    /// Gives a message to its link.
+    /// Sends a message over its link, and schedules its delivery.
     pub(super) fn send(
         &mut self,
         now: Time,
@@ -301,7 +301,7 @@ impl Network {
         }
     }
 
-    /// What becomes of one packet.
+    /// Decides whether one packet is dropped, or when it arrives.
     fn fate(&mut self, now: Time, from: usize, to: usize, bytes: usize) -> Fate {
         if self.cut[self.index(from, to)] {
             return Fate::Drop(DropReason::Cut);
@@ -364,7 +364,7 @@ impl Network {
         }
         let round = match lane {
             Lane::Push => None,
-            // No exchange has this number but by a chance of one in 2⁶⁴.
+            // Votes get a stream of their own. An exchange has this id only with a chance of one in 2⁶⁴.
             Lane::Vote => Some(RoundId(u64::MAX)),
             Lane::Exchange { round, .. } => Some(round),
         };
@@ -387,7 +387,7 @@ impl Network {
         Sending::Delayed
     }
 
-    /// Sends packets at once: when the last that arrives does, and how many do not.
+    /// Sends a burst of packets. Returns the last arrival time and the number lost.
     fn send_packets(
         &mut self,
         now: Time,
@@ -435,14 +435,14 @@ impl Network {
         }
     }
 
-    /// RFC 9002, section 6.2.1, for a round trip that has settled.
+    /// Returns QUIC's probe timeout (RFC 9002, section 6.2.1) for a stable round-trip estimate.
     fn probe_timeout(&mut self, now: Time, from: usize, to: usize) -> Duration {
         let spread =
             (self.link(now, from, to).link().jitter + self.link(now, to, from).link().jitter) * 2;
         self.round_trip(from, to) + spread.max(SPREAD_MIN) + ACK_DELAY_MAX
     }
 
-    /// Forgets streams on which nothing is under way.
+    /// Removes streams with nothing in flight.
     fn sweep(&mut self, now: Time) {
         if self.streams.len() >= self.sweep_at {
             self.streams
@@ -453,7 +453,7 @@ impl Network {
 }
 
 impl Stream {
-    /// Delivers, in order, what waits for nothing any more.
+    /// Schedules the delivery of the complete messages at the front, in order.
     fn release(&mut self, schedule: &mut Schedule) {
         while let Some((_, Some(arrival))) = self.waiting.front() {
             self.last_arrival = self.last_arrival.max(*arrival);

@@ -1,8 +1,11 @@
-//! What still holds for a key of which something was forgotten past the backlog.
+//! The weaker check for a key of which a replica has dropped state that an absent member needed (the member is *past
+//! the backlog*).
 //!
-//! By rule 2 of `docs/consistency.md`, a write may then survive a delete that it had not seen, or be set aside. But
-//! nothing shows that was removed by a writer who had seen it, nothing counts twice, and nothing is missing that no
-//! command could have removed.
+//! By rule 2 of `docs/consistency.md`, a write may then survive a delete that it had not seen, or be set aside as an
+//! orphan. Three things still hold:
+//! - An item stays removed if its remover had seen it.
+//! - No write is applied twice.
+//! - An item is present if no command could have removed it.
 
 use super::command::{Action, Contents, NOT_INTEGER, Type, WRONG_TYPE, pair};
 use super::history::{History, Write};
@@ -17,10 +20,11 @@ struct Step<'a> {
     reply: Option<&'a str>,
 }
 
+/// Checks that `shown` includes every write that certainly survived, and only writes that possibly did.
 pub(super) fn check(history: &History, shown: &Contents, wall: WallTime) -> Result<(), String> {
     let steps = steps(history);
     let is_orphan = |step: &Step<'_>| history.orphans.contains(&step.write.stamp);
-    // An offline write that an orphan has replaced has no cell of its own, and is set aside with it.
+    // An offline write that an orphan has replaced has no cell of its own, and is set aside with the orphan.
     let is_aside = |step: &Step<'_>| {
         is_orphan(step)
             || step.write.is_past_backlog
@@ -70,7 +74,7 @@ pub(super) fn check(history: &History, shown: &Contents, wall: WallTime) -> Resu
     }
 }
 
-/// The commands that did not fail.
+/// Returns the commands that neither failed nor found nothing to remove.
 fn steps(history: &History) -> Vec<Step<'_>> {
     let mut steps = Vec::new();
     for (number, write) in history.writes.iter().enumerate() {
@@ -94,7 +98,7 @@ fn sum(steps: &[&Step<'_>]) -> i64 {
 }
 
 impl Step<'_> {
-    /// The type of what it adds, if anything.
+    /// Returns the type of the value that the command adds to, or `None` if it adds nothing.
     fn of(&self) -> Option<Type> {
         match self.action {
             Action::Set(_) => Some(Type::String),
@@ -111,6 +115,7 @@ impl Step<'_> {
         }
     }
 
+    /// Whether this command had seen `other`, or comes after it in the same transaction.
     fn follows(&self, other: &Self) -> bool {
         self.write.view.seen.contains(&other.at.0) || self.at.0 == other.at.0 && self.at > other.at
     }

@@ -1,4 +1,4 @@
-//! The commands that the model knows, and replies as text.
+//! The commands that the model of the merge rules supports, and the text form in which replies are compared.
 
 use crate::protocol::operation::{Answer, Refused};
 use crate::protocol::time::WallTime;
@@ -31,12 +31,12 @@ pub(super) enum Action {
     Put(Type, String, String),
     /// `HDEL`, `ZREM` or `SREM`.
     Remove(Type, String),
-    /// The elements of one key are unique.
+    /// `LPUSH` or `RPUSH`. The elements of one key are unique.
     Push(Side, String),
     Pop(Side),
     Expire(WallTime),
     Persist,
-    /// No client's command: a returning member deletes a key that has expired with only late writes.
+    /// Not a client command: a returning member deletes an expired key that has only late writes.
     End,
     /// Reads the whole value.
     Read(Type),
@@ -121,7 +121,7 @@ pub(super) struct Contents {
 }
 
 impl Contents {
-    /// `ask` answers a command.
+    /// Reads a key's type, value and expiry. `ask` runs a command and returns its reply.
     pub(super) fn read(key: &str, ask: impl Fn(&str) -> String) -> Self {
         let name = ask(&format!("TYPE {key}"));
         let of = Type::ALL.into_iter().find(|it| it.name() == name);
@@ -130,12 +130,12 @@ impl Contents {
     }
 }
 
-/// A name with its value or score, as [`text`] shows it.
+/// Formats a name with its value or score, as [`text`] does.
 pub(super) fn pair(name: &str, value: &str) -> String {
     if value.is_empty() { name.to_owned() } else { format!("{name}={value}") }
 }
 
-/// A reply in the form that the model predicts.
+/// Formats a reply in the form that the model predicts.
 pub(super) fn text(answer: &Answer) -> String {
     match answer {
         Answer::Ok => "OK".to_owned(),

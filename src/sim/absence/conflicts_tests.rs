@@ -1,10 +1,11 @@
-//! The records of conflicts, against explicit sets of what each writer had seen.
+//! Checks the nodes' conflict records against explicit sets of the cells that each writer had seen.
 //!
-//! Some node must record a value if a write replaces it that nothing connects with it. It must not be recorded as lost to
-//! a write whose node had held it, or had held a successor of it.
+//! If a causally unrelated write replaces a value, some node must record that value as lost. A value must not be
+//! recorded as lost to a write whose node had held the value or a successor of it.
 //!
-//! Left out: a stale copy of a late value that was overwritten knowingly elsewhere. The log's writes do not say what they
-//! had seen, so the copy's node cannot tell that case from [`a_late_value_that_the_log_has_overwritten_has_not_lost`].
+//! Left out: a stale copy of a late value that a writer elsewhere saw and overwrote. The log's writes do not say what
+//! they had seen, so the copy's node cannot distinguish that case from
+//! [`a_late_value_that_the_log_has_overwritten_has_not_lost`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -20,15 +21,15 @@ use crate::sim::world::World;
 
 const NODES: usize = SERVERS + 2;
 
-/// A cell is named by its write and its field.
+/// Identifies a cell by the stamp of its write and its field.
 type Name = (Stamp, Field);
 
 struct Written {
     dot: Dot,
     content: Content,
-    /// What its node had held in its place, and what those had seen.
+    /// The cells that this one overwrote at its node, and transitively those that they overwrote.
     seen: BTreeSet<Name>,
-    /// All of its key that happened before it.
+    /// All cells of the same key that causally precede this one.
     past: BTreeSet<Name>,
 }
 
@@ -37,27 +38,31 @@ struct History {
     cells: BTreeMap<Name, Written>,
     /// By node: its cells after the last step, and all that it has held since its start.
     held: BTreeMap<usize, (BTreeSet<Name>, BTreeSet<Name>)>,
+    /// Whether a tombstone of the key has been collected, after which the key is no longer checked.
     has_collected: bool,
-    /// The values that a concurrent write has replaced, each with whether it was late; and those that have a record.
+    /// The values that a concurrent write has replaced, each with whether it was a late write.
     replaced: BTreeMap<Name, bool>,
+    /// The values that a conflict record names as the loser.
     recorded: BTreeSet<Name>,
 }
 
-/// Watches every step of a [`Lan`].
+/// Tracks cells and conflict records after every step of a [`Lan`].
 #[derive(Default)]
 pub(super) struct Witness {
     keys: BTreeMap<String, History>,
     layout: Option<Layout>,
-    /// What all nodes have recorded.
+    /// The conflict records of all nodes.
     pub(super) records: Vec<Record>,
 }
 
+/// Whether a write of the first cell overwrites the second.
 fn covers((_, field): &Name, (_, other): &Name) -> bool {
     field.is_whole_key() || field == other
 }
 
 impl History {
-    /// A cell shows first at the node that writes it.
+    /// Returns the node's current cells of `key`, and registers new ones. A cell appears first at the node that writes
+    /// it.
     fn observe(&mut self, node: usize, shard: &Shard, key: &str) -> BTreeSet<Name> {
         let (_, ever) = self.held.entry(node).or_default();
         let mut now = BTreeSet::new();
@@ -135,7 +140,7 @@ impl Witness {
     }
 }
 
-/// Returns how many values had to be recorded, and how many of those were late.
+/// Runs a random history. Returns how many values had to be recorded as lost, and how many of those were late.
 fn run(seed: u64) -> (usize, usize) {
     let mut rng = fastrand::Rng::with_seed(seed);
     let layout = Layout::new(2, 5).ok().filter(|_| seed.is_multiple_of(2));

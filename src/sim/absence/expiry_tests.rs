@@ -1,4 +1,4 @@
-//! A key expires offline, while the servers use its name in strong mode.
+//! Tests of a key that expires on an offline member, while the servers write a key of the same name in strong mode.
 
 use super::lan::{Conditions, DAYS, HOME, Lan, OFFICE, SECOND};
 use super::stories_tests::{LAPTOP, OTHER, all_conditions};
@@ -17,7 +17,7 @@ const STRONG: [&str; 6] = [
 const KEPT: [(&str, &str); 4] =
     [("q", "o p"), ("s", "user=two until 900000"), ("n", "1 until 900000"), ("own", "nil")];
 
-/// Both laptops hold the same expired keys.
+/// Returns a cluster in strong mode whose two absent laptops hold the same expired keys.
 fn expired_offline(conditions: Conditions) -> Lan {
     let mut lan = Lan::new(conditions);
     lan.leave(&[LAPTOP, OTHER]);

@@ -22,9 +22,9 @@ pub(super) struct History {
     pub(super) ranks: Ranks,
     /// The writes that every later request in strong mode must see.
     committed: BTreeSet<usize>,
-    /// Whether a replica has forgotten something that a write which it lacked would have merged with.
+    /// Whether a replica dropped a delete, an expiry or a count before it received a write that had to merge with it.
     pub(super) has_forgotten: bool,
-    /// The stamps of the justified orphans that replicas have had.
+    /// The stamps of the orphans seen at any replica, all of which `justifies_orphan` allowed.
     pub(super) orphans: BTreeSet<Stamp>,
 }
 
@@ -52,22 +52,25 @@ pub(super) struct Write {
     pub(super) dots: Vec<Dot>,
     /// `None` unless it was acknowledged.
     pub(super) replies: Option<Vec<String>>,
-    /// Whether a replica lacked it after giving up the backlog of its writer.
+    /// Whether a replica still lacked this write after it had dropped the backlog for the writer.
     pub(super) is_past_backlog: bool,
-    /// Whether it wrote a cell that replaces an expired key. It needs none once all members have confirmed the expiry.
+    /// Whether the write has a cell that replaces an expired key. No such cell is needed once all members have
+    /// confirmed the expiry.
     pub(super) replaces: bool,
-    /// The end of the key, if this write found it expired.
+    /// The effect that deletes the old key, if this write found it expired.
     end: Option<Effect>,
     predicted: Vec<String>,
     effects: Vec<Effect>,
 }
 
 impl History {
+    /// Whether the key must match the model exactly, rather than only the weaker `bounds`.
     pub(super) fn is_exact(&self) -> bool {
         !self.has_forgotten && self.orphans.is_empty()
     }
 
-    /// The writes of which a replica `holds` any dot. The others may have been superseded on their way.
+    /// Returns the writes of which a replica `holds` at least one dot. A write's other dots may have been superseded in
+    /// transit.
     pub(super) fn seen(&self, holds: impl Fn(Dot) -> bool) -> BTreeSet<usize> {
         self.select(|write| write.dots.iter().any(|dot| holds(*dot)))
     }
@@ -111,8 +114,8 @@ impl History {
         }
     }
 
-    /// Adds the end of a key that has expired offline. The stamp must be just above the
-    /// key's writes, so that it deletes nothing that others have written since.
+    /// Adds the delete of a key that has expired offline. Its stamp must be just above the key's writes, so that it
+    /// deletes nothing that others have written since.
     pub(super) fn add_end(
         &mut self,
         view: View,
@@ -132,7 +135,8 @@ impl History {
         self.writes.iter().rposition(|it| it.call.actions != [Action::End])
     }
 
-    /// Checks the replies to the latest write. `is_in_every_base`: whether no switch leaves its writer out.
+    /// Checks the replies to the latest write. `is_in_every_base` says that the writer takes part in every mode switch,
+    /// so the write is never late.
     pub(super) fn acknowledge(
         &mut self,
         replies: Vec<String>,
@@ -185,7 +189,8 @@ impl History {
         Ok(())
     }
 
-    /// Checks a replica at rest. It must show every acknowledged write, and those of the others that it has `seen`.
+    /// Checks a replica of a converged cluster. It must show every acknowledged write, and the unacknowledged ones that
+    /// it has `seen`.
     pub(super) fn check_contents(
         &self,
         shown: &Contents,
@@ -205,14 +210,14 @@ impl History {
         }
     }
 
-    /// Whether a join may be unable to decide about a count of this key.
+    /// Whether an orphan of this key is legitimate, because a join may be unable to decide about one of its increments.
     pub(super) fn justifies_orphan(&self) -> bool {
         self.writes.iter().any(Write::increments)
             && (self.has_forgotten || self.writes.iter().any(|it| it.is_past_backlog))
     }
 
-    /// The writes that a call must reflect. In strong mode that includes the committed ones and its node's own,
-    /// whether or not the replica has them.
+    /// Returns the writes that a call must reflect. In strong mode these include the committed writes and those of the
+    /// client's own node, whether or not the replica has them.
     fn due(&self, call: &Call, view: &View) -> BTreeSet<usize> {
         let mut due = view.seen.clone();
         if view.is_strong && self.is_exact() {

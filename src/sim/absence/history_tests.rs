@@ -1,4 +1,4 @@
-//! Each check of a history rejects a wrong result.
+//! Tests that each check of a key's `History` rejects a wrong result.
 
 use super::command::{Action, Contents, Type};
 use super::history::{Call, History, View};

@@ -1,4 +1,7 @@
-//! A simulated cluster that is driven one command at a time.
+//! A simulated cluster that is driven one command at a time, with checks after every step.
+//!
+//! Each node is at a numbered *place*, and reaches only the nodes at the same place. The *servers* stay at the place
+//! called the *office*. The *laptops* leave it and return.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,10 +43,10 @@ use crate::sim::world::World;
 
 pub(super) const SECOND: Duration = Duration::from_secs(1);
 
-/// Long enough for the office to retire a laptop, collect and fold.
+/// Stands for an absence of days: long enough for the office to retire a laptop, collect tombstones and fold.
 pub(super) const DAYS: Duration = Duration::from_secs(25);
 
-/// Long enough to purge expired keys as well.
+/// Stands for an absence of weeks: long enough to purge expired keys as well.
 pub(super) const WEEKS: Duration = Duration::from_secs(100);
 
 /// Nodes 0 to 2 are servers, which stay in the office. The others are laptops.
@@ -51,7 +54,7 @@ pub(super) const SERVERS: usize = 3;
 pub(super) const OFFICE: u8 = 0;
 pub(super) const HOME: u8 = 1;
 
-/// A key that no history changes.
+/// A key that no history changes. A node that lacks it has a partial store.
 const FIXED: &str = "fixed";
 
 #[derive(Clone, Copy, Debug)]
@@ -95,10 +98,12 @@ impl Default for Conditions {
     }
 }
 
-/// Time stops at the first fault, which the oracle keeps, and when two separate clusters meet.
+/// The cluster and its checkers. Virtual time stops at the first failed check, which the oracle stores, and when two
+/// separate clusters meet.
 pub(super) struct Lan {
     pub(super) world: World,
     conditions: Conditions,
+    /// The place of each node.
     pub(super) places: Vec<u8>,
     pub(super) oracle: Oracle,
     pub(super) losses: Losses,
@@ -109,7 +114,7 @@ pub(super) struct Lan {
     /// The reply to each request, by its token.
     replies: Vec<Option<String>>,
     verdict: Verdict,
-    /// The nodes that have held [`FIXED`] since the start.
+    /// The nodes with an index below this must hold [`FIXED`] after every step.
     whole: usize,
     /// Whether a node has warned of a split before it retired the others.
     has_cautioned: bool,
@@ -218,7 +223,7 @@ impl Lan {
         self.oracle.note(&self.world, None, what.to_owned());
     }
 
-    /// Lets time pass, at most until `is_done`.
+    /// Runs the world for `time`, or until `is_done`.
     fn pass_until(&mut self, time: Duration, is_done: impl Fn(&Self) -> bool) {
         let end = self.world.now() + time;
         while self.oracle.fault.is_none()
@@ -236,7 +241,7 @@ impl Lan {
         }
     }
 
-    /// Performs a step at a node, and shows it to the oracle.
+    /// Performs a step at a node, and passes its results to the checkers.
     fn step(&mut self, node: usize, perform: impl FnOnce(&mut World)) {
         let Self { world, oracle, losses, progress, places, verdict, .. } = self;
         let position = world.frames(node);
@@ -325,7 +330,7 @@ impl Lan {
         self.act(Act::Restart(node));
     }
 
-    /// Takes nodes to a place. Only nodes in one place reach each other.
+    /// Moves nodes to a place. Only nodes at the same place reach each other.
     pub(super) fn carry(&mut self, nodes: &[usize], place: u8) {
         self.note(&format!("{nodes:?} go to place {place}"));
         self.oracle.observe_keys(&self.world);
@@ -345,7 +350,7 @@ impl Lan {
         }
     }
 
-    /// Has a node retire all that are elsewhere.
+    /// Makes `node` retire all members that are at another place.
     pub(super) fn retire_others(&mut self, node: usize) {
         self.has_cautioned |= self.world.shard(node).and_then(Shard::split_caution).is_some();
         for member in 0..self.places.len() {
@@ -355,7 +360,7 @@ impl Lan {
         }
     }
 
-    /// Asks for a switch without the laptops that are away, and waits for it.
+    /// Requests a mode switch without the laptops that are away, and waits for it. Returns whether it finished.
     pub(super) fn switch(&mut self, to: Mode) -> bool {
         let away = (0..self.places.len()).filter(|node| self.places[*node] != OFFICE);
         let without: Vec<_> = away.filter(|_| to == Mode::Strong).map(id_of).collect();
@@ -363,7 +368,7 @@ impl Lan {
         let (order, layout) =
             (SwitchOrder { without, ..SwitchOrder::to(to) }, self.conditions.layout);
         let must_finish = progress::can_switch(&self.world, &self.places);
-        // A flag switches only a majority of all members.
+        // A changed `--consistency` switches the mode only if a majority of all members has it.
         let office = Vec::from_iter(
             self.world.hosts().map(|it| it.0).filter(|it| self.places[*it] == OFFICE),
         );
@@ -406,7 +411,7 @@ impl Lan {
         false
     }
 
-    /// The records of a directory that `quorumor restore --data` makes of a node's backup.
+    /// Backs up a node, and returns the journal records that `quorumor restore --data` would write from that backup.
     pub(super) fn back_up(&mut self, node: usize) -> Append {
         self.note(&format!("backup of {node}"));
         let (shard, mut append) =
@@ -439,7 +444,8 @@ impl Lan {
         self.request_within(Database::DEFAULT, node, line, patience)
     }
 
-    /// The same in any database. The model of the merge rules knows only the first.
+    /// Sends a command or transaction to `database`, and returns the reply if it comes in time. The model of the merge
+    /// rules supports only the default database.
     pub(super) fn request_within(
         &mut self,
         database: Database,
@@ -471,13 +477,13 @@ impl Lan {
         self.submit(node, Vec::from_iter(commands.reduce(Command::followed_by)), patience)
     }
 
-    /// Runs a pipeline that the oracle does not see. It may delete [`FIXED`], but no key of the oracle.
+    /// Runs a pipeline that the oracle does not see. It may delete [`FIXED`], but no key that the oracle tracks.
     pub(super) fn unmodelled(&mut self, node: usize, lines: &[&str]) {
         self.whole = 0;
         self.submit(node, lines.iter().map(|it| Command::new(it.split(' '))).collect(), DAYS);
     }
 
-    /// Returns the last reply.
+    /// Submits a pipeline, and returns its last reply if that comes in time.
     fn submit(
         &mut self,
         node: usize,
@@ -491,7 +497,7 @@ impl Lan {
         self.replies.last()?.clone()
     }
 
-    /// Brings everybody to the office, and compares every replica with the model.
+    /// Moves all nodes to the office, waits until they converge, and compares every replica with the model.
     pub(super) fn meet(&mut self) {
         self.carry(&(0..self.places.len()).collect::<Vec<_>>(), OFFICE);
         let mut calm = 0;
@@ -509,8 +515,9 @@ impl Lan {
         self.oracle.stall(&self.world, None, &what);
     }
 
-    /// Ends a history that has split. A node must have warned of it, every verdict must name the other side, and
-    /// the split must end when that side starts empty. The oracle knows only one cluster, so it sees none of this.
+    /// Finishes a history in which the cluster has split in two. A node must have warned of the split, every node's
+    /// diagnosis must name the other side, and the split must end when one side restarts empty. The oracle models only
+    /// one cluster, so it sees none of this.
     pub(super) fn reunite(&mut self) {
         if !self.is_split || self.oracle.fault.is_some() {
             return;

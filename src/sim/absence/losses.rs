@@ -1,12 +1,13 @@
-//! The check that nothing is lost quietly.
+//! Checks that no data is lost silently.
 //!
-//! A cluster at rest may lack content that one [`Redis`] would have, or show content that would have expired there,
-//! only if a node has counted a conflict on that key or shows an orphan of it. The check also reads each key as of
-//! its future deadlines.
+//! A converged cluster may lack content that a single [`Redis`] server would have, or show content that would have
+//! expired there, only if a node has counted a conflict on that key or shows an orphan of it. The check also reads each
+//! key as of just after its future expiry times.
 //!
-//! Left out: keys with a request whose outcome is unknown, and expired content once a replica has forgotten something
-//! past the backlog. By rule 2 a write then survives an expiry that it had not seen, and of which no trace may be left.
-//! So do a TTL or a value that a forgotten `DEL`, `PERSIST` or `RENAME` had not seen.
+//! Left out: keys with a request whose outcome is unknown, and expired content once a replica has dropped state that no
+//! longer fitted into the backlog. By rule 2 of `docs/consistency.md`, a write then survives an expiry that it had not
+//! seen, and the expiry may have left no trace. A TTL or a value likewise survives a dropped `DEL`, `PERSIST` or
+//! `RENAME` that had not seen it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -32,14 +33,14 @@ pub(super) struct Losses {
     pub(super) conflicts: BTreeSet<String>,
     /// Whether a replica has forgotten a delete or an expiry that an absent member may lack.
     pub(super) has_forgotten: bool,
-    /// Each key's deadlines. One that counts from the command is known only as a range.
+    /// Each key's expiry times. For a relative TTL the time is known only as a range.
     expiries: BTreeMap<String, Vec<RangeInclusive<u64>>>,
     /// How many keys had no conflict and no orphan at the last check, and so had to match.
     pub(super) keys_held: usize,
 }
 
 struct Request {
-    /// Several are a transaction.
+    /// The request's commands. More than one form a transaction.
     lines: Vec<Line>,
     /// `None` while the outcome is unknown.
     reply: Option<Reply>,
@@ -49,12 +50,12 @@ struct Reply {
     answers: Vec<Answer>,
     /// The node that wrote in eventual mode, and the end of its journal at the reply.
     written: Option<(usize, usize)>,
-    /// Whether that node crashed before it had synced so far.
+    /// Whether that node crashed before it had synced its journal up to that position.
     may_be_lost: bool,
 }
 
 impl Losses {
-    /// Whether a command on this key would run after all earlier ones, and clearly before or after each deadline.
+    /// Whether a command on this key would run after all earlier ones, and clearly before or after each expiry time.
     pub(super) fn can_predict(&self, key: &str, WallTime(now): WallTime) -> bool {
         let (before, after) = EXPIRY_MARGINS_MS;
         !self.is_open(key) && !self.expires_within(key, now - after..=now + before)
@@ -64,7 +65,7 @@ impl Losses {
         self.requests.insert(token, Request { lines, reply: None });
     }
 
-    /// The keys of a request, each once. `None` stands for those of a flush.
+    /// Returns the keys of a request, each once. `None` stands for a flush, which affects all keys.
     pub(super) fn keys(&self, token: Token) -> impl Iterator<Item = Option<&str>> {
         let lines = self.requests.get(&token).into_iter().flat_map(|it| &it.lines);
         let keys = lines.flat_map(|it| [it.keys.first(), it.keys.last()]);
@@ -95,13 +96,13 @@ impl Losses {
         *reply = Some(Reply { answers, written, may_be_lost: false });
     }
 
-    /// Notes the origins under which a node writes now. It takes new ones while it runs.
+    /// Records the origins under which a node writes now. A node can take new origins while it runs.
     pub(super) fn observe_origins(&mut self, world: &World, node: usize) {
         let replicas = world.replicas().filter(|(of, ..)| *of == node);
         self.writers.extend(replicas.map(|(.., shard)| (shard.config().origin, node)));
     }
 
-    /// Notes that a node is about to crash with the default durability, which may take its last eventual writes.
+    /// Records that a node is about to crash with the default durability, and so may lose its last eventual writes.
     pub(super) fn crash(&mut self, world: &World, node: usize) {
         let is_unsynced = |(writer, end)| writer == node && end > world.nodes[node].disk.durable();
         for reply in self.requests.values_mut().filter_map(|it| it.reply.as_mut()) {
@@ -109,7 +110,7 @@ impl Losses {
         }
     }
 
-    /// Checks a cluster at rest. Returns the first key with a fault.
+    /// Checks a converged cluster. The error is the first key that fails, and a description.
     pub(super) fn check(&mut self, world: &World) -> Result<(), (String, String)> {
         let orphans = world.replicas().flat_map(|(.., shard)| shard.orphans());
         let mut excused: BTreeSet<_> = orphans.map(|it| records::text(&it.cell.key)).collect();
@@ -139,7 +140,7 @@ impl Losses {
         Ok(())
     }
 
-    /// The replicas must agree, and match one of `values` if there are any.
+    /// Checks that the replicas agree on `key`, and that they match one of `values` if given.
     fn check_key(
         &self,
         world: &World,
@@ -175,6 +176,7 @@ impl Losses {
         }
     }
 
+    /// Whether a request on `key` has no known outcome.
     fn is_open(&self, key: &str) -> bool {
         let open = self.requests.values().filter(|it| it.reply.is_none());
         open.flat_map(|it| &it.lines).any(|line| line.touches(key))

@@ -1,4 +1,4 @@
-//! Which histories count a conflict, and that the check for silent losses can fail.
+//! Tests which histories count a conflict, and that the check for silent losses can fail.
 
 use super::lan::{Conditions, DAYS, HOME, Lan, SECOND, WEEKS};
 use super::stories_tests::LAPTOP;
@@ -30,7 +30,8 @@ impl Lan {
     }
 }
 
-/// The laptop writes, and the office writes once those TTLs have run out.
+/// Separates a laptop from the office, runs `rows` and rejoins them. The laptop writes first, and the office writes
+/// once the laptop's TTLs have run out. Node `ahead` gets the higher stamps.
 fn apart(mut lan: Lan, rows: &[Row], mode: Mode, ahead: usize) -> Lan {
     lan.send_each(LAPTOP, "reset", &["INCRBY 1"]);
     lan.leave(&[LAPTOP]);
@@ -97,7 +98,7 @@ fn the_check_rejects_lost_and_expired_content_without_a_conflict() {
     }
 }
 
-/// The office forgets the key, so the join removes the content whose TTL the laptop has ended.
+/// The office purges the expired key, so the join removes the content although the laptop has extended its TTL.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_write_that_meets_a_forgotten_expiry_is_a_conflict() {

@@ -1,19 +1,22 @@
-//! Members that leave and return, checked against a model of the manual's merge rules.
+//! Simulates members that leave and return, and checks the cluster against a model of the manual's merge rules.
 //!
-//! A `lan` has servers in an office, and laptops that move between it and other places. The `oracle` observes which
-//! writes a replica had seen when it ran a command. From that and the `command` alone, the `model` predicts the reply
-//! and the data. A key's `history` compares them with the cluster's, and checks the order of strong mode.
+//! A `lan` has servers in an office, and laptops that move between the office and other places. The `oracle` observes
+//! which writes a replica had seen when it ran a command. From that and the `command` alone, the `model` predicts the
+//! reply and the data. A key's `history` compares the predictions with the cluster's results, and checks that strong
+//! mode is linearizable.
 //!
-//! The comparison is exact, with or without mode switches. Only a key of which a replica has forgotten something
-//! past the backlog is held to the weaker `bounds`. `random` draws the histories of `quorumor simulate`.
-//! `progress` says which requests must be answered, and which switches must finish.
+//! The comparison is exact, with or without mode switches. The exception is a key of which a replica has dropped state
+//! that no longer fitted into the backlog: it only has to satisfy the weaker `bounds`. `random` generates the histories
+//! of `quorumor simulate`. `progress` says which requests must be answered, and which switches must finish.
 //!
-//! `losses` knows no merge rule. It compares the cluster with one `redis`, and demands a conflict or an orphan for what
-//! is lost. Histories with commands that the `model` lacks have only this check and `progress`.
+//! `losses` is independent of the merge rules. It compares the cluster with a model of a single Redis server (`redis`),
+//! and requires a conflict or an orphan for any lost data. Histories with commands that the `model` lacks have only
+//! this check and `progress`.
 //!
-//! A history in which two strong clusters meet ends there, with a check of their verdicts (`Lan::reunite`).
+//! A history in which two separate strong clusters meet ends there, with a check of the nodes' diagnoses
+//! (`Lan::reunite`).
 //!
-//! Left out: streams, scripts, two open requests on one key, and commands within seconds of their key's expiry.
+//! Left out: streams, scripts, two pending requests on one key, and commands within seconds of their key's expiry.
 
 mod bounds;
 mod command;

@@ -32,15 +32,16 @@ pub(super) struct Effect {
 enum Change {
     /// Writes or clears a part. The higher stamp wins.
     Assign(Part, Option<String>),
-    /// A writer's increments from `since` on. A concurrent `SET` or `DEL` above the first defeats them all.
+    /// The sum of one writer's increments from `since` on. A concurrent `SET` or `DEL` that is ordered after the first
+    /// of them discards them all.
     Count { since: Order, sum: i64 },
     /// Removes a part up to the version that the writer had seen.
     Retract(Part, Order),
-    /// The first write after this expiry.
+    /// Marks the first write after the key expired at this time.
     Recreate(WallTime),
 }
 
-/// What merges independently within a key.
+/// A part of a key that merges independently of the others.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Part {
     /// The string. Assigning it replaces all parts with a lower stamp.
@@ -57,7 +58,7 @@ enum Part {
 pub(super) struct Request<'a> {
     pub(super) seen: Vec<&'a Effect>,
     pub(super) ranks: &'a Ranks,
-    /// Higher than all that it has seen.
+    /// Higher than the stamps of all effects in `seen`.
     pub(super) stamp: Stamp,
     pub(super) wall: WallTime,
 }
@@ -79,7 +80,7 @@ impl Request<'_> {
                 matches!(action, Action::Increment(_) | Action::Put(..) | Action::Push(..));
             match value.expiry() {
                 Some(at) if at <= self.wall => {
-                    // Nothing returns that the writer has seen expire.
+                    // Content that the writer has seen expire must never reappear.
                     let at = value
                         .0
                         .values()
@@ -90,7 +91,7 @@ impl Request<'_> {
                         (creates || *action == Action::End).then_some(Change::Recreate(at)),
                     );
                 }
-                // A new key does not inherit the TTL of one that concurrent removals have drained.
+                // A new key does not inherit the TTL of a key that concurrent removals have emptied.
                 Some(_) if value.visible_type().is_none() => {
                     value = Value::default();
                     changes.extend(creates.then_some(Change::Assign(Part::Expiry, None)));
@@ -192,7 +193,7 @@ impl Request<'_> {
         if rest.is_empty() && value.expiry().is_some() {
             changes.push(Change::Assign(Part::Expiry, None));
         }
-        // Draining a collection that hides a value of another type deletes the key.
+        // Emptying a collection that hides a value of another type deletes the key.
         if rest.is_empty() && value.0.keys().filter_map(Part::of).any(|it| it != of) {
             changes.push(Change::Assign(Part::Whole, None));
         }
@@ -238,7 +239,7 @@ impl<'a> Value<'a> {
         self.0.iter().filter(move |(part, _)| part.of() == Some(of)).map(|(part, it)| (part, *it))
     }
 
-    /// The type with the highest stamp.
+    /// Returns the type of the part with the highest stamp.
     fn visible_type(&self) -> Option<Type> {
         let types = self.0.iter().filter_map(|(part, it)| Some((it.order, part.of()?)));
         types.max().map(|(_, of)| of)
@@ -257,7 +258,7 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// A collection in the order in which it is read.
+    /// Returns a collection's items, in the order in which a read lists them.
     fn items(&self, of: Type, ranks: &Ranks) -> Vec<String> {
         let items: BTreeSet<_> =
             self.parts(of).map(|(part, it)| (part.name(), it.value())).collect();
@@ -281,7 +282,7 @@ impl Effect {
         if let Change::Count { since, sum } = self.change { Some((since, sum)) } else { None }
     }
 
-    /// Whether it removes something and leaves no value, so that a replica can forget it.
+    /// Whether the effect removes something and leaves no value, so that a replica can collect it.
     pub(super) fn is_delete(&self) -> bool {
         matches!(self.change, Change::Assign(_, None) | Change::Retract(..) | Change::Recreate(_))
     }

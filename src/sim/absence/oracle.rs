@@ -1,7 +1,10 @@
-//! Observes a world for the [`History`] of each key.
+//! Builds the [`History`] of each key by observing a simulated cluster, and reports mismatches with the model.
 //!
 //! A write's stamp and dots come from the first journal that has them, so a write is known even if its client gets no
-//! reply. What a replica has seen comes from its version vector and fold record.
+//! reply. The writes that a replica has seen come from its version vector and fold record.
+//!
+//! A replica *forgets* a delete, an expiry or a count when it collects, purges or folds it. A member is *past the
+//! backlog* once the others no longer keep such state for it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -29,8 +32,8 @@ use crate::sim::records;
 use crate::sim::requests::{Command, Told};
 use crate::sim::world::World;
 
-/// How long before and after an expiry it is open on which side a request runs: it may be held for 5 s, and the
-/// log's clock may lag.
+/// The margins before and after an expiry within which a request may run on either side of it. The request may be held
+/// for 5 s, and the log's clock may lag.
 pub(super) const EXPIRY_MARGINS_MS: (u64, u64) = (7_000, 1_000);
 
 /// How much of a run was compared with the model.
@@ -38,11 +41,13 @@ pub(super) const EXPIRY_MARGINS_MS: (u64, u64) = (7_000, 1_000);
 pub(crate) struct Coverage {
     /// The keys that were written.
     pub(crate) keys: usize,
+    /// The keys that had to match the model exactly.
     pub(crate) keys_exact: usize,
+    /// The replies that had to match the model exactly.
     pub(crate) replies_exact: usize,
     /// The requests that had to be answered, and were.
     pub(crate) answers_owed: usize,
-    /// The keys without a conflict or an orphan, which had to lose nothing that one Redis keeps.
+    /// The keys without a conflict or an orphan, which had to keep all that a single Redis server would keep.
     pub(crate) keys_lossless: usize,
 }
 
@@ -51,12 +56,12 @@ pub(super) struct Oracle {
     keys: BTreeMap<String, History>,
     /// The call on each key that may still run.
     open: BTreeMap<String, Open>,
-    /// Whether a member can be past the backlog. Otherwise, forgetting what it needs is a fault.
+    /// Whether a member can be past the backlog. If not, forgetting state that a member needs fails the check.
     pub(super) may_forget: bool,
     /// The tombstones that joins have made for forgotten deletes.
     remade: BTreeSet<Dot>,
     replies_exact: usize,
-    /// What happened, with the key that it concerns, if only one.
+    /// The run's trace: the time, the key if the line concerns only one, and the text.
     pub(super) trace: Vec<(Time, Option<String>, String)>,
     pub(super) fault: Option<Fault>,
 }
@@ -66,7 +71,7 @@ struct Open {
     call: Call,
     /// The positions of its commands in a transaction.
     positions: Option<Vec<usize>>,
-    /// What the replicas that could have run it have seen since it was sent.
+    /// Every view of the key, since the call was sent, of the replicas that could have run it.
     views: Vec<View>,
     has_written: bool,
 }
@@ -75,16 +80,16 @@ struct Open {
 #[derive(Default)]
 struct Journaled {
     dots: Vec<Dot>,
-    /// What the same step merged after it.
+    /// The dots that the same step merged after this write.
     later: VersionVector,
-    /// The part of that which came as cells.
+    /// Those of the later dots that came as cells.
     later_cells: VersionVector,
     /// The cells that it replaces.
     covered: Seen,
     has_value: bool,
     /// Whether it has a cell that replaces an expired key.
     replaces: bool,
-    /// Whether it left nothing of the key, or found nothing.
+    /// Whether it emptied the key, or found it empty.
     starts: bool,
     /// Whether it marks an expiry.
     ends: bool,
@@ -97,7 +102,7 @@ impl Oracle {
         }
     }
 
-    /// Keeps the first fault, with the history and the cells of its key.
+    /// Records a mismatch with the model, with the trace and the cells of its key. Only the first failure is kept.
     pub(super) fn fail(&mut self, world: &World, key: Option<&str>, what: &str) {
         let lines = self.trace.iter().filter(|(_, of, _)| of.is_none() || of.as_deref() == key);
         let mut lines: String = lines.map(|(at, _, line)| format!("\n  {at} {line}")).collect();
@@ -128,7 +133,7 @@ impl Oracle {
         self.fault.get_or_insert(Fault { at: world.now(), node: None, checker: "model", what });
     }
 
-    /// The same for a silent loss.
+    /// Like `fail`, for a silent loss.
     pub(super) fn lose(&mut self, world: &World, key: &str, what: &str) {
         if self.fault.is_none() {
             self.fail(world, Some(key), what);
@@ -136,7 +141,7 @@ impl Oracle {
         }
     }
 
-    /// The same for a lack of progress, with the state of each replica.
+    /// Like `fail`, for a lack of progress. Adds the state of each replica.
     pub(super) fn stall(&mut self, world: &World, key: Option<&str>, what: &str) {
         if self.fault.is_none() {
             self.fail(world, key, &format!("{what}{}", world.describe_replicas()));
@@ -144,8 +149,8 @@ impl Oracle {
         }
     }
 
-    /// Whether the manual determines the result of a request on this key now. It does not beside another request,
-    /// close to an expiry, or while a partly overwritten write arrives in pieces.
+    /// Whether the manual determines the result of a request on this key now. It does not while another request is
+    /// pending, close to an expiry, or while a partly overwritten write arrives in pieces.
     pub(super) fn can_predict(&self, world: &World, key: &str) -> bool {
         let (now, (before, after)) = (wall_at(world.now()).0, EXPIRY_MARGINS_MS);
         let is_unsettled = |write: &Write| {
@@ -159,7 +164,7 @@ impl Oracle {
             && !self.keys.get(key).is_some_and(|it| it.writes.iter().any(is_unsettled))
     }
 
-    /// Notes a request before it is sent. Several `lines` are a transaction.
+    /// Records a request before it is sent. Several `lines` are a transaction.
     pub(super) fn ask(&mut self, world: &World, token: Token, client: usize, lines: &[&str]) {
         let mut parts = BTreeMap::<_, Vec<_>>::new();
         for (position, (key, action)) in lines.iter().map(|it| Action::parse(it)).enumerate() {
@@ -178,7 +183,7 @@ impl Oracle {
         }
     }
 
-    /// Notes what a node has seen of the keys with open calls whose clients it `reaches`.
+    /// Records a node's view of each key with a pending call, if the node `reaches` the call's client.
     pub(super) fn observe_views(
         &mut self,
         world: &World,
@@ -252,6 +257,7 @@ impl Oracle {
         }
     }
 
+    /// Adds a journaled write to its key's history, as a join's delete or as the result of the pending call.
     fn add_write(
         &mut self,
         world: &World,
@@ -265,8 +271,8 @@ impl Oracle {
         else {
             return Ok(());
         };
-        // Rule 2 removes what a forgotten delete had seen, and a join does so by a tombstone. The model gives that no
-        // effect, so it must change nothing beyond the delete.
+        // By rule 2 of `docs/consistency.md`, a join removes the cells that a forgotten delete had seen, and writes a
+        // tombstone for that. The model ignores this tombstone, so it must change nothing beyond the delete.
         let log = shard.ledger().opened.as_ref().map(|it| it.origin);
         let is_gone = |dot: &Dot| holds(shard, *dot) && shard.store().stamp(*dot).is_none();
         let is_forgotten = |it: &Write| {
@@ -304,7 +310,8 @@ impl Oracle {
         );
         let view = View { node, is_strong: stamp.epoch.is_strong(), seen };
         let mut call = open.call.clone();
-        // A request whose outcome was unknown runs at any time up to the log's, which the same step may have advanced.
+        // A request whose outcome was unknown may run at any time up to the log's clock, which the same step may have
+        // advanced.
         if view.is_strong && starts {
             call.wall = call.wall.max(shard.ledger().wall);
         }
@@ -314,7 +321,7 @@ impl Oracle {
             view.seen
         );
         let added = history.add(call, view, stamp, dots);
-        // An old copy of a directory has no backlog, although its node is a member.
+        // No backlog is kept for an old copy of a data directory, although its node is a member.
         let has_forgotten = |(_, other): (_, &Shard)| {
             !shard.state().context().covers(other.horizon())
                 || other.vector().fold_order() > shard.vector().fold_order()
@@ -370,7 +377,7 @@ impl Oracle {
         }
     }
 
-    /// Looks for what replicas have forgotten or set aside.
+    /// Records, for every key, whether replicas have forgotten part of it or hold orphans of it.
     pub(super) fn observe_keys(&mut self, world: &World) {
         for key in Vec::from_iter(self.keys.keys().cloned()) {
             self.observe_key(world, &key);
@@ -398,7 +405,7 @@ impl Oracle {
         }
     }
 
-    /// Compares every key of a cluster at rest with the model.
+    /// Compares every key of a converged cluster with the model.
     pub(super) fn compare(&mut self, world: &World) {
         self.open.clear();
         self.observe_keys(world);
@@ -468,7 +475,7 @@ impl fmt::Display for Coverage {
     }
 }
 
-/// The replicas of a key that are not kept for their orphans alone.
+/// Returns the replicas of a key, except those that are kept only for their orphans.
 pub(super) fn serving<'a>(
     world: &'a World,
     key: &'a str,
@@ -487,7 +494,8 @@ pub(super) fn contents(shard: &Shard, key: &str, wall: WallTime) -> Contents {
     })
 }
 
-/// Notes whether a replica lacks a write that needs a delete, an expiry or a count that the replica has forgotten.
+/// Records whether a replica lacks a write that has to merge with a delete, an expiry or a count that the replica has
+/// forgotten.
 fn observe_forgetting(history: &mut History, key: &str, shard: &Shard, wall: WallTime) {
     let seen = history.seen(|dot| holds(shard, dot));
     for late in (0..history.writes.len()).filter(|at| !seen.contains(at)) {

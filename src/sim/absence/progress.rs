@@ -1,8 +1,9 @@
-//! Which requests must get a real answer, and which switches must finish.
+//! The liveness check: which requests must get a real answer, and which mode switches must finish.
 //!
-//! A request is *owed* an answer if its node is in the office and has links to a majority of its shard, and both stay
-//! there. A refusal, an unknown outcome or a long silence is then a fault. Places and links are the simulator's
-//! own. From the nodes it takes only who votes and who holds a shard, never whom they believe to be up.
+//! A request is *owed* an answer if its node is in the office (the servers' side of the network) and has links to a
+//! majority of its shard, and both stay there. A refusal, an unknown outcome or a long silence then fails the check.
+//! The check uses the simulator's own view of places and links. From the nodes it takes only the voters and the holders
+//! of each shard, never their opinion of which peers are up.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,13 +20,13 @@ use crate::sim::world::{World, number_of};
 /// The longest wait for an answer: several failures in a row may each take a second to detect.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 
-/// A new link counts after so many round trips, in which its ends exchange handshakes and the placement table.
+/// A new link is usable after this many round trips, in which its ends exchange handshakes and the placement table.
 const OPENING_ROUND_TRIPS: u32 = 5;
 
 #[derive(Default)]
 pub(super) struct Progress {
     owed: BTreeMap<Token, Owed>,
-    /// From when a node can use a link, by node, peer and connection.
+    /// The time from which a link is usable, by node, peer and connection.
     usable_at: BTreeMap<(usize, usize, u32), Time>,
     /// When the last link to a node that left or stopped is known to be down.
     loss_noticed: Time,
@@ -41,13 +42,14 @@ struct Owed {
     lacks_ticket: bool,
 }
 
-/// A request that was owed an answer.
+/// A request that was owed an answer and got none.
 pub(super) struct Unserved {
     pub(super) key: String,
     pub(super) what: String,
 }
 
 impl Progress {
+    /// Starts to track a request, if it is owed an answer.
     pub(super) fn ask(
         &mut self,
         world: &World,
@@ -73,13 +75,14 @@ impl Progress {
         }
     }
 
-    /// Takes note that a node learns of a new link.
+    /// Records that a node has learned of a new link.
     pub(super) fn link(&mut self, world: &World, node: usize, peer: usize) {
         let at = world.now() + world.network.round_trip(node, peer) * OPENING_ROUND_TRIPS;
         self.usable_at.insert((node, peer, world.network.connection(node, peer)), at);
     }
 
-    /// Takes note that a node has left its place or has stopped.
+    /// Records that a node has left its place or has stopped. Requests that depended on it are no longer owed an
+    /// answer.
     pub(super) fn lose(&mut self, world: &World, places: &[u8], node: usize) {
         self.loss_noticed = world.now() + world.plan().detection * 9 / 8;
         let stays = |it: usize| it != node && places[it] == OFFICE;
@@ -118,8 +121,8 @@ pub(super) fn can_switch(world: &World, places: &[u8]) -> bool {
     shards.all(|id| has_majority(world, id, |node| places[node] == OFFICE))
 }
 
-/// Whether the nodes that are present are a majority of a shard's holders, and in strong mode of its voters. While those
-/// change, the former voters still decide the slots up to the change.
+/// Whether the nodes that are present are a majority of a shard's holders, and in strong mode of its voters. During a
+/// voter change, the former voters still decide the slots up to the change.
 fn has_majority(world: &World, shard: ShardId, is_present: impl Fn(usize) -> bool) -> bool {
     let suffice = |all: Vec<NodeId>| {
         all.is_empty()

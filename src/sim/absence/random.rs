@@ -1,10 +1,10 @@
-//! Random histories: the scenarios `laptops` and `laptops-losses` of `quorumor simulate`.
+//! Generates random histories: the scenarios `laptops` and `laptops-losses` of `quorumor simulate`.
 //!
 //! Odd seeds have default settings and switch the mode while laptops are away. Even seeds vary the clock, the backlog
-//! and the size of deltas, retire absent members within seconds, and bring back old directories. One seed in 16
-//! runs at the previous release's wire level.
+//! and the size of deltas, retire absent members within seconds, and restore old data directories. One seed in 16 runs
+//! at the previous release's wire level.
 //!
-//! Tests keep rare seeds of `laptops`, so it must go on drawing the same numbers.
+//! Tests pin rare seeds of `laptops`, so its sequence of random draws must not change.
 
 use std::time::Duration;
 
@@ -28,7 +28,7 @@ pub(crate) const SCENARIOS: [Scenario; 2] = [Scenario::Merges, Scenario::Losses]
 
 const STEPS: usize = 50;
 
-/// Keys get new names after so many steps, because one conflict excuses a key for good.
+/// Keys get new names after this many steps, because one conflict exempts a key from the loss check permanently.
 const GENERATION_STEPS: usize = 8;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -120,9 +120,9 @@ struct Driver {
     rng: fastrand::Rng,
     nodes: usize,
     switches: bool,
-    /// Whether laptops retire the servers. With the flag, they can then begin a second strong cluster.
+    /// Whether laptops retire the servers. With `--consistency strong`, they can then start a second strong cluster.
     splits: bool,
-    /// Whether backups and copies of directories come back.
+    /// Whether backups and copies of data directories are restored.
     restores: bool,
     backup: Option<Append>,
     copied: Option<usize>,
@@ -147,7 +147,7 @@ impl Driver {
         }
         self.come_back(&Vec::from_iter(SERVERS..self.nodes));
         self.lan.meet();
-        // What has merged must last through collection and a restart.
+        // The merged data must survive tombstone collection and a restart.
         self.lan.pass(DAYS / 2);
         (0..self.nodes).for_each(|node| self.lan.restart(node));
         self.lan.meet();
@@ -198,14 +198,14 @@ impl Driver {
         self.lan.switch(if self.lan.mode == Mode::Strong { Mode::Eventual } else { Mode::Strong });
     }
 
-    /// The laptops share their offline writes.
+    /// Moves all laptops to one place and writes there, so that they share their offline writes.
     fn leave_together(&mut self) {
         self.lan.carry(&Vec::from_iter(SERVERS..self.nodes), HOME);
         self.lan.pass(2 * SECOND);
         (SERVERS..self.nodes).for_each(|laptop| self.work(laptop, 8));
     }
 
-    /// Clients work on both sides while laptops return. It ends at a random point of the return.
+    /// Moves laptops to the office while clients on both sides send requests. Stops at a random point of the merge.
     fn come_back(&mut self, laptops: &[usize]) {
         self.lan.carry(laptops, OFFICE);
         self.lan.await_link(laptops[0]);
@@ -217,7 +217,7 @@ impl Driver {
         }
     }
 
-    /// Copies a directory, or brings the copy back once the others have all that it lacks.
+    /// Copies a laptop's data directory, or restores the copy once the other nodes hold all writes that it lacks.
     fn copy_or_roll_back(&mut self, laptop: usize) {
         if self.copied.is_some() {
             self.lan.meet();
@@ -299,13 +299,13 @@ impl Driver {
         }
     }
 
-    /// Waits for the reply, as the flush must not overlap later commands.
+    /// Sends a flush and waits for the reply, because it must not overlap later commands.
     fn flush(&mut self, node: usize, database: Database) {
         let (name, how) = (
             ["FLUSHDB", "FLUSHDB", "FLUSHALL"][self.rng.usize(..3)],
             ["SYNC", "ASYNC"][self.rng.usize(..2)],
         );
-        // Only many keys are deleted in the background, while clients go on.
+        // A flush runs in the background, beside other requests, only if it has many keys to delete.
         if how == "ASYNC" && self.lan.mode == Mode::Strong && database == Database::DEFAULT {
             let pairs = (0..=AT_ONCE_MAX).map(|it| format!(" many{it}{{0}} 1"));
             self.lan.unmodelled(0, &[&format!("MSET{}", String::from_iter(pairs))]);

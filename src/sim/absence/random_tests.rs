@@ -1,4 +1,4 @@
-//! Random histories. `quorumor simulate --scenario laptops` runs more.
+//! Runs a few random histories of members that leave and return. `quorumor simulate --scenario laptops` runs more.
 
 #![allow(clippy::disallowed_macros, reason = "reports seeds")]
 

@@ -1,4 +1,4 @@
-//! A record of a conflict means that a reader lost something. These tests judge records by what whole reads return.
+//! Tests that a conflict is recorded exactly when a write is no longer visible to a read of the whole key.
 
 use std::collections::BTreeMap;
 
@@ -13,11 +13,11 @@ use crate::sim::records::text;
 
 const NODES: usize = SERVERS + 2;
 
-/// What a key holds before the cut.
+/// The command that creates a key before the partition.
 const BEFORE: [&str; 7] =
     ["", "SET old", "INCRBY 100", "HSET f old g old", "SADD old", "RPUSH old", "ZADD 9 m"];
 
-/// What one side then does. `#` is 1 at the laptop and 2 at the office.
+/// The commands that one side runs during the partition. `#` is 1 at the laptop and 2 at the office.
 const WRITES: [&str; 13] = [
     "SET same",
     "SET v#",
@@ -43,7 +43,7 @@ fn layouts() -> [Option<Layout>; 2] {
 }
 
 impl Lan {
-    /// Sends commands that lack their key.
+    /// Sends commands, inserting `key` as the first argument of each.
     pub(super) fn write(&mut self, node: usize, key: &str, commands: &[&str]) {
         for command in commands.iter().filter(|it| !it.is_empty()) {
             let (name, rest) = command.split_once(' ').unwrap_or((command, ""));
@@ -56,7 +56,7 @@ impl Lan {
         contents(shard, key, self.wall())
     }
 
-    /// For each key, the commands of each record: "winner > loser".
+    /// Returns each key's conflict records, as the commands' names: "winner > loser".
     fn listed(&self) -> BTreeMap<String, Vec<String>> {
         let name = |side: &Side| Told::of(&side.field, &side.content).change;
         let distinct = self.witness.records.iter().map(|it| ((it.key.clone(), it.loser.dot()), it));
@@ -69,7 +69,7 @@ impl Lan {
     }
 }
 
-/// Whether a reader of `read` sees the effect of a command.
+/// Whether the effect of `command` is visible in `read`.
 fn shows(read: &Contents, command: &str) -> bool {
     let has = |of, item: &str| read.of == Some(of) && read.value.split(' ').any(|it| it == item);
     let number = read.value.parse::<i64>().ok().filter(|_| read.of == Some(Type::String));
@@ -91,7 +91,8 @@ fn shows(read: &Contents, command: &str) -> bool {
     }
 }
 
-/// Every pair of writes meets on every type of key, after restarts and a fold.
+/// Runs every pair of writes concurrently on every type of key, after restarts and a fold. Node `ahead` gets the higher
+/// stamps.
 fn assert_lists_what_readers_lost(layout: Option<Layout>, ahead: usize) {
     let mut lan = lan(layout, 1);
     let pairs = WRITES.into_iter().flat_map(|one| WRITES.map(|other| [one, other]));
@@ -177,7 +178,8 @@ fn a_script_that_ran_on_both_sides_lists_only_its_difference() {
     assert_eq!(lan.listed(), BTreeMap::from(expected));
 }
 
-/// Each write reaches all that are present before the next. A laptop that is away writes nothing.
+/// Runs a history without concurrent writes, and returns its conflict count and records. Each write reaches all nodes
+/// in the office before the next one, and a laptop that is away writes nothing.
 fn one_writer_at_a_time(seed: u64) -> (u64, BTreeMap<String, Vec<String>>) {
     let (mut lan, mut rng) =
         (lan(layouts()[seed as usize % 2], seed), fastrand::Rng::with_seed(seed));

@@ -1,10 +1,11 @@
-//! One Redis that runs the acknowledged commands in real-time order. It knows no merge rule, stamp or replica.
+//! A model of a single Redis server that runs the acknowledged commands in real-time order. It has no merge rules,
+//! stamps or replicas.
 //!
-//! A command does what its reply said: a pop removes the element that it returned, and a `DEL` that found nothing removes
-//! nothing. Where no reply tells what happened, a key has several possible [`Value`]s:
+//! A command does what its reply said: a pop removes the element that it returned, and a `DEL` that found nothing
+//! removes nothing. Where no reply shows what happened, a key has several possible [`Value`]s:
 //! - A flush does not say which keys it found.
-//! - A removal does not say whether it emptied its key, which ends the TTL.
-//! - A crash may have taken a write that was not synced.
+//! - A removal does not say whether it emptied its key, which clears the TTL.
+//! - A crash may have lost a write that was not synced.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -14,7 +15,7 @@ use crate::protocol::model::database::Database;
 use crate::protocol::operation::Answer;
 use crate::protocol::time::WallTime;
 
-/// What a key holds, and what it has lost to a TTL.
+/// A key's contents, and the items of it that have expired.
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct Value {
     of: Option<Type>,
@@ -38,7 +39,7 @@ pub(super) struct Line {
 pub(super) struct Redis(pub(super) BTreeMap<String, BTreeSet<Value>>);
 
 impl Line {
-    /// `wall` is when it was sent.
+    /// Parses a command that was sent at `wall`.
     pub(super) fn new(database: Database, line: &str, wall: WallTime) -> Self {
         let words: Vec<_> = line.split(' ').map(str::to_owned).collect();
         let count = match &*words[0] {
@@ -50,7 +51,7 @@ impl Line {
         Self { keys, database, words, wall }
     }
 
-    /// Whether it names a key, or flushes its database.
+    /// Whether the command names `key`, or flushes the key's database.
     pub(super) fn touches(&self, key: &str) -> bool {
         match &*self.words[0] {
             "FLUSHALL" => true,
@@ -59,17 +60,17 @@ impl Line {
         }
     }
 
-    /// Whether it deletes a key or its TTL.
+    /// Whether the command deletes a key or its TTL.
     pub(super) fn deletes(&self) -> bool {
         matches!(&*self.words[0], "DEL" | "PERSIST")
     }
 
-    /// The deadlines that it may have set, if its reply came at `wall`.
+    /// Returns the range of expiry times that the command may have set, if its reply came at `wall`.
     pub(super) fn expiries(&self, wall: WallTime) -> Option<RangeInclusive<u64>> {
         Some(self.expiry(self.wall)?..=self.expiry(wall)?)
     }
 
-    /// The deadline that it sets if it runs at `wall`.
+    /// Returns the expiry time that the command sets if it runs at `wall`.
     fn expiry(&self, wall: WallTime) -> Option<u64> {
         match self.words()[..] {
             ["PEXPIREAT", _, at] => at.parse().ok(),
@@ -119,7 +120,7 @@ impl Redis {
 }
 
 impl Value {
-    /// Says what `shown` lacks at `wall`.
+    /// Returns an item that should exist at `wall` but is missing from `shown`.
     pub(super) fn lacking(&self, shown: &Contents, wall: WallTime) -> Option<String> {
         let value = self.at(wall);
         let is_shown = |item: &String| match value.of {
@@ -130,10 +131,10 @@ impl Value {
         value.texts().find(|item| !is_shown(item))
     }
 
-    /// Says what is `shown` at `wall` although it has expired.
+    /// Returns an item of `shown` that should have expired by `wall`.
     pub(super) fn outliving(&self, shown: &Contents, wall: WallTime) -> Option<String> {
         let (value, of) = (self.at(wall), shown.of?);
-        // Increments have no names, so any surplus of a string may be what has expired.
+        // Increments cannot be identified, so any difference in a string may be expired content.
         let name = |item: &str| if of == Type::String { String::new() } else { item.to_owned() };
         let has_expired = |item: &&str| {
             value.expired.contains(&(of, name(item))) && value.texts().all(|it| it != *item)
@@ -150,6 +151,7 @@ impl Value {
         self.items.iter().map(text)
     }
 
+    /// Returns the value as of `wall`, after applying its TTL.
     fn at(&self, wall: WallTime) -> Self {
         if self.expiry.is_none_or(|at| at > wall.0) {
             return self.clone();
@@ -220,7 +222,7 @@ impl Value {
     }
 }
 
-/// Whether a count includes another. Histories only add to counts.
+/// Whether `count` is greater than `other`, and so includes it: histories use only positive increments.
 fn is_above(count: &str, other: &str) -> bool {
     matches!((count.parse::<i64>(), other.parse::<i64>()), (Ok(count), Ok(other)) if count > other)
 }

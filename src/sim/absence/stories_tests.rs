@@ -1,4 +1,5 @@
-//! Scripted histories. [`Lan::meet`] compares every replica with the model; each story also names its result.
+//! Scripted histories of laptops that leave the servers' office and return. [`Lan::meet`] compares every replica with
+//! the model, and each test also asserts its expected values.
 
 use std::time::Duration;
 
@@ -17,21 +18,22 @@ fn hurried() -> Conditions {
     Conditions { is_hurried: true, chunk_bytes: 300, ..Conditions::default() }
 }
 
-/// The default backlog and none, with both clocks.
+/// Returns conditions with the default backlog and with none, each with both clocks.
 fn unpartitioned() -> impl Iterator<Item = Conditions> {
     [None, Some(0)].into_iter().flat_map(|backlog| {
         [Clock::Lamport, Clock::Hybrid].map(|clock| Conditions { backlog, clock, ..hurried() })
     })
 }
 
-/// The same in both layouts. Every node holds every shard at first, so that a laptop can write any key.
+/// Returns the conditions of `unpartitioned`, with and without shards. Every node holds every shard at first, so that a
+/// laptop can write any key.
 pub(super) fn all_conditions() -> impl Iterator<Item = Conditions> {
     let layout = Some(Layout::new(2, 5).unwrap());
     unpartitioned().flat_map(move |it| [it, Conditions { layout, ..it }])
 }
 
 impl Lan {
-    /// Panics at a fault of the oracle, or with the history of `key` if the story's own condition fails.
+    /// Panics if the oracle has found a failure, or with the history of `key` unless `holds`.
     #[track_caller]
     fn ensure(&mut self, holds: bool, key: Option<&str>, what: &str) {
         if !holds {
@@ -58,7 +60,7 @@ impl Lan {
         }
     }
 
-    /// What the first replica of a key shows.
+    /// Returns the value and expiry of a key at its first replica.
     #[track_caller]
     pub(super) fn shown(&mut self, key: &str) -> String {
         let shown = serving(&self.world, key).next().map(|(_, it)| contents(it, key, self.wall()));
@@ -67,7 +69,7 @@ impl Lan {
         shown.value + &shown.expiry.map(|at| format!(" until {at}")).unwrap_or_default()
     }
 
-    /// The sum of one number of every replica.
+    /// Sums a metric over all replicas.
     pub(super) fn count(&self, of: impl Fn(&Shard) -> u64) -> u64 {
         self.world.replicas().map(|(.., shard)| of(shard)).sum()
     }
@@ -78,7 +80,7 @@ impl Lan {
         self.pass(3 * SECOND);
     }
 
-    /// Lets days pass in which a server restarts, so that there is something to fold.
+    /// Lets days pass in which a server restarts, so that there is a finished origin to fold.
     pub(super) fn work(&mut self) {
         self.pass(DAYS);
         self.restart(1);
@@ -197,7 +199,7 @@ fn an_increment_never_brings_back_a_deleted_count() {
         lan.work();
         lan.meet();
         assert!(["nil", "5"].contains(&&*lan.shown("n")), "{} in {conditions:?}", lan.shown("n"));
-        // Hybrid stamps do not always tell that a count began offline. It is then set aside.
+        // Hybrid stamps do not always show that a count began offline. The count then becomes an orphan.
         if conditions.clock == Clock::Lamport || conditions.backlog.is_none() {
             assert_eq!(lan.shown("new"), "2", "{conditions:?}");
         }
@@ -302,7 +304,7 @@ fn writes_that_missed_a_switch_return_by_themselves() {
         let others =
             [("old", "nil"), ("new", "1"), ("hash", "a=1 b=2 c=3"), ("set", "m"), ("list", "x")];
         lan.expect(&[&counters[..], &others, &[("both", "office")]].concat());
-        // Exactly once.
+        // The late writes must not be applied a second time.
         lan.all(0, &["DEL new", "SET n 0"]);
         lan.restart(LAPTOP);
         lan.work();

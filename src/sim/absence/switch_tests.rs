@@ -1,4 +1,5 @@
-//! Laptops write offline, the servers switch to strong mode, and the laptops return. No story leaves an orphan.
+//! Tests in which laptops write offline, the servers switch to strong mode, and the laptops return. None may leave an
+//! orphan.
 
 use std::time::Duration;
 
@@ -8,10 +9,10 @@ use crate::protocol::cluster::layout::Layout;
 use crate::protocol::operation::Mode;
 use crate::protocol::strong::SwitchOrder;
 
-/// With deltas of 300 bytes, so many elements take over a dozen messages.
+/// With deltas of 300 bytes, this many elements take over a dozen messages.
 const JOBS: usize = 60;
 
-/// Makes a test of each story in each layout.
+/// Defines two tests for each function: without shards and with them.
 macro_rules! in_both_layouts {
     ($($story:ident),* $(,)?) => {$(
         mod $story {
@@ -60,11 +61,11 @@ fn a_laptop_retires_the_servers_and_both_sides_switch() {
         lan.leave(&[LAPTOP]);
         lan.toggle(Mode::Strong);
         lan.retire_others(LAPTOP);
-        // The crash of a restart would lose the unsynced entries.
+        // `restart` crashes the node, which would lose the roster entries that are not synced yet.
         lan.pass(2 * SECOND);
         lan.restart(LAPTOP);
         lan.pass(5 * SECOND);
-        // The flag alone waits for three nodes.
+        // `--consistency strong` alone would wait for three nodes.
         lan.world.order_switch(LAPTOP, &SwitchOrder::to(Mode::Strong));
         lan.pass(DAYS);
         lan.meet();
@@ -79,7 +80,8 @@ fn cluster(layout: Option<Layout>) -> Lan {
 }
 
 impl Lan {
-    /// Runs commands at a laptop before and after both leave, and then at a server in strong mode.
+    /// Runs `shared` at a laptop, `offline` there after both laptops have left, and `strong` at a server in strong
+    /// mode.
     pub(super) fn diverge(&mut self, shared: &[&str], offline: &[&str], strong: &[&str]) {
         self.all(LAPTOP, shared);
         self.leave(&[LAPTOP, OTHER]);

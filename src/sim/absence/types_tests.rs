@@ -1,6 +1,7 @@
-//! Keys that change their type during a partition: every value that a reader loses must have a record.
+//! Tests of keys that change their type during a partition: every lost value must have a conflict record.
 //!
-//! The model knows no merge rule. A write is lost if its side read it before the partition healed, and nobody does after.
+//! The check uses no merge rule. A write is lost if it was visible on its side before the partition healed, and is not
+//! visible afterwards.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +16,8 @@ use crate::sim::records::text;
 const KEYS: usize = 150;
 const ROUNDS: usize = 6;
 
-/// `#` is a number below 1,000 that no other write has, and `%` its own bit of the thousands.
+/// `#` is a number below 1,000 that is unique to the write. `%` is a unique power of two, so a sum shows which
+/// increments it includes.
 const COMMANDS: [&str; 13] = [
     "SET v#",
     "SET #",
@@ -40,7 +42,7 @@ struct Write {
 }
 
 impl Write {
-    /// Whether a reader sees its value, or that it has deleted the key.
+    /// Whether the write's effect is visible in `read`: its value, or for a delete the key's absence.
     fn shows_in(&self, read: &Contents) -> bool {
         let has =
             |of, item: &str| read.of == Some(of) && read.value.split(' ').any(|it| it == item);
@@ -73,7 +75,7 @@ impl Write {
     }
 }
 
-/// Runs a random command, after a `DEL` if the key has another type. Adds those that change the key to `writes`.
+/// Runs a random command, after a `DEL` if the key has another type. Adds the commands that change the key to `writes`.
 fn write(
     lan: &mut Lan,
     rng: &mut fastrand::Rng,
@@ -105,7 +107,7 @@ fn write(
     }
 }
 
-/// Returns how many writes were lost, and the faults.
+/// Runs a random history. Returns how many writes were lost, and a message for each missing or false record.
 fn run(seed: u64) -> (usize, Vec<String>) {
     let mut rng = fastrand::Rng::with_seed(seed);
     let layout = Layout::new(2, SERVERS + 2).ok().filter(|_| seed % 2 == 1);

@@ -1,11 +1,13 @@
-//! No acknowledged write gets lost, except to a greater stamp or with the last node that had it.
+//! Checks that an acknowledged write is lost only to a greater stamp, or with the last node that held it.
 //!
-//! What only one node had, and not on its disk, dies with it. Exactly that is excused: per key there
-//! is a stamp below which nothing in the end may show. An acknowledgement raises it to the write's
-//! own stamp. A crash lowers it to the greatest that reached any node that is up, or its disk, by
-//! the oracle's account of what was delivered, not by what the nodes say of themselves. A write that
-//! was only on its way at the time may arrive or not. A deletion may have been collected, and leaves
-//! nothing then, or what its writer did not know of and a node that came later brought along.
+//! A write that only one node held, and not on its disk, is lost when that node crashes. To allow exactly this loss,
+//! the checker keeps a *floor* for each key: the lowest stamp that a node may show at the end. An acknowledgement
+//! raises the floor to the write's stamp. A crash lowers it to the greatest stamp that has reached a running node or a
+//! disk, according to the oracle's record of deliveries rather than the nodes' own state. A write that was only in
+//! flight at that time may or may not arrive.
+//!
+//! A delete may have been collected. The key is then absent, or has a value that the delete had not seen and that a
+//! node brought when it joined later.
 
 use std::collections::BTreeMap;
 
@@ -14,16 +16,16 @@ use super::oracle::{Oracle, Record};
 use crate::protocol::stamp::Stamp;
 use crate::sim::world::World;
 
-/// What must show in the end. See the module's documentation.
+/// The checker's state. See the module's documentation.
 #[derive(Debug, Default)]
 pub(super) struct Acknowledged {
-    /// Per key the least stamp.
+    /// The lowest stamp that each key may have at the end.
     floors: BTreeMap<usize, Stamp>,
     cells_died: usize,
 }
 
 impl Acknowledged {
-    /// A client was told that a write was done.
+    /// Raises the floors for a write that was acknowledged to its client.
     pub(super) fn add(&mut self, record: &Record) {
         for cell in &record.cells {
             let floor = self.floors.entry(cell.key).or_insert(record.stamp);
@@ -31,7 +33,7 @@ impl Acknowledged {
         }
     }
 
-    /// A node has died; the oracle has forgotten already what it lost.
+    /// Lowers the floors after a crash. The oracle must already have dropped the writes that the node lost.
     pub(super) fn died(&mut self, world: &World, oracle: &Oracle) {
         let nodes = 0..world.plan().nodes;
         let others: Vec<_> =
@@ -51,12 +53,12 @@ impl Acknowledged {
         }
     }
 
-    /// How many cells of acknowledged writes died with a node, those written over included.
+    /// Returns how many cells of acknowledged writes were lost in crashes, including overwritten ones.
     pub(super) fn cells_died(&self) -> usize {
         self.cells_died
     }
 
-    /// Whether every node that is up shows at least what must show.
+    /// Checks that every running node shows at least the floor of each key.
     pub(super) fn check(&self, world: &World, oracle: &Oracle) -> Result<(), Fault> {
         for (node, shard) in world.shards() {
             let reader = shard.reader();

@@ -1,8 +1,9 @@
-//! A peer that answers "I hold your write, and all before it" does.
+//! Checks that a peer which confirms a node's writes up to some dot really holds them. A client's `WAIT` relies on
+//! this.
 //!
-//! That is what a client's `WAIT` relies on. Looked at when the answer comes back: by then the peer
-//! must show each of those cells, or something greater, by the oracle's account of what reached it.
-//! An answer of an incarnation that has ended since is let pass; what it said was lost with it.
+//! The check runs when the confirmation arrives. By then each of those cells, or a greater version, must have reached
+//! the peer according to the oracle. A confirmation from an incarnation that has since ended is not checked, because
+//! its data may have been lost.
 
 use std::collections::BTreeMap;
 
@@ -13,24 +14,25 @@ use crate::protocol::stamp::Dot;
 use crate::protocol::wire::outcome::Token;
 use crate::sim::world::World;
 
-/// Questions under way. See the module's documentation.
+/// Tracks the queries in flight. See the module's documentation.
 #[derive(Debug, Default)]
 pub(super) struct Answers {
     asked: BTreeMap<Token, Asked>,
 }
 
-/// What was asked.
+/// A query whether `peer` holds a node's writes up to `dot`.
 #[derive(Debug)]
 struct Asked {
     peer: usize,
-    /// Which incarnation of the peer it was, and how often it had resynced.
+    /// The peer's incarnation when the query was sent.
     incarnation: u32,
+    /// How often the peer had resynced by then.
     rebuilds: u64,
     dot: Option<Dot>,
 }
 
 impl Answers {
-    /// A node asks a peer whether it holds all of the node's writes.
+    /// Records that a node asks a peer whether it holds all of the node's writes.
     pub(super) fn asked(&mut self, world: &World, node: usize, token: Token, peer: usize) {
         let dot = world.last_dot(node);
         let incarnation = world.incarnation(peer);
@@ -38,7 +40,7 @@ impl Answers {
         self.asked.insert(token, Asked { peer, incarnation, rebuilds, dot });
     }
 
-    /// Looks at the answers that a step brought to a node.
+    /// Checks the confirmations that a node received in the last step.
     pub(super) fn check(
         &mut self,
         world: &World,

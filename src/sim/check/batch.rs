@@ -1,18 +1,18 @@
-//! A write shows as a whole: where one part of it shows, every other part shows too, unless
-//! something greater has been written in its place.
+//! Checks that a multi-key write is atomic: if one of its cells is visible at a node, so is every other cell that no
+//! greater write has superseded.
 //!
-//! The greater one may not have come here yet: a node that has replaced a part passes on what is
-//! left, and the replacement by itself. What must never happen is that a message holds a part that
-//! nothing has replaced, and not the other.
+//! The greater write may not have reached this node yet, because a node that has superseded a cell sends the remaining
+//! cells and the replacement separately. But a message must never carry one cell of a write and omit another that is
+//! not superseded.
 //!
-//! Looked at for the writes that a step brings, after the step. That is enough, because a key that
-//! moves on can only move up, away from the write.
+//! The check runs after each step, on the writes that the step delivered. That suffices, because a key's stamp can only
+//! increase afterwards.
 
 use super::Fault;
 use super::oracle::Oracle;
 use crate::sim::world::World;
 
-/// Looks at some writes at a node.
+/// Checks `writes`, which are indexes of the oracle's records, at one node.
 pub(super) fn check(
     world: &World,
     node: usize,

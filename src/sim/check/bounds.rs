@@ -1,8 +1,8 @@
-//! Memory stays within its bounds, and no correct node is accused of anything.
+//! Checks resource limits, and that no node raises a false alarm.
 //!
-//! *bounds*: exchanges in either direction, and the conflicts that are kept. *alarm*: every node of
-//! a world runs the same correct code over memory that does not rot, so nobody may be quarantined,
-//! no equal vectors may come with different fingerprints, and nothing may be refused.
+//! *bounds* limits the concurrent exchanges in either direction, and so their memory. *alarm* relies on all simulated
+//! nodes running the same correct code without memory corruption: no peer may be quarantined, equal vectors must have
+//! equal fingerprints, and no message may be refused.
 
 use std::collections::BTreeSet;
 
@@ -14,10 +14,10 @@ use crate::protocol::shard::Shard;
 use crate::protocol::wire::strong_message::StrongEvent;
 use crate::sim::world::World;
 
-/// How many cells are told in which two nodes differ.
+/// The maximum number of differing cells that a failure lists.
 const DIFFERENT_TOLD_MAX: usize = 8;
 
-/// Looks at a node after a step.
+/// Checks the number of a node's exchanges after a step.
 pub(super) fn check(world: &World, node: usize, exchanges_max: usize) -> Result<(), Fault> {
     let Some(shard) = world.shard(node) else { return Ok(()) };
     let (outgoing, incoming) = shard.exchanges();
@@ -28,8 +28,8 @@ pub(super) fn check(world: &World, node: usize, exchanges_max: usize) -> Result<
     Ok(())
 }
 
-/// The cells that only one of two nodes has, the first few; without what ended so long ago that anybody may have
-/// forgotten it.
+/// Returns the first few cells that only one of two nodes has. Skips keys that expired so long ago that either node may
+/// have purged them.
 fn difference(one: &Shard, other: &Shard, oracle: &Oracle) -> Vec<String> {
     let cells = |shard: &Shard| -> BTreeSet<String> {
         let store = shard.store();
@@ -41,7 +41,7 @@ fn difference(one: &Shard, other: &Shard, oracle: &Oracle) -> Vec<String> {
     cells(one).symmetric_difference(&cells(other)).take(DIFFERENT_TOLD_MAX).cloned().collect()
 }
 
-/// Looks at what a node said of others in a step.
+/// Checks that a node has not reported, quarantined or refused a peer in the last step.
 pub(super) fn check_alarms(world: &World, node: usize, oracle: &Oracle) -> Result<(), Fault> {
     let Some(shard) = world.shard(node) else { return Ok(()) };
     for event in &world.output().events {
@@ -50,7 +50,8 @@ pub(super) fn check_alarms(world: &World, node: usize, oracle: &Oracle) -> Resul
                 let other = world.node(*peer);
                 let differ =
                     world.shard(other).map_or_else(Vec::new, |it| difference(shard, it, oracle));
-                // A write has met a tombstone at one node, and none at another. The repair settles that.
+                // One node merged a write while it had the tombstone, and the other after collecting it. Repair
+                // resolves that.
                 if differ.is_empty() && oracle.keys().any(|(_, key)| oracle.may_have_survivor(key))
                 {
                     continue;

@@ -1,9 +1,8 @@
-//! A conflict is told exactly where two writes to a key meet of which neither writer knew the
-//! other: no false one, and none left out.
+//! Checks that a node reports a conflict exactly when it merges two concurrent writes to a key.
 //!
-//! Two writes meet at a node when one of them shows there and the other comes. The oracle foresees
-//! the conflicts of a step from explicit sets of what every writer knew; the events of the step must
-//! be the same ones.
+//! Two writes are concurrent if neither writer had seen the other write. A node merges them when one is its current
+//! version and the other arrives. The oracle predicts the conflicts of a step from explicit sets of the writes that
+//! each writer had seen, and the step's events must match the prediction.
 
 use super::Fault;
 use super::oracle::Oracle;
@@ -11,10 +10,10 @@ use crate::protocol::event::{Conflict, Event};
 use crate::sim::plan::is_ending;
 use crate::sim::world::World;
 
-/// Compares the conflicts that a step told with those foreseen.
+/// Compares the conflicts that a step reported with the predicted ones.
 ///
-/// Once anybody has collected a deletion, not everybody knows any more who knew of it. A join takes a peer's winners
-/// without their losers, so the same holds for those losers.
+/// A key is exempt once any node has collected a delete of it, because not all nodes still know which writers had seen
+/// that delete. A join takes a peer's winners without their losers, so those losers are exempt for the same reason.
 pub(super) fn check(
     world: &World,
     node: usize,

@@ -1,28 +1,28 @@
-//! Is what a run did right? Every rule has a file of its own, apart from the world that it judges.
+//! The invariant checkers for simulated runs in eventual mode, kept separate from the world that they check.
 //!
-//! [`Checks`] looks at every step of a world, before and after it is performed, and keeps the truth
-//! (`oracle`) beside it. The rules:
+//! [`Checks`] inspects every step of a world before and after it is performed, and maintains a reference model
+//! (`oracle`). A node *shows* the version of a key that a read there returns.
 //!
-//! | checker | what must hold | where |
+//! | checker | invariant | module |
 //! |---|---|---|
-//! | shown | a node shows exactly the greatest of what reached it, with the value as written | `shown` |
-//! | order | what a node shows for a key only moves up; what is deleted stays so | `shown` |
-//! | invented | what travels and what shows was written by somebody, as it is | `oracle`, `shown` |
-//! | batch | where one part of a write shows, so does every part that nothing has replaced | `batch` |
-//! | dots | no dot and no stamp is given out twice | `oracle` |
-//! | vector | a version vector never shrinks, and every dot in it is held or replaced | `vector` |
-//! | conflict | conflicts are told exactly where two writes meet of which neither knew the other | `conflict` |
-//! | acknowledged | nothing acknowledged gets lost, except with the last node that had it | `acknowledged` |
-//! | answer | a peer that says it holds a write does | `answer` |
-//! | resurrection | what a deletion knew of does not show where the deletion is held | `resurrection` |
-//! | collected | in the end no tombstone is left | `same` |
-//! | expired | in the end no key is left whose deadline has passed | `same` |
-//! | same | in the end everybody has the same cells, summaries and counts | `same` |
-//! | quiet | in the end there is nothing to say but "still the same?" | `same` |
-//! | bounds | exchanges and memory stay within their bounds | `bounds` |
-//! | alarm | no correct node is taken for a damaged or malicious one | `bounds` |
+//! | shown | a node shows exactly the greatest write that reached it, with the value as written | `shown` |
+//! | order | the stamp that a node shows for a key only increases, so a delete is not undone | `shown` |
+//! | invented | every cell in a message or a store was written by a client, and is unchanged | `oracle`, `shown` |
+//! | batch | if a node shows one cell of a write, it shows all that are not superseded | `batch` |
+//! | dots | no dot or stamp is used twice | `oracle` |
+//! | vector | a version vector never shrinks, and the cell of each dot is held or superseded | `vector` |
+//! | conflict | a node reports a conflict exactly when it merges two concurrent writes | `conflict` |
+//! | acknowledged | an acknowledged write is lost only with the last node that held it | `acknowledged` |
+//! | answer | a peer that confirms a write holds it | `answer` |
+//! | resurrection | a node that holds a delete shows no value that the delete had seen | `resurrection` |
+//! | collected | at the end, no tombstone is left | `same` |
+//! | expired | at the end, no expired key is left | `same` |
+//! | same | at the end, all nodes have the same cells, summaries and counts | `same` |
+//! | quiet | at the end, nodes send only the opening messages of rounds | `same` |
+//! | bounds | concurrent exchanges, and so their memory, stay within the limit | `bounds` |
+//! | alarm | no correct node is reported as damaged or malicious | `bounds` |
 //!
-//! Each of them is shown to fail in `broken`, by a run in which a rule is broken on purpose.
+//! The tests in `broken` inject bugs to show that each checker can fail.
 
 mod acknowledged;
 mod answer;
@@ -55,19 +55,19 @@ use oracle::Oracle;
 use shown::Shown;
 use vector::Vectors;
 
-/// Mutes only the part of the checker *invented* that looks at messages.
+/// Mutes only the part of the checker *invented* that inspects messages.
 const FORGERY: &str = "invented in messages";
 
-/// A rule that was found broken.
+/// An invariant violation that a checker found, as opposed to an injected fault.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fault {
-    /// When, in virtual time.
+    /// The virtual time of the violation.
     pub at: Time,
-    /// At which node, if at one.
+    /// The affected node, if there is a single one.
     pub node: Option<usize>,
-    /// The checker that noticed, by its name in the table above.
+    /// The checker's name, as in the module's table.
     pub checker: &'static str,
-    /// What is wrong.
+    /// A description of the violation.
     pub what: String,
 }
 
@@ -79,33 +79,33 @@ pub struct Checks {
     vectors: Vectors,
     acknowledged: Acknowledged,
     answers: Answers,
-    /// Writes of which no client has been told yet.
+    /// The writes whose replies have not reached their clients, as indexes of the oracle's records.
     made: BTreeMap<Token, usize>,
-    /// What the step under way should lead to.
+    /// The expected results of the current step.
     expected: Expected,
-    /// Checkers that keep quiet, so that tests can show what others notice.
+    /// The checkers whose failures are ignored, so that tests can reach the others.
     pub(super) muted: &'static [&'static str],
-    /// The most exchanges at a node in one direction.
+    /// The limit on a node's concurrent exchanges in one direction.
     pub(super) exchanges_max: usize,
-    /// Whether the checkers learn of crashes; in tests they may not.
+    /// Whether the checkers are notified of crashes. Only tests turn this off.
     pub(super) hears_of_deaths: bool,
 }
 
-/// What is known of a step before it is performed.
+/// The inputs and expected results of a step, computed before it is performed.
 #[derive(Debug, Default)]
 struct Expected {
     node: Option<usize>,
     requests: Vec<(Token, ClientRequest)>,
     /// The keys that the step may change.
     touched: Vec<usize>,
-    /// The writes that it brings, and the dots.
+    /// The writes that the step delivers or makes, as indexes of the oracle's records.
     writes: Vec<usize>,
     dots: BTreeSet<Dot>,
     conflicts: Vec<Conflict>,
-    /// The node that dies.
+    /// The node that stops or is rolled back in this step.
     dies: Option<usize>,
-    /// The writes and keys in a chunk of a full copy, with their dots if those are new to the node. They reach it at
-    /// once only if it was empty.
+    /// The cells in a chunk of a full copy, as (write, key, dot if it is new to the node). The node merges them at once
+    /// only if it was empty.
     copied: Vec<(usize, usize, Option<Dot>)>,
 }
 
@@ -130,7 +130,7 @@ impl fmt::Display for Fault {
 }
 
 impl Checks {
-    /// Checkers for a world that has not begun.
+    /// Creates the checkers for a world that has not started yet.
     pub fn new(world: &World) -> Self {
         let nodes = world.plan().nodes;
         Self {
@@ -147,7 +147,7 @@ impl Checks {
         }
     }
 
-    /// A fault at the present time, unless its checker keeps quiet.
+    /// Drops a violation if its checker is muted, and otherwise sets its time to now.
     fn heard(&self, world: &World, result: Result<(), Fault>) -> Result<(), Fault> {
         match result {
             Err(fault) if self.muted.contains(&fault.checker) => Ok(()),
@@ -166,19 +166,19 @@ impl Checks {
         self.oracle.records().len()
     }
 
-    /// Looks at a step before it is performed.
+    /// Inspects a step before it is performed.
     ///
     /// # Errors
-    /// When a message brings what nobody wrote.
+    /// When a message carries a cell that no client wrote.
     pub fn before(&mut self, world: &World, happening: &Happening) -> Result<(), Fault> {
         let result = self.expect(world, happening);
         self.heard(world, result)
     }
 
-    /// Looks at a step after it was performed.
+    /// Checks the world after a step.
     ///
     /// # Errors
-    /// The first rule that is broken.
+    /// The first invariant that is violated.
     pub fn after(&mut self, world: &World) -> Result<(), Fault> {
         if let Some(node) = self.expected.dies {
             self.death(world, node);
@@ -192,7 +192,7 @@ impl Checks {
         result
     }
 
-    /// A node has died with all that its disk does not have.
+    /// Records that a node has stopped and lost everything that is not on its disk.
     fn death(&mut self, world: &World, node: usize) {
         self.oracle.lose(node, world.frames(node));
         self.shown.forget(node);
@@ -225,10 +225,10 @@ impl Checks {
         Ok(())
     }
 
-    /// Looks at a world that should have converged.
+    /// Checks a world that should have converged.
     ///
     /// # Errors
-    /// The first rule that is broken.
+    /// The first invariant that is violated.
     pub fn finish(&self, world: &World) -> Result<(), Fault> {
         self.heard(world, same::check(world, &self.oracle))?;
         let keys: Vec<usize> = self.oracle.keys().map(|(key, _)| key).collect();
@@ -238,15 +238,15 @@ impl Checks {
         self.heard(world, self.acknowledged.check(world, &self.oracle))
     }
 
-    /// Looks at what was sent from a while after the end of everything.
+    /// Checks the messages sent in an idle period after convergence.
     ///
     /// # Errors
-    /// When there was more than openings of rounds.
+    /// When nodes sent anything but the opening messages of rounds.
     pub fn quiet(&self, world: &World) -> Result<(), Fault> {
         self.heard(world, same::check_quiet(world))
     }
 
-    /// Tells the oracle what a node did of its own accord.
+    /// Updates the oracle with a node's own actions: internal writes, joins and tombstone collection.
     fn tell(&mut self, world: &World, node: usize) {
         let Some(shard) = world.shard(node) else { return };
         for &(number, key, new) in &self.expected.copied {
@@ -326,7 +326,7 @@ impl Checks {
         Ok(())
     }
 
-    /// Tells the oracle what reaches a node, and foresees the conflicts.
+    /// Records in the oracle the writes that reach a node, and predicts their conflicts.
     fn expect_writes(
         &mut self,
         world: &World,
@@ -359,7 +359,7 @@ impl Checks {
             }
             self.expected.writes.push(number);
             let origin = write.stamp.origin;
-            // What a write covers is held with it, and met no more.
+            // The dots that a write covers count as held with it, so their cells are not merged later.
             let covered = write.seq.saturating_sub(u64::from(write.covers))..write.seq;
             self.expected.dots.extend(covered.map(|seq| Dot { origin, seq }));
             for (seq, cell) in (write.seq..).zip(&write.cells) {
@@ -377,7 +377,7 @@ impl Checks {
         Ok(())
     }
 
-    /// Tells the oracle what a client was told.
+    /// Checks the reply to a client's request, and records its write in the oracle.
     fn acknowledge(
         &mut self,
         world: &World,
@@ -421,8 +421,8 @@ impl Checks {
         Ok(())
     }
 
-    /// What a request should change, in the order of the keys: of a key named twice the last value
-    /// counts, and only what shows is deleted.
+    /// Returns the cells that a request should write, in key order. If a key is named twice, its last value counts.
+    /// Only visible keys are deleted.
     fn cells(&mut self, node: usize, request: &ClientRequest) -> Vec<(usize, Content)> {
         let mut cells: Vec<(usize, Content)> = Vec::new();
         let mut set = |key: usize, content: Content| {
@@ -447,7 +447,7 @@ impl Checks {
                     }
                 }
             }
-            // Of strong mode; see `judged`.
+            // The oracle does not model these requests. `judged` checks those of strong mode.
             ClientRequest::Ask(_)
             | ClientRequest::Get(_)
             | ClientRequest::SetAbsent(..)

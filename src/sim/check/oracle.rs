@@ -1,10 +1,12 @@
-//! The truth about a run, kept beside it: who wrote what, who was told what, and who knew of what.
+//! The reference model of a run in eventual mode: every write, the nodes that it reached, and the writes that its
+//! writer had seen.
 //!
-//! The oracle sees the same requests and messages as the nodes and draws its conclusions in the most
-//! naive way: what a node shows is the greatest of what reached it, and what a writer knew of a key
-//! is the explicit set of all writes to it that had come together at its node, each with all that
-//! its own writer knew. No version vectors, no compression, no deltas: if the protocol's cleverness
-//! and this differ, one of the two is wrong.
+//! The oracle sees the same requests and messages as the nodes, and uses the most naive representation. A node should
+//! *show* (return to a read) the greatest write that reached it. A write's causal past is the explicit set of all
+//! writes to the key that its node had merged, together with their own pasts. The oracle has no version vectors,
+//! compression or deltas, so it is an independent check of them.
+//!
+//! Keys and writes are identified by numbers, which are indexes into the oracle's lists.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -15,58 +17,59 @@ use crate::protocol::event::Conflict;
 use crate::protocol::shard::Shard;
 use crate::protocol::stamp::{Dot, Stamp};
 
-/// A set of writes to one key, by their place in the key's history.
+/// A bit set of writes to one key, indexed by their position in the key's history.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Known(Vec<u64>);
 
-/// A write that a client was told of.
+/// A client's write.
 #[derive(Debug)]
 pub(super) struct Record {
     pub(super) stamp: Stamp,
     pub(super) cells: Vec<CellRecord>,
 }
 
-/// What a write did to one key.
+/// A write's cell for one key.
 #[derive(Debug)]
 pub(super) struct CellRecord {
     pub(super) dot: Dot,
     pub(super) key: usize,
-    /// The place in the key's history.
+    /// The position in the key's history.
     place: usize,
     pub(super) content: Content,
-    /// What its writer knew.
+    /// The writes to the key that the writer had seen.
     past: Known,
 }
 
-/// What a node should be like.
+/// The expected state of a node.
 #[derive(Clone, Debug, Default)]
 struct Model {
-    /// Per key the greatest write that reached it.
+    /// For each key, the greatest write that reached the node.
     shows: BTreeMap<usize, usize>,
-    /// Per key what came together there.
+    /// For each key, the writes that the node has merged, with their causal pasts.
     known: BTreeMap<usize, Known>,
-    /// Whether the node has joined a copy: it holds what others had, without each of their writes having come.
+    /// Whether the node has joined a full copy. It then holds its peer's dots without having received each write.
     has_joined: bool,
 }
 
-/// The truth. See the module's documentation.
+/// The reference model. See the module's documentation.
 #[derive(Debug, Default)]
 pub(super) struct Oracle {
     numbers: BTreeMap<Key, usize>,
     keys: Vec<Key>,
-    /// Per key how many writes it has had.
+    /// The number of writes to each key.
     lengths: Vec<usize>,
     records: Vec<Record>,
     by_stamp: BTreeMap<Stamp, usize>,
+    /// For each dot, the number of its write and the index of its cell in that write.
     by_dot: BTreeMap<Dot, (usize, usize)>,
     models: Vec<Model>,
-    /// Per key the deletions.
+    /// For each key, the writes that deleted it.
     deletions: BTreeMap<usize, Vec<usize>>,
     /// Deletions that were collected anywhere.
     collected: BTreeSet<Dot>,
-    /// Names of cells that belong to the store itself.
+    /// The dots that are not modelled, such as those of the store's internal cells.
     reserved: BTreeSet<Dot>,
-    /// Per node what it was like after each frame that its disk has.
+    /// For each node, its expected state at each length of its journal, in frames.
     checkpoints: Vec<Vec<(usize, Model)>>,
     /// Whether any node has joined a copy. From then on a write may survive a delete that had not seen it.
     has_joined: bool,
@@ -112,7 +115,7 @@ impl Oracle {
         &self.keys[number]
     }
 
-    /// The number of a key; new ones get the next.
+    /// Returns the number of a key, and assigns the next one to a new key.
     pub(super) fn number(&mut self, key: &[u8]) -> usize {
         if let Some(number) = self.numbers.get(key) {
             return *number;
@@ -132,7 +135,7 @@ impl Oracle {
         &self.records
     }
 
-    /// The cell of this name, and the stamp of its write.
+    /// Returns the stamp and the cell that have this dot.
     pub(super) fn find(&self, dot: Dot) -> Option<(Stamp, &CellRecord)> {
         let (record, cell) = self.by_dot.get(&dot)?;
         let record = &self.records[*record];
@@ -145,13 +148,12 @@ impl Oracle {
         record.cell(key).map(|cell| (record, cell))
     }
 
-    /// A cell of this name belongs to the store itself.
+    /// Marks a dot as that of an internal cell, which is not checked.
     pub(super) fn reserve(&mut self, dot: Dot) {
         self.reserved.insert(dot);
     }
 
-    /// A write that ends with this dot is none that is looked at; nor are those right before it that
-    /// nobody has heard of yet.
+    /// Excludes from the checks the write whose last dot is `last`: that dot, and the unknown ones directly before it.
     pub(super) fn leave_out(&mut self, last: Dot) {
         let known = |dot: &Dot| self.by_dot.contains_key(dot) || self.reserved.contains(dot);
         let new = (1..=last.seq).rev().map(|seq| Dot { seq, ..last });
@@ -159,13 +161,12 @@ impl Oracle {
         self.reserved.extend(new);
     }
 
-    /// Whether the cell of this name belongs to the store itself.
+    /// Whether this dot is excluded from the checks.
     pub(super) fn is_reserved(&self, dot: Dot) -> bool {
         self.reserved.contains(&dot)
     }
 
-    /// Whether a node may have nothing of a key in place of a version: a deletion as great as that
-    /// was collected there.
+    /// Whether the node has collected a delete of `key` with at least this stamp, and so may have no cell for the key.
     pub(super) fn is_collected(&self, shard: &Shard, key: usize, stamp: Stamp) -> bool {
         // A node that never had a peer drops its horizon when it joins.
         let is_gone = |dot| {
@@ -175,11 +176,11 @@ impl Oracle {
         self.deletions(key).any(|(at, cell)| at >= stamp && is_gone(cell.dot))
     }
 
-    /// Whether a node may show this of a key, nothing or less than an acknowledged write: nothing after a
-    /// deletion, or, once that was collected, what its writer did not know of.
+    /// Whether a delete explains why a node shows less than the acknowledged write `floor`. The key may be absent after
+    /// a delete. Once the delete is collected, the key may also have a value that the delete had not seen.
     pub(super) fn may_pass(&self, key: usize, floor: Stamp, shown: Option<Stamp>) -> bool {
         let shown = shown.and_then(|shown| self.records[self.by_stamp(shown)?].cell(key));
-        // Of an earlier deletion nothing shows either.
+        // An earlier tombstone counts as an absent key.
         let shown = shown.filter(|shown| shown.content != Content::Tombstone);
         self.deletions(key).filter(|(at, _)| *at >= floor).any(|(at, deletion)| {
             let was_collected = self.collected.contains(&deletion.dot);
@@ -190,7 +191,7 @@ impl Oracle {
         })
     }
 
-    /// A node has collected deletions.
+    /// Records the deletes that a node has collected.
     pub(super) fn collect(&mut self, shard: &Shard) {
         for (key, deletions) in &self.deletions {
             let cells = deletions.iter().filter_map(|number| self.records[*number].cell(*key));
@@ -212,19 +213,20 @@ impl Oracle {
         records.filter_map(move |record| Some((record.stamp, record.cell(key)?)))
     }
 
-    /// Whether a node may hold the loser of a conflict from a join, without having met it.
+    /// Whether a node may have got the dot of a conflict's loser from a join, without merging the write itself.
     pub(super) fn has_lost_in_join(&self, conflict: &Conflict) -> bool {
         self.numbers
             .get(&conflict.key)
             .is_some_and(|key| self.lost_in_join.contains(&(*key, conflict.loser)))
     }
 
-    /// Whether the message that a node gets with this dot is passed over because of a join.
+    /// Whether the node skips a cell with this dot, because it already holds the dot after a join.
     pub(super) fn is_passed_over(&self, node: usize, shard: &Shard, dot: Dot) -> bool {
         self.models[node].has_joined && shard.vector().contains(dot)
     }
 
-    /// A cell of a full copy has come. A node that began empty merges it at once, which can reveal a conflict.
+    /// Records the arrival of a cell of a full copy. A node that began empty merges it at once, which can reveal a
+    /// conflict.
     pub(super) fn copied(
         &mut self,
         node: usize,
@@ -236,7 +238,8 @@ impl Oracle {
         is_merged.then(|| self.reach(node, number, key, true))?
     }
 
-    /// A node has joined a copy. The model goes on from what it shows, which `vector` and `resurrection` then judge.
+    /// Resets a node's model to its actual contents after a join. `vector` and `resurrection` then check those
+    /// contents.
     pub(super) fn join(&mut self, node: usize, shard: &Shard) {
         (self.has_joined, self.models[node].has_joined) = (true, true);
         (0..self.keys.len()).for_each(|key| self.reload(node, shard, key));
@@ -249,7 +252,8 @@ impl Oracle {
         }
     }
 
-    /// Follows a node in those of `keys` that [may have a survivor](Self::may_have_survivor).
+    /// Resets a node's model to its actual contents, for those `keys` that [may have a
+    /// survivor](Self::may_have_survivor).
     pub(super) fn note_survivors(&mut self, node: usize, shard: &Shard, keys: &[usize]) {
         for &key in keys {
             if self.may_have_survivor(&self.keys[key]) {
@@ -258,8 +262,8 @@ impl Oracle {
         }
     }
 
-    /// Whether a join may have brought a write that survives a forgotten delete of this key. Stamps then no longer say
-    /// what shows, and only `resurrection`, `acknowledged` and `same` judge it.
+    /// Whether a join may have brought a write that survives a collected delete of this key. Stamps then no longer
+    /// determine the visible value, and only `resurrection`, `acknowledged` and `same` check the key.
     pub(super) fn may_have_survivor(&self, key: &Key) -> bool {
         self.has_joined && self.was_collected(key)
     }
@@ -272,7 +276,7 @@ impl Oracle {
         }
     }
 
-    /// A node's disk has `frames` now: this is what they stand for.
+    /// Saves a node's model as the state that the first `frames` of its journal would recover.
     pub(super) fn checkpoint(&mut self, node: usize, frames: usize) {
         let checkpoints = &mut self.checkpoints[node];
         if checkpoints.last().is_none_or(|(before, _)| *before < frames) {
@@ -280,14 +284,14 @@ impl Oracle {
         }
     }
 
-    /// A node has died and lost all but the first `frames` of its disk.
+    /// Rolls a node's model back after a crash that kept only the first `frames` of its journal.
     pub(super) fn lose(&mut self, node: usize, frames: usize) {
         let checkpoints = &mut self.checkpoints[node];
         checkpoints.retain(|(after, _)| *after <= frames);
         self.models[node] = checkpoints.last().map_or_else(Model::default, |last| last.1.clone());
     }
 
-    /// A client was told that its write was done; `last` is the dot of its last cell.
+    /// Records a client's write, and checks its dots and stamp. `last` is the dot of its last cell.
     pub(super) fn written(
         &mut self,
         node: usize,
@@ -333,7 +337,8 @@ impl Oracle {
         self.by_stamp.get(&stamp).copied()
     }
 
-    /// The write of the record that a message's write claims to be, or to be a part of.
+    /// Returns the number of the recorded write that a message carries, in whole or in part. Fails if the cells differ
+    /// from the record.
     pub(super) fn recognise(&self, node: usize, write: &Write) -> Result<usize, Fault> {
         let invented = |what: String| Fault::at(node, "invented", what);
         let stamp = write.stamp;
@@ -367,8 +372,8 @@ impl Oracle {
         later.any(|record| record.cell(key).is_some())
     }
 
-    /// A cell of a write has reached a node. If it `meets` what is there (and is not passed over as
-    /// known already), the conflict that this is to reveal.
+    /// Records that a cell of a write has reached a node, and returns the conflict that the node should report. `meets`
+    /// says that the node merges the cell, rather than skipping it as already known.
     pub(super) fn reach(
         &mut self,
         node: usize,
@@ -406,14 +411,14 @@ impl Oracle {
 }
 
 impl CellRecord {
-    /// Whether its writer knew of another write to the key.
+    /// Whether this cell's writer had seen `other`.
     pub(super) fn knew(&self, other: &Self) -> bool {
         self.past.contains(other.place)
     }
 }
 
 impl Record {
-    /// What it did to a key.
+    /// Returns the write's cell for `key`.
     pub(super) fn cell(&self, key: usize) -> Option<&CellRecord> {
         self.cells.iter().find(|cell| cell.key == key)
     }

@@ -1,16 +1,15 @@
-//! What a deletion knew of does not show again where the deletion is held.
+//! Checks that a deleted value does not reappear at a node that holds the delete.
 //!
-//! A value of a key that shows at a node, and a deletion of that key with a greater stamp whose writer
-//! knew of the value: then the node does not claim to hold the deletion. Whether it still has the
-//! tombstone or has collected it makes no difference, so this is what collection must not break. That
-//! a node which lacks the deletion may show the value for a while is as it should be; in the end all
-//! hold the same, and are all looked at.
+//! Suppose that a value is visible at a node, and a delete with a greater stamp had seen that value. Then the node's
+//! version vector must not contain the delete, whether the tombstone still exists or was collected. Tombstone
+//! collection must preserve this invariant. A node that lacks the delete may serve the value for a while. At the end of
+//! a run all nodes hold the same dots, and all are checked.
 
 use super::Fault;
 use super::oracle::Oracle;
 use crate::sim::world::World;
 
-/// Looks at some keys of a node.
+/// Checks `keys` at one node.
 pub(super) fn check(
     world: &World,
     node: usize,

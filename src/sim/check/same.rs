@@ -1,9 +1,8 @@
-//! In the end everybody has the same, and then there is nothing left to say.
+//! Checks at the end of a run that the nodes have converged, and that gossip is then idle.
 //!
-//! *same* compares contents, key by key, stamps and values and tombstones, and not only the hashes
-//! that the nodes themselves would compare; then those, too. *quiet* looks at what was sent after
-//! everything has ended: openings of rounds that find nothing, and nothing else; and no exchange is
-//! left hanging.
+//! *same* compares stamps, values and tombstones key by key, and then also the hashes that the nodes themselves
+//! compare. *quiet* checks the traffic after convergence: nodes only open rounds that find no difference, and no
+//! exchange is left unfinished.
 
 use super::Fault;
 use super::oracle::Oracle;
@@ -48,7 +47,7 @@ pub(super) fn check(world: &World, oracle: &Oracle) -> Result<(), Fault> {
     Ok(())
 }
 
-/// A scan hands out every key that shows, once, and nothing else; and the counts agree.
+/// Checks that a scan returns exactly the visible keys, each once, and that the store's key count agrees.
 fn check_scan(node: usize, shard: &Shard, oracle: &Oracle) -> Result<(), Fault> {
     let mut scanned = Vec::new();
     let mut cursor = 0;
@@ -76,7 +75,7 @@ fn check_scan(node: usize, shard: &Shard, oracle: &Oracle) -> Result<(), Fault> 
     Ok(())
 }
 
-/// What a node has for a key.
+/// Returns a node's stamp and content for a key.
 fn content(shard: &Shard, key: &[u8]) -> Option<(Stamp, Content)> {
     let reader = shard.reader();
     let (stamp, _) = reader.stamp(key)?;
@@ -84,7 +83,8 @@ fn content(shard: &Shard, key: &[u8]) -> Option<(Stamp, Content)> {
     Some((stamp, value.unwrap_or(Content::Tombstone)))
 }
 
-/// Looks at what was sent since the tally was last reset.
+/// Checks the messages sent since the tally was last reset, and that no exchange, tombstone, expired key or resync
+/// remains.
 pub(super) fn check_quiet(world: &World) -> Result<(), Fault> {
     for (kind, count) in world.tally().kinds() {
         if kind != "open" && count.messages > 0 {

@@ -1,11 +1,10 @@
-//! What a node shows for a key is the greatest of what reached it, as it was written, and it only
-//! moves up.
+//! Checks the version of a key that a node *shows*, that is, returns to a read.
 //!
-//! Looked at whenever a step may have changed a key: by what the node's reader answers, against what
-//! the oracle says and against what the node showed before. Three checkers share the look:
-//! *shown* (neither less nor more than what reached it), *order* (stamps only grow; and so nothing
-//! deleted comes back, which is said in words of its own), *invented* (the value is the one that was
-//! written with this stamp).
+//! After every step that may have changed a key, the node's version is compared with the oracle's and with the node's
+//! previous one. Three checkers share that read:
+//! - *shown*: the version is exactly the greatest write that reached the node.
+//! - *order*: its stamp only increases. An undone delete gets a message of its own.
+//! - *invented*: its value is the one that was written with this stamp.
 
 use std::collections::BTreeMap;
 
@@ -16,10 +15,10 @@ use crate::protocol::stamp::Stamp;
 use crate::protocol::time::WallTime;
 use crate::sim::world::World;
 
-/// What nodes showed so far. See the module's documentation.
+/// The checker's state. See the module's documentation.
 #[derive(Debug)]
 pub(super) struct Shown {
-    /// Per node and key the stamp, and whether it was a value.
+    /// For each node and key, the last stamp shown, and whether it was a value rather than a tombstone.
     last: Vec<BTreeMap<usize, (Stamp, bool)>>,
 }
 
@@ -28,12 +27,12 @@ impl Shown {
         Self { last: vec![BTreeMap::new(); nodes] }
     }
 
-    /// A node has died; its next incarnation begins with nothing.
+    /// Clears a node's previous versions, after a crash or a join.
     pub(super) fn forget(&mut self, node: usize) {
         self.last[node].clear();
     }
 
-    /// Looks at some keys of a node.
+    /// Checks `keys` at one node.
     pub(super) fn check(
         &mut self,
         world: &World,
@@ -50,7 +49,7 @@ impl Shown {
                 Some(now) => self.last[node].insert(key, now),
                 None => self.last[node].get(&key).copied(),
             };
-            // A deletion that was collected leaves nothing, and nothing older comes in its place.
+            // A collected tombstone leaves the key absent, but no older version may take its place.
             let collected = before.is_some_and(|(stamp, value)| {
                 !value && now.is_none() && oracle.is_collected(shard, key, stamp)
             });
@@ -77,7 +76,7 @@ impl Shown {
     }
 }
 
-/// What is wrong with how a key has changed, if anything.
+/// Fails if a key has disappeared or its stamp has decreased.
 fn only_up(before: Option<(Stamp, bool)>, now: Option<(Stamp, bool)>) -> Result<(), String> {
     match (before, now) {
         (Some((before, _)), None) => Err(format!("shows nothing after {before}")),

@@ -1,9 +1,8 @@
-//! A version vector never shrinks, and every dot in it is true.
+//! Checks that a version vector never shrinks, and that a node has the cell of every dot in it, or a greater version.
 //!
-//! True means: the node shows the cell of that name or something greater. This is the very thing
-//! that the hole in DESIGN's terms breaks: a vector that claims a cell which never arrived, so that
-//! nobody will ever send it. Looked at for the dots that a step adds; that is enough, since what a
-//! node shows only moves up.
+//! If a vector contained a dot whose cell never arrived, no peer would ever send that cell (see invariant 4 in
+//! ARCHITECTURE.md). Only the dots that a step adds are checked. That suffices, because a key's stamp at a node only
+//! increases.
 
 use super::Fault;
 use super::oracle::Oracle;
@@ -11,7 +10,7 @@ use crate::protocol::stamp::Dot;
 use crate::protocol::version::VersionVector;
 use crate::sim::world::World;
 
-/// The vectors of all nodes as they were. See the module's documentation.
+/// Holds each node's vector as of its last check. See the module's documentation.
 #[derive(Debug)]
 pub(super) struct Vectors {
     last: Vec<VersionVector>,
@@ -22,12 +21,12 @@ impl Vectors {
         Self { last: vec![VersionVector::default(); nodes] }
     }
 
-    /// A node has died; its next incarnation begins with nothing.
+    /// Clears a node's previous vector, after a crash or a join.
     pub(super) fn forget(&mut self, node: usize) {
         self.last[node] = VersionVector::default();
     }
 
-    /// Looks at a node after a step.
+    /// Checks a node's vector after a step.
     pub(super) fn check(
         &mut self,
         world: &World,

@@ -1,5 +1,5 @@
-//! A client's connection. As in the Redis listener, `protocol::order` says which path each command takes, and which must
-//! wait for the replies to earlier ones.
+//! A simulated client connection. As in the Redis listener, `protocol::order` says which path each command takes, and
+//! which must wait for the replies to earlier ones.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -21,7 +21,7 @@ pub(super) struct Connection {
 }
 
 impl Running<'_> {
-    /// Takes one client's pipeline.
+    /// Submits one client's pipeline.
     pub(in crate::sim) fn submit(&mut self, mut pipeline: Vec<(Token, Command)>) {
         if self.setup.has(Defect::ReversesPipelines) {
             pipeline.reverse();
@@ -33,7 +33,7 @@ impl Running<'_> {
         self.take_turn(pipeline.into());
     }
 
-    /// Goes on with the connection that has waited for this reply, if it was the last.
+    /// Resumes a connection if this was the last reply that it waited for.
     pub(super) fn resume(&mut self, token: Token) {
         let is_free = |it: &mut Connection| it.awaited.remove(&token) && it.awaited.is_empty();
         if let Some(at) = self.host.connections.iter_mut().position(is_free) {
@@ -42,7 +42,7 @@ impl Running<'_> {
         }
     }
 
-    /// Submits a command that follows no other to the home replica.
+    /// Submits a single command, outside any pipeline, to the home replica.
     pub(super) fn execute_alone(&mut self, token: Token, command: &Command) {
         let prepared = self.prepare(token, command);
         match prepared.as_ref().and_then(|it| it.task(self.setup.wall(self.host.number, self.now)))
@@ -59,12 +59,12 @@ impl Running<'_> {
     }
 
     pub(super) fn finish_pipeline(&mut self) {
-        // The listener comes back for pushes that wait for others.
+        // Like the real listener, the host calls the shard again, so pushes may be held back for batching.
         self.host.replicas.iter_mut().for_each(|home| home.output.comes_back = true);
         self.carry_out(self.home());
     }
 
-    /// Submits the commands that may be under way together.
+    /// Submits as many commands as may be in flight together, and queues the rest.
     fn take_turn(&mut self, mut rest: VecDeque<(Token, Command)>) {
         let (mut under_way, mut awaited) = (UnderWay::default(), BTreeSet::new());
         let mut outbound = Outbound::default();
@@ -100,7 +100,7 @@ impl Running<'_> {
         }
     }
 
-    /// Gives a command its form, and notes how to read the reply.
+    /// Encodes a command as plain, scripted or transactional, and records how to decode its reply.
     fn prepare(&mut self, token: Token, command: &Command) -> Option<Prepared> {
         let prepared = command.prepare(self.setup, &mut self.host.rng)?;
         self.host.asked.insert(token, prepared.shape);

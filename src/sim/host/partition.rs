@@ -1,4 +1,6 @@
-//! What a layout adds to a host: data replicas and routes, driven by `protocol::cluster::host` as in the server.
+//! The parts of a simulated node that only a partitioned cluster has: data replicas and routes.
+//! `protocol::cluster::host` drives them, as in the server. A *pass* is one reconciliation of the node with the
+//! placement table.
 
 use crate::protocol::cluster::split::{self, Split};
 use crate::protocol::command::task::Task;
@@ -33,19 +35,20 @@ pub(super) struct Partition {
     agent: NodeAgent,
     pub(super) pass_at: Option<Time>,
     passed_at: Time,
-    /// The agent's proposal that is under way, and the last token of any proposal.
+    /// The agent's proposal that is in flight.
     proposal: Option<(Token, Proposal)>,
+    /// The last token given to a proposal.
     tokens: u64,
     /// The table that the routes follow.
     stored: Arc<Stored>,
     pub(super) links: BTreeMap<NodeId, Duration>,
     /// Each is created at its first use, which keeps large clusters small in memory.
     routes: BTreeMap<ShardId, Route<Asker>>,
-    /// What the last pass would have told the routes that do not exist yet.
+    /// The incarnation and wire level for tickets as of the last pass, for routes that are created later.
     tickets: Option<(u64, u8)>,
 }
 
-/// What checkers learn about placement.
+/// A placement event for the checkers: a node has adopted a table or deleted a replica.
 pub(in crate::sim) enum Report {
     Table(Arc<Stored>),
     Deleted(Box<Shard>),
@@ -118,7 +121,7 @@ impl Running<'_> {
             (now, (has_control || is_searching).then_some(next));
     }
 
-    /// Takes an outcome of the control shard.
+    /// Handles the control shard's outcome for a proposal.
     pub(super) fn proposed(&mut self, token: Token, outcome: &Outcome) {
         let (now, partition) = (self.now, self.partition());
         let Some((_, proposal)) = partition.proposal.take_if(|(of, _)| *of == token) else {
@@ -139,8 +142,8 @@ impl Running<'_> {
         host::follow_link(self, &stored.table, &links, peer);
     }
 
-    /// Executes a task at the node's own replica if `may_bypass` the route, or adds it to `outbound`. Returns whether
-    /// it was added.
+    /// Executes a task at the node's own replica if it `may_bypass` the route, or else adds it to `outbound`. Returns
+    /// whether it was added.
     pub(super) fn route(
         &mut self,
         token: Token,

@@ -1,114 +1,114 @@
-//! What clients asked, when, and what they were told.
+//! The input of the linearizability checker: clients' requests and answers, with their times.
 //!
-//! The simulator fills a history in virtual time; threads that talk to real nodes each fill one of
-//! their own by the same monotonic clock, and these are joined. An operation that nobody answers stays
-//! of unknown outcome: that is how each of them begins.
+//! The simulator records a history in virtual time. Against real nodes, each thread records its own with the same
+//! monotonic clock, and the histories are then joined. An operation's outcome is unknown until an answer or refusal is
+//! recorded.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
 use crate::protocol::time::Time;
 
-/// What a client asked for.
+/// A client's request on one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
     /// Set the value; answered by [`Answer::Done`].
     Write(String),
-    /// Show the value; answered by [`Answer::Value`].
+    /// Read the value; answered by [`Answer::Value`].
     Read,
-    /// Remove the value; answered by [`Answer::Changed`], whether there was one.
+    /// Remove the value; answered by [`Answer::Changed`], which says whether it existed.
     Delete,
     /// Set the value if the present one, or its absence, is as expected; answered by
     /// [`Answer::Changed`].
     CompareAndSet {
-        /// What must be there; nothing: the key must be absent.
+        /// The required value, or `None` if the key must be absent.
         expected: Option<String>,
-        /// What is there afterwards.
+        /// The value to set.
         new: String,
     },
     /// Add to the number, an absent one being zero; answered by [`Answer::Sum`].
     Increment(i64),
-    /// Put at the end of the value; answered by [`Answer::Length`].
+    /// Append to the value; answered by [`Answer::Length`].
     Append(String),
 }
 
-/// What a client was told of an operation that was carried out.
+/// The reply to an operation that was executed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// It is done.
+    /// The write succeeded.
     Done,
     /// The value, if there is one.
     Value(Option<String>),
-    /// Whether it changed anything.
+    /// Whether the operation changed the key.
     Changed(bool),
     /// The number after adding.
     Sum(i64),
     /// The length after appending, in bytes.
     Length(usize),
-    /// The value is no number, and stays as it is.
+    /// The value is not a number, and is unchanged.
     NoNumber,
 }
 
-/// Where in the order an operation stood, by the word of who carried it out.
+/// An operation's position in the total order, as reported by the node that executed it.
 ///
-/// Two operations that change anything never share one, so where the log's entries are batches, the
-/// index counts operations. A read has the witness of the last change before it.
+/// Two writes never share a witness, so if log entries are batches, the index counts operations. A read has the witness
+/// of the last write before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Witness {
     /// The epoch of the log.
     pub epoch: u64,
-    /// The place in the log.
+    /// The position in the log.
     pub index: u64,
 }
 
-/// What became of an operation.
+/// The outcome of an operation, as its client knows it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// It was carried out, and this was the answer.
+    /// The operation was executed.
     Answered {
         /// When the answer came.
         at: Time,
         /// The answer.
         answer: Answer,
-        /// Where it claims to stand.
+        /// Its reported position in the order, if any.
         witness: Option<Witness>,
     },
-    /// It may take effect at any time after it was asked, or never.
+    /// The operation may take effect at any time after it was sent, or never.
     Unknown,
-    /// It was never carried out, nor will be.
+    /// The operation was not executed and never will be.
     Refused {
-        /// When that was told.
+        /// When the refusal came.
         at: Time,
     },
 }
 
-/// A request and what became of it.
+/// A request and its outcome.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Operation {
-    /// Who asked.
+    /// The number of the client that sent it.
     pub client: usize,
-    /// What the request was about.
+    /// The key.
     pub key: String,
-    /// What it asked for.
+    /// The request.
     pub action: Action,
-    /// When.
+    /// The invocation time: when the request was sent.
     pub asked: Time,
-    /// What became of it.
+    /// The outcome.
     pub outcome: Outcome,
 }
 
-/// Names an operation of one history.
+/// Identifies an operation within one history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OperationId(usize);
 
-/// What clients asked and were told. See the module's documentation.
+/// A list of clients' operations. See the module's documentation.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct History {
     operations: Vec<Operation>,
 }
 
 impl History {
-    /// A client asks for something; of unknown outcome until more is said.
+    /// Records the invocation of an operation, whose outcome starts as unknown.
     pub fn ask(
         &mut self,
         client: usize,
@@ -121,15 +121,15 @@ impl History {
         OperationId(self.operations.len() - 1)
     }
 
-    /// The answer came.
+    /// Records an operation's answer.
     ///
     /// # Panics
-    /// When the operation is of another history, or its outcome is known already.
+    /// When the operation belongs to another history, or its outcome is already known.
     pub fn answer(&mut self, operation: OperationId, answer: Answer, now: Time) {
         self.settle(operation, Outcome::Answered { at: now, answer, witness: None });
     }
 
-    /// The answer came, and with it where the operation stands.
+    /// Records an operation's answer with its witness.
     ///
     /// # Panics
     /// As [`Self::answer`].
@@ -137,7 +137,7 @@ impl History {
         self.settle(operation, Outcome::Answered { at: now, answer, witness: Some(at) });
     }
 
-    /// It was refused: it has no effect, for certain.
+    /// Records that an operation was refused, and so certainly has no effect.
     ///
     /// # Panics
     /// As [`Self::answer`].
@@ -156,12 +156,12 @@ impl History {
         self.operations.push(operation);
     }
 
-    /// Adds what another recorder saw by the same clock. Ids of the other mean nothing here.
+    /// Appends another history that was recorded with the same clock. Its ids are not valid in this one.
     pub fn join(&mut self, other: Self) {
         self.operations.extend(other.operations);
     }
 
-    /// One operation, if it is of this history.
+    /// Returns the operation with this id.
     pub fn get(&self, OperationId(place): OperationId) -> Option<&Operation> {
         self.operations.get(place)
     }
@@ -184,7 +184,7 @@ impl History {
 }
 
 impl Operation {
-    /// When it was answered.
+    /// Returns the time of the answer, if there was one.
     pub fn answered(&self) -> Option<Time> {
         match self.outcome {
             Outcome::Answered { at, .. } => Some(at),
@@ -192,7 +192,7 @@ impl Operation {
         }
     }
 
-    /// What was answered.
+    /// Returns the answer, if there was one.
     pub fn answer(&self) -> Option<&Answer> {
         match &self.outcome {
             Outcome::Answered { answer, .. } => Some(answer),
@@ -200,7 +200,7 @@ impl Operation {
         }
     }
 
-    /// Where it claims to stand.
+    /// Returns the answer's witness, if it had one.
     pub fn witness(&self) -> Option<Witness> {
         match self.outcome {
             Outcome::Answered { witness, .. } => witness,
@@ -208,7 +208,7 @@ impl Operation {
         }
     }
 
-    /// The time by which it had taken effect; without an answer it may be any.
+    /// Returns the latest time at which the operation can have taken effect. Without an answer that is unbounded.
     pub(super) fn done_by(&self) -> Time {
         self.answered().unwrap_or(Time::from_nanos(u64::MAX))
     }

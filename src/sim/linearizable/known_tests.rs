@@ -1,4 +1,4 @@
-//! Hand-made histories, good and bad, each with what must be said of it.
+//! Tests the linearizability checker on fixed histories whose result is known.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ fn at(millis: u64) -> Time {
     Time::START + Duration::from_millis(millis)
 }
 
-/// Records operations on one key in few words.
+/// Builds a history of one key. A span is (sent, answered) in milliseconds, and an empty value means absent.
 #[derive(Default)]
 struct Tale(History);
 
@@ -53,7 +53,7 @@ impl Tale {
         self.lost(client, asked, Action::Write(value.to_owned()))
     }
 
-    /// What every way says that applies; they must agree.
+    /// Checks the history, and asserts that search and zones agree if both apply.
     fn verdict(&self) -> Verdict {
         let operations: Vec<&Operation> = self.0.operations().iter().collect();
         let found = search::check(&operations, Budget::default());
@@ -68,7 +68,7 @@ impl Tale {
         assert!(verdict.is_linearizable(), "{verdict}");
     }
 
-    /// It is refused, and at most so many operations are named to show it.
+    /// Asserts a violation that lists at most `named` operations.
     fn is_refused(&self, named: usize) {
         let verdict = self.verdict();
         let Verdict::Violated(violation) = &verdict else { panic!("{verdict}") };
@@ -76,7 +76,7 @@ impl Tale {
     }
 }
 
-/// Overlapping operations may take effect in either order, whoever was asked or answered first.
+/// Overlapping operations may take effect in either order, whichever was sent or answered first.
 #[test]
 fn overlapping_operations_are_free() {
     Tale::default()
@@ -108,14 +108,14 @@ fn a_stale_read() {
     assert_eq!(stale.len(), 1);
     assert_eq!(stale[0].read.asked, at(40));
     assert_eq!(stale[0].replaced_by.asked, at(20));
-    // The absence at the start is a value as well.
+    // The initial absence can be stale too.
     let tale = Tale::default().write(1, (0, 10), "a").read(2, (11, 20), "");
     tale.is_refused(2);
     assert_eq!(tale.0.stale_reads().len(), 1);
 }
 
-/// Two clients, one after the other, see a new value and then the old one, while its write still goes
-/// on: no acknowledged write is missed, and yet time goes back.
+/// While a write is in flight, one client reads its value and a later client reads the old one. That is a violation,
+/// although no read misses an acknowledged write.
 #[test]
 fn a_new_value_and_then_the_old_one() {
     let tale = Tale::default()
@@ -139,7 +139,7 @@ fn a_read_that_goes_back() {
         .is_refused(6);
 }
 
-/// Two sides take writes, and each reads its own.
+/// Split brain: two sides accept writes, and each reads its own.
 #[test]
 fn two_sides() {
     Tale::default()
@@ -152,7 +152,7 @@ fn two_sides() {
         .is_refused(6);
 }
 
-/// A value that nobody wrote, or before it was written.
+/// A read returns a value that was never written, or not yet.
 #[test]
 fn a_value_out_of_nothing() {
     Tale::default().write(1, (0, 10), "a").read(2, (20, 30), "x").is_refused(2);
@@ -174,7 +174,7 @@ fn an_unknown_write_appears_later() {
     Tale::default().maybe(2, 0, "b").write(1, (5, 10), "a").read(1, (20, 30), "a").is_fine();
 }
 
-/// Once seen it has taken effect, and does not vanish; and it shows nowhere before it was asked.
+/// Once an unknown write has been read, it must not vanish. It must not be read before it was sent either.
 #[test]
 fn an_unknown_write_appears_and_vanishes() {
     Tale::default()
@@ -186,7 +186,7 @@ fn an_unknown_write_appears_and_vanishes() {
     Tale::default().read(3, (0, 10), "b").maybe(2, 15, "b").is_refused(2);
 }
 
-/// Two clients change a value from the same one, and both are told that they did.
+/// Two compare-and-sets from the same value both succeed.
 #[test]
 fn a_lost_update() {
     Tale::default()
@@ -200,7 +200,7 @@ fn a_lost_update() {
         .change(2, (20, 40), "a", "c", false)
         .read(1, (50, 60), "b")
         .is_fine();
-    // Only of something unknown can a second one have its expectation from.
+    // Both may succeed if an unknown write restores the expected value between them.
     Tale::default()
         .write(1, (0, 10), "a")
         .change(1, (20, 40), "a", "b", true)
@@ -209,7 +209,7 @@ fn a_lost_update() {
         .is_fine();
 }
 
-/// An increment that is applied twice shows in the sums; one of unknown outcome explains one more.
+/// The sums reveal an increment that is applied twice. An increment of unknown outcome explains exactly one extra step.
 #[test]
 fn an_increment_applied_twice() {
     Tale::default().add(1, (0, 10), 1).add(2, (5, 20), 3).is_refused(3);
@@ -220,14 +220,14 @@ fn an_increment_applied_twice() {
     Tale::default().add(1, (0, 10), 2).lost(3, 20, Action::Increment(1)).is_refused(2);
 }
 
-/// What was deleted is gone, and is deleted once.
+/// A deleted value cannot be read, and only one delete finds it.
 #[test]
 fn deletions() {
     let deleted = || Tale::default().write(1, (0, 10), "a").delete(1, (20, 30), true);
     deleted().delete(2, (20, 35), false).read(2, (40, 50), "").is_fine();
     deleted().delete(2, (20, 35), true).is_refused(4);
     deleted().read(2, (40, 50), "a").is_refused(3);
-    // Unknown deletions, and one that takes away an unknown write.
+    // A delete of unknown outcome, and a delete that removes a write of unknown outcome.
     Tale::default()
         .write(1, (0, 10), "a")
         .lost(2, 5, Action::Delete)
@@ -252,7 +252,7 @@ fn other_actions() {
         .is_refused(2);
 }
 
-/// Other keys do not matter, and the one that is wrong is named.
+/// A violation names its key, and does not depend on other keys.
 #[test]
 fn keys_are_judged_apart() {
     let mut history = Tale::default().write(1, (0, 10), "a").read(2, (20, 30), "a").0;
@@ -262,7 +262,6 @@ fn keys_are_judged_apart() {
     assert_eq!(violation.key, "other");
 }
 
-/// A search that is not allowed enough steps says so.
 #[test]
 fn a_small_budget_is_undecided() {
     let mut tale = Tale::default();
@@ -274,7 +273,6 @@ fn a_small_budget_is_undecided() {
     assert_eq!(tale.0.check(Budget { steps: 3 }), Verdict::Undecided(vec!["k".to_owned()]));
 }
 
-/// What was refused did not happen.
 #[test]
 fn a_refused_write_must_not_show() {
     let mut history = Tale::default().read(2, (20, 30), "a").0;
@@ -283,7 +281,7 @@ fn a_refused_write_must_not_show() {
     assert!(history.check(Budget::default()).is_violated());
 }
 
-/// Operations with witnesses: action, answer, epoch and index, and the span.
+/// An operation with a witness: (action, answer), (epoch, index) and (sent, answered).
 type Witnessed = ((Action, Answer), (u64, u64), (u64, u64));
 
 fn by_witness(tale: &[Witnessed]) -> Verdict {
@@ -298,7 +296,7 @@ fn by_witness(tale: &[Witnessed]) -> Verdict {
     witness::check(&operations).expect("all have witnesses")
 }
 
-/// Witnesses must be unique, in the order of time, and give the answers that were given.
+/// Witnesses must be unique and consistent with real time, and their order must reproduce the answers.
 #[test]
 fn witnesses() {
     let write = |value: &str| (Action::Write(value.to_owned()), Answer::Done);
@@ -321,7 +319,7 @@ fn witnesses() {
     assert!(by_witness(&stale).to_string().contains("claims a place after"));
 }
 
-/// An unknown operation needs no witness to explain an answer, but must have been asked by then.
+/// An unknown operation needs no witness to explain an answer, but must have been sent by then.
 #[test]
 fn witnesses_and_unknown_outcomes() {
     let check = |asked: u64, sum: i64| {

@@ -1,4 +1,5 @@
-//! Laws: what a single copy does is accepted, what brute force refuses is refused, and all ways agree.
+//! Property tests of the linearizability checker: every algorithm accepts the histories of a single copy, and agrees
+//! with brute force.
 
 use std::collections::BTreeSet;
 
@@ -9,16 +10,16 @@ use super::model::{self, Value};
 use super::{Budget, Verdict, search, witness, zones};
 use crate::protocol::time::Time;
 
-/// How operations are drawn.
+/// The parameters of a random history.
 #[derive(Clone, Copy)]
 struct Draw {
     clients: usize,
     operations: usize,
-    /// Whether only reads and writes of values used once.
+    /// Whether it has only reads, and writes of unique values.
     is_plain: bool,
-    /// One in so many has an unknown outcome.
+    /// One in this many operations has an unknown outcome.
     unknown_one_in: u64,
-    /// The longest time between asking, effect and answer.
+    /// The longest delay from invocation to effect, and from effect to answer.
     delay_nanos: u64,
 }
 
@@ -40,7 +41,7 @@ fn action(random: &mut fastrand::Rng, is_plain: bool, number: usize) -> Action {
     }
 }
 
-/// What clients see of a single copy that answers late and sometimes never.
+/// Generates a linearizable history: that of a single copy whose answers are delayed and sometimes lost.
 fn single_copy(random: &mut fastrand::Rng, draw: Draw) -> History {
     let mut planned = Vec::new();
     let mut free = vec![0; draw.clients];
@@ -50,7 +51,7 @@ fn single_copy(random: &mut fastrand::Rng, draw: Draw) -> History {
         let effect = asked + random.u64(..draw.delay_nanos);
         let answered = effect + random.u64(..draw.delay_nanos);
         let is_unknown = random.u64(..draw.unknown_one_in) == 0;
-        // It gives up, and what it asked for may happen at any time, or never.
+        // The client gives up, and its request may take effect later, or never.
         let effect = match is_unknown {
             true => random.bool().then(|| effect + random.u64(..8 * draw.delay_nanos)),
             false => Some(effect),
@@ -79,7 +80,7 @@ fn single_copy(random: &mut fastrand::Rng, draw: Draw) -> History {
     history
 }
 
-/// Gives one answer another content; whether there was one to change.
+/// Returns a copy with one random answer changed, or `None` if the chosen operation has no answer to change.
 fn corrupt(history: &History, random: &mut fastrand::Rng) -> Option<History> {
     let mut operations = history.operations().to_vec();
     let values: Vec<Option<String>> = operations
@@ -104,7 +105,7 @@ fn corrupt(history: &History, random: &mut fastrand::Rng) -> Option<History> {
     Some(corrupted)
 }
 
-/// Tries every order of every choice of the unknown operations.
+/// Decides linearizability by trying every order, with every subset of the unknown operations.
 fn brute_force(left: &[&Operation], value: &Value) -> bool {
     if left.iter().all(|it| it.answer().is_none()) {
         return true;
@@ -124,7 +125,7 @@ fn brute_force(left: &[&Operation], value: &Value) -> bool {
     })
 }
 
-/// What each way says that applies, against brute force.
+/// Compares each applicable algorithm with brute force.
 fn compare(history: &History, are_witnesses_true: bool) {
     let operations: Vec<&Operation> = history.operations().iter().collect();
     let truth = brute_force(&operations, &None);
@@ -139,7 +140,7 @@ fn compare(history: &History, are_witnesses_true: bool) {
         assert_eq!(zones.is_linearizable(), truth, "zones: {zones}\n{}", told());
     }
     if let Some(witness) = witness::check(&operations) {
-        // A false witness may be refused although another order explains the answers.
+        // A wrong witness may be rejected although another order explains the answers.
         assert!(truth || witness.is_violated(), "witness: {witness}\n{}", told());
         assert!(!are_witnesses_true || witness.is_linearizable(), "{witness}\n{}", told());
     }
@@ -154,8 +155,8 @@ fn compare(history: &History, are_witnesses_true: bool) {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 2_000, ..ProptestConfig::default() })]
 
-    /// All ways accept what a single copy does, and after one answer is changed they refuse whenever
-    /// brute force does, and only then.
+    /// All algorithms accept a single copy's history. After one answer is changed, they reject it exactly if brute
+    /// force does.
     #[test]
     fn small_histories(seed: u64, is_plain: bool) {
         let random = &mut fastrand::Rng::with_seed(seed);
@@ -166,7 +167,7 @@ proptest! {
         }
     }
 
-    /// Answers drawn at random, which are rarely right: zones and search agree with brute force.
+    /// Zones and search agree with brute force on random answers, which are rarely linearizable.
     #[test]
     fn random_histories(seed: u64) {
         let random = &mut fastrand::Rng::with_seed(seed);
@@ -194,7 +195,7 @@ proptest! {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 40, ..ProptestConfig::default() })]
 
-    /// Long histories of a single copy are accepted by each way alone, within the search's budget.
+    /// Each algorithm on its own accepts long histories of a single copy, and the search stays within its budget.
     #[test]
     #[ignore = "needs the optimised build of tests/run"]
     fn long_histories(seed: u64, is_plain: bool) {
@@ -216,8 +217,8 @@ proptest! {
     }
 }
 
-/// The laws above would hold of checks that never refuse or never accept, were the histories all of
-/// one sort: they are of both, by either way.
+/// Shows that the properties above are not vacuous: the generator yields both valid and invalid histories for each
+/// algorithm.
 #[test]
 fn histories_are_of_both_sorts() {
     let mut seen = BTreeSet::new();

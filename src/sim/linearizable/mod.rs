@@ -1,36 +1,34 @@
-//! Is a whole history of requests linearizable, and if not, which requests show it?
+//! A linearizability checker, which also names the requests that prove a violation.
 //!
-//! A history is what clients asked and were told, with the times on one clock. It is *linearizable* if
-//! every request can be given one instant between its asking and its answer, so that a single copy
-//! that carried the requests out at these instants would have given the same answers. That is a
-//! question about each key alone (locality), so [`History::check`] asks it per key, and for each
-//! takes the way that fits:
+//! A history is a list of clients' requests and answers, with times from one clock. It is *linearizable* if each
+//! request can be assigned an instant between its invocation and its answer, such that a single copy that executed the
+//! requests at those instants would give the same answers. This can be decided for each key separately (locality), so
+//! [`History::check`] picks an algorithm per key:
 //!
-//! | what the key's history has | way | takes | where |
+//! | the key's history | algorithm | time | module |
 //! |---|---|---|---|
-//! | a witness in every answer | replay in the order that the witnesses claim | n log n | `witness` |
+//! | every answer has a *witness*, its position in the log | replay in that order | n log n | `witness` |
 //! | reads and writes, no value written twice | zones | n log n | `zones` |
 //! | anything else | search, within a [`Budget`] | exponential at worst | `search` |
 //!
 //! # What must stay true
-//! - A request of *unknown outcome* may take effect at any time after it was asked, or never. It is
-//!   never taken for one that failed, nor for one that succeeded.
-//! - A refusal is a proof: each [`Violation`] names requests that no order can reconcile, or says that
-//!   the order that the witnesses claim is false. An acceptance is one, too. What could not be decided
-//!   within the budget is told apart from both.
-//! - Times that are equal count as overlapping: a clock too coarse makes the check weaker, never wrong.
+//! - A request of *unknown outcome* may take effect at any time after it was sent, or never. It is never assumed to
+//!   have failed or succeeded.
+//! - Both acceptance and rejection are proofs. Each [`Violation`] names requests that no order can reconcile, or says
+//!   that the witnesses' order is wrong. A history that exceeds the budget is reported as undecided.
+//! - Equal times count as overlapping, so a coarse clock makes the check weaker, but never wrong.
 //!
-//! Hand-made histories in `known_tests` and laws against brute force in `law_tests` show that each way
-//! accepts what is right and refuses what is not.
+//! Fixed histories in `known_tests`, and property tests against brute force in `law_tests`, show that each algorithm
+//! accepts valid histories and rejects invalid ones.
 //!
 //! # What is left out
-//! Requests to several keys at once: they would need one history for all of them. Expiry. A key is
-//! taken to be absent at the start.
+//! Multi-key requests, which would need one history for all their keys, and expiry. Every key is assumed to be absent
+//! at the start.
 //!
-//! Sources: Herlihy and Wing, "Linearizability: A Correctness Condition for Concurrent Objects" (1990),
-//! section 2 for the definition and section 3.1 for locality. Gibbons and Korach, "Testing Shared
-//! Memories" (1997), section 4 for zones. Wing and Gong, "Testing and Verifying Concurrent Objects"
-//! (1993) and Lowe, "Testing for Linearizability" (2017), section 4, for the search.
+//! Sources: Herlihy and Wing, "Linearizability: A Correctness Condition for Concurrent Objects" (1990), section 2 for
+//! the definition and section 3.1 for locality. Gibbons and Korach, "Testing Shared Memories" (1997), section 4 for
+//! zones. Wing and Gong, "Testing and Verifying Concurrent Objects" (1993) and Lowe, "Testing for Linearizability"
+//! (2017), section 4, for the search.
 
 mod history;
 #[cfg(test)]
@@ -52,8 +50,8 @@ pub use summary::{Gap, Summary};
 pub use verdict::{Verdict, Violation};
 
 impl History {
-    /// Whether all of it is linearizable: the first key that is not, else the keys that could not be
-    /// decided within the budget of steps per key.
+    /// Checks whether the history is linearizable. Reports the first key with a violation, or else the keys that could
+    /// not be decided within the budget, which applies per key.
     ///
     /// ```
     /// use std::time::Duration;
@@ -85,7 +83,7 @@ impl History {
     }
 }
 
-/// Decides about one key by the way that fits.
+/// Checks one key with the first algorithm that applies.
 fn check_key(operations: &[&Operation], budget: Budget) -> Verdict {
     witness::check(operations)
         .or_else(|| zones::check(operations))

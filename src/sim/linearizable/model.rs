@@ -1,13 +1,13 @@
-//! One key, carried out by a single copy: what every history is compared with.
+//! The sequential specification of one key, against which histories are checked for linearizability.
 
 use std::sync::Arc;
 
 use super::history::{Action, Answer};
 
-/// What a key holds.
+/// A key's value, or `None` if it is absent.
 pub(super) type Value = Option<Arc<str>>;
 
-/// What a key holds after an action, and what the answer is; nothing: it stays as it was.
+/// Applies an action. Returns the new value, or `None` if it is unchanged, and the answer.
 pub(super) fn carry_out(value: &Value, action: &Action) -> (Option<Value>, Answer) {
     let set = |text: &str| Some(Some(Arc::from(text)));
     match action {
@@ -34,7 +34,7 @@ pub(super) fn carry_out(value: &Value, action: &Action) -> (Option<Value>, Answe
     }
 }
 
-/// Whether what the key held before is of no account to what it holds after.
+/// Whether the action is a blind write, whose new value does not depend on the old one.
 pub(super) fn is_blind(action: &Action) -> bool {
     matches!(action, Action::Write(_) | Action::Delete)
 }

@@ -1,24 +1,23 @@
-//! Everything else: a search for an order, within a budget.
+//! The general linearizability check: a depth-first search for a valid order, within a budget.
 //!
-//! The search builds an order from the front. Next may come any operation that was asked before the
-//! earliest answer among those not yet placed, if the single copy gives it the answer that it had. What
-//! was placed and what the key holds is all that matters from there on; a pair that was met before is
-//! not tried again. Finding that out takes exponential time at worst: so the steps are counted, and
-//! beyond the budget the answer is "undecided".
+//! The search builds an order from the front. An operation may come next if it was sent before the earliest answer
+//! among the unplaced ones, and the sequential model gives its recorded answer. The rest of the search depends only on
+//! the set of placed operations and the key's value, so each such state is visited once. The worst case is still
+//! exponential, so steps are counted, and beyond the budget the result is "undecided".
 //!
-//! Three things keep it short without losing an order:
-//! - An operation that fits and changes nothing is placed at once: moved to the front of any order, it
-//!   leaves the order right.
-//! - An unknown operation is tried only where it changes something, and not if what comes next
-//!   overwrites it: it may as well have had no effect.
-//! - Of unknown operations that ask for the same only the one asked first is tried.
+//! Three rules prune the search without losing a valid order:
+//! - An operation that has the right answer and changes nothing is placed at once. Moving it to the front keeps any
+//!   valid order valid.
+//! - An operation of unknown outcome is tried only where it changes the value and the next operation does not overwrite
+//!   it. Otherwise it may as well have had no effect.
+//! - Among unknown operations with the same action, only the earliest is tried.
 //!
-//! A refusal names where the longest attempt got stuck: what the key held, who had set it, and the
-//! operations of which one had to come next.
+//! A violation reports where the longest attempt got stuck: the key's value, the operation that set it, and the
+//! candidates for the next position.
 //!
-//! Sources: Wing and Gong, "Testing and Verifying Concurrent Objects", Journal of Parallel and
-//! Distributed Computing 17 (1993), section 4; Lowe, "Testing for Linearizability", Concurrency and
-//! Computation 29 (2017), section 4, for remembering what was met. The three shortcuts are our own.
+//! Sources: Wing and Gong, "Testing and Verifying Concurrent Objects", Journal of Parallel and Distributed Computing 17
+//! (1993), section 4; Lowe, "Testing for Linearizability", Concurrency and Computation 29 (2017), section 4, for
+//! memoizing visited states. The three pruning rules are our own.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,10 +25,10 @@ use super::history::{Action, Operation};
 use super::model::{self, Value};
 use super::verdict::Verdict;
 
-/// How far a search may go.
+/// A limit on the work of a search.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Budget {
-    /// Steps per key. A step takes some microseconds and keeps some hundred bytes.
+    /// Steps per key. A step takes a few microseconds and a few hundred bytes.
     pub steps: usize,
 }
 
@@ -40,33 +39,33 @@ impl Default for Budget {
     }
 }
 
-/// What was placed, and what came of it.
+/// A search state: the operations placed so far, and the resulting value.
 #[derive(Clone, Debug)]
 struct Attempt {
-    /// All answered operations before this one were placed,
+    /// All answered operations below this index are placed.
     base: usize,
-    /// and these after it, in order.
+    /// The sorted indexes of the placed operations above `base`.
     extras: Vec<usize>,
-    /// How many of each kind of unknown operation, where any.
+    /// How many unknown operations are placed, by index into `Search::kinds`. Zero counts are omitted.
     used: BTreeMap<usize, usize>,
     value: Value,
     /// Whether the last operation was an unknown one, which must not be overwritten next.
     is_hanging: bool,
-    /// Who set the value; an index of all operations.
+    /// The operation that set the value: an index into `Search::answered`, continued by `Search::kinds`.
     changed_by: Option<usize>,
 }
 
 /// The operations of one key.
 struct Search<'a> {
-    /// By the time of asking.
+    /// The answered operations, sorted by invocation time.
     answered: Vec<&'a Operation>,
-    /// Unknown ones that ask for the same, each by the time of asking.
+    /// The unknown operations, grouped by action. Each group is sorted by invocation time.
     kinds: Vec<Vec<&'a Operation>>,
-    /// Numbers for what the key may hold.
+    /// A number for each value seen, for use in fingerprints.
     values: BTreeMap<Value, usize>,
 }
 
-/// Decides.
+/// Checks the operations of one key.
 pub(super) fn check(operations: &[&Operation], budget: Budget) -> Verdict {
     let (mut answered, mut unknown): (Vec<_>, Vec<&Operation>) =
         operations.iter().partition(|it| it.answer().is_some());
@@ -118,7 +117,7 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Adds whatever can come next, the likeliest last.
+    /// Pushes the successors of `attempt`. The likeliest goes last, so that it is tried first.
     fn go_on(&self, attempt: &Attempt, open: &mut Vec<Attempt>) {
         let next = self.next(attempt);
         let mut fitting = Vec::new();
@@ -156,12 +155,12 @@ impl<'a> Search<'a> {
                 open.push(taken);
             }
         }
-        // Those answered first come first, as they most often did.
+        // Try the earliest answer first, because that is usually the real order.
         fitting.sort_by_key(|(place, _)| std::cmp::Reverse(self.answered[*place].done_by()));
         open.extend(fitting.into_iter().map(|(place, value)| attempt.placing(place, Some(value))));
     }
 
-    /// Answered operations that need not wait for any other.
+    /// Returns the unplaced answered operations that no other unplaced one must precede.
     fn next(&self, attempt: &Attempt) -> Vec<usize> {
         let mut next: Vec<usize> = Vec::new();
         let mut earliest = None;

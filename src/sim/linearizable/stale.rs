@@ -1,10 +1,10 @@
-//! Reads that are older than an acknowledged write: the promise in its plainest words.
+//! Finds stale reads: reads that return a value older than an acknowledged write.
 //!
-//! "No client, at any replica, reads older than an acknowledged write." A read breaks it if a write was
-//! acknowledged before the read was asked, and itself asked after the write whose value was read had
-//! been acknowledged: then, whatever the order, the value read had been replaced. Every such read
-//! refutes linearizability; the reverse is not so. It says *how many* reads are stale, where a verdict
-//! stops at the first; so it tells how far from the promise a weaker mode is.
+//! Let a read return the value of write A. It is stale if some write B was sent after A was acknowledged, and was
+//! itself acknowledged before the read was sent. B has then replaced A in every possible order.
+//!
+//! Every stale read violates linearizability, but not every violation is a stale read. The linearizability check stops
+//! at the first violation, whereas this one counts all stale reads, and so measures how far a weaker mode falls short.
 
 use std::collections::BTreeMap;
 
@@ -17,13 +17,12 @@ use crate::protocol::time::Time;
 pub struct StaleRead<'a> {
     /// The read.
     pub read: &'a Operation,
-    /// The acknowledged write that it should have seen, or a later one.
+    /// An acknowledged write that the read missed. It should have returned this value or a later one.
     pub replaced_by: &'a Operation,
 }
 
 impl History {
-    /// All stale reads on keys that are only read and written, each value once; other keys are left
-    /// out.
+    /// Returns all stale reads. Covers only keys that have nothing but reads and writes of unique values.
     pub fn stale_reads(&self) -> Vec<StaleRead<'_>> {
         self.by_key().iter().filter_map(|operations| of_key(operations)).flatten().collect()
     }
@@ -31,7 +30,7 @@ impl History {
 
 fn of_key<'a>(operations: &[&'a Operation]) -> Option<Vec<StaleRead<'a>>> {
     let origins: BTreeMap<Option<&str>, Origin<'_>> = zones::origins(operations)?;
-    // For each instant of acknowledgement, the write asked last of all that were acknowledged by then.
+    // For each acknowledgement time, the most recently sent of the writes acknowledged by then.
     let mut writes: Vec<(Time, &Operation)> = operations
         .iter()
         .filter(|it| matches!(it.action, Action::Write(_)))
@@ -51,7 +50,7 @@ fn of_key<'a>(operations: &[&'a Operation]) -> Option<Vec<StaleRead<'a>>> {
         let is_replaced = match origins.get(&value.as_deref()) {
             Some(Origin::Start) => true,
             Some(Origin::Write(write)) => write.done_by() < last.asked,
-            // A value of nobody's is another fault.
+            // A value that was never written is a different violation.
             None => false,
         };
         if is_replaced {

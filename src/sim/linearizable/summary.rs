@@ -1,4 +1,4 @@
-//! A history in a line, for reports, and its longest gap in acknowledged writes.
+//! Summarizes a history for reports: counts of operations, and the longest gap between acknowledged writes.
 
 use std::fmt;
 use std::time::Duration;
@@ -6,21 +6,21 @@ use std::time::Duration;
 use super::history::{Action, History, Operation, Outcome};
 use crate::protocol::time::Time;
 
-/// A time without an acknowledged write.
+/// A period without an acknowledged write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Gap {
     /// When the last write before it was acknowledged.
     pub from: Time,
-    /// When the first write after it was.
+    /// When the first write after it was acknowledged.
     pub to: Time,
 }
 
-/// What there is in a history.
+/// Statistics of a history.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Summary {
     /// All operations.
     pub operations: usize,
-    /// Those that change something and were answered.
+    /// Writes that were answered.
     pub writes_acknowledged: usize,
     /// Reads that were answered.
     pub reads: usize,
@@ -28,19 +28,19 @@ pub struct Summary {
     pub unknown: usize,
     /// Operations that were refused.
     pub refused: usize,
-    /// The longest time between two acknowledged writes, whoever made them.
+    /// The longest time between two consecutive acknowledged writes of any clients.
     pub longest_gap: Option<Gap>,
 }
 
 impl Gap {
-    /// How long it is.
+    /// Returns the gap's duration.
     pub fn length(&self) -> Duration {
         self.to.since(self.from)
     }
 }
 
 impl History {
-    /// What there is in it.
+    /// Returns the history's statistics.
     pub fn summary(&self) -> Summary {
         let count = |which: fn(&Operation) -> bool| {
             self.operations().iter().filter(|operation| which(operation)).count()
@@ -55,8 +55,8 @@ impl History {
         }
     }
 
-    /// The longest time without an acknowledged write within a span of time, its ends included: if
-    /// none was acknowledged in it, all of it.
+    /// Returns the longest gap between `from` and `to`, which also bound a gap. If no write was acknowledged in that
+    /// span, the gap is the whole span.
     pub fn longest_gap_within(&self, from: Time, to: Time) -> Gap {
         let within = self.acknowledged().into_iter().filter(|at| from < *at && *at < to);
         let instants: Vec<Time> = [from].into_iter().chain(within).chain([to]).collect();
@@ -103,7 +103,7 @@ mod tests {
         Time::START + Duration::from_millis(millis)
     }
 
-    /// Gaps are between acknowledgements, in their order, and reads and unknown writes fill none.
+    /// Gaps lie between consecutive acknowledgements. Reads and unknown writes do not end a gap.
     #[test]
     fn the_longest_gap_is_between_acknowledgements() {
         let mut history = History::default();

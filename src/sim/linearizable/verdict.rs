@@ -1,32 +1,31 @@
-//! What a check finds, and how it says it.
+//! The result of a linearizability check, and its text form.
 
 use std::fmt;
 
 use super::history::Operation;
 
-/// How many operations a violation names, at most: more than one can take in at a look, so only the
-/// search comes near it.
+/// The maximum number of operations that a violation lists, to keep it readable. Only the search comes near it.
 const NAMED_MAX: usize = 12;
 
-/// What a check finds.
+/// The result of a linearizability check.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
     /// There is an order that explains every answer.
     Linearizable,
-    /// There is none.
+    /// No order explains the answers.
     Violated(Box<Violation>),
-    /// These keys took more steps than the budget allows; nothing speaks against the others.
+    /// These keys took more steps than the budget allows. The others are linearizable.
     Undecided(Vec<String>),
 }
 
-/// Why there is no order.
+/// The evidence that a history is not linearizable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
     /// The key.
     pub key: String,
     /// What is wrong, in a sentence.
     pub why: String,
-    /// The operations that show it, in the order in which they were asked.
+    /// The operations that prove it, in the order in which they were sent.
     pub operations: Vec<Operation>,
 }
 

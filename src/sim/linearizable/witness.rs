@@ -1,30 +1,30 @@
-//! Answers that say where they stand: replayed in the order that they claim.
+//! Checks linearizability by replay, if every answer has a *witness*: its operation's position in the log.
 //!
-//! Where every answer carries the place of its operation in the log, there is nothing to search for:
-//! the operations are sorted by their witnesses, those that changed nothing after the change whose
-//! witness they have, and carried out by a single copy. Three things can be wrong: two changes claim
-//! one place; an operation claims a place after one that was asked only after it had been answered; an
-//! answer is not the one that this order gives. A history that passes is linearizable, since an order
-//! was found. One that fails breaks the promise of the witnesses, whether or not another order would
-//! explain the answers.
+//! No search is needed. The operations are sorted by witness, with each read after the write whose witness it shares,
+//! and replayed on the sequential model. Three things can be wrong:
+//! - Two writes have the same position.
+//! - The order contradicts real time: A is ordered after B, but was answered before B was sent.
+//! - An answer differs from the replay's.
+//!
+//! A history that passes is linearizable, since an order was found. A history that fails has wrong witnesses, whether
+//! or not another order would explain the answers.
 //!
 //! # Unknown outcomes
-//! They have no witness. One takes effect here only where an answer cannot be explained without it,
-//! right before that answer: earlier, nobody could have told the difference, and the later it stands the
-//! less it forbids. Of those that ask for the same, the one asked first is taken. Where several ways
-//! explain an answer and the one taken here leads nowhere, or there are too many to try, this check
-//! does not decide, and leaves the history to the next one.
+//! An operation of unknown outcome has no witness. It is applied only if an answer cannot be explained without it, and
+//! directly before that answer. An earlier position would be indistinguishable, and a later one constrains less. Among
+//! unknown operations with the same action, the earliest is used. If an answer has several explanations and the chosen
+//! one fails later, or there are too many to try, this check leaves the history to the next algorithm.
 
 use super::history::{Action, Answer, Operation};
 use super::model::{self, Value};
 use super::verdict::Verdict;
 use crate::protocol::time::Time;
 
-/// How many combinations of unknown operations are tried to explain one answer: far more than such an
-/// answer needs, and little time.
+/// The maximum number of combinations of unknown operations that are tried to explain one answer. It is far more than
+/// an answer needs, and still takes little time.
 const COMBINATIONS_MAX: usize = 20_000;
 
-/// Decides; nothing if an answer has no witness, or unknown outcomes leave it open.
+/// Checks one key. Returns `None` if an answer has no witness, or if unknown outcomes make the result ambiguous.
 pub(super) fn check(operations: &[&Operation]) -> Option<Verdict> {
     let mut answered = Vec::new();
     let mut unknown = Vec::new();
@@ -44,7 +44,7 @@ pub(super) fn check(operations: &[&Operation]) -> Option<Verdict> {
     }
     unknown.retain(|it| it.action != Action::Read);
     unknown.sort_by_key(|it| it.asked);
-    // A length does not tell what was appended to.
+    // An append's answer is only a length, which does not reveal the previous value.
     let hides = |it: &&Operation| matches!(it.action, Action::Append(_));
     let is_open = !unknown.is_empty() && answered.iter().any(|(_, _, it)| hides(it));
     Replay { value: None, changed_by: None, latest: None, unknown, is_open }.run(&answered)
@@ -55,21 +55,21 @@ fn changes(answer: &Answer) -> bool {
     matches!(answer, Answer::Done | Answer::Changed(true) | Answer::Sum(_) | Answer::Length(_))
 }
 
-/// The single copy.
+/// The state of a sequential replay.
 struct Replay<'a> {
     value: Value,
     changed_by: Option<&'a Operation>,
-    /// The operation asked last of all so far.
+    /// The most recently sent of the operations replayed so far.
     latest: Option<&'a Operation>,
-    /// What may still take effect, in the order in which it was asked.
+    /// The unknown operations that are not applied yet, in the order sent.
     unknown: Vec<&'a Operation>,
     /// Whether an answer had several explanations, or may have had.
     is_open: bool,
 }
 
-/// What explains an answer.
+/// The result of searching for unknown operations that explain an answer.
 enum Explanation {
-    /// These of the unknown operations, in this order; whether others would have done as well.
+    /// The indexes of the operations to apply, in order, and whether another explanation exists.
     Found(Vec<usize>, bool),
     None,
     TooMany,
@@ -115,7 +115,7 @@ impl<'a> Replay<'a> {
         }
     }
 
-    /// Lets unknown operations take effect.
+    /// Applies the unknown operations with these indexes.
     fn apply(&mut self, mut places: Vec<usize>) {
         for place in &places {
             let operation = self.unknown[*place];
@@ -131,7 +131,7 @@ impl<'a> Replay<'a> {
         }
     }
 
-    /// The fewest unknown operations after which an operation has its answer.
+    /// Searches breadth-first for the fewest unknown operations after which `operation` gets its recorded answer.
     fn explain(&self, operation: &Operation) -> Explanation {
         let by = operation.done_by();
         let mut level: Vec<(Value, Vec<usize>)> = vec![(self.value.clone(), Vec::new())];
@@ -168,8 +168,8 @@ impl<'a> Replay<'a> {
         Explanation::None
     }
 
-    /// Unknown operations that may come after those used: of those that ask for the same the first,
-    /// and none that hides the one before it.
+    /// Returns the unknown operations, sent no later than `by`, that may follow `used`. It takes the earliest for each
+    /// action, and no blind write that would overwrite the previous operation.
     fn candidates(&self, used: &[usize], by: Time) -> Vec<usize> {
         let mut candidates: Vec<usize> = Vec::new();
         for (place, operation) in self.unknown.iter().enumerate() {

@@ -1,25 +1,24 @@
-//! Reads and writes of values that are written once: decided by the zones of the values.
+//! Checks linearizability by the zone algorithm, for a key that has only reads and writes of unique values.
 //!
-//! A write and the reads of its value are a *cluster*. In any order that explains the answers the
-//! operations of a cluster stand together, so the question is whether the clusters can be ordered. Let
-//! `first` be the earliest answer in a cluster and `last` the latest asking. A must precede B if some
-//! operation of A was answered before some operation of B was asked: if first(A) < last(B). An order
-//! exists exactly if no two clusters must precede each other, and no read was answered before its
-//! write was asked. (From a longer cycle follows one of two.)
+//! A write and the reads of its value are a *cluster*. A cluster's operations are contiguous in any valid order, so the
+//! question is whether the clusters can be ordered. Let `first` be the earliest answer in a cluster and `last` the
+//! latest invocation. A must precede B if some operation of A was answered before some operation of B was sent: if
+//! first(A) < last(B). An order exists exactly if no two clusters must precede each other, and no read was answered
+//! before its write was sent. (Any longer cycle implies a cycle of two.)
 //!
-//! Where first < last, the cluster has a *forward* zone: throughout it the key has that value. Others
-//! have *backward* zones: the value may come and go at any one instant of it. Two clusters are in
-//! conflict exactly if two forward zones overlap, or a backward zone lies within a forward one. So
-//! sorting decides: forward zones that do not overlap are in a row, and a backward zone can lie only
-//! within the last one that begins before it.
+//! A cluster's *zone* is the interval between `first` and `last`. If first < last, it is a *forward* zone, throughout
+//! which the key has that value. Otherwise it is a *backward* zone, and the value need only exist at one instant in it.
+//! Two clusters conflict exactly if two forward zones overlap, or a backward zone lies within a forward one. Sorting
+//! therefore suffices: disjoint forward zones form a sequence, and a backward zone can lie only within the last one
+//! that begins before it.
 //!
 //! # Unknown outcomes
-//! An unanswered write whose value nobody read is left out: if it took effect, then between two
-//! operations that do not tell. One whose value was read did take effect, at any time after it was
-//! asked: its own answer is put at the end of time. Unanswered reads say nothing. Both are exact.
+//! An unanswered write whose value was never read is ignored, because no operation observed its effect. If its value
+//! was read, it took effect at some time after it was sent, so its answer is placed at infinity. Both rules are exact.
+//! Unanswered reads carry no information.
 //!
-//! Source: Gibbons and Korach, "Testing Shared Memories", SIAM Journal on Computing 26 (1997),
-//! section 4.1; the start is taken for a write before everything.
+//! Source: Gibbons and Korach, "Testing Shared Memories", SIAM Journal on Computing 26 (1997), section 4.1. The initial
+//! state is treated as a write before all operations.
 
 use std::collections::BTreeMap;
 
@@ -30,24 +29,24 @@ use crate::protocol::time::Time;
 /// Where a value comes from.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Origin<'a> {
-    /// It was there, or rather nothing was, before everything.
+    /// The key's initial absence.
     Start,
     Write(&'a Operation),
 }
 
-/// A write and its reads, by what bounds them.
+/// A write and its reads, reduced to the bounds of their zone.
 #[derive(Clone, Copy, Debug)]
 struct Cluster<'a> {
     origin: Origin<'a>,
-    /// The earliest answer, and whose.
+    /// The time of the earliest answer, and its operation.
     first: Option<(Time, Option<&'a Operation>)>,
-    /// The latest asking, and whose.
+    /// The time of the latest invocation, and its operation.
     last: (Time, Option<&'a Operation>),
     is_read: bool,
 }
 
-/// The origin of every value; nothing if the key is not only read and written, or a value is written
-/// twice, or an answer is of another kind than its question.
+/// Returns the source of every value. Returns `None` if the key has operations other than reads and writes, a value is
+/// written twice, or an answer's type does not match its request.
 pub(super) fn origins<'a>(
     operations: &[&'a Operation],
 ) -> Option<BTreeMap<Option<&'a str>, Origin<'a>>> {
@@ -67,7 +66,7 @@ pub(super) fn origins<'a>(
     Some(origins)
 }
 
-/// Decides; nothing if zones do not apply.
+/// Checks one key. Returns `None` if the zone algorithm does not apply.
 pub(super) fn check(operations: &[&Operation]) -> Option<Verdict> {
     let origins = origins(operations)?;
     let mut clusters: BTreeMap<Option<&str>, Cluster<'_>> =
@@ -108,7 +107,7 @@ pub(super) fn check(operations: &[&Operation]) -> Option<Verdict> {
 impl<'a> Cluster<'a> {
     fn new(origin: Origin<'a>) -> Self {
         match origin {
-            // The start is before the first instant, so it must not be taken for an answer at it.
+            // The initial state precedes `Time::START`, so it must not count as answered at that time.
             Origin::Start => {
                 Self { origin, first: None, last: (Time::START, None), is_read: false }
             }
@@ -132,7 +131,7 @@ impl<'a> Cluster<'a> {
         }
     }
 
-    /// The earliest answer; nothing, which is less than every instant: before everything.
+    /// Returns the time of the earliest answer. For the initial state it is `None`, which sorts before every time.
     fn first(&self) -> Option<Time> {
         self.first.map(|(at, _)| at)
     }
@@ -148,7 +147,7 @@ impl<'a> Cluster<'a> {
         self.first() < Some(self.last.0)
     }
 
-    /// The operations that bound it, and its write.
+    /// Returns the cluster's write and the operations that bound its zone.
     fn named(&self) -> Vec<&'a Operation> {
         let write = match self.origin {
             Origin::Start => None,

@@ -1,4 +1,5 @@
-//! Clients' requests, and which replies they may get. Each write has a value of its own, and most a key.
+//! Tracks the requests of a load simulation and validates their replies. Each write has a unique value, and most have a
+//! unique key.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -13,11 +14,12 @@ use crate::sim::plan::wall_at;
 use crate::sim::requests::{Command, Told};
 use crate::sim::world::World;
 
-/// A key that a client has set.
+/// One version of a key that a client has set.
 #[derive(Clone, Copy, Debug)]
 pub struct Key {
-    /// The request that wrote it, and the first one that did.
+    /// The number of the request that wrote this version. It determines the value.
     number: usize,
+    /// The number of the request that first wrote the key. It determines the name.
     first: usize,
     pub(super) bytes: usize,
 }
@@ -36,11 +38,11 @@ pub struct Answered {
     pub wait: Duration,
 }
 
-/// What a node owes a request.
+/// The reply that a request must get, from the weakest requirement to the strongest.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Owed {
     Nothing,
-    /// Any reply, also that the outcome is unknown.
+    /// Any reply, including "outcome unknown".
     Reply,
     AnswerOrRefusal,
     Answer,
@@ -65,11 +67,11 @@ enum Outcome {
 
 #[derive(Default)]
 pub(super) struct Requests {
-    /// By token.
+    /// All requests, indexed by token.
     all: Vec<(Request, Outcome)>,
-    /// Those that are still owed a reply.
+    /// The requests that are still owed a reply.
     open: BTreeSet<usize>,
-    /// How many were sent before the cluster was last at rest.
+    /// How many requests had been sent when the cluster last converged.
     settled: usize,
     /// Since when the cluster is in strong mode, unless a switch runs.
     pub(super) strong_since: Option<Time>,
@@ -99,12 +101,12 @@ impl Key {
 }
 
 impl Requests {
-    /// The key for the next request to write.
+    /// Returns a new key for the next request to write.
     pub(super) fn new_key(&self, bytes: usize) -> Key {
         Key { number: self.all.len(), first: self.all.len(), bytes }
     }
 
-    /// The same for a request that overwrites `key`.
+    /// Returns a new version of `key` for the next request to write.
     pub(super) fn next_version(&self, key: Key, bytes: usize) -> Key {
         Key { first: key.first, ..self.new_key(bytes) }
     }
@@ -140,7 +142,7 @@ impl Requests {
         (Token(number as u64), command)
     }
 
-    /// Lowers what a node owes its open requests.
+    /// Lowers the requirement for a node's pending requests to at most `owed`.
     pub(super) fn excuse(&mut self, node: usize, owed: Owed) {
         self.open.retain(|number| {
             let (request, _) = &mut self.all[*number];
@@ -151,7 +153,7 @@ impl Requests {
         });
     }
 
-    /// Judges a reply, and returns its request.
+    /// Validates a reply, and returns its request.
     pub(super) fn reply(
         &mut self,
         world: &World,
@@ -204,7 +206,7 @@ impl Requests {
         done.map(|(request, _)| request.key)
     }
 
-    /// Checks that the replicas of a cluster at rest have every acknowledged write, and no refused one.
+    /// Checks that the replicas of a converged cluster have every acknowledged write, and no refused one.
     pub(super) fn settle(&mut self, world: &World) -> Result<(), String> {
         let moment = Moment { wall: wall_at(world.now()), dice: 0 };
         let replicas: Vec<_> = world.placed_replicas().collect();
@@ -213,7 +215,7 @@ impl Requests {
         for (write, outcome) in last {
             let (read, shard) = (write.key.read().plain(), world.shard_of(&write.key.name()));
             let task = read.task(moment.wall).expect("a GET is valid");
-            // At rest, the replicas of a shard have one fingerprint.
+            // After convergence all replicas of a shard have the same fingerprint, so it suffices to read one.
             let replica = replicas.iter().find(|(_, id, _)| *id == shard);
             let answer =
                 replica.map_or(Answer::Nil, |(.., it)| task.look(it.store(), moment).answer);

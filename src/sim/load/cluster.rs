@@ -1,4 +1,6 @@
-//! A simulated cluster that a script loads and disturbs, and whose progress is checked at every step.
+//! A simulated cluster to which a script applies load and faults, and whose progress is checked at every step.
+//!
+//! The cluster is *at rest* when its links are up and drained and its replicas have converged.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -25,20 +27,22 @@ use crate::sim::world::{World, number_of};
 /// The size of a small value.
 pub(super) const SMALL_BYTES: usize = 20;
 
-/// How long a request, a switch and the way to rest may take, besides the time for their bytes. Rest includes moves.
+/// The time limits for a request, a mode switch and convergence, excluding the transfer time of their bytes.
+/// Convergence includes moves.
 const REQUEST_TIME_MAX: Duration = Duration::from_secs(5);
 const SWITCH_TIME_MAX: Duration = Duration::from_secs(10);
 const REST_TIME_MAX: Duration = Duration::from_secs(30);
 
-/// How many seconds in a row the logs may go on without clients. Timers add voters, and hand a primary back.
+/// For how many consecutive seconds the logs may grow without clients, because timers add voters and restore the
+/// preferred primary.
 const UPKEEP_SECONDS_MAX: usize = 5;
 
-/// So long after the queued bytes have gone, a small request takes at most the normal time and round trips.
+/// This long after the links have drained, a small request must again finish within the two limits below.
 const RECOVERY_TIME: Duration = Duration::from_secs(3);
 const NORMAL_TIME_MAX: Duration = Duration::from_millis(200);
 const NORMAL_ROUND_TRIPS_MAX: u32 = 10;
 
-/// How often a wait looks at its condition, and how often an edit of the placement table is repeated.
+/// How often a wait polls its condition, and how often an edit of the placement table is repeated.
 const LOOK_INTERVAL: Duration = Duration::from_millis(50);
 const EDIT_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -55,7 +59,7 @@ pub struct Conditions {
     pub voters: usize,
     /// `--shards` and `--replicas`.
     pub layout: Option<Layout>,
-    /// Decides everything that is random.
+    /// The seed for all randomness.
     pub seed: u64,
     /// `--wire-level`.
     pub level: u8,
@@ -63,14 +67,14 @@ pub struct Conditions {
     profile: Profile,
 }
 
-/// A cluster under load. Each method that lets time pass returns the first fault that it finds.
+/// A cluster under load. Each method that advances time returns the first violation that it finds.
 pub struct Cluster {
     world: World,
     requests: Requests,
-    /// The clients that repeat a request, and how many there have been.
+    /// The clients that repeat a request, by their number, which `clients_started` assigns.
     clients: BTreeMap<u32, Client>,
     clients_started: u32,
-    /// What each node owes a new request.
+    /// For each node, the reply that a new request there must get.
     owed: Vec<Owed>,
     meter: Meter,
     trace: Trace,
@@ -137,7 +141,7 @@ impl Cluster {
         }
     }
 
-    /// Lets the nodes meet and come to rest in a mode.
+    /// Waits for the nodes to connect and converge, and switches them to `mode`.
     pub fn form(&mut self, mode: Mode) -> Result<(), Fault> {
         self.pass(RECOVERY_TIME)?;
         self.await_rest()?;
@@ -217,7 +221,7 @@ impl Cluster {
         self.start(Client { node, bytes: Some(bytes), pause });
     }
 
-    /// The same for a client that reads the latest small value.
+    /// Like `start_writer`, for a client that reads the latest small value.
     pub fn start_reader(&mut self, node: usize, pause: Duration) {
         self.start(Client { node, bytes: None, pause });
     }
@@ -231,13 +235,13 @@ impl Cluster {
         }
     }
 
-    /// Takes a node off the network without notice. It keeps running, and owes each request some reply.
+    /// Takes a node off the network without notice. It keeps running, and must give each request some reply.
     pub fn cut_off(&mut self, node: usize) {
         self.note(format!("node {node} is cut off"));
         self.set_owed(node, Owed::Reply);
     }
 
-    /// The same in a burst of small writes, so that some have left the node and their votes never reach it.
+    /// Cuts a node off during a burst of small writes, so that some have left the node and their votes never reach it.
     pub fn cut_off_while_writing(&mut self, node: usize) -> Result<(), Fault> {
         for _ in 0..16 {
             self.set(node, SMALL_BYTES)?;
@@ -247,8 +251,9 @@ impl Cluster {
         Ok(())
     }
 
-    /// Announces a node's failure in eventual mode. A routed write has no ticket there, so by invariant 12 it may end
-    /// in `UNKNOWN` if it was sent to that node before the failure was detected.
+    /// Relaxes the checks for a node that is about to fail in eventual mode. A routed write has no ticket there, so by
+    /// invariant 12 of ARCHITECTURE.md it may end in `UNKNOWN` if it was sent to that node before the failure was
+    /// detected.
     pub(super) fn excuse_writes_routed_to(&mut self, lost: usize) {
         let held = Vec::from_iter(self.world.placed_replicas().map(|(node, id, _)| (node, id)));
         let shards = held.iter().filter(|(node, _)| *node == lost).map(|(_, id)| *id);
@@ -328,7 +333,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Lets time pass.
+    /// Runs the simulation for `time`.
     pub fn pass(&mut self, time: Duration) -> Result<(), Fault> {
         let end = self.now() + time;
         while let Some(incident) = self.world.next_incident(end) {
@@ -356,8 +361,8 @@ impl Cluster {
         })
     }
 
-    /// Stops the clients and waits for rest, for which all nodes must be back. Then checks the data, that the traffic
-    /// has ended, and that service is normal. Returns the bytes sent to each node since the last call.
+    /// Stops the clients and waits for convergence, which requires that all nodes are back. Then checks the data, that
+    /// the traffic has ended, and that service is normal. Returns the bytes sent to each node since the last call.
     pub fn settle(&mut self) -> Result<Vec<usize>, Fault> {
         self.clients.clear();
         (0..self.owed.len()).for_each(|node| self.world.network.set_delay(node, Duration::ZERO));
@@ -391,7 +396,7 @@ impl Cluster {
         Ok(received)
     }
 
-    /// The verdict on a script that has ended with `fault`.
+    /// Returns the result of a script that has ended with `fault`, and writes its trace to `story`.
     pub(super) fn verdict(self, fault: Option<Fault>, story: Option<&mut Story>) -> Verdict {
         story.into_iter().for_each(|story| self.trace.tell(story));
         let (lasted, writes) = (self.now().since(Time::START), self.requests.written().count());
@@ -430,7 +435,8 @@ impl Cluster {
         })
     }
 
-    /// Lets time pass while `obstacle` names one.
+    /// Runs the simulation while `obstacle` returns a reason to wait. Fails after `time_max` plus the load's transfer
+    /// time.
     fn wait(
         &mut self,
         time_max: Duration,
@@ -477,7 +483,7 @@ impl Cluster {
         self.step(node, |world| world.with_host(node, |host| host.submit(vec![command])))
     }
 
-    /// Performs a step at a node, and judges it.
+    /// Performs a step at a node, and checks its replies and traffic.
     fn step(&mut self, node: usize, perform: impl FnOnce(&mut World)) -> Result<(), Fault> {
         self.world.begin_step();
         perform(&mut self.world);

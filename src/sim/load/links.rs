@@ -1,4 +1,4 @@
-//! Networks of a chosen rate, as profiles.
+//! Builds link profiles for simulated networks of a chosen rate.
 
 use crate::protocol::profile::Profile;
 
@@ -51,7 +51,7 @@ impl Links {
         Self { is_wireless: true, ..self }
     }
 
-    /// The same as a profile.
+    /// Converts the network to a link profile.
     ///
     /// # Panics
     /// If a rate is 0 or above 1 Tbit/s.

@@ -8,35 +8,36 @@ use crate::protocol::profile::{Ports, Profile};
 use crate::protocol::time::Time;
 use crate::sim::world::World;
 
-/// What a request may need on each link besides its value: its key, and the votes on it.
+/// A request's overhead on each link besides its value: its key, and the votes on it.
 const REQUEST_BYTES: usize = 500;
 
-/// What a request may add between any two nodes, as all voters propose while the primary is silent.
+/// The extra bytes that a request may cause between any two nodes, because all voters propose while the primary is
+/// silent.
 const CONTEST_BYTES_MAX: usize = 2_000;
 
 /// How often a value may cross each link in a run with faults: ahead of a failover, after it, and in a catch-up.
 const COPIES_MAX: usize = 3;
 
-/// What a node may send to a peer for each shard, whatever the load: in each second, and for the empty log slots and
-/// handshakes of switches, failovers and moves.
+/// The bytes per second and shard that a node may send to a peer, whatever the load.
 const IDLE_BYTES_MAX: usize = 1_000;
+/// A one-time allowance per peer and shard, for the empty log slots and handshakes of switches, failovers and moves.
 const CONTROL_BYTES_MAX: usize = 100_000;
 
 /// The traffic since the cluster was last at rest.
 pub(super) struct Meter {
     since: Time,
-    /// In bytes per second.
+    /// The rate of the shared medium, if any. All rates are in bytes per second.
     medium: Option<NonZeroU64>,
     ports: Ports,
     slowest: Option<NonZeroU64>,
-    /// The directions between two nodes, times the shards.
+    /// The number of directed links times the number of shards.
     channels: usize,
     requests: usize,
     offered: usize,
     pub(super) sent: usize,
-    /// By receiver.
+    /// The bytes sent to each node.
     pub(super) received: Vec<usize>,
-    /// When each wire has carried what it was given.
+    /// When each link, port or medium will have drained its queue.
     free_at: BTreeMap<Wire, Time>,
 }
 
@@ -98,7 +99,7 @@ impl Meter {
         time_at(self.slowest, bytes * self.peers())
     }
 
-    /// How much longer anything may take because of the load.
+    /// Returns the extra time that every time limit allows for the offered load.
     pub(super) fn allowance(&self) -> Duration {
         self.transfer_time(COPIES_MAX * self.offered)
     }
@@ -112,7 +113,7 @@ impl Meter {
         self.check_with(now, CONTROL_BYTES_MAX)
     }
 
-    /// The same for a time in which nothing has disturbed the cluster.
+    /// Like `check`, for a period without switches, failovers or moves.
     pub(super) fn check_calm(&self, now: Time) -> Result<(), String> {
         self.check_with(now, 0)
     }

@@ -1,9 +1,10 @@
-//! Random scripts: the scenarios `pictures` and `shards-pictures` of `quorumor simulate`.
+//! Random scripts: the scenarios `pictures` and `shards-pictures` of `quorumor simulate`. A *picture* is a large value.
 //!
-//! A seed draws the links, the size of a picture, and a few episodes. Every node has clients with small requests
-//! during an episode, and the cluster comes to rest after it. Some runs end with an outage beside a steady stream of
-//! pictures. Runs at the previous release's wire level do not, as a voter there loses the replies in skipped slots.
-//! Odd seeds end with the fault of a node that forwards a picture, and half of them have ports of unequal rates.
+//! A seed determines the links, the size of a picture, and a few episodes, such as a failover or an overload. Every
+//! node has clients with small requests during an episode, and the cluster must converge after it. Some runs end with
+//! an outage during a steady stream of pictures. Runs at the previous release's wire level do not, because a voter
+//! there loses the replies in skipped slots. Odd seeds end with the failure of a node that forwards a picture, and half
+//! of them have ports of unequal rates.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -29,7 +30,7 @@ const EPISODES: usize = 3;
 /// In Mbit/s.
 const RATES: [u32; 7] = [5, 10, 20, 20, 50, 100, 1_000];
 
-/// The largest sizes are rare, because a run's cost follows its bytes.
+/// The largest sizes are rare, because a run's cost is proportional to its bytes.
 const PICTURE_BYTES: [usize; 10] =
     [100, 2_000, 20_000, 20_000, 60_000, 200_000, 200_000, 1_000_000, 3_000_000, 5_000_000];
 
@@ -37,8 +38,9 @@ const PICTURE_BYTES: [usize; 10] =
 const BURST_BYTES_MAX: usize = 6_000_000;
 const BURST_WRITES_MAX: usize = 1_000;
 
-/// The pictures of a steady stream, and its milliseconds before an outage: the log is truncated after about 10 s.
+/// The size of each picture in a steady stream.
 const STREAM_BYTES: usize = 1_000_000;
+/// How many milliseconds the stream runs before an outage. The log is truncated after about 10 s.
 const STREAM_LEAD: Range<u32> = 5_000..12_000;
 
 /// Random loads on one layout.
@@ -74,7 +76,7 @@ struct Script {
     bytes: usize,
     has_stream: bool,
     loses_forwarder: bool,
-    /// Whether some node gets another delay for each episode.
+    /// Whether a random node's links get extra delay in each episode.
     has_laptops: bool,
 }
 
@@ -157,7 +159,8 @@ impl Script {
         Ok(())
     }
 
-    /// A receiver fails during the time of one copy. The others must get the picture before it returns.
+    /// Fails a receiver while the first copy of a picture is being sent. The others must get the picture before that
+    /// node returns.
     fn forwarder_fault(&mut self) -> Result<(), Fault> {
         self.bytes = self.bytes.clamp(STREAM_BYTES / 5, STREAM_BYTES);
         self.begin("a forwarder's fault");
@@ -208,7 +211,7 @@ impl Script {
         self.cluster.get(self.rng.usize(..self.nodes), key)
     }
 
-    /// A node fails while a picture is on its way. Mostly it is a primary.
+    /// Fails a node, usually the primary, while a picture is in flight.
     fn failover(&mut self) -> Result<(), Fault> {
         if self.mode == Mode::Eventual {
             self.switch(Mode::Strong)?;

@@ -1,4 +1,4 @@
-//! What happened in a run: the steps of its script, and details such as large messages.
+//! The trace of a load simulation: the steps of its script, and details such as large messages.
 
 use std::io::Write;
 
@@ -10,7 +10,7 @@ use crate::sim::world::World;
 /// Smaller requests and messages are left out.
 pub(super) const BYTES_MIN: usize = 10_000;
 
-/// How many of the last lines the report of a fault has in full.
+/// How many of the last lines a failure report includes with their details.
 const RECENT_LINES: usize = 30;
 
 /// How much of a message is shown.
@@ -31,7 +31,7 @@ impl Trace {
         self.lines.push((now, format!("  {line}")));
     }
 
-    /// Notes what a node did in the last step.
+    /// Records a node's notable events and large messages of the last step.
     pub(super) fn observe(&mut self, world: &World, node: usize) {
         for (event, (_, shard)) in world.output().events.iter().zip(&world.effects.sources) {
             if let Event::Strong(_) | Event::Rebuilding { .. } | Event::Rebuilt { .. } = event {
@@ -39,7 +39,7 @@ impl Trace {
             }
         }
         for sent in world.sent().iter().filter(|it| it.bytes() >= BYTES_MIN) {
-            // The full buffer ends the formatting before it reaches a value.
+            // Formatting stops when the buffer is full, so a large value is never formatted.
             let mut head = [b' '; HEAD_BYTES];
             _ = write!(&mut head[..], "{:?}", sent.message());
             let (to, bytes, head) = (sent.to, sent.bytes(), String::from_utf8_lossy(&head));

@@ -1,6 +1,6 @@
-//! Clients that send one pipeline after the other.
+//! The clients of a simulated partitioned cluster, each of which sends one pipeline after another.
 //!
-//! The start of a key's name says how it is used.
+//! A key's prefix says how it is used.
 
 use crate::protocol::wire::outcome::Token;
 use crate::sim::defect::Defect;
@@ -17,7 +17,7 @@ pub(super) const DOOMED: &str = "doomed";
 pub(super) const OWN: &str = "own";
 pub(super) const COUNTER: &str = "counter";
 
-/// How many keys there are of each kind; of own keys, for each client.
+/// The number of keys of each kind. `OWN_KEYS` is per client.
 pub(super) const PRELOADED_KEYS: usize = 16;
 const OWN_KEYS: usize = 4;
 const SHARED_KEYS: usize = 6;
@@ -47,7 +47,8 @@ impl Clients {
         self.clients.len() - 1
     }
 
-    /// `None` once the client's node has stopped. The outcome of its open requests stays unknown.
+    /// Returns a client's node, or `None` once that has stopped. The outcomes of its pending requests then stay
+    /// unknown.
     pub(super) fn node_of(&self, world: &World, client: usize) -> Option<usize> {
         let Client { node, incarnation, .. } = self.clients[client];
         world.still_runs(node, incarnation).then_some(node)

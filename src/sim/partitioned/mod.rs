@@ -1,7 +1,7 @@
-//! The scenarios and the judge of partitioned clusters, which run in the same [`World`](super::world::World) as others.
+//! The scenarios and checkers for partitioned clusters, which run in the same [`World`](super::world::World) as others.
 //!
-//! - `scenario` draws a `script` from a seed; `trial` runs it and returns the verdict.
-//! - `clients` send pipelines; the `operator` drains, retires and switches.
+//! - `scenario` generates a `script` from a seed; `trial` runs it and returns the result.
+//! - `clients` send pipelines; the `operator` drains and retires nodes, and switches the mode.
 //! - `check` has the invariants; a [`Defect`] shows that each can fail.
 //! - [`traffic()`] counts messages per write in clusters of up to thousands of nodes.
 //!

@@ -1,4 +1,5 @@
-//! The operator, who repeats each command until the cluster has carried it out.
+//! A simulated operator, which drains and retires nodes and switches the mode. It repeats each command until the
+//! cluster has carried it out.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -18,7 +19,7 @@ use crate::sim::host::Host;
 use crate::sim::plan::id_of;
 use crate::sim::world::World;
 
-/// How long a drained node tries to leave the control shard before it stays and starts over.
+/// How long a drained node tries to leave the control shard before it cancels the attempt and starts over.
 const LEAVE_TIME: Duration = Duration::from_secs(15);
 
 #[derive(Debug, Default)]
@@ -36,7 +37,7 @@ pub(super) struct Operator {
 #[derive(Clone, Copy, Debug)]
 enum Departure {
     Draining,
-    /// It has left the control shard, and all others have known that since `known`.
+    /// The node left the control shard at `since`, and all others have known that since `known`.
     Left {
         since: Time,
         known: Option<Time>,
@@ -67,14 +68,14 @@ impl Operator {
         self.leaving.entry(node).and_modify(|departure| *departure = Departure::Draining);
     }
 
-    /// Whether a node has yet to leave. One with orphans waits for a person.
+    /// Whether a node has yet to leave. A node with orphans does not count, because it needs a manual decision.
     pub(super) fn is_busy(&self, world: &World) -> bool {
         let has_orphans =
             |node: &Host| node.data_shards().any(|(_, shard)| shard.orphans().next().is_some());
         self.leaving.keys().any(|at| !world.host(*at).is_some_and(has_orphans))
     }
 
-    /// Repeats what `table`, the latest, does not show yet. Returns the nodes that may now be stopped.
+    /// Repeats the commands that `table`, the latest, does not reflect yet. Returns the nodes that may now be stopped.
     pub(super) fn act(&mut self, world: &mut World, table: &Table) -> Vec<usize> {
         if let Some(mode) = self.mode.filter(|mode| *mode != table.mode)
             && let Some(at) = world.any_node(None)

@@ -20,14 +20,14 @@ use crate::sim::trial::Verdict;
 
 const MS: Duration = Duration::from_millis(1);
 
-/// A kind of trouble for a partitioned cluster.
+/// A fault scenario for a partitioned cluster.
 #[derive(Clone, Copy, Debug)]
 pub struct Scenario {
     /// Its name.
     pub name: &'static str,
     /// What happens in it, in one sentence.
     pub about: &'static str,
-    /// The fewest replicas that survive it.
+    /// The lowest replication factor that survives it.
     replicas_min: usize,
     draw: fn(&mut Draft),
 }
@@ -174,14 +174,14 @@ impl Scenario {
         setup.draw_wrong_clock(plan);
         setup.draw_delays(plan);
         if *starts_unformed {
-            // Two seeds on different sides of a cut could each start a cluster.
+            // Two seed nodes on different sides of a cut could each start a cluster.
             setup.seeds = 1;
         }
         draft.script
     }
 }
 
-/// A script in the making.
+/// Builds a script by adding random faults and operator commands.
 struct Draft {
     rng: fastrand::Rng,
     script: Script,
@@ -197,7 +197,7 @@ impl Draft {
         if self.rng.bool() { self.strong() } else { self }
     }
 
-    /// Nodes restart often, and look for origins to fold many times as often as a server does.
+    /// Adds frequent restarts, and makes nodes try to fold origins far more often than a real server.
     fn folds(&mut self) -> &mut Self {
         self.script.setup.folds = Some(MS * self.rng.u32(200..2_000));
         self.script.plan.faults_end *= 2;
@@ -219,7 +219,7 @@ impl Draft {
         }
     }
 
-    /// Nodes join, and some of the initiators leave.
+    /// Adds nodes that join, and makes some of the initial members leave.
     fn resize(&mut self) -> &mut Self {
         self.joins(1..=3);
         let founders = self.script.setup.founders;
@@ -274,7 +274,7 @@ impl Draft {
         self
     }
 
-    /// An initiator is down or isolated until the faults end, and is retired meanwhile.
+    /// An initial member is down or isolated until the faults end, and is retired meanwhile.
     fn absence(&mut self) -> &mut Self {
         let (at, node) = (self.instant() / 3, self.rng.usize(..self.script.setup.founders));
         let act = if self.rng.bool() { Act::Crash(node) } else { self.isolation(vec![node]) };
@@ -314,7 +314,7 @@ impl Draft {
             .acts
             .extend((founders..6).map(|node| (Duration::ZERO, Act::Restart(node))));
         self.script.plan.nodes = founders.max(6);
-        // Initiators are the most likely to share a shard.
+        // Initial members are the most likely to share a shard.
         let mut nodes: Vec<_> = (0..founders.max(3)).collect();
         self.rng.shuffle(&mut nodes);
         let (lost_at, leaves, switches) = (12_000 * MS, self.instant(), self.instant());
@@ -351,7 +351,7 @@ impl Draft {
         self.rng.usize(..self.script.plan.nodes)
     }
 
-    /// A time before the faults end.
+    /// Returns a random time before the faults end.
     fn instant(&mut self) -> Duration {
         self.script.plan.faults_end.mul_f64(self.rng.f64())
     }
@@ -366,7 +366,7 @@ mod tests {
     use super::*;
     use crate::protocol::shard::Careless;
 
-    /// In these runs it returns while its seat in the control shard changes hands.
+    /// With these seeds, the retired node returns while another replaces it as a voter of the control shard.
     #[test]
     #[ignore = "needs the optimised build of tests/run"]
     fn a_replaced_voter_becomes_ready() {

@@ -1,10 +1,11 @@
-//! A choice of the primary is taken back when its reason has gone. `tests/sweeps` has the other cases.
+//! Tests that the preferred primary takes over again once its links are no longer slow. `tests/sweeps` has the other
+//! cases.
 
 use super::*;
 
 const MS: Duration = Duration::from_millis(1);
 
-/// On a quiet link every acknowledgement is 5 ms late, which hides all or a part of such a fall.
+/// On a quiet link every acknowledgement is 5 ms late, which hides all or part of a small drop in latency.
 #[test]
 fn the_preferred_primary_returns_after_a_small_delay_has_ended() {
     for delay in [2 * MS, 3 * MS] {
@@ -14,7 +15,7 @@ fn the_preferred_primary_returns_after_a_small_delay_has_ended() {
         cluster.form(Mode::Strong).unwrap();
         cluster.pass(2_000 * MS).unwrap();
         let preferred = cluster.primary().unwrap();
-        // New links begin with the exact round trip.
+        // Restart the node, because new links begin with the exact round-trip time.
         cluster.crash(preferred);
         cluster.set_delay(preferred, delay);
         cluster.pass(5_000 * MS).unwrap();

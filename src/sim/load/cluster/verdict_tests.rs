@@ -1,4 +1,4 @@
-//! Verdicts after crashes, in both modes and layouts, against what the simulator knows.
+//! Compares a node's diagnosis after crashes with the simulated cluster's real state, in both modes and layouts.
 
 use super::*;
 use crate::protocol::cluster::overview::Overview;
@@ -8,7 +8,7 @@ use crate::sim::load::Links;
 
 const SETTLE_TIME: Duration = Duration::from_secs(10);
 
-/// Enough keys to meet every shard.
+/// Enough keys to hit every shard.
 const WRITES: usize = 24;
 
 fn verdict(cluster: &Cluster, node: usize) -> Verdict {

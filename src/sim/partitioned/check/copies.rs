@@ -1,4 +1,4 @@
-//! Counts the copies of acknowledged writes when one is deleted or lost.
+//! Checks that acknowledged writes keep enough copies when a replica is deleted, and tracks those that a crash loses.
 
 use super::Violation;
 use crate::protocol::cluster::layout::Layout;
@@ -12,8 +12,8 @@ use crate::sim::partitioned::operator::Operator;
 use crate::sim::records::Record;
 use crate::sim::world::{World, number_of};
 
-/// Checks the deletion of a replica against the latest table. `owed` is what it held when it left the
-/// roster: what came later came from replicas that stay.
+/// Checks the deletion of a replica against the latest table. `owed` is the replica's vector when it left the roster.
+/// Any later writes came from replicas that stay.
 pub(in crate::sim::partitioned) fn deleted(
     world: &World,
     layout: Layout,
@@ -36,7 +36,7 @@ pub(in crate::sim::partitioned) fn deleted(
     }
     for at in serving.into_iter().filter(|at| !world.is_gone(*at)) {
         let copy = world.durable_copy(at, id);
-        // A resync has put its cells aside, where the vector does not count them.
+        // A resyncing replica has set its cells aside, so its vector does not include them.
         if copy.as_ref().is_some_and(Shard::is_filling) {
             continue;
         }
@@ -92,8 +92,8 @@ pub(in crate::sim::partitioned) fn dropped(
     }
 }
 
-/// A journal need not name the dot of a write that a later one has replaced. An origin's count includes all its earlier
-/// increments of that key.
+/// Whether `copy` has `write` or a write that supersedes it. A journal need not name the dot of a superseded write. An
+/// origin's count includes all its earlier increments of that key.
 fn has_or_overwrites(copy: &Shard, write: &Record, records: &[Record]) -> bool {
     let Some((stamp, dot)) = write.written else { return false };
     let holds = |dot| copy.vector().contains(dot) || copy.state().fold_holds(dot);

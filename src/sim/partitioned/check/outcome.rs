@@ -1,4 +1,4 @@
-//! Checks what the cluster holds in the end against what was acknowledged.
+//! Checks a partitioned cluster's final data against the acknowledged writes.
 
 use super::Violation;
 use crate::sim::linearizable::{Action, Answer};
@@ -17,7 +17,7 @@ pub(in crate::sim::partitioned) fn check(
     orphans: &Orphans,
 ) -> Result<(), Violation> {
     let keys = by_key(&records[..last]);
-    // Counters come last, because the fault of a register names the write that was lost.
+    // Counters come last, because a register's failure is more useful: it names the lost write.
     let mut reads: Vec<_> = records[last..].iter().collect();
     reads.sort_by_key(|read| read.key().starts_with(COUNTER));
     for read in reads {
@@ -46,7 +46,7 @@ fn counter(
     }
 }
 
-/// The write with the greatest stamp wins.
+/// Checks a key that is only set and deleted: the write with the greatest stamp must win.
 fn register(
     read: &Record,
     shown: Option<&str>,

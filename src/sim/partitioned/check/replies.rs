@@ -1,4 +1,4 @@
-//! Checks what clients were told while the cluster ran.
+//! Checks the replies that the clients of a partitioned cluster got during a run.
 
 use super::Violation;
 use crate::sim::linearizable::Budget;
@@ -7,7 +7,7 @@ use crate::sim::partitioned::script::Script;
 use crate::sim::periods;
 use crate::sim::records::{Record, Records, by_key};
 
-/// The most search steps for one key. A key that needs more counts as undecided.
+/// The limit on linearizability search steps for one key. A key that needs more counts as undecided.
 const SEARCH_BUDGET: Budget = Budget { steps: 50_000 };
 
 pub(in crate::sim::partitioned) fn check(
@@ -46,8 +46,8 @@ fn never_nil(records: &[&Record]) -> Result<(), Violation> {
     }
 }
 
-/// A read shows the write before it in its pipeline, and none after it. A write with an unknown outcome may
-/// take effect at any later time.
+/// Checks that a read returns the preceding write of its pipeline, and no later write. A write with an unknown outcome
+/// may take effect at any later time.
 fn in_order(records: &[&Record]) -> Result<(), Violation> {
     for (at, read) in records.iter().enumerate() {
         let Some(shown) = read.shown() else { continue };

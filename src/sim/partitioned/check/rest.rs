@@ -1,4 +1,5 @@
-//! Whether a cluster has come to rest.
+//! Checks that a partitioned cluster is *at rest*: no move or switch is pending, the placement is balanced, the nodes
+//! are ready and the replicas agree.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +13,7 @@ use crate::protocol::roster::State;
 use crate::sim::plan::id_of;
 use crate::sim::world::{World, keeps_backlog, number_of};
 
-/// Says what keeps the running nodes from being at rest with `table`, the latest.
+/// Fails with the reason why the running nodes are not at rest. `table` is the latest placement table.
 pub(in crate::sim::partitioned) fn check(
     world: &World,
     layout: Layout,
@@ -37,7 +38,7 @@ pub(in crate::sim::partitioned) fn check(
         let load = table.shards.iter().filter(|placement| is_placed(placement)).count();
         match table.nodes[&id_of(at)].is_draining {
             true => require(load == 0, || format!("n{name} is not drained"))?,
-            // Visitors share a minority of each shard.
+            // Visitors together hold only a minority of each shard, so they do not count for the balance.
             false if table.visitors().len() > 1 && table.visitors().contains(&id_of(at)) => {}
             false => _ = loads.insert(load),
         }
@@ -54,7 +55,7 @@ pub(in crate::sim::partitioned) fn check(
     why.map_or(Ok(()), Err)
 }
 
-/// Why a node would not be ready if it were asked for the first time now.
+/// Returns why a node would fail its first readiness check now, if it would.
 fn unready(world: &World, at: usize) -> Option<String> {
     let ((overview, reports), host, now) = (survey(world, at)?, world.host(at)?, world.clock(at));
     let reason = |it| if let Readiness::Unready(why) = it { Some(why) } else { None };

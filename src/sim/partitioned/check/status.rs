@@ -17,13 +17,13 @@ use crate::sim::defect::Defect;
 use crate::sim::plan::{id_of, wall_at};
 use crate::sim::world::{World, number_of};
 
-/// How long a move or switch may stand still without a reason: longer than its retries and a resync's pause.
+/// How long a move or switch may stall without a reported cause: longer than its retries and a resync's pause.
 const STALL_TIME: Duration = Duration::from_secs(30);
 
-/// An operator who keeps asking one node for the status.
+/// Polls one node's status, as an operator would.
 #[derive(Debug, Default)]
 pub(in crate::sim::partitioned) struct Watch {
-    /// For each shard that is not at rest, the table that changed it last and since when nothing explains that.
+    /// For each shard that stalls without a reported cause: the table version that last changed it, and since when.
     unexplained: BTreeMap<ShardId, (u64, Time)>,
 }
 
@@ -41,7 +41,7 @@ impl Watch {
             }
         }
         let mut troubles = troubles(&overview, &reports);
-        // These only say that the cluster is working on it.
+        // These notices only report work in progress, and do not explain a stall.
         troubles.retain(|it, _| {
             !matches!(
                 it,
@@ -68,7 +68,7 @@ impl Watch {
     }
 }
 
-/// What node `at` knows, and what the nodes that it reaches report.
+/// Returns node `at`'s overview of the cluster, and the reports of the nodes that it reaches.
 pub(in crate::sim::partitioned) fn survey(world: &World, at: usize) -> Option<(Overview, Reports)> {
     let (node, setup) = (world.host(at)?, &world.setup);
     let (stored, flag) = (node.stored(), setup.flag.unwrap_or_default());
@@ -89,7 +89,7 @@ pub(in crate::sim::partitioned) fn survey(world: &World, at: usize) -> Option<(O
     Some((overview, reports))
 }
 
-/// Whether a shard has its `wanted` copies, and the voters to lose any one of three.
+/// Checks that a shard has its `wanted` copies, and enough voters to survive the loss of one in three.
 fn tolerance(
     world: &World,
     wanted: usize,
