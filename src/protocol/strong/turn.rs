@@ -53,7 +53,8 @@ struct Turn<'a> {
 }
 
 impl Strong {
-    /// Takes one input. Records, messages and replies go to the output, and work for the shard is returned.
+    /// Handles one input. Records, messages and replies go to the output. Returns the effects that the shard must carry
+    /// out.
     pub(crate) fn handle(&mut self, env: Env<'_>, input: StrongInput<'_>) -> Vec<Effect> {
         let Self { standing, log, requests, control, orphans } = self;
         let Env { now, writer, startup, output } = env;

@@ -1,6 +1,7 @@
 //! The voter set and its changes.
 //!
-//! The voters themselves are in the ledger, which is durable. [`Voters`] keeps what is under way.
+//! The voters themselves are in the ledger, which is durable. [`Voters`] tracks the changes in progress. A *group* is
+//! one log with its voters, identified by the id of its initial configuration.
 //!
 //! - `seniority`: the rule that chooses voters.
 //! - `bootstrap`: bootstrap of the first voter set.
@@ -38,7 +39,7 @@ pub(crate) use voter_set::{
     has_two_voters, has_vote, is_short_of_voters, links_most_voters, voters_missed, votes_of_gone,
 };
 
-/// What one member keeps in memory about the voter set.
+/// One member's in-memory state about the voter set.
 #[derive(Debug, Default)]
 pub(crate) struct Voters {
     pub(crate) primary: primary::PrimaryChoice,
@@ -46,10 +47,11 @@ pub(crate) struct Voters {
     voter_recovery: Option<VoterRecovery>,
     /// The members that a voter recovery was last reported to wait for.
     lacking: Vec<NodeId>,
+    /// When this member last checked the voter set, and asked to be added if there was a vacancy.
     asked_to_vote: Option<Time>,
-    /// Since when this member has left a vacancy to senior members.
+    /// When this member began to leave a vacancy to senior members.
     yields_since: Option<Time>,
-    /// Since when all members are here and the voters have no quorum.
+    /// Since when the voters have lacked a quorum although all members are reachable.
     lost_since: Option<Time>,
     /// The voters that cannot be reached, and since when.
     away: BTreeMap<NodeId, Time>,
@@ -67,7 +69,7 @@ impl Voters {
         self.bootstrap.is_some()
     }
 
-    /// The members that a bootstrap or a voter recovery waits for.
+    /// Returns the members that a bootstrap or a voter recovery waits for.
     pub(crate) fn waits_for(&self, view: View<'_>) -> Vec<NodeId> {
         self.bootstrap.as_ref().map_or_else(|| self.bereft_waits_for(view), Bootstrap::waits_for)
     }

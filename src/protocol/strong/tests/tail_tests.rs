@@ -1,14 +1,16 @@
-//! The memory that the log's tail takes, and a voter that the log has given up on.
+//! Tests the memory limit on the log's tail (the slots that a voter keeps in memory), and how a slow voter recovers
+//! after the slots that it needs were truncated.
 
 use super::*;
 use crate::protocol::lifecycle::budget::{Budget, Usage};
 
-/// The share of full tails is 4 MiB then.
+/// The node's memory limit. Under it, the tails of all the node's logs share 4 MiB.
 const LIMIT: usize = 32 << 20;
 const SHARE: usize = LIMIT / 8;
 const VALUE_BYTES: usize = 100_000;
 
-/// Voters under [`LIMIT`], beside 15 other shards whose tails take `other_bytes` each. Returns a backup too.
+/// Starts three voters under [`LIMIT`], each beside 15 other shards whose tails take `other_bytes` each. Returns the
+/// cluster and the index of a backup.
 fn limited(other_bytes: usize) -> (Cluster, usize) {
     let mut cluster = Cluster::new(3, strong);
     cluster.write(0, "k", "1");

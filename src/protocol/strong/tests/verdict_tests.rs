@@ -1,4 +1,5 @@
-//! Verdicts on switches by flag, against what the test knows: who is down, and whether a write gets through.
+//! Tests a node's diagnosis during a switch that `--consistency` requests. The diagnosis must match which members are
+//! down and whether a write succeeds, and following its advice must complete the switch.
 
 use super::operator_tests::Fleet;
 use super::*;

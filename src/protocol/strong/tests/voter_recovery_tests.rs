@@ -1,10 +1,13 @@
-//! A group whose only voter loses what it knew.
+//! Tests recovery after a cluster's only voter loses its records.
+//!
+//! That voter, the *initiator*, fences all members, fetches their data and begins a new log. See
+//! `voters::voter_recovery`.
 
 use super::*;
 use crate::protocol::lifecycle::rebuild::LONELY_MAX;
 use crate::protocol::wire::event::Distrust;
 
-/// Two members, of which one votes.
+/// Starts two members, of which one votes, and writes some keys. Returns the cluster and the voter's index.
 fn two(mode: Mode) -> (Cluster, usize) {
     let mut cluster = Cluster::new(2, |config| config.voters = 3);
     cluster.write(0, "old", "1");
@@ -29,7 +32,8 @@ fn all_is_well(cluster: &mut Cluster, mode: Mode, old_epoch: Epoch) {
     assert!(cluster.shards.iter().flatten().all(|shard| shard.orphans().count() == 0));
 }
 
-/// All is well again: everybody writes and reads what was acknowledged, and the mode can be switched.
+/// Asserts that the cluster has recovered: every member accepts writes and reads all acknowledged values, and the mode
+/// can be switched. Members may hold orphans.
 fn all_is_well_but_orphans(cluster: &mut Cluster, mode: Mode, old_epoch: Epoch) {
     cluster.until("a voter", |cluster| {
         cluster.shards.iter().flatten().any(|it| it.strong_status().applied.is_some())
@@ -60,7 +64,6 @@ fn epoch(cluster: &Cluster) -> Epoch {
     cluster.shards.iter().flatten().map(|shard| shard.state().epoch()).max().unwrap()
 }
 
-/// Its disk is gone.
 #[test]
 fn the_only_voter_loses_its_disk() {
     for mode in [Mode::Strong, Mode::Eventual] {
@@ -71,7 +74,6 @@ fn the_only_voter_loses_its_disk() {
     }
 }
 
-/// Its records have holes.
 #[test]
 fn the_only_voter_has_holes_in_its_records() {
     for mode in [Mode::Strong, Mode::Eventual] {
@@ -83,7 +85,7 @@ fn the_only_voter_has_holes_in_its_records() {
     }
 }
 
-/// It is not answered from what has holes before it has met the others.
+/// A voter with gaps in its journal serves no request before it has reached the other members.
 #[test]
 fn with_holes_it_waits_for_all_members() {
     for mode in [Mode::Strong, Mode::Eventual] {
@@ -98,13 +100,13 @@ fn with_holes_it_waits_for_all_members() {
     }
 }
 
-/// Somebody asks it to begin again, with writes that the other one has not heard of.
+/// An operator requests a resync of the voter while it holds writes that the other member has not received.
 #[test]
 fn the_only_voter_begins_anew() {
     for mode in [Mode::Strong, Mode::Eventual] {
         let (mut cluster, voter) = two(mode);
         let other = 1 - voter;
-        // What it says of writes does not arrive: only it has this one.
+        // Drop the voter's gossip, so that only the voter holds the next writes.
         cluster.network = Box::new(move |from, _, envelope| match &envelope.message {
             Message::Strong(_) | Message::Greet(_) => Passing::Arrives,
             _ if from == voter => Passing::Lost,
@@ -124,7 +126,7 @@ fn the_only_voter_begins_anew() {
     }
 }
 
-/// It dies at any moment on the way, and comes back.
+/// Recovery completes even if the initiator crashes and restarts at any point of it.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn the_founder_dies_on_the_way() {
@@ -134,7 +136,8 @@ fn the_founder_dies_on_the_way() {
             let before = epoch(&cluster);
             cluster.restart_empty(voter);
             for is_slow in [false, true] {
-                // What it says may arrive before it is durable, and then never be.
+                // With a slow disk, its messages may arrive before its records are durable. The crash then loses the
+                // records.
                 cluster.pass(Duration::from_millis(7 * moment));
                 if is_slow {
                     cluster.slow.insert(voter);
@@ -148,7 +151,7 @@ fn the_founder_dies_on_the_way() {
     }
 }
 
-/// Three members of which one votes.
+/// Starts three members, of which one votes. Returns the cluster and the voter's index.
 fn three(mode: Mode) -> (Cluster, usize) {
     let mut cluster = Cluster::new(3, |config| config.voters = 1);
     cluster.converge();
@@ -158,8 +161,8 @@ fn three(mode: Mode) -> (Cluster, usize) {
     with_only_voter(cluster)
 }
 
-/// A third member cannot be reached: it holds the new log up, until it is back or retired. In eventual mode
-/// the others write on meanwhile.
+/// An unreachable third member blocks the new log until it returns or is retired. In eventual mode the others keep
+/// writing meanwhile.
 #[test]
 fn all_members_have_to_be_asked() {
     for (mode, retires) in
@@ -201,8 +204,8 @@ fn all_members_have_to_be_asked() {
     }
 }
 
-/// A third member is away while the voter resyncs: what only the voter had is made again all the same,
-/// since its records are whole, and nothing that others hold becomes an orphan.
+/// A third member is down while the voter resyncs. The voter's records are intact, so it still reapplies the writes
+/// that only it held, and no write that others hold becomes an orphan.
 #[test]
 fn a_member_is_away_while_the_voter_fills_itself() {
     for mode in [Mode::Strong, Mode::Eventual] {
@@ -229,7 +232,7 @@ fn a_member_is_away_while_the_voter_fills_itself() {
     }
 }
 
-/// Both have holes: they resync from nobody, and what one of them still has is not lost.
+/// If both journals have gaps, neither member has a source to resync from. A write that either still holds is not lost.
 #[test]
 fn both_have_holes() {
     for mode in [Mode::Strong, Mode::Eventual] {
@@ -241,7 +244,7 @@ fn both_have_holes() {
         cluster.converge();
         cluster.stop(0);
         cluster.stop(1);
-        // The voter's hole has the last write, the other's something else.
+        // The voter loses the last write, and the other member an earlier record.
         cluster.disks[voter].drain(pieces[voter]..);
         cluster.disks[other].drain(pieces[other] - 2..pieces[other] - 1);
         (0..2).for_each(|at| cluster.rise(at, true));
@@ -252,7 +255,7 @@ fn both_have_holes() {
     }
 }
 
-/// A member whose disk is gone after it has consented does not hold the others up for ever.
+/// A member that loses its disk after consenting does not block the recovery forever.
 #[test]
 fn who_has_consented_loses_its_disk() {
     let (mut cluster, voter) = three(Mode::Strong);
@@ -261,7 +264,7 @@ fn who_has_consented_loses_its_disk() {
     cluster.stop(late);
     cluster.set_cut(other, late, true);
     cluster.disks[voter].clear();
-    // What the members hold does not arrive at the initiator.
+    // Drop gossip to the initiator, so that it cannot fetch the members' data.
     cluster.network = Box::new(move |_, to, envelope| match &envelope.message {
         Message::Strong(_) | Message::Greet(_) => Passing::Arrives,
         _ if to == voter => Passing::Lost,
@@ -288,8 +291,8 @@ fn set_halves_apart(cluster: &mut Cluster, apart: bool) {
     HALVES.iter().for_each(|(one, other)| cluster.set_cut(*one, *other, apart));
 }
 
-/// Four members of which three vote; the only voter that there was at first, and the one that is down and
-/// knows of no other.
+/// Grows a cluster from two members with one voter to four members with three. Returns the cluster, the original voter,
+/// and the other original member, which is down and knows only of that voter.
 fn grown() -> (Cluster, usize, usize) {
     let mut cluster = Cluster::of(4, 2, |config| config.voters = 3);
     assert_eq!(cluster.switch(0, Mode::Strong, &[]), Switched::Done { epoch: Epoch(1) });
@@ -312,8 +315,8 @@ fn grown() -> (Cluster, usize, usize) {
     (cluster, voter, stale)
 }
 
-/// All that the initiator could ask was as much out of date as itself, and others have gone on with more
-/// voters: these stay apart, and say so. Nothing of what they have acknowledged is lost.
+/// The initiator reaches only a member that is as stale as itself, while the others continue with a larger voter set.
+/// Those others stay a separate cluster, report the split, and lose no acknowledged write.
 #[test]
 fn who_knows_of_another_voter_does_not_take_the_new_group_over() {
     let (mut cluster, voter, stale) = grown();
@@ -333,7 +336,7 @@ fn who_knows_of_another_voter_does_not_take_the_new_group_over() {
     assert!(cluster.events.iter().any(apart));
 }
 
-/// The initiator hears of other voters after it has asked: the fences that it has asked for end.
+/// If the initiator learns of other voters after it has fenced the members, the fences are lifted.
 #[test]
 fn a_succession_that_is_given_up_ends_the_fences() {
     let (mut cluster, voter, stale) = grown();
@@ -357,7 +360,7 @@ fn a_succession_that_is_given_up_ends_the_fences() {
     cluster.converge();
 }
 
-/// One that is alone goes on with what there is, and keeps it when others join it later.
+/// A single member continues with the data that is left, and keeps it when others join later.
 #[test]
 fn one_that_is_alone_goes_on() {
     for mode in [Mode::Strong, Mode::Eventual] {

@@ -1,4 +1,4 @@
-//! Voters that come and go, and what they keep.
+//! Tests adding, replacing and removing voters, and how a voter stores its consensus records.
 
 use crate::protocol::strong::event::StrongInput;
 use std::collections::BTreeMap;
@@ -24,7 +24,7 @@ fn propose_voter(cluster: &mut Cluster, at: usize, voter: Voter, node: Option<No
     cluster.handle(at, Input::Wake(WallTime(0)));
 }
 
-/// The seats that everybody is told of, in what a member sends.
+/// Returns the recipient and the voter set of each handshake in `output`.
 fn voters_told(output: &Output) -> Vec<(NodeId, BTreeMap<Voter, NodeId>)> {
     let told = output.send.iter().filter_map(|send| match &send.envelope.message {
         Message::Greet(handshake) => {
@@ -35,9 +35,9 @@ fn voters_told(output: &Output) -> Vec<(NodeId, BTreeMap<Voter, NodeId>)> {
     told.collect()
 }
 
-/// A voter's old seat and its new one come in one slot of the log. Who takes over what is told between the
-/// two would take over nothing more of that slot: it would never hear that it votes. So everybody is told
-/// once, when the whole slot has been applied.
+/// One slot may both remove a member's old voter id and add its new one. A peer that adopted the ledger between the two
+/// entries would ignore later ledgers of the same slot, and never learn that it votes. So handshakes are sent once,
+/// after the whole slot has been applied.
 #[test]
 fn nobody_is_told_of_half_a_slot() {
     let mut cluster = Cluster::new(3, strong);
@@ -59,7 +59,7 @@ fn nobody_is_told_of_half_a_slot() {
     let told = voters_told(&output);
     assert_eq!(told.len(), 2, "{told:?}");
     assert!(told.iter().all(|(_, told)| *told == voter_set), "{told:?}, {voter_set:?}");
-    // Whoever asks for a seat that it has was not told of it, or did not hear it.
+    // A voter that asks to be added again has missed the handshake, so it gets another.
     let mut output = Output::default();
     let from =
         Remote { peer: node, origin: crate::protocol::id::Origin(0), epoch: shard.state().epoch() };
@@ -67,7 +67,7 @@ fn nobody_is_told_of_half_a_slot() {
     assert_eq!(voters_told(&output), [(node, voter_set)]);
 }
 
-/// Seats that are proposed at the same time are given to as many as there should be.
+/// Concurrent proposals to add voters never grow the set beyond the requested size.
 #[test]
 fn seats_at_the_same_time_are_not_too_many() {
     let mut cluster = Cluster::new(5, strong);
@@ -95,8 +95,8 @@ fn seats_at_the_same_time_are_not_too_many() {
     }
 }
 
-/// Who votes no longer may be the only one, beside a primary that dies, with the records of the last slots that it
-/// voted on. Nobody tells it that the log goes on without it before most of those who vote now have come past these.
+/// If the primary fails, a removed voter may be the only one with records of the last slots that it voted on. So it is
+/// not released until a majority of the current voters has applied those slots.
 #[test]
 fn who_votes_no_longer_is_needed_until_the_others_have_come_past_its_slots() {
     let mut cluster = Cluster::new(3, strong_with::<1>);
@@ -124,8 +124,8 @@ fn who_votes_no_longer_is_needed_until_the_others_have_come_past_its_slots() {
     }
 }
 
-/// A machine that has lost its directory comes back as somebody else. It gets the seat of whom it was, so that the
-/// next one may be lost as well.
+/// A machine that has lost its data directory returns as a new member. That member replaces the absent voter, so that
+/// the cluster tolerates the next loss too.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn the_seat_of_who_stays_away_goes_to_another() {
@@ -144,8 +144,8 @@ fn the_seat_of_who_stays_away_goes_to_another() {
     assert_eq!(voter_set(&cluster, 2), 3);
 }
 
-/// While too few voters are up none of them is replaced: that would be done as soon as one more is back, which could
-/// then be the one that loses its seat, and the log would wait for those that stay away.
+/// No replacement is proposed without a quorum. It would be decided as soon as one more voter returned, and might
+/// remove that very voter. The log would then wait for the voters that stay down.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn nobody_is_replaced_while_nothing_can_be_decided() {
@@ -159,14 +159,14 @@ fn nobody_is_replaced_while_nothing_can_be_decided() {
         cluster.pass(Duration::from_secs(20));
         cluster.stop(3);
         cluster.start(back);
-        // More slots than a change of seats takes to come into force.
+        // Use more slots than a change of the voters needs to take effect.
         for number in 0..200 {
             cluster.write(back, "k", &number.to_string());
         }
     }
 }
 
-/// Two links are missing for good: each of two voters takes another one for lost. The seats come to rest.
+/// Two links are permanently down, so two voters each consider a different member lost. The voter set still stabilizes.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn seats_do_not_go_to_and_fro_where_links_are_missing() {
@@ -186,7 +186,7 @@ fn seats_do_not_go_to_and_fro_where_links_are_missing() {
     }
 }
 
-/// Clients of all members go on writing and reading while the number of voters changes, and each of them is answered.
+/// Clients of all members keep writing and reading while the number of voters changes, and no request is refused.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn clients_do_not_notice_that_voters_change() {
@@ -218,8 +218,8 @@ fn clients_do_not_notice_that_voters_change() {
     }
 }
 
-/// While nothing can be decided the same voter finds again and again that there is a seat too many. What it proposes
-/// meanwhile is decided all at once, and only one seat is given up.
+/// Without a quorum, a voter may repeatedly propose to remove a surplus voter. Those proposals are later decided
+/// together, and must remove only one voter.
 #[test]
 fn what_is_proposed_again_counts_once() {
     let mut cluster = Cluster::new(5, strong_with::<5>);
@@ -235,11 +235,11 @@ fn what_is_proposed_again_counts_once() {
     assert_eq!(shard.ledger().voter_set.len(), 4);
 }
 
-/// A seat beyond an odd number is given up.
+/// An even voter set shrinks to an odd one.
 #[test]
 fn a_seat_that_is_too_many_is_given_up() {
     let mut cluster = Cluster::new(4, strong_with::<5>);
-    // It waits for five.
+    // The start in strong mode waits for five members, so switch explicitly.
     cluster.pass(Duration::from_millis(100));
     assert_eq!(cluster.switch(0, Mode::Strong, &[]), Switched::Done { epoch: Epoch(1) });
     assert_eq!(voter_set(&cluster, 0), 3);
@@ -256,7 +256,6 @@ fn a_seat_that_is_too_many_is_given_up() {
     }
 }
 
-/// Who votes does not change while a switch is under way.
 #[test]
 fn seats_stay_as_they_are_during_a_switch() {
     let mut cluster = Cluster::new(4, |config| config.voters = 4);
@@ -273,8 +272,8 @@ fn seats_stay_as_they_are_during_a_switch() {
     assert_eq!(cluster.switched(wish), Switched::Done { epoch: Epoch(3) });
 }
 
-/// A voter that does not follow cannot cut its log. It takes no part once its records are many, until it
-/// follows again.
+/// A voter that does not follow the log cannot truncate its records. At the size limit it stops taking part in
+/// consensus, until it follows again.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn the_records_of_a_voter_that_does_not_follow_are_bounded() {
@@ -300,8 +299,8 @@ fn the_records_of_a_voter_that_does_not_follow_are_bounded() {
     cluster.converge();
 }
 
-/// Many records of the log are put into a snapshot in several pieces, and come back from it as they were,
-/// also with the journal behind it.
+/// A snapshot stores a large log in several pieces. Recovery restores the same records, with or without a journal after
+/// the snapshot.
 #[test]
 fn the_records_of_the_log_are_exported_in_pieces() {
     let mut cluster = Cluster::new(3, strong);
@@ -328,8 +327,8 @@ fn the_records_of_the_log_are_exported_in_pieces() {
     }
 }
 
-/// What slots under way hold may be very much when the log is cut: it is recorded in several pieces, and a voter
-/// comes back with what was before, or with all of it.
+/// The checkpoint that truncates the log includes the slots in flight, and so may span several journal pieces. A voter
+/// recovers either the previous records or the whole checkpoint.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_checkpoint_of_very_many_bytes_replaces_what_was_before_as_a_whole_or_not_at_all() {
@@ -338,7 +337,7 @@ fn a_checkpoint_of_very_many_bytes_replaces_what_was_before_as_a_whole_or_not_at
     let value = "v".repeat(15 << 20);
     cluster.pass(Duration::from_secs(1));
     let primary = (0..3).find(|at| cluster.shard(*at).is_primary()).unwrap();
-    // The backups record several slots before they hear that the first one is decided.
+    // Make the backups record several slots before they learn that the first is decided.
     cluster.on_words(move |_, to, word| match word {
         StrongMessage::Core { bytes, .. }
             if to != primary && !matches!(Purpose::of(bytes), Purpose::Request(_)) =>
@@ -372,7 +371,7 @@ fn a_checkpoint_of_very_many_bytes_replaces_what_was_before_as_a_whole_or_not_at
     cluster.converge();
 }
 
-/// The pieces of each unit that is in several.
+/// Returns the range of journal pieces of each atomic unit that spans more than one piece.
 fn units(disk: &[Vec<u8>]) -> impl Iterator<Item = Range<usize>> {
     let goes_on = |piece: &Vec<u8>| {
         matches!(record::read(piece, &mut None).next(), Some(Ok(Record::UnitGoesOn)))
@@ -385,8 +384,8 @@ fn units(disk: &[Vec<u8>]) -> impl Iterator<Item = Range<usize>> {
     })
 }
 
-/// A member that waits for a seat does not follow: if others get the seats, the log tells it nothing more, and
-/// it would take itself for up to date.
+/// A candidate for the voter set does not follow the log. If other members filled the vacancies, it would receive no
+/// more slots, and would wrongly consider itself up to date.
 #[test]
 fn who_waits_for_a_seat_does_not_follow() {
     let mut cluster = Cluster::new(4, strong);
@@ -413,8 +412,10 @@ fn known_fault_a_voter_falls_silent_as_it_reconfigures_and_another_is_replaced()
     assert!(!(1..8).any(|milliseconds| restores_old_voters(milliseconds, 1)));
 }
 
-/// A voter's consensus messages are held up from some step of its claim to be primary on. They arrive after that voter
-/// (`lost` is 0) or another one has been replaced.
+/// Returns whether a delayed campaign for primary brings back an old voter set.
+///
+/// A voter's consensus messages are held from `milliseconds` into its campaign. They arrive after that voter (`lost`
+/// is 0) or another one has been replaced.
 fn restores_old_voters(milliseconds: u64, lost: usize) -> bool {
     let mut cluster = Cluster::of(6, 5, strong_with::<5>);
     cluster.write(0, "k", "0");

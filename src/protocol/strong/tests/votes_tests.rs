@@ -1,8 +1,8 @@
-//! How many round trips a write takes, and which votes count.
+//! Tests how many round trips a strong write takes, and which votes count towards its quorum.
 
 use super::*;
 
-/// Voters at rest, with the places of the primary and of two backups.
+/// Starts an idle cluster of voters. Returns it with the indexes of the primary and of two backups.
 pub(super) fn at_rest(voters: usize) -> (Cluster, [usize; 3]) {
     let mut cluster = Cluster::new(voters, if voters == 5 { strong_with::<5> } else { strong });
     cluster.write(0, "key", "first");
@@ -11,7 +11,8 @@ pub(super) fn at_rest(voters: usize) -> (Cluster, [usize; 3]) {
     (cluster, [0, 1, 2].map(|after| (primary + after) % voters))
 }
 
-/// After how many messages in a row a write is acknowledged, if it is before anybody takes over.
+/// Writes at `at`, and returns the number of network hops until the acknowledgement. Returns `None` if the write is not
+/// acknowledged before a failover.
 fn hops(cluster: &mut Cluster, at: usize) -> Option<usize> {
     let token = cluster.set(at, "key", "second");
     (1..20).find(|_| {
@@ -29,7 +30,7 @@ fn a_write_at_a_backup_takes_two_round_trips() {
     }
 }
 
-/// Where either vote is not durable, it takes that of the third voter.
+/// If the vote of the primary or of the writing backup is not durable, the write needs the third voter.
 #[test]
 fn only_durable_votes_count() {
     for (slow, is_third_there) in [(0, true), (0, false), (1, true), (1, false)] {

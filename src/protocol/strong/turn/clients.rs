@@ -1,4 +1,4 @@
-//! Sends requests where the service state says: to the store, the log, a voter or the queue of held requests.
+//! Routes client requests according to the service state: to the store, the log, a voter or the queue of held requests.
 
 use super::Turn;
 use crate::protocol::command::operation::Refused;
@@ -32,8 +32,9 @@ impl Turn<'_> {
         self.log.poll_later(self.now);
     }
 
+    /// Proposes or forwards queued requests until the queue of writes stops shrinking.
     pub(super) fn propose_all(&mut self) {
-        // An entry that is decided at once lets its overflow be proposed in the same flush.
+        // If an entry is decided at once, the writes that did not fit into it can be proposed in the same flush.
         let mut left = usize::MAX;
         while self.requests.writes_gathered() < left {
             left = self.requests.writes_gathered();

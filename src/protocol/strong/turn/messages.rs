@@ -1,4 +1,4 @@
-//! Messages and handshakes from peers.
+//! Dispatches peers' strong-mode messages and handshakes to the parts that handle them.
 
 use super::Turn;
 use crate::protocol::model::digest::Digest;

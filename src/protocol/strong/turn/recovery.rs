@@ -1,4 +1,5 @@
-//! Changes the generation: by a quorum-loss recovery here, or by meeting a peer that has made one.
+//! Enters a new generation, either by a quorum-loss recovery on this node or on a handshake from a peer that has run
+//! one. A *generation* is the cluster's history between two such recoveries, like a Postgres timeline.
 //!
 //! A step that waits for an effect is split into two functions. The records of both are written atomically.
 
@@ -42,7 +43,7 @@ impl Turn<'_> {
                 let (ours, theirs) = (ours.voters(), theirs.voters());
                 self.output.tell_strong(StrongEvent::Strangers { peer, ours, theirs });
                 self.state.counters_mut().quarantined += 1;
-                // The peer may have judged an earlier handshake, and both sides must know.
+                // The peer may have seen only an earlier handshake, and both sides must know of the split.
                 self.effects.push(Effect::Handshake(peer));
             }
         }
@@ -105,6 +106,7 @@ impl Turn<'_> {
         self.output.append.release();
     }
 
+    /// Journals the hard state urgently, and sends a handshake to every peer.
     fn announce_standing(&mut self) {
         self.state.record_standing(self.standing, self.output);
         self.output.append.urgent = true;

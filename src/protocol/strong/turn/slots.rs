@@ -20,7 +20,7 @@ use crate::protocol::wire::notice::Notice;
 use crate::protocol::wire::strong_message::{Install, StrongEvent};
 
 impl Turn<'_> {
-    /// Carries out the library's actions until none is left.
+    /// Carries out the consensus library's actions until none is left.
     pub(super) fn advance_log(&mut self) {
         if self.log.group().is_none() {
             return;
@@ -51,6 +51,7 @@ impl Turn<'_> {
             && self.log.take_over(self.state, self.gossip.peers(), self.standing, self.now)
     }
 
+    /// Carries out one action of the consensus library, and queues any follow-up actions in `todo`.
     pub(super) fn carry_out(&mut self, done: Done, todo: &mut VecDeque<Done>) {
         if self.log.halted().is_some() && !matches!(done, Done::Persist(..) | Done::Send(..)) {
             return;
@@ -117,7 +118,8 @@ impl Turn<'_> {
             Entry::Relax { epoch } => {
                 if self.applier().apply_relax(epoch) {
                     self.enter();
-                    // No voter will apply them now, and this one may be removed before it sees them decided.
+                    // No voter will apply the undecided entries now, and this voter may be removed before it sees them
+                    // decided.
                     for bytes in self.requests.undecided() {
                         if let Ok((entry, mut operations)) = decode_entry(&bytes) {
                             self.apply_entry(entry, &mut operations);
@@ -134,6 +136,7 @@ impl Turn<'_> {
         }
     }
 
+    /// Applies the entry that opens a strong epoch, and retires the members that the switch left out.
     pub(super) fn apply_open(&mut self, entry: Entry<'_>) {
         let Some((held, without)) = self.log.open(self.state, self.roster, self.standing, entry)
         else {
@@ -170,6 +173,7 @@ impl Turn<'_> {
         }
     }
 
+    /// Validates and merges a state transfer, which lets this voter skip the slots that it has missed.
     pub(super) fn receive_install(&mut self, peer: NodeId, epoch: Epoch, mut install: Install) {
         let Some(captured) = install.chunk.captured.take() else { return };
         let (writes, ledger) = (std::mem::take(&mut install.chunk.writes), &install.ledger);

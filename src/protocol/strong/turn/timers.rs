@@ -1,4 +1,5 @@
-//! Work that follows every input, and work that is polled while something waits.
+//! Strong mode's background work: `settle` runs after every input, and `poll` runs on a timer while any work is
+//! pending.
 
 use super::Turn;
 #[cfg(test)]
@@ -10,9 +11,10 @@ use crate::protocol::strong::{late, mode, status};
 use crate::protocol::wire::ledger::Call;
 
 impl Turn<'_> {
+    /// Advances the log and releases held requests. Runs after every input or batch of requests.
     pub(super) fn settle(&mut self) {
         if self.log.halted().is_some() {
-            // Requests that were under way time out as usual.
+            // Requests in flight time out as usual.
             self.give_up_requests();
             self.log.cancel_poll();
             if self.requests.waits() {
@@ -47,7 +49,7 @@ impl Turn<'_> {
         self.schedule_poll();
     }
 
-    /// Sets the poll timer if anything waits.
+    /// Sets the poll timer if any work is pending.
     pub(super) fn schedule_poll(&mut self) {
         if self.log.next_poll().is_some() {
             return;
@@ -83,7 +85,7 @@ impl Turn<'_> {
         self.poll_switch();
         self.step(|it, cx| it.switch.look_at_fence(cx));
 
-        // Ahead of the request for a state transfer, so that the replies arrive before their slots are skipped.
+        // Request missed replies before a state transfer, so that they arrive before their slots are skipped.
         self.with_requests(|requests, cx| Recall::ask(requests, cx));
         if self.log.poll_state(self.state, self.gossip, self.standing, self.now, self.output) {
             self.go_on_following();

@@ -34,14 +34,14 @@ pub(super) struct Bootstrap {
 }
 
 impl Bootstrap {
-    /// The members that have not consented yet.
+    /// Returns the members that have not consented yet.
     pub(super) fn waits_for(&self) -> Vec<NodeId> {
         self.waits_for.iter().copied().collect()
     }
 }
 
 impl Voters {
-    /// Starts a bootstrap among the active members, except those that the order leaves out.
+    /// Starts a bootstrap among the active members, except those that `order` leaves out.
     pub(crate) fn found(&mut self, cx: &mut Context<'_>, order: &SwitchOrder) {
         if self.bootstrap.is_some() || cx.standing.has_group() || cx.view().is_recovering() {
             return;
@@ -108,6 +108,7 @@ impl Voters {
         }
     }
 
+    /// Handles a peer's proposal. The reply names the proposal that this member consents to, which may be another one.
     pub(crate) fn receive_bootstrap(
         &mut self,
         cx: &mut Context<'_>,
@@ -175,7 +176,7 @@ impl Voters {
                 self.poll_bootstrap(cx);
             }
         } else if id < bootstrap.initial_config.id {
-            // The rival proposal wins. Pending switch requests wait for its outcome.
+            // The competing proposal wins. Pending switch requests wait for its outcome.
             let own = bootstrap.initial_config.id;
             self.bootstrap = None;
             cancel_bootstrap(cx, &own);
@@ -192,14 +193,14 @@ impl Voters {
     }
 }
 
-/// A new group id: 8 random bytes, then 8 that identify the initiator.
+/// Returns a new group id: 8 random bytes, then 8 that identify the initiator.
 fn fresh_group(cx: &mut Context<'_>) -> [u8; 16] {
     let mut id = initial_member(cx.state.config().node);
     cx.state.rng().fill(&mut id[..8]);
     id
 }
 
-/// A random voter id that is not in use.
+/// Returns a random voter id that is not in use.
 pub(super) fn fresh_voter(cx: &mut Context<'_>, taken: &BTreeMap<Voter, NodeId>) -> Voter {
     loop {
         let voter = Voter(cx.state.rng().u32(1..));
@@ -246,7 +247,7 @@ fn cancel_bootstrap(cx: &mut Context<'_>, id: &[u8; 16]) {
     }
 }
 
-/// The id of a group that `node` initiates, with the random half zeroed.
+/// Returns the id of a group that `node` initiates, with the random half zeroed.
 fn initial_member(node: NodeId) -> [u8; 16] {
     // Simulated nodes differ only in the high half of their ids.
     let low = node.0 & u128::from(u64::MAX);

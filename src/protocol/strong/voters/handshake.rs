@@ -1,7 +1,8 @@
-//! The voter set and the mode in handshakes.
+//! Exchanges the voter set and the mode in handshakes.
 //!
-//! Non-voters and returning members learn the cluster's epoch from handshakes. A voter that follows the log trusts
-//! only the log. Two groups that have both been in use cannot merge, and their handshakes never get here (`generation`).
+//! Non-voters and returning members learn the cluster's epoch from handshakes. A voter that follows the log trusts only
+//! the log. A *group* is one log with its voters. Two groups that have both been in use cannot merge, and their
+//! handshakes never get here (see `generation`).
 
 use std::collections::BTreeSet;
 
@@ -19,7 +20,7 @@ use crate::protocol::wire::ledger::{Ledger, Phase, Voter};
 use crate::protocol::wire::lineage::Lineage;
 use crate::protocol::wire::strong_message::{Knows, StrongEvent};
 
-/// After how many slots a change of the voters takes effect in the library.
+/// The number of slots after which a change of the voters takes effect in the consensus library.
 const CHANGE_SLOTS: u64 = 64;
 
 impl Voters {
@@ -94,7 +95,7 @@ impl Voters {
     }
 }
 
-/// The group and ledger for a handshake with `peer`.
+/// Returns the group and ledger to send in a handshake with `peer`.
 pub(crate) fn knows(view: View<'_>, peer: NodeId) -> Option<Box<Knows>> {
     let initial_config = view.standing.initial_config.clone();
     let lineage = view.standing.lineage.clone();
@@ -133,9 +134,11 @@ pub(crate) fn knows(view: View<'_>, peer: NodeId) -> Option<Box<Knows>> {
     }))
 }
 
-/// The current and upcoming voters, once a majority of the current ones has applied all slots of earlier voter
-/// sets. Empty before that, because deciding such a slot again may need a former voter's records. Also empty if
-/// this member does not follow the log.
+/// Returns the current and upcoming voters, once a majority of the current ones has applied all slots of earlier voter
+/// sets.
+///
+/// The result is empty before that, because deciding such a slot again may need a former voter's records. It is also
+/// empty if this member does not follow the log.
 pub(crate) fn votes_alone(view: View<'_>) -> BTreeSet<Voter> {
     let slot = view.standing.ledger.slot;
     // A joining voter has the ledger before its library has caught up, and until then knows only past voters.
@@ -189,7 +192,7 @@ fn adopt(cx: &mut Context<'_>, theirs: Ledger) {
     cx.then(Next::RecordStanding);
 }
 
-/// Gives up this voter id if a peer has seen records of it that this node has lost.
+/// Gives up this node's voter id if a peer has seen consensus records under that id which this node has lost.
 fn recall(cx: &mut Context<'_>, peer: NodeId, heard: Option<(Voter, u64)>) {
     let own = cx.log.last_record_known_to(peer);
     if heard.is_some_and(|(voter, heard)| cx.standing.voter == Some(voter) && heard > own) {

@@ -1,11 +1,13 @@
 //! Moves the primary to a voter that is near a majority.
 //!
-//! A voter's *cost* is its round trip to the nearest majority. In strong mode, voters tell each other when it changes. All
-//! thus know one order: by cost, and by the shard's preference among those that are not clearly worse than the cheapest.
-//! The first voter *claims* the primary if it is the preferred one, or the primary has been clearly worse for a while.
+//! A voter's *cost* is its round trip to the nearest majority. In strong mode, voters report changes of their cost to
+//! each other. All thus compute the same order: by cost, and by the shard's preference among the voters that are not
+//! clearly worse than the cheapest. The first voter *campaigns* for primary if it is the preferred one, or if the
+//! primary has been clearly worse for a while.
 //!
-//! The library changes the primary only by a reconfiguration, which it cannot withdraw. So a claim is first an entry that
-//! a change of the voters voids, and only a voter that has just applied its own entry reconfigures.
+//! The consensus library changes the primary only by a reconfiguration, which it cannot withdraw. So a campaign begins
+//! with a log entry, which any change of the voters voids. Only a voter that has just applied its own entry
+//! reconfigures.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -26,20 +28,21 @@ const PREFIX: &[u8] = b"QP\x01";
 
 const REVIEW_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How long the primary must be clearly worse.
+/// How long the primary must be clearly worse before another voter campaigns.
 const HOLD: Duration = Duration::from_secs(3);
 
-/// The time after which a report or a claim is repeated.
+/// The time after which a report or a campaign is repeated.
 const RETRY: Duration = Duration::from_secs(2);
 
-/// The pause after a claim. It doubles each time that the log demotes this voter, as for a slow disk.
+/// The initial pause after a campaign. It doubles each time that the log demotes this voter, for example for a slow
+/// disk.
 const PAUSE_MIN: Duration = Duration::from_secs(15);
 const PAUSE_MAX: Duration = Duration::from_secs(240);
 
-/// A cost is told again when it has changed by this, and by a quarter.
+/// A cost is reported again when it has changed by more than this and by more than a quarter.
 const CHANGE_MIN: Duration = Duration::from_millis(1);
 
-/// A voter's cost. It is repeated until the reply confirms it. Level 28.
+/// Reports a voter's cost. The voter repeats it until a reply echoes the cost in `confirms`. Needs wire level 28.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct CostReport {
     cost: Option<Duration>,
@@ -48,16 +51,16 @@ pub(crate) struct CostReport {
 
 #[derive(Debug, Default)]
 pub(crate) struct PrimaryChoice {
-    /// The replicas of a data shard at rest, the preferred primary first.
+    /// The replicas of a data shard that is not moving, the preferred primary first.
     preference: Vec<NodeId>,
-    /// The last reported costs, with this voter's.
+    /// The last reported cost of each voter, including this one.
     costs: BTreeMap<NodeId, Duration>,
-    /// What each voter has confirmed of this one.
+    /// This voter's cost as each other voter last confirmed it.
     confirmed: BTreeMap<NodeId, Duration>,
     tell_at: Time,
     review_at: Time,
     is_pending: bool,
-    /// Since when this voter should be the primary, and is not.
+    /// Since when this voter has been a better choice than the primary.
     better_since: Option<Time>,
     claim_at: Time,
     pause: Duration,
@@ -104,7 +107,8 @@ impl PrimaryChoice {
         self.link_changed();
     }
 
-    /// The voters for a reconfiguration. The first becomes the primary, and the others succeed it in turn.
+    /// Returns the voters in order for a reconfiguration. The first becomes the primary, and the others succeed it in
+    /// turn.
     pub(super) fn order(&self, view: View<'_>) -> Vec<Voter> {
         let mut voters = Vec::from_iter(&view.standing.ledger.voter_set);
         let primary = view.log.primary();
@@ -123,7 +127,7 @@ impl PrimaryChoice {
         voters.into_iter().map(|(voter, _)| *voter).collect()
     }
 
-    /// Reports this voter's cost, and claims the primary if that is due.
+    /// Reports this voter's cost, and campaigns for primary if that is due.
     pub(crate) fn review(&mut self, cx: &mut Context<'_>) {
         (self.review_at, self.is_pending) = (cx.now + REVIEW_INTERVAL, false);
         let better_since = self.better_since.take().unwrap_or(cx.now);
@@ -157,7 +161,8 @@ impl PrimaryChoice {
         }
     }
 
-    /// This voter's claim was decided, and the voters have not changed since it was made.
+    /// Reconfigures the log with this voter as primary. Called when its campaign entry was decided with no change of
+    /// the voters since the proposal.
     pub(super) fn apply_claim(&mut self, cx: &mut Context<'_>) {
         let order = self.order(cx.view());
         let is_current = self.better_since.is_some() && cx.now < self.claim_at;
@@ -179,7 +184,7 @@ cx.roster.label(cx.state.config().node),
         cx.log.poll_now(cx.now);
     }
 
-    /// Tells the linked voters this one's cost. Returns whether all have confirmed it.
+    /// Sends this voter's cost to the linked voters. Returns whether all have confirmed it.
     fn exchange(&mut self, cx: &mut Context<'_>, cost: Duration) -> bool {
         let told = self.costs.entry(cx.state.config().node).or_insert(cost);
         if told.abs_diff(cost) > CHANGE_MIN.max(cost / 4) {
@@ -207,13 +212,14 @@ cx.roster.label(cx.state.config().node),
         cx.log.say_aside(cx.state, cx.standing, peer, (PREFIX, &report), cx.output);
     }
 
+    /// Whether the cost of `node` is clearly higher than the lowest cost.
     fn is_far(&self, node: NodeId) -> bool {
         let costs = self.costs.get(&node).zip(self.costs.values().min());
         costs.is_some_and(|(cost, least)| is_clearly_longer(*cost, *least))
     }
 }
 
-/// The round trip to the nearest majority; `None` without one, or for the only voter.
+/// Returns the round trip to the nearest majority, or `None` if no majority is reachable or this is the only voter.
 fn own_cost(view: View<'_>) -> Option<Duration> {
     let ledger = &view.standing.ledger;
     let links = ledger.voter_set.values().filter_map(|it| view.gossip.peers().live(*it));
@@ -222,7 +228,7 @@ fn own_cost(view: View<'_>) -> Option<Duration> {
     round_trips.get(ledger.majority().checked_sub(2)?).copied()
 }
 
-/// Whether the voters are settled, and this one is to stay.
+/// Whether this voter may campaign: the voter set is stable and has a quorum, and this voter will stay in it.
 fn may_claim(view: View<'_>) -> bool {
     let (Some(group), ledger) = (view.log.group(), &view.standing.ledger) else { return false };
     let mut members = group.members();

@@ -1,13 +1,13 @@
-//! Replacing voters that have lost their majority, in eventual mode.
+//! Replaces voters that have lost their majority, in eventual mode.
 //!
-//! The log then holds nothing that the members lack, so one member can begin a new group as its only voter.
-//! The epoch and the data stay as they are, and further voters are added as usual. This happens when a switch
-//! leaves the absent voters out, or by itself once they are retired.
+//! The log then holds nothing that the members lack, so one member can begin a new *group* (a log with its voters) as
+//! its only voter. The epoch and the data stay as they are, and further voters are added as usual. This happens when a
+//! switch leaves the absent voters out, or automatically once they are retired.
 //!
-//! Several groups may exist for a while: the old one, and replacements begun at the same time. They are
-//! compared in handshakes (`history`). At most one of them can open a strong epoch with the same members, because
-//! that needs every initiator's fence, and an initiator gives it only to its own voters. Groups that each left the
-//! other's members out stay apart, like any two clusters that have been in strong mode.
+//! Several groups may exist for a while: the old one, and replacements begun at the same time. They are compared in
+//! handshakes (`history`). At most one of them can open a strong epoch with the same members, because that needs every
+//! initiator's fence, and an initiator accepts a fence only from its own voters. Groups that each left the other's
+//! members out stay apart, like any two clusters that have been in strong mode.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,14 +24,15 @@ use crate::protocol::wire::ledger::{InitialConfig, Phase};
 use crate::protocol::wire::notice::Notice;
 use crate::protocol::wire::strong_message::StrongEvent;
 
-/// How long the quorum must be lacking because of retired voters. Their removal may be about to take effect.
+/// How long retired voters must have prevented a quorum before the group is replaced. Their removal may be about to
+/// take effect.
 const REPLACE_AFTER: Duration = Duration::from_secs(2);
 
 /// How many replaced groups a ledger names. A member of an older group is treated as part of another cluster.
 const REPLACED_MAX: usize = 64;
 
 impl Voters {
-    /// Replaces the voters if all members are here and the missing votes are those of former members.
+    /// Replaces the voters if all members are reachable and the missing votes belong to former members.
     pub(super) fn replace_lost_group(&mut self, cx: &mut Context<'_>) {
         let view = cx.view();
         let is_lost = is_replaceable(view) && {

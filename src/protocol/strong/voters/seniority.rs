@@ -14,7 +14,7 @@ pub(crate) fn choose_voters(view: View<'_>, members: &[NodeId], wanted: usize) -
     voters
 }
 
-/// Says how many of `voters` may be down while strong mode still serves.
+/// Describes how many of `voters` may be down while strong mode still serves.
 pub(crate) fn fault_tolerance(voters: usize) -> String {
     match voters {
         0 | 1 => "the only voter must not fail".to_owned(),

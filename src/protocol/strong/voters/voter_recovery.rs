@@ -49,20 +49,20 @@ pub(super) struct VoterRecovery {
 }
 
 impl VoterRecovery {
-    /// The members that have not answered yet.
+    /// Returns the members that have not answered yet.
     fn waits_for(&self) -> Vec<NodeId> {
         let members = self.proposal.members.iter().copied();
         members.filter(|node| !self.answers.contains_key(node)).collect()
     }
 }
 
-/// A strong epoch later than any that the old group can have begun, given the last known `epoch`. The lost voter
-/// may have begun the next one without telling any member.
+/// Returns a strong epoch later than any that the old group can have begun, given the last known `epoch`. The lost
+/// voter may have begun the next one without notifying any member.
 fn log_after(epoch: Epoch) -> Option<Epoch> {
     epoch.0.checked_add(2).map(|later| Epoch(later | 1))
 }
 
-/// The first epoch of a group whose log has the epoch `log`.
+/// Returns the first epoch of a group whose log has the epoch `log`.
 fn begins_at(log: Epoch, mode: Mode) -> Option<Epoch> {
     match mode {
         Mode::Strong => Some(log),
@@ -72,7 +72,7 @@ fn begins_at(log: Epoch, mode: Mode) -> Option<Epoch> {
 }
 
 impl Voters {
-    /// The members that this node waits for after it has lost the only vote.
+    /// Returns the members that this node waits for after it has lost the only vote.
     pub(super) fn bereft_waits_for(&self, view: View<'_>) -> Vec<NodeId> {
         match &self.voter_recovery {
             Some(voter_recovery) => voter_recovery.waits_for(),

@@ -65,7 +65,7 @@ impl Voters {
             || !votes_alone(view).iter().eq(ledger.voter_set.keys())
     }
 
-    /// A voter that has been unreachable for [`REPLACED_AFTER`].
+    /// Returns a voter that has been unreachable for [`REPLACED_AFTER`].
     fn voter_of_absent(&self, view: View<'_>, now: Time) -> Option<Voter> {
         let away = |node: &NodeId| {
             let since = self.away.get(node);
@@ -75,7 +75,7 @@ impl Voters {
         voter_set.find(|(_, node)| away(node)).map(|(voter, _)| *voter)
     }
 
-    /// An absent voter whose removal helps the set to tolerate a failure again.
+    /// Returns an absent voter whose removal helps the set to tolerate a failure again.
     fn voter_to_remove(&self, view: View<'_>, now: Time) -> Option<Voter> {
         let ledger = &view.standing.ledger;
         let is_automatic = view.launched().is_some_and(|it| it.initial_voters.is_some())
@@ -114,7 +114,7 @@ impl Voters {
                 || ledger.voter_set.iter().any(lags))
     }
 
-    /// Takes note of the voters that cannot be reached.
+    /// Records which voters are unreachable, and since when.
     fn see_who_is_away(&mut self, cx: &mut Context<'_>) {
         let others =
             cx.standing.ledger.voter_set.values().filter(|node| **node != cx.state.config().node);
@@ -156,10 +156,10 @@ impl Voters {
         };
         let room = !abstains && (has_vacancy(cx.view()) || may_replace());
         if own.is_none() && !room {
-            // It has been removed or another member has filled the vacancy, and the log sends nothing to a non-voter.
+            // This member has been removed, or another has filled the vacancy. The log sends nothing to a non-voter.
             match cx.log.group().map(Group::is_needed) {
                 Some(false) => cx.forget_voter(StrongEvent::Unseated),
-                // A handshake says whether the others still need its records.
+                // A handshake shows whether the voters still need this member's records.
                 Some(true) => {
                     let mut linked: Vec<_> = ledger.voter_set.values().copied().collect();
                     linked.retain(|it| cx.gossip.peers().live(*it).is_some());
@@ -244,6 +244,7 @@ impl Voters {
         }
     }
 
+    /// Handles a peer's request to be added to the voter set under the id `voter`.
     pub(crate) fn receive_candidate(&self, cx: &mut Context<'_>, peer: NodeId, voter: Voter) {
         let ledger = &cx.standing.ledger;
         if ledger.voter_set.get(&voter) == Some(&peer) {
@@ -274,7 +275,7 @@ impl Voters {
         if !cx.view().has_quorum() {
             return;
         }
-        // Only the managing voter judges absences and fills vacancies. With a link down, several would undo each
+        // Only the managing voter replaces absent voters and fills vacancies. With a link down, several would undo each
         // other's changes.
         let manages_voters = manages_voters(cx.view(), &members);
         let away = self.voter_of_absent(cx.view(), cx.now).filter(|_| manages_voters);
@@ -291,6 +292,8 @@ impl Voters {
         propose_voters(cx, leaves.into_iter().chain([(voter, Some(peer))]).collect());
     }
 
+    /// Applies a decided change of the voter set, in which `None` removes a voter. Ignores it unless the ledger's count
+    /// of reconfigurations still equals `after`.
     pub(crate) fn apply_voter_changes(
         &mut self,
         cx: &mut Context<'_>,
@@ -305,7 +308,7 @@ impl Voters {
         let changed =
             changes.iter().filter(|(voter, node)| standing.change_voter(*voter, *node)).count();
         if changed == 0 {
-            // A claim names a voter that is there already.
+            // An entry that adds an existing voter is that voter's campaign for primary.
             if standing.voter.is_some_and(|it| changes == [(it, Some(cx.state.config().node))]) {
                 self.primary.apply_claim(cx);
             }
@@ -337,8 +340,8 @@ impl Voters {
     }
 }
 
-/// An id that no earlier voter had: the log would take a namesake's entries for duplicates. With `--seed`, a new replica
-/// draws the same numbers as the node's previous one, but it has another origin.
+/// Returns a voter id that no earlier voter had, since the log would drop entries under a reused id as duplicates. The
+/// origin is mixed in because, with `--seed`, a new replica draws the same numbers as the node's previous one.
 fn candidate_id(cx: &mut Context<'_>) -> Voter {
     loop {
         let voter = Voter((cx.state.rng().u32(..) ^ cx.state.config().origin.0 as u32).max(1));
@@ -366,12 +369,12 @@ fn is_outranked(view: View<'_>) -> bool {
     live().filter(|it| !view.votes(*it) && view.roster.since(*it) < own).count() >= vacancies.max(1)
 }
 
-/// How many voters there should be now.
+/// Returns how many voters there should be now.
 fn voters_wanted(view: View<'_>) -> usize {
     voters_among(view, candidates(view).count())
 }
 
-/// How many voters there could be now. Only live members count: a dead one would raise the majority without
+/// Returns how many voters there could be now. Only live members count: a dead one would raise the majority without
 /// adding a vote.
 fn voters_possible(view: View<'_>) -> usize {
     let live = candidates(view).filter(|node| view.gossip.is_linked(view.state, *node));
@@ -390,12 +393,12 @@ pub(crate) fn links_most_voters(view: View<'_>) -> bool {
         >= ledger.majority()
 }
 
-/// How many voters a cluster of this size should have.
+/// Returns how many voters a cluster of this size should have.
 fn voters_among(view: View<'_>, members: usize) -> usize {
     view.log.voters_among(view.standing.ledger.wanted as usize, members)
 }
 
-/// The voters whose members have left or been retired.
+/// Returns the voters whose members have left or been retired.
 fn voters_of_gone(view: View<'_>) -> impl Iterator<Item = (Voter, NodeId)> {
     let gone = move |node: &NodeId| {
         view.roster.member(*node).is_some() && view.roster.active(*node).is_none()
@@ -404,14 +407,14 @@ fn voters_of_gone(view: View<'_>) -> impl Iterator<Item = (Voter, NodeId)> {
     voter_set.filter(move |(_, node)| gone(node))
 }
 
-/// A voter to replace: a former member, or else one that abstains.
+/// Returns a voter to replace: a former member, or else one that abstains.
 fn voter_of_gone(view: View<'_>) -> Option<Voter> {
     let abstaining =
         || view.roster.abstaining.iter().find_map(|it| view.standing.ledger.voter_of(*it));
     voters_of_gone(view).next().map(|(voter, _)| voter).or_else(abstaining)
 }
 
-/// The former members that still count as voters, because there is no quorum to remove them.
+/// Returns the former members that still count as voters, because there is no quorum to remove them.
 pub(crate) fn votes_of_gone(view: View<'_>) -> Vec<NodeId> {
     let gone = voters_of_gone(view).filter(|_| needs_quorum(view) && !view.has_quorum());
     gone.map(|(_, node)| node).collect()
@@ -452,7 +455,7 @@ pub(crate) fn has_vote(view: View<'_>) -> bool {
     votes && (needs_quorum(view) || view.has_quorum())
 }
 
-/// The absent voters, if the others would have no majority without this one.
+/// Returns the absent voters, if the others would have no majority without this one.
 pub(crate) fn voters_missed(view: View<'_>) -> Vec<NodeId> {
     let voter_set = &view.standing.ledger.voter_set;
     let others = voter_set.values().copied().filter(|node| *node != view.state.config().node);
@@ -468,9 +471,10 @@ pub(super) fn propose_voters(cx: &mut Context<'_>, changes: Vec<(Voter, Option<N
     cx.log.propose_entry(cx.now, &Entry::Seats { changes, after });
 }
 
-/// The voter to remove from a set that is too large or even, which slows writes and adds no safety. An unreachable
-/// backup goes first, then the newest member. Among equals, another backup goes before this node, and the primary
-/// last. Two voters stay unless one was requested, because the second keeps a copy of each write.
+/// Returns the voter to remove from a set that is too large or even, which slows writes and adds no safety.
+///
+/// An unreachable backup goes first, then the newest member. Among equals, another backup goes before this node, and
+/// the primary last. Two voters stay unless one was requested, because the second keeps a copy of each write.
 fn surplus_voter(view: View<'_>) -> Option<Voter> {
     let ledger = &view.standing.ledger;
     let voter_set = &ledger.voter_set;
