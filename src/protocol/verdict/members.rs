@@ -1,4 +1,4 @@
-//! Which members a node reaches, and what a verdict calls them.
+//! Tracks which members a node reaches, and formats their names for a diagnosis.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,7 +13,8 @@ use crate::text::{counted, printable, short_id, with_id};
 /// The most members that a sentence names.
 const NAMED_MAX: usize = 5;
 
-/// A peer is not in sync if it lacked so many writes, so recently. Under load, a few are always in flight.
+/// A peer is not in sync if it lacked at least this many writes within the last `LAG_TIME`. Under load, a few are
+/// always in flight.
 const LAG_WRITES: u64 = 1_000;
 const LAG_TIME: Duration = Duration::from_secs(3);
 
@@ -23,7 +24,7 @@ pub(super) struct Members {
     pub(super) up: BTreeSet<NodeId>,
     /// The active members without a link.
     pub(super) absent: Vec<NodeId>,
-    /// The linked peers with which a handshake or a bulk transfer is under way.
+    /// The linked peers with which a handshake or a bulk transfer is in progress.
     pub(super) syncing: Vec<NodeId>,
     /// Whether only rounds carry writes, and none has yet shown that every linked peer has them all.
     pub(super) awaits_round: bool,
@@ -50,7 +51,7 @@ impl Members {
         members
     }
 
-    /// Notes how far one replica and its peers are apart.
+    /// Records which peers are out of sync with `replica`.
     pub(super) fn add_lag(&mut self, replica: &Shard, now: Time) {
         let source = replica.progress().map(|it| it.from);
         let needs_rounds = !replica.config().eager && !replica.has_log();
@@ -65,7 +66,7 @@ impl Members {
         }
     }
 
-    /// Names the peers of another cluster, if any are linked.
+    /// Returns a finding that names the linked peers of another cluster, if there are any.
     pub(super) fn split(&self) -> Option<Finding> {
         let (who, verb) = (self.listed(&self.separate, "and"), is_or_are(self.separate.len()));
         (!self.separate.is_empty()).then(|| Finding {
@@ -79,7 +80,7 @@ impl Members {
         nodes.into_iter().filter(|node| !self.up.contains(node)).collect()
     }
 
-    /// The verdict on a node without any finding.
+    /// Returns the service level, situation and step for a node without any finding.
     pub(super) fn summary(&self, mode: &str) -> (Service, String, Option<Step>) {
         let (linked, absent) = (self.up.len() - 1, self.absent.len());
         let relation = if self.awaits_round { "Linked" } else { "In sync" };
@@ -99,7 +100,7 @@ impl Members {
         (Service::Degraded, format!("{opening}, {mode}: {who} {verb} unreachable"), None)
     }
 
-    /// `bob or cy`, `bob and cy`, or `2 of bob, cy and dee`.
+    /// Formats a choice of `count` among `nodes`: `bob or cy`, `bob and cy`, or `2 of bob, cy and dee`.
     pub(super) fn choice(&self, count: usize, nodes: &[NodeId]) -> String {
         match count {
             _ if count >= nodes.len() => self.listed(nodes, "and"),
@@ -123,7 +124,7 @@ impl Members {
         }
     }
 
-    /// A member's name, with its id if another member has that name too.
+    /// Returns a member's name, with its id if another member has that name too.
     fn name(&self, node: NodeId) -> String {
         match self.names.get(&node).filter(|name| !name.is_empty()) {
             Some(name) if self.names.values().filter(|it| *it == name).count() == 1 => {

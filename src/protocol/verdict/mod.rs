@@ -1,8 +1,8 @@
-//! One sentence on whether a node serves, and what to do if it does not.
+//! Diagnoses a node: one sentence on whether it serves, and what to do if it does not.
 //!
-//! `status`, the log, errors, `/ready`, `doctor` and the dashboard all show this [`Verdict`]. `replica` judges one
-//! replica, `shards` the placement of a partitioned cluster, and [`Judge`] picks the most serious finding. The advice is
-//! a [`Step`], so that a test can follow it.
+//! `status`, the log, errors, `/ready`, `doctor` and the dashboard all show this [`Verdict`]. `replica` checks one
+//! replica, `shards` checks the placement of a partitioned cluster, and [`Judge`] picks the most serious finding. The
+//! advice is a [`Step`], so that a test can follow it.
 
 mod members;
 mod replica;
@@ -28,27 +28,27 @@ pub(crate) enum Service {
     Normal,
     /// The node serves, but a member is away, a switch is pending or the cluster has split.
     Degraded,
-    /// It holds requests for a reason that ends by itself.
+    /// The node holds requests for a reason that resolves without an operator.
     Waiting,
-    /// It refuses requests until an operator acts.
+    /// The node refuses requests until an operator acts.
     Blocked,
 }
 
 /// What an operator should do next.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Step {
-    /// Start so many of these members, or repair the network to them. A node cannot tell which it takes.
+    /// Start the given number of these members, or repair the network to them. A node cannot tell which is needed.
     Start(usize, Vec<NodeId>),
-    /// Start so many nodes that are not members yet.
+    /// Start the given number of nodes that are not members yet.
     Add(usize),
-    /// Restart so many of these members with `--consistency`.
+    /// Restart the given number of these members with `--consistency`.
     Restart(usize, Vec<NodeId>, Mode),
-    /// Carry one side's keys over in a backup, and start its nodes empty.
+    /// Reunite a split cluster: carry one side's keys over in a backup, and start its nodes empty.
     Reunite,
     Other(&'static str),
 }
 
-/// A node's state, in words.
+/// A description of a node's state, for operators.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Verdict {
     pub(crate) service: Service,
@@ -57,7 +57,7 @@ pub(crate) struct Verdict {
     pub(crate) step: Option<Step>,
     /// The step as a sentence, or empty.
     pub(crate) advice: String,
-    /// The situation without the wait for a round, which comes and goes with every write.
+    /// The situation without the parts that change with every write, such as the wait for a round.
     pub(crate) lasting: String,
 }
 
@@ -77,14 +77,14 @@ pub(crate) struct Judge {
     mode: Option<Mode>,
     /// How many shards a partitioned cluster has.
     shards: usize,
-    /// By shard; `None` concerns the whole node.
+    /// Each finding with its shard, or with `None` if it concerns the whole node.
     findings: Vec<(Option<ShardId>, Finding)>,
-    /// Follows the advice, at a minority that waits for strong mode.
+    /// A warning that is appended to the advice, on a minority that waits for strong mode.
     caution: Option<&'static str>,
 }
 
 impl Judge {
-    /// Begins with the home replica, and the overview of a partitioned cluster.
+    /// Starts a diagnosis from the home replica and, in a partitioned cluster, the overview.
     pub(crate) fn new(home: &Shard, overview: Option<&Overview>, now: Time) -> Self {
         let members = Members::of(home, now);
         let (mode, shards, mut findings) = match overview {
@@ -107,7 +107,7 @@ impl Judge {
         self.findings.extend(replica::judge(replica, &self.members).map(|it| (shard, it)));
     }
 
-    /// `only` says what the disk limits the node to, and why, as in "reads: the disk failed".
+    /// Returns the diagnosis. `only` says what the disk limits the node to, and why, as in "reads: the disk failed".
     pub(crate) fn conclude(mut self, only: Option<&str>) -> Verdict {
         let mode = self.mode.map_or("switching the mode".to_owned(), |it| format!("{it} mode"));
         let (service, situation, step) = match (self.worst(), only) {
@@ -123,7 +123,7 @@ impl Judge {
         self.members.awaits_round = false;
         let lasting = match only {
             _ if is_summary => self.members.summary(&mode).1,
-            // The reason has a figure that changes with every write of a peer.
+            // Drop the digits: the reason contains a figure that changes with every write of a peer.
             Some(_) => situation.replace(|it: char| it.is_ascii_digit(), ""),
             None => situation.clone(),
         };
@@ -140,7 +140,7 @@ impl Judge {
         }
     }
 
-    /// The most serious finding, and which shards have one as serious.
+    /// Returns a phrase for the shards that have the most serious findings, and the first such finding.
     fn worst(&self) -> Option<(String, Finding)> {
         let service = self.findings.iter().map(|(_, it)| it.service).max()?;
         let worst = Vec::from_iter(self.findings.iter().filter(|(_, it)| it.service == service));
@@ -151,7 +151,7 @@ impl Judge {
             (Some(shard), 1) => format!(" shard {shard}"),
             (Some(_), count) => format!(" {count} of {} shards", self.shards),
         };
-        // No choice among one shard's members need help the other shards.
+        // Starting just enough members for one shard may not help the others, so advise starting all absent ones.
         if worst.iter().any(|(_, it)| it.step != finding.step) {
             let absent = worst.iter().flat_map(|(_, it)| match &it.step {
                 Some(Step::Start(_, nodes)) => nodes.as_slice(),
@@ -204,21 +204,22 @@ impl Finding {
         Self { service: Service::Blocked, what: what.into(), step }
     }
 
-    /// `needed` of `all` must be reachable, and `absent` are not.
+    /// Reports that `needed` of `all` nodes must be reachable, while those in `absent` are not.
     fn too_few(noun: &str, all: usize, needed: usize, absent: Vec<NodeId>) -> Self {
         let up = all.saturating_sub(absent.len());
         let what = format!("{up} of {} {} reachable", counted(all, noun), is_or_are(up));
         Self::blocked(what, Step::start(needed.saturating_sub(up), absent))
     }
 
-    /// Something needs `missing` more nodes than the `up` that there are.
+    /// Reports that `what` needs `missing` nodes in addition to the `up` reachable ones.
     fn too_small(what: &str, up: usize, missing: usize) -> Self {
         let what =
             format!("{what} needs {} nodes, and {up} {} reachable", up + missing, is_or_are(up));
         Self::blocked(what, Some(Step::Add(missing)))
     }
 
-    /// `asking` members have restarted with a changed flag, and `missing` of the `others` have yet to.
+    /// Reports that `asking` members have restarted with a changed flag, and that `missing` of the `others` must
+    /// follow.
     fn restarts(to: Mode, asking: usize, missing: usize, others: Vec<NodeId>) -> Self {
         let all = counted(asking + others.len(), "member");
         Self {
@@ -233,7 +234,7 @@ impl Finding {
 }
 
 impl Verdict {
-    /// The node's network thread has not run for so long, so what the node knows of its peers is out of date.
+    /// Reports that the network thread has not run for `time`, so the node's view of its peers is out of date.
     pub(crate) fn stalled(time: Duration) -> Self {
         const ADVICE: &str = "Restart this node if that lasts";
         let lasting = "Not replicating: the network thread is stalled".to_owned();

@@ -1,4 +1,4 @@
-//! What keeps one replica from serving. The first reason that applies is reported.
+//! Diagnoses why one replica does not serve. The first reason that applies is reported.
 
 use super::{Finding, Members, Service, Step, is_or_are};
 use crate::protocol::command::operation::Mode;
@@ -25,7 +25,7 @@ pub(super) fn judge(shard: &Shard, members: &Members) -> Option<Finding> {
     })
 }
 
-/// A replica that will not serve again before its next start.
+/// Returns a finding if the replica will not serve again before its next start.
 pub(super) fn stopped(shard: &Shard) -> Option<Finding> {
     let superseded = || {
         let step = Step::Other("Move its data directory aside and start it empty");
@@ -36,7 +36,7 @@ pub(super) fn stopped(shard: &Shard) -> Option<Finding> {
     shard.halted().map(|why| Finding::blocked(why, None)).or_else(superseded)
 }
 
-/// Too few voters that are up and have their votes.
+/// Returns a finding if too few voters are reachable and still have their votes.
 pub(super) fn quorum(shard: &Shard, members: &Members) -> Option<Finding> {
     if shard.has_working_majority() || shard.ledger().voter_set.is_empty() || shard.is_recovering()
     {
@@ -48,7 +48,7 @@ pub(super) fn quorum(shard: &Shard, members: &Members) -> Option<Finding> {
             .then(|| Finding::too_few("voter", all, majority_of(all), absent))
     });
     short.or_else(|| {
-        // The links suffice, so a voter has lost its vote, or has yet to greet this replica.
+        // Enough voters are linked, so one has lost its vote or has not completed its handshake with this replica.
         let voters = || shard.ledger().voter_set.values().copied();
         let (absent, has_lost) = (members.absent_among(voters()), shard.knows_lost_votes());
         let what = "too few of the reachable voters still have their votes";
@@ -57,6 +57,7 @@ pub(super) fn quorum(shard: &Shard, members: &Members) -> Option<Finding> {
     })
 }
 
+/// Explains why the replica holds requests.
 fn held(shard: &Shard, members: &Members, wait: Wait) -> Finding {
     let status = shard.strong_status();
     let absent = members.absent_among(status.waiting_for);
@@ -79,7 +80,7 @@ fn held(shard: &Shard, members: &Members, wait: Wait) -> Finding {
             awaited("the only voter has lost its log, and", members.absent.clone())
         }
         Wait::MoreVoters => awaited("a write needs more copies, and", members.absent.clone()),
-        // Any member that is up may have what it lacks.
+        // Any one member may have the writes that this node lacks.
         Wait::StrongWrites | Wait::Repair | Wait::LateWrites if members.up.len() == 1 => {
             let step = Step::start(1, members.absent.clone());
             Some(Finding::blocked(format!("this node reaches no peer, and waits for {wait}"), step))
@@ -89,7 +90,7 @@ fn held(shard: &Shard, members: &Members, wait: Wait) -> Finding {
     specific.unwrap_or_else(|| Finding::waiting(format!("this node waits for {wait}")))
 }
 
-/// What a switch by `--consistency` waits for. `service` is what clients get meanwhile.
+/// Returns a finding if a switch by `--consistency` is blocked. `service` is what clients get meanwhile.
 fn flag(shard: &Shard, members: &Members, service: Service) -> Option<Finding> {
     let (to, obstacle): (Mode, _) = shard.flag_obstacle()?;
     let finding = match obstacle {

@@ -1,4 +1,4 @@
-//! What the placement table says about the service of a partitioned cluster.
+//! Diagnoses a partitioned cluster from its placement table.
 
 use super::{Finding, Members, Service, Step, replica};
 use crate::protocol::cluster::overview::Overview;
@@ -57,7 +57,7 @@ fn shard(overview: &Overview, members: &Members, placement: &Placement) -> Optio
     (all - absent.len() < needed).then(|| Finding::too_few("replica", all, needed, absent))
 }
 
-/// What a switch waits for while the shards serve.
+/// Returns a finding if a mode switch is blocked while the shards still serve.
 fn switch(overview: &Overview, members: &Members) -> Option<Finding> {
     let table = overview.table();
     if overview.mode().is_none() {
