@@ -1,9 +1,8 @@
-//! The boundary of a shard: what goes in and what comes out.
+//! A shard's inputs and outputs.
 //!
-//! The shape is that of etcd's `Ready`: one value in, one value out, and a fixed order in which what
-//! came out is carried out: `append` (make durable), `send` (try, never wait), `events`, `reply`,
-//! `wake`. Many inputs may share one output, hence one sync; pushes of several writes to the same
-//! peers are then one message.
+//! The design follows etcd's `Ready`: the shard takes one input and fills one output, which the caller processes in a
+//! fixed order: `append` (make durable), `send` (best effort, without blocking), `events`, `reply`, `wake`. Many inputs
+//! may share one output, and therefore one sync. Their pushes to the same peers are then combined into one message.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,41 +24,41 @@ use crate::protocol::store::Fingerprint;
 
 pub use super::outcome::Token;
 
-/// The most bytes of a push on the stream of pushes; a larger write travels on a stream of its own.
+/// The maximum size of a message on the push stream. A larger write gets a stream of its own.
 pub const PUSH_BYTES_MAX: usize = 64 * 1024;
 
 /// An event for a shard to handle.
 #[derive(Debug)]
 pub enum Input<'a> {
-    /// A client asks for a change.
+    /// A request from a client or an operator.
     Request(Token, Request<'a>),
     /// A message came from a peer.
     Message(NodeId, Envelope),
-    /// A peer can be reached, with its round trip; also told when the round trip changes.
+    /// A peer is reachable, with this round-trip time. Repeated when the round-trip time changes.
     PeerUp(NodeId, Duration),
     /// A peer can no longer be reached.
     PeerDown(NodeId),
-    /// The journal is synced up to the records that had this number in `Append::tell`.
+    /// The journal is synced up to the records that carried this sync token in `Append::tell`.
     Durable(u64),
     /// The timer that [`Output::wake`] asked for has fired. Carries the wall-clock time, which TTLs use.
     Wake(WallTime),
 }
 
-/// A change that a client asks for.
+/// A request to a shard from a client or an operator.
 #[derive(Clone, Copy, Debug)]
 pub enum Request<'a> {
     /// Executes a client's operation; see `operation`.
     Operate {
-        /// What is asked for.
+        /// The operation to execute.
         operation: &'a Operation<'a>,
-        /// When, and with which random seed.
+        /// The time and the random seed of the execution.
         moment: Moment,
     },
     /// Like [`Request::Operate`], but ordered after the writes that share its output.
     OperateInOrder {
-        /// What is asked for: something that only reads.
+        /// The operation to execute, which must be read-only.
         operation: &'a Operation<'a>,
-        /// When, and with which random seed.
+        /// The time and the random seed of the execution.
         moment: Moment,
     },
     /// Pushes elements to an existing list, and replies with its length, or with [`Reply::Nothing`] if there is none.
@@ -69,9 +68,9 @@ pub enum Request<'a> {
         key: Argument<'a>,
         /// The elements, at least one.
         elements: &'a [Argument<'a>],
-        /// To which end.
+        /// The end of the list to push to.
         end: End,
-        /// When.
+        /// The time of the execution.
         moment: Moment,
     },
     /// Sets a string.
@@ -81,35 +80,35 @@ pub enum Request<'a> {
         /// The value.
         value: &'a [u8],
     },
-    /// Sets strings as one write; of a key named twice the last value counts.
+    /// Sets several strings in one write. If a key is repeated, its last value wins.
     SetAll(&'a [(&'a [u8], &'a [u8])]),
-    /// Deletes keys as one write; answers how many showed something.
+    /// Deletes keys in one write. The reply says how many of them existed.
     Delete(&'a [&'a [u8]]),
-    /// Asks a peer whether it holds a dot, and all before it of its origin.
+    /// Asks a peer whether it holds a dot and all earlier dots of the same origin.
     Ask {
         /// The peer.
         peer: NodeId,
-        /// The dot; without it the answer tells only what the peer holds.
+        /// The dot. With `None`, the answer only summarizes the peer's data.
         dot: Option<Dot>,
     },
-    /// Retires another member: it stops to hold up the collection of tombstones, and is not believed
-    /// any more until it comes back again.
+    /// Retires another member. That member no longer blocks tombstone collection, and its messages are ignored until it
+    /// rejoins.
     Retire {
         /// The member.
         node: NodeId,
     },
-    /// Leaves the roster for good: from now on this node does not take part again by itself.
+    /// Leaves the roster permanently. This node will not rejoin automatically.
     Leave,
-    /// Takes part after all, under a new origin: what is known of the old one is that it has left.
+    /// Cancels a `Leave`. The node rejoins under a new origin, because peers know the old one as having left.
     Stay,
     /// Fetches a peer's full copy, and joins it with this node's data.
     Rebuild,
-    /// Switches the consistency mode of the cluster; the reply comes when that is done, or cannot be.
+    /// Switches the cluster's consistency mode. The reply comes when the switch has completed or failed.
     Switch(&'a SwitchOrder),
 }
 
 impl Request<'_> {
-    /// Whether it reads or writes keys of clients, and nothing else.
+    /// Whether the request only reads or writes clients' keys.
     pub fn is_about_keys(&self) -> bool {
         matches!(
             self,
@@ -128,48 +127,47 @@ impl Request<'_> {
 pub enum Reply {
     /// An operation was executed.
     Operated {
-        /// What the client is told.
+        /// The answer for the client.
         answer: Answer,
-        /// The stamp and the name of the last cell, if anything was written.
+        /// The write's stamp and the dot of its last cell, if anything was written.
         written: Option<(Stamp, Dot)>,
     },
-    /// Written, with this stamp and dot; `changed` keys showed something before.
+    /// A plain write or delete succeeded.
     Written {
-        /// The place in the order.
+        /// The write's stamp.
         stamp: Stamp,
-        /// The name of the last cell: whoever holds it and all before it holds the write.
+        /// The dot of the last cell. A node that holds it and all earlier dots of its origin holds the write.
         dot: Dot,
         /// How many keys a deletion found.
         changed: usize,
     },
-    /// Nothing was there to be changed.
+    /// There was nothing to change.
     Nothing,
-    /// Not done: the key belongs to the store itself.
+    /// Rejected: the key is reserved for internal use.
     Reserved,
-    /// Not done: there is no such member, or none that could be retired from here.
+    /// Rejected: there is no such member, or this node cannot retire it.
     Unknown,
-    /// It has begun.
+    /// The requested resync or rejoin has started.
     Begun,
-    /// Not done: the Lamport counter or the sequence numbers are exhausted.
+    /// Rejected: the Lamport counter or the sequence numbers are exhausted.
     Exhausted,
-    /// Not done: a key, a value or all together are longer than the bounds in `cell`, or than this
-    /// node takes.
+    /// Rejected: a key, a value or the whole write exceeds the limits in `cell` or this node's configured limit.
     TooLarge,
-    /// Not done: the cells take more memory than this node may use.
+    /// Rejected: the data exceeds this node's memory limit.
     OutOfMemory,
-    /// Not done: the node cannot make anything durable now. Said by the node, not by its shard.
+    /// Rejected: the node cannot make writes durable now. The server produces this reply, not the shard.
     Unwritable,
-    /// Not done, or it is not known whether it was.
+    /// The request was rejected, or its outcome is unknown.
     Refused(Refusal),
-    /// What came of the wish for a switch of the mode.
+    /// The outcome of a mode switch request.
     Switched(Switched),
-    /// What a peer answered to [`Request::Ask`].
+    /// A peer's answer to [`Request::Ask`].
     Answer {
         /// The peer.
         peer: NodeId,
-        /// Whether it holds the dot and all before it.
+        /// Whether the peer holds the dot and all earlier dots of its origin.
         covers: bool,
-        /// The hash of what it holds.
+        /// The hash of the peer's version vector.
         hash: DigestHash,
         /// The fingerprint of its cells.
         fingerprint: Fingerprint,
@@ -177,7 +175,7 @@ pub enum Reply {
 }
 
 impl Reply {
-    /// The peer that has answered that it holds what it was asked about, if this is such an answer.
+    /// Returns the peer, if this reply is its confirmation that it holds the queried dot.
     pub fn covering(&self) -> Option<NodeId> {
         match self {
             Self::Answer { peer, covers: true, .. } => Some(*peer),
@@ -186,39 +184,39 @@ impl Reply {
     }
 }
 
-/// On which stream a message travels.
+/// The stream on which a message travels.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Lane {
     /// The long-lived stream of pushes.
     Push,
-    /// The long-lived stream of what the replicated log and switches say: nothing bulky is before it.
+    /// The long-lived stream for the replicated log and mode switches, whose messages must not queue behind bulk data.
     Vote,
     /// A stream of its own for each round and direction; `last` closes it.
     Exchange {
         /// The round.
         round: RoundId,
-        /// Whether nothing follows.
+        /// Whether this is the stream's last message.
         last: bool,
     },
 }
 
-/// A message to be sent: tried once, never waited for.
+/// An outgoing message. The caller tries to send it once, without blocking.
 #[derive(Debug)]
 pub struct Send {
-    /// The peers that get it.
+    /// The recipients.
     pub to: Arc<[NodeId]>,
     /// The stream.
     pub lane: Lane,
     /// The message.
     pub envelope: Envelope,
-    /// About how many bytes of writes it has.
+    /// The approximate size of the message's writes.
     bytes: usize,
     /// The peers that exchange its large values among themselves.
     pub(crate) forwarders: Vec<NodeId>,
 }
 
 impl Send {
-    /// About how many bytes of writes it has.
+    /// Returns the approximate size of the message's writes, in bytes.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
@@ -231,11 +229,11 @@ pub struct Output {
     pub append: Append,
     /// Messages to be sent.
     pub send: Vec<Send>,
-    /// What happened.
+    /// Events to emit.
     pub events: Vec<Event>,
     /// Answers to requests.
     pub reply: Vec<(Token, Reply)>,
-    /// When to come back with [`Input::Wake`]; replaces an earlier time.
+    /// When the caller should deliver [`Input::Wake`]. Replaces any previously requested time.
     pub wake: Option<Time>,
     /// Unused; kept for programs written against 0.1.0.
     pub unsaid: Option<u64>,
@@ -244,7 +242,7 @@ pub struct Output {
     pub comes_back: bool,
 }
 
-/// Numbers about a shard, for status and metrics. Counters count from the start of the node.
+/// A shard's counters since the node started, for status and metrics.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize)]
 pub struct Counters {
     /// Writes accepted from clients.
@@ -253,35 +251,36 @@ pub struct Counters {
     pub writes_remote: u64,
     /// Writes from peers that were here already.
     pub writes_repeated: u64,
-    /// Writes dropped in favour of one whose writer did not know of them.
+    /// Writes that lost to a concurrent write.
     pub conflicts: u64,
     /// Rounds opened here.
     pub rounds_opened: u64,
     /// Rounds opened by peers that found nothing different.
     pub rounds_equal: u64,
-    /// Deltas received whole.
+    /// Deltas received completely.
     pub deltas_filled: u64,
-    /// Deltas given up, sent or received.
+    /// Incoming and outgoing deltas that were abandoned.
     pub deltas_given_up: u64,
     /// Equal vectors seen with different fingerprints.
     pub damage: u64,
     /// Messages refused: another shard, epoch or scope, or a quarantined peer.
     pub messages_refused: u64,
-    /// Messages passed over: of an earlier incarnation of a peer, or of one that is not cleared.
+    /// Messages ignored because they came from an earlier incarnation of a peer, or from a peer that no handshake has
+    /// admitted.
     pub messages_gated: u64,
     /// Tombstones collected.
     pub tombstones_collected: u64,
-    /// Keys that were forgotten because their deadlines had passed for everybody.
+    /// Keys purged after they had expired on all members.
     pub keys_expired: u64,
     /// How often this node has resynced, or joined a full copy.
     pub rebuilds: u64,
     /// Peers quarantined, or found to be in a separate strong cluster.
     pub quarantined: u64,
-    /// Writes that the replicated log has made here.
+    /// Writes applied from the replicated log.
     pub writes_log: u64,
-    /// Writes of an earlier epoch that do not count; see `strong`.
+    /// Writes of an earlier epoch that were set aside as orphans; see `strong`.
     pub orphans: u64,
-    /// Writes dropped because too many gaps were open.
+    /// Writes dropped because the version vector had too many gaps.
     pub writes_crowded_out: u64,
 }
 
@@ -291,7 +290,7 @@ impl Output {
         self.events.push(Event::Strong(Box::new(event)));
     }
 
-    /// Forgets everything but keeps the memory.
+    /// Empties the output, and keeps its allocations for reuse.
     pub fn clear(&mut self) {
         self.append.reuse();
         self.send.clear();
@@ -317,10 +316,10 @@ impl Sender {
         output.send.push(self.wrap([to].into(), lane, message, 0));
     }
 
-    /// Adds a write that is pushed to peers, to a message for the same ones if there is room.
+    /// Adds a pushed write to the output, batching it into an earlier push to the same peers if that has room.
     ///
-    /// Not to one of an earlier epoch: peers who are still in that one would take this for a write from the future,
-    /// and its sender for a liar.
+    /// A write never joins a push of an earlier epoch. Peers that are still in that epoch would see a write from the
+    /// future, and treat it as a protocol violation.
     #[inline]
     pub(crate) fn push(
         self,
@@ -356,7 +355,7 @@ impl Sender {
         let lane = if more <= PUSH_BYTES_MAX {
             Lane::Push
         } else {
-            // Named by what it carries, so that it needs no random seed.
+            // Derive the stream's id from the write's dot, so that no random number is needed.
             Lane::Exchange { round: RoundId(write.stamp.origin.0 ^ write.seq), last: true }
         };
         let message = Message::Push { writes: vec![write], relay };
@@ -374,7 +373,7 @@ impl Sender {
     }
 }
 
-/// The reply to an operation, which has no effects.
+/// Converts the outcome of an operation, which has no pub/sub effects.
 impl From<Outcome> for Reply {
     fn from(outcome: Outcome) -> Self {
         let written = outcome.last_write();
@@ -392,7 +391,7 @@ impl From<Outcome> for Reply {
 }
 
 impl Reply {
-    /// The reply to a plain write, such as [`Request::Set`](super::boundary::Request::Set).
+    /// Returns the reply to a plain write, such as [`Request::Set`](super::boundary::Request::Set).
     pub(crate) fn of_write(outcome: impl Into<Self>) -> Self {
         let (answer, written) = match outcome.into() {
             Self::Operated { answer, written } => (answer, written),
@@ -416,7 +415,7 @@ mod tests {
     use crate::protocol::model::cell::{CellWrite, Content};
     use crate::protocol::model::stamp::{Lamport, Stamp};
 
-    /// An output may be of two epochs: the log ends one, and what clients were waiting to write goes out at once.
+    /// An output may span two epochs: when the log ends one, the held client writes are pushed at once.
     #[test]
     fn a_message_has_writes_of_one_epoch() {
         let (shard, origin, to) = (ShardId(0), Origin(1), Arc::from([NodeId(2)]));

@@ -1,4 +1,4 @@
-//! The parts in which a delta travels.
+//! The chunks in which a delta is sent, and the progress of that transfer.
 
 use serde::{Deserialize, Serialize};
 
@@ -9,31 +9,32 @@ use crate::protocol::model::stamp::Lamport;
 use crate::protocol::model::time::Time;
 use crate::protocol::model::version::VersionVector;
 
-/// How much there is of what is sent.
+/// The size of a delta, or of a part of one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Load {
-    /// Cells.
+    /// The number of cells.
     pub cells: u64,
-    /// About how many bytes they have, with their names.
+    /// The cells' approximate size, including their keys and fields.
     pub bytes: u64,
 }
 
-/// How far a delta of several parts has come.
+/// The progress of an incoming delta of several chunks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Progress {
-    /// Who sends it.
+    /// The sender.
     pub from: NodeId,
-    /// What has come.
+    /// The amount received so far.
     pub brought: Load,
-    /// What the sender expected to send when it began; a hint, and not what is waited for.
+    /// The sender's initial estimate of the total. It is only a hint, and does not decide when the delta ends.
     pub expected: Load,
-    /// When the first part came.
+    /// When the first chunk arrived.
     pub since: Time,
 }
 
 impl Progress {
-    /// How much has come, by bytes where there are any: values may differ much in length. More may come
-    /// than was expected, as writes go on; and it is not all before it is over.
+    /// Returns the percentage received, by bytes if possible, because values vary widely in size.
+    ///
+    /// The result is capped at 99: the delta has not ended, and concurrent writes may make it larger than estimated.
     pub(crate) fn percent(&self) -> u8 {
         let (part, whole) = match self.expected.bytes {
             0 => (self.brought.cells, self.expected.cells),
@@ -47,42 +48,42 @@ impl Progress {
 /// A part of a delta.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Chunk {
-    /// The sending that it is a part of.
+    /// The transfer that this chunk belongs to.
     pub exchange: ExchangeId,
-    /// The hash of the digest that it answers: what the receiver held when it asked.
+    /// The hash of the receiver's digest, against which the delta was computed.
     pub against: DigestHash,
-    /// The number of this part within the exchange, from 0.
+    /// The index of this chunk within the exchange, from 0.
     pub number: u32,
-    /// What is left of each write; never a part of that.
+    /// The writes, each with all of its surviving cells. A write is never split across chunks.
     #[serde(with = "crate::protocol::model::packed")]
     pub writes: Vec<Write>,
-    /// With the last part: what the sender held when the exchange began.
+    /// Only in the last chunk: the sender's state when the exchange began.
     pub captured: Option<Captured>,
-    /// With the first part of several: about how much there is in all. Only shown to people.
+    /// Only in the first of several chunks: the delta's estimated size. Used only to display progress.
     pub load: Option<Load>,
 }
 
 impl Chunk {
-    /// Whether the delta has no other part.
+    /// Whether this is the delta's only chunk.
     pub(crate) fn is_only(&self) -> bool {
         self.number == 0 && self.captured.is_some()
     }
 }
 
-/// What the sender of a delta was like when the exchange began.
+/// The state of a delta's sender when the exchange began.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Captured {
-    /// What it held.
+    /// The sender's version vector.
     pub vector: VersionVector,
-    /// Its Lamport counter: no number that the vector names is greater.
+    /// The sender's Lamport counter. No sequence number in the vector exceeds it.
     pub lamport: Lamport,
-    /// Up to where it had collected tombstones, told to a receiver that is filling itself.
+    /// The sender's tombstone horizon. Sent only to a receiver that is resyncing.
     pub horizon: Option<VersionVector>,
 }
 
-/// Names one sending of a delta; drawn at random by the sender.
+/// Identifies one transfer of a delta. The sender picks it at random.
 ///
-/// A round that is opened twice, because its message came twice, is answered twice. The parts of the
-/// two answers must not be taken for one whole.
+/// If the message that opens a round is duplicated, the round is answered twice. This id keeps the chunks of the two
+/// answers apart.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct ExchangeId(pub u32);

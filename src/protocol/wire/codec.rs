@@ -1,11 +1,11 @@
-//! Messages as bytes: a checksum, then MessagePack; the writes in it have a form of their own (`packed`).
+//! Encodes messages as a checksum followed by MessagePack. Writes within a message have their own encoding (`packed`).
 //!
-//! QUIC protects bytes on their way; the checksum also covers memory, buses and our own mistakes,
-//! so that a flipped bit is a dropped message and not a version vector that claims what was never
-//! received. Structs are encoded as arrays, without names.
+//! QUIC protects bytes in transit. The checksum also covers memory, buses and our own bugs, so that a flipped bit drops
+//! a message instead of adding dots to a version vector that were never received. Structs are encoded as arrays,
+//! without field names.
 //!
-//! Decoding allocates no more than a small multiple of the bytes that are really there, whatever
-//! lengths they claim, and does not go deeper than a message is.
+//! Decoding allocates at most a small multiple of the input's size, whatever lengths the input declares. It also limits
+//! nesting to the depth of a valid message.
 
 use twox_hash::XxHash3_64;
 
@@ -13,10 +13,10 @@ use super::level::Levels;
 use super::message::Envelope;
 use crate::msgpack;
 
-/// The bytes of the checksum before the message.
+/// The length of the checksum that precedes a message.
 pub(crate) const CHECKSUM_BYTES: usize = 4;
 
-/// Why bytes are not a message.
+/// Why a frame cannot be decoded.
 #[derive(Debug, thiserror::Error)]
 pub enum DecodeError {
     /// The checksum does not match, or there is none.
@@ -25,13 +25,13 @@ pub enum DecodeError {
         /// The length of the frame.
         bytes: usize,
     },
-    /// The bytes are whole but not what this version understands.
+    /// The checksum matches, but this release cannot parse the message.
     #[error("a message cannot be decoded: {0}")]
     Malformed(#[from] rmp_serde::decode::Error),
-    /// Something follows the message.
+    /// The frame has trailing bytes after the message.
     #[error("a message is followed by bytes that do not belong to it")]
     Surplus,
-    /// The sender speaks another version.
+    /// The sender uses an unsupported wire level.
     #[error("a message has format version {theirs}, which this node does not speak")]
     Version {
         /// The sender's version.
@@ -39,14 +39,14 @@ pub enum DecodeError {
     },
 }
 
-/// The bytes of a message, as one frame.
+/// Encodes a message as one frame.
 pub fn encode(envelope: &Envelope) -> Vec<u8> {
     let mut bytes = Vec::new();
     encode_into(envelope, &mut bytes);
     bytes
 }
 
-/// The same in a buffer, whatever that held before.
+/// Encodes a message into `bytes`, replacing the buffer's contents.
 pub fn encode_into(envelope: &Envelope, bytes: &mut Vec<u8>) {
     bytes.clear();
     bytes.reserve(CHECKSUM_BYTES + envelope.message.bytes());
@@ -56,15 +56,15 @@ pub fn encode_into(envelope: &Envelope, bytes: &mut Vec<u8>) {
     bytes[..CHECKSUM_BYTES].copy_from_slice(&checksum);
 }
 
-/// How many bytes [`encode`] makes of a message.
+/// Returns the length of the frame that [`encode`] produces.
 pub fn encoded_bytes(envelope: &Envelope) -> usize {
     encode(envelope).len()
 }
 
-/// The message in a frame.
+/// Decodes the message in a frame.
 ///
 /// # Errors
-/// The sender's fault, or damage; the frame is to be dropped and counted.
+/// If the frame is corrupt, or the sender has sent an invalid one. The caller should drop and count it.
 pub fn decode(frame: &[u8]) -> Result<Envelope, DecodeError> {
     decode_within(frame, Levels::BUILD)
 }
@@ -77,7 +77,7 @@ pub(crate) fn decode_within(frame: &[u8], levels: Levels) -> Result<Envelope, De
     if *theirs != checksum(bytes) {
         return Err(DecodeError::Damaged { bytes: frame.len() });
     }
-    // An array of five whose first element is the version, whatever the rest has become.
+    // An envelope is an array whose first element is the version, however the later elements have changed.
     if let [_, version @ 0..=0x7f, ..] = bytes
         && !levels.contains(*version)
     {

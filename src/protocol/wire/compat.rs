@@ -11,27 +11,27 @@ use crate::protocol::command::operation::{Answer, Refused};
 use crate::protocol::model::id::ShardId;
 use crate::protocol::model::stamp::{Dot, Stamp};
 
-/// What became of a request that another node has passed on.
+/// The outcome of a request that another node has forwarded.
 ///
-/// The format has no field for effects. If there are any, the answer is a pair of them, as MessagePack in an error,
-/// and the real answer. No command answers pairs that begin with an error.
+/// The format has no field for pub/sub effects. If there are any, the answer is a pair: the effects, as MessagePack
+/// inside an error, and the real answer. No command returns pairs that begin with an error.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub enum Relayed {
-    /// It was executed.
+    /// The request was executed.
     Executed {
-        /// What the client is told.
+        /// The answer for the client.
         answer: Answer,
-        /// Its witness, if it wrote: the stamp and the name of the last cell.
+        /// The write's stamp and the dot of its last cell, if anything was written.
         written: Option<(Stamp, Dot)>,
     },
-    /// It was not, or may not have been.
+    /// The request was rejected, or its outcome is unknown.
     Refused(Refusal),
-    /// It was not, and is given back: the member that was asked does not vote.
+    /// The request is returned unexecuted, because the member that received it does not vote.
     Returned(Call),
 }
 
 impl Relayed {
-    /// About how many bytes it takes on the wire.
+    /// Returns the approximate encoded size in bytes.
     pub(crate) fn bytes(&self) -> usize {
         match self {
             Self::Executed { answer, .. } => 64 + answer.bytes(),
@@ -40,7 +40,7 @@ impl Relayed {
         }
     }
 
-    /// The outcome that a replica of `shard` has sent.
+    /// Converts a reply from a replica of `shard` back into an outcome.
     pub(crate) fn open(self, shard: ShardId) -> Outcome {
         let (mut answer, written) = match self {
             Self::Executed { answer, written } => (answer, written),
@@ -79,7 +79,7 @@ impl From<Outcome> for Relayed {
 }
 
 impl Failure {
-    /// The failure without its advice, for which the released forms have no place.
+    /// Strips the advice and details that the released forms cannot carry.
     pub(crate) fn bare(self) -> Self {
         match self {
             Self::Advised(failure, _) => *failure,

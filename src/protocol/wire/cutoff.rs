@@ -17,16 +17,16 @@ use crate::protocol::model::stamp::Epoch;
 /// How many nodes one epoch remembers. Beyond that, the lowest cutoff applies to all nodes.
 pub(crate) const CUTOFFS_MAX: usize = 256;
 
-/// The fields are compared in order, so the voters outrank whatever a node has counted alone.
+/// A node's term. Fields are compared in order, so a raise by the voters outranks any raise by the node itself.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Term {
-    /// The point of the log at which a voter last saw the node go down.
+    /// The epoch and slot at which a voter last saw the node go down.
     pub(crate) down: (Epoch, u64),
     /// How often the node has given up writes since.
     pub(crate) give_ups: u32,
 }
 
-/// A node in one of its terms.
+/// The node that issued a request or an entry, with its term at that time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Author {
     /// The node's id, folded into 64 bits.
@@ -68,7 +68,7 @@ impl Cutoffs {
         self.by_node.get(&node).copied().unwrap_or(self.floor)
     }
 
-    /// Returns whether the author's term is new.
+    /// Raises a node's cutoff to the given term. Returns whether it rose.
     pub(crate) fn raise(&mut self, Author { node, term }: Author) -> bool {
         if term <= self.of(node) {
             return false;

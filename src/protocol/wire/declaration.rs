@@ -40,13 +40,13 @@ pub(crate) struct Dialect {
 #[serde(default)]
 pub(crate) struct Declaration {
     pub(crate) site: Option<Site>,
-    /// The `--consistency` of its latest start.
+    /// The `--consistency` flag of the member's latest start.
     pub(crate) flag: Option<Mode>,
-    /// Its vote for a switch, if the flag changed.
+    /// The member's vote for a switch, if its flag changed.
     pub(crate) request: Option<ModeRequest>,
     /// The ids of requests that `quorumor mode` cancelled at this member.
     pub(crate) cancelled: Vec<u64>,
-    /// Whether it stopped in order, and has not been linked with a majority since.
+    /// Whether the member shut down gracefully, and has not been linked with a majority since.
     #[serde(skip_serializing_if = "Not::not")]
     pub(crate) is_resting: bool,
     /// Whether `quorumor mode strong --voters N` was given at this member.
@@ -54,16 +54,16 @@ pub(crate) struct Declaration {
     pub(crate) fixes_voters: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) dialect: Option<Dialect>,
-    /// Whether it is retired, and the cluster still keeps what it needs for its return.
+    /// Whether the member is retired, and the cluster still keeps a backlog for its return.
     #[serde(skip_serializing_if = "Not::not")]
     pub(crate) has_backlog: bool,
     /// How many orphans its node has set aside.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) orphans: Option<NonZeroUsize>,
-    /// When the process started that first entered it in the roster. `None` if it joined before 0.5.0.
+    /// The start time of the process that first added the member to the roster. `None` if it joined before 0.5.0.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) since: Option<WallTime>,
-    /// Origins that it wrote under and that [`Member::former`] lacks, the oldest first. From wire level 26.
+    /// The member's earlier origins that [`Member::former`] lacks, the oldest first. From wire level 26.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) past_origins: Vec<Origin>,
 }

@@ -1,7 +1,7 @@
-//! The story of a shard, as typed events.
+//! The typed events that a shard emits.
 //!
-//! The protocol does not log. The server prints these, the simulator stores them, checkers and the
-//! lab read them. Events that come once per write are told only where the configuration asks.
+//! The protocol does not log. The server prints these events, the simulator stores them, and checkers and the lab read
+//! them. Per-write events are emitted only if the configuration enables them.
 
 use super::chunk::Progress;
 use super::member::State;
@@ -19,7 +19,7 @@ pub use ProtocolViolation as Misdeed;
 /// Something that happened in a shard.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Event {
-    /// The version of `key` with `stamp` shows here from now on (only with `trace`).
+    /// The version of `key` with `stamp` has become visible on this node (only with `trace`).
     Visible {
         /// The key.
         key: Key,
@@ -28,14 +28,14 @@ pub enum Event {
         /// Its dot.
         dot: Dot,
     },
-    /// A key has changed here (only where it was asked for, see `Shard::tell_changes`).
+    /// A key has changed on this node (only if enabled by `Shard::tell_changes`).
     Changed {
         /// The key.
         key: Key,
         /// What happened to it.
         change: Change,
     },
-    /// Of two writes made without knowledge of each other, one was dropped.
+    /// One of two concurrent writes was dropped.
     Conflict(Conflict),
     /// This node opened a round with a peer (only with `trace`).
     RoundOpened {
@@ -44,80 +44,79 @@ pub enum Event {
         /// The round.
         round: RoundId,
     },
-    /// A delta has arrived whole, and the sender's vector was merged.
+    /// A delta has arrived completely, and the sender's vector was merged.
     Filled {
         /// The sender.
         peer: NodeId,
         /// The round.
         round: RoundId,
-        /// How many writes it brought that were missing.
+        /// How many of its writes were new to this node.
         writes: usize,
     },
-    /// One more part has come of a delta of several.
+    /// Another chunk of a multi-chunk delta has arrived.
     Filling(Progress),
-    /// A delta was given up before its end; another round makes good for it.
+    /// A delta was abandoned before its last chunk. A later round transfers the rest.
     GivenUp {
         /// The peer at the other end.
         peer: NodeId,
         /// The round.
         round: RoundId,
     },
-    /// A peer holds the same dots but other cells: one of the two is damaged.
+    /// A peer has the same version vector but different cells, so one of the two copies is corrupt.
     Damage {
         /// The peer.
         peer: NodeId,
-        /// The vector both have.
+        /// The hash of the common version vector.
         hash: DigestHash,
     },
-    /// This node wrote an entry of the roster: of itself, or the retirement of another.
+    /// This node wrote a roster entry: its own, or one that retires another member.
     Enrolled {
         /// The member.
         node: NodeId,
-        /// What it is from now on.
+        /// The member's new state.
         state: State,
-        /// The name of the cell.
+        /// The dot of the entry's cell.
         dot: Dot,
     },
-    /// There is no room in the roster for this member, so it is not let in, nor is any that comes after it. Told
-    /// once.
+    /// The roster is full, so this member and all later ones are refused. Emitted once.
     Unlisted {
         /// The member.
         node: NodeId,
     },
-    /// Everybody holds these tombstones or something greater: they are kept no longer.
+    /// Tombstones were collected, because every member holds them or newer versions.
     Collected {
-        /// How many.
+        /// The number of tombstones.
         count: usize,
     },
-    /// This node has written by which time it judges deadlines.
+    /// This node wrote its expiry watermark: the time up to which it treats TTLs as expired.
     Claimed {
-        /// The name of that cell.
+        /// The dot of the watermark's cell.
         dot: Dot,
     },
-    /// The deadlines of these keys have passed for everybody: they are kept no longer.
+    /// Keys were purged, because they have expired on all members.
     Expired {
-        /// How many.
+        /// The number of keys.
         count: usize,
     },
-    /// This node goes on as a new origin, with all it has.
+    /// This node continues under a new origin, and keeps its data.
     Renewed {
         /// The new origin.
         origin: Origin,
     },
-    /// This node fetches a copy of a peer's data, to join it with its own.
+    /// A resync has started: this node fetches a peer's full copy, to join it with its own data.
     Rebuilding {
-        /// Why.
+        /// The reason for the resync.
         why: Distrust,
     },
-    /// A resync goes on with another peer.
+    /// A resync continues with another peer.
     Refilling,
     /// No longer emitted: a join keeps the stamps.
     Rewritten {
-        /// The stamp that it had.
+        /// The write's old stamp.
         of: Stamp,
-        /// The stamp that it has now.
+        /// The write's new stamp.
         stamp: Stamp,
-        /// The name of its last cell now.
+        /// The new dot of its last cell.
         dot: Dot,
         /// The keys of its cells, in their order.
         keys: Vec<Key>,
@@ -126,72 +125,71 @@ pub enum Event {
     Redeleted {
         /// The key.
         key: Key,
-        /// The stamp of the version that it deletes.
+        /// The stamp of the deleted version.
         of: Stamp,
         /// The stamp of the deletion.
         stamp: Stamp,
-        /// The name of its cell.
+        /// The dot of the tombstone.
         dot: Dot,
     },
     /// This node has joined a peer's data with its own.
     Rebuilt {
-        /// How many cells of its own the peer had not seen.
+        /// How many of this node's cells the peer had not seen.
         kept: usize,
     },
-    /// Everything has been compared with what a peer has, and repaired.
+    /// A repair has finished comparing all cells with a peer's.
     Repaired {
         /// The peer.
         peer: NodeId,
         /// How many cells were repaired here.
         cells: usize,
     },
-    /// Something about the replicated log or the mode.
+    /// An event of the replicated log or of a mode switch.
     Strong(Box<StrongEvent>),
-    /// A peer sent what no correct peer sends; nothing of it was applied.
+    /// A peer violated the protocol. Nothing in its message was applied.
     Quarantined {
         /// The peer.
         peer: NodeId,
-        /// What it did.
+        /// The violation.
         why: ProtocolViolation,
     },
 }
 
-/// Why a node does not trust what it has.
+/// Why a node distrusts its data and resyncs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Distrust {
-    /// The others have collected tombstones that never came here.
+    /// Its peers have collected tombstones that this node never received.
     #[error("this node is new, or was away for longer than the backlog lasts (--backlog-size)")]
     Behind,
-    /// Others hold writes of this origin that it does not know: the directory was rolled back, or
-    /// there is a second one.
+    /// Its peers hold writes of this node's origin that it lacks. The data directory was rolled back or duplicated.
     #[error("its peers hold writes by this node that it has lost")]
     Amnesia,
-    /// It was left out of a switch of the mode, or a switch did not wait for all that it has.
+    /// A mode switch left this node out, or completed without some of its writes.
     #[error("the cluster continued without some of this node's writes")]
     LeftOut,
-    /// Most voters hold other cells under the same names.
+    /// Most voters hold different cells under the same dots.
     #[error("its data differs from that of the voters: memory may be damaged")]
     Differs,
-    /// Somebody asked for it.
+    /// An operator requested the resync.
     #[error("it was requested")]
     Asked,
 }
 
-/// What a peer did that no correct peer does.
+/// The way in which a peer violated the protocol.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ProtocolViolation {
     /// A stamp too far ahead of ours.
     #[error("it sent Lamport counter {} while ours is {}: more than the allowed jump", theirs.0, ours.0)]
     Runaway {
-        /// The foreign counter.
+        /// The peer's counter.
         theirs: Lamport,
         /// Our counter.
         ours: Lamport,
     },
-    /// A cell of ours that we never wrote, or the claim to hold one.
+    /// The peer sent, or claims to hold, a dot of our origin that we never issued.
     #[error("it holds our sequence number {}, but we issued only {made}", dot.seq)]
     Impostor {
-        /// The name of the cell.
+        /// The offending dot.
         dot: Dot,
         /// How many cells we have written.
         made: u64,
@@ -199,14 +197,14 @@ pub enum ProtocolViolation {
     /// A write with a size or number out of bounds.
     #[error("it sent a malformed write")]
     Malformed,
-    /// A version vector that names a cell which nobody can have written yet.
+    /// A version vector with a dot that no node can have issued yet.
     #[error("it claims to hold {dot}, an impossible sequence number")]
     Overclaim {
-        /// The name of the cell.
+        /// The offending dot.
         dot: Dot,
     },
-    /// It belongs to another group of voters, and both have been in use. No longer emitted: such a peer stays linked,
-    /// and exchanges only handshakes.
+    /// The peer belongs to another group of voters, and both groups have been in use. No longer emitted: such a peer
+    /// stays linked, and exchanges only handshakes.
     #[error(
         "two clusters that have both been in strong mode cannot merge; give one of the two \
          another name, or empty data directories"
@@ -215,17 +213,17 @@ pub enum ProtocolViolation {
     /// A version vector with more origins than a correct one can have.
     #[error("it claims to hold writes of {origins} origins")]
     Crowd {
-        /// How many there were together with ours.
+        /// The number of origins in the peer's vector and ours together.
         origins: usize,
     },
 }
 
-/// One write that lost to another although neither writer knew of the other.
+/// A write that lost to a concurrent one: neither writer had seen the other's write.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Conflict {
     /// The key.
     pub key: Key,
-    /// The version that stands.
+    /// The version that was kept.
     pub winner: Stamp,
     /// The version that was dropped.
     pub loser: Stamp,

@@ -1,14 +1,14 @@
-//! The ledger: what the replicated log decides beside the cells, and the entries that decide it.
+//! The ledger, which is the replicated log's state apart from the cells, and the log entries that change it.
 //!
-//! Every voter applies the same entries in the same order to the same state, so all come to the same
-//! ledger. Members that do not vote take over a voter's. It says in which epoch the cluster is, how
-//! writes are ordered in it, which writes of earlier epochs count, and who votes.
+//! The ledger records the cluster's epoch and mode, which writes of earlier epochs are valid, and the voters. Every
+//! voter applies the same entries in the same order, so all reach the same ledger. Non-voters copy a voter's. A *group*
+//! is one log with its voters. "Level N" marks what exists from that wire level on.
 //!
 //! # Epochs
-//! An even epoch is an eventual one, an odd one strong. The log of a strong epoch writes under an
-//! origin of its own; its n-th cell has the dot n and a counter n above the *base*, the greatest
-//! counter of the epoch before. A write of an epoch before the last strong one is *late* if the base
-//! of that one lacks its dot. A switch that is given up goes on to the next eventual epoch, never back.
+//! Even epochs are eventual, and odd ones strong. The log of a strong epoch writes under its own origin. Its n-th cell
+//! has sequence number n, and a Lamport counter n above the highest of the previous epoch. The *base* is the set of
+//! writes that the strong epoch began with. A write from before the last strong epoch is *late* if that epoch's base
+//! lacks its dot. An aborted switch advances to the next eventual epoch: epochs never go back.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -30,39 +30,39 @@ use crate::protocol::store::Fingerprint;
 use crate::protocol::wire::cutoff::{Author, Cutoffs, Term};
 use crate::protocol::wire::ticket::{Sessions, Ticket};
 
-/// The most voters: beyond this each more makes writes slower and none safer.
+/// The maximum number of voters. More would make writes slower, but no safer.
 pub const VOTERS_MAX: usize = 9;
 
-/// What a call takes in an encoded entry beside its operation, and the entry itself beside its calls.
+/// The encoding overhead of a call beyond its operation, and of an entry beyond its calls.
 const CALL_BYTES_EXTRA: usize = 32;
 
-/// How a group began.
+/// The configuration that a group of voters was bootstrapped with.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct InitialConfig {
-    /// Names the group.
+    /// The group's id.
     pub id: [u8; 16],
-    /// The first voters, and where they sit.
+    /// The first voters, and the node of each.
     pub voters: BTreeMap<Voter, NodeId>,
-    /// How many there should be in the end.
+    /// The target number of voters.
     pub wanted: u32,
-    /// The groups that this one comes after, the last one last: their voters were all lost.
+    /// The earlier groups that this one succeeds because all their voters were lost, oldest first.
     #[serde(default)]
     pub succeeds: Vec<[u8; 16]>,
 }
 
-/// What is going on in an epoch.
+/// Whether a switch to strong mode is in progress.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(crate) enum Phase {
-    /// What the epoch says.
+    /// No switch is in progress.
     #[default]
     Settled,
-    /// Eventual mode is about to end: these members do not write any more.
+    /// Eventual mode is about to end, and the members stop writing.
     Preparing {
-        /// Everybody who takes part.
+        /// The members that take part in the switch.
         members: Vec<NodeId>,
-        /// The voter that asked for it.
+        /// The voter that proposed the switch.
         by: Voter,
-        /// The members that are left out by name, and the incarnation that each is in.
+        /// The members that are explicitly left out, each with its current incarnation.
         #[serde(default)]
         without: Vec<(NodeId, u64)>,
     },
@@ -71,11 +71,10 @@ pub(crate) enum Phase {
 /// The last strong epoch, which may be the present one.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub(crate) struct Opened {
-    /// Its number.
     pub(crate) epoch: Epoch,
-    /// The writes that it began with.
+    /// The writes that the epoch began with.
     pub(crate) base: Digest,
-    /// The counter that stamps of the log count from.
+    /// The Lamport counter from which the log's stamps count up.
     pub(crate) lamport: Lamport,
     /// The origin that the log writes under.
     pub(crate) origin: Origin,
@@ -85,7 +84,7 @@ pub(crate) struct Opened {
     pub(crate) extension: Extension,
 }
 
-/// What level 24 adds to [`Opened`]. It is empty at lower levels.
+/// The fields that wire level 24 adds to [`Opened`]. Empty at lower levels.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Extension {
     /// The wire level at which the epoch began; `None` below 24, where its commands ignore late writes.
@@ -99,7 +98,7 @@ pub(crate) struct Extension {
 }
 
 impl Extension {
-    /// For an epoch that begins at `level`, after those of `previous`.
+    /// Returns the extension for an epoch that begins at `level` and follows the ledger `previous`.
     pub(crate) fn new(level: Option<u8>, previous: &Ledger) -> Self {
         Self { level, legacy: level.and(previous.legacy_epoch()), ..Self::default() }
     }
@@ -109,30 +108,31 @@ impl Extension {
     }
 }
 
-/// What the log has decided beside the cells.
+/// The state that the log has decided, apart from the cells.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Ledger {
     /// The present epoch.
     pub(crate) epoch: Epoch,
     pub(crate) phase: Phase,
     pub(crate) opened: Option<Opened>,
-    /// Who votes, and where.
+    /// The voters, and the node of each.
     #[serde(rename = "seats")]
     pub(crate) voter_set: BTreeMap<Voter, NodeId>,
-    /// How many voters there should be.
+    /// The target number of voters.
     pub(crate) wanted: u32,
     /// The number of slots applied.
     pub(crate) slot: u64,
-    /// The greatest time that an entry has named since the last rewind.
+    /// The log's time: the latest wall time in any entry since the last rewind.
     pub(crate) wall: WallTime,
-    /// How often seats were taken or left.
+    /// How often the voter set has changed.
     #[serde(default)]
     #[serde(rename = "seatings")]
     pub(crate) reconfigurations: u64,
-    /// How often the time was set back.
+    /// How often the log's time was set back.
     #[serde(default)]
     pub(crate) rewinds: u32,
-    /// The groups that this one replaced in eventual mode, oldest first, each with the epoch then. Level 22.
+    /// The groups that this one replaced in eventual mode, oldest first, each with the epoch of its replacement.
+    /// Level 22.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) replaced: Vec<([u8; 16], Epoch)>,
 }
@@ -144,7 +144,7 @@ pub struct Call {
     #[serde(with = "serde_bytes")]
     pub(crate) operation: Vec<u8>,
     pub(crate) moment: Moment,
-    /// Whether it comes behind the writes before it although it only reads.
+    /// Whether this is a read that must be ordered after the preceding writes.
     #[serde(default)]
     pub(crate) in_order: bool,
     #[serde(default)]
@@ -163,7 +163,7 @@ pub struct Call {
     pub(crate) run: u64,
 }
 
-/// A [`Call`] as it stands in an entry, whose bytes it borrows: every voter reads every one.
+/// A [`Call`] that borrows from an encoded entry. This saves a copy, since every voter decodes every call.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Deserialize)]
 pub(crate) struct CallRef<'a> {
     #[serde(with = "serde_bytes")]
@@ -217,7 +217,7 @@ impl Call {
         }
     }
 
-    /// A call that only advances the log's time.
+    /// Returns a call that only advances the log's time.
     pub(crate) fn tick(wall: WallTime) -> Self {
         let operation = Operation::Keys(Keys::Delete(Vec::new())).encode();
         Self::new(operation, Moment { wall, dice: 0 })
@@ -256,21 +256,21 @@ impl From<CallRef<'_>> for Call {
 pub(crate) enum Entry<'a> {
     /// Clients' operations, in this order.
     Calls {
-        /// The incarnation of a voter that proposes it, and its number in that incarnation: whoever waits for the
-        /// answers knows it by these.
+        /// The proposing voter's incarnation. With `number`, which counts that incarnation's entries, it lets the
+        /// proposer match the entry to its waiting clients.
         by: u64,
         number: u64,
-        /// Only in this epoch.
+        /// The calls apply only in this epoch.
         epoch: Epoch,
         #[serde(borrow)]
         calls: Vec<CallRef<'a>>,
-        /// How many rewinds the proposer had applied. After another one the calls' times are void.
+        /// How many rewinds the proposer had applied. A further rewind invalidates the calls' times.
         #[serde(default)]
         rewinds: u32,
         #[serde(default, skip_serializing_if = "Option::is_none")]
         header: Option<Header>,
     },
-    /// Eventual mode is to end: `epoch` is to be the next one.
+    /// Begins a switch from eventual mode to the strong epoch `epoch`.
     Prepare {
         epoch: Epoch,
         members: Vec<NodeId>,
@@ -288,26 +288,28 @@ pub(crate) enum Entry<'a> {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         level: Option<u8>,
     },
-    /// The strong epoch `epoch` is not to be.
+    /// Aborts the switch to the strong epoch `epoch`.
     Abort { epoch: Epoch },
-    /// The strong epoch before `epoch` ends.
+    /// Ends strong mode, and begins the eventual epoch `epoch`.
     Relax { epoch: Epoch },
-    /// Voters take their seats, or leave them, after so many such changes. It is passed over if there have been
-    /// others: an entry may be decided long after it was proposed, and several to the same end.
+    /// Adds voters (`Some`) or removes them (`None`).
+    ///
+    /// Ignored unless the voter set has changed exactly `after` times, because an entry may be decided long after it
+    /// was proposed, and the same change may be proposed repeatedly.
     Seats { changes: Vec<(Voter, Option<NodeId>)>, after: u64 },
-    /// A write of an earlier epoch that nobody else had: written now if its writer had seen all that its
-    /// key shows. Only releases before 0.4.0 propose it.
+    /// Reapplies a write of an earlier epoch that no other member had, if its writer had seen the key's current value.
+    /// Only releases before 0.4.0 propose it.
     Adopt { stamp: Stamp, dot: Dot, cell: CellWrite },
-    /// There should be so many voters from now on. It is passed over unless there should be so many `before`.
+    /// Sets the target number of voters to `wanted`. Ignored unless the target still is `before`.
     Voters { wanted: u32, before: u32 },
     /// The clocks were set back, and the log follows them.
     Rewind(Rewind),
 }
 
-/// What level 28 adds to [`Entry::Calls`].
+/// The fields that wire level 28 adds to [`Entry::Calls`].
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub(crate) struct Header {
-    /// If its term has ended, the whole entry is void.
+    /// The proposing node. If its term has ended, the whole entry is void.
     pub(crate) proposer: Author,
     /// The cutoffs to raise.
     pub(crate) cutoffs: Vec<Author>,
@@ -316,12 +318,12 @@ pub(crate) struct Header {
 }
 
 impl Ledger {
-    /// The lowest term in which a node's writes still count.
+    /// Returns the lowest term in which a node's writes are still applied.
     pub(crate) fn cutoff(&self, node: u64) -> Term {
         self.opened.as_ref().map(|it| it.extension.cutoffs.of(node)).unwrap_or_default()
     }
 
-    /// How writes are ordered.
+    /// Returns the current epoch's consistency mode.
     pub(crate) fn mode(&self) -> Mode {
         if self.epoch.is_strong() { Mode::Strong } else { Mode::Eventual }
     }
@@ -333,12 +335,12 @@ impl Ledger {
             .is_none_or(|opened| stamp.epoch >= opened.epoch || opened.base.0.contains(dot))
     }
 
-    /// Whether the commands of the last strong epoch were made to merge with late writes.
+    /// Whether the last strong epoch's commands wrote cells that late writes can merge with.
     pub(crate) fn merges_late_writes(&self) -> bool {
         self.opened.as_ref().is_some_and(|opened| opened.extension.level.is_some())
     }
 
-    /// Whether a late cell can merge. One of a strong epoch cannot, as it is late only if its log was lost.
+    /// Whether a late cell can merge. A cell of a strong epoch cannot, as it is late only if its log was lost.
     pub(crate) fn can_merge(&self, stamp: Stamp, cell: &CellWrite) -> bool {
         let fits = self.mode() == Mode::Eventual || cell.bytes() <= LATE_CELL_BYTES_MAX;
         self.merges_late_writes()
@@ -347,13 +349,13 @@ impl Ledger {
             && Some(stamp.epoch) > self.legacy_epoch()
     }
 
-    /// The last strong epoch that began below level 24.
+    /// Returns the last strong epoch that began below level 24.
     pub(crate) fn legacy_epoch(&self) -> Option<Epoch> {
         let opened = self.opened.as_ref()?;
         if opened.extension.level.is_none() { Some(opened.epoch) } else { opened.extension.legacy }
     }
 
-    /// Whether who holds this has all that happened before the present epoch.
+    /// Whether `held` covers the base and all writes of the last strong epoch. Always true in strong mode.
     pub(crate) fn is_ready(&self, held: &VersionVector) -> bool {
         let Some(opened) = &self.opened else { return true };
         if self.mode() == Mode::Strong {
@@ -363,24 +365,24 @@ impl Ledger {
         log >= opened.count && held.spans(&opened.base.0)
     }
 
-    /// The seat of a node.
+    /// Returns a node's voter id, if it votes.
     pub(crate) fn voter_of(&self, node: NodeId) -> Option<Voter> {
         self.voter_set.iter().find(|(_, at)| **at == node).map(|(voter, _)| *voter)
     }
 
-    /// How many voters there may be: as many as are wanted, an odd number.
+    /// Returns the maximum size of the voter set: the target, rounded down to an odd number.
     pub(crate) fn voters_max(&self) -> usize {
         let wanted = (self.wanted as usize).clamp(1, VOTERS_MAX);
         if wanted.is_multiple_of(2) { wanted - 1 } else { wanted }
     }
 
-    /// How many voters are a majority.
+    /// Returns the size of a majority of the voters.
     pub(crate) fn majority(&self) -> usize {
         majority_of(self.voter_set.len())
     }
 }
 
-/// The origin that the log of an epoch writes under.
+/// Returns the origin that the log of an epoch writes under.
 pub(crate) fn log_origin(group: &[u8; 16], epoch: Epoch) -> Origin {
     let mut bytes = [0; 20];
     bytes[..16].copy_from_slice(group);
@@ -389,7 +391,7 @@ pub(crate) fn log_origin(group: &[u8; 16], epoch: Epoch) -> Origin {
 }
 
 impl<'a> Entry<'a> {
-    /// The bytes that the log keeps.
+    /// Encodes the entry for the log.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let calls = if let Self::Calls { calls, .. } = self { &calls[..] } else { &[] };
         let room: usize = calls.iter().map(|call| call.operation.len() + CALL_BYTES_EXTRA).sum();
@@ -398,13 +400,13 @@ impl<'a> Entry<'a> {
         bytes
     }
 
-    /// The entry that `bytes` are; none if they are not.
+    /// Decodes an entry, or returns `None` if `bytes` are malformed.
     pub(crate) fn decode(bytes: &'a [u8]) -> Option<Self> {
         msgpack::decode(bytes).ok()
     }
 }
 
-/// A voter, by a number that is never used again.
+/// A voter id. It is never reused.
 #[derive(
     Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug, Serialize, Deserialize,
 )]
@@ -413,22 +415,22 @@ pub struct Voter(pub u32);
 /// A log entry that sets the log's time back.
 #[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
 pub(crate) struct Rewind {
-    /// It applies only in this epoch and after exactly so many rewinds: several voters propose it.
+    /// The entry applies only in this epoch and after exactly `rewinds` earlier rewinds, because several voters propose
+    /// it.
     pub(crate) epoch: Epoch,
     pub(crate) rewinds: u32,
-    /// One instant, by the log's time and by the clocks.
+    /// The log's time at the instant when the members' clocks showed `to`.
     pub(crate) from: WallTime,
     pub(crate) to: WallTime,
-    /// Deadlines with a greater counter move back too.
+    /// Expiry times that were written with a greater Lamport counter move back too.
     pub(crate) since: Lamport,
 }
 
-/// The most bytes of one entry of the log, and of one slot: eight times the longest batch of requests
-/// that is made of several, so that only a single large request comes near it.
+/// The maximum size of a log entry, and of a slot. It is eight times the largest batch of several requests, so only a
+/// single large request comes near it.
 pub(crate) const ENTRY_BYTES_MAX: usize = 16 << 20;
 
-/// The most bytes of what a client asks for, or of an orphan, in one entry: beside it are the names of what
-/// it is, and the time.
+/// The maximum size of a client's request or an orphan in one entry. The rest is reserved for identifiers and the time.
 pub(crate) const CALL_BYTES_MAX: usize = ENTRY_BYTES_MAX - 4096;
 
 /// The largest late cell that an entry can hold beside a version vector.

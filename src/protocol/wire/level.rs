@@ -16,25 +16,25 @@ pub(crate) struct Levels {
 }
 
 impl Levels {
-    /// What this build speaks.
+    /// The levels that this build supports.
     pub(crate) const BUILD: Self = Self { min: LEVEL_FIRST, max: LEVEL_MAX };
 
     pub(crate) fn contains(self, level: u8) -> bool {
         (self.min..=self.max).contains(&level)
     }
 
-    /// The highest level in both ranges.
+    /// Returns the highest level in both ranges.
     pub(crate) fn agree(self, other: Self) -> Option<u8> {
         Some(self.max.min(other.max)).filter(|level| *level >= self.min.max(other.min))
     }
 }
 
-/// What a member's roster entry says about levels. Fields are encoded by name.
+/// The wire levels in a member's roster entry. Fields are encoded by name.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct DeclaredLevels {
     /// The highest level that the member speaks.
     pub(crate) max: u8,
-    /// The cluster's level as the member knew it. The highest in any entry holds for all.
+    /// The cluster's level as the member knew it. The highest value in any entry applies to all members.
     pub(crate) in_use: u8,
 }
 
@@ -60,29 +60,31 @@ impl ClusterLevel {
         self.supported
     }
 
-    /// The level whose messages and log operations may be used.
+    /// Returns the level whose messages and log operations may be used.
     pub(crate) fn get(&self) -> u8 {
         self.in_use.max(self.supported.min)
     }
 
-    /// The level to record for a strong epoch or a fold that begins now. Earlier releases cannot decode one.
+    /// Returns the level to record for a strong epoch or a fold that begins now. Returns `None` below `LEVEL_0_5`,
+    /// because earlier releases cannot decode that field.
     pub(crate) fn recorded(&self) -> Option<u8> {
         Some(self.get()).filter(|level| *level >= LEVEL_0_5)
     }
 
-    /// What this node's entry declares.
+    /// Returns the levels for this node's roster entry.
     pub(crate) fn declared(&self) -> DeclaredLevels {
         DeclaredLevels { max: self.supported.max, in_use: self.in_use }
     }
 
-    /// Rises to `level`. Returns whether that is higher than before.
+    /// Raises the cluster's level to `level`. Returns whether it rose.
     pub(crate) fn raise(&mut self, level: u8) -> bool {
         let is_higher = level > self.in_use;
         self.in_use = self.in_use.max(level);
         is_higher
     }
 
-    /// A higher level that this node and all `others` speak, given the maximum of each.
+    /// Returns the highest level that this node and all `others` support, given the maximum of each, if it is above the
+    /// current one.
     pub(crate) fn next(&self, mut others: impl Iterator<Item = u8>) -> Option<u8> {
         let higher = |level: u8| Some(level).filter(|level| *level > self.in_use);
         others.try_fold(higher(self.supported.max)?, |least, max| higher(least.min(max)))

@@ -1,4 +1,7 @@
 //! The generation of the cluster that a node belongs to.
+//!
+//! A *generation* is one branch of a cluster's history, like a Postgres timeline. A quorum-loss recovery or a restored
+//! backup forks a new one.
 
 use serde::{Deserialize, Serialize};
 
@@ -24,12 +27,12 @@ pub(crate) struct Generation {
     pub(crate) kind: Kind,
     /// The generations whose members must stop serving.
     pub(crate) replaced: Vec<u64>,
-    /// Origins that wrote before the fork. They tell an old member of generation 0 from a new node.
+    /// Origins that wrote before the fork. They distinguish an old member of generation 0 from a new node.
     pub(crate) origins: Vec<Origin>,
 }
 
 impl Generation {
-    /// The generation that a recovery makes of this one.
+    /// Returns the generation that a recovery forks from this one.
     pub(crate) fn recovered(&self, id: u64, epoch: Epoch, held: &VersionVector) -> Self {
         let mut replaced = self.replaced.clone();
         replaced.push(self.id);
@@ -66,7 +69,7 @@ pub(crate) struct Lineage {
     pub(crate) merging: Option<Merging>,
     /// The number of the generation that replaced this one.
     pub(crate) superseded_by: Option<u32>,
-    /// Whether the roster is still that of a backup, whose members the first start retires.
+    /// Whether the roster still comes from a backup. The first start retires its members.
     pub(crate) has_old_roster: bool,
 }
 
@@ -80,7 +83,7 @@ pub(crate) fn origins(held: &VersionVector) -> Vec<Origin> {
     held.iter().map(|(origin, _)| origin).take(ORIGINS_MAX).collect()
 }
 
-/// A recovery between steps 1 and 3.
+/// A quorum-loss recovery that has left the old log (step 1) and has not yet begun the new one (step 3).
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub(crate) struct Merging {
     pub(crate) coordinator: NodeId,

@@ -11,33 +11,33 @@ use crate::protocol::model::digest::{Digest, DigestHash};
 use crate::protocol::model::id::{NodeId, Origin};
 use crate::protocol::model::stamp::{Dot, Lamport};
 
-/// The most nodes of which anything is remembered here: more than a cluster has, small enough that
-/// an absurd roster costs a few hundred kilobytes.
+/// The maximum number of nodes in the roster. It exceeds any real cluster, yet limits a bogus roster to a few hundred
+/// kilobytes.
 pub const MEMBERS_MAX: usize = 4_096;
 
-/// What a member is.
+/// A member's state in the roster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum State {
-    /// It takes part: no tombstone is collected without it.
+    /// The member takes part, and tombstone collection waits for it.
     Active,
-    /// It was away too long, or somebody said so: it counts in no majority until it returns.
+    /// The member was away too long, or an operator retired it. It counts in no majority until it returns.
     Retired,
-    /// It has left for good.
+    /// The member has left permanently.
     Left,
 }
 
 /// An entry of the roster.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Member {
-    /// What it is.
+    /// The member's state.
     pub state: State,
-    /// The origin that it writes under.
+    /// The origin that the member writes under.
     pub origin: Origin,
-    /// The number of that incarnation.
+    /// The incarnation number of that origin.
     pub incarnation: u64,
-    /// What people call it.
+    /// The member's display name.
     pub name: String,
-    /// The latest of the origins that it wrote under before.
+    /// The member's most recent earlier origins.
     #[serde(default)]
     pub former: Vec<Former>,
 }
@@ -47,81 +47,84 @@ pub struct Member {
 pub struct Former {
     /// The origin.
     pub origin: Origin,
-    /// The first of the writes that are seen to.
+    /// The first sequence number of the origin's writes that the member has dealt with under a new origin.
     pub first: u64,
-    /// The last of them; 0 if there are none.
+    /// The last such sequence number, or 0 if there are none.
     pub last: u64,
-    /// The write with which the last of them was made again: only who holds all up to it may rely on that.
+    /// The dot that rewrote the last of those writes. A node may rely on the range only if it holds all dots up to this
+    /// one.
     pub by: Dot,
 }
 
-/// How a peer stands with the node that says so.
+/// Whether a node accepts a peer's data, and if not, why.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Clearance {
-    /// It is cleared: what it sends is taken.
+    /// The peer is admitted, and its messages are accepted.
     Active,
-    /// Its entry, with its present origin, is not in the roster.
+    /// The roster has no entry for the peer with its current origin.
     Unknown,
-    /// Its life is over.
+    /// The peer's incarnation has been retired.
     Retired,
-    /// It lacks something up to the horizon.
+    /// The peer lacks writes below the tombstone horizon.
     Behind,
 }
 
-/// How strong the side is that a node belongs to. Of two that must join each other's data, the lesser begins.
+/// Ranks a node's side of a network partition. If two sides must join each other's data, the lower one begins.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct Rank {
+    /// The number of active members.
     pub(crate) members: u32,
+    /// The lowest id among the active members.
     pub(crate) first: Reverse<NodeId>,
-    /// How many dots its horizon has.
+    /// The number of dots in the node's horizon.
     pub(crate) collected: u64,
     pub(crate) horizon: DigestHash,
 }
 
 impl Rank {
-    /// In place of the number of members: the receiver has missed a fold, and gives way whatever its roster says.
+    /// A special value of `members`: the receiver has missed a fold, and ranks lower whatever its roster says.
     pub(crate) const SUCCESSOR: u32 = u32::MAX;
 }
 
-/// What both sides of a new link say. See the module's documentation.
+/// The message that both ends of a new link send before they gossip.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Handshake {
-    /// Counts the handshakes of the sender's life, so that a late one is told from a later one.
+    /// Counts the handshakes of the sender's incarnation, so that a delayed one is recognized as stale.
     pub number: u32,
     /// The number of the sender's incarnation.
     pub incarnation: u64,
-    /// What it holds.
+    /// The sender's version vector.
     pub digest: Digest,
-    /// Its Lamport counter.
+    /// The sender's Lamport counter.
     pub lamport: Lamport,
-    /// Whether it wants a full copy from the receiver, and gives it nothing meanwhile.
+    /// Whether the sender is resyncing: it wants a full copy from the receiver, and sends it no data meanwhile.
     pub filling: bool,
-    /// How strong its side is.
+    /// The rank of the sender's side.
     pub rank: Rank,
-    /// Its own entry of the roster.
+    /// The sender's own roster entry.
     pub entry: Option<Write>,
-    /// How the receiver stands with it, under the origin that it knows of it.
+    /// The receiver's origin as the sender knows it, and whether the sender accepts that origin's data.
     pub you: Option<(Origin, Clearance)>,
-    /// The greatest number of an incarnation of the receiver that the sender knows of. One that is
-    /// greater than the receiver's own is of an incarnation that it does not remember.
+    /// The highest incarnation number of the receiver that the sender knows. If it exceeds the receiver's own, the
+    /// receiver has lost the records of an incarnation.
     pub yours: u64,
-    /// What it knows of the group of voters and of the mode.
+    /// The sender's view of the voter group and the mode.
     pub knows: Option<Box<Knows>>,
-    /// Whether it makes clients' writes by itself: the cluster runs, in eventual mode.
+    /// Whether the sender executes clients' writes locally, which means that the cluster is running in eventual mode.
     pub direct: bool,
-    /// How the cluster is to begin, as far as it knows.
+    /// The mode in which a new cluster should start, as far as the sender knows.
     pub start: Start,
-    /// Whether it wants to be greeted in return.
+    /// Whether the sender requests a handshake in reply.
     pub asks: bool,
 }
 
 impl Handshake {
-    /// Whether the sender gives its writes to the receiver.
+    /// Whether the sender is willing to send its writes to the receiver.
     pub(crate) fn gives(&self) -> bool {
         !self.filling && self.knows.as_ref().is_none_or(|knows| !knows.has_late_writes)
     }
 
-    /// How the sender says that the receiver stands, if it speaks of the receiver's present `origin`.
+    /// Returns the receiver's clearance at the sender, if it refers to the receiver's current `origin`.
     pub(crate) fn standing_of(&self, origin: Origin) -> Option<Clearance> {
         self.you.filter(|(you, _)| *you == origin).map(|(_, clearance)| clearance)
     }

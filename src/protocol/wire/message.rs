@@ -1,7 +1,7 @@
-//! What nodes say to each other.
+//! The messages that the replicas of a shard exchange.
 //!
-//! Any message may be lost, doubled or come late; each says what happens then. Nothing here is
-//! taken on trust from outside: see `codec` for what is checked before a message is believed.
+//! Any message may be lost, duplicated or delayed, and each variant documents the consequence. Incoming messages are
+//! untrusted: see `codec` for the checks that they must pass.
 
 use std::net::SocketAddr;
 
@@ -22,19 +22,19 @@ pub use super::chunk::ExchangeId;
 #[deprecated(note = "renamed to `Interest`")]
 pub use Interest as Wish;
 
-/// The highest wire level of this build. A level covers the message format and what voters make of a
-/// log entry; `docs/formats.md` says when it changes.
+/// The highest wire level of this build. A level covers the message format and how voters execute a log entry;
+/// `docs/formats.md` says when it changes.
 pub const WIRE_VERSION: u8 = crate::protocol::model::level::LEVEL_MAX;
 
-/// Names one round, or one question; drawn at random by whoever opens it.
+/// Identifies one round or query. The initiator picks it at random.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct RoundId(pub u64);
 
-/// Which part of a shard's keys a message speaks of; there is only the whole so far.
+/// The subset of a shard's keys that a message concerns. So far the only scope is the whole shard.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default, Serialize, Deserialize)]
 pub struct Scope(pub u16);
 
-/// A message and whom it concerns.
+/// A message with its header.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Envelope {
     /// The wire level of the link, at most [`WIRE_VERSION`].
@@ -45,9 +45,9 @@ pub struct Envelope {
     pub scope: Scope,
     /// The sender's epoch.
     pub epoch: Epoch,
-    /// The sender's origin: what an earlier incarnation of it said does not count any more.
+    /// The sender's origin. Messages from its earlier incarnations are ignored.
     pub origin: Origin,
-    /// What is said.
+    /// The payload.
     pub message: Message,
 }
 
@@ -60,12 +60,12 @@ pub struct Span {
     pub last: NodeId,
 }
 
-/// Which deltas the sender of a digest would like to see move.
+/// The directions in which the sender of a digest wants deltas to flow.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Interest {
-    /// "Send me what I lack."
+    /// Pull: the sender wants the cells that it lacks.
     pub take: bool,
-    /// "Tell me what you hold, and I send you what you lack."
+    /// Push: the sender wants the receiver's digest, to send it the cells that it lacks.
     pub give: bool,
 }
 
@@ -77,12 +77,12 @@ pub const MEMBERS_MAX: usize = 1_024;
 pub struct Member {
     /// The member.
     pub node: NodeId,
-    /// Its address, as seen by the teller.
+    /// The member's address, as the sender sees it.
     pub address: SocketAddr,
 }
 
-/// The most bytes of a published message that travels, its channel included: as much as fits into a
-/// frame of a live stream, with room to spare.
+/// The maximum size of a pub/sub message that is sent to peers, including its channel. It fits into one frame of a
+/// long-lived stream, with room to spare.
 pub const PUBLISHED_BYTES_MAX: usize = 1_000_000;
 
 /// A message that a client publishes.
@@ -91,114 +91,113 @@ pub struct Published {
     /// The channel.
     #[serde(with = "serde_bytes")]
     pub channel: Box<[u8]>,
-    /// What is told.
+    /// The payload.
     #[serde(with = "serde_bytes")]
     pub message: Box<[u8]>,
 }
 
 impl Published {
-    /// About how many bytes it takes.
+    /// Returns the approximate size in bytes.
     pub fn bytes(&self) -> usize {
         self.channel.len() + self.message.len() + 32
     }
 }
 
-/// What one node says to another about one shard.
+/// A message from one node to another about one shard.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub enum Message {
-    /// New writes, sent at once by their writer or a relay. Lost: a round brings them.
+    /// New writes, sent at once by their writer or a relay. If it is lost, a round delivers them.
     Push {
         /// The writes.
         #[serde(with = "crate::protocol::model::packed")]
         writes: Vec<Write>,
-        /// The peers to which the receiver is to pass them on, if any.
+        /// The peers to which the receiver should relay the writes, if any.
         relay: Option<Span>,
     },
-    /// Opens a round. No answer means that nothing differs, or that it was lost: another round
-    /// follows.
+    /// Opens a round. It gets no answer if nothing differs. If it is lost, another round follows.
     Open {
         /// The round.
         round: RoundId,
-        /// The hash of what the sender holds.
+        /// The hash of the sender's version vector.
         hash: DigestHash,
         /// The fingerprint of the sender's cells: equal vectors must have equal ones.
         fingerprint: Fingerprint,
-        /// What the sender holds, where telling it at once is cheaper than another message.
+        /// The sender's version vector, if including it is cheaper than another message.
         digest: Option<Digest>,
         /// The direction of the round.
         wish: Interest,
     },
-    /// What the sender holds, answering an `Open` or a `Digest`. Lost: the round ends there.
+    /// Answers an `Open` or a `Digest` with the sender's version vector. If it is lost, the round ends.
     Digest {
         /// The round.
         round: RoundId,
-        /// What the sender holds.
+        /// The sender's version vector.
         digest: Digest,
-        /// The direction in which it goes on.
+        /// The direction in which the round continues.
         wish: Interest,
     },
-    /// A part of what the receiver lacks. Lost: the exchange is given up and merges nothing more
-    /// than the writes that arrived.
+    /// One chunk of the cells that the receiver lacks. If it is lost, the exchange is abandoned, and only the writes
+    /// that arrived are merged.
     Delta {
         /// The round.
         round: RoundId,
-        /// The part.
+        /// The chunk.
         chunk: Chunk,
-        /// In the first part of a round's first delta: what the sender holds, asking for the rest.
+        /// In the first chunk of a round's first delta: the sender's version vector, which requests a delta in return.
         digest: Option<Digest>,
     },
-    /// One chunk was received and applied; another may be sent. After the last it only ends the
-    /// stream. Lost: the exchange stalls and is given up after a while.
+    /// Acknowledges that a chunk was applied, so another may be sent. After the last chunk it only closes the stream.
+    /// If it is lost, the exchange stalls and times out.
     Credit {
         /// The round.
         round: RoundId,
     },
-    /// The sender takes the rest of a delta from nobody for now: another peer sends it as much. Answered in
-    /// kind, which ends the stream. Lost: the exchange stalls and is given up after a while.
+    /// Declines the rest of a delta, because another peer is sending the same data. The receiver replies with its own
+    /// `Decline`, which closes the stream. If it is lost, the exchange stalls and times out.
     Decline {
         /// The round.
         round: RoundId,
     },
-    /// Asks for an `Answer` at once. Lost: the asker asks again or gives up.
+    /// Requests an immediate `Answer`. If it is lost, the sender retries or gives up.
     Ask {
-        /// Named in the answer.
+        /// The query's id, which the answer repeats.
         round: RoundId,
-        /// A dot of interest.
+        /// The dot to check for, if any.
         dot: Option<Dot>,
     },
-    /// Tells where other members can be reached. Only a hint: who answers there proves who it is.
-    /// Lost: somebody else tells it, or the next time that a link comes up.
+    /// Announces other members' addresses. They are only hints: the node at an address must prove its identity. If it
+    /// is lost, another peer sends them, or they are sent again when a link next comes up.
     Members {
         /// The members that the sender is linked with.
         members: Vec<Member>,
     },
-    /// Tells what clients have published at the sender, for subscribers at the receiver. Lost: gone,
-    /// as for a subscriber that is away.
+    /// Forwards pub/sub messages from the sender's clients to the receiver's subscribers. If it is lost, they are never
+    /// delivered, as with a disconnected subscriber.
     Publish {
         /// The messages, in their order.
         messages: Vec<Published>,
     },
-    /// Says who the sender is, what it holds, and what it thinks of the receiver; see `roster`. Sent
-    /// when a link comes up, when that changes, and when asked for. Lost: either side asks again
-    /// with its next round.
+    /// A handshake: the sender's identity, its version vector and whether it admits the receiver; see `roster`. Sent
+    /// when a link comes up, when that state changes, and on request. If it is lost, either side requests it again with
+    /// its next round.
     Greet(Box<Handshake>),
-    /// Tells what the sender holds for good, for the collection of tombstones; see `stability`.
-    /// Lost: whoever needs it asks again.
+    /// Reports the dots that the sender holds durably, for tombstone collection; see `stability`. If it is lost, the
+    /// node that needs it requests it again.
     Report {
-        /// What the sender holds, if that is news.
+        /// The sender's durable version vector, if the receiver does not know it yet.
         vector: Option<Digest>,
-        /// The hash of what the sender knows of the receiver, if it wants to know more.
+        /// Requests a newer report from the receiver. Holds the hash of the last vector that the sender knows of it.
         wants: Option<DigestHash>,
     },
-    /// About the replicated log and the mode; see `strong`.
+    /// A message about the replicated log or the mode; see `strong`.
     Strong(Box<StrongMessage>),
-    /// Tells what the sender holds, in short.
+    /// Answers `Ask` with a summary of the sender's data.
     Answer {
-        /// The question.
+        /// The query's id.
         round: RoundId,
-        /// Whether the dot that was asked for, and all before it of its origin, are held.
+        /// Whether the sender holds the queried dot and all earlier dots of its origin.
         covers: bool,
-        /// The hash of what the sender holds.
+        /// The hash of the sender's version vector.
         hash: DigestHash,
         /// The fingerprint of the sender's cells.
         fingerprint: Fingerprint,
@@ -206,7 +205,7 @@ pub enum Message {
 }
 
 impl Message {
-    /// About how many bytes the message takes on the wire, a little too many rather than too few.
+    /// Estimates the encoded size in bytes, erring on the high side.
     pub fn bytes(&self) -> usize {
         let rest = 64;
         let of_writes = |writes: &[Write]| writes.iter().map(Write::bytes).sum::<usize>();
@@ -242,7 +241,7 @@ impl Message {
         matches!(self, Self::Push { .. } | Self::Delta { .. })
     }
 
-    /// The word for this kind of message, as in metrics and traces.
+    /// Returns the label of this kind of message in metrics and traces.
     pub fn kind(&self) -> &'static str {
         match self {
             Self::Push { .. } => "push",
@@ -263,7 +262,7 @@ impl Message {
 }
 
 impl Span {
-    /// Whether `node` lies within.
+    /// Whether `node` lies within the bounds.
     pub fn contains(&self, node: NodeId) -> bool {
         self.first <= node && node <= self.last
     }

@@ -1,6 +1,6 @@
-//! What crosses the boundary of a shard: inputs and outputs, messages, journal records and events.
+//! The data that crosses the boundary of a shard: inputs and outputs, messages, journal records and events.
 //!
-//! These are plain data. The parts above decide what they mean.
+//! These types are plain data. The higher parts of `protocol` interpret them.
 
 pub mod boundary;
 pub(crate) mod chunk;

@@ -7,7 +7,7 @@
 pub(crate) enum Notice {
     /// Normal operation.
     Info(String),
-    /// Explains a change of speed, so it is also shown where routine events are not.
+    /// An automatic decision that affects performance. It is shown even where routine events are hidden.
     Decision(String),
     /// The operator may have to act.
     Warning(String),

@@ -1,29 +1,29 @@
-//! A write that a join could not merge.
+//! Orphans: a returning member's writes that a join could not merge by their stamps.
 
 use serde::{Deserialize, Serialize};
 
 use crate::protocol::model::cell::CellWrite;
 use crate::protocol::model::stamp::{Dot, Stamp};
 
-/// A write that does not count.
+/// A write that was set aside, and is hidden until it is applied.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Orphan {
-    /// Its place in the order of its epoch.
+    /// The write's original stamp.
     pub stamp: Stamp,
-    /// The name of its cell.
+    /// The dot of its cell.
     pub dot: Dot,
     /// The cell.
     pub cell: CellWrite,
-    /// Whether the log has made it after all.
+    /// Whether the write has since been applied.
     pub adopted: bool,
 }
 
 impl Orphan {
-    /// About how many bytes it takes in a message or record.
+    /// Returns the approximate size in a message or record, in bytes.
     pub(crate) fn bytes(&self) -> usize {
         ORPHAN_BYTES_EXTRA + self.cell.bytes()
     }
 }
 
-/// About what an orphan takes in a message or record beside its cell.
+/// The approximate encoding overhead of an orphan beyond its cell.
 pub(crate) const ORPHAN_BYTES_EXTRA: usize = 60;

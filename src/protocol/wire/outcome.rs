@@ -1,4 +1,4 @@
-//! What a task comes to, wherever it was executed. The text of a [`Failure`] is the error that Redis clients get.
+//! The result of a task, wherever it was executed. The text of a [`Failure`] is the error that Redis clients get.
 
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
@@ -21,10 +21,10 @@ pub(crate) struct Outcome {
     pub(crate) effects: Option<Box<Effects>>,
 }
 
-/// Outcomes that came after their tasks were submitted.
+/// Deferred outcomes, each with the token of its task.
 pub(crate) type Answered = Vec<(Token, Outcome)>;
 
-/// Names a write: whoever holds `dot` and all before it of its origin holds the write.
+/// Identifies a write. A node that holds `dot` and all earlier dots of its origin holds the write.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Written {
     pub(crate) shard: ShardId,
@@ -39,19 +39,20 @@ pub(crate) enum Failure {
     Refused(#[from] Refusal),
     #[error("{}", Refusal::OutOfMemory)]
     OutOfMemory,
-    /// A refusal after a wait, under the refusal's code.
+    /// A held request timed out. The error has the refusal's code, and names the reason for the wait.
     #[error("{} nothing was changed: this node waits for {}. See `quorumor status`", .0.code(), .1)]
     Waited(Refusal, Wait),
-    /// The same from a shard's replica, which may be on another node.
+    /// Like `Waited`, from a shard's replica, which may be on another node.
     #[error("{} nothing was changed: a replica of shard {} waits for {}. See `quorumor shards`", .0.code(), .2, .1)]
     ShardWaited(Refusal, Wait, ShardId),
     /// For a router only: the replica cannot propose the write in its ticket's epoch.
     #[error("{}", Refusal::Busy)]
     TicketUnused,
-    /// For a router only: that epoch has ended, and no replica has applied the write.
+    /// For a router only: the ticket's epoch has ended, and no replica has applied the write.
     #[error("{}", Refusal::Busy)]
     TicketExpired,
-    /// For a router only: the log has cut off the write's term, so no copy of it is ever applied. This term is current.
+    /// For a router only: the log has cut off the write's term, so no copy of it is ever applied. Carries the current
+    /// term.
     #[error("{}", Refusal::Busy)]
     Void(super::cutoff::Term),
     /// Another failure, with its remedy.
@@ -111,12 +112,12 @@ pub(crate) enum Failure {
     /// The command's own error; only from [`Outcome::checked`].
     #[error(transparent)]
     Command(#[from] Refused),
-    /// The same as a text, or another node's failure.
+    /// A command's error as text, or another node's failure.
     #[error("{0}")]
     Reported(String),
 }
 
-/// Why a request was not done, or may have been.
+/// Why a request was rejected, or has an unknown outcome.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, thiserror::Error)]
 pub enum Refusal {
     /// Fewer than a majority of the voters can be reached. Nothing was changed.
@@ -125,7 +126,7 @@ pub enum Refusal {
          See `quorumor status`; if they are lost for good, run `quorumor recover --dry-run`"
     )]
     NoQuorum,
-    /// It was passed on or proposed, and what became of it is not known.
+    /// The request was forwarded or proposed, and its outcome is unknown.
     #[error(
         "UNKNOWN the outcome is not known: the write may or may not have happened. In strong mode, a successful read \
          at this node settles it, and shows whether to repeat it. At another node that holds only once a majority has \
@@ -139,25 +140,25 @@ pub enum Refusal {
          If most voters are lost for good, run `quorumor recover --dry-run`"
     )]
     Switching,
-    /// Too much is under way. Nothing was changed.
+    /// Too many requests are in flight. Nothing was changed.
     #[error("BUSY too many requests are under way; nothing was changed, try again later")]
     Busy,
-    /// It is longer than an entry of the log may be. Nothing was changed.
+    /// The request exceeds the maximum size of a log entry. Nothing was changed.
     #[error("ERR too large: one request in strong mode is limited to 16 MiB")]
     TooLarge,
     /// The cells take more memory than a member may use. Nothing was changed.
     #[error("OOM command not allowed when used memory > 'maxmemory'.")]
     OutOfMemory,
-    /// It cannot be answered at once in the present mode, and the caller cannot wait.
+    /// The request cannot be answered at once in the current mode, and the caller cannot wait.
     #[error("ERR in strong mode this needs an answer that comes later: use the asynchronous call")]
     Later,
-    /// The cluster is to start in strong mode, and has not yet. Nothing was changed.
+    /// The cluster is configured to start in strong mode, which has not begun yet. Nothing was changed.
     #[error("NOQUORUM strong mode has not begun; nothing was changed. See `quorumor status`")]
     NotBegun,
 }
 
 impl Refusal {
-    /// The first word of the error.
+    /// Returns the Redis error code, which is the first word of the error.
     fn code(self) -> String {
         self.to_string().chars().take_while(char::is_ascii_uppercase).collect()
     }
@@ -175,7 +176,7 @@ impl Failure {
             if matches!(why, Refusal::NoQuorum | Refusal::NotBegun))
     }
 
-    /// The start of the error, if the cause is the state of the cluster and not the request.
+    /// Returns the start of the error text, if the cause is the state of the cluster and not the request.
     pub(crate) fn outage(&self) -> Option<String> {
         let opening = |code: &str| format!("{code} nothing was changed.");
         match self {
@@ -192,7 +193,7 @@ impl Failure {
 }
 
 impl Outcome {
-    /// An answer without a write.
+    /// Returns an outcome with an answer and no write.
     #[inline]
     pub(crate) fn answered(answer: Answer) -> Self {
         Self { answer: Ok(answer), written: SmallVec::new(), effects: None }
@@ -202,31 +203,31 @@ impl Outcome {
         Self { answer: Err(failure.into()), written: SmallVec::new(), effects: None }
     }
 
-    /// Adds what was written.
+    /// Adds writes to the outcome.
     #[inline]
     pub(crate) fn with(mut self, written: impl IntoIterator<Item = Written>) -> Self {
         written.into_iter().for_each(|it| self.written.push(it));
         self
     }
 
-    /// The stamp and dot of the last write.
+    /// Returns the stamp and dot of the last write.
     #[inline]
     pub(crate) fn last_write(&self) -> Option<(Stamp, Dot)> {
         self.written.last().map(|it| (it.stamp, it.dot))
     }
 
-    /// Whether it is an error of any kind.
+    /// Whether the outcome is a failure or an error reply.
     pub(crate) fn is_error(&self) -> bool {
         matches!(self.answer, Err(_) | Ok(Answer::Refused(_) | Answer::Misread(_)))
     }
 
-    /// Whether it may have changed keys.
+    /// Whether the task may have changed keys.
     pub(crate) fn may_have_written(&self) -> bool {
         !self.written.is_empty() || self.answer == Err(Refusal::Unknown.into())
     }
 
-    /// The answer for a caller that is no Redis client: every error is a failure, and one after a write is
-    /// [`Refusal::Unknown`].
+    /// Returns the answer for a caller that is not a Redis client. Every error becomes a failure, and an error after a
+    /// write becomes [`Refusal::Unknown`].
     pub(crate) fn checked(self) -> Result<Answer, Failure> {
         if self.is_error() && self.may_have_written() && self.answer != Err(Failure::PartlyApplied)
         {

@@ -1,21 +1,21 @@
-//! Records: what a shard needs to rise again, as bytes.
+//! Journal records: the encoded state from which a shard recovers after a restart.
 //!
-//! A shard writes records into its output (`Output::append`); whoever runs it makes them durable, piece
-//! by piece and in order, each piece as a whole or not at all. [`crate::protocol::shard::recovery`] makes a shard of them
-//! again, and the same records, written by `Shard::export`, are a snapshot or a backup.
+//! A shard writes records into its output (`Output::append`). The caller makes them durable in order, in *pieces*: byte
+//! ranges that are each written atomically. [`crate::protocol::shard::recovery`] rebuilds a shard from them. Snapshots
+//! and backups consist of the same records, written by `Shard::export`.
 //!
-//! - Of a cell that took its place the whole cell is recorded. One that lost on arrival is recorded
-//!   as lost, without its value: the winner may be collected before the loser's record is read again,
-//!   and then nothing would keep the loser from showing.
+//! - A cell that wins its merge is recorded in full. A cell that loses on arrival is recorded as lost, without its
+//!   value. Otherwise it would become visible if the winner were collected before the loser's record is replayed.
 //! - A vector merged after a delta is recorded as the dots that were new.
-//! - Applying records again changes nothing, so a snapshot may be streamed while writes go on, and
-//!   the journal since its beginning be replayed over it.
-//! - A cell that follows another of the same origin in one output tells its numbers by their distance.
-//! - What belongs together is durable together or not at all: it is a *unit*. A long one is in several
-//!   pieces, each behind the other with nothing between them, and counts when its last one is there.
+//! - Replay is idempotent. So a snapshot may be streamed while writes continue, and the journal since its start be
+//!   replayed over it.
+//! - A cell that follows another of the same origin in one output stores its counter and sequence number as
+//!   differences.
+//! - Records that must be durable together form a *unit*. A long unit spans several consecutive pieces, and takes
+//!   effect only if its last piece is present.
 //!
-//! On disk a record is its length (32 bits, little endian), one byte for its kind, and its body in
-//! MessagePack. Framing, checksums and files are the affair of the room that stores them.
+//! On disk a record is its length (32 bits, little endian), one byte for its kind, and its body in MessagePack.
+//! Framing, checksums and files belong to `storage`.
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
@@ -29,76 +29,77 @@ use crate::protocol::model::id::Origin;
 use crate::protocol::model::stamp::{Dot, Epoch, Lamport, Stamp};
 use crate::protocol::model::version::VersionVector;
 
-/// The number of the format of records; told with the beginning of every incarnation. Older ones are read as well.
+/// The version of the record format, stored at the start of every incarnation. Older versions can be read too.
 pub const RECORD_VERSION: u32 = 3;
 
-/// The memory that is kept for the next records: many times what a batch of clients' writes takes.
+/// The largest buffer that is kept for reuse. It is many times the size of a batch of clients' writes.
 const KEPT_BYTES_MAX: usize = 1 << 20;
 
-/// The bytes of cells in one run, give or take one: far below what one record may have.
+/// The size limit of a `Run`, give or take one cell. It is far below the limit of a record.
 const RUN_BYTES_MAX: usize = 1 << 20;
 
-/// How far apart the ends are that are noted: a piece is hardly longer than this, or than one write.
+/// The size from which a piece is ended at the next opportunity. So a piece is hardly longer than this, or than one
+/// write.
 const SETTLED_BYTES_MIN: usize = 1 << 20;
 
-/// The most bytes of one piece: what the journal takes at a time, the longest cell and what a piece has beside
-/// it.
+/// The maximum size of a piece, and so of one append to the journal: the largest cell plus the rest of its piece.
 pub const PIECE_BYTES_MAX: usize = 72 << 20;
 
-/// How much longer than its longest record a piece may be. A piece that is longer would be longer than
-/// [`PIECE_BYTES_MAX`] as well if only there were more of what it has.
+/// How much a piece may exceed its longest record. A piece beyond this grows without bound, and would exceed
+/// [`PIECE_BYTES_MAX`] given more data.
 const PIECE_BYTES_EXTRA: usize = PIECE_BYTES_MAX - (64 << 20);
 
-/// How long what belongs together may become until it goes on in another piece: with the longest cell
-/// behind it that is far below what one piece may have.
+/// The size at which a unit continues in a new piece. Even with the largest cell added, the piece stays far below its
+/// limit.
 const UNIT_PIECE_BYTES: usize = 4 << 20;
 
-/// The most ranges in one record of a vector: some hundred kilobytes, and far below what is taken
-/// when it is read. A vector may have more than one record, or one message, could carry.
+/// The most ranges in one record of a version vector: a few hundred kilobytes, far below the decoder's limit. A vector
+/// may have more ranges than one record or message can carry.
 const RECORD_RANGES_MAX: usize = 64 << 10;
 
-/// The bytes before the body of a record.
+/// The length of a record's header.
 const HEAD_BYTES: usize = 5;
 
-/// The kinds of the records without a body that hold a unit together.
+/// The kinds of the bodiless records that delimit a unit of several pieces.
 const UNIT_BEGINS: u8 = 20;
 const UNIT_GOES_ON: u8 = 21;
 const UNIT_ENDS: u8 = 22;
 
-/// What is to be made durable. Where answers wait for that, those of the same output do.
+/// The records that an output needs made durable. If replies wait for durability, that output's replies wait for these
+/// records.
 #[derive(Debug, Default, Clone)]
 pub struct Append {
-    /// Records, one behind the other, in [pieces](Self::pieces).
+    /// The encoded records, concatenated, and divided into [pieces](Self::pieces).
     pub records: Vec<u8>,
     /// Whether a client's write is among the records, whose answer may have to wait for them.
     pub awaited: bool,
-    /// Whether a majority may wait for these: they are to be made durable at once, whatever else may
-    /// wait for its interval.
+    /// Whether a quorum may be waiting for these records. If so, they must be synced at once, regardless of the sync
+    /// interval.
     pub urgent: bool,
-    /// A number to come back with in [`crate::protocol::wire::boundary::Input::Durable`] when these records and all
-    /// before them are durable.
+    /// A sync token. The caller passes it back in [`crate::protocol::wire::boundary::Input::Durable`] once these
+    /// records and all earlier ones are durable.
     pub tell: Option<u64>,
-    /// The stamp and number of the last cell.
+    /// The stamp and sequence number of the last cell, relative to which the next cell is encoded.
     last: Option<(Stamp, u64)>,
-    /// Ends of what belongs together, far apart from each other.
+    /// The end offsets of the completed pieces.
     settled: Vec<usize>,
-    /// How many times it was asked that what comes next be kept together.
+    /// The nesting depth of open units.
     holds: u32,
-    /// Where the unit begins that is being kept together, and whether it is in several pieces.
+    /// The offset at which the open unit begins, and whether the unit spans several pieces.
     unit: (usize, bool),
 }
 
-/// A place in the records of an output.
+/// A position in an output's records that they can be rolled back to.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Mark {
     end: usize,
     last: Option<(Stamp, u64)>,
 }
 
-/// Why bytes are not records.
+/// Why records cannot be decoded.
 #[derive(Debug, thiserror::Error)]
 pub enum RecordError {
-    /// Another version of the program wrote them.
+    /// The records have an unsupported format version.
     #[error(
         "records of format {0}, this version knows {RECORD_VERSION}: use the version that wrote them"
     )]
@@ -109,64 +110,65 @@ pub enum RecordError {
     /// A kind that this version does not know.
     #[error("a record of kind {0}, which this version does not know")]
     Kind(u8),
-    /// The body is not what its kind says.
+    /// The body does not match the record's kind.
     #[error("a record that cannot be decoded: {0}")]
     Malformed(#[from] rmp_serde::decode::Error),
-    /// The numbers in it contradict each other.
+    /// The record's counters or sequence numbers are inconsistent.
     #[error("a record with out-of-range numbers")]
     Impossible,
 }
 
-/// One record.
+/// A decoded record.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) enum Record {
     /// An incarnation as a writer begins.
     Begin(Begin),
-    /// An incarnation ended in order: no counter was used that is not recorded.
+    /// An incarnation ended cleanly: every counter value that it used is recorded.
     End,
-    /// No stamp has a greater counter unless a later record says so.
+    /// An upper bound on the Lamport counter of all stamps, until a later record raises it.
     Ceiling(Lamport),
-    /// The counter had come this far.
+    /// The value that the Lamport counter had reached.
     Counter(Lamport),
-    /// A cell took its place.
+    /// A cell that won its merge.
     Cell(Recorded),
-    /// A cell lost against one that stands; without its value.
+    /// A cell that lost its merge, without its value.
     Lost(Recorded),
-    /// A repair put a cell in the place of a damaged one, perhaps under the same stamp.
+    /// A repair replaced a corrupt cell with this one, perhaps under the same stamp.
     Mended(Recorded),
-    /// Cells that are kept, of one origin and epoch.
+    /// Stored cells of one origin and epoch.
     Cells(Vec<KeptCell>),
-    /// These dots are held.
+    /// Dots to add to the version vector.
     Held(VersionVector),
     /// Tombstones with these dots have been collected, or may be.
     Horizon(VersionVector),
-    /// The cells, vector and horizon begin again. Until `Filled`, the earlier ones count too, and a resync is due.
+    /// The cells, vector and horizon start over. Until `Filled` follows, the earlier ones remain valid too, and a
+    /// resync is due.
     Emptied,
-    /// What came before `Emptied` no longer counts.
+    /// The data before `Emptied` is obsolete.
     Filled,
-    /// Part of the records was lost: the node may claim to hold what it lacks.
+    /// Some records were lost, so the version vector may include cells that the node lacks.
     Doubted,
-    /// Records of the replicated log; the number of the last, and whether they replace earlier ones.
+    /// Consensus records: the number of the last one, whether they replace all earlier ones, and the records.
     Group(u64, bool, Vec<Bytes>),
-    /// What the node knows of the log and the mode.
+    /// The node's vote, fence and ledger.
     Standing(Box<Standing>),
     /// How far the log has been applied.
     Applied(Applied),
-    /// A write that does not count.
+    /// A write that was set aside as an orphan.
     Orphan(Box<Orphan>),
     /// An orphan that is to be applied without an operator. Level 23.
     Pending(Box<Orphan>),
-    /// Pending orphans were applied, and are kept no longer. Level 23.
+    /// These pending orphans were applied and discarded. Level 23.
     Reapplied(Vec<Dot>),
-    /// The orphans so far are kept no longer.
+    /// All orphans so far were discarded.
     Dismissed,
-    /// Keys had expired, or a join removed cells: of each, nothing with a stamp up to this is kept.
+    /// Each key's cells up to the given stamp were purged, because the key had expired or a join removed them.
     Forgotten(Vec<(Key, Stamp)>),
-    /// What follows counts when it is there to the end: a unit in several pieces begins.
+    /// Begins a unit of several pieces. Its records take effect only if the unit is complete.
     UnitBegins,
-    /// A piece begins that goes on with the unit of the last one.
+    /// Begins a piece that continues the previous piece's unit.
     UnitGoesOn,
-    /// The unit is whole.
+    /// Completes the unit.
     UnitEnds,
 }
 
@@ -176,18 +178,18 @@ pub(crate) struct Begin {
     pub(crate) incarnation: u64,
 }
 
-/// A cell that took its place.
+/// A journaled cell with its stamp and sequence number.
 #[derive(Clone, PartialEq, Debug, Deserialize)]
 pub(crate) struct Recorded {
     pub(crate) stamp: Stamp,
     pub(crate) seq: u64,
-    /// How many dots right before are held along with it.
+    /// How many directly preceding dots are marked as held along with the cell's own.
     pub(crate) covers: u32,
     pub(crate) cell: CellWrite,
 }
 
-/// Cells of one origin and epoch in the order of their dots, with small numbers instead of great
-/// ones.
+/// Cells of one origin and epoch, in dot order. Their counters and sequence numbers are stored as differences, to save
+/// space.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 struct Run {
     epoch: Epoch,
@@ -195,10 +197,10 @@ struct Run {
     cells: Vec<Kept>,
 }
 
-/// A cell in a run.
+/// A cell in a `Run`.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 struct Kept {
-    /// How far its number is above that of the one before; the first counts from 0.
+    /// The difference from the previous cell's sequence number, or from 0 for the first cell.
     seq_step: u64,
     lamport_step: u64,
     key: Key,
@@ -209,7 +211,7 @@ struct Kept {
 }
 
 impl Append {
-    /// Forgets everything but keeps the memory, unless that is much.
+    /// Clears the records and flags. Keeps the buffer for reuse unless it is large.
     pub fn reuse(&mut self) {
         if self.records.capacity() > KEPT_BYTES_MAX {
             self.records = Vec::new();
@@ -231,7 +233,7 @@ impl Append {
         self.set_length(head);
     }
 
-    /// Makes the record that begins at `head` reach to the end.
+    /// Fills in the length of the last record, which begins at offset `head`.
     fn set_length(&mut self, head: usize) {
         let body = self.records.len() - head - HEAD_BYTES;
         let length = u32::try_from(body).expect("a record has less than 4 GiB");
@@ -269,18 +271,18 @@ impl Append {
         }
     }
 
-    /// Where the records end, to [take back](Self::take_back) what follows.
+    /// Returns the current position, for [rolling back](Self::take_back) the records added after it.
     pub(crate) fn mark(&self) -> Mark {
         Mark { end: self.records.len(), last: self.last }
     }
 
-    /// Takes back what was added since.
+    /// Removes the records added since `mark`.
     pub(crate) fn take_back(&mut self, mark: Mark) {
         self.records.truncate(mark.end);
         self.last = mark.last;
     }
 
-    /// A cell that lost; its value is not worth recording.
+    /// Records a cell that lost its merge, without its value.
     pub(crate) fn lost(
         &mut self,
         stamp: Stamp,
@@ -293,12 +295,12 @@ impl Append {
         self.add(8, &(stamp, seq, covers, (key, field, Content::Tombstone, seen)));
     }
 
-    /// A cell that a repair put in the place of another, which may have the same stamp.
+    /// Records a cell with which a repair replaced another, possibly of the same stamp.
     pub(crate) fn repaired(&mut self, stamp: Stamp, seq: u64, cell: &CellWrite) {
         self.add(13, &(stamp, seq, 0, cell));
     }
 
-    /// Adds cells that are kept, in any order.
+    /// Records stored cells, which may be given in any order.
     pub(crate) fn cells(&mut self, mut cells: Vec<KeptCell>) {
         cells.sort_unstable_by_key(|kept| (kept.stamp.epoch, kept.stamp.origin, kept.seq));
         let mut run = Run::default();
@@ -353,14 +355,13 @@ impl Append {
         self.add(14, &());
     }
 
-    /// Records of the replicated log, of which the last has this number: they follow the earlier ones
-    /// or replace them.
+    /// Adds consensus records, the last of which has `number`. They follow the earlier ones, or `replace` them.
     pub(crate) fn group(&mut self, number: u64, replace: bool, records: &[Bytes]) {
         self.add(15, &(number, replace, records));
         self.settle();
     }
 
-    /// What a node knows of the log and the mode.
+    /// Records the node's hard state.
     pub(crate) fn standing(&mut self, standing: &Standing) {
         let head = self.records.len();
         self.add(16, standing);
@@ -370,22 +371,22 @@ impl Append {
         }
     }
 
-    /// How far the log has been applied.
+    /// Records how far the log has been applied.
     pub(crate) fn applied(&mut self, applied: Applied) {
         self.add(17, &applied);
     }
 
-    /// A write that does not count.
+    /// Records a write that was set aside as an orphan.
     pub(crate) fn orphan(&mut self, orphan: &Orphan) {
         self.add(18, orphan);
     }
 
-    /// The orphans so far are kept no longer.
+    /// Records that all orphans so far were discarded.
     pub(crate) fn dismissed(&mut self) {
         self.add(23, &());
     }
 
-    /// Keys that had expired, and up to which stamps nothing is kept of them.
+    /// Records that each key's cells up to the given stamp were purged.
     pub(crate) fn forgotten(&mut self, keys: &[(Key, Stamp)]) {
         self.add(19, &keys);
     }
@@ -394,7 +395,7 @@ impl Append {
         self.add(12, &());
     }
 
-    /// Takes note that what comes next need not be durable together with what is here.
+    /// Marks a point at which a piece may end. Ends the piece here if it is large enough and no unit is open.
     pub(crate) fn settle(&mut self) {
         if self.holds > 0 {
             return;
@@ -405,7 +406,7 @@ impl Append {
         }
     }
 
-    /// Keeps what comes next together, as one unit, until [`Self::release`].
+    /// Begins a unit: the records added until [`Self::release`] become durable atomically. Calls may nest.
     pub(crate) fn hold(&mut self) {
         if self.holds == 0 {
             self.settle();
@@ -414,7 +415,7 @@ impl Append {
         self.holds += 1;
     }
 
-    /// To be called before more is added to a unit: goes on in another piece if this one is long.
+    /// Continues the open unit in a new piece if the current piece is long. Call it before adding more to a unit.
     #[inline]
     pub(crate) fn go_on(&mut self) {
         let (begin, spans) = self.unit;
@@ -423,7 +424,7 @@ impl Append {
             return;
         }
         if !spans {
-            // It is known only now; what stands there already moves, once.
+            // Only now is it known that the unit needs a start marker. Inserting it moves the unit's records, once.
             self.records.splice(begin..begin, head_of(UNIT_BEGINS));
             self.unit.1 = true;
         }
@@ -431,14 +432,14 @@ impl Append {
         self.records.extend(head_of(UNIT_GOES_ON));
     }
 
-    /// Ends a piece here. A snapshot may begin between two of them, so that the next one is the first
-    /// that is read: it refers to nothing before it.
+    /// Ends a piece here. A snapshot may begin between two pieces, so replay may start at the next one, which must
+    /// therefore not refer to earlier cells.
     fn cut(&mut self) {
         self.settled.push(self.records.len());
         self.last = None;
     }
 
-    /// Ends [`Self::hold`].
+    /// Ends the unit that [`Self::hold`] began.
     #[inline]
     pub(crate) fn release(&mut self) {
         self.holds -= 1;
@@ -451,8 +452,8 @@ impl Append {
         self.settle();
     }
 
-    /// Takes the records out if they are more than so many bytes and belong together: to be handed on
-    /// without copying them.
+    /// Takes the buffer if it is a single piece of more than `bytes_min` bytes, so that it can be passed on without a
+    /// copy.
     pub fn take_large(&mut self, bytes_min: usize) -> Option<Vec<u8>> {
         let is_one = self.settled.last().is_none_or(|end| *end == self.records.len());
         let is_one = is_one && self.settled.len() <= 1;
@@ -462,8 +463,9 @@ impl Append {
         })
     }
 
-    /// The records in pieces, each to be made durable as a whole, in order and without anything between
-    /// them. None is longer than a few megabytes beside its longest record, nor than [`PIECE_BYTES_MAX`].
+    /// Returns the pieces. The caller must make each durable atomically, in order, and with nothing between them.
+    ///
+    /// A piece exceeds its longest record by a few megabytes at most, and never exceeds [`PIECE_BYTES_MAX`].
     pub fn pieces(&self) -> impl Iterator<Item = &[u8]> {
         let ends = self.settled.iter().copied().chain([self.records.len()]);
         let mut from = 0;
@@ -476,12 +478,11 @@ impl Append {
 }
 
 impl Append {
-    /// Sees to it that the journal takes the [pieces](Self::pieces): for simulations and tests, which have
-    /// hardly ever so much in one output that a real journal would refuse it.
+    /// Asserts that the [pieces](Self::pieces) are bounded in size. For simulations and tests, whose outputs are rarely
+    /// so large that a real journal would refuse them.
     ///
     /// # Panics
-    /// When one is longer than it may be: somewhere much was added without `settle` or
-    /// `go_on`.
+    /// If a piece is too long, which means that some code added many records without calling `settle` or `go_on`.
     pub fn check_pieces(&self) {
         for piece in self.pieces() {
             let mut rest = piece;
@@ -498,7 +499,7 @@ impl Append {
 }
 
 impl Run {
-    /// The cells, with their own numbers.
+    /// Returns the cells with their absolute stamps and sequence numbers.
     fn into_cells(self) -> Result<Vec<KeptCell>, RecordError> {
         let origin = Origin(self.origin);
         let (mut seq, mut lamport) = (0u64, 0u64);
@@ -522,7 +523,7 @@ impl Recorded {
         of::<Self>(body)?.checked()
     }
 
-    /// A cell that is told by how far its numbers are above those of the one before.
+    /// Decodes a cell whose counter and sequence number are stored relative to the previous cell's.
     fn after((last, last_seq): (Stamp, u64), body: &[u8]) -> Result<Self, RecordError> {
         let (lamport_step, seq_step, covers, cell): (u64, u64, u32, CellWrite) = of(body)?;
         let lamport = last.lamport.0.checked_add(lamport_step).ok_or(RecordError::Impossible)?;
@@ -541,8 +542,8 @@ impl Recorded {
     }
 }
 
-/// The records in `bytes`, in order; ends after the first error. `last` is the stamp and number of the
-/// last cell before them, and of the last among them.
+/// Decodes the records in `bytes` in order, and stops after the first error. `last` holds the stamp and sequence number
+/// of the preceding cell, and is updated with each cell.
 pub(crate) fn read<'a>(
     mut bytes: &'a [u8],
     last: &'a mut Option<(Stamp, u64)>,
@@ -563,12 +564,12 @@ pub(crate) fn read<'a>(
     })
 }
 
-/// What stands before the body of a record of this kind, until its length is known.
+/// Returns the header for a record of this kind, with the length still zero.
 fn head_of(kind: u8) -> [u8; HEAD_BYTES] {
     [0, 0, 0, 0, kind]
 }
 
-/// The kind and body of the first record, and what follows.
+/// Returns the first record's kind and body, and the remaining bytes.
 fn split(bytes: &[u8]) -> Option<(u8, &[u8], &[u8])> {
     let (length, rest) = bytes.split_first_chunk::<4>()?;
     let (kind, rest) = rest.split_first()?;
@@ -628,8 +629,8 @@ mod tests {
     use super::*;
     use crate::protocol::model::stamp::Dot;
 
-    /// What is added without a place where it may be cut is seen long before the journal would refuse it, and
-    /// what has such places is not found fault with, however much it is.
+    /// `check_pieces` detects records without piece boundaries long before the journal would refuse them. It accepts
+    /// any amount of records with boundaries.
     #[test]
     fn a_piece_that_grows_without_end_is_seen() {
         let cell = |bytes| CellWrite::whole_key("key", Content::from(&vec![7; bytes][..]));
@@ -650,7 +651,6 @@ mod tests {
         assert!(std::panic::catch_unwind(|| append.check_pieces()).is_err());
     }
 
-    /// An incarnation that an older version has begun is read, and one of a newer version is not.
     #[test]
     fn older_records_are_read_and_newer_ones_refused() {
         for version in 1..=RECORD_VERSION + 1 {
@@ -661,8 +661,8 @@ mod tests {
         }
     }
 
-    /// A vector of very many ranges is recorded in several records, of which each is far below what
-    /// is refused when it is read, and together they are the vector.
+    /// A vector with many ranges is split into records that are each far below the decoder's limit, and that merge back
+    /// into the vector.
     #[test]
     fn a_vector_of_very_many_ranges_is_several_records() {
         let mut held = VersionVector::default();

@@ -1,6 +1,7 @@
-//! A node's durable state in strong mode: its vote, its fence and its copy of the ledger.
+//! A node's hard state: its durable voter id, fence and copy of the ledger.
 //!
-//! Only this file changes a [`Standing`], apart from its ledger, which the log's entries change.
+//! Only this file changes a [`Standing`], apart from its ledger, which the log's entries change. A *group* is one log
+//! with its voters. "Level N" marks what exists from that wire level on.
 
 use std::collections::BTreeMap;
 
@@ -15,28 +16,28 @@ use crate::protocol::model::stamp::Epoch;
 use crate::protocol::model::time::WallTime;
 use crate::protocol::wire::ticket::Sessions;
 
-/// How many former voters are remembered, to answer what they still ask.
+/// How many former voters are remembered, so that their remaining requests can be answered.
 pub(crate) const GUESTS_MAX: usize = 32;
 
-/// What a member knows of the group and of itself in it.
+/// A member's durable view of its group, and of its own role in it.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Standing {
     #[serde(rename = "charter")]
     pub(crate) initial_config: Option<InitialConfig>,
-    /// As whom this member votes.
+    /// This member's voter id, if it is a voter or a candidate.
     pub(crate) voter: Option<Voter>,
-    /// The epoch before which it makes no more writes of its own; not after the present one: no fence.
+    /// This member makes no local writes until this epoch begins. A value up to the current epoch means no fence.
     pub(crate) fenced: Epoch,
     /// The members that are fenced together with this one.
     pub(crate) fenced_with: Vec<NodeId>,
-    /// Whether, as a voter, it takes the log's writes from the log only.
+    /// Whether this voter *follows* the log: it takes strong writes only from the log, and not from gossip.
     pub(crate) following: bool,
-    /// Whether it missed a switch with data that cannot merge as it is, and must resync.
+    /// Whether this member missed a switch with data that cannot merge as it is, and must resync.
     pub(crate) left_out: bool,
-    /// Whether this member has seen itself in a seat as that voter.
+    /// Whether this member has seen its voter id in the voter set.
     #[serde(rename = "seated")]
     pub(crate) is_confirmed: bool,
-    /// Where voters sit that are about to be seated.
+    /// The nodes of recently removed voters.
     pub(crate) guests: BTreeMap<Voter, NodeId>,
     pub(crate) ledger: Ledger,
     /// The last `--consistency`; absent in directories of 0.1.0.
@@ -44,11 +45,11 @@ pub(crate) struct Standing {
     pub(crate) flag: Option<StoredFlag>,
     #[serde(default)]
     pub(crate) lineage: Lineage,
-    /// Whether it withholds writes that missed a switch (`strong::late`). Level 24.
+    /// Whether this member withholds writes that missed a switch (`strong::late`). Level 24.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_late_writes: bool,
-    /// Whether it has begun a long catch-up and still lacks much. It follows the other fields as a second value,
-    /// which earlier releases ignore.
+    /// Whether this member has begun a long catch-up and is still far behind. It is encoded after the struct, as a
+    /// second value that earlier releases ignore.
     #[serde(skip)]
     pub(crate) is_unsynced: bool,
 }
@@ -69,7 +70,7 @@ impl Standing {
         !self.ledger.voter_set.is_empty()
     }
 
-    /// Whether a log writes for clients in this epoch.
+    /// Whether the current epoch is strong, so that clients' writes go through the log.
     pub(crate) fn has_log(&self) -> bool {
         self.ledger.mode() == Mode::Strong
     }
@@ -79,13 +80,13 @@ impl Standing {
         self.lineage.superseded_by.is_some()
     }
 
-    /// Whether this member, `own`, was the only voter and cannot go on as that.
+    /// Whether this member, `own`, was the only voter and can no longer act as that voter.
     pub(crate) fn has_lost_only_vote(&self, own: NodeId) -> bool {
         self.ledger.voter_set.values().eq([&own])
             && !(self.is_voter_in(&self.ledger) && self.following)
     }
 
-    /// Where a voter sits.
+    /// Returns the node of a current, initial or recently removed voter.
     pub(crate) fn node_of(&self, voter: Voter) -> Option<NodeId> {
         let voter_id = self.ledger.voter_set.get(&voter);
         let first = || {
@@ -96,7 +97,7 @@ impl Standing {
         voter_id.or_else(first).or_else(|| self.guests.get(&voter)).copied()
     }
 
-    /// Takes note if this member is in its seat.
+    /// Sets `is_confirmed` if this member's voter id is in the voter set.
     pub(crate) fn confirm_own_vote(&mut self) {
         self.is_confirmed |= self.is_voter_in(&self.ledger);
     }
@@ -106,12 +107,12 @@ impl Standing {
         self.initial_config = Some(initial_config);
     }
 
-    /// Takes back the consent to this voter set, and returns whether there was one.
+    /// Withdraws the consent to the group `id`. Returns whether this member had consented to it.
     pub(crate) fn withdraw_consent(&mut self, id: [u8; 16]) -> bool {
         self.initial_config.take_if(|it| it.id == id).is_some()
     }
 
-    /// Begins a new log, as one of its first voters or as none.
+    /// Begins a new log, as one of its first voters or as a non-voter.
     pub(crate) fn begin_log(&mut self, voter: Option<Voter>) {
         (self.voter, self.is_confirmed, self.following) = (voter, voter.is_some(), voter.is_some());
     }
@@ -121,28 +122,28 @@ impl Standing {
         self.guests.clear();
     }
 
-    /// Takes the id under which it asks to be added to the voter set.
+    /// Sets the id under which this member asks to be added to the voter set.
     pub(crate) fn become_candidate(&mut self, voter: Voter) {
         (self.voter, self.following) = (Some(voter), false);
     }
 
-    /// Takes the log's writes from the log only, from now on.
+    /// Starts following the log.
     pub(crate) fn follow(&mut self) {
         self.following = true;
         self.confirm_own_vote();
     }
 
-    /// Returns whether it was following.
+    /// Stops following the log. Returns whether this member was following it.
     pub(crate) fn stop_following(&mut self) -> bool {
         std::mem::take(&mut self.following)
     }
 
-    /// Makes no more writes of its own until `epoch` has begun. `Epoch(0)` lifts the fence.
+    /// Stops local writes until `epoch` has begun. `Epoch(0)` lifts the fence.
     pub(crate) fn fence(&mut self, epoch: Epoch, members: &[NodeId]) {
         (self.fenced, self.fenced_with) = (epoch, members.to_vec());
     }
 
-    /// Notes that a switch has gone on without data that cannot merge as it is.
+    /// Records that this member missed a switch with data that cannot merge as it is.
     pub(crate) fn leave_out(&mut self) {
         self.left_out = true;
         self.withhold(true);
@@ -153,12 +154,12 @@ impl Standing {
         self.has_late_writes = has_late_writes && self.ledger.merges_late_writes();
     }
 
-    /// Returns whether that is news.
+    /// Sets `is_unsynced`, and returns whether it changed.
     pub(crate) fn set_unsynced(&mut self, is_unsynced: bool) -> bool {
         std::mem::replace(&mut self.is_unsynced, is_unsynced) != is_unsynced
     }
 
-    /// Returns whether it was left out until this join.
+    /// Clears `left_out` after a join, and returns whether it was set.
     pub(crate) fn rejoin(&mut self) -> bool {
         std::mem::take(&mut self.left_out)
     }
@@ -171,7 +172,8 @@ impl Standing {
         self.lineage = lineage;
     }
 
-    /// Begins the generation that it has joined, without a log, and with so many voters wanted.
+    /// Resets the ledger for the generation that this member has joined, with no log and a target of `wanted` voters.
+    /// Returns the generation's first epoch.
     pub(crate) fn begin_generation(&mut self, wanted: u32) -> Epoch {
         let (epoch, wall) = (self.lineage.generation.epoch, self.ledger.wall);
         self.ledger = Ledger { epoch, wall, wanted, ..Ledger::default() };
@@ -180,40 +182,41 @@ impl Standing {
         epoch
     }
 
-    /// Notes that the cluster was recovered without this node, as generation number `by`.
+    /// Records that the cluster was recovered without this node, as generation number `by`.
     pub(crate) fn supersede(&mut self, by: u32) {
         self.lineage.superseded_by = Some(by);
     }
 
-    /// Returns whether a recovery was merging the survivors' data.
+    /// Ends a recovery's merge of the survivors' data. Returns whether one was in progress.
     pub(crate) fn end_merging(&mut self) -> bool {
         self.lineage.merging.take().is_some()
     }
 
-    /// Notes that the roster is no longer that of a backed-up cluster.
+    /// Records that the roster no longer comes from a backup.
     pub(crate) fn renew_roster(&mut self) {
         self.lineage.has_old_roster = false;
     }
 
-    /// The node never speaks again as the voter that it was.
+    /// Gives up this member's voter id permanently.
     pub(crate) fn forget_voter(&mut self) {
         self.voter = None;
         self.is_confirmed = false;
         self.following = false;
     }
 
-    /// Whatever others tell of the group is news.
+    /// Resets the count of applied slots, so that any peer's ledger counts as newer.
     pub(crate) fn forget_slots(&mut self) {
         self.ledger.slot = 0;
     }
 
-    /// Whether this member has a seat by this ledger, as the voter that it is.
+    /// Whether this member's voter id is in the voter set of `ledger`.
     pub(crate) fn is_voter_in(&self, ledger: &Ledger) -> bool {
         self.voter.is_some_and(|voter| ledger.voter_set.contains_key(&voter))
     }
 
-    /// Gives a voter its seat, or takes it away; whether that changed anything. Only as many are seated as there
-    /// should be, and the last voter stays.
+    /// Adds a voter at `node`, or removes it if `node` is `None`. Returns whether the set changed.
+    ///
+    /// A full set takes no further voter, and the last voter is never removed.
     pub(crate) fn change_voter(&mut self, voter: Voter, node: Option<NodeId>) -> bool {
         let ledger = &mut self.ledger;
         let voter_set = ledger.voter_set.len();
@@ -234,12 +237,12 @@ impl Standing {
         true
     }
 
-    /// Without a group: the epoch to begin with.
+    /// Sets the starting epoch of a member that has no group.
     pub(crate) fn begin_at(&mut self, epoch: Epoch) {
         self.ledger.epoch = self.ledger.epoch.max(epoch);
     }
 
-    /// Takes note of how far the ledger has come.
+    /// Updates the ledger from a record of the log's progress.
     pub(crate) fn apply(&mut self, applied: Applied) {
         self.ledger.slot = applied.slot;
         self.ledger.wall = applied.wall;
@@ -258,18 +261,19 @@ impl Standing {
     }
 }
 
-/// How far the ledger has come.
+/// The parts of the ledger that change with every applied slot.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Applied {
     pub(crate) slot: u64,
     pub(crate) wall: WallTime,
+    /// How many cells the log has written.
     pub(crate) count: u64,
-    /// Those that the slot has changed. Level 24.
+    /// The sessions that the slot has changed. Level 24.
     #[serde(default, skip_serializing_if = "Sessions::is_empty")]
     pub(crate) sessions: Sessions,
 }
 
-/// What a node stores about its flag.
+/// A node's durable record of its `--consistency` flag.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct StoredFlag {
     pub(crate) mode: Option<Mode>,

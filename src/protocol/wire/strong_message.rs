@@ -1,4 +1,6 @@
-//! What members say to each other about the log and the mode, and the story that they tell of it.
+//! The messages and events of the replicated log and of mode switches.
+//!
+//! A *group* is one log with its voters. Variants are encoded by name, so they keep their released names.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -21,168 +23,169 @@ use crate::protocol::model::time::WallTime;
 use crate::protocol::model::version::VersionVector;
 use crate::protocol::store::Fingerprint;
 
-/// What members say to each other about the log and the mode.
+/// A message between members about the log or the mode.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub enum StrongMessage {
-    /// What a voter's log has to say to another's. Lost: it is said again.
+    /// A message of the consensus library, from one voter to another. Resent if lost.
     Core {
-        /// For which voter.
+        /// The receiving voter.
         to: Voter,
         /// The sender, and the number of the last record that it has made durable.
         from: (Voter, u64),
         /// How many slots the sender has applied.
         applied: u64,
-        /// Opaque.
+        /// The opaque payload.
         bytes: Bytes,
     },
     /// Never sent, and refused; kept for programs written against 0.1.0.
     Voted {
         /// The sender, and the number of the last record that it has made durable.
         from: (Voter, u64),
-        /// For what.
+        /// The vote.
         vote: Vote,
     },
-    /// How far the sender has come; told from time to time while that changes. Lost: told again.
+    /// Reports the sender's progress, periodically while it changes. Resent if lost.
     Applied {
         /// The sender, and the number of the last record that it has made durable.
         from: (Voter, u64),
         /// How many slots it has applied.
         slot: u64,
-        /// What its clock shows.
+        /// The sender's wall-clock time.
         wall: WallTime,
         /// The primary, as far as the sender knows.
         primary: Option<Voter>,
     },
-    /// Asks a voter how far the log is, on behalf of reads. Lost: asked again.
+    /// Queries a voter's log position, for a quorum read. Resent if lost.
     Ask {
-        /// Which voter.
+        /// The receiving voter.
         to: Voter,
-        /// Names the question; drawn at random by whoever asks.
+        /// The query's id, which the sender picks at random.
         number: u64,
     },
-    /// Answers `Ask`.
+    /// Answers `Ask` with the voter's log position.
     Mark {
         /// The sender.
         from: Voter,
-        /// The question.
+        /// The query's id.
         number: u64,
-        /// The first slot after all of which it has recorded anything.
+        /// One past the highest slot for which the sender has any record.
         mark: u64,
     },
-    /// Asks for consent to a group. Lost: asked again.
+    /// Proposes to bootstrap a group, and requests the receiver's consent. Resent if lost.
     Found {
-        /// The group.
+        /// The group's initial configuration.
         charter: InitialConfig,
     },
-    /// Answers `Found`: the group that the sender has consented to. Its initiator is told as well if that is not
-    /// the one that was asked for; whoever asks says so again if it is lost.
+    /// Answers `Found` with the group that the sender has consented to. If that is not the proposed group, its
+    /// initiator gets this message too. If it is lost, `Found` is resent.
     Founded {
-        /// It.
+        /// The group's id.
         id: [u8; 16],
     },
-    /// Takes `Found` back: others have consented to another group, or not all have in time. Answers `Founded`
-    /// as well, so it may be lost.
+    /// Cancels a `Found`, because members have consented to another group or not all have answered in time. It may be
+    /// lost, since it is also sent in reply to `Founded`.
     Unfound {
-        /// The group that is not to be.
+        /// The cancelled group's id.
         id: [u8; 16],
     },
-    /// Eventual mode ends: asks for no more writes. Lost: asked again.
+    /// Asks the receiver to stop writing, because eventual mode is ending. Resent if lost.
     Fence {
-        /// The epoch to come.
+        /// The upcoming epoch.
         epoch: Epoch,
-        /// Everybody who takes part.
+        /// The members that take part in the switch.
         members: Vec<NodeId>,
     },
-    /// The only voter has lost what it knew: asks for no more writes, and for consent to another group.
-    /// Lost: asked again.
+    /// Sent by the only voter after it has lost its records. Asks the receiver to stop writing and to consent to a
+    /// successor group. Resent if lost.
     Succeed(Proposal),
-    /// Answers `Fence`, durably: what the sender holds.
+    /// Answers `Fence`, once the fence is durable.
     Fenced {
-        /// The epoch to come.
+        /// The upcoming epoch.
         epoch: Epoch,
-        /// What it holds; it writes nothing more.
+        /// The sender's version vector. The sender makes no further writes.
         held: Digest,
         /// Its Lamport counter.
         lamport: Lamport,
     },
-    /// Answers `Succeed`, durably: what the sender holds.
+    /// Answers `Succeed`, once the fence is durable.
     Consent {
-        /// The number of what was asked.
+        /// The proposal's number.
         number: u64,
-        /// What it holds; it writes nothing more.
+        /// The sender's version vector. The sender makes no further writes.
         held: Digest,
         /// Its Lamport counter.
         lamport: Lamport,
     },
-    /// Asks a voter to hold all of this, durably. Lost: asked again.
+    /// Asks a voter to fetch the base and make it durable. Resent if lost.
     Drain {
-        /// The epoch to come.
+        /// The upcoming epoch.
         epoch: Epoch,
-        /// All that members had written.
+        /// The union of the fenced members' version vectors.
         base: Digest,
     },
-    /// Answers `Drain` when it is so.
+    /// Answers `Drain`, once the voter holds the base durably.
     Drained {
-        /// The epoch to come.
+        /// The upcoming epoch.
         epoch: Epoch,
-        /// The hash of what was asked for.
+        /// The hash of the requested base.
         base: DigestHash,
         /// The fingerprint of clients' cells.
         fingerprint: Fingerprint,
     },
-    /// A voter that cannot follow the log asks for another's state. Lost: asked again.
+    /// Requests a state transfer, for a voter that cannot catch up from the log. Resent if lost.
     Catch {
-        /// What it holds.
+        /// The sender's version vector.
         held: Digest,
     },
-    /// Answers `Catch`.
+    /// Answers `Catch` with a state transfer.
     Install(Box<Install>),
-    /// Passes clients' operations to a voter. Lost: their outcome is unknown.
+    /// Forwards clients' operations to a voter. If it is lost, their outcome is unknown.
     Forward {
-        /// Each with a number that the sender has not used before.
+        /// The calls, each with a number that the sender has not used before.
         calls: Vec<(u64, Call)>,
-        /// Whether everything that the receiver has given back has come, and nothing is under way to it: until
-        /// then it gives back whatever comes, as that may have to wait for what went before.
+        /// Whether the sender has received all calls that the receiver returned, and has none in flight to it. After
+        /// returning one call, the receiver returns all others until it sees this flag, so that none overtakes an
+        /// earlier one.
         anew: bool,
     },
     /// Answers `Forward`.
     Forwarded {
-        /// Each with its number.
+        /// The outcomes, each with its call's number.
         outcomes: Vec<(u64, Relayed)>,
     },
-    /// Passes the wish for a switch to a voter. Lost: asked again by whoever wishes.
+    /// Forwards a switch request to a voter. The requesting member resends it if lost.
     Switch {
-        /// The wish's number.
+        /// The request's id.
         id: u64,
-        /// The wish.
+        /// The request.
         order: SwitchOrder,
     },
     /// Answers `Switch`.
     Switched {
-        /// The wish's number.
+        /// The request's id.
         id: u64,
-        /// What came of it.
+        /// The request's outcome.
         outcome: Switched,
     },
-    /// A member wants to vote under a new number. Lost: asked again.
+    /// Asks to add the sender to the voter set under a new voter id. Resent if lost.
     Seat {
-        /// The number.
+        /// The new voter id.
         voter: Voter,
     },
-    /// A member that does not vote offers orphans to the log. Lost: offered again.
+    /// A non-voter offers orphans to the log. Resent if lost.
     Offer {
-        /// They.
+        /// The orphans.
         orphans: Vec<Orphan>,
     },
-    /// Answers `Offer` when the log has decided. Lost: said again when they are offered again.
+    /// Answers `Offer` once the log has decided. If it is lost, the repeated offer is answered again.
     Decided {
-        /// Which, and whether the log has made it.
+        /// Each orphan's dot, and whether the log applied it.
         orphans: Vec<(Dot, bool)>,
     },
 }
 
 impl StrongMessage {
-    /// About how many bytes it takes on the wire.
+    /// Returns the approximate encoded size in bytes.
     pub(crate) fn bytes(&self) -> usize {
         let of_vector = |vector: &VersionVector| 16 * vector.len() + 8 * vector.ranges();
         match self {
@@ -237,91 +240,90 @@ impl fmt::Display for StrongMessage {
     }
 }
 
-/// What happened about the log and the mode.
+/// An event of the replicated log or of a mode switch.
 #[derive(Clone, PartialEq, Debug)]
 pub enum StrongEvent {
-    /// This member was started for strong mode, and waits with what clients ask until that begins.
+    /// This member was started for strong mode, and holds clients' requests until that mode begins.
     Awaits {
         /// How many members are missing.
         missing: usize,
         /// Members that cannot be reached.
         nodes: Vec<NodeId>,
     },
-    /// This member was started for strong mode, and somebody has asked the cluster to do without.
+    /// This member was started for strong mode, but an operator has told the cluster to stay in eventual mode.
     StaysEventual {
-        /// Who says so.
+        /// The peer that reported it.
         peer: NodeId,
     },
-    /// This member has consented to a group.
+    /// The group that this member consented to has been bootstrapped.
     Founded,
-    /// It makes no more writes of its own until the epoch has begun or was given up.
+    /// This member makes no local writes until the epoch begins or the switch is aborted.
     Fenced {
-        /// The epoch to come.
+        /// The upcoming epoch.
         epoch: Epoch,
     },
     /// An epoch has begun here.
     Entered {
         /// The epoch.
         epoch: Epoch,
-        /// How writes are ordered in it.
+        /// The epoch's consistency mode.
         mode: Mode,
     },
-    /// A switch was given up.
+    /// A switch was aborted.
     Aborted {
         /// The epoch that began instead.
         epoch: Epoch,
     },
-    /// This voter lacks entries that the others have dropped.
+    /// This voter lacks entries that the others have truncated.
     Lagging,
-    /// It goes on from another voter's state.
+    /// This voter has caught up by a state transfer.
     CaughtUp {
-        /// From which slot on.
+        /// The slot from which it follows the log.
         slot: u64,
     },
-    /// This voter does not remember what others have heard from it: it never speaks under its number again.
+    /// This voter has lost records that others have seen, and never uses its voter id again.
     Forgot,
-    /// It has no seat any more, or its group has ended.
+    /// This member was removed from the voter set, or its group has ended.
     Unseated,
-    /// This member was the only voter and cannot go on as that, nor ask for consent to another group: these
-    /// members cannot be reached, or have not yet told it what they hold.
+    /// This member was the only voter, has lost its vote, and cannot yet propose a successor group.
     Bereft {
-        /// They.
+        /// The members that are unreachable, or have not yet reported their version vectors.
         nodes: Vec<NodeId>,
     },
-    /// It votes in another group, which comes after the old one.
+    /// This member has begun a group that succeeds the old one, and votes in it.
     Succeeded {
         /// The epoch that begins.
         epoch: Epoch,
     },
-    /// These nodes vote from now on.
+    /// The voter set has changed.
     Seated {
-        /// They.
+        /// The nodes that vote from now on.
         nodes: Vec<NodeId>,
     },
-    /// Two groups that have both been in use cannot become one.
+    /// A peer belongs to another group. Both groups have been in use, so they cannot merge.
     Strangers {
         /// A member of the other group.
         peer: NodeId,
-        /// Who votes here.
+        /// The voters of this member's group.
         ours: Vec<NodeId>,
-        /// Who votes there.
+        /// The voters of the peer's group.
         theirs: Vec<NodeId>,
     },
-    /// Writes of earlier epochs that nobody else had: kept, and not part of what shows.
+    /// Writes of earlier epochs that no other member had were set aside. They are kept, but hidden.
     Orphaned {
-        /// How many cells they come to.
+        /// The number of cells.
         count: usize,
     },
-    /// The voters' cells differ, although they hold the same: the switch is given up.
+    /// The switch is aborted, because the voters have equal version vectors but different cells.
     Differing,
-    /// Members that had not answered went away: a switch is given up.
+    /// The switch is aborted, because members became unreachable before they answered.
     Away {
-        /// They.
+        /// The unreachable members.
         nodes: Vec<NodeId>,
     },
-    /// Members have joined since the switch began: it is given up, since what they write would not count.
+    /// The switch is aborted, because members have joined since it began, and their writes would miss it.
     Joined {
-        /// They.
+        /// The new members.
         nodes: Vec<NodeId>,
     },
 }
@@ -333,61 +335,61 @@ pub struct Vote {
     proposal: (Voter, u64, u64),
 }
 
-/// What a handshake says of the group.
+/// The sender's view of its group, as carried in a handshake.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Knows {
     /// The group that the sender has consented to.
     pub(crate) initial_config: Option<InitialConfig>,
-    /// How far it has come, if it has begun.
+    /// The group's ledger, if its log has begun.
     pub(crate) ledger: Option<Ledger>,
-    /// The number of the last record that the sender has heard of from the receiver, as a voter.
+    /// The receiver's voter id, and the number of the last consensus record that the sender has seen from it.
     pub(crate) heard: Option<(Voter, u64)>,
-    /// What the sender's clock shows.
+    /// The sender's wall-clock time.
     pub(crate) wall: WallTime,
     /// The primary, as far as the sender knows.
     pub(crate) primary: Option<Voter>,
-    /// Who votes on the next slot and those after it, if these need no other voter for what went before.
+    /// The voters of the next and later slots. Empty while earlier slots may still need a former voter.
     pub(crate) votes: BTreeSet<Voter>,
     /// The sender's generation.
     pub(crate) lineage: Lineage,
-    /// The sender's place among the voters, if it has lost that voter's records.
+    /// The sender's id in the voter set, if it has lost that voter's records.
     pub(crate) lost_vote: Option<Voter>,
     /// Whether the sender withholds writes that missed a switch. Level 24.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_late_writes: bool,
 }
 
-/// A voter's state at one instant, for one that holds nearly all of it.
+/// A state transfer: a voter's state at one instant, for another voter that already holds nearly all of the cells.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Install {
     pub(crate) ledger: Ledger,
-    /// The state of the log itself; opaque.
+    /// The consensus library's opaque state.
     pub(crate) core: Bytes,
-    /// The cells that the receiver lacks, all of them.
+    /// All cells that the receiver lacks.
     pub(crate) chunk: Chunk,
-    /// The fingerprint of clients' cells, in strong mode: the receiver must come to the same.
+    /// In strong mode, the fingerprint of clients' cells. The receiver's must match it after the transfer.
     pub(crate) fingerprint: Option<Fingerprint>,
 }
 
 impl Install {
-    /// About how many bytes it takes on the wire.
+    /// Returns the approximate encoded size in bytes.
     pub(crate) fn bytes(&self) -> usize {
         let writes: usize = self.chunk.writes.iter().map(Write::bytes).sum();
         writes + self.core.len() + 4_096
     }
 }
 
-/// What a member is asked to consent to.
+/// A proposal to replace a group whose only voter has lost its records.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Proposal {
-    /// Names it; drawn at random.
+    /// The proposal's random id.
     pub(crate) number: u64,
-    /// The group that is to be succeeded.
+    /// The id of the group to replace.
     pub(crate) group: [u8; 16],
-    /// How far the sender knows it to have come.
+    /// That group's last epoch and slot, as far as the sender knows.
     pub(crate) after: (Epoch, u64),
-    /// The epoch to come.
+    /// The upcoming epoch.
     pub(crate) epoch: Epoch,
-    /// Everybody who takes part.
+    /// The members that take part.
     pub(crate) members: Vec<NodeId>,
 }

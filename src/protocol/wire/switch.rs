@@ -9,27 +9,27 @@ use crate::protocol::command::operation::Mode;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::stamp::Epoch;
 
-/// What somebody wishes.
+/// A request to switch the consistency mode.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct SwitchOrder {
-    /// The mode to come.
+    /// The target mode.
     pub to: Mode,
-    /// Members to be left out: they are retired once the epoch begins, and what only they have merges when
+    /// The members to leave out. They are retired once the epoch begins, and the writes that only they hold merge when
     /// they return.
     pub without: Vec<NodeId>,
-    /// How many voters there should be from then on; none if as many as before.
+    /// The new target number of voters, or `None` to keep the current one.
     pub voters: Option<u32>,
-    /// Whether only to say what would be done.
+    /// Whether to only report what would be done.
     pub dry_run: bool,
 }
 
 impl SwitchOrder {
-    /// To switch to this mode with everybody.
+    /// Returns a request to switch to `mode` with all members.
     pub fn to(mode: Mode) -> Self {
         Self { to: mode, without: Vec::new(), voters: None, dry_run: false }
     }
 
-    /// Why this does not join a switch that has begun.
+    /// Returns why this request conflicts with the running switch, or `None` if it can join that switch.
     pub(crate) fn refused_by(&self, ledger: &Ledger) -> Option<Switched> {
         let Phase::Preparing { without, .. } = &ledger.phase else {
             return Some(Switched::Underway);
@@ -44,63 +44,63 @@ impl SwitchOrder {
     }
 }
 
-/// What came of the wish for a switch.
+/// The outcome of a switch request.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Switched {
-    /// The epoch has begun.
+    /// The switch has completed.
     Done {
-        /// It.
+        /// The new epoch.
         epoch: Epoch,
     },
-    /// The mode was that already.
+    /// The cluster was already in the requested mode.
     Already {
-        /// The epoch that goes on.
+        /// The current epoch.
         epoch: Epoch,
     },
-    /// It could be done: what was asked.
+    /// A dry run found that the switch is possible.
     Possible {
-        /// Who would take part.
+        /// The members that would take part.
         members: Vec<NodeId>,
-        /// Who votes, or would.
+        /// The current or prospective voters.
         voters: Vec<NodeId>,
     },
     /// Members cannot be reached; nothing was changed.
     Unreachable {
-        /// They.
+        /// The unreachable members.
         nodes: Vec<NodeId>,
     },
-    /// A member that can be reached, or the node that was asked, cannot be left out; nothing was changed.
+    /// The request leaves out a reachable member, or the node that received it; nothing was changed.
     CannotLeaveOut {
-        /// It.
+        /// The member that cannot be left out.
         node: NodeId,
     },
-    /// Nobody of this name is a member.
+    /// The request names a node that is not a member.
     NoMember {
-        /// It.
+        /// The unknown node.
         node: NodeId,
     },
-    /// Another switch is under way.
+    /// Another switch is in progress.
     Underway,
     /// Fewer than a majority of the voters can be reached; nothing was changed.
     NoQuorum,
-    /// It was given up; the mode is what it was.
+    /// The switch was aborted, and the mode is unchanged.
     Aborted {
         /// The epoch that has begun instead.
         epoch: Epoch,
-        /// The members that were in the way, as far as known here.
+        /// The members that blocked the switch, as far as this node knows.
         nodes: Vec<NodeId>,
     },
-    /// It takes too long to say.
+    /// The request timed out before its outcome was known.
     Unknown,
-    /// Another switch is under way, which leaves out others than was asked for.
+    /// Another switch is in progress, which leaves out different members than this request does.
     LeavesOut {
-        /// Whom it leaves out.
+        /// The members that the running switch leaves out.
         nodes: Vec<NodeId>,
     },
 }
 
 impl Switched {
-    /// The epoch that goes on.
+    /// Returns the epoch after the request, if the outcome includes it.
     pub(crate) fn epoch(&self) -> Option<Epoch> {
         match self {
             Self::Done { epoch } | Self::Already { epoch } | Self::Aborted { epoch, .. } => {
@@ -111,14 +111,14 @@ impl Switched {
     }
 }
 
-/// How a cluster is to begin, as far as a member knows.
+/// The mode in which a new cluster should start, as far as a member knows.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub enum Start {
-    /// Nobody has told it, or the cluster has begun.
+    /// The member knows of no requested mode, or the cluster has already started.
     #[default]
     Untold,
-    /// In strong mode, once there are so many members.
+    /// Strong mode, once the cluster has this many members.
     Strong(usize),
-    /// In eventual mode: somebody has asked for that.
+    /// Eventual mode, at an operator's request.
     Eventual,
 }

@@ -1,7 +1,7 @@
-//! The identity of a forwarded write, and the log's record of those that it has applied. Wire level 24.
+//! Tickets, which identify forwarded writes, and the log's record of the tickets that it has applied. Wire level 24.
 //!
-//! A member may send one write through several voters, and a voter that wakes from sleep may propose it days later.
-//! The record is part of the ledger, so all voters skip the same copies, also after a restart.
+//! A member may send one write through several voters, and a voter that wakes from sleep may propose it days later. The
+//! record is part of the ledger, so all voters skip the same duplicates, also after a restart.
 
 use std::collections::BTreeMap;
 
@@ -13,10 +13,10 @@ use crate::protocol::model::stamp::Epoch;
 /// How many senders one epoch remembers. Beyond that, the one that has been idle longest is forgotten.
 const SENDERS_MAX: usize = 2_048;
 
-/// Turns a sender's name into that of its large writes.
+/// XORed with a sender id to give the separate id for that sender's large writes.
 const LARGE_MASK: u64 = 0x5555_5555_5555_5555;
 
-/// Names one forwarded write.
+/// Identifies one forwarded write.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Ticket {
     /// Only the log of this epoch may apply the write.
@@ -34,9 +34,9 @@ pub(crate) struct Ticket {
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Session {
     incarnation: u64,
-    /// All below this number.
+    /// All tickets below this number are used or abandoned.
     next: u64,
-    /// And these, in order, which have overtaken an earlier one.
+    /// The used tickets above `next`, sorted. They have overtaken an earlier write.
     ahead: Vec<u64>,
     /// The slot of the last change.
     slot: u64,
@@ -47,19 +47,21 @@ pub(crate) struct Session {
 pub(crate) struct Sessions(BTreeMap<u64, Session>);
 
 impl Ticket {
-    /// The sender's name for a node's replica. Its router uses the complement, because each numbers its own writes.
+    /// Returns the sender id of a node's replica. The node's router uses the complement, because each numbers its own
+    /// writes.
     pub(crate) fn sender_of(node: NodeId) -> u64 {
         (node.0 ^ (node.0 >> 64)) as u64
     }
 }
 
-/// Numbers a sender's writes. Large ones have a sender's name of their own, as a session lists every write that has
-/// overtaken another.
+/// Numbers a sender's small and large writes. Large ones use a separate sender id, because a session must list every
+/// write that has overtaken another.
 #[derive(Debug, Default)]
 pub(crate) struct Issuer([u64; 2]);
 
 impl Issuer {
-    /// Tickets for one message. `open` are those that the sender still waits for, the oldest of each name first.
+    /// Returns a generator of tickets for one message. `open` yields the tickets that the sender still waits for, the
+    /// oldest of each sender id first.
     pub(crate) fn issue(
         &mut self,
         (epoch, sender, incarnation): (Epoch, u64, u64),
@@ -108,7 +110,7 @@ impl Sessions {
         Self(session.into_iter().collect()).redeem(ticket, 0)
     }
 
-    /// The sessions that `slot` has changed, for the journal.
+    /// Returns the sessions that `slot` has changed, for the journal.
     pub(crate) fn changed_at(&self, slot: u64) -> Self {
         Self(
             self.0
@@ -119,7 +121,7 @@ impl Sessions {
         )
     }
 
-    /// Replays such changes.
+    /// Replays the changes that `changed_at` returned.
     pub(crate) fn update(&mut self, changed: Self) {
         self.0.extend(changed.0);
         self.trim();
