@@ -47,6 +47,7 @@ impl WritePath<'_> {
         let Write { stamp, seq: first, cells, covers, apart } = write;
         let keeps_records = self.state.keeps_records();
         let (mut missing, mut stands) = (false, true);
+        // Readers must not see half of an atomic write or of a flush.
         let whole =
             cells.len() > 1 && !apart || cells.first().is_some_and(|cell| is_mark(&cell.key));
         let several = whole.then(|| self.state.store().reader().several());
@@ -94,7 +95,8 @@ impl WritePath<'_> {
             match (lost, &merged) {
                 (Some(seen), Merged::Ended { .. }) => {
                     append.take_back(mark);
-                    // An expiry covers the cell, and may be collected before the journal is replayed.
+                    // Journal the cell as a tombstone: the expiry that covers it may be collected before the journal is
+                    // replayed.
                     let (key, field) = (key.clone(), field.clone());
                     let cell = CellWrite { key, field, content: Content::Tombstone, seen };
                     append.cell(stamp, dot.seq, covers, &cell);
@@ -125,7 +127,8 @@ impl WritePath<'_> {
                             let (high, low) = (stamp.max(loser.stamp), stamp.min(loser.stamp));
                             self.state.conflict(key.clone(), field.clone(), high, low, output);
                         }
-                        // Only the first replica to get both knows whether the writer had collected the delete.
+                        // Only the first replica to get both the write and the delete knows whether the writer had
+                        // collected the delete.
                         if was_seen
                             || loser.is_deletion && self.gossip.peers().held_both(dot, loser.dot)
                         {
@@ -167,7 +170,7 @@ impl WritePath<'_> {
         writes: Vec<Write>,
         output: &mut Output,
     ) -> Option<Vec<Merge>> {
-        // One invalid write refuses the whole message.
+        // One invalid write causes the whole message to be refused.
         let violation = writes.iter().find_map(|write| self.state.judge(write).err());
         if let Some(why) = violation.or_else(|| self.state.judge_origins(&writes).err()) {
             self.gossip.distrust(self.state, peer, why, output);
@@ -225,8 +228,8 @@ impl WritePath<'_> {
         self.merge(entry, output);
     }
 
-    /// Forgets the deletes that a delta's sender has forgotten, where its cells have survived them. Returns whether
-    /// there were any.
+    /// Drops the tombstones that a delta's sender has already collected, where its cells have outlived them. Returns
+    /// whether there were any.
     pub(crate) fn forget_deletes(
         &mut self,
         peer: NodeId,

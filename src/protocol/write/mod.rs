@@ -138,7 +138,7 @@ impl WritePath<'_> {
         (stamp, dot)
     }
 
-    /// Writes this node's claim on which TTLs have ended (`lifecycle::expiry`).
+    /// Writes this node's expiry watermark, the time up to which it treats TTLs as expired (`lifecycle::expiry`).
     pub(crate) fn make_claim(&mut self, now: Time, claim: Claim, output: &mut Output) {
         let Some((claim, cell)) = claim_cell(self.state, claim, output) else { return };
         if let Some((stamp, dot)) = self.write_own(now, [cell], output) {

@@ -1,4 +1,4 @@
-//! Writing the keys of a backup again, in eventual mode.
+//! Restores the keys of a backup as new writes, in eventual mode.
 
 use super::WritePath;
 use crate::protocol::lifecycle::restore::{
