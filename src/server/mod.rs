@@ -1,18 +1,18 @@
-//! One real node: carries out what the protocol asks for, with real clocks, links and random numbers.
+//! A running node: drives the protocol with real clocks, links and random numbers.
 //!
-//! Each input (a client's batch, a peer's frame, a link change, a timer) is handled under its shard's lock, and the output
-//! is flushed before the lock is released. `replica/guard.rs` has the rules.
+//! Each input (a client's batch, a peer's frame, a link change, a timer) is handled under its shard's lock, and the
+//! output is flushed before the lock is released. `replica/guard.rs` has the rules.
 //!
 //! A [`Node`] is a facade over these parts, lowest first. Each owns its state and imports only parts before it.
 //!
-//! - `config`: what a node is told. `rpc`: the messages between servers.
-//! - `host`: what exists once per node: identity, clock, links, failure detection, the memory budget.
-//! - `replica`: what exists per shard: its lock, journal and timers; and the list of a node's replicas.
+//! - `config`: a node's settings. `rpc`: the messages between servers.
+//! - `host`: per-node state: identity, clock, links, failure detection, the memory budget.
+//! - `replica`: per-shard state (lock, journal and timers), and the list of a node's replicas.
 //! - `placement`: which replicas a node holds, and its route to every shard.
-//! - `requests`: the one way in for tasks, and waiting for their copies.
+//! - `requests`: the single entry point for tasks, and waiting for their replication.
 //! - `admin`: status, members, mode, readiness, backup and recovery.
 //! - `watch`: follows the keys of all shards.
-//! - `redis`: what the Redis listeners of a cluster share.
+//! - `redis`: the state that a cluster's Redis listeners share.
 //! - `measure`: probes for `compare --attach`, and the dashboard's view.
 //! - `node`: starts and stops the parts. `compat`: released methods, as adapters.
 //! - `cluster`: a handle on all members, for the dashboard and FaceTwit.
@@ -65,7 +65,7 @@ pub(crate) use node::tests::race_with_resync;
 pub use replica::ask::{Agreement, Opinion};
 pub use rpc::member::{Inspection, Outcome, PeerError, Version};
 
-// What a node is built from. `Builder` and `Db` replace these for programs.
+// A node's low-level building blocks. Programs should use `Builder` and `Db` instead.
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub use {
     crate::storage::Position,

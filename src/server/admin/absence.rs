@@ -1,4 +1,4 @@
-//! What absent members cost and leave behind, summed over a node's replicas: the backlog, and orphans.
+//! Sums, over a node's replicas, the backlog kept for absent members and the orphans of returning ones.
 
 use std::collections::BTreeMap;
 use std::sync::Weak;
@@ -13,10 +13,10 @@ use crate::protocol::shard::Shard;
 use crate::server::replica::advice::name_in;
 use crate::server::replica::list::Replicas;
 
-/// How often the replicas learn the node's sums.
+/// How often the node's totals are passed to its replicas.
 const SHARE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What a node keeps for absent members.
+/// The backlog that a node keeps for absent members.
 #[derive(Debug, Default, Serialize)]
 pub(crate) struct BacklogStatus {
     pub(crate) bytes: usize,
@@ -35,7 +35,7 @@ pub(crate) struct Absent {
     pub(crate) past: bool,
 }
 
-/// A member that has set writes aside, as it last reported. It need not be up.
+/// A member's number of orphans, as it last reported. The member need not be up.
 #[derive(Debug, Serialize)]
 pub(crate) struct SetAside {
     pub(crate) node: String,
@@ -81,8 +81,8 @@ fn own_orphans(replicas: &Replicas) -> usize {
     replicas.data().iter().map(|it| it.lock().shard().orphan_store().unapplied()).sum()
 }
 
-/// Until the node closes: tells each replica how much backlog the others have, and the members how many orphans this
-/// node has.
+/// Periodically passes each replica the other replicas' backlog size, and publishes this node's orphan count in the
+/// roster. Runs until the node closes.
 pub(crate) async fn keep_shared(replicas: Weak<Replicas>) {
     let running = || replicas.upgrade().filter(|it| !it.home.host.is_closed());
     while running().map(|replicas| share(&replicas)).is_some() {

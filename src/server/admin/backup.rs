@@ -39,13 +39,13 @@ use crate::storage::{
 };
 use crate::system;
 
-/// The bytes of cells that are copied out of the shard at a time: under a millisecond.
+/// How many bytes of cells are copied out of the shard at a time. That takes under a millisecond.
 const SLICE_BYTES: usize = 256 * 1024;
 
 /// How many bytes are read from a file at a time.
 const PORTION_BYTES: usize = 256 * 1024;
 
-/// What a data directory is called while it is made.
+/// The suffix of a data directory's name while it is being restored.
 const UNFINISHED_SUFFIX: &str = "restoring";
 
 /// A backup's metadata.
@@ -115,7 +115,7 @@ pub struct Backup {
 /// Keeps a node running while its backup or restore lasts.
 type Owner = Arc<dyn Any + Send + std::marker::Sync>;
 
-/// What comes next.
+/// The part of the backup to produce next.
 #[derive(Debug)]
 enum Next {
     Beginning(Vec<u8>),
@@ -129,10 +129,10 @@ enum Next {
 #[error("{0}")]
 pub(crate) struct BackupAborted(String);
 
-/// Why a backup cannot be restored, or not further.
+/// Why a restore cannot start or continue.
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
-    /// It is damaged or incomplete.
+    /// The backup is damaged or incomplete.
     #[error(transparent)]
     Backup(#[from] BackupError),
     /// Its records are of a newer version.
@@ -149,12 +149,12 @@ pub enum RestoreError {
     /// A chunk is intact but cannot be decoded.
     #[error("the backup chunk before byte {offset} cannot be read: {source}")]
     Records {
-        /// Where it ends.
+        /// The offset at which the chunk ends.
         offset: u64,
-        /// What is wrong with it.
+        /// The decoding error.
         source: RecordError,
     },
-    /// Its metadata cannot be decoded.
+    /// The backup's metadata cannot be decoded.
     #[error("the backup's metadata is invalid: {0}")]
     About(serde_json::Error),
     /// A cell cannot be written.
@@ -163,12 +163,12 @@ pub enum RestoreError {
     /// The node takes no writes.
     #[error("writes are refused now: {reason}")]
     Unwritable {
-        /// Why.
+        /// Why writes are refused.
         reason: String,
     },
 }
 
-/// A backup on its way into a running node.
+/// A restore of a backup into a running node.
 #[derive(Debug)]
 pub struct Restore {
     admin: Arc<Admin>,
@@ -186,7 +186,7 @@ struct Checked {
     cells: u64,
 }
 
-/// Records as they stand in a backup, and their cells.
+/// A backup's encoded records, and the cells decoded from them.
 type Piece = (Vec<u8>, Vec<BackedUp>);
 
 impl Provenance {
@@ -205,7 +205,7 @@ impl Checked {
         self.reader.push(bytes);
     }
 
-    /// The records that come next as a whole, and their cells.
+    /// Returns the next complete piece of records, with its cells.
     fn next_part(&mut self) -> Result<Option<Piece>, RestoreError> {
         while let Some(part) = self.reader.next_part()? {
             match part {
@@ -240,7 +240,7 @@ impl Checked {
     /// Fails unless the stream was complete.
     fn finish(self) -> Result<About, RestoreError> {
         self.reader.finish()?;
-        // A stream with an end has a description.
+        // A complete stream always has a description.
         self.about.ok_or(RestoreError::Backup(BackupError::Foreign))
     }
 }
@@ -251,7 +251,7 @@ pub enum BackupRefused {
     /// The node knows that its copy is partial, for example during a sync.
     #[error("this node has only part of the data: back up another node, or try again later")]
     Filling,
-    /// The system gives no random numbers.
+    /// The system's random number generator failed.
     #[error(transparent)]
     Random(#[from] IdentityError),
 }
@@ -274,14 +274,14 @@ impl From<NotBegun> for BackupRefused {
     }
 }
 
-/// The serving replicas of a shard that can be reached, the local one first.
+/// Returns the reachable serving replicas of a shard, the local one first.
 fn serving_replicas(admin: &Admin, shard: ShardId) -> Vec<NodeId> {
     let stored = admin.requests.router.table();
     let placement = stored.table.placement(shard).filter(|placement| placement.is_open);
     reachable(admin, placement.into_iter().flat_map(|placement| placement.serving()))
 }
 
-/// Those of `nodes` that are this node, which comes first, or have a link to it.
+/// Filters `nodes` to this node, which comes first, and its linked peers.
 fn reachable(admin: &Admin, nodes: impl Iterator<Item = NodeId>) -> Vec<NodeId> {
     let up = admin.replicas.home.reached();
     let mut nodes: Vec<_> = nodes.filter(|node| up.contains(node)).collect();
@@ -325,11 +325,11 @@ impl Backup {
         })
     }
 
-    /// The bytes that come next; `None` after the last.
+    /// Returns the next bytes of the backup, or `None` at its end.
     ///
-    /// A backup that cannot be completed logs why and ends without its footer, so that [`check`] and every
-    /// restore reject it. In a partitioned cluster this blocks while other nodes answer: do not call it on
-    /// an executor's thread.
+    /// A backup that cannot be completed logs why and ends without its footer, so that [`check`] and every restore
+    /// reject it. In a partitioned cluster this blocks while other nodes answer: do not call it on an executor's
+    /// thread.
     pub fn next_bytes(&mut self) -> Option<Vec<u8>> {
         futures_lite::future::block_on(self.next_piece()).ok().flatten()
     }
@@ -370,7 +370,7 @@ impl Backup {
     fn cells(&self, from: &Cursor) -> Result<Slice, BackupAborted> {
         let guard = self.admin.replicas.home.lock();
         if guard.shard().counters().rebuilds != self.rebuilds {
-            // What the head claims is not here any more.
+            // The version vector at the start of the backup no longer matches this node's data.
             return Err(BackupAborted("this node started a resync".to_owned()));
         }
         let (cells, next) = guard.shard().back_up(from, SLICE_BYTES);
@@ -385,10 +385,10 @@ impl Restore {
         Self { admin: Arc::clone(admin), _node: node, reader, counts }
     }
 
-    /// Restores what the next bytes complete. Waits while the disk is behind.
+    /// Takes the next bytes of the backup, and restores the records that they complete. Waits while the disk is behind.
     ///
     /// # Errors
-    /// When it is no backup, or a cell cannot be written. What came before stays restored; see
+    /// If the stream is not a valid backup, or a cell cannot be written. Earlier cells stay restored; see
     /// [`Self::counts`].
     pub async fn push(&mut self, bytes: &[u8]) -> Result<(), RestoreError> {
         self.reader.push(bytes);
@@ -398,15 +398,15 @@ impl Restore {
         Ok(())
     }
 
-    /// What became of the cells so far.
+    /// Returns the counts of the cells processed so far.
     pub fn counts(&self) -> Restored {
         self.counts
     }
 
-    /// Says that no more bytes come, and waits until everything is durable.
+    /// Ends the stream, and waits until everything is durable.
     ///
     /// # Errors
-    /// When the backup has not come to its end, or the disk cannot make it durable.
+    /// If the backup is incomplete, or the disk cannot make it durable.
     pub async fn finish(self) -> Result<Restored, RestoreError> {
         let Self { admin, reader, counts, _node } = self;
         reader.finish()?;
@@ -425,14 +425,14 @@ pub struct Made {
     pub live: u64,
     /// Deletions.
     pub deleted: u64,
-    /// Its bytes.
+    /// The backup's size.
     pub bytes: u64,
 }
 
-/// Why there is no new data directory. Nothing is left behind.
+/// Why a data directory could not be created from a backup. Nothing is left behind.
 #[derive(Debug, thiserror::Error)]
 pub enum MakeError {
-    /// Something is there already.
+    /// The target exists and is not empty.
     #[error(
         "{} already exists and is not empty: name a new directory; to restore into a running \
          node, use --http", path.display()
@@ -444,35 +444,35 @@ pub enum MakeError {
     /// An earlier attempt was interrupted.
     #[error("{} was left behind by a restore that was interrupted: remove it, then try again", path.display())]
     Unfinished {
-        /// What it has left.
+        /// The temporary directory that the attempt left.
         path: PathBuf,
     },
     /// The backup cannot be read.
     #[error("cannot read the backup: {0}")]
     Read(io::Error),
-    /// The backup is not acceptable.
+    /// The backup is invalid or unsupported.
     #[error(transparent)]
     Restore(#[from] RestoreError),
     /// The directory cannot be written.
     #[error(transparent)]
     Storage(#[from] StorageError),
-    /// The directory cannot be given its name.
+    /// The temporary directory cannot be renamed to the target.
     #[error("cannot put the directory at {}: {source}", path.display())]
     Rename {
-        /// Where it was to be.
+        /// The target path.
         path: PathBuf,
-        /// What the system says.
+        /// The system's error.
         source: io::Error,
     },
-    /// There is no new identity.
+    /// A new node identity cannot be generated.
     #[error(transparent)]
     Identity(#[from] IdentityError),
 }
 
-/// Reads a backup to its end and says what it has; `progress` is told the bytes so far. Blocks.
+/// Verifies a whole backup and returns its summary. Calls `progress` with the number of bytes read so far. Blocks.
 ///
 /// # Errors
-/// When it cannot be read or is no whole backup.
+/// If the backup cannot be read, or is damaged or incomplete.
 pub fn check(source: impl Read, progress: impl FnMut(u64)) -> Result<Made, MakeError> {
     read(source, progress, |_, _, _| Ok(())).map(|(made, _)| made)
 }
@@ -487,17 +487,16 @@ pub(crate) fn each_piece<E: From<MakeError>>(
     read(source, progress, |_, _, cells| take(cells)).map(|(_, provenance)| provenance.warning)
 }
 
-/// Makes a new data directory of a backup, with an identity of its own. Blocks.
+/// Creates a data directory from a backup, with a new node identity. Blocks.
 ///
-/// It is made under a temporary name beside it, and is there as a whole or not at all.
+/// The directory is built under a temporary name beside `path`, so it appears complete or not at all.
 ///
-/// The cells keep their stamps and dots: a node on this directory starts a new generation, which
-/// members of the backed-up cluster cannot overwrite. If that cluster has been in eventual mode ever since
-/// the backup, the node joins it like a peer that was away. To put data back into a cluster that still runs, restore
-/// into one of its nodes.
+/// The cells keep their stamps and dots: a node on this directory starts a new generation, which members of the
+/// backed-up cluster cannot overwrite. If that cluster has been in eventual mode ever since the backup, the node joins
+/// it like a peer that was away. To put data back into a cluster that still runs, restore into one of its nodes.
 ///
 /// # Errors
-/// When the directory is there and not empty, the backup is not whole, or the disk refuses. A backup of a
+/// If the directory exists and is not empty, the backup is damaged or incomplete, or a disk write fails. A backup of a
 /// partitioned cluster is a [`MakeError::Read`] of kind [`io::ErrorKind::Unsupported`].
 pub fn make_directory(
     path: &Path,
@@ -525,7 +524,7 @@ pub fn make_directory(
         Ok(made)
     });
     if made.is_err() {
-        // It may not even have been made.
+        // Ignore errors: the directory may not have been created.
         let _ = fs::remove_dir_all(&unfinished);
     }
     made

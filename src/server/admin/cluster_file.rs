@@ -1,8 +1,8 @@
-//! `cluster.blob`: the cluster that a data directory belongs to, and where its members were.
+//! `cluster.blob`: the cluster that a data directory belongs to, and its members' last addresses.
 //!
-//! The links decide on handshakes without taking a shard's lock. A task therefore copies the roster to
-//! them, and rewrites the file when something has changed. The file is advisory: without it the
-//! directory belongs to the current secret and name, and knows no addresses.
+//! The network layer accepts or refuses links without taking a shard's lock. A task therefore copies the roster to that
+//! layer, and rewrites the file when something has changed. The file is advisory: without it, the directory is taken to
+//! belong to the current secret and cluster name, and no addresses are known.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -55,7 +55,7 @@ impl ClusterRecord {
     }
 }
 
-/// The file of a running node.
+/// Keeps the file up to date while a node runs.
 pub(crate) struct ClusterFile {
     home: Arc<Replica>,
     open: Mutex<Option<Open>>,
@@ -79,12 +79,12 @@ impl ClusterFile {
         Self { home, open: Mutex::new(open) }
     }
 
-    /// Lets go of the directory, so that it can be unlocked. Blocks during a write.
+    /// Releases the directory, so that it can be unlocked. Blocks during a write.
     pub(crate) fn close(&self) {
         self.open.lock().take();
     }
 
-    /// Brings the links and the file up to date. The future does not keep the node running.
+    /// Copies the roster to the network layer and to the file. The future does not keep the node running.
     pub(crate) fn record(self: &Arc<Self>) -> impl Future<Output = ()> + use<> {
         let (host, guard) = (&self.home.host, self.home.lock());
         let shard = guard.shard();
@@ -110,7 +110,8 @@ impl ClusterFile {
         }
     }
 
-    /// The new contents, unless the file has them. `active` members without addresses keep their last.
+    /// Returns the new contents, or `None` if the file is current. An `active` member without known addresses keeps its
+    /// previous ones.
     fn changed(
         &self,
         Open { latest, is_behind, .. }: &Open,
@@ -140,12 +141,12 @@ impl ClusterFile {
     }
 }
 
-/// The members in the home replica's roster, except this node.
+/// Returns the members in the home replica's roster, except this node.
 pub(crate) fn other_members(home: &Shard) -> BTreeSet<NodeId> {
     home.members().map(|(id, _)| id).filter(|id| *id != home.config().node).collect()
 }
 
-/// Updates the links and the file until the node closes.
+/// Updates the network layer and the file until the node closes.
 pub(crate) async fn keep_recorded(file: Weak<ClusterFile>) {
     let running = || file.upgrade().filter(|file| !file.home.host.is_closed());
     while let Some(recorded) = running().map(|file| file.record()) {

@@ -1,4 +1,4 @@
-//! Looks after a node's records of conflicts: names their writers, reports them, saves them and serves them.
+//! Maintains a node's conflict records: resolves their writers' names, and logs, saves and serves them.
 //!
 //! All of that runs once a second or on request, off the write path. `conflicts.blob` is advisory: a node that cannot
 //! read it starts without records.
@@ -30,15 +30,15 @@ const BLOB_BYTES_MAX: usize = 2 * BYTES_MAX;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// The pause after a save grows with the file, so that steady conflicts write at most this much. It has a limit, because an
-/// expired value must leave the disk within a minute.
+/// The pause after a save grows with the file, so that steady conflicts cause at most this rate of disk writes. The
+/// pause is capped, because an expired value must leave the disk within a minute.
 const SAVED_BYTES_PER_SECOND: u64 = 10_000;
 const SAVE_PAUSE_MAX: Duration = Duration::from_secs(55);
 
 /// The pause between two log lines doubles up to this while conflicts go on.
 const REPORT_PAUSE_MAX: Duration = Duration::from_secs(300);
 
-/// A page ends with the record that exceeds this.
+/// A page ends with the record that takes it past this size.
 const PAGE_BYTES: usize = 1 << 20;
 
 /// The contents of the file, as MessagePack with field names.
@@ -77,7 +77,7 @@ impl ConflictFile {
         Self { replicas, directory: Mutex::new(directory), saves_at: Mutex::new(Instant::now()) }
     }
 
-    /// Saves the records and lets go of the directory. Blocks.
+    /// Saves the records and releases the directory. Blocks.
     pub(crate) fn close(&self) {
         settle(&self.replicas, Duration::ZERO);
         self.save_or_warn();
@@ -147,7 +147,7 @@ fn read(directory: &Directory) -> Result<Option<Saved>, String> {
     bytes.map(decode).transpose()
 }
 
-/// Stores each writer's name in its records, which may outlast the roster's memory of it, and this node's replica.
+/// Copies each writer's name into its records, because they may outlive both its roster entry and this node's replica.
 fn name_writers(replicas: &Replicas) {
     let conflicts = &replicas.home.host.conflicts;
     let unnamed = BTreeMap::from_iter(
@@ -165,7 +165,8 @@ fn name_writers(replicas: &Replicas) {
     }
 }
 
-/// Lists the values that were deleted or hidden at least `age` ago, unless they are back.
+/// Turns pending losses (values that were deleted or hidden) into records once they are `age` old, unless the value is
+/// visible again.
 fn settle(replicas: &Replicas, age: Duration) {
     let (host, now) = (&replicas.home.host, wall().0);
     let until =
@@ -176,7 +177,7 @@ fn settle(replicas: &Replicas, age: Duration) {
     host.conflicts.lock().settle(until, limit, is_back);
 }
 
-/// Removes the values whose TTL has ended. A key can get its TTL after the conflict.
+/// Removes the expired values. A key can get its TTL after the conflict.
 fn expire(replicas: &Replicas) {
     let conflicts = &mut *replicas.home.host.conflicts.lock();
     let has_new_ttls =
@@ -184,7 +185,7 @@ fn expire(replicas: &Replicas) {
     conflicts.is_changed |= conflicts.records.expire(wall()) || has_new_ttls;
 }
 
-/// A page of this node's records, newest first.
+/// Returns a page of this node's records, newest first.
 pub(crate) fn page(replicas: &Replicas, query: &RecordsQuery) -> RecordsPage {
     settle(replicas, Duration::ZERO);
     name_writers(replicas);
@@ -234,7 +235,7 @@ pub(crate) async fn keep_saved(file: Weak<ConflictFile>) {
     }
 }
 
-/// The log line for writes that have lost. It has no value, which needs a password.
+/// Formats the log line for writes that have lost. It omits the values, since reading those needs a password.
 fn report(node: &str, count: u64, key: &Key) -> String {
     let (node, key) = (printable(node), quoted_start(Database::split(key).1, 60));
     let what = match count {

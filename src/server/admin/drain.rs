@@ -1,4 +1,4 @@
-//! Hands data and votes over to peers before a node stops, and says what is left.
+//! Hands data and votes over to peers before a node stops, and logs any data that no peer has confirmed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,27 +14,28 @@ use crate::text::counted;
 /// How long a stopping node waits for a transfer to begin: three rounds at the default interval.
 const IDLE_TIME: Duration = Duration::from_secs(3);
 
-/// So many bytes to one peer within [`IDLE_TIME`] are a transfer, and not just heartbeats.
+/// Sending this many bytes to one peer within [`IDLE_TIME`] counts as a transfer, and not just as heartbeats.
 const TRANSFER_BYTES_MIN: u64 = 32 << 10;
 
 /// How long a stopping voter waits for the removal of voters that stopped before it.
 const SHRINK_TIME: Duration = Duration::from_secs(10);
 
-/// How long peers get to confirm, beside two round trips, before a stopping node checks its links again.
+/// How long peers get to confirm, on top of two round trips, before a stopping node checks its links again.
 const CONFIRM_TIME: Duration = Duration::from_millis(250);
 
-/// What became of a stopping replica's data.
+/// The result of handing over a stopping replica's data.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Handover {
-    /// A peer holds all of it.
+    /// A peer holds all of the data.
     Confirmed,
-    /// No peer has confirmed that, and the best may lack so many writes.
+    /// No peer has confirmed a full copy. The most complete one may lack this many writes.
     Unconfirmed(u64),
-    /// There was no peer to keep it.
+    /// There was no peer to take the data.
     Alone,
 }
 
-/// Drains the home replica. An in-memory one passes its vote on if the others cannot decide without it.
+/// Drains the home replica. An in-memory replica also hands its vote over if the other voters would have no quorum
+/// without it.
 pub(super) async fn home(members: &Members, deadline: Instant) -> Handover {
     let home = &members.home;
     let handover = copy_out(home, deadline).await;
@@ -45,7 +46,7 @@ pub(super) async fn home(members: &Members, deadline: Instant) -> Handover {
     {
         log::warn!("stopping without passing the vote on: {error}");
     }
-    // Afterwards the others have a quorum without this node.
+    // Wait for a running change of the voters, after which the others have a quorum without this node.
     let limit = deadline.min(Instant::now() + SHRINK_TIME);
     while home.lock().shard().is_changing_voters(home.host.now()) && Instant::now() < limit {
         task::sleep(CONFIRM_TIME / 10).await;
@@ -54,7 +55,7 @@ pub(super) async fn home(members: &Members, deadline: Instant) -> Handover {
     handover
 }
 
-/// Logs what stops with this node, given the outcome for each of its data replicas.
+/// Logs the data that only this node may hold, given the outcome for each of its data replicas.
 pub(super) fn report(home: &Replica, outcomes: &[(Arc<Replica>, Handover)]) {
     let (mut keys, mut writes, mut orphans) = (0, 0, 0);
     for (replica, handover) in outcomes {
@@ -89,13 +90,14 @@ pub(super) fn report(home: &Replica, outcomes: &[(Arc<Replica>, Handover)]) {
     }
 }
 
-/// How long a stopping node waits until it has left the roster.
+/// Returns how long a stopping node may take to leave the roster.
 pub(super) fn patience(deadline: Instant) -> Duration {
     deadline.saturating_duration_since(Instant::now()).min(IDLE_TIME)
 }
 
-/// Tells this replica's peers that it stops in order, if they confirm all its writes.
+/// Announces a graceful stop to this replica's peers, if they confirm all its writes.
 pub(super) async fn rest(replica: &Replica) {
+    // The first pass waits for a copy of the data, and the second for a copy of the announcement.
     for is_told in [false, true] {
         let (vector, has_peer) = {
             let guard = replica.lock();
@@ -109,7 +111,7 @@ pub(super) async fn rest(replica: &Replica) {
     }
 }
 
-/// Waits until a peer has what this replica holds, for as long as data is moving.
+/// Waits until a peer holds all of this replica's writes, for as long as data is moving.
 pub(super) async fn copy_out(replica: &Replica, deadline: Instant) -> Handover {
     let (vector, has_open_link) = {
         let guard = replica.lock();
@@ -146,7 +148,7 @@ pub(super) async fn copy_out(replica: &Replica, deadline: Instant) -> Handover {
     handover
 }
 
-/// How many writes the most complete peer may lack; `None` without a peer.
+/// Returns how many writes the most complete peer may lack, or `None` without a peer.
 fn least_lag(replica: &Replica) -> Option<u64> {
     let guard = replica.lock();
     guard.shard().peers().map(|peer| guard.shard().lag_max(peer)).min()
@@ -159,7 +161,7 @@ pub(super) fn is_needed_for_quorum(replica: &Replica) -> bool {
     shard.has_vote() && shard.strong_status().voters.len() < 3 && shard.peers().next().is_some()
 }
 
-/// The UDP bytes sent on each link.
+/// Returns the UDP bytes sent on each link.
 fn bytes_sent(replica: &Replica) -> BTreeMap<NodeId, u64> {
     replica.host.net().peers().into_iter().map(|peer| (peer.id, peer.sent.bytes)).collect()
 }

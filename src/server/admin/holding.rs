@@ -5,17 +5,17 @@ use serde::Serialize;
 use super::Admin;
 use crate::protocol::model::replica_state::Wait;
 
-/// One reason, with the replicas that have it.
+/// One reason for holding requests, and the shards that it applies to.
 #[derive(Debug, Serialize)]
 pub(crate) struct Holding {
     pub(crate) reason: Wait,
     /// Empty without `--shards`.
     shards: Vec<u64>,
-    /// A sentence for people.
+    /// A human-readable description.
     text: String,
 }
 
-/// The reasons of the replicas that serve clients.
+/// Returns the reasons for which the node's serving replicas hold requests.
 pub(crate) fn of(admin: &Admin) -> Vec<Holding> {
     let serving = admin.requests.router.serving();
     let holding = |reason| {

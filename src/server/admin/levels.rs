@@ -14,7 +14,7 @@ pub struct WireStatus {
     pub level: u8,
     /// The lowest level that this node speaks.
     pub min: u8,
-    /// The highest level that this node speaks, or the one that it is held at.
+    /// The highest level that this node speaks, or the level that it is pinned to.
     pub max: u8,
     /// The other active members, including those that are down.
     pub members: Vec<MemberLevel>,

@@ -11,7 +11,7 @@ use crate::protocol::id::NodeId;
 use crate::protocol::roster::State;
 use crate::server::replica::Replica;
 
-/// The most candidates that an ambiguous name is answered with.
+/// The most candidates that the error for an ambiguous name lists.
 const CANDIDATES_MAX: usize = 10;
 
 /// How often a leaving node checks whether it is still a voter.
@@ -32,7 +32,7 @@ pub enum MemberState {
 }
 
 impl MemberState {
-    /// The word for it.
+    /// Returns the state's name, as in JSON.
     pub fn name(self) -> &'static str {
         match self {
             Self::Up => "up",
@@ -50,13 +50,13 @@ pub struct MemberStatus {
     pub node: String,
     /// Its name.
     pub name: String,
-    /// Where it is reached, if that is known.
+    /// Its address, if known.
     pub address: Option<String>,
-    /// What it is.
+    /// Its state.
     pub state: MemberState,
     /// Whether it is the reporting node.
     pub this: bool,
-    /// For how long it has been so, in seconds, if that is known.
+    /// How long it has been in that state, in seconds, if known.
     pub since_seconds: Option<f64>,
     /// The measured round trip, in milliseconds.
     pub round_trip_ms: Option<f64>,
@@ -65,21 +65,21 @@ pub struct MemberStatus {
 /// Why a member cannot be retired. Nothing was changed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum MemberError {
-    /// Nobody has such a name or id.
+    /// No member has that name or id prefix.
     #[error("no member has the name or id prefix {wanted:?}: `quorumor members` lists them")]
     Unknown {
-        /// What was asked for.
+        /// The requested name or id prefix.
         wanted: String,
     },
-    /// Several have.
+    /// Several members match.
     #[error("{wanted:?} is ambiguous, it matches {}: give more digits of its id", candidates.join(", "))]
     Ambiguous {
-        /// What was asked for.
+        /// The requested name or id prefix.
         wanted: String,
-        /// Members whose ids begin so, with their names.
+        /// The ids and names of the matching members.
         candidates: Vec<String>,
     },
-    /// It is the node that was asked.
+    /// The member is the node that received the request.
     #[error("{node} is the node that you are asking: use `quorumor leave` to remove it")]
     Itself {
         /// Its id.
@@ -88,10 +88,10 @@ pub enum MemberError {
     /// The node takes no writes now.
     #[error("nothing can be written now: {why}")]
     Unwritable {
-        /// Why not.
+        /// The reason.
         why: String,
     },
-    /// It is up.
+    /// The member is up.
     #[error(
         "{name} ({node}) is up: only a member that is down can be retired; run `quorumor leave` \
          on its machine, or stop it first"
@@ -104,7 +104,7 @@ pub enum MemberError {
     },
 }
 
-/// Why a node does not leave. It goes on as before.
+/// Why a node cannot leave. It stays a member and keeps running.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum LeaveError {
     /// No peer is up to take over.
@@ -119,10 +119,10 @@ pub enum LeaveError {
          again when `quorumor status --wait-converged 30s` succeeds"
     )]
     NotCovered {
-        /// How long was waited.
+        /// The timeout that expired.
         within: Duration,
     },
-    /// Without its vote the others could decide nothing.
+    /// The other voters would have no quorum without this node.
     #[error(
         "without this node's vote no majority of the voters would be up: {} down. Start the \
          missing voters, or remove them with `quorumor retire`, then try again",
@@ -132,16 +132,16 @@ pub enum LeaveError {
         /// The voters that are away.
         missed: Vec<NodeId>,
     },
-    /// It is still a voter.
+    /// This node is still a voter.
     #[error(
         "the other voters have not taken over this node's vote within {within:?}: try again when `quorumor status` \
          shows them up"
     )]
     StillVotes {
-        /// How long was waited.
+        /// The timeout that expired.
         within: Duration,
     },
-    /// It was asked to already.
+    /// A leave is already in progress.
     #[error("the node is leaving already")]
     Leaving,
 }
@@ -157,7 +157,7 @@ pub(crate) struct Members {
     pub(crate) home: Arc<Replica>,
 }
 
-/// Cancels a leave when it is dropped with the replica in it.
+/// Cancels a leave when dropped, unless it was disarmed by setting it to `None`.
 struct Stays<'a>(Option<&'a Replica>);
 
 impl Drop for Stays<'_> {
@@ -170,7 +170,7 @@ impl Drop for Stays<'_> {
 }
 
 impl Members {
-    /// All members: this node first, the others by id.
+    /// Returns all members: this node first, the others by id.
     pub(crate) fn list(&self) -> Vec<MemberStatus> {
         let this = MemberStatus {
             node: self.home.host.id.to_string(),
@@ -223,7 +223,8 @@ impl Members {
         [this].into_iter().chain(members).collect()
     }
 
-    /// What any advice to go on without the absent members must add, if that could split the cluster.
+    /// Returns a warning if continuing without the absent members could split the cluster. Any advice to do so must
+    /// include it.
     pub(crate) fn split_caution(&self) -> Option<&'static str> {
         self.home.lock().shard().split_caution()
     }
@@ -275,9 +276,9 @@ impl Members {
         }
     }
 
-    /// Removes an in-memory non-voter from the roster, because it would return under a new id.
+    /// Removes this node from the roster if it is an in-memory non-voter, because it would return under a new id.
     ///
-    /// This relies on an eager push, which closing drains; nothing waits for a confirmation.
+    /// This relies on an eager push, which is flushed when the node closes. Nothing waits for a confirmation.
     pub(crate) fn leave_for_good(&self) {
         if self.home.durable.is_none() && self.home.takes_writes() {
             let mut guard = self.home.lock();
@@ -296,7 +297,7 @@ impl Members {
         if !missed.is_empty() {
             return Err(LeaveError::Needed { missed });
         }
-        // Its writes must be copied before it leaves the roster.
+        // Wait twice for a copy: of this node's writes before it leaves the roster, and then of the roster entry.
         for says_so in [false, true] {
             if says_so {
                 self.home.lock().request(Request::Leave);
@@ -307,7 +308,7 @@ impl Members {
                 return Err(LeaveError::NotCovered { within });
             }
         }
-        // It votes until the others have removed it and learned every decision that it took part in.
+        // This node votes until the others have removed it and learned every decision that it took part in.
         while self.home.lock().shard().has_vote() {
             if Instant::now() >= deadline {
                 return Err(LeaveError::StillVotes { within });
@@ -318,7 +319,8 @@ impl Members {
     }
 }
 
-/// A name wins over an id prefix. Among equal names, the member that is down wins: its machine lost its directory.
+/// Finds a member by name, or else by id prefix. Among members of the same name it prefers one that is down, which is
+/// the old identity of a machine that lost its directory.
 fn find(mut found: Vec<MemberStatus>, wanted: &str) -> Result<MemberStatus, MemberError> {
     let is_named = |member: &MemberStatus| !wanted.is_empty() && member.name == wanted;
     let is_away = |member: &MemberStatus| is_named(member) && member.state == MemberState::Down;
@@ -358,7 +360,7 @@ mod tests {
         }
     }
 
-    /// A member is found by its name, or by as many digits of its id as tell it from the others.
+    /// A member is found by its name, or by a unique prefix of its id.
     #[test]
     fn members_are_found_by_name_or_beginning() {
         let members = vec![member(0xab << 120, "ada"), member(0xac << 120, "eve")];

@@ -1,7 +1,7 @@
-//! What operators ask of a node: status, members, mode, readiness, backup and recovery.
+//! A node's administrative operations: status, members, mode, readiness, backup and recovery.
 //!
-//! Most of it is written once, over the list of replicas. Where the layouts need different steps, [`Procedures`]
-//! names them, and `unpartitioned` and `partitioned` implement them.
+//! Most are written once, over the list of replicas. [`Procedures`] declares the steps that differ between the layouts,
+//! and `unpartitioned` and `partitioned` implement them.
 
 pub(crate) mod absence;
 pub(crate) mod backup;
@@ -50,7 +50,7 @@ pub(crate) struct Admin {
     pub(crate) members: Members,
     pub(crate) conflict_file: Arc<ConflictFile>,
     pub(crate) procedures: Arc<dyn Procedures>,
-    /// The last verdict, if it needs an operator.
+    /// The last diagnosis, if it needs an operator to act.
     pub(crate) outage: Mutex<Option<String>>,
 }
 
@@ -59,35 +59,35 @@ type Running<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// The steps that differ between the layouts.
 pub(crate) trait Procedures: Send + Sync {
-    /// The mode and the replicated log.
+    /// Returns the status of the mode and the replicated log.
     fn mode_status(&self) -> StrongStatus;
 
-    /// What somebody should know who takes members out, or relies on the voters.
+    /// Returns a warning for an operator who removes members or relies on the voters, if one applies.
     fn warning(&self) -> Option<String>;
 
-    /// For whom a new cluster waits, if it answers no client until then.
+    /// Describes the nodes that a new cluster waits for, if it serves no client until they arrive.
     fn waits_to_begin(&self) -> Option<String>;
 
-    /// How many shards are held, moving or short of replicas.
+    /// Counts the shards that are held, moving or short of replicas.
     fn shard_counts(&self) -> ShardCounts;
 
-    /// Picks the layout's part of `ready`. If that is undecided, the replicas decide.
+    /// Runs the layout's part of the readiness check. If the result is undecided, the replicas decide.
     fn startup<'a>(&'a self, admin: &'a Admin) -> Running<'a, Readiness>;
 
-    /// Waits until the live replicas of every shard hold the same, or until `deadline`.
+    /// Waits until the live replicas of every shard hold the same data, or until `deadline`.
     fn agreement(&self, deadline: Instant) -> Running<'_, Agreement>;
 
     fn switch<'a>(&'a self, order: &'a SwitchOrder) -> Running<'a, SwitchReport>;
 
     fn leave(&self, within: Duration) -> Running<'_, Result<(), LeaveError>>;
 
-    /// Hands over what only this node has, before it stops.
+    /// Replicates the writes that only this node has, before it stops.
     fn drain(&self, deadline: Instant) -> Running<'_, ()>;
 
     fn recover(&self, options: RecoverOptions)
     -> Running<'_, Result<RecoveryReport, RecoverError>>;
 
-    /// Writes cells of a backup, and counts what became of them.
+    /// Writes cells of a backup, and adds their results to `counts`.
     fn restore<'a>(
         &'a self,
         admin: &'a Arc<Admin>,
@@ -95,12 +95,12 @@ pub(crate) trait Procedures: Send + Sync {
         counts: &'a mut Restored,
     ) -> Running<'a, Result<(), RestoreError>>;
 
-    /// What the node knows about the placement of shards.
+    /// Returns this node's view of the shard placement, in a partitioned cluster.
     fn overview(&self) -> Option<Overview> {
         None
     }
 
-    /// For what only a partitioned cluster has.
+    /// Gives access to the operations that only a partitioned cluster has.
     fn partitioned(&self) -> Option<&Partitioned> {
         None
     }

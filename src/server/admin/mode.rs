@@ -14,7 +14,7 @@ use crate::server::replica::advice::{self, name_in, named, with_caution};
 /// One voter, as a node sees it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct VoterStatus {
-    /// Its number, which is never used again.
+    /// Its voter id, which is never reused.
     pub voter: u32,
     /// Its node.
     pub node: String,
@@ -22,11 +22,11 @@ pub struct VoterStatus {
     pub name: String,
     /// Whether it can be reached.
     pub up: bool,
-    /// Whether it is about to vote, and the log has not taken it in yet. Only voters know.
+    /// Whether it is being added, and does not vote yet. Only voters know this.
     pub joins: bool,
-    /// How many slots of the log it had applied when it was last heard of.
+    /// How many slots of the log it had applied at its last report.
     pub applied: Option<u64>,
-    /// How many slots that is behind what this node knows to be decided.
+    /// How many slots it lags behind those that this node knows to be decided.
     pub behind: Option<u64>,
 }
 
@@ -35,15 +35,15 @@ pub struct VoterStatus {
 pub struct StrongStatus {
     /// `eventual` or `strong`; `mixed` while a partitioned cluster switches.
     pub mode: String,
-    /// Counts the changes of the mode: even ones are eventual, odd ones strong.
+    /// The current epoch. Even epochs are eventual, and odd ones strong.
     pub epoch: u32,
     /// How requests are answered here: `direct`, `held`, `log` or `forward`.
     pub posture: &'static str,
-    /// Whether a switch is under way.
+    /// Whether a switch is in progress.
     pub switching: bool,
-    /// For whom a switch waits, as far as this node drives it, by name and id.
+    /// The names and ids of the members that a switch waits for, if this node drives it.
     pub waiting_for: Vec<String>,
-    /// How many members are missing until a cluster that is to start strong does.
+    /// How many more members a new cluster needs to start in strong mode.
     pub missing_to_start: usize,
     /// What the node waits for, and the remedy.
     pub waits: Option<String>,
@@ -53,21 +53,21 @@ pub struct StrongStatus {
     pub primary: Option<String>,
     /// All voters.
     pub voters: Vec<VoterStatus>,
-    /// Whether enough of them can be reached for what clients ask here.
+    /// Whether enough voters are reachable to serve this node's clients.
     pub reaches_voters: bool,
     /// This node's voter id.
     pub voter: Option<u32>,
-    /// Whether it follows the log, if it votes.
+    /// Whether this node is a voter that follows the log.
     pub following: bool,
-    /// How many slots it has applied, if it follows the log.
+    /// How many slots this node has applied, if it follows the log.
     pub applied: Option<u64>,
-    /// How many slots it knows to be decided.
+    /// How many slots this node knows to be decided.
     pub committed: u64,
     /// How many cells the log of the last strong epoch has written.
     pub written: u64,
-    /// How many of these it holds, up to the first that is missing.
+    /// How many of those cells this node holds, up to the first gap.
     pub held: u64,
-    /// How many [orphans](crate::server::Node::orphans) it keeps.
+    /// How many [orphans](crate::server::Node::orphans) this node keeps.
     pub orphans: usize,
 }
 
@@ -127,9 +127,9 @@ pub struct SwitchOptions {
     /// when they return, and lose any conflict with a strong write. A minority that leaves out the others becomes a
     /// separate cluster, which never merges with theirs if they switch too.
     pub without: Vec<String>,
-    /// How many members vote in strong mode from then on; none if as many as before.
+    /// The new number of voters in strong mode, or `None` to keep the current one.
     pub voters: Option<usize>,
-    /// Whether only to say what would be done.
+    /// Whether to only report what would be done.
     pub dry_run: bool,
 }
 
@@ -141,13 +141,13 @@ pub struct SwitchReport {
     pub outcome: &'static str,
     /// The mode that was asked for.
     pub to: String,
-    /// The epoch that goes on or has begun, where that is known.
+    /// The epoch after the request, if known.
     pub epoch: Option<u32>,
-    /// The members that are meant, by id and name.
+    /// The members that the outcome refers to, by id and name.
     pub nodes: Vec<String>,
-    /// Who votes, or would, if that was asked.
+    /// The voters of strong mode, or the prospective voters after a dry run.
     pub voters: Vec<String>,
-    /// The same in a sentence, with what to do.
+    /// The outcome as a sentence, with advice.
     pub text: String,
 }
 
@@ -195,7 +195,7 @@ pub(crate) async fn switch(
     }
     let voters = options.voters.map(|voters| u32::try_from(voters).unwrap_or(u32::MAX));
     let order = SwitchOrder { to, without: nodes, voters, dry_run: options.dry_run };
-    // Afterwards, those that were left out no longer count.
+    // Check this before the switch, which retires the members that it leaves out.
     let caution = admin.members.split_caution().filter(|_| to == Mode::Strong);
     let mut report = admin.procedures.switch(&order).await;
     match (report.outcome, options.voters) {
@@ -231,7 +231,7 @@ pub(crate) async fn switch(
     Ok(report)
 }
 
-/// The members to leave out so that a switch that was refused as `unreachable` can succeed.
+/// Returns the members to leave out so that a switch that was refused as `unreachable` can succeed.
 pub(crate) fn absent_members(
     members: &Members,
     options: &SwitchOptions,

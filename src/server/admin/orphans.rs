@@ -37,20 +37,21 @@ pub enum Exact {
 pub struct OrphanStatus {
     /// The key.
     pub key: Exact,
-    /// What it would do to the key, in the words of Redis' keyspace notifications.
+    /// The write's effect on the key, named as in Redis' keyspace notifications.
     pub change: &'static str,
-    /// The field or member within the key, if it is about one.
+    /// The field or member within the key, if the write concerns one.
     pub field: Option<Exact>,
-    /// The value, if it has one; of a number what its writer had added.
+    /// The value, if any. For a counter, the amount that its writer had added.
     pub value: Option<Exact>,
-    /// Its place in the order of its epoch.
+    /// The write's original stamp.
     pub stamp: String,
     /// Whether the log has applied it since.
     pub adopted: bool,
 }
 
 impl Exact {
-    /// Text with control characters counts as bytes, because JSON would take six bytes for each.
+    /// Chooses the encoding. Text with control characters uses base64, because JSON would take six bytes for each of
+    /// them.
     pub(crate) fn of(bytes: Vec<u8>) -> Self {
         let is_odd = |byte: &u8| byte.is_ascii_control() && !b"\t\r\n".contains(byte);
         let encoded = |bytes: &[u8]| Self::Bytes { base64: BASE64.encode(bytes) };
@@ -85,7 +86,7 @@ impl OrphanStatus {
     }
 }
 
-/// The orphans of all data replicas with their writers, a slice at a time as they are asked for.
+/// Returns the orphans of all data replicas with their writers. They are read lazily, a slice at a time.
 pub(crate) fn list(
     replicas: &Replicas,
 ) -> impl Iterator<Item = (OrphanStatus, Version)> + Send + use<> {
@@ -120,8 +121,7 @@ pub(crate) fn dismiss(replicas: &Replicas, count: usize) -> bool {
 mod tests {
     use super::*;
 
-    /// What is a text reads as one; everything else can be had exactly all the same, and neither is much longer in
-    /// JSON than it is.
+    /// Text stays readable, other bytes are encoded without loss, and neither grows much in JSON.
     #[test]
     fn bytes_are_told_exactly() {
         let told = |bytes: &[u8]| serde_json::to_string(&Exact::of(bytes.to_vec())).unwrap();

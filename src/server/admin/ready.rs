@@ -1,6 +1,6 @@
-//! Whether a node serves correctly, and the next one may be restarted.
+//! The readiness check: whether a node serves correctly, so that a rolling restart may move on to the next one.
 //!
-//! `protocol::lifecycle::startup` judges the start-up of one replica, and `protocol::cluster::readiness` the rest.
+//! `protocol::lifecycle::startup` evaluates the start-up of one replica, and `protocol::cluster::readiness` the rest.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -26,14 +26,15 @@ use crate::task;
 /// How long the readiness check waits for a linearizable read.
 const PROBE_TIME: Duration = Duration::from_secs(2);
 
-/// How often [`halted`] looks. A halted node already refuses requests, so it need not be often.
+/// How often [`halted`] polls. A halted node already refuses requests, so this can be slow.
 const HALT_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How long after its start a node without a first peer is not ready. There may be none.
+/// How long after its start a node is unready if it has not synced with any peer. The wait is short, because no peer
+/// may be up.
 const UNMET_SECONDS_MAX: f64 = 2.0;
 
-/// Whether a node has met its peers and has all the data that it can get, but lacks a quorum. That may take the
-/// start of another node.
+/// Whether a node has linked with its peers and has all the data that it can get, but lacks a quorum. Another node may
+/// have to start first.
 #[cfg(feature = "cli")]
 pub(crate) fn lacks_quorum(admin: &Admin) -> bool {
     use crate::protocol::lifecycle::startup::Unready;
@@ -48,7 +49,7 @@ pub(crate) fn lacks_quorum(admin: &Admin) -> bool {
         && !admin.replicas.all().iter().any(is_copying)
 }
 
-/// Why the node is not ready. It is ready when nothing waits for an operator, its start-up has ended, and each
+/// Returns why the node is not ready. It is ready when nothing waits for an operator, its start-up has ended, and each
 /// replica that it serves from can answer.
 pub(crate) async fn unready(admin: &Admin) -> Option<String> {
     if let Some(why) = blocked(&admin.replicas.home) {
@@ -68,7 +69,7 @@ pub(crate) async fn unready(admin: &Admin) -> Option<String> {
     first
 }
 
-/// Judges a node without `--shards`. One that only waits for more nodes to start is ready.
+/// Checks the start-up of a node without `--shards`. A node that only waits for more nodes to start is ready.
 pub(super) fn startup(admin: &Admin) -> Readiness {
     let home = &admin.replicas.home;
     let starting = || Some(home.lock().shard().unready(home.host.now())?.to_string());
@@ -80,7 +81,7 @@ pub(super) fn startup(admin: &Admin) -> Readiness {
 }
 
 impl Status {
-    /// Why clients should rather ask another peer for now, if so.
+    /// Returns why clients should use another node for now, if they should.
     ///
     /// A node that expects peers is not ready until its first round, for at most two seconds.
     pub fn unready(&self) -> Option<String> {
@@ -106,7 +107,7 @@ impl Status {
 }
 
 impl Partitioned {
-    /// Judges the node apart from its replicas.
+    /// Checks the node's readiness, apart from whether its replicas can answer.
     pub(super) async fn readiness(&self) -> Readiness {
         let overview = self.partition.overview();
         if let Some(why) = self.replicas.home.refuses_growth() {
@@ -122,7 +123,7 @@ impl Partitioned {
         node
     }
 
-    /// What is left of start-up.
+    /// Describes the start-up step that is still pending, if any.
     async fn starting(&self, overview: &Overview) -> Option<String> {
         let starting = |it: &Arc<Replica>| {
             readiness::replica_starting(overview, it.lock().shard(), self.host.now())
@@ -142,7 +143,7 @@ impl Partitioned {
     }
 }
 
-/// Why a serving replica cannot answer requests now.
+/// Returns why a serving replica cannot answer requests now.
 async fn not_serving(replica: Arc<Replica>) -> Option<String> {
     let readiness = readiness::replica(replica.lock().shard());
     let why = match readiness {
@@ -153,7 +154,7 @@ async fn not_serving(replica: Arc<Replica>) -> Option<String> {
     Some(if replica.is_placed { format!("shard {}: {why}", replica.id.0) } else { why })
 }
 
-/// Says why a linearizable read at this replica fails.
+/// Tries a linearizable read at this replica, and returns why it failed.
 async fn probe_quorum(replica: &Replica) -> Option<String> {
     match timeout(PROBE_TIME, replica.execute(Operation::Keys(Keys::Exists(Vec::new())))).await {
         Ok(outcome) => outcome.answer.err().map(|why| why.to_string()),
@@ -175,7 +176,7 @@ pub(crate) async fn halted(replicas: &Replicas) -> String {
     }
 }
 
-/// Whether a shard in strong mode answers nobody, because too few voters are up to remove one that is gone.
+/// Whether a shard in strong mode is unavailable because too few voters are up to remove a departed one.
 pub(crate) fn needs_who_is_gone(admin: &Admin) -> bool {
     admin.requests.router.serving().iter().chain([&admin.replicas.home]).any(|replica| {
         let guard = replica.lock();
@@ -183,7 +184,7 @@ pub(crate) fn needs_who_is_gone(admin: &Admin) -> bool {
     })
 }
 
-/// Names a condition that only the operator can end.
+/// Describes a condition that only the operator can resolve, if there is one.
 fn blocked(home: &Replica) -> Option<String> {
     if stalled_for().is_some() {
         return Some("cannot reach its peers while its network thread is stalled".to_owned());

@@ -27,7 +27,7 @@ pub(super) const DETECTION_TIME: Duration = Duration::from_secs(5);
 
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// What the operator asks for.
+/// The options of `quorumor recover`.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct RecoverOptions {
     /// The mode to continue in; `None`: the current one.
@@ -51,7 +51,7 @@ pub(crate) struct RecoveryReport {
     /// In a partitioned cluster, the shards that are affected.
     #[serde(skip_serializing_if = "Option::is_none")]
     shards: Option<Vec<ShardReport>>,
-    /// The same for people, with what may be lost and what to do next.
+    /// The report as text, with what may be lost and what to do next.
     text: String,
 }
 
@@ -82,7 +82,7 @@ pub(crate) async fn begin(
     admin.procedures.recover(options).await
 }
 
-/// The recovery of an unpartitioned cluster.
+/// Recovers an unpartitioned cluster.
 pub(super) async fn single_shard(
     replicas: &Replicas,
     options: RecoverOptions,
@@ -175,7 +175,7 @@ pub(super) fn report(
     RecoveryReport { outcome, generation, mode, survivors, lost, keys, shards, text }
 }
 
-/// Returns whether the condition came true in time.
+/// Polls `condition`, and returns whether it became true in time.
 pub(super) async fn wait_until(within: Duration, condition: impl Fn() -> bool) -> bool {
     let deadline = Instant::now() + within;
     while !condition() {

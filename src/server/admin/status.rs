@@ -30,15 +30,15 @@ use crate::server::replica::durable::Durable;
 pub struct SyncStatus {
     /// The sender's name and id prefix.
     pub from: String,
-    /// How much of it has come, in percent, rounded down.
+    /// The percentage received, rounded down.
     pub percent: u8,
-    /// Cells that have come.
+    /// Cells received.
     pub cells: u64,
-    /// About how many there are in all.
+    /// The estimated total of cells.
     pub cells_expected: u64,
-    /// Bytes that have come, names and values.
+    /// Bytes of keys, fields and values received.
     pub bytes: u64,
-    /// About how many there are in all.
+    /// The estimated total of bytes.
     pub bytes_expected: u64,
     /// How long it has taken so far, in seconds.
     pub seconds: f64,
@@ -80,15 +80,15 @@ pub struct PeerStatus {
     pub address: String,
     /// The recent round trip without queues, in milliseconds.
     pub round_trip_ms: f64,
-    /// Whether it answers.
+    /// Its state in the failure detector.
     pub state: PeerState,
-    /// Since when, in seconds before now.
+    /// How long it has been in that state, in seconds.
     pub state_seconds: f64,
     /// Whether it is resyncing, and so sends no data.
     pub filling: bool,
     /// How many of this node's writes it lacked in its last digest.
     pub behind_writes: Option<u64>,
-    /// How long ago that was, in seconds.
+    /// The age of that digest, in seconds.
     pub behind_seconds: Option<f64>,
     /// How long the link has been up, in seconds.
     pub up_seconds: f64,
@@ -100,19 +100,19 @@ pub struct PeerStatus {
     pub queued_bytes: u64,
 }
 
-/// Where and how a node keeps what it holds. Counters count from its start.
+/// A node's storage settings and statistics. Counters count from its start.
 #[derive(Clone, PartialEq, Debug, Serialize)]
 pub struct StorageStatus {
     /// The data directory.
     pub directory: String,
     /// When writes become durable.
     pub durability: Durability,
-    /// How long between two syncs, unless every write waits for one.
+    /// The time between two syncs, unless every write waits for one.
     #[serde(serialize_with = "in_seconds", rename = "sync_interval_seconds")]
     pub sync_interval: Duration,
     /// Bytes on disk.
     pub disk_bytes: u64,
-    /// Syncs.
+    /// The number of syncs.
     pub syncs: u64,
     /// How long the last sync took, in milliseconds.
     pub sync_last_ms: f64,
@@ -120,11 +120,11 @@ pub struct StorageStatus {
     pub sync_longest_ms: f64,
     /// Bytes that wait to be written.
     pub pending_bytes: usize,
-    /// Records that found no room, or a failed disk.
+    /// Records discarded for lack of space or because the disk failed.
     pub records_discarded: u64,
-    /// Cells read at the start.
+    /// Cells loaded at start-up.
     pub recovered_cells: usize,
-    /// How long that took, in seconds.
+    /// How long loading took, in seconds.
     pub recovered_seconds: f64,
 }
 
@@ -155,7 +155,7 @@ fn in_seconds<S: serde::Serializer>(time: &Duration, serializer: S) -> Result<S:
 /// The state of the collection of tombstones and expired keys.
 #[derive(Clone, PartialEq, Debug, Serialize)]
 pub struct Collection {
-    /// How many tombstones wait.
+    /// The number of tombstones that await collection.
     pub tombstones: usize,
     /// The members that collection waits for.
     pub blocked_by: Vec<Blocker>,
@@ -170,7 +170,7 @@ pub struct Blocker {
     pub node: String,
     /// Its name.
     pub name: String,
-    /// `down`, or `behind`: it has not yet reported what is here.
+    /// `down`, or `behind` if it has not yet reported that it holds this node's writes.
     pub reason: &'static str,
     /// For how long it has been away, in seconds.
     pub since_seconds: Option<f64>,
@@ -207,7 +207,7 @@ pub struct Status {
     pub name: String,
     /// The cluster's name.
     pub cluster: String,
-    /// This incarnation as a writer.
+    /// The origin that the node currently writes under.
     pub origin: String,
     /// Where peers reach it.
     pub listen: String,
@@ -221,17 +221,17 @@ pub struct Status {
     pub eager: bool,
     /// The time between two rounds, in milliseconds.
     pub interval_ms: f64,
-    /// The most peers that get a push straight from here.
+    /// The most peers that this node pushes a write to directly.
     pub fanout: usize,
     /// How long it has been running, in seconds.
     pub uptime_seconds: f64,
-    /// Where and how it keeps what it holds; nothing if in memory only.
+    /// The storage status, or `None` for an in-memory node.
     pub storage: Option<StorageStatus>,
     /// Why clients' writes are refused now.
     pub writes_refused: Option<String>,
     /// The estimated memory of cells and orphans.
     pub memory_bytes: usize,
-    /// How much they may take before clients' writes are refused.
+    /// The memory limit, above which clients' writes are refused.
     pub memory_bytes_max: Option<usize>,
     /// Whether it is resyncing.
     pub filling: bool,
@@ -251,13 +251,13 @@ pub struct Status {
     pub cell_bytes: usize,
     /// The greatest Lamport counter seen.
     pub lamport: u64,
-    /// Origins of which writes are held.
+    /// The number of origins in the version vector.
     pub origins: usize,
-    /// The hash of what is held.
+    /// The hash of the version vector.
     pub digest: String,
     /// The hash of all live cells.
     pub fingerprint: String,
-    /// What the shard counted.
+    /// The shards' counters.
     #[serde(flatten)]
     pub counters: Counters,
     /// Messages sent, by kind.
@@ -268,20 +268,20 @@ pub struct Status {
     pub frames_damaged: u64,
     /// Handshakes and peers refused.
     pub refused: u64,
-    /// Looking for members on the LAN.
+    /// The state of member discovery on the LAN.
     pub discovery: DiscoveryStatus,
     /// The peers with which a link is up.
     pub peers: Vec<PeerStatus>,
-    /// Whether each member that takes part answers, linked or not.
+    /// The failure detector's state for each active member, linked or not.
     pub liveness: Vec<Liveness>,
-    /// Who has left or was retired.
+    /// The members that have left or were retired.
     pub gone: Vec<MemberStatus>,
-    /// Whether no more members are let in, since there is no room for them in the roster.
+    /// Whether the roster is full, so that new members are refused.
     pub roster_full: bool,
     /// Whether it expects peers and has not completed a round with one.
     #[serde(skip)]
     pub unmet: bool,
-    /// What the failure detector counted.
+    /// The failure detector's counters.
     pub detector: MembershipCounters,
 }
 
@@ -291,7 +291,7 @@ impl Security {
     }
 }
 
-/// A node's status. Figures about data are sums over its data replicas.
+/// Returns a node's status. Figures about data are sums over its data replicas.
 pub(crate) fn of(admin: &Admin) -> Status {
     let mut status = without_data(admin);
     let (mut digest, mut fingerprint) = (DigestHash::default(), Fingerprint::default());
@@ -340,7 +340,7 @@ fn without_data(admin: &Admin) -> Status {
     let mut liveness: Vec<_> =
         liveness.into_iter().map(|(_, liveness)| liveness).filter(stays).collect();
     for member in stay.into_iter().filter(|member| member.state == MemberState::Down) {
-        // The detector knows those only that were linked since the start.
+        // The detector knows only the members that have had a link since this node started.
         if liveness.iter().all(|known| known.node != member.node) {
             let (state, state_seconds) = (PeerState::Down, uptime_seconds);
             let MemberStatus { node, name, .. } = member;
@@ -441,8 +441,8 @@ mod tests {
     use crate::net::NodeIdentity;
     use crate::server::Node;
 
-    /// Clients are sent elsewhere while something is missing here or writes are refused; and for a moment after a
-    /// start, unless there is nobody from whom anything could come.
+    /// A node is unready while it lacks data or voters, or refuses writes. It is also unready just after its start,
+    /// unless it expects no peers.
     #[test]
     fn who_lacks_something_is_not_ready() {
         let status = |peers: Vec<std::net::SocketAddr>| {

@@ -1,4 +1,4 @@
-//! Computes a node's verdict, logs it when it changes, and puts it into clients' errors.
+//! Computes a node's diagnosis, logs it when it changes, and puts it into clients' errors.
 
 use std::sync::Weak;
 use std::time::{Duration, Instant};
@@ -11,10 +11,10 @@ use crate::protocol::verdict::{Judge, Service, Verdict};
 use crate::protocol::wire::outcome::{Failure, Outcome};
 use crate::server::host::wall;
 
-/// The time between two looks, and so the age of a verdict in an error.
+/// How often the diagnosis is computed, and so the maximum age of a diagnosis in an error.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// The verdict in `/status`.
+/// The diagnosis in `/status`.
 #[derive(Serialize)]
 pub(crate) struct VerdictStatus {
     service: Service,
@@ -30,7 +30,7 @@ impl From<Verdict> for VerdictStatus {
     }
 }
 
-/// The verdict as of now. Takes the locks of the replicas, one at a time.
+/// Computes the current diagnosis. Takes the locks of the replicas, one at a time.
 pub(crate) fn of(admin: &Admin) -> Verdict {
     if let Some(time) = stalled_for() {
         return Verdict::stalled(time);
@@ -47,7 +47,7 @@ pub(crate) fn of(admin: &Admin) -> Verdict {
     verdict
 }
 
-/// Replaces the fixed text of a refusal by the last verdict, if that explains it. Takes no replica's lock.
+/// Replaces the fixed text of a refusal by the last diagnosis, if that explains it. Takes no replica's lock.
 #[inline]
 pub(crate) fn explain(admin: &Admin, mut outcome: Outcome) -> Outcome {
     if let Err(failure) = &mut outcome.answer
@@ -59,7 +59,7 @@ pub(crate) fn explain(admin: &Admin, mut outcome: Outcome) -> Outcome {
     outcome
 }
 
-/// Logs each new verdict, and alerts the watches, until the node closes.
+/// Logs each new diagnosis, and alerts the watches, until the node closes.
 pub(crate) async fn keep_logged(admin: Weak<Admin>) {
     let (mut last, mut clock) = (None, (Instant::now(), wall()));
     loop {

@@ -23,8 +23,8 @@ use crate::task;
 /// How long a shard may be without an up-to-date replica.
 const SEARCH_TIME: Duration = Duration::from_secs(20);
 
-/// How long a replica may take to get the writes of the others. Then they are asked again, as a resync or a
-/// mode switch may have discarded some.
+/// How long a replica may take to get the other replicas' writes. After that their vectors are queried again, as a
+/// resync or a mode switch may have discarded some writes.
 const CATCH_UP_TIME: Duration = Duration::from_secs(5);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -44,7 +44,8 @@ enum Source {
 }
 
 impl Collector {
-    /// For all shards of the cluster; with `is_local`, for the node's own replicas, whatever their role or age.
+    /// Returns a collector for all shards of the cluster. With `is_local` it reads only the node's own replicas,
+    /// whatever their role or lag.
     pub(super) fn new(admin: Arc<Admin>, is_local: bool) -> Self {
         let local = |replica: Arc<Replica>| {
             let store = StoreId::of(replica.lock().shard());
@@ -61,7 +62,7 @@ impl Collector {
         self.waiting.iter().map(|(shard, _)| *shard).collect()
     }
 
-    /// Fails if it is clear without asking anybody that a shard cannot be read.
+    /// Fails if this node already knows, without querying peers, that a shard cannot be read.
     pub(super) fn check(&self) -> Result<(), BackupAborted> {
         let is_missing = |shard: &ShardId| serving_replicas(&self.admin, *shard).is_empty();
         let sought = self.waiting.iter().filter(|(_, source)| source.is_none());
@@ -77,7 +78,7 @@ impl Collector {
         }
     }
 
-    /// The next slice; `None` after the last.
+    /// Returns the next slice, or `None` after the last.
     pub(super) async fn next(&mut self) -> Result<Option<Slice>, BackupAborted> {
         let (shard, read) = match self.reading.take() {
             Some((shard, source, cursor)) => {
@@ -117,8 +118,10 @@ impl Collector {
         }
     }
 
-    /// With `asks_all`, the writes of leaving replicas count too. They are about to be handed over, unless
-    /// they come from a retired node and never will be.
+    /// Finds a serving replica that holds all writes of the other serving replicas.
+    ///
+    /// With `asks_all`, the writes of leaving replicas count too. They are about to be handed over, unless they come
+    /// from a retired node and never will be.
     async fn find(&self, shard: ShardId, asks_all: bool) -> Option<Source> {
         let deadline = Instant::now() + CATCH_UP_TIME;
         let mut replicas = self.describe(shard, true).await;
@@ -140,7 +143,7 @@ impl Collector {
         }
     }
 
-    /// The replicas that answer: the local one first, those that are being replaced last.
+    /// Queries a shard's replicas. Returns those that answer, the local one first and any that are being replaced last.
     async fn describe(&self, shard: ShardId, reads_first: bool) -> Vec<(NodeId, Described)> {
         let stored = self.admin.requests.router.table();
         let placement = stored.table.placement(shard).cloned().unwrap_or_else(Placement::default);

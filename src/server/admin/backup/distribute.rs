@@ -24,7 +24,7 @@ const SEARCH_TIME: Duration = Duration::from_secs(15);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Restores `cells`, which are in key order, durably. After an error `counts` has what was done.
+/// Restores `cells`, which are in key order, durably. After an error, `counts` covers the cells restored so far.
 pub(crate) async fn distribute(
     admin: &Arc<Admin>,
     cells: Vec<BackedUp>,
@@ -55,8 +55,9 @@ pub(crate) async fn distribute(
     Ok(())
 }
 
-/// Sends cells to one replica, and to another what that one has declined. Nothing is sent twice: a key that
-/// was restored in part would count as present.
+/// Sends cells to one replica, and any that it declines to the next. Returns the counts and the error, if any.
+///
+/// No cell is restored twice, because a partly restored key would count as present.
 async fn deliver(
     admin: Arc<Admin>,
     shard: ShardId,

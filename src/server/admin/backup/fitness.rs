@@ -21,8 +21,8 @@ fn cure(gap: Gap) -> &'static str {
     }
 }
 
-/// Returns the warning that a backup needs, if any. With `is_local`, only a sync in progress is refused.
-/// `is_whole` says that the home replica should have all keys.
+/// Returns the warning that a backup needs, if any. With `is_local`, only a sync in progress is refused. `is_whole`
+/// says that the home replica should have all keys.
 pub(super) fn judge(
     admin: &Admin,
     is_whole: bool,
@@ -35,7 +35,7 @@ pub(super) fn judge(
     if is_whole || is_local {
         gaps.extend(replicas.iter().filter_map(|replica| replica.lock().shard().gap()));
     }
-    // Such a node may have lost its list of members too.
+    // A damaged or empty node may have lost its list of members too, and so not know that it lacks data.
     if is_unmet && is_damaged {
         gaps.push(Gap::Damaged);
     } else if is_unmet && admin.replicas.home.lock().shard().store().keys_live() == 0 {
@@ -62,7 +62,7 @@ pub(super) fn judge(
     })
 }
 
-/// Why a backup would refuse this replica's copy.
+/// Returns why a backup would refuse this replica's copy, if it would.
 pub(crate) fn gap(admin: &Admin, replica: &Replica) -> Option<Gap> {
     match replica.is_placed {
         true => replica.lock().shard().gap(),
@@ -70,7 +70,7 @@ pub(crate) fn gap(admin: &Admin, replica: &Replica) -> Option<Gap> {
     }
 }
 
-/// Whether the node was told of peers, and has completed no round with one since its start.
+/// Whether the node is configured to have peers, but has completed no round with any since its start.
 fn is_unmet(admin: &Admin) -> bool {
     let (config, guard) = (&admin.host.config, admin.replicas.home.lock());
     let counters = guard.shard().counters();

@@ -1,6 +1,6 @@
-//! What one replica does for a backup or a restore that another node runs.
+//! One replica's part in a backup or a restore that another node runs.
 //!
-//! A replica keeps nothing between requests, so a caller that disappears leaves nothing behind.
+//! A replica keeps no state between requests, so a caller that disappears leaves nothing behind.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ use crate::server::replica::list::Replicas;
 use crate::server::rpc;
 use crate::server::rpc::transfer::{Described, Progress, Request, Response, Slice, StoreId};
 
-/// How long a replica in strong mode waits to apply what is committed.
+/// How long a replica in strong mode waits to apply the committed slots.
 const READ_TIME: Duration = Duration::from_secs(3);
 /// How long a slice or a batch may take. Its caller waits longer.
 const WORK_TIME: Duration = Duration::from_secs(45);
@@ -65,7 +65,7 @@ pub(crate) async fn serve(replicas: &Replicas, shard: ShardId, request: Request)
     }
 }
 
-/// The user keys of a replica from `cursor` on.
+/// Returns one slice of a replica's user keys, starting at `cursor`.
 pub(super) fn slice(replica: &Replica, store: StoreId, cursor: &Cursor) -> Result<Slice, String> {
     let guard = replica.lock();
     if StoreId::of(guard.shard()) != store || !guard.shard().state().may(Duty::Export) {
@@ -80,7 +80,7 @@ pub(super) fn slice(replica: &Replica, store: StoreId, cursor: &Cursor) -> Resul
 
 async fn describe(replica: &Replica, reads_first: bool) -> Described {
     if reads_first && !replica.is_local() && replica.lock().shard().has_quorum() {
-        // Without a quorum a backup has what the replicas have applied.
+        // A quorum read brings the replica up to date. If it fails, the backup has only the slots applied so far.
         let _ = timeout(READ_TIME, replica.execute(Operation::Keys(Keys::Size))).await;
     }
     let guard = replica.lock();
@@ -110,7 +110,8 @@ async fn restore(replica: &Replica, records: &[u8]) -> Progress {
     Progress { counts, done: all - cells.len(), error }
 }
 
-/// The error for a batch whose outcome is unknown. Only a large key is written in parts.
+/// Returns the error text for a batch whose outcome is unknown. It names a large key, since only such a key is written
+/// in parts and may be incomplete.
 pub(super) fn unfinished(cells: &VecDeque<BackedUp>) -> String {
     let mut text = "the replica did not answer in time".to_owned();
     let cells: Vec<_> = cells.iter().collect();

@@ -12,10 +12,10 @@ use crate::server::host::moment;
 use crate::server::replica::Replica;
 use crate::server::replica::guard::ShardGuard;
 
-/// The bytes of cells that are restored at a time, with the shard locked: under a millisecond.
+/// How many bytes of cells are restored per lock of the shard. That takes under a millisecond.
 const BATCH_BYTES: usize = 16 * 1024;
 
-/// Restores cells into a replica. Leaves the rest if that stops serving.
+/// Restores cells into a replica. If the replica stops serving, the remaining cells stay in `cells`.
 pub(crate) async fn write(
     replica: &Replica,
     cells: &mut VecDeque<BackedUp>,
@@ -37,13 +37,13 @@ pub(crate) async fn write(
             Err(RestoreRefused::Strong) => push_through_log(replica, cells, total).await?,
             restored => restored.map_err(RestoreError::Refused)?,
         }
-        // Clients of this node have their turn.
+        // Let this node's clients run between batches.
         async_std::task::yield_now().await;
     }
     Ok(())
 }
 
-/// Restores the first keys in strong mode and removes them, unless that mode ends first.
+/// Restores the first batch of keys through the log and removes them from `cells`, unless strong mode ends first.
 async fn push_through_log(
     replica: &Replica,
     cells: &mut VecDeque<BackedUp>,

@@ -55,7 +55,7 @@ pub(crate) struct Summary {
     error: Option<String>,
 }
 
-/// Some member may not be able to decode the step.
+/// The cluster's wire level is too low, so some member may not be able to decode the command that applies orphans.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "applying orphans needs wire level {LEVEL_0_3}, and the cluster uses {0}; nothing was changed. \
@@ -77,7 +77,7 @@ impl Apply {
         Ok(Self { admin, overwrites, level, replicas, after: None, applied: 0, error: None })
     }
 
-    /// Applies the next batch and returns the keys that it left alone; `None` at the end.
+    /// Applies the next batch and returns the keys that it skipped, or `None` at the end.
     pub(crate) async fn next_batch(&mut self) -> Option<Vec<Skipped>> {
         let replica = self.replicas.last()?.clone();
         let batch = self.gather(&replica);
@@ -87,7 +87,8 @@ impl Apply {
                 Err(error) => drop(self.error.get_or_insert(error)),
             }
         } else if dismiss_if_applied(&replica) {
-            // A replica that was kept only for its orphans may be deleted at once, and the marks are durable.
+            // Ignore errors: a replica kept only for its orphans may be deleted at once, and the marks are already
+            // durable.
             let _ = replica.synced().await;
         }
         self.after = None;
@@ -95,7 +96,7 @@ impl Apply {
         Some(Vec::new())
     }
 
-    /// What the run has achieved.
+    /// Returns the run's summary.
     pub(crate) fn finish(self) -> Summary {
         let replicas = self.admin.replicas.data();
         let remaining: usize =

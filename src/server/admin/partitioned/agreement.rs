@@ -16,7 +16,7 @@ use crate::server::replica::ask::{Agreement, Opinion};
 /// The pause between two rounds of reports.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Asks all nodes until they agree, or until `deadline`.
+/// Polls all nodes until their replicas agree, or until `deadline`.
 pub(super) async fn wait(partition: &Partition, deadline: Instant) -> Agreement {
     loop {
         let overview = partition.overview();
@@ -37,8 +37,10 @@ pub(super) async fn wait(partition: &Partition, deadline: Instant) -> Agreement 
     }
 }
 
-/// The sum over all shards: of `node`'s replica if it has one, else of the asking node's or the first live one.
-/// So all nodes have the same sum exactly if each shard's replicas agree.
+/// Sums the digest hashes and fingerprints of all shards for `node`.
+///
+/// For a shard that `node` does not hold, it uses the querying node's replica, or else the first live one. So all nodes
+/// have the same sum exactly if each shard's replicas agree.
 fn summary(overview: &Overview, reports: &Reports, node: NodeId) -> (DigestHash, Fingerprint) {
     let shards = overview.table().placements().filter_map(|(shard, placement)| {
         let candidates = [node, overview.me].into_iter().chain(placement.nodes());

@@ -32,7 +32,7 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// How long a stopping node waits while its hand-over makes no progress.
 const STALL_TIME: Duration = Duration::from_secs(5);
 
-/// Why a drain did not begin, end or stop.
+/// Why a drain could not begin, finish or be cancelled.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DrainError {
     #[error(
@@ -53,10 +53,11 @@ pub(crate) enum DrainError {
     Table(#[from] TableError),
 }
 
-/// Tells a stopping node whether its hand-over still advances.
+/// Tracks whether a stopping node's hand-over still advances.
 struct Progress {
     deadline: Instant,
-    /// The table's version plus the slots of the local logs, which a change of voters has to fill.
+    /// A progress counter: the table's version plus the applied slots of the local logs, which a change of voters
+    /// advances.
     steps: u64,
     stalls_at: Instant,
 }
@@ -66,7 +67,7 @@ impl Progress {
         Self { deadline, steps: 0, stalls_at: Instant::now() + STALL_TIME }
     }
 
-    /// How long one step may take.
+    /// Returns how long one step may take.
     fn patience(&self) -> Duration {
         STALL_TIME.min(self.deadline.saturating_duration_since(Instant::now()))
     }
@@ -89,7 +90,7 @@ impl Partitioned {
         !self.partition.table().table.shards.is_empty() || !self.replicas.data().is_empty()
     }
 
-    /// Marks this node as draining, unless it is already. Returns the version of the table that says so.
+    /// Marks this node as draining. Returns the table version with that mark, or 0 if the node was already leaving.
     pub(crate) async fn begin_leave(&self) -> Result<u64, DrainError> {
         let overview = self.partition.overview();
         if overview.is_draining(overview.me) || self.host.stopping.is_leaving() {
@@ -135,7 +136,7 @@ impl Partitioned {
         }
     }
 
-    /// A drain that is cancelled unless it ends `within` this time.
+    /// Drains this node, and cancels the drain unless it ends `within` this time.
     pub(super) async fn leave_by_moves(&self, within: Duration) -> Result<(), LeaveError> {
         let not_covered = LeaveError::NotCovered { within };
         let version = self.begin_leave().await.map_err(|error| match error {
@@ -221,8 +222,8 @@ impl Partitioned {
         }
     }
 
-    /// Before a stop: waits until the shards that depend on this node have other copies that vote, where that
-    /// is possible. The replicas of resting nodes are given up for that.
+    /// Before a stop: waits until the shards that depend on this node have other voting replicas, where possible. To
+    /// that end, the replicas of gracefully stopped (resting) nodes are given up.
     async fn await_copies(&self, deadline: Instant) {
         let (mut progress, mut has_waited) = (Progress::new(deadline), false);
         loop {
@@ -243,7 +244,7 @@ impl Partitioned {
             let mut relieved = overview.table().clone();
             relieve(&mut relieved);
             if relieved != *overview.table() {
-                // The next turn shows whether it worked.
+                // The next iteration shows whether the edit succeeded.
                 let _ = timeout(progress.patience(), self.partition.edit(relieve)).await;
             }
             Timer::after(POLL_INTERVAL / 4).await;
@@ -257,7 +258,7 @@ impl Partitioned {
 
     /// Leaves the control shard, if the latest table still asks for that.
     async fn finish_leave(&self) {
-        // This node's copy may be from before it left last time, or before a cancellation.
+        // This node's copy of the table may predate its previous leave, or a cancellation.
         let Ok((true, _)) = self.partition.edit(|table| is_drained(table, self.host.id)).await
         else {
             return;
@@ -267,7 +268,8 @@ impl Partitioned {
             Err(LeaveError::Leaving) => {}
             Err(error) => {
                 log::warn!("cannot leave yet: {error}");
-                // The others drop the mark when they hear that a node has left, which it has taken back.
+                // The others remove the draining mark when they see that a node has left. The leave was undone, so
+                // restore the mark.
                 if let Err(error) = self.partition.edit(|table| mark(table, self.host.id)).await {
                     log::warn!("{error}");
                 }

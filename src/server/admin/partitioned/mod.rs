@@ -1,8 +1,9 @@
-//! The procedures of a partitioned cluster. The decisions are made in `protocol::cluster`.
+//! The administrative procedures of a partitioned cluster. The decisions are made in `protocol::cluster`.
 //!
-//! - `report`: what the other nodes say about their replicas. `agreement`: whether those hold the same.
-//! - `status`, `notices`, `counts`: the whole cluster, and what it waits for. `summary`: its mode at this node.
-//! - `switch`, `leave`: changing the mode, and taking this node out.
+//! - `report`: collects the nodes' reports on their replicas. `agreement`: whether the replicas hold the same data.
+//! - `status`, `notices`, `counts`: the state of the whole cluster, and its problems. `summary`: the mode as this node
+//!   sees it.
+//! - `switch`, `leave`: changing the mode, and removing this node.
 //! - `recover`, `survey`: quorum-loss recovery, and the other survivors' part in it.
 
 mod agreement;
@@ -57,7 +58,7 @@ impl Partitioned {
         Self { host, replicas, partition, members, has_been_ready: AtomicBool::new(false) }
     }
 
-    /// Starts to follow the table, once the node has its links.
+    /// Starts to follow the placement table. Called once the node has its links.
     pub(crate) fn start(self: &Arc<Self>) {
         self.partition.start();
         task::spawn(leave::leave_when_drained(Arc::downgrade(self)));
@@ -130,13 +131,13 @@ impl Procedures for Partitioned {
 }
 
 impl Overview {
-    /// A node's name with the beginning of its id.
+    /// Returns a node's name with a prefix of its id.
     fn called(&self, node: NodeId) -> String {
         named(self.name(node), node)
     }
 }
 
-/// `eventual`, `strong`, or `mixed` for `None`.
+/// Returns `eventual`, `strong`, or `mixed` for `None`.
 fn mode_name(mode: Option<Mode>) -> String {
     mode.map_or_else(|| "mixed".to_owned(), |mode| mode.to_string())
 }

@@ -1,4 +1,4 @@
-//! What a partitioned cluster waits for or lacks, and what the operator can do about it.
+//! Notices for the operator: a partitioned cluster's problems, each with its remedy.
 
 use serde::{Deserialize, Serialize};
 
@@ -17,7 +17,7 @@ const SHARDS_NAMED_MAX: usize = 12;
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ShardNotice {
-    /// What it is about.
+    /// The notice's subject.
     pub kind: NoticeKind,
     /// The facts and the remedy, as one line of plain text.
     pub text: String,
@@ -60,7 +60,7 @@ impl ShardNotice {
     }
 }
 
-/// All notices, the most serious first.
+/// Returns all notices, the most serious first.
 pub(super) fn notices(overview: &Overview, reports: &Reports) -> Vec<ShardNotice> {
     let mut all: Vec<_> = forming(overview).into_iter().collect();
     if !overview.has_quorum && !overview.table().shards.is_empty() {
@@ -88,7 +88,7 @@ pub(super) fn notices(overview: &Overview, reports: &Reports) -> Vec<ShardNotice
     all
 }
 
-/// What a new cluster waits for, as in "waiting for …".
+/// Describes what a new cluster needs, as the text that follows "waiting for".
 pub(super) fn awaited_to_form(overview: &Overview) -> Option<String> {
     (overview.missing > 0).then(|| {
         let (missing, layout) = (counted(overview.missing, "more node"), overview.layout);
@@ -96,7 +96,7 @@ pub(super) fn awaited_to_form(overview: &Overview) -> Option<String> {
     })
 }
 
-/// `shard 3` or `shards 3, 5`.
+/// Formats shards as `shard 3` or `shards 3, 5`.
 pub(super) fn listed(shards: &[ShardId]) -> String {
     let named: Vec<_> = shards.iter().take(SHARDS_NAMED_MAX).map(|it| it.0.to_string()).collect();
     match (shards.len(), named.join(", ")) {
@@ -106,7 +106,7 @@ pub(super) fn listed(shards: &[ShardId]) -> String {
     }
 }
 
-/// A member's name, with the start of its id if another member has that name too.
+/// Returns a member's name, with a prefix of its id if another member has that name too.
 fn label(overview: &Overview, node: NodeId) -> String {
     let name = overview.name(node);
     match overview.members().into_iter().any(|it| it != node && overview.name(it) == name) {

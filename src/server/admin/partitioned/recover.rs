@@ -30,7 +30,7 @@ use crate::server::replica::advice::called;
 use crate::server::rpc;
 use crate::server::rpc::recovery::{MERGE_TIME, Request, Response};
 
-/// How long the survivors may disagree on who is up, and a change of the table is retried.
+/// How long the survivors may disagree on which nodes are up, and how long a change of the table is retried.
 const AGREEMENT_TIME: Duration = Duration::from_secs(20);
 
 /// How many shards are recovered at once: half of the requests that one node serves.
@@ -76,7 +76,7 @@ impl ClusterRecovery<'_> {
         Ok(self.report(control, &plans))
     }
 
-    /// Step 1.
+    /// Step 1: plans the recovery of the control shard and of the data shards.
     async fn assess(&self) -> Result<(RecoveryPlan, Plans), RecoverError> {
         let survey = self.survey().await.map_err(RecoverError::Blocked)?;
         let control = self.control().lock().shard().plan_forced_recovery(Mode::Strong)?;
@@ -88,7 +88,7 @@ impl ClusterRecovery<'_> {
         }
     }
 
-    /// Asks all nodes, which must agree on who is up.
+    /// Collects the replicas of all reachable nodes. Fails unless they agree on which nodes are up.
     async fn survey(&self) -> Result<Survey, String> {
         let (mut survey, up) = (Survey::default(), self.control().reached());
         survey.version = self.table().version;
@@ -141,7 +141,7 @@ impl ClusterRecovery<'_> {
         }
     }
 
-    /// Step 3. Returns the plans, the table's mode and its version.
+    /// Step 3: updates the placement table. Returns the plans, the table's mode and its version.
     async fn place(&self, known: &BTreeSet<ShardId>) -> Result<(Plans, Mode, u64), String> {
         let survey = self.survey().await?;
         let edit = |table: &mut Table| {
@@ -181,7 +181,8 @@ impl ClusterRecovery<'_> {
                 }
             }
         }
-        // A replica drives its shard only from the placement's epoch on, which the survivors may have missed.
+        // A replica drives its shard only once it has reached the epoch in the table. The survivors may have missed
+        // that epoch, so record the new one.
         let note = |table: &mut Table| {
             for (shard, placement) in (0..).map(ShardId).zip(&mut table.shards) {
                 if let Some(epoch) = epochs.get(&shard) {
@@ -217,7 +218,7 @@ impl ClusterRecovery<'_> {
         ))
     }
 
-    /// The control shard's own table, as a superseded node follows none.
+    /// Reads the table directly from the control shard, because a superseded node's router does not follow it.
     fn table(&self) -> Table {
         Stored::read(self.control().lock().shard()).unwrap_or_default().table
     }
@@ -242,7 +243,7 @@ impl ClusterRecovery<'_> {
 }
 
 impl ShardReport {
-    /// A line of the report's text.
+    /// Formats this shard's line of the report.
     pub(crate) fn line(&self, dry_run: bool) -> String {
         let (at, keys) = (self.replicas.join(", "), self.keys);
         let what = match self.action {

@@ -16,7 +16,7 @@ use crate::server::rpc::{Request, Response};
 /// How long a node may take to report, beyond a few round trips.
 const REPORT_TIME: Duration = Duration::from_secs(2);
 
-/// What a node says about its own replicas.
+/// Returns this node's report on its own replicas.
 pub(crate) fn own(router: &dyn Router) -> NodeReport {
     let (version, home) = (router.table().table.version, &router.replicas().home);
     let report =
@@ -26,7 +26,7 @@ pub(crate) fn own(router: &dyn Router) -> NodeReport {
     NodeReport::new(home.lock().shard(), version, replicas, unwritable)
 }
 
-/// Asks all nodes that are up, this one included.
+/// Requests a report from every node that is up, including this one.
 pub(crate) async fn collect(partition: &Partition, overview: &Overview) -> Reports {
     let host = &partition.replicas.home.host;
     let round_trip = host.net().peers().iter().map(|peer| peer.round_trip).max();

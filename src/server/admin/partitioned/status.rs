@@ -28,7 +28,7 @@ pub struct ShardsStatus {
     pub shards: Vec<ShardStatus>,
     /// The members, by name.
     pub nodes: Vec<NodeShare>,
-    /// What the cluster waits for or lacks, the most serious first.
+    /// The cluster's problems, the most serious first.
     pub notices: Vec<ShardNotice>,
 }
 
@@ -66,7 +66,7 @@ pub struct ReplicaStatus {
     pub up: bool,
     /// Its keys; `None` if it has not answered.
     pub keys: Option<usize>,
-    /// While it joins or catches up: about how much has arrived, from 0 to 99.
+    /// While it joins or catches up: the approximate percentage received, from 0 to 99.
     pub percent: Option<u8>,
 }
 
@@ -93,13 +93,13 @@ pub struct NodeShare {
     pub name: String,
     /// Whether it is up.
     pub up: bool,
-    /// Whether it is the node that was asked.
+    /// Whether it is the reporting node.
     pub this: bool,
     /// Whether it hands over its replicas to leave the cluster.
     pub leaving: bool,
     /// How many replicas are placed on it.
     pub replicas: usize,
-    /// Of how many shards it is the primary.
+    /// The number of shards whose primary it is.
     pub primaries: usize,
     /// The keys in its replicas; `None` if it has not answered.
     pub keys: Option<usize>,
@@ -115,7 +115,7 @@ impl ShardsStatus {
 }
 
 impl Partitioned {
-    /// Where the shards are and what the cluster waits for.
+    /// Returns the placement of the shards, and the cluster's problems.
     pub(crate) async fn status(&self) -> ShardsStatus {
         let overview = self.partition.overview();
         let (reports, table) =

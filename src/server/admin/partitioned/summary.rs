@@ -14,7 +14,7 @@ use crate::server::admin::mode::StrongStatus;
 use crate::server::placement::Router as _;
 use crate::server::placement::partition::Partition;
 
-/// The mode of the cluster, with the sum of this node's logs.
+/// Returns the cluster's mode, with the counters of this node's logs summed.
 pub(super) fn mode(partition: &Partition) -> StrongStatus {
     let mut status = cluster_mode(&partition.overview());
     for replica in partition.replicas.data() {
@@ -23,7 +23,7 @@ pub(super) fn mode(partition: &Partition) -> StrongStatus {
     status
 }
 
-/// The notices about lost redundancy or service that this node can give without asking others.
+/// Returns the warnings about lost redundancy or service that this node can give without querying peers.
 pub(super) fn warning(partition: &Partition) -> Option<String> {
     let overview = partition.overview();
     let own = Reports(BTreeMap::from([(overview.me, report::own(partition))]));
@@ -36,7 +36,7 @@ pub(super) fn warning(partition: &Partition) -> Option<String> {
     texts.reduce(|all, next| format!("{all}. Also, {next}"))
 }
 
-/// The mode of the cluster. Primaries and voters differ by shard, so none are listed.
+/// Returns the cluster's mode. Primaries and voters differ by shard, so none are listed.
 fn cluster_mode(overview: &Overview) -> StrongStatus {
     let (table, mode) = (overview.table(), overview.mode());
     let mut blockers = overview.members();

@@ -1,4 +1,5 @@
-//! What a surviving node of a partitioned cluster does for a recovery that another node runs.
+//! Serves the requests that a surviving node of a partitioned cluster gets from the node that runs a quorum-loss
+//! recovery.
 
 use std::sync::Arc;
 
@@ -25,6 +26,8 @@ pub(crate) async fn serve(router: &dyn Router, request: Request) -> Response {
     }
 }
 
+/// Waits until this node has table `version` and reaches the replicas in `with`, and then recovers the shard. Returns
+/// its new epoch.
 async fn recover_shard(
     router: &dyn Router,
     shard: ShardId,

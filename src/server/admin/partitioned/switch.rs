@@ -89,7 +89,7 @@ impl Partitioned {
         }
     }
 
-    /// Asks all replicas, and refuses a switch that some shard could not complete now.
+    /// Queries all replicas, and returns a refusal if some shard could not complete the switch now.
     async fn refuse_switch(
         &self,
         overview: &Overview,
