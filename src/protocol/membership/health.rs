@@ -1,10 +1,12 @@
-//! Whether a silence is this node's own: the local health of Lifeguard (Dadgar, Phillips, Currey 2018, section 4.A).
+//! Detects that this node's own link has failed, rather than a peer. This is the local health of Lifeguard (Dadgar,
+//! Phillips, Currey 2018, section 4.A).
 //!
-//! To a node whose Wi-Fi naps, every peer looks dead. So while a peer does not answer and nobody else is heard, the
-//! node asks its other peers too, in a *roll call*. One answer shows that its own link works, long before the verdict on
-//! the silent peer is due. If two or more peers miss the roll call, verdicts take [`SELF_DOUBT`] longer.
+//! While a node's Wi-Fi stalls, every peer looks dead to it. So if one peer does not answer and no other sends
+//! anything, the node pings its other peers too, in a *roll call*. One answer shows that its own link works, long
+//! before the silent peer would be declared down. If two or more peers miss the roll call, the node waits
+//! [`SELF_DOUBT`] longer before it declares a peer down.
 //!
-//! Left out: a node with one peer cannot tell whose link has failed, and does not wait.
+//! Limitation: a node with one peer cannot tell whose link has failed, and does not wait longer.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,31 +16,33 @@ use super::{ASK_INTERVAL, CONFIRM_AFTER, SUSPECT_AFTER};
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::time::Time;
 
-/// How much longer a node that hears nobody waits before it declares a peer down. It then outlasts a nap of 2 s.
+/// How much longer a node that receives nothing waits before it declares a peer down. It then tolerates a stall of 2 s.
 const SELF_DOUBT: Duration = Duration::from_millis(1_500);
-/// A roll call begins only if nobody was heard for this long. A packet that was in flight as the link failed does not
-/// delay it.
+/// A roll call begins only if no peer has sent anything for this long. A packet that was in flight when the link failed
+/// does not delay the roll call.
 const QUIET: Duration = Duration::from_millis(300);
-/// The most peers that a roll call asks, besides the silent ones.
+/// The most peers that a roll call pings, besides the silent ones.
 const ASKED_MAX: usize = 8;
 
-/// What a node knows about its own link. Times are the node's own.
+/// The health of this node's own link. Times are on the failure detector's local clock.
 #[derive(Debug, Default)]
 pub(super) struct LocalHealth {
-    /// When the roll call began that nobody has answered.
+    /// The start of the current roll call, until any peer answers.
     began: Option<Time>,
-    /// When its question is repeated.
+    /// When the roll call's pings are repeated.
     ask_at: Option<Time>,
-    /// The doubt outlasts the first answer, because the other peers need time to answer or to link again.
+    /// Timeouts are extended until this time. The extension outlasts the first answer, because the other peers need
+    /// time to answer or to reconnect.
     doubts_until: Time,
 }
 
 impl LocalHealth {
-    /// Begins, judges or ends a roll call. Returns the peers to ask now.
+    /// Starts, evaluates or ends a roll call. Returns the peers to ping now.
     pub(super) fn check(&mut self, peers: &BTreeMap<NodeId, Peer>, now: Time) -> Vec<NodeId> {
         let heard = peers.values().map(|peer| peer.heard).max().unwrap_or(now);
         self.began.take_if(|began| heard >= *began);
-        // A peer that only others reach stays silent for long, and says nothing about the present.
+        // Skip peers that have long been silent, such as those that only other nodes reach. They say nothing about the
+        // current state of this node's link.
         let present = peers.iter().filter(|(_, peer)| {
             peer.state != PeerState::Down && peer.silent_for(now) <= CONFIRM_AFTER + SELF_DOUBT
         });
@@ -61,7 +65,7 @@ impl LocalHealth {
         others.map(|(node, _)| *node).take(ASKED_MAX).collect()
     }
 
-    /// When [`Self::check`] has a question to repeat.
+    /// Returns when [`Self::check`] must next repeat the pings.
     pub(super) fn due(&self) -> Option<Time> {
         self.ask_at
     }

@@ -1,5 +1,5 @@
-//! What one node knows of one other: when it was heard, how long it has been silent although asked,
-//! and what SWIM thinks of it.
+//! The failure detector's state for one peer: when it was last seen, how long it has left pings unanswered, and its
+//! state in SWIM.
 
 use std::time::Duration;
 
@@ -13,15 +13,15 @@ use crate::protocol::model::time::Time;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum PeerState {
-    /// It does.
+    /// The peer answers.
     Up,
-    /// It has not for a moment, or has no link; others may hear it.
+    /// The peer has not answered for a short time, or has no link. Other nodes may still reach it.
     Suspected,
-    /// It does not, here or anywhere.
+    /// The peer answers neither this node nor any other.
     Down,
 }
 
-/// What SWIM thinks of a peer.
+/// A peer's state in SWIM.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct View {
     pub(super) state: State,
@@ -34,27 +34,27 @@ impl View {
     }
 }
 
-/// One peer, as seen from here. Times are the node's own, but for `since`.
+/// One peer, as this node sees it. All times except `since` are on the failure detector's local clock.
 #[derive(Debug)]
 pub(super) struct Peer {
     pub(super) linked: bool,
-    /// Whether anybody was told that it is there.
+    /// Whether the peer has been reported as up.
     pub(super) told: bool,
-    /// The name of its present run, as it told us itself.
+    /// The renewal number of the peer's current SWIM identity, as reported by the peer itself.
     pub(super) renewal: Option<u64>,
     pub(super) state: PeerState,
-    /// Since when, by the world's time.
+    /// When the peer entered `state`, on the caller's clock.
     pub(super) since: Time,
-    /// When it was last heard.
+    /// When a packet last arrived from the peer.
     pub(super) heard: Time,
-    /// When it was first asked after that, or lost its link.
+    /// When the first unanswered ping was sent, or the link was lost.
     pub(super) silent_since: Option<Time>,
-    /// How much of a silence the slowness of its link explains.
+    /// Extra time to answer, granted because the link is slow.
     pub(super) slack: Duration,
     pub(super) ask_at: Time,
-    /// Not watched before this.
+    /// The peer is not monitored before this time, because it has refuted this node's suspicion through other nodes.
     pub(super) rest_until: Time,
-    /// The suspicion is ours.
+    /// Whether this node raised the current suspicion.
     pub(super) raised: bool,
     pub(super) swim: Option<View>,
     /// When SWIM began to suspect it.
@@ -80,7 +80,7 @@ impl Peer {
         }
     }
 
-    /// There is a link: it was just heard, and a new link deserves to be watched.
+    /// Records a new link. The peer counts as just seen, and monitoring resumes at once.
     pub(super) fn link(&mut self, now: Time) {
         self.linked = true;
         self.heard = now;
@@ -94,7 +94,8 @@ impl Peer {
         self.silent_since = Some(now);
     }
 
-    /// Something came, so long ago. `true` if it shows that the peer is there now.
+    /// Records a packet that arrived `ago` before `now`. Returns whether it is recent enough to show that the peer is
+    /// alive.
     pub(super) fn hear(&mut self, now: Time, ago: Duration) -> bool {
         let at = Time::from_nanos(now.since(Time::START + ago).as_nanos() as u64);
         self.heard = self.heard.max(at);
@@ -103,14 +104,15 @@ impl Peer {
         }
         self.silent_since = None;
         if self.swim.is_some_and(|view| view.state == State::Suspect) {
-            // It lives, but is yet to refute: it is asked on, so that it learns of the suspicion.
+            // The peer is alive but has not refuted the suspicion yet. Keep pinging it, so that it learns of the
+            // suspicion.
             self.doubt(now);
             self.ask_at = now + super::ASK_INTERVAL;
         }
         true
     }
 
-    /// Begins to ask.
+    /// Starts pinging the peer, unless it already counts as silent.
     pub(super) fn doubt(&mut self, now: Time) {
         if self.silent_since.is_none() {
             self.silent_since = Some(now);
@@ -118,29 +120,31 @@ impl Peer {
         }
     }
 
-    /// Changes the slack. Silence that was excused so far stays excused.
+    /// Changes the slack. A lower slack does not apply to time that has already passed.
     pub(super) fn set_slack(&mut self, now: Time, slack: Duration) {
         let withdrawn = std::mem::replace(&mut self.slack, slack).saturating_sub(slack);
         self.silent_since = self.silent_since.map(|since| (since + withdrawn).min(now));
     }
 
-    /// How long it has been silent although asked, beyond the slack.
+    /// Returns how long pings have gone unanswered, beyond the grace period.
     pub(super) fn silent_for(&self, now: Time) -> Duration {
         self.silent_since.map_or(Duration::ZERO, |since| now.since(since + self.excused()))
     }
 
-    /// The silence that a slow link explains. A new link takes several round trips.
+    /// Returns the grace period for a slow link. It is longer without a link, because reconnecting takes several round
+    /// trips.
     pub(super) fn excused(&self) -> Duration {
         if self.linked { self.slack } else { 3 * self.slack }
     }
 
-    /// As what SWIM suspects it, for it to refute.
+    /// Returns the incarnation that SWIM suspects, which the peer needs in order to refute the suspicion.
     pub(super) fn suspected_incarnation(&self) -> Option<Incarnation> {
         let view = self.swim.filter(|view| view.state == State::Suspect)?;
         Some(Incarnation { renewal: self.renewal?, incarnation: view.incarnation })
     }
 
-    /// Takes over what SWIM thinks.
+    /// Updates the peer from its state in SWIM. If the peer refutes this node's suspicion but is still silent here,
+    /// monitoring pauses for `rest`.
     pub(super) fn learn(&mut self, renewal: u64, view: View, now: Time, rest: Duration) {
         let fresh = self.swim != Some(view) || self.renewal != Some(renewal);
         self.renewal = Some(renewal);
@@ -169,7 +173,7 @@ impl Peer {
         }
     }
 
-    /// Whether SWIM holds it dead, or suspects it for long enough that it could have refuted.
+    /// Whether SWIM considers the peer down, or has suspected it for long enough that it could have refuted.
     pub(super) fn is_given_up_by_swim(&self, now: Time, refutable: Duration) -> bool {
         match self.swim.map(|view| view.state) {
             None | Some(State::Down) => true,
@@ -180,7 +184,7 @@ impl Peer {
         }
     }
 
-    /// Changes the state; `false` if it was that before.
+    /// Sets the state. Returns whether it changed.
     pub(super) fn become_state(&mut self, state: PeerState, now: Time) -> bool {
         if self.state == state {
             return false;

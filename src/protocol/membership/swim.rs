@@ -1,8 +1,8 @@
-//! foca, wrapped: its generics, timers and callbacks end here.
+//! Wraps foca, an implementation of SWIM, and hides its generics, timers and callbacks.
 //!
-//! foca does what SWIM describes; this file keeps its timers, collects what it wants sent, tells it
-//! what was found out by other means (a suspicion, a death, a sign of life), and gossips whenever there
-//! is something to tell, instead of at a fixed interval, so that an idle cluster stays silent.
+//! The wrapper keeps foca's timers, collects its outgoing packets, and feeds it what the failure detector learned by
+//! other means: that a member is suspect, down or alive. It gossips only while updates are pending, not at a fixed
+//! interval, so an idle cluster sends no gossip.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -16,24 +16,25 @@ use super::wire::{DATAGRAM_BYTES_MAX, ENDS_BYTES, Identity, Incarnation, Wire, t
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::time::Time;
 
-/// How often SWIM probes a member at random: the watch of neighbours notices a death sooner, this one
-/// also notices when both died, and whether others can hear whom we cannot.
+/// How often SWIM probes a random member. Neighbour monitoring detects a failure sooner. These probes also detect that
+/// a member and its monitor have both failed, and whether other nodes reach a member that this node cannot.
 const PROBE_PERIOD: Duration = Duration::from_secs(1);
-/// What a direct answer may take before others are asked to ask: more than any profile's round trip.
+/// The timeout of a direct probe, after which indirect probes are sent. It exceeds the round trip of any link profile.
 const PROBE_ROUND_TRIP: Duration = Duration::from_millis(400);
-/// How many others are asked, and to how many news is told at a time.
+/// The number of indirect probes, and of members that receive each gossip round.
 const FAN_OUT: NonZeroUsize = NonZeroUsize::new(3).expect("three");
-/// When SWIM alone gives a suspect up. What it cannot refute in this time was heard by nobody.
+/// The time after which SWIM by itself declares a suspect down. A suspect that cannot refute in this time reaches no
+/// member.
 const SUSPECT_TO_DOWN: Duration = Duration::from_secs(3);
-/// How long a death is remembered, so that a straggling rumour does not wake the dead.
+/// How long a down member is remembered, so that a delayed update does not mark it alive again.
 const REMEMBER_DOWN: Duration = Duration::from_secs(3600);
-/// How often news is told to [`FAN_OUT`] others while there is any.
+/// How often pending updates are gossiped to [`FAN_OUT`] members.
 const GOSSIP_INTERVAL: Duration = Duration::from_millis(100);
-/// Timers that may be pending. foca keeps a handful and one per recent death; a peer that dies more
-/// often than this within [`REMEMBER_DOWN`] is remembered a shorter time.
+/// The most pending timers. foca keeps a handful, plus one per recent failure. With more failures than this within
+/// [`REMEMBER_DOWN`], the timers that are due last are dropped.
 const TIMERS_MAX: usize = 8192;
 
-/// Random seed for foca from a seed of ours.
+/// A deterministic random number generator for foca.
 struct SeededRng(fastrand::Rng);
 
 impl rand_core::TryRng for SeededRng {
@@ -53,19 +54,19 @@ impl rand_core::TryRng for SeededRng {
     }
 }
 
-/// What foca wants done.
+/// The packets and timers that foca has requested.
 #[derive(Default)]
 struct Actions {
     send: Vec<(NodeId, Vec<u8>)>,
     timers: Vec<(Timer<Identity>, Duration)>,
-    /// The incarnation in the last packet sent: foca does not tell its own otherwise.
+    /// This node's incarnation in the last packet sent. foca exposes it in no other way.
     incarnation: Option<u16>,
     renewals: u64,
 }
 
 impl Runtime<Identity> for Actions {
     fn notify(&mut self, notification: Notification<'_, Identity>) {
-        // States are read off the members; this one is not among them.
+        // Peers' states are read from foca's member list. That list omits this node, so track its renewals here.
         if let Notification::Rejoin(_) = notification {
             self.renewals += 1;
             self.incarnation = Some(0);
@@ -84,18 +85,18 @@ impl Runtime<Identity> for Actions {
     }
 }
 
-/// SWIM among the members.
+/// This node's SWIM instance.
 pub(super) struct Swim {
     foca: Foca<Identity, Wire, SeededRng, NoCustomBroadcast>,
     actions: Actions,
-    /// By when, what kind (foca wants simultaneous ones in its order) and a running number.
+    /// Keyed by due time, kind and a sequence number. foca requires simultaneous timers to fire in order of kind.
     timers: BTreeMap<(Time, u8, u64), Timer<Identity>>,
     timers_made: u64,
     gossip_at: Option<Time>,
     incarnation: u16,
     changed: bool,
     members: usize,
-    /// How many times longer than configured foca's timers run; it cannot change its probe times.
+    /// The factor by which foca's timers are lengthened, because foca cannot change its probe times while it runs.
     stretch: u32,
 }
 
@@ -114,7 +115,7 @@ impl Swim {
         }
     }
 
-    /// Who we are at present.
+    /// Returns this node's current incarnation.
     pub(super) fn incarnation(&self) -> Incarnation {
         Incarnation { renewal: self.foca.identity().renewal, incarnation: self.incarnation }
     }
@@ -123,7 +124,7 @@ impl Swim {
         self.actions.renewals
     }
 
-    /// What SWIM thinks of everybody that it knows.
+    /// Returns all members that SWIM knows, with their states.
     pub(super) fn members(&self) -> impl Iterator<Item = (Identity, View)> {
         self.foca.iter_membership_state().map(|member| {
             let view = View { state: member.state(), incarnation: member.incarnation() };
@@ -131,7 +132,7 @@ impl Swim {
         })
     }
 
-    /// Whether that may have changed since the last time.
+    /// Returns whether any member's state may have changed since the last call.
     pub(super) fn take_changed(&mut self) -> bool {
         std::mem::take(&mut self.changed)
     }
@@ -140,19 +141,20 @@ impl Swim {
         std::mem::take(&mut self.actions.send)
     }
 
-    /// When [`Swim::pass_time`] has something to do.
+    /// Returns when [`Swim::pass_time`] must next be called.
     pub(super) fn due(&self) -> Option<Time> {
         let timer = self.timers.keys().next().map(|(due, ..)| *due);
         timer.into_iter().chain(self.gossip_at).min()
     }
 
-    /// Does what is due.
+    /// Fires the timers that are due, and gossips if that is due.
     pub(super) fn pass_time(&mut self, now: Time) {
-        // Only what was due before: a timer of no length must not turn this into a loop.
+        // Fire only the timers that are already due, so that a new timer of zero length cannot cause an endless loop.
         let later = self.timers.split_off(&(now, u8::MAX, u64::MAX));
         let due = std::mem::replace(&mut self.timers, later);
         for timer in due.into_values() {
-            // Errors are foca's bookkeeping (a probe cycle that time made no sense of); it goes on.
+            // An error concerns only foca's bookkeeping, such as a probe cycle whose timers fired out of order. foca
+            // recovers by itself.
             let _ = self.foca.handle_timer(timer, &mut self.actions);
             self.settle(now);
         }
@@ -163,20 +165,21 @@ impl Swim {
         }
     }
 
-    /// Takes in a packet.
+    /// Handles a received packet.
     pub(super) fn packet(&mut self, packet: &[u8], now: Time) {
-        // What foca refuses changes nothing: a probe of a former self, or about ourselves.
+        // A packet that foca rejects changes nothing. It addresses an earlier identity of this node, or is about this
+        // node itself.
         let _ = self.foca.handle_data(packet, &mut self.actions);
         self.settle(now);
     }
 
-    /// Greets a peer, by which both get to know each other.
+    /// Announces this node to a peer, so that each adds the other to its member list.
     pub(super) fn announce(&mut self, peer: Identity, now: Time) {
         let _ = self.foca.announce(peer, &mut self.actions);
         self.settle(now);
     }
 
-    /// Tells SWIM that a member does not answer.
+    /// Marks a member as suspect, because it does not answer.
     pub(super) fn suspect(&mut self, member: Identity, now: Time) {
         let known = self.members().find(|(identity, _)| *identity == member);
         if let Some((_, View { state: State::Alive, incarnation })) = known {
@@ -184,7 +187,7 @@ impl Swim {
         }
     }
 
-    /// Tells SWIM that a member was found dead.
+    /// Marks a member as down.
     pub(super) fn down(&mut self, member: Identity, now: Time) {
         let known = self.members().find(|(identity, _)| *identity == member);
         if let Some((_, view)) = known.filter(|(_, view)| view.is_active()) {
@@ -192,23 +195,24 @@ impl Swim {
         }
     }
 
-    /// Tells SWIM what a member said of itself.
+    /// Marks a member as alive, with the incarnation that it reported itself.
     pub(super) fn alive(&mut self, member: Identity, instance: Incarnation, now: Time) {
         self.apply(Member::new(member, instance.incarnation, State::Alive), now);
     }
 
-    /// Somebody suspects us: refutes it, unless that is done already.
+    /// Refutes a peer's suspicion of this node, unless it is already refuted.
     pub(super) fn accused(&mut self, as_what: Incarnation, now: Time) {
         let instance = self.incarnation();
         if as_what.renewal == instance.renewal && as_what.incarnation >= instance.incarnation {
-            // foca takes the next one; it says so with the next packet, which may have nobody to go to.
+            // foca increments the incarnation, but shows that only in its next packet, and it may have no member to
+            // send one to.
             self.incarnation = as_what.incarnation.saturating_add(1);
             let me = *self.foca.identity();
             self.apply(Member::new(me, as_what.incarnation, State::Suspect), now);
         }
     }
 
-    /// Comes back under a renewal above one that others hold against us.
+    /// Rejoins with a renewal number above `theirs`, the number that other members have on record for this node.
     pub(super) fn renew_above(&mut self, theirs: u64, now: Time) {
         let me = Identity { renewal: theirs.saturating_add(1), ..*self.foca.identity() };
         if self.foca.change_identity(me, &mut self.actions).is_ok() {
@@ -218,7 +222,7 @@ impl Swim {
         self.settle(now);
     }
 
-    /// Fits the lifetime of rumours to the number of those that have to hear them.
+    /// Scales the number of times that an update is retransmitted to the number of members.
     pub(super) fn resize(&mut self, members: usize) {
         if members != self.members {
             self.members = members;
@@ -247,7 +251,7 @@ impl Swim {
         self.settle(now);
     }
 
-    /// Keeps the timers that were asked for, and plans to gossip if there is news.
+    /// Schedules the timers that foca requested, and a gossip round if updates are pending.
     fn settle(&mut self, now: Time) {
         self.changed = true;
         if let Some(incarnation) = self.actions.incarnation.take() {
@@ -276,10 +280,10 @@ fn awaits_answer(timer: &Timer<Identity>) -> bool {
     !matches!(timer, Timer::RemoveDown(_))
 }
 
-/// foca's settings among so many members.
+/// Returns foca's settings for a cluster of this size.
 fn config(members: usize) -> Config {
-    // Three times the logarithm: a rumour that everybody who hears it passes on so often reaches all,
-    // with a tenth of all packets lost (Das et al. 2002, section 4.1).
+    // If each receiver retransmits an update 3 log n times, it reaches all members even with 10 % packet loss (Das et
+    // al. 2002, section 4.1).
     let transmissions = 3 * (usize::BITS - members.leading_zeros()).max(2);
     let transmissions = u8::try_from(transmissions).ok().and_then(NonZeroU8::new);
     let packet_bytes = NonZeroUsize::new(ENDS_BYTES + DATAGRAM_BYTES_MAX);

@@ -1,36 +1,35 @@
-//! What members say to each other in datagrams, as bytes.
+//! Encodes and decodes the failure detector's datagrams.
 //!
-//! A datagram is foca's (SWIM's probes, answers and gossip) or one of our own two: a [`Talk::Question`]
-//! whether a peer is there, and its [`Talk::Answer`]. All numbers are big-endian and of fixed length,
-//! so a ping is 22 bytes: who sends and who receives is known from the link, which has proven it, and
-//! does not travel. foca wants both in its packets; [`admit`] writes them in front of what came, and
-//! [`to_wire`] takes them off again.
+//! A datagram is either foca's (SWIM's probes, acks and gossip) or one of our own two: a [`Talk::Question`], which
+//! checks that a peer is alive, and its [`Talk::Answer`]. All numbers are big-endian and of fixed length, so a SWIM
+//! ping is 22 bytes. The sender's and receiver's ids are not sent, because the link has authenticated both. foca needs
+//! them in its packets, so [`admit`] prepends them and [`to_wire`] strips them.
 //!
 //! ```text
-//! foca      kind 0..=10 · renewal u64 · incarnation u16 · receiver's renewal u64 · by kind
-//!           · count u16 · count × (node 16 bytes · renewal u64 · incarnation u16 · state u8)
-//! question  0x20 · 0                       are you there?
-//!           0x20 · 1 · renewal · inc.      ... you are suspected as this
-//! answer    0x21 · renewal · incarnation   as this I live
+//! foca  kind 0..=10 · renewal u64 · incarnation u16 · receiver's renewal u64 · by kind
+//!       · count u16 · count × (node 16 bytes · renewal u64 · incarnation u16 · state u8)
+//! ping  0x20 · 0                       liveness check
+//!       0x20 · 1 · renewal · inc.      the same, naming the receiver's suspected incarnation
+//! pong  0x21 · renewal · incarnation   the sender's current incarnation
 //! ```
 //!
-//! What must stay true: nothing that comes is believed to have the length it claims; what has any byte
-//! too few or too many, or a value that we do not know, is rubbish as a whole and changes nothing.
+//! Invariant: no length in a received datagram is trusted. A datagram with missing or trailing bytes, or with an
+//! unknown value, is rejected as a whole and changes nothing.
 
 use bytes::{Buf, BufMut};
 use foca::{Codec, Header, Member, Message, State};
 
 use crate::protocol::model::id::NodeId;
 
-/// The longest datagram that is made or accepted: fits one packet on every path that QUIC uses.
+/// The longest datagram that is sent or accepted. It fits one packet on every path that QUIC uses.
 pub(super) const DATAGRAM_BYTES_MAX: usize = 1_100;
-/// What foca has in front of each packet and links do not carry: sender and receiver.
+/// The size of the sender's and receiver's ids, which start each foca packet but are not sent.
 pub(super) const ENDS_BYTES: usize = 32;
 const QUESTION: u8 = 0x20;
 const ANSWER: u8 = 0x21;
 
-/// One life of a member, as SWIM names it: a member that was declared down, rightly or not, comes
-/// back under a greater renewal.
+/// A member's identity in SWIM. A member that was declared down, rightly or not, rejoins with a greater `renewal`
+/// number.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Identity {
     pub(super) node: NodeId,
@@ -53,21 +52,22 @@ impl foca::Identity for Identity {
     }
 }
 
-/// What a member says of itself in a question or an answer.
+/// A member's renewal and SWIM incarnation numbers, as carried by a ping or pong.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Incarnation {
     pub(super) renewal: u64,
     pub(super) incarnation: u16,
 }
 
-/// A datagram that is well formed.
+/// A decoded, well-formed datagram.
 #[derive(PartialEq, Eq, Debug)]
 pub(super) enum Talk {
-    /// The sender has not heard of us; it may say as what we are suspected.
+    /// The sender has received nothing from this node lately. If it suspects this node, it names the suspected
+    /// incarnation.
     Question(Option<Incarnation>),
-    /// The sender lives.
+    /// The sender is alive, with this incarnation.
     Answer(Incarnation),
-    /// foca's, with what it says of the two ends and of others.
+    /// A foca packet, with its sender, receiver and membership updates decoded.
     Swim {
         sender: Incarnation,
         receiver_renewal: u64,
@@ -76,28 +76,28 @@ pub(super) enum Talk {
     },
 }
 
-/// A foca packet taken apart, without its updates.
+/// The header of a foca packet, without its updates.
 #[derive(PartialEq, Eq, Debug)]
 pub(super) struct Packet {
     bytes: Vec<u8>,
     has_updates: bool,
 }
 
-/// A datagram that nobody of ours has made.
+/// Why a datagram is malformed.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Rubbish {
     /// It ends too early.
     #[error("too short")]
     Short,
-    /// It goes on after its end, or is longer than any may be.
+    /// It has trailing bytes, or exceeds the maximum length.
     #[error("too long")]
     Long,
-    /// A number stands for nothing.
+    /// It has an unknown tag.
     #[error("unknown value {0}")]
     Unknown(u8),
 }
 
-/// Takes a datagram from `from` to `to` apart.
+/// Decodes a datagram that `from` sent to `to`.
 pub(super) fn admit(from: NodeId, to: NodeId, datagram: &[u8]) -> Result<Talk, Rubbish> {
     if datagram.len() > DATAGRAM_BYTES_MAX {
         return Err(Rubbish::Long);
@@ -133,7 +133,7 @@ fn admit_swim(from: NodeId, to: NodeId, datagram: &[u8]) -> Result<Talk, Rubbish
     if has_updates {
         let count = take_u16(&mut rest)?;
         for _ in 0..count {
-            // Grows with what is really there: each update takes its bytes off the rest.
+            // `count` is untrusted, so the vector grows only as updates are actually decoded.
             updates.push(Wire.decode_member(&mut rest)?);
         }
         ended(rest)?;
@@ -148,7 +148,7 @@ fn admit_swim(from: NodeId, to: NodeId, datagram: &[u8]) -> Result<Talk, Rubbish
 }
 
 impl Packet {
-    /// The packet as foca wants it, with those updates that are let through.
+    /// Rebuilds the packet for foca, with only the given updates.
     pub(super) fn with(mut self, updates: &[Member<Identity>]) -> Result<Vec<u8>, Rubbish> {
         if self.has_updates {
             self.bytes.put_u16(u16::try_from(updates.len()).map_err(|_| Rubbish::Long)?);
@@ -160,14 +160,14 @@ impl Packet {
     }
 }
 
-/// What travels of a packet of foca's, and the incarnation that it names as the sender's.
+/// Converts a foca packet to a datagram. Also returns the sender's incarnation from its header.
 pub(super) fn to_wire(packet: &[u8]) -> Option<(Vec<u8>, u16)> {
     let datagram = packet.get(ENDS_BYTES..)?;
     let incarnation = datagram.get(9..11)?.try_into().ok()?;
     Some((datagram.to_vec(), u16::from_be_bytes(incarnation)))
 }
 
-/// The bytes of a question.
+/// Encodes a ping.
 pub(super) fn question(suspected: Option<Incarnation>) -> Vec<u8> {
     let mut bytes = vec![QUESTION, u8::from(suspected.is_some())];
     if let Some(instance) = suspected {
@@ -176,7 +176,7 @@ pub(super) fn question(suspected: Option<Incarnation>) -> Vec<u8> {
     bytes
 }
 
-/// The bytes of an answer.
+/// Encodes a pong.
 pub(super) fn answer(instance: Incarnation) -> Vec<u8> {
     let mut bytes = vec![ANSWER];
     put_incarnation(&mut bytes, instance);
@@ -216,7 +216,7 @@ fn ended(rest: &[u8]) -> Result<(), Rubbish> {
     if rest.is_empty() { Ok(()) } else { Err(Rubbish::Long) }
 }
 
-/// foca's packets by the table above.
+/// The codec of foca's packets. The module documentation has the layout.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Wire;
 
@@ -245,7 +245,8 @@ impl Codec<Identity> for Wire {
             Message::Broadcast => (9, None, None),
             Message::TurnUndead => (10, None, None),
         };
-        // 51 for ends and lives, 1 for the number, 24 for somebody else.
+        // 51 bytes for the kind and both identities, 1 for the probe number, and 24 for the third member of an indirect
+        // probe.
         if buf.remaining_mut() < 76 {
             return Err(Rubbish::Long);
         }
@@ -355,7 +356,7 @@ mod tests {
         (identity(), any::<u16>(), state).prop_map(|(id, inc, state)| Member::new(id, inc, state))
     }
 
-    /// A packet as foca makes it.
+    /// Generates an encoded foca packet, and the updates in it.
     fn packet() -> impl Strategy<Value = (Vec<u8>, Vec<Member<Identity>>)> {
         let incarnations = (any::<u64>(), any::<u16>(), any::<u64>());
         let members = prop::collection::vec(member(), 0..30);
@@ -390,7 +391,7 @@ mod tests {
         fn a_datagram_cut_or_drawn_out_is_rubbish((made, _) in packet(), at in any::<usize>()) {
             let (datagram, _) = to_wire(&made).unwrap();
             for bytes in [&datagram[..at % datagram.len()], &[&datagram[..], &[0]].concat()] {
-                // Only one thing that is cut is whole: a packet without any updates.
+                // Only one truncation is still valid: a header without any updates.
                 let whole = admit(FROM, TO, bytes);
                 let bare = matches!(&whole, Ok(Talk::Swim { packet, .. }) if !packet.has_updates);
                 prop_assert!(whole.is_err() || bare, "{whole:?}");
