@@ -1,16 +1,16 @@
-//! Cells: the one thing the data model consists of.
+//! Cells, the unit of the data model, and the writes that carry them.
 //!
-//! A cell is a `(key, field)` with a value or a tombstone. The cell with the empty field speaks for
-//! the whole key: a string is its value, and writing or deleting it covers every other cell of the
-//! key with a lower stamp. Hash fields, set members and the like are cells with a field.
+//! A cell is a `(key, field)` with a value or a tombstone. The cell with the empty field is the *whole-key cell*. It
+//! holds the value of a string, and writing or deleting it supersedes (*covers*) every other cell of the key with a
+//! lower stamp. Hash fields, set members and the like are cells with a non-empty field.
 //!
-//! Merging two versions of a cell takes the one with the greater [`Stamp`]; nothing else decides,
-//! so merging commutes, associates and is idempotent by construction. That rule drops the loser of
-//! two concurrent writes, and dropped writes are to be seen: each write carries what its writer had
-//! [`Seen`] of the cell, which tells an overwritten version from a concurrent one exactly.
+//! Merging two versions of a cell takes the one with the greater [`Stamp`]. Nothing else decides, so merging is
+//! commutative, associative and idempotent by construction. That rule drops the loser of two concurrent writes, and
+//! such losses must be detectable. Each write therefore carries the versions of the cell that its writer had [`Seen`],
+//! which distinguishes exactly between an overwritten version and a concurrent one.
 //!
-//! Sources: Lamport 1978 for the order; Preguiça et al. 2010 and Almeida et al. 2014 for telling
-//! concurrency by dots.
+//! Sources: Lamport 1978 for the order; Preguiça et al. 2010 and Almeida et al. 2014 for detecting concurrency with
+//! dots.
 
 use std::borrow::Borrow;
 use std::fmt;
@@ -36,8 +36,8 @@ pub const VALUE_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// The most bytes of a write, which is never split: room for the longest key and value.
 pub const WRITE_BYTES_MAX: usize = VALUE_BYTES_MAX + 1024 * 1024;
 
-/// What no client's key in database 0 begins with. It starts the store's own keys, such as the roster, and the stored
-/// names of keys in other databases.
+/// The prefix of the store's internal keys, such as the roster, and of the stored names of keys in other databases. No
+/// client's key in database 0 begins with it.
 pub const RESERVED_PREFIX: &[u8] = b"\0quorumor";
 
 /// Whether a key of this name belongs to the store itself and to no client.
@@ -45,30 +45,30 @@ pub fn is_reserved(key: &[u8]) -> bool {
     key.starts_with(RESERVED_PREFIX) && Database::of(key) == Database::DEFAULT
 }
 
-/// About how many bytes of a write in a message are not its cells.
+/// The approximate size of a write in a message, excluding its cells.
 pub(crate) const WRITE_OVERHEAD_BYTES: usize = 40;
 
 /// The most earlier writes that one write may cover: many times what a client sends in one batch.
 pub const COVERS_MAX: u32 = 65_536;
 
-/// The most origins that a [`Seen`] names.
+/// The most origins in a [`Seen`].
 ///
-/// Only origins that wrote the very cell count, so this is hardly ever reached; beyond it the
-/// smallest dots are forgotten, and a write may be called concurrent that was not.
+/// Only origins that wrote the same cell count, so the limit is rarely reached. Beyond it the smallest dots are
+/// dropped, and a write may wrongly be reported as concurrent.
 pub const SEEN_DOTS_MAX: usize = 64;
 
 /// The name of a key: cheap to clone. Like a [`Field`], a short one needs no allocation.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Key(Field);
 
-/// The name of a cell within its key; the empty one speaks for the whole key.
+/// The name of a cell within its key. The empty name denotes the whole-key cell.
 ///
-/// Cheap to clone. Nearly all are short and lie where they are used: every element of a list, number and
-/// deadline has one.
+/// Cheap to clone. Nearly all names are short and stored inline, including those of list elements, counters and TTLs.
 #[derive(Clone)]
 pub struct Field(Name);
 
-/// As many bytes as fit beside their length into the space of a shared name; an element of a list takes 21.
+/// The longest inline name: with its length it fits the space of a heap-allocated name. A list element's field takes 21
+/// bytes.
 const SHORT_BYTES: usize = 22;
 
 #[derive(Clone)]
@@ -77,28 +77,29 @@ enum Name {
         length: u8,
         bytes: [u8; SHORT_BYTES],
     },
-    /// More than [`SHORT_BYTES`] of them.
+    /// A name longer than [`SHORT_BYTES`].
     Long(Arc<[u8]>),
 }
 
 /// What a cell holds.
 #[derive(Clone, PartialEq, Eq)]
 pub enum Content {
-    /// Deleted: nothing shows, and nothing older comes back.
+    /// A deletion. Reads see nothing, and older versions cannot return.
     Tombstone,
-    /// The bytes of the value: shared, as a write is at once in the store, in a message and perhaps in
-    /// the answer to a read.
+    /// The bytes of the value. They are shared, because a write can be in the store, in a message and in a reply at the
+    /// same time.
     Value(Arc<[u8]>),
 }
 
-/// Per origin the last write of one cell that somebody had seen, and which ends of its key.
+/// The causal context of one cell: per origin, the latest write to it that a writer or replica had seen. It also
+/// records the time up to which expirations of the key were known.
 ///
-/// Eight bytes when empty, as it is for every cell that only one origin ever wrote.
+/// It takes 8 bytes when empty, as it is for every cell that only one origin has written.
 #[derive(Clone, PartialEq, Eq, Default)]
 #[allow(clippy::box_collection, reason = "one word in every cell instead of three")]
 pub struct Seen(Option<Box<Vec<Dot>>>);
 
-/// One cell of a write: where it goes, what it holds, what its writer had seen there.
+/// One cell of a write: its name, its content and its writer's causal context.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct CellWrite {
     /// The key.
@@ -107,19 +108,19 @@ pub struct CellWrite {
     pub field: Field,
     /// The value or tombstone.
     pub content: Content,
-    /// The versions of this cell that the writer knew, apart from its own earlier ones; a deletion names the last of
-    /// these as well.
+    /// The versions of this cell that the writer knew, except its own earlier ones. A deletion also names the writer's
+    /// own latest version.
     pub seen: Seen,
 }
 
 /// One version of a cell, with its stamp and dot.
 pub(crate) type Stamped = (Stamp, Dot, CellWrite);
 
-/// The cells of a write: nearly all have one, which needs no memory of its own.
+/// The cells of a write. Nearly every write has one cell, which is stored inline.
 pub type Cells = SmallVec<[CellWrite; 1]>;
 
-/// Takes in what is one as a rule. It grows with what is really there: smallvec's own way would reserve room for
-/// whatever number is claimed.
+/// Deserializes the cells of a write, growing the vector as they are decoded. smallvec's own implementation would
+/// preallocate for an untrusted length.
 fn deserialize_few<'a, D: Deserializer<'a>>(deserializer: D) -> Result<Cells, D::Error> {
     struct Few;
 
@@ -142,24 +143,24 @@ fn deserialize_few<'a, D: Deserializer<'a>>(deserializer: D) -> Result<Cells, D:
     deserializer.deserialize_seq(Few)
 }
 
-/// One write: a stamp and the cells it changes, applied together or not at all; each cell has a dot.
+/// One write: a stamp and the cells that it changes atomically. Each cell has its own dot.
 ///
-/// On its way through others a write shrinks: cells that something greater has replaced are left
-/// out. What is left travels in one message; where a gap has come between the cells, as one `Write`
-/// for each run of dots.
+/// A write shrinks as other nodes pass it on, because they omit cells that have been overwritten. The remaining cells
+/// travel in one message, as one `Write` per run of consecutive dots.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Write {
-    /// The place in the order; its origin is the writer.
+    /// The write's position in the total order. The stamp's origin is the writer.
     pub stamp: Stamp,
-    /// The number of the first cell at its origin and in its shard, from 1; the others follow.
+    /// The sequence number of the first cell, counted from 1 per origin and shard. The other cells follow
+    /// consecutively.
     pub seq: u64,
     /// The cells, each (key, field) at most once.
     #[serde(deserialize_with = "deserialize_few")]
     pub cells: Cells,
-    /// How many dots right before `seq` were writes to the same cell, which this one replaces: they
-    /// need not be sent, and are held by whoever holds this one.
+    /// How many dots directly before `seq` were writes to the same cell, which this write replaces. They need not be
+    /// sent: a node that holds this write also holds those dots.
     pub covers: u32,
-    /// Whether the cells were asked for one by one, so that readers may see some of them before the others.
+    /// Whether each cell came from a separate request, so that readers may see some cells before the others.
     pub apart: bool,
 }
 
@@ -169,15 +170,15 @@ impl Write {
         Self { stamp, seq, cells: cells.into(), covers: 0, apart: false }
     }
 
-    /// The number of the first dot that is held with this write.
+    /// Returns the sequence number of the first dot, including the covered ones.
     pub(crate) fn first_seq(&self) -> u64 {
         self.seq.saturating_sub(u64::from(self.covers))
     }
 
-    /// Takes the place of `earlier`, which goes out in the same message, if it is a write of the
-    /// same origin, made right before this one, to the same single cell; says whether it did.
+    /// Absorbs `earlier`, a write in the same message, if it is the same origin's directly preceding write to the same
+    /// single cell. Returns whether it did.
     ///
-    /// A client that writes one key over and over costs its peers one cell per message.
+    /// A client that writes one key repeatedly thus costs the peers one cell per message.
     #[inline]
     pub(crate) fn cover(&mut self, earlier: &Self) -> bool {
         let covers = match (&self.cells[..], &earlier.cells[..]) {
@@ -200,7 +201,7 @@ impl Write {
         }
     }
 
-    /// How many requests of clients it has come of.
+    /// Returns the number of client requests that this write stands for.
     pub(crate) fn requests(&self) -> usize {
         if self.apart { self.cells.len() } else { 1 }
     }
@@ -210,13 +211,13 @@ impl Write {
         Dot { origin: self.stamp.origin, seq: self.seq }
     }
 
-    /// The dot of the last cell; saturates where no correct peer gets.
+    /// Returns the dot of the last cell. It saturates on overflow, which no correct peer causes.
     pub fn last_dot(&self) -> Dot {
         let more = self.cells.len().saturating_sub(1) as u64;
         Dot { origin: self.stamp.origin, seq: self.seq.saturating_add(more) }
     }
 
-    /// The number that the next cell of the same write has.
+    /// Returns the sequence number that follows the last cell's, or `None` on overflow.
     pub(crate) fn next_seq(&self) -> Option<u64> {
         self.last_dot().seq.checked_add(1)
     }
@@ -231,7 +232,7 @@ impl Write {
     pub fn is_well_formed(&self) -> bool {
         let distinct = || {
             let names = self.cells.iter().map(|cell| (&cell.key, &cell.field));
-            // As a rule they are in order.
+            // Fast path: the cells are usually sorted.
             if names.clone().is_sorted_by(|one, next| one < next) {
                 return true;
             }
@@ -253,12 +254,12 @@ impl Write {
 }
 
 impl CellWrite {
-    /// A write to a whole key by a writer that has seen no other.
+    /// Creates a write to the whole-key cell, with an empty causal context.
     pub(crate) fn whole_key(key: impl Into<Key>, content: Content) -> Self {
         Self { key: key.into(), field: Field::whole_key(), content, seen: Seen::default() }
     }
 
-    /// Whether its name and value are as long as members take.
+    /// Whether the key, field, value and expiry time are within the limits that members accept.
     #[inline]
     pub(crate) fn fits(&self) -> bool {
         self.key.len() <= KEY_BYTES_MAX
@@ -278,7 +279,7 @@ impl CellWrite {
 }
 
 impl Key {
-    /// Whether it belongs to the store itself and to no client.
+    /// Whether this is one of the store's internal keys rather than a client's.
     pub fn is_reserved(&self) -> bool {
         is_reserved(self)
     }
@@ -292,7 +293,7 @@ impl Key {
 }
 
 impl Field {
-    /// The cell that speaks for the whole key.
+    /// Returns the empty field, which names the whole-key cell.
     pub fn whole_key() -> Self {
         Self::new(&[])
     }
@@ -310,7 +311,7 @@ impl Field {
         })
     }
 
-    /// Whether this is the cell that speaks for the whole key.
+    /// Whether this field names the whole-key cell.
     pub fn is_whole_key(&self) -> bool {
         matches!(self.0, Name::Short { length: 0, .. })
     }
@@ -339,10 +340,10 @@ impl Content {
     }
 }
 
-/// The last time up to which anybody can know ends, so that there is always a later one.
+/// The upper bound on the expiry time in a `Seen`, so that a later time always exists.
 pub(crate) const ENDS_MAX: WallTime = WallTime(1 << 62);
 
-/// Stands for the clock among the origins of what was seen: no writer has this number.
+/// The reserved origin of the entry in a `Seen` that holds the expiry time. No writer has this origin.
 const CLOCK: Origin = Origin(u64::MAX);
 
 /// Marks the entry that carries the code of a keyspace event from a writer to its peers. It is never stored.
@@ -365,7 +366,7 @@ impl Seen {
         Some(code)
     }
 
-    /// What these entries are, unless they are out of order or too many.
+    /// Builds a context from its entries. Returns `None` if they are unsorted or too many.
     pub(crate) fn of(entries: Vec<Dot>) -> Option<Self> {
         let sorted = entries.windows(2).all(|pair| pair[0].origin < pair[1].origin);
         let dots = entries.iter().filter(|entry| entry.origin != CLOCK).count();
@@ -373,7 +374,7 @@ impl Seen {
         fits.then(|| Self((!entries.is_empty()).then(|| Box::new(entries))))
     }
 
-    /// The dots, and as the last entry, as if the clock had written it, what was known of ends.
+    /// Returns the raw entries: the dots, followed by the expiry time, if any, as a dot of the origin `CLOCK`.
     pub(crate) fn entries(&self) -> &[Dot] {
         self.0.as_ref().map_or(&[], |entries| entries)
     }
@@ -388,14 +389,14 @@ impl Seen {
         self.iter().next().is_none()
     }
 
-    /// Up to when the writer knew which deadlines of the key had passed; zero if it knew of none. See
+    /// Returns the time up to which the writer knew of the key's expirations, or zero if it knew of none. See
     /// [`crate::protocol::lifecycle::expiry`].
     pub(crate) fn ends(&self) -> WallTime {
         let until = self.entries().last().filter(|entry| entry.origin == CLOCK);
         WallTime(until.map_or(0, |until| until.seq))
     }
 
-    /// Takes note that it knew them up to then.
+    /// Records that the writer knew of the key's expirations up to `until`.
     pub(crate) fn insert_ends(&mut self, until: WallTime) {
         if until > WallTime(0) {
             self.insert(Dot { origin: CLOCK, seq: until.0 });
@@ -409,7 +410,7 @@ impl Seen {
 
     /// Adds `dot`, and with it all earlier ones of its origin.
     pub fn insert(&mut self, dot: Dot) {
-        // Nearly always there is but one.
+        // There is nearly always just one entry.
         let dots = self.0.get_or_insert_with(|| Box::new(Vec::with_capacity(1)));
         match dots.binary_search_by_key(&dot.origin, |seen| seen.origin) {
             Ok(at) => dots[at].seq = dots[at].seq.max(dot.seq),
@@ -429,15 +430,15 @@ impl Seen {
         other.entries().iter().for_each(|entry| self.insert(*entry));
     }
 
-    /// The same without the dots of some origins, if it has any.
+    /// Returns a copy without the dots of the dropped origins, or `None` if there are no such dots.
     pub(crate) fn without(&self, is_dropped: impl Fn(Origin) -> bool) -> Option<Self> {
         let stays = |entry: &&Dot| entry.origin >= EVENT || !is_dropped(entry.origin);
         let has_any = !self.entries().iter().all(|entry| stays(&entry));
         has_any.then(|| Self::of(self.entries().iter().filter(stays).copied().collect())).flatten()
     }
 
-    /// Forgets what a write named `dot` that carries `seen` implies: its origin's earlier writes,
-    /// and what it says itself.
+    /// Removes the entries that a write with this `dot` and context `seen` already implies: its origin's earlier
+    /// writes, and everything in `seen`.
     pub fn forget(&mut self, dot: Dot, seen: &Self) {
         if let Some(dots) = &mut self.0 {
             dots.retain(|ours| ours.origin != dot.origin && !seen.contains(*ours));
@@ -448,7 +449,7 @@ impl Seen {
     }
 }
 
-/// As its bytes are, in equality, order and hash: no name is the empty one.
+/// A field compares, orders and hashes as its bytes do. The whole-key field is the empty slice.
 impl Borrow<[u8]> for Field {
     fn borrow(&self) -> &[u8] {
         self.as_bytes()
@@ -640,7 +641,7 @@ pub(crate) struct KeptCell {
     pub(crate) stamp: Stamp,
     pub(crate) seq: u64,
     pub(crate) cell: CellWrite,
-    /// What was merged here beyond what the writer had seen.
+    /// The versions that this replica has merged, beyond those that the writer had seen.
     pub(crate) known: Seen,
 }
 
@@ -705,7 +706,8 @@ mod tests {
     }
 
     proptest! {
-        /// Within the bound, it is the greatest number per origin, however it came about.
+        /// Within its bound, a `Seen` holds the greatest sequence number per origin, in any order of inserts and
+        /// merges.
         #[test]
         fn seen_is_a_map_to_the_greatest_number(ours in dots(), theirs in dots(), by in dots()) {
             let mut model = BTreeMap::new();

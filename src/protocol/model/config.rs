@@ -1,4 +1,4 @@
-//! What a shard is told before it starts.
+//! The configuration of a shard, and its defaults.
 
 use std::fmt;
 use std::str::FromStr;
@@ -9,43 +9,41 @@ use serde::{Deserialize, Serialize};
 use super::cell::VALUE_BYTES_MAX;
 use super::id::{NodeId, Origin, ShardId};
 
-/// In which direction a round of anti-entropy moves writes, seen from the node that opens it.
+/// The direction in which an anti-entropy round moves writes, seen from the node that initiates it.
 ///
-/// The names are those of Demers et al. 1987, "Epidemic Algorithms for Replicated Database
-/// Maintenance", section 1.3.
+/// The names are those of Demers et al. 1987, "Epidemic Algorithms for Replicated Database Maintenance", section 1.3.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Strategy {
-    /// The opener gives what the partner lacks.
+    /// The initiator sends the writes that its peer lacks.
     Push,
-    /// The opener takes what it lacks.
+    /// The initiator fetches the writes that it lacks.
     Pull,
-    /// Both.
+    /// The initiator both sends and fetches.
     #[default]
     PushPull,
 }
 
-/// A word that names no [`Strategy`].
+/// The error for a string that names no [`Strategy`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{text:?} is not a strategy: expected push, pull or push-pull")]
 pub struct ParseStrategyError {
     text: String,
 }
 
-/// How many peers at the most get a local write straight from its writer.
+/// The most peers that receive a write directly from its writer.
 ///
-/// With more live peers than this, a write goes to a few of them, each of which passes it on to the
-/// peers of one span of node ids; messages between hubs carry what came together within the relay
-/// window.
+/// With more live peers than this, a write goes to a few relays, each of which forwards it to the peers in one range of
+/// node ids. A relay batches the writes that arrive within the relay window.
 pub const FANOUT_DEFAULT: usize = 16;
 
-/// How long between two rounds that a node opens.
+/// The interval between the rounds that a node initiates.
 pub const INTERVAL_DEFAULT: Duration = Duration::from_secs(1);
 
-/// How far a foreign Lamport counter may run ahead of ours before its sender is not believed.
+/// How far a peer's Lamport counter may be ahead of this node's before it is rejected.
 ///
-/// Wide enough for an empty node to join a shard that has seen 17 million million writes, narrow
-/// enough that it takes a million such jumps to exhaust 64 bits.
+/// The limit lets an empty node join a shard that has seen 17 trillion writes, yet it takes a million such jumps to
+/// exhaust 64 bits.
 pub const LAMPORT_JUMP_MAX_DEFAULT: u64 = 1 << 44;
 
 /// The bytes of one chunk of a delta, give or take one write: enough to amortise a message, few
@@ -55,27 +53,27 @@ pub const DELTA_BYTES_MAX_DEFAULT: usize = 256 * 1024;
 /// How long a member may be away before it is retired: longer than a long weekend.
 pub const RETIRE_AFTER_DEFAULT: Duration = Duration::from_secs(72 * 60 * 60);
 
-/// How long a node that was told of peers holds what clients ask until it has heard from one: many times what that
-/// takes on a LAN, and short enough for whoever starts the only machine that is left.
+/// How long a starting node with configured peers holds client requests while it waits for a peer to report the mode.
+/// This is many times what a LAN needs, yet short enough for an operator who starts the only remaining machine.
 pub const HESITATION: Duration = Duration::from_secs(1);
 
-/// How many voters a group should have, as far as there are members: any two may fail.
+/// The target number of voters, if there are enough members. Any two of them may fail.
 pub const VOTERS_DEFAULT: usize = 5;
 
-/// When what a node holds becomes durable.
+/// When a node's writes become durable.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Durability {
-    /// Before it is acknowledged or sent: no crash loses what was acknowledged.
+    /// Before they are acknowledged or sent. No crash loses an acknowledged write.
     Always,
-    /// Within an interval: a crash of the machine may lose the last of it, unless peers have it.
+    /// Within an interval. A machine crash may lose the latest writes, unless peers have them.
     #[default]
     Interval,
-    /// Never: it lives in memory and ends with the process.
+    /// Never. The data is only in memory and is lost when the process exits.
     None,
 }
 
-/// A word that names no [`Durability`].
+/// The error for a string that names no [`Durability`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{text:?} is not a durability: expected always, interval or none")]
 pub struct ParseDurabilityError {
@@ -91,14 +89,13 @@ pub struct Config {
     pub origin: Origin,
     /// The number of that incarnation: greater than that of all earlier ones of this node.
     pub incarnation: u64,
-    /// What people call this node.
+    /// This node's human-readable name.
     pub name: String,
-    /// Whether there is a roster. Without one nobody has to be cleared, and no tombstone is ever
-    /// collected.
+    /// Whether the shard keeps a roster. Without one, peers need no handshake, and tombstones are never collected.
     pub roster: bool,
-    /// How long a member may be away, while tombstones wait for it, before this node retires it.
+    /// How long a member may be absent, holding up tombstone collection, before this node retires it.
     pub retire_after: Duration,
-    /// When what the shard holds becomes durable; with [`Durability::None`] it writes no records.
+    /// When the shard's writes become durable. With [`Durability::None`] it writes no records.
     pub durability: Durability,
     /// Which shard this is.
     pub shard: ShardId,
@@ -106,13 +103,13 @@ pub struct Config {
     pub strategy: Strategy,
     /// Whether local writes are pushed at once, before any round.
     pub eager: bool,
-    /// How long between two rounds that this node opens.
+    /// The interval between the rounds that this node initiates.
     pub interval: Duration,
-    /// The most peers that get a push straight from here; see [`FANOUT_DEFAULT`].
+    /// The most peers that receive a push directly from this node; see [`FANOUT_DEFAULT`].
     pub fanout: usize,
-    /// How long a relay gathers writes before it passes them on; `None`: as long as a hop takes,
-    /// judged by the measured round trips, so that gathering at the most doubles that hop. Not at all if
-    /// a hop takes less than 1 ms.
+    /// How long a relay batches writes before it forwards them. `None` means the time of one hop, estimated from the
+    /// measured round trips, so that batching at most doubles that hop; if a hop takes less than 1 ms, the relay does
+    /// not wait.
     pub relay_window: Option<Duration>,
     /// See [`DELTA_BYTES_MAX_DEFAULT`].
     pub delta_bytes_max: usize,
@@ -120,24 +117,23 @@ pub struct Config {
     pub lamport_jump_max: u64,
     /// The longest value that clients may write here; at most [`VALUE_BYTES_MAX`].
     pub value_bytes_max: usize,
-    /// How much memory the cells may take, about, before clients' writes are refused.
+    /// The approximate memory limit for cells, above which clients' writes are refused.
     pub memory_bytes_max: Option<usize>,
-    /// Whether the cluster is to be in strong mode from its beginning on; a mode that it has come to by
-    /// a switch stays.
+    /// Whether a new cluster starts in strong mode. This does not override a mode that a switch has set.
     pub starts_strong: bool,
-    /// For how long a member that is to start strong looks for others before it begins alone; `None`: for ever.
+    /// How long a member that starts in strong mode looks for peers before it bootstraps alone. `None` means forever.
     pub alone_after: Option<Duration>,
-    /// For how long what clients ask is held after a start, unless a peer says before that it answers at once: the
-    /// cluster may be in strong mode. `None`: not at all.
+    /// How long client requests are held after a start, because the cluster may be in strong mode. The wait ends early
+    /// when a peer reports that it serves requests locally. `None` disables the wait.
     pub hesitates: Option<Duration>,
-    /// How many voters there should be, if a group of them is founded here; at most
-    /// [`VOTERS_MAX`](crate::protocol::strong::VOTERS_MAX), and of an even number one less.
+    /// The target number of voters, if this node bootstraps the voter group. It is capped at
+    /// [`VOTERS_MAX`](crate::protocol::strong::VOTERS_MAX), and an even number is reduced by one.
     pub voters: usize,
-    /// Whether to tell an event for each write that becomes visible here.
+    /// Whether to emit an event for each write that becomes visible here.
     pub trace: bool,
-    /// Guards hash maps against chosen keys; changes nothing visible.
+    /// Seeds the hash maps against hash flooding. It has no visible effect.
     pub hash_seed: u64,
-    /// Decides everything random.
+    /// The seed of all random choices.
     pub seed: u64,
 }
 
@@ -175,12 +171,12 @@ impl Config {
 }
 
 impl Strategy {
-    /// Whether the opener of a round gives what its partner lacks.
+    /// Whether the initiator of a round sends the writes that its peer lacks.
     pub fn gives(self) -> bool {
         self != Self::Pull
     }
 
-    /// Whether the opener of a round takes what it lacks.
+    /// Whether the initiator of a round fetches the writes that it lacks.
     pub fn takes(self) -> bool {
         self != Self::Push
     }

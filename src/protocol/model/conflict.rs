@@ -17,7 +17,8 @@ use super::time::WallTime;
 /// The most records of one key.
 pub(crate) const RECORDS_PER_KEY: usize = 8;
 
-/// The most keys. A full set drops the oldest down to [`KEYS_MIN`] at once, which keeps a record cheap.
+/// The most keys. Beyond it the oldest keys are dropped in one batch, down to [`KEYS_MIN`], which keeps adding a record
+/// cheap.
 const KEYS_MAX: usize = 1_100;
 const KEYS_MIN: usize = 1_000;
 
@@ -25,7 +26,7 @@ const KEYS_MIN: usize = 1_000;
 pub(crate) const BYTES_MAX: usize = 16 << 20;
 const SHARE: Share = Share { divisor: 64, bytes_min: 1 << 20 };
 
-/// What stays of a value for which there is no room.
+/// The length to which a value is truncated when space runs out.
 pub(crate) const START_BYTES: usize = 256;
 
 /// Two concurrent writes to one key.
@@ -34,9 +35,9 @@ pub(crate) struct Record {
     pub(crate) key: Key,
     pub(crate) winner: Side,
     pub(crate) loser: Side,
-    /// Whether this node held the loser. Otherwise that lost as it arrived.
+    /// Whether this node had stored the loser. Otherwise the loser lost on arrival.
     pub(crate) was_held: bool,
-    /// When this node found it.
+    /// When this node detected the conflict.
     pub(crate) at: WallTime,
     /// Its position among this node's records. Later ones have higher numbers.
     pub(crate) number: u64,
@@ -50,7 +51,7 @@ pub(crate) struct Side {
     pub(crate) field: Field,
     pub(crate) content: Content,
     pub(crate) omitted: Option<Omitted>,
-    /// The end of the value's TTL.
+    /// When the value expires.
     pub(crate) expires: Option<WallTime>,
     /// The writer's name, once it has been looked up.
     pub(crate) writer: Option<String>,
@@ -62,7 +63,7 @@ pub(crate) struct Side {
 pub enum Omitted {
     /// Only the start of the value is there. The whole value had this many bytes.
     Shortened(usize),
-    /// The value's TTL has ended.
+    /// The value has expired.
     Expired,
 }
 
@@ -73,11 +74,12 @@ pub(crate) struct ConflictRecords {
     by_key: BTreeMap<Key, VecDeque<Record>>,
     bytes: usize,
     next_number: u64,
-    /// The latest TTLs that have lost, by the hash of their keys. A value may arrive after its TTL.
+    /// The latest TTL writes that lost a conflict, as (key hash, stamp, expiry time). They are kept because a value may
+    /// arrive after its TTL.
     lost_ttls: VecDeque<(u64, Stamp, WallTime)>,
     /// No value expires before this.
     next_expiry: Option<WallTime>,
-    /// How many records there was no room for.
+    /// The number of records dropped for lack of space.
     pub(crate) dropped: u64,
 }
 
@@ -86,7 +88,7 @@ impl Side {
         Dot { origin: self.stamp.origin, seq: self.seq }
     }
 
-    /// The end of the TTL, if that is what it sets.
+    /// Returns the expiry time, if this cell sets a TTL.
     pub(crate) fn deadline(&self) -> Option<WallTime> {
         let value = self.content.value().filter(|_| Role::of(&self.field) == Role::Deadline)?;
         Some(WallTime(role::deadline(value)))
@@ -102,12 +104,13 @@ impl Side {
         true
     }
 
-    /// Whether it has a client's value.
+    /// Whether the cell holds a client's value, rather than a tombstone or a TTL.
     pub(crate) fn has_value(&self) -> bool {
         self.content.value().is_some() && self.deadline().is_none()
     }
 
-    /// Whether a TTL must erase it. The removal of an element has no value, but names the element.
+    /// Whether the cell has client data, which expiry must erase. The removal of an element has no value, but names the
+    /// element.
     fn has_data(&self) -> bool {
         self.has_value()
             || !self.field.is_whole_key()
@@ -124,7 +127,8 @@ impl Record {
         [&mut self.winner, &mut self.loser]
     }
 
-    /// Whether `other` shows that the loser, which only passed here, was overwritten by its own writer before it could lose.
+    /// Whether `other` shows that this record's loser, which this node never stored, was overwritten by its own writer
+    /// before it could lose.
     fn is_outdated_by(&self, other: &Self) -> bool {
         let is_successor = |own: &Side, rival: &Side| {
             rival.dot() == self.winner.dot()
@@ -137,14 +141,14 @@ impl Record {
                 || is_successor(&other.loser, &other.winner))
     }
 
-    /// About the memory that it takes.
+    /// Returns the record's approximate size in memory.
     pub(crate) fn bytes(&self) -> usize {
         size_of::<Self>() + self.key.len() + self.winner.bytes() + self.loser.bytes()
     }
 }
 
 impl ConflictRecords {
-    /// Takes a TTL that has lost. It applies to the key's lost values with lower stamps, whoever wrote them.
+    /// Records a TTL that lost a conflict. It applies to the key's lost values with lower stamps, from any writer.
     pub(crate) fn add_ttl(&mut self, key: &Key, stamp: Stamp, end: WallTime) {
         let losers = self.by_key.get_mut(key).into_iter().flatten().map(|it| &mut it.loser);
         for loser in losers.filter(|it| it.stamp <= stamp) {
@@ -173,7 +177,7 @@ impl ConflictRecords {
         let hash = XxHash3_64::oneshot(&record.key);
         let ttls = self.lost_ttls.iter().filter(|(of, at, _)| *of == hash && *at >= stamp);
         record.loser.expires = earlier(record.loser.expires, ttls.map(|(.., end)| *end).min());
-        // A TTL needs no record beside that of its own write.
+        // If one write set both a value and a TTL, only the value gets a record.
         let is_twin = |it: &Record| {
             it.loser.stamp == stamp && it.loser.deadline().is_some() != deadline.is_some()
         };
@@ -235,7 +239,8 @@ impl ConflictRecords {
         })
     }
 
-    /// Takes over the TTLs that the keys have now. A string that has lost had its own. Returns whether any is new.
+    /// Applies the keys' current TTLs to their records, except to a losing string, which had its own TTL. Returns
+    /// whether any record changed.
     pub(crate) fn follow_ttls(&mut self, deadline: impl Fn(&Key) -> Option<WallTime>) -> bool {
         let mut is_changed = false;
         for (key, records) in &mut self.by_key {
@@ -255,7 +260,7 @@ impl ConflictRecords {
         is_changed
     }
 
-    /// Removes the values whose TTL has ended. Returns whether any may have.
+    /// Erases the expired values. Returns whether any may have expired.
     pub(crate) fn expire(&mut self, now: WallTime) -> bool {
         if self.next_expiry.take_if(|at| *at <= now).is_none() {
             return false;
@@ -284,7 +289,8 @@ impl ConflictRecords {
         }
     }
 
-    /// The key that takes the most gives way: first with the ends of its values, then with its oldest record.
+    /// Shrinks the records to `bytes_max`, largest key first. A key's values are truncated before its oldest record is
+    /// dropped.
     fn shrink_largest_keys(&mut self, bytes_max: usize) {
         let size = |records: &VecDeque<Record>| records.iter().map(Record::bytes).sum::<usize>();
         let rank = |key: Key, records: &VecDeque<Record>| {

@@ -17,7 +17,7 @@ use super::cell::RESERVED_PREFIX;
 /// How many databases clients have.
 pub(crate) const DATABASES: usize = 16;
 
-/// The length of a table by [`Database::index`].
+/// The length of an array that is indexed by [`Database::index`].
 pub(crate) const DATABASE_INDEXES: usize = DATABASES + 1;
 
 /// Whether a stored key is a probe of `compare --attach`.
@@ -31,7 +31,7 @@ pub(crate) fn is_probe(stored: &[u8]) -> bool {
 #[serde(try_from = "Encoded", into = "i64")]
 pub(crate) struct Database(u8);
 
-/// A database's number from another node, which may be that of the probes.
+/// A database number received from another node. Unlike a client's, it may name the probe database.
 #[derive(Deserialize)]
 #[serde(transparent)]
 struct Encoded(i64);

@@ -1,4 +1,4 @@
-//! Digests: a version vector on the wire, and its hash for when nothing differs.
+//! Digests: a version vector on the wire, and its hash, which is enough to show that two vectors are equal.
 
 use std::fmt;
 
@@ -13,12 +13,12 @@ use super::version::VersionVector;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct DigestHash(u64);
 
-/// What the sender of a message holds.
+/// The version vector of a message's sender.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Digest(pub VersionVector);
 
 impl DigestHash {
-    /// The hash of `vector`: of all its numbers in one piece, which takes a fraction of the time of
+    /// Returns the hash of `vector`. Its numbers are hashed as one buffer, which takes a fraction of the time of
     /// hashing them one by one.
     #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
     pub fn of(vector: &VersionVector) -> Self {
@@ -26,7 +26,7 @@ impl DigestHash {
         let mut add = |number: u64| bytes.extend_from_slice(&number.to_le_bytes());
         for (origin, held) in vector.iter() {
             add(origin.0);
-            // Tells where the ranges of this origin end and the next origin begins.
+            // The count marks where this origin's ranges end and the next origin begins.
             add(held.ranges().len() as u64);
             held.ranges().iter().for_each(|&(first, last)| {
                 add(first);

@@ -1,8 +1,9 @@
-//! When a write in doubt is answered with `UNKNOWN`, whether it was proposed, forwarded or routed.
+//! The deadline for replying `UNKNOWN` to a write that is *in doubt*: it was proposed, forwarded or routed, and has no
+//! outcome yet.
 //!
-//! Common clients give up after 5 s and silently repeat the command, which then may be applied twice. So the reply must
+//! Common clients give up after 5 s and silently repeat the command, which may then be applied twice. So the reply must
 //! come sooner, counted from when the write reached its client's node. Callers extend the deadline for slow links and
-//! moving bytes.
+//! for transfers that make progress.
 
 use std::time::Duration;
 
@@ -11,7 +12,8 @@ use super::time::Time;
 /// The default timeout of redis-py.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Leaves time for the next poll, and for the reply to reach the client.
+/// The time until a write is answered with `UNKNOWN`. It leaves time for the next poll, and for the reply to reach the
+/// client.
 const DOUBT_TIME: Duration = Duration::from_millis(4_500);
 
 /// The least time for a write that has waited in a queue until about its deadline.

@@ -1,8 +1,12 @@
-//! A link's recent round trip, loss and rates. Every choice that depends on the network reads them.
+//! Estimates a link's recent round trip, loss and rates. Every decision that depends on the network uses these
+//! estimates.
 //!
-//! The transport gives a [`Reading`] twice a second. Its samples include a delayed acknowledgement, so they only bound the
-//! round trip. The estimate moves when it leaves the bounds of the last few samples: down at once, and up when all agree.
-//! Echoes make a rise exact. A steady link needs none, unless its round trip keeps a voter from being the primary.
+//! The transport provides a [`Reading`] twice a second. Its samples include the delay of an acknowledgement, so they
+//! only bound the round trip. The estimate changes when it falls outside the bounds of the last few samples: down at
+//! once, and up when all agree.
+//!
+//! An *echo* is a ping that the peer answers at once, so it measures a rise exactly. A steady link needs no echoes,
+//! unless its round trip keeps a voter from being the primary.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -15,33 +19,34 @@ use super::time::Time;
 /// The longest that QUIC delays an acknowledgement.
 pub(crate) const ACK_DELAY_MAX: Duration = Duration::from_millis(5);
 
-/// The same with a late timer.
+/// The most by which a sample exceeds the round trip: the acknowledgement delay, plus a timer that fires late.
 const SAMPLE_ERROR_MAX: Duration = ACK_DELAY_MAX.saturating_add(Duration::from_millis(1));
 
-/// So many samples must agree before the round trip rises.
+/// The number of samples that must agree before the estimate rises.
 const SAMPLES: usize = 5;
 
-/// Among so many packets of a reading, one is usually acknowledged at once.
+/// With this many packets in a reading, one of them is usually acknowledged at once.
 const BUSY_PACKETS: u64 = 8;
 
-/// How long a new link may carry what its peer has missed.
+/// How long a link counts as new. During that time it may carry catch-up traffic.
 const NEW_TIME: Duration = Duration::from_secs(2);
 
-/// The echoes that make an estimate exact.
+/// The number of echoes that make an estimate exact.
 const ECHOES: u8 = 3;
 
-/// The time between the echoes that look for a fall of the round trip.
+/// The interval between the echoes that check whether the round trip has fallen.
 const WATCH_INTERVAL: Duration = Duration::from_secs(20);
 
-/// How long a measured rate counts.
+/// How long a measured rate stays valid.
 pub(crate) const RATE_LIFETIME: Duration = Duration::from_secs(30);
 
 const LOSS_HALF_LIFE: Duration = Duration::from_secs(20);
 
-/// The packets from which loss is known. No reading counts for more, so that a burst does not outweigh a quiet minute.
+/// The number of packets needed to estimate loss. It also caps the weight of one reading, so that a burst does not
+/// outweigh a quiet minute.
 const LOSS_PACKETS: f32 = 20.0;
 
-/// A rise of the loss that the peer is told of.
+/// The smallest rise in loss that is reported to the peer.
 const LOSS_STEP: f32 = 0.03;
 
 /// The loss from which the operator is warned.
@@ -59,13 +64,13 @@ pub(crate) struct Reading {
     pub(crate) lost_packets: u64,
     /// Packets that are lost or only late. A later `lost_share` tells which.
     pub(crate) suspect_packets: u64,
-    /// The share of lost ones among the suspects of earlier readings, since the last such share.
+    /// The fraction of earlier readings' suspect packets that proved lost, since the last reading with this field.
     pub(crate) lost_share: Option<f32>,
     pub(crate) sent_bytes: u64,
     pub(crate) received_bytes: u64,
 }
 
-/// What an operator sees of a link.
+/// A link's quality, as shown to operators.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Quality {
     pub(crate) round_trip: Duration,
@@ -77,22 +82,23 @@ pub(crate) struct Quality {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Rate(Option<(f32, Time)>);
 
+/// The estimator for one link.
 #[derive(Debug, Default)]
 pub(crate) struct Estimate {
     round_trip: Option<Duration>,
     /// The least and greatest round trip that each of the last samples allows.
     bounds: VecDeque<(Duration, Duration)>,
-    /// The round trip when the link began or was last echoed.
+    /// The round trip at the link's start, or after its last significant change.
     settled: Duration,
     was_refined: bool,
     echoes_due: u8,
-    /// The round trip that is echoed until it changes, and the time of the next echo.
+    /// The round trip that periodic echoes check until it changes, and the time of the next echo.
     watched: (Option<Duration>, Time),
-    /// The readings of a busy link since the last that was near the estimate.
+    /// The number of long samples on a busy link since the last sample that was near the estimate.
     long_samples: usize,
-    /// The echoes that are worth their cost only to a voter.
+    /// Pending echoes that are sent only if `refine` is called, because only a voter needs that precision.
     echoes_optional: u8,
-    /// A long sample of the link's present state, which jitter does not move.
+    /// An upper sample of the link's current round trip. Jitter does not change it.
     usual: Duration,
     /// The readings in a row without a reply.
     silences: u8,
@@ -110,14 +116,14 @@ pub(crate) struct Estimate {
     read_at: Time,
     /// The bytes per second that arrived during the last reading.
     incoming: f32,
-    /// What this node gets when it asks the peer for padding.
+    /// The receive rate, measured by requesting padding from the peer.
     pub(crate) receiving: Rate,
 }
 
 /// Tells whether a node's own traffic may be filling a queue.
 #[derive(Debug, Default)]
 pub(crate) struct Load {
-    /// The most bytes of one reading, slowly forgotten. The node's links carry at least that.
+    /// The most bytes in one reading, with a slow decay. The node's links can carry at least that much.
     peak: u64,
 }
 
@@ -137,8 +143,9 @@ impl Rate {
 }
 
 impl Load {
-    /// Takes the bytes of one reading of all links, and what a measured link would carry in that time. Well below that, or else the
-    /// peak, the queues were empty for some of the time.
+    /// Whether the load may be building a queue. `bytes` is the traffic of all links in one reading, and `measured` is
+    /// a link's measured capacity for that time, or 0. Traffic well below the capacity, or below the peak if none is
+    /// measured, left the queues empty for some of the time.
     pub(crate) fn is_high(&mut self, bytes: u64, measured: u64) -> bool {
         self.peak = bytes.max(self.peak - self.peak / 128);
         bytes > QUIET_BYTES.max(if measured > 0 { measured / 3 } else { self.peak / 5 * 4 })
@@ -146,7 +153,7 @@ impl Load {
 }
 
 impl Estimate {
-    /// Takes the round trip of the handshake, unless one is known.
+    /// Initializes the estimate with the handshake's round trip, unless it already has one.
     pub(crate) fn begin(&mut self, round_trip: Duration) {
         if self.round_trip.is_none() {
             (self.round_trip, self.settled, self.usual) =
@@ -155,17 +162,17 @@ impl Estimate {
         }
     }
 
-    /// Without queues.
+    /// Returns the estimated round trip, excluding queueing delay.
     pub(crate) fn round_trip(&self) -> Option<Duration> {
         self.round_trip
     }
 
-    /// The same, or more if the last sample shows a rise that is not confirmed yet.
+    /// Returns the estimated round trip, or more if the last sample shows a rise that is not confirmed yet.
     pub(crate) fn latest_round_trip(&self) -> Duration {
         self.round_trip.max(self.bounds.back().map(|it| it.0)).unwrap_or_default()
     }
 
-    /// Whether the link seems slower than its estimate, and only load may excuse that.
+    /// Whether the link seems slower than its estimate, but the samples were ignored because of load.
     pub(crate) fn is_in_doubt(&self) -> bool {
         self.ignored >= 2
     }
@@ -188,7 +195,8 @@ impl Estimate {
         Some(Quality { round_trip: self.round_trip?, loss })
     }
 
-    /// Under load, a sample may only lower the round trip, unless it is so long that timeouts must follow.
+    /// Updates the estimates from a reading. Under load, a sample may only lower the round trip, unless it is so long
+    /// that timeouts must adapt to it.
     pub(crate) fn read(&mut self, now: Time, reading: Reading, is_loaded: bool) {
         let elapsed = now.since(std::mem::replace(&mut self.read_at, now));
         let kept = 1.0 / (1.0 + std::f32::consts::LN_2 * elapsed.div_duration_f32(LOSS_HALF_LIFE));
@@ -210,7 +218,7 @@ impl Estimate {
         (self.told_loss, self.peers_loss) =
             (self.told_loss * kept, self.peers_loss.map(|it| it * kept));
         self.has_new_loss = reading.lost_packets > 0 || confirmed > 0.0;
-        // A quiet link keeps enough packets to know its loss.
+        // Stop the decay on a quiet link, so that enough packets remain to estimate its loss.
         let kept = if self.packets.0 > 2.0 * LOSS_PACKETS { kept } else { 1.0 };
         self.packets = (
             self.packets.0 * kept + sent * weight,
@@ -236,13 +244,13 @@ impl Estimate {
         }
     }
 
-    /// Takes the time to a reply that the peer sends at once.
+    /// Records the round trip of an echo.
     pub(crate) fn echo(&mut self, sample: Duration, is_loaded: bool) {
         self.add((sample, sample), is_loaded);
     }
 
-    /// Asks for echoes if the round trip may have risen a little. With `too_high`, also if the round trip is only an upper
-    /// bound, as after the handshake or a fall.
+    /// Schedules echoes if the round trip may have risen a little. With `too_high`, it also does so if the estimate is
+    /// only an upper bound, as after the handshake or a fall.
     pub(crate) fn refine(&mut self, too_high: bool) {
         self.echoes_due = self.echoes_due.max(std::mem::take(&mut self.echoes_optional));
         if too_high && !std::mem::replace(&mut self.was_refined, true) {
@@ -250,20 +258,22 @@ impl Estimate {
         }
     }
 
-    /// Asks for an echo now and then, until the round trip changes. Samples cannot show a fall that is smaller than the
-    /// delay of their acknowledgements, so a choice that holds the round trip against this node would last for ever.
+    /// Schedules periodic echoes until the round trip changes. Samples cannot show a fall that is smaller than the
+    /// acknowledgement delay, so without echoes a decision that penalizes this node for its round trip would last
+    /// forever.
     pub(crate) fn watch_for_fall(&mut self) {
         self.watched.0 = self.round_trip;
     }
 
-    /// Whether to ask for an echo now.
+    /// Whether to send an echo request now.
     pub(crate) fn take_echo(&mut self) -> bool {
         let is_due = self.echoes_due > 0;
         self.echoes_due -= u8::from(is_due);
         is_due
     }
 
-    /// The loss to tell the peer, which cannot see it. A report fades at both ends, so only new losses cause one.
+    /// Returns the loss to report to the peer, which cannot observe it. A report decays at both ends, so only new
+    /// losses cause another.
     pub(crate) fn take_loss(&mut self) -> Option<f32> {
         self.told_loss =
             self.own_loss().filter(|it| self.has_new_loss && it - self.told_loss >= LOSS_STEP)?;
@@ -274,12 +284,14 @@ impl Estimate {
         self.peers_loss = (0.0..=1.0).contains(&loss).then_some(loss);
     }
 
-    /// One lost packet is left out: among few, it would look like a bad link.
+    /// Returns the loss of outgoing packets. One lost packet is discounted, because among few packets it would suggest
+    /// a bad link.
     fn own_loss(&self) -> Option<f32> {
         let (sent, lost) = self.packets;
         (sent >= LOSS_PACKETS).then(|| ((lost - 1.0) / sent).clamp(0.0, 1.0))
     }
 
+    /// Adds the lower and upper bound of one sample, updates the round trip, and schedules echoes to confirm a change.
     fn add(&mut self, bounds @ (least, most): (Duration, Duration), is_loaded: bool) {
         let Some(before) = self.round_trip else { return };
         if is_loaded && (before..=ROUND_TRIP_COVERED).contains(&most) {
@@ -303,7 +315,7 @@ impl Estimate {
         if differs(round_trip, self.settled) || is_clearly_longer(round_trip, self.settled) {
             match round_trip > self.settled {
                 true => self.echoes_optional = ECHOES,
-                // An upper bound will do, until somebody asks for more.
+                // An upper bound is enough until a caller of `refine` needs the exact value.
                 false => self.was_refined = false,
             }
             self.settled = round_trip;

@@ -21,11 +21,12 @@ use crate::msgpack;
 /// The key of the records.
 pub(crate) const FOLD_KEY: &[u8] = b"\0quorumor/fold";
 
-/// The origins of markers. One start in 4 billion draws such an origin.
+/// The origins reserved for markers. One node start in 4 billion draws such an origin by chance.
 pub(super) const MARKERS: std::ops::RangeInclusive<Origin> =
     Origin(0xffff_fffe_0000_0000)..=Origin(0xffff_fffe_ffff_ffff);
 
-/// A hash of a dropped origin. After 100,000 starts, one foreign origin in 11 million is mistaken for one.
+/// A hash of a dropped origin. After 100,000 node starts, one unrelated origin in 11 million is mistaken for a dropped
+/// one.
 type Tag = [u8; TAG_BYTES];
 const TAG_BYTES: usize = 5;
 
@@ -39,7 +40,7 @@ pub(crate) fn marker(floor: Lamport, random: u32) -> Dot {
     Dot { origin: Origin(MARKERS.start().0 | u64::from(random)), seq: floor.0 }
 }
 
-/// What one fold does.
+/// The parameters of one fold.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub(crate) struct Terms {
     pub(crate) marker: Dot,
@@ -48,27 +49,29 @@ pub(crate) struct Terms {
     /// Counts the cluster's folds, from 1.
     pub(crate) number: u64,
     pub(crate) epoch: Epoch,
-    /// What all members hold of the origins that stay.
+    /// The dots that all members hold of the remaining origins.
     pub(crate) cut: VersionVector,
-    /// What they hold of those that go.
+    /// The dots that all members hold of the dropped origins.
     pub(crate) dropped: VersionVector,
-    /// The roster entries and claims in the cut that stay, in order.
+    /// The sorted dots of the roster entries and expiry watermarks in `cut` that the fold keeps.
     pub(crate) kept: Vec<Dot>,
     /// The wire level; `None` below 24, where a merged count forgets the stamp of its latest increment.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) level: Option<u8>,
 }
 
-/// A record: the terms and the number of tags in MessagePack, the sorted tags of all origins and markers ever dropped,
-/// and for each tag the dots that were held. Those are numbers in LEB128: twice the last one if they are dense from 1,
-/// or else twice the count of their ranges plus one, and the two ends of each.
+/// A decoded fold record. Its bytes are:
+/// 1. the parameters and the number of tags, in MessagePack;
+/// 2. the sorted tags of all origins and markers ever dropped;
+/// 3. for each tag, the dots that were held, in LEB128. Dots that are dense from 1 are encoded as twice the last
+///    sequence number. Others are twice the number of ranges plus one, followed by both ends of each range.
 #[derive(Clone, Debug)]
 pub(crate) struct Fold {
     pub(crate) terms: Terms,
     /// The value of the record's cell, and where its tags are.
     bytes: Arc<[u8]>,
     tags: std::ops::Range<usize>,
-    /// Where the dots of each tag begin. They are found at the first use.
+    /// The offset of each tag's dots, computed on first use.
     starts: OnceLock<Vec<usize>>,
 }
 
@@ -89,7 +92,7 @@ fn encode_dots(dots: &Intervals) -> Vec<u8> {
 
 const DENSE_MAX: u64 = u64::MAX / 2;
 
-/// Reads the dots of one origin, and shows each range to `found`.
+/// Decodes the dots of one origin, and calls `found` with each range.
 fn read_dots(rest: &mut Packed<'_>, mut found: impl FnMut(u64, u64)) -> Option<()> {
     let number = rest.number()?;
     if number.is_multiple_of(2) {
@@ -115,7 +118,7 @@ impl Context<'_> {
         self.vector.contains(dot) || self.fold.is_some_and(|it| it.holds(dot))
     }
 
-    /// Whether the fold with this marker is its own or an earlier one.
+    /// Whether the fold with this marker is the replica's current fold or an earlier one.
     pub(crate) fn has_applied(self, marker: Dot) -> bool {
         self.vector.contains(marker) || self.fold.is_some_and(|it| it.drops(marker.origin))
     }
@@ -138,7 +141,7 @@ impl Context<'_> {
 }
 
 impl Fold {
-    /// The record that follows `last`.
+    /// Encodes the record of the fold that follows `last`.
     pub(crate) fn encode(terms: &Terms, last: Option<&Self>) -> Vec<u8> {
         let new = terms.dropped.iter().map(|(origin, dots)| (tag(origin), encode_dots(dots)));
         let new: Vec<_> = new.chain(terms.previous.map(|it| (tag(it.origin), vec![0]))).collect();
@@ -210,7 +213,7 @@ impl Fold {
         if stays { None } else { self.tags().binary_search(&tag(origin)).ok() }
     }
 
-    /// Whether a replica with this vector and fold has heard of an origin that is dropped here.
+    /// Whether a replica with this vector and fold knows any origin that this fold has dropped.
     pub(crate) fn is_known_to(&self, held: &VersionVector, fold: Option<&Self>) -> bool {
         let theirs = fold.map(Self::tags).unwrap_or_default();
         held.iter().any(|(origin, _)| self.drops(origin))
@@ -226,13 +229,15 @@ impl Fold {
         self.position(origin).is_some()
     }
 
-    /// Whether a vector is from this cluster's past, or has a fold that only its leader applied before it went away.
+    /// Whether this fold is later than `held` in the same cluster's history. That includes a vector with an abandoned
+    /// fold, which only its leader applied before it became unreachable.
     pub(crate) fn succeeds(&self, held: &VersionVector) -> bool {
         let is_known = |origin| self.drops(origin) || self.terms.cut.origin(origin).is_some();
         held.floor() < self.floor().0 && held.iter().any(|(origin, _)| is_known(origin))
     }
 
-    /// Takes the dropped origins out of a vector. One with a dot that the fold did not hold stays, with all its dots.
+    /// Removes the dropped origins from a vector. An origin with a dot that the fold did not hold stays, with all its
+    /// dots.
     pub(crate) fn strip(&self, vector: &mut VersionVector) {
         let origins = vector.iter().map(|(origin, _)| origin);
         let dropped: Vec<_> = origins.filter(|origin| self.drops(*origin)).collect();
@@ -245,37 +250,38 @@ impl Fold {
         }
     }
 
-    /// Whether it merges counts and adds. In strong mode it does not, as the voters must not differ.
+    /// Whether the fold merges the dropped origins' counter cells and set additions. In strong mode it does not,
+    /// because the voters must not differ.
     pub(crate) fn merges_cells(&self) -> bool {
         !self.terms.epoch.is_strong()
     }
 }
 
-/// Comparisons across folds, for vectors of one cluster. What was stable before a fold is part of every vector
-/// that is stable after it.
+/// Comparisons across folds, for vectors of one cluster. A dot that was stable before a fold counts as part of every
+/// vector that is stable after it.
 impl VersionVector {
     /// The floor of its latest fold, or 0.
     pub(crate) fn floor(&self) -> u64 {
         self.marker().map_or(0, |marker| marker.seq)
     }
 
-    /// Orders folds. Of two replicas, the one with the earlier fold takes over the other's.
+    /// Returns a sort key for the vector's fold. Of two replicas, the one with the earlier fold adopts the other's.
     pub(crate) fn fold_order(&self) -> Option<(u64, Origin)> {
         self.marker().map(|marker| (marker.seq, marker.origin))
     }
 
-    /// Whether it holds a kept cell, by its dot or by a fold.
+    /// Whether the vector holds a stored cell, either by its dot or, if its origin was dropped, by the fold's floor.
     pub(crate) fn includes(&self, stamp: Stamp, dot: Dot) -> bool {
         self.origin(dot.origin)
             .map_or_else(|| stamp.lamport.0 <= self.floor(), |held| held.contains(dot.seq))
     }
 
-    /// As [`Self::covers`].
+    /// Like [`Self::covers`], but a vector with a later fold covers any with an earlier one.
     pub(crate) fn spans(&self, other: &Self) -> bool {
         self.floor() > other.floor() || self.covers(other)
     }
 
-    /// As [`Self::merge`].
+    /// Like [`Self::merge`], but if the folds differ, the result is the vector with the later fold.
     pub(crate) fn join(&mut self, other: &Self) {
         match self.floor().cmp(&other.floor()) {
             Ordering::Less => self.clone_from(other),
@@ -284,7 +290,7 @@ impl VersionVector {
         }
     }
 
-    /// As [`Self::intersection`].
+    /// Like [`Self::intersection`], but if the folds differ, the result is the vector with the earlier fold.
     pub(crate) fn meet(&self, other: &Self) -> Self {
         match self.floor().cmp(&other.floor()) {
             Ordering::Less => self.clone(),

@@ -1,14 +1,14 @@
-//! Patterns as Redis writes them: `*`, `?`, `[a-z]`, `[^a-z]`, and `\` before a character to mean it.
+//! Matches Redis' glob patterns: `*`, `?`, `[a-z]`, `[^a-z]`, and `\` to escape a character.
 //!
-//! The matcher remembers only the last star: whatever an earlier star took, taking more of it cannot
-//! help the later one. So the work is at most pattern times text, where the recursion of Redis'
-//! `stringmatchlen` can be made to take exponential time by a client's pattern. The answers are the
-//! same, an unterminated class included, which reads on to the end of the pattern.
+//! The matcher backtracks only to the last star, because extending an earlier star's match cannot help. The work is
+//! therefore at most the pattern's length times the text's, whereas a client's pattern can make Redis' recursive
+//! `stringmatchlen` take exponential time. The results are the same as Redis', even for an unterminated class, which
+//! extends to the end of the pattern.
 
 /// Whether `text` matches `pattern` from its first to its last byte.
 pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
     let (mut pattern, mut text) = (pattern, text);
-    // Where to go on when what follows the last star does not fit: behind it, one byte further.
+    // The pattern and text after the last star. On a mismatch, matching resumes there, one byte further into the text.
     let mut retry: Option<(&[u8], &[u8])> = None;
     loop {
         if let [b'*', behind @ ..] = pattern {
@@ -21,7 +21,7 @@ pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
         }
         let step = match text {
             [] if pattern.is_empty() => return true,
-            // Nothing is left to match: giving a star more would leave even less.
+            // The text is exhausted. Backtracking would leave even less of it.
             [] => return false,
             [byte, text_behind @ ..] => {
                 one(pattern, *byte).map(|pattern_behind| (pattern_behind, text_behind))
@@ -38,7 +38,7 @@ pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
     }
 }
 
-/// What follows in `pattern` if its first element, not a star, matches `byte`.
+/// Returns the rest of `pattern` if its first element, which is not a star, matches `byte`.
 fn one(pattern: &[u8], byte: u8) -> Option<&[u8]> {
     let (matched, behind) = match pattern {
         [] => return None,
@@ -50,7 +50,8 @@ fn one(pattern: &[u8], byte: u8) -> Option<&[u8]> {
     matched.then_some(behind)
 }
 
-/// Whether the class whose inside begins at `class` holds `byte`, and what follows the class.
+/// Returns whether a character class matches `byte`, and the pattern after the class. `class` starts after the opening
+/// bracket.
 fn class(class: &[u8], byte: u8) -> (bool, &[u8]) {
     let (negated, mut rest) = match class {
         [b'^', rest @ ..] => (true, rest),
@@ -79,7 +80,7 @@ mod tests {
 
     use super::*;
 
-    /// The same by plain recursion, as Redis does it: the reference for the law below.
+    /// A reference implementation that uses plain recursion, as Redis does.
     fn matches_by_recursion(pattern: &[u8], text: &[u8]) -> bool {
         match pattern {
             [] => text.is_empty(),
@@ -93,7 +94,7 @@ mod tests {
     }
 
     proptest! {
-        /// Law: remembering only the last star gives the answers of trying everything.
+        /// Backtracking only to the last star gives the same results as full backtracking.
         #[test]
         fn agrees_with_recursion(pattern in "[ab*?\\[\\]^\\\\-]{0,8}", text in "[ab\\[\\]^-]{0,8}") {
             prop_assert_eq!(
@@ -102,7 +103,6 @@ mod tests {
             );
         }
 
-        /// Law: an escaped text matches itself.
         #[test]
         fn escaped_text_matches_itself(text in proptest::collection::vec(any::<u8>(), 0..20)) {
             let pattern: Vec<u8> = text.iter().flat_map(|byte| [b'\\', *byte]).collect();
@@ -110,7 +110,7 @@ mod tests {
         }
     }
 
-    /// Story: the patterns of the Redis manual.
+    /// Checks the example patterns of the Redis manual.
     #[test]
     fn patterns_of_the_manual() {
         for (pattern, yes, no) in [
@@ -133,7 +133,7 @@ mod tests {
         }
     }
 
-    /// Story: a pattern made to explode takes no time worth naming.
+    /// A pattern that would take exponential time with recursion finishes quickly.
     #[test]
     fn a_hostile_pattern_is_cheap() {
         let pattern = format!("{}b", "a*".repeat(5_000));

@@ -1,8 +1,7 @@
-//! Names for things: nodes, origins, shards.
+//! Identifiers of nodes, origins and shards.
 //!
-//! Each is a newtype, so that the compiler tells a node from an origin. Nothing here is ever taken
-//! from a message body where the transport can prove it: a [`NodeId`] is the hash of the public key
-//! in the certificate of a connection.
+//! Each is a newtype, so that the compiler rejects a mix-up. An id is never taken from a message body if the transport
+//! can authenticate it: a [`NodeId`] is the hash of the public key in a connection's certificate.
 
 use std::fmt;
 use std::str::FromStr;
@@ -24,7 +23,7 @@ pub struct Origin(pub u64);
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ShardId(pub u16);
 
-/// Says what is wrong with the text of an id.
+/// The error for a string that is not a node id.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{text:?} is not a node id: expected 32 hexadecimal digits")]
 pub struct ParseIdError {

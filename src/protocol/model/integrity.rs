@@ -1,4 +1,4 @@
-//! Which of its own duties a replica performs, given the state of its data.
+//! Decides which background duties a replica performs, given the integrity of its data.
 
 /// Whether a replica's data is fit to be passed on.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -7,7 +7,7 @@ pub(crate) enum Integrity {
     Sound,
     /// Part of its journal was lost, so its vector may name cells that it lacks. It resyncs when it meets a member.
     Damaged,
-    /// It gives nothing to its peers until it has joined the copy of one.
+    /// It sends no data to its peers until it has joined a peer's full copy.
     Resyncing { is_damaged: bool },
 }
 
@@ -16,18 +16,20 @@ pub(crate) enum Integrity {
 pub(crate) enum Duty {
     /// Collecting tombstones, purging expired keys, leading folds and repairing cells.
     Upkeep,
-    /// Judging who the members are, and retiring them.
+    /// Maintaining the roster, and retiring members.
     Membership,
     /// Joining the voters, following the log, and taking part in a switch.
     Consensus,
     /// Being read as a whole: for a snapshot, a backup or the placement table.
     Export,
-    /// Claiming to hold all that its vector names: in a delta, a move, a fold, or a replacement of lost voters.
+    /// Asserting that it holds every cell that its vector names: in a delta, a move, a fold, or a replacement of lost
+    /// voters.
     Vouch,
 }
 
 impl Integrity {
-    /// Whether the replica does this work now. A damaged replica that is alone must go on, so it only does not vouch.
+    /// Whether the replica may perform `duty` now. A damaged replica may be alone and must keep working, so it performs
+    /// all duties except `Vouch`.
     pub(crate) fn permits(self, duty: Duty) -> bool {
         match self {
             Self::Sound => true,
@@ -36,7 +38,7 @@ impl Integrity {
         }
     }
 
-    /// Only a join ends a resync, and makes the replica sound.
+    /// Starts a resync. Only a join ends it, and makes the replica sound.
     pub(crate) fn begin_resync(&mut self) {
         *self = Self::Resyncing { is_damaged: self.is_damaged() };
     }

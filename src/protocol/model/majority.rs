@@ -1,21 +1,21 @@
-//! Majorities, of voters and of members.
+//! Counts majorities of voters and of members.
 //!
-//! A member that has stopped in order *rests*, and does not count; see `lifecycle::roster::majority`.
+//! A member that has shut down cleanly is *stopped*, and does not count; see `lifecycle::roster::majority`.
 
-/// The fewest members that may switch the mode by flag without a majority of all members.
+/// The fewest members that can switch the mode with `--consistency` without being a majority of all members.
 pub(crate) const STAYING_MIN: usize = 3;
 
-/// How many of `all` are a majority.
+/// Returns the size of a majority of `all` members.
 pub(crate) fn majority_of(all: usize) -> usize {
     all / 2 + 1
 }
 
-/// Some members among all.
+/// The size of a chosen subset of the members, and of the whole membership.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Tally {
     all: usize,
     chosen: usize,
-    /// The same without those that rest.
+    /// Like `all` and `chosen`, but excluding stopped members.
     staying: usize,
     staying_chosen: usize,
 }
@@ -37,12 +37,13 @@ impl Tally {
         tally
     }
 
-    /// How many more it takes for a majority of all members.
+    /// Returns how many more members must be chosen for a majority of all members.
     pub(crate) fn missing(self) -> usize {
         majority_of(self.all).saturating_sub(self.chosen)
     }
 
-    /// Whether they are most of the members that count. If all rest, as after a simultaneous shutdown, all count.
+    /// Whether the chosen members are a majority of those that are not stopped. If all are stopped, as after a
+    /// simultaneous shutdown, all count.
     pub(crate) fn is_majority(self) -> bool {
         match self.staying {
             0 => self.missing() == 0,
@@ -50,7 +51,7 @@ impl Tally {
         }
     }
 
-    /// Whether so many members with a changed `--consistency` switch the cluster.
+    /// Whether the chosen members, which have a changed `--consistency`, are enough to switch the cluster's mode.
     pub(crate) fn switches_mode(self) -> bool {
         self.missing() == 0 || self.staying_chosen >= STAYING_MIN && self.is_majority()
     }

@@ -1,29 +1,29 @@
-//! Numbers as clients write them, and ranges.
+//! Parses, adds and formats numbers, and resolves index ranges, as Redis does.
 
 use std::ops::Range;
 
-/// How many digits behind the point are exact.
+/// The number of digits after the decimal point in a fixed-point number.
 const FRACTION_DIGITS: usize = 17;
 
-/// How many before it are.
+/// The most digits before the decimal point.
 const WHOLE_DIGITS: usize = 20;
 
-/// One, in units of the last of these digits.
+/// The number 1 in fixed point.
 const ONE: i128 = 10i128.pow(FRACTION_DIGITS as u32);
 
-/// The longest number to the base of 16 that is read.
+/// The longest hexadecimal number that is parsed.
 const HEXADECIMAL_BYTES_MAX: usize = 64;
 
-/// Why two numbers have no sum.
+/// Why two numbers cannot be added.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum NoSum {
-    /// One of them is no number.
+    /// An operand is not a valid float.
     NotFloat,
-    /// It is not finite.
+    /// The sum is not finite.
     NotFinite,
 }
 
-/// Reads a whole number as strictly as Redis: no blanks, no plus, no zeros in front.
+/// Parses an integer as strictly as Redis does: no spaces, plus sign or leading zeros.
 pub fn integer(bytes: &[u8]) -> Option<i64> {
     let digits = bytes.strip_prefix(b"-").unwrap_or(bytes);
     let plain = match digits {
@@ -34,27 +34,27 @@ pub fn integer(bytes: &[u8]) -> Option<i64> {
     if !plain { None } else { std::str::from_utf8(bytes).ok()?.parse().ok() }
 }
 
-/// The number that shows where peers have counted to `sum` together: none beyond 64 bits.
+/// Returns the value that clients see for a counter whose increments from all nodes total `sum`. It saturates at 64
+/// bits.
 pub(crate) fn count_shown(sum: i128) -> i64 {
     sum.clamp(i64::MIN.into(), i64::MAX.into()) as i64
 }
 
-/// Reads a number with a fraction, or one that is called infinite; not what is no number, nor what is too
-/// great for one.
+/// Parses a float, including a literal infinity. Rejects NaN and numbers that overflow.
 pub fn float(bytes: &[u8]) -> Option<f64> {
     let number = nearest(bytes)?;
     let too_great = number.is_infinite() && bytes.iter().any(u8::is_ascii_digit);
     (!too_great).then_some(number)
 }
 
-/// The same as a score has to be: what is too small for one is refused, and not taken for zero.
+/// Parses the score of a sorted set member. Like `float`, but also rejects a number that would underflow to zero.
 pub fn exact_score(bytes: &[u8]) -> Option<f64> {
     let mut digits = bytes.iter().take_while(|byte| !matches!(byte, b'e' | b'E'));
     let is_zero = !digits.any(|digit| matches!(digit, b'1'..=b'9'));
     float(bytes).filter(|number| *number != 0.0 || is_zero)
 }
 
-/// The same as the end of a range: what is too great or too small is infinite or zero, and nothing is zero, too.
+/// Parses a bound of a score range. Overflow gives infinity, and underflow or an empty string gives zero.
 pub fn range_end(bytes: &[u8]) -> Option<f64> {
     if bytes.is_empty() { Some(0.0) } else { nearest(bytes.trim_ascii_start()) }
 }
@@ -65,7 +65,7 @@ fn nearest(bytes: &[u8]) -> Option<f64> {
     (!number.is_nan()).then_some(number)
 }
 
-/// A number to the base of 16, as C writes them: `-0x1.8p3` is -12. None that is longer than anybody writes.
+/// Parses a hexadecimal float in C syntax: `-0x1.8p3` is -12. Rejects one longer than `HEXADECIMAL_BYTES_MAX`.
 fn hexadecimal(text: &str) -> Option<f64> {
     let (negative, digits) = match text.strip_prefix('-') {
         Some(digits) => (true, digits),
@@ -85,14 +85,14 @@ fn hexadecimal(text: &str) -> Option<f64> {
     for digit in whole.chars().chain(fraction.chars()) {
         number = number * 16.0 + f64::from(digit.to_digit(16)?);
     }
-    // In two steps, each of which is in range: the power alone may not be where the number is.
+    // Scale in two steps, because the power alone may be out of range although the result is not.
     let power = power.clamp(-2_000, 2_000);
     let number = number * 2f64.powi(power / 2) * 2f64.powi(power - power / 2);
     Some(if negative { -number } else { number })
 }
 
-/// The sum of two numbers as text. Decimal where both are short enough, as people expect it and as
-/// it comes out of a Redis whose floats have 128 bits.
+/// Adds two numbers given as text. If both fit the fixed-point format, the sum is exact in decimal, as users expect and
+/// as a Redis with 128-bit floats computes it.
 pub(crate) fn sum(one: &[u8], other: &[u8]) -> Result<String, NoSum> {
     let (first, second) = (float(one), float(other));
     let (Some(first), Some(second)) = (first, second) else { return Err(NoSum::NotFloat) };
@@ -106,7 +106,7 @@ pub(crate) fn sum(one: &[u8], other: &[u8]) -> Result<String, NoSum> {
     if sum.is_finite() { Ok(sum.to_string()) } else { Err(NoSum::NotFinite) }
 }
 
-/// A score as text, as Redis writes it.
+/// Formats a score as Redis does.
 pub fn score(number: f64) -> String {
     match number {
         _ if number.is_nan() => "nan".to_owned(),
@@ -124,8 +124,8 @@ pub fn score(number: f64) -> String {
     }
 }
 
-/// A decimal number of so many digits before the point, in units of the last digit that is exact, to which it is
-/// rounded.
+/// Parses a decimal number into fixed point, rounded to `FRACTION_DIGITS`. Returns `None` if it has more than
+/// `WHOLE_DIGITS` before the point.
 fn decimal(bytes: &[u8]) -> Option<i128> {
     let (negative, bytes) = match bytes {
         [b'-', rest @ ..] => (true, rest),
@@ -137,7 +137,7 @@ fn decimal(bytes: &[u8]) -> Option<i128> {
     let exponent: i32 = std::str::from_utf8(exponent).ok()?.parse().ok()?;
     let mut parts = digits.splitn(2, |byte| *byte == b'.');
     let (whole, fraction) = (parts.next()?, parts.next().unwrap_or_default());
-    // Of the first digit, in the same units.
+    // The power of ten of the first digit, in fixed-point units.
     let first = i64::try_from(whole.len() + FRACTION_DIGITS).ok()? + i64::from(exponent) - 1;
     let mut sum = 0;
     for (at, byte) in (0..).zip(whole.iter().chain(fraction)) {
@@ -154,7 +154,8 @@ fn decimal(bytes: &[u8]) -> Option<i128> {
     Some(if negative { -sum } else { sum })
 }
 
-/// The elements from `start` to `end`, both included, of `length`; negative ones count from the end.
+/// Resolves the inclusive indexes `start` and `end` in a sequence of `length` elements. Negative indexes count from the
+/// end. Returns `None` for an empty range.
 pub(crate) fn span(start: i64, end: i64, length: usize) -> Option<Range<usize>> {
     let size = i64::try_from(length).ok()?;
     let from = if start < 0 { (size.saturating_add(start)).max(0) } else { start };
@@ -162,7 +163,7 @@ pub(crate) fn span(start: i64, end: i64, length: usize) -> Option<Range<usize>> 
     (from <= to && from < size).then(|| from as usize..to as usize + 1)
 }
 
-/// As [`span`] for the bytes of a string, of which Redis shows the first where the end lies before it.
+/// Like [`span`], for the bytes of a string. If `end` lies before the string, Redis clamps it to the first byte.
 pub(crate) fn text_span(start: i64, end: i64, length: usize) -> Option<Range<usize>> {
     if start < 0 && end < 0 && start > end {
         return None;
@@ -194,7 +195,7 @@ mod tests {
         assert_eq!(sum("nan", "1"), Err(NoSum::NotFloat));
     }
 
-    /// Infinite is what is called so, not what does not fit.
+    /// Only a literal infinity parses as infinite. Overflow is an error.
     #[test]
     fn floats_are_read_as_in_redis() {
         assert_eq!(float(b"-inf"), Some(f64::NEG_INFINITY));
@@ -216,7 +217,6 @@ mod tests {
         assert_eq!((exact_score(b"0e5"), exact_score(b"1e-400")), (Some(0.0), None));
     }
 
-    /// Ranges are cut to what there is.
     #[test]
     fn ranges_are_cut() {
         assert_eq!(span(0, -1, 3), Some(0..3));

@@ -1,27 +1,26 @@
-//! Writes of a message, packed: what follows from the write before is not said again.
+//! A compact encoding of the writes in a message, which omits whatever follows from the previous write.
 //!
-//! A delta is mostly writes of one origin, one after the other: each has the next number, and a Lamport
-//! counter that is a little greater. So the first write of an origin names it, and the counters of the
-//! next ones are told as steps, and a key that follows itself is not told again. That leaves six bytes
-//! beside the field and value of a cell, and one more with another key, of some 33.
+//! A delta consists mostly of consecutive writes of one origin: each has the next sequence number and a slightly
+//! greater Lamport counter. So only an origin's first write names the origin, counters are encoded as differences, and
+//! a repeated key is omitted. That cuts the overhead beside a cell's field and value from about 33 bytes to 6, or 7
+//! with a new key.
 //!
-//! In a message they are one string of bytes of a form of their own: a busy node takes in hundreds of
-//! thousands in a second, and a third of that was the price of MessagePack, which says of every part
-//! what it is.
+//! In a message the writes are one byte string in this custom format. A busy node decodes hundreds of thousands per
+//! second, and MessagePack, which tags every part with its type, accounted for a third of that cost.
 //!
-//! # The bytes
-//! Numbers are in LEB128: seven bits a byte, the least first, and the high bit while more follow. A
-//! string has its length before it. First comes the number of writes; then of each
-//! - a byte that says what is told: its writer, dots that it covers, the number of its cells unless that is one; and
-//!   whether they were asked for one by one;
-//! - if told, the epoch and, in eight bytes, the origin;
-//! - the steps of its Lamport counter and of its number from what the one before lets expect;
-//! - if told, how many dots it covers, and how many cells it has;
-//! - its cells: a byte for what is told, the key unless it is that of the cell before, the field, the value unless
-//!   it is a tombstone, and if there are any the dots that its writer had seen.
+//! # Format
+//! Numbers are in LEB128: 7 bits per byte, least significant first, with the high bit set while more follow. A string
+//! is prefixed with its length. The number of writes comes first. Each write then has:
+//! - a flags byte: whether the writer, the number of covered dots and the number of cells (1 if absent) are present,
+//!   and whether the cells came from separate requests;
+//! - if flagged, the writer: the epoch, and the origin in 8 bytes;
+//! - its Lamport counter and sequence number, as differences from the values expected after the previous write;
+//! - if flagged, the number of covered dots and the number of cells;
+//! - its cells, each with a flags byte, the key unless it equals the previous cell's, the field, the value unless it is
+//!   a tombstone, and any dots that its writer had seen.
 //!
-//! What must stay true: any writes whatever come back as they went. Steps wrap around, so that there are
-//! no numbers, of ours or from outside, for which there is no step, and none that overflow.
+//! Invariant: any writes round-trip unchanged. Differences wrap around, so every number can be encoded, and no input
+//! overflows.
 
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serializer};
@@ -33,25 +32,26 @@ use super::cell::{
 use super::id::Origin;
 use super::stamp::{Dot, Epoch, Lamport, Stamp};
 
-/// For so many writes room is made because they are claimed to come: 60 KiB.
+/// The most writes to preallocate for on the basis of the untrusted count: 60 KiB.
 const CLAIMED_MAX: usize = 512;
 
-/// The most that the writes of a message come to, as [`Write::bytes`] has it: twice the longest write, and a part of a
-/// delta is not much longer than one. In a few bytes a long key could be told of a million times.
+/// The most bytes that one message may decode to, as counted by [`Write::bytes`]. It is twice the longest write, and a
+/// delta chunk is not much longer than one such write. Without the limit, a small message could repeat a long key a
+/// million times.
 const UNPACKED_BYTES_MAX: usize = 2 * WRITE_BYTES_MAX;
 
-/// What is told of a write.
+/// The flags of a write.
 const WRITER: u8 = 1;
 const COVERS: u8 = 1 << 1;
 const COUNT: u8 = 1 << 2;
 const APART: u8 = 1 << 3;
 
-/// What is told of a cell.
+/// The flags of a cell.
 const KEY: u8 = 1;
 const VALUE: u8 = 1 << 1;
 const SEEN: u8 = 1 << 2;
 
-/// What one write lets expect of the next.
+/// The values against which the next write is encoded.
 #[derive(Clone, Copy, Default)]
 struct Expected {
     writer: Option<(Epoch, Origin)>,
@@ -66,7 +66,7 @@ impl Expected {
         Self { writer: Some((epoch, origin)), lamport: lamport.0, seq }
     }
 
-    /// What lets expect something of a first write is its writer alone.
+    /// Returns the base for a writer's first write, whose counters are encoded in full.
     fn first(epoch: Epoch, origin: Origin) -> Self {
         Self { writer: Some((epoch, origin)), lamport: 0, seq: 0 }
     }
@@ -87,7 +87,7 @@ pub(crate) fn serialize<S: Serializer>(writes: &[Write], serializer: S) -> Resul
 /// Unpacks writes.
 ///
 /// # Errors
-/// When the bytes are none, the first write names no origin, or they come to more than a message has.
+/// If the bytes are malformed, the first write names no origin, or the decoded writes exceed the size limit.
 pub(crate) fn deserialize<'a, D: Deserializer<'a>>(
     deserializer: D,
 ) -> Result<Vec<Write>, D::Error> {
@@ -99,7 +99,7 @@ pub(in crate::protocol) fn flag(flag: u8, is_set: bool) -> u8 {
     if is_set { flag } else { 0 }
 }
 
-/// Writes as they are packed.
+/// An encoder that appends to a buffer.
 #[derive(Default)]
 pub(in crate::protocol) struct Packer(pub(in crate::protocol) Vec<u8>);
 
@@ -166,7 +166,7 @@ impl Packer {
     }
 }
 
-/// What has not been unpacked yet, and how many bytes of writes may still come of it.
+/// A decoder: the remaining input, and how many more bytes of writes it may decode to.
 pub(in crate::protocol) struct Packed<'a> {
     rest: &'a [u8],
     left: usize,
@@ -237,7 +237,7 @@ impl<'a> Packed<'a> {
         Seen::of(dots)
     }
 
-    /// All of them; `None` if the bytes are no writes.
+    /// Decodes all writes. Returns `None` if the input is malformed.
     fn writes(&mut self) -> Option<Vec<Write>> {
         let count = self.number()?;
         let mut writes = Vec::with_capacity(CLAIMED_MAX.min(usize::try_from(count).ok()?));
@@ -310,7 +310,7 @@ mod tests {
         rmp_serde::to_vec(&Message(writes)).unwrap()
     }
 
-    /// Of writes in a row to one key each costs six bytes beside its field and value, and those that it covers.
+    /// Each of consecutive writes to one key takes 6 bytes, besides its field, its value and any count of covered dots.
     #[test]
     fn what_follows_is_not_said_again() {
         let origin = u64::MAX / 3;
@@ -346,7 +346,7 @@ mod tests {
     }
 
     proptest! {
-        /// Any writes come back as they went, whatever their numbers.
+        /// Any writes round-trip, whatever their counters.
         #[test]
         fn writes_come_back(writes in proptest::collection::vec((
             0u32..2, number(), 0u64..3, number(), proptest::collection::vec(any_cell(), 0..3),
@@ -359,7 +359,7 @@ mod tests {
             prop_assert_eq!(rmp_serde::from_slice::<Message>(&bytes).unwrap(), Message(writes));
         }
 
-        /// Any bytes are writes or an error.
+        /// Arbitrary bytes decode to writes or to an error, without a panic.
         #[test]
         fn noise_is_survived(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
             let bytes = rmp_serde::to_vec(Bytes::new(&bytes)).unwrap();
@@ -368,7 +368,6 @@ mod tests {
             }
         }
 
-        /// Of writes that are cut off nothing is taken in, nor of those that are followed by something.
         #[test]
         fn half_of_them_is_refused(cells in proptest::collection::vec(any_cell(), 1..3), at: u16) {
             let mut packer = Packer(Vec::new());
@@ -384,8 +383,8 @@ mod tests {
         }
     }
 
-    /// What refers to a writer or key before it where there is none, claims writes without end, or has a number that is
-    /// too long.
+    /// Rejects a reference to a previous writer or key where there is none, a huge count of writes, and an overlong
+    /// number.
     #[test]
     fn what_cannot_be_is_refused() {
         let refused = |bytes: &[u8]| Packed::new(bytes).writes().is_none();
@@ -397,7 +396,7 @@ mod tests {
         assert!(refused(&[[0x80; 10].as_slice(), &[0]].concat()));
     }
 
-    /// A long key that is told of once must not fill memory with writes that repeat it.
+    /// A long key that is sent once must not fill memory through writes that repeat it.
     #[test]
     fn what_would_come_to_too_much_is_refused() {
         let key = Key::from(&vec![7; 64 * 1024][..]);

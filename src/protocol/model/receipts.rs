@@ -1,4 +1,4 @@
-//! When each dot entered a node's version vectors, for measurements.
+//! Records when each dot entered a node's version vectors, for measurements.
 //!
 //! A write has reached a node when the node's vector contains its dot. The write's cell need not have arrived: a delta
 //! carries only surviving cells. Comparing vectors covers every way in which a dot can arrive.
@@ -10,18 +10,18 @@ use super::id::{Origin, ShardId};
 use super::stamp::Dot;
 use super::version::VersionVector;
 
-/// The range of resolutions to which a full record is reduced.
+/// The finest time resolution. A full record is coarsened, up to `RESOLUTION_MAX`.
 const RESOLUTION_MIN: Duration = Duration::from_micros(100);
 const RESOLUTION_MAX: Duration = Duration::from_secs(1);
 
-/// One node's record. Times are on any one clock.
+/// The arrival times at one node. Any clock will do, as long as all times come from it.
 #[derive(Debug)]
 pub(crate) struct Receipts {
     /// The dots of each shard that have an entry.
     known: BTreeMap<ShardId, VersionVector>,
     entries: Vec<Entry>,
     entries_max: usize,
-    /// By how much an arrival may be timed late, once the record has been full.
+    /// The most by which a recorded time may be late, once entries have been merged to save space.
     resolution: Duration,
 }
 
@@ -88,7 +88,7 @@ impl Receipts {
         }
     }
 
-    /// Joins adjacent ranges that arrived in the same interval of the resolution.
+    /// Merges adjacent ranges that arrived in the same interval of the resolution.
     fn join(&mut self) {
         self.sort();
         let resolution = self.resolution.as_nanos();

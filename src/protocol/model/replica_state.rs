@@ -23,9 +23,10 @@ pub(crate) enum ServiceState {
     Halted,
 }
 
-/// Why a replica holds requests. Each text follows "waits for"; `protocol::verdict` adds names and advice.
+/// Why a replica holds requests. Each message completes the phrase "waits for"; `protocol::verdict` adds names and
+/// advice.
 ///
-/// The variants appear in `/status` and on the wire, so their names and order stay.
+/// The variants appear in `/status` and on the wire, so their names and order must not change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Wait {
@@ -62,7 +63,7 @@ pub(crate) enum Freshness {
     Stranded,
 }
 
-/// Why a replica knows that its copy lacks much of the data. Each text follows "because".
+/// Why a replica's copy is known to lack much of the data. Each message completes the phrase "because".
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub(crate) enum Gap {
     #[error("it is still syncing from its peers")]
@@ -121,7 +122,8 @@ impl ReplicaState {
     pub(crate) const LOCAL: Self =
         Self { service: ServiceState::Local, freshness: Freshness::Current, is_resyncing: false };
 
-    /// Decides about one request. One that would read this replica's own copy waits while that catches up.
+    /// Returns how to treat a request with this need. A request that would read the local copy waits while the copy
+    /// catches up.
     #[inline]
     pub(crate) fn admit(self, need: Need) -> ServiceState {
         use ServiceState::{Halted, Local};
@@ -192,7 +194,7 @@ impl SharedState {
             ServiceState::Wait(wait) => 4 + wait as u8,
         };
         let bits = service << 3 | u8::from(state.is_resyncing) << 2 | state.freshness as u8;
-        // A store would evict the line from the readers' caches.
+        // Skip redundant stores, which would invalidate the readers' cache line.
         if bits != self.0.load(Ordering::Acquire) {
             self.0.store(bits, Ordering::Release);
         }

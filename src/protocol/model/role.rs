@@ -1,36 +1,36 @@
-//! What the cells of a key are for: the names of fields.
+//! Encodes the Redis types in the fields and values of a key's cells.
 //!
-//! The first byte of a field says what its cell is for, its *role*; the rest is a name within it. The
-//! cell without a field is the string of the key, or the deletion of all that is older.
+//! The first byte of a field is the cell's *role*, which says what the cell is for. The rest is a name within that
+//! role. The whole-key cell, with the empty field, holds a string, or a tombstone that deletes all older cells.
 //!
 //! | field | value | role |
 //! |---|---|---|
 //! | (empty) | bytes | the string |
-//! | `d` | milliseconds since 1970, 8 bytes | the deadline of the key |
-//! | `e` milliseconds since 1970 | none | the end of the key at that deadline |
-//! | `c` origin | sum, 8 bytes; the stamp from which it counts, 20 bytes or none | what an origin added to the number |
+//! | `d` | milliseconds since 1970, 8 bytes | the key's deadline (expiry time) |
+//! | `e` milliseconds since 1970 | none | an *expiry marker*: the key expired at that deadline |
+//! | `c` origin | sum, 8 bytes; start stamp, 20 bytes or none | a *count*: one origin's increments to a counter |
 //! | `h` name | bytes | a field of a hash |
 //! | `s` length (2 bytes) member origin | empty | a member of a set, as added by an origin |
-//! | `l` number (8) origin (8) place (4) | bytes | an element of a list |
+//! | `l` number (8) origin (8) index (4) | bytes | an element of a list |
 //! | `z` member | score, 8 bytes | a member of a sorted set |
 //! | `x` … | see `command::direct::streams::layout` | a part of a stream |
 //!
-//! Numbers are big-endian, and signed ones have their sign turned, so that the order of the fields is
-//! that of the numbers: a list lies in its order.
+//! Numbers are big-endian, and signed ones have their sign bit flipped, so that fields sort numerically and a list is
+//! stored in order.
 //!
-//! Three roles have rules of their own for what prevails:
-//! - *Counts* are covered by a string or deletion that is above the stamp from which they count, and
-//!   not above their own stamp. A sum that an origin began before a SET is thereby covered as a whole.
-//! - *Members* of sets: a cell belongs to one adding origin, and a removal is a tombstone in it. Of two
-//!   versions the one prevails that knows the later add of that origin, then the removal, then the
-//!   stamp. So an add that a remover had not seen stands, whatever the stamps. What a removal had seen
-//!   is told by [`crate::protocol::model::cell::Seen`], which goes with it anyhow.
-//! - *Ends* cover what is older and was written by somebody who did not know of an end at this deadline or a
-//!   later one. So those who write a key again at the same time keep what each of them has written (`expiry`).
+//! Three roles have their own merge rules. To *cover* a cell means to supersede it.
+//! - A count is covered by a string or deletion whose stamp is above the count's start stamp, rather than its own
+//!   stamp. A sum that an origin began before a `SET` is therefore covered as a whole.
+//! - A set member has one cell per adding origin, and a removal is a tombstone in that cell. Of two versions, the one
+//!   that knows the origin's later add wins. Ties go to the removal, then to the greater stamp. So an add that the
+//!   remover had not seen survives, whatever the stamps. The [`crate::protocol::model::cell::Seen`] that every removal
+//!   carries says which adds it had seen.
+//! - An expiry marker covers older cells whose writers did not know of an expiry at this deadline or a later one. So
+//!   nodes that recreate an expired key concurrently keep each other's writes (see `expiry`).
 //!
-//! Keys of the store's owner have fields of their own kind, which are no roles.
+//! The fields of reserved keys have their own formats, and no roles.
 //!
-//! Journals and messages hold these bytes: to change the table is to change their versions.
+//! Journals and messages contain these bytes, so a change to the table needs new versions of both.
 
 use super::cell::{CellWrite, Content, ENDS_MAX, Field, KEY_BYTES_MAX, Key};
 use super::id::Origin;
@@ -45,13 +45,13 @@ const SET: u8 = b's';
 const LIST: u8 = b'l';
 const SORTED: u8 = b'z';
 
-/// What the fields of a stream begin with.
+/// The first byte of a stream's fields.
 pub(crate) const STREAM: u8 = b'x';
 
 /// The bytes of an origin in a field.
 const ORIGIN_BYTES: usize = 8;
 
-/// The longest name of a member or of a hash's field: what is left of a field.
+/// The longest member or hash field name. It leaves room in the field for the role, length and origin.
 pub(crate) const NAME_BYTES_MAX: usize = KEY_BYTES_MAX - 16;
 
 /// What a cell with a field is for.
@@ -59,9 +59,9 @@ pub(crate) const NAME_BYTES_MAX: usize = KEY_BYTES_MAX - 16;
 pub(crate) enum Role {
     /// Holds the key's deadline.
     Deadline,
-    /// Says that the key has ended at a deadline; never has a value.
+    /// Marks that the key expired at a deadline. It never has a value.
     End,
-    /// Adds to the number in the string.
+    /// Holds one origin's increments to the number in the string.
     Count,
     /// Is a field of a hash.
     Hash,
@@ -78,14 +78,14 @@ pub(crate) enum Role {
 /// How many roles there are.
 pub(crate) const ROLES: usize = 8;
 
-/// Where an element of a list stands.
+/// The position of a list element.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct Place {
-    /// What orders pushes one after the other.
+    /// Orders successive pushes.
     pub(crate) number: i64,
-    /// Who pushed: the order of pushes that did not know of each other.
+    /// The origin that pushed the element. It orders concurrent pushes.
     pub(crate) origin: Origin,
-    /// Which of the elements of one push.
+    /// Orders the elements of one push.
     pub(crate) index: u32,
 }
 
@@ -105,12 +105,12 @@ impl Role {
         }
     }
 
-    /// Where it is counted.
+    /// Returns the role's index in an array of length `ROLES`.
     pub(crate) fn index(self) -> usize {
         self as usize
     }
 
-    /// What the names of fields in this role begin with.
+    /// Returns the first byte of this role's fields.
     fn first(self) -> u8 {
         match self {
             Self::Deadline => DEADLINE,
@@ -124,16 +124,16 @@ impl Role {
         }
     }
 
-    /// The bounds of the names of fields in this role: the least, and the next that is none of them.
+    /// Returns the inclusive lower and exclusive upper bound of this role's fields.
     pub(crate) fn range(self) -> ([u8; 1], [u8; 1]) {
         ([self.first()], [self.first() + 1])
     }
 }
 
-/// Names up to this length, as nearly all are, are put together without memory of their own.
+/// Names up to this length, which is nearly all of them, are built without an allocation.
 const SHORT_BYTES: usize = 64;
 
-/// The name of a field that is looked for, and may never become one.
+/// A field name built for a lookup, which avoids allocating a `Field`.
 pub(crate) struct Sought {
     short: [u8; SHORT_BYTES],
     bytes: usize,
@@ -182,37 +182,37 @@ pub(crate) fn deadline_field() -> Field {
     Field::new(&DEADLINE_NAME)
 }
 
-/// The deadline of a *blank* end, which covers nothing. It only keeps the time at which its key was recreated.
+/// The deadline of a *blank* expiry marker, which covers nothing. It only records when its key was recreated.
 pub(crate) const BLANK_END: WallTime = WallTime(0);
 
-/// Whether a write to this field of a client's key leaves nothing of what its writer had of the key.
+/// Whether a write to this field of a client's key removes all the key's cells that its writer held.
 pub(crate) fn empties(field: &Field) -> bool {
     field.is_whole_key() || Role::of(field.as_bytes()) == Role::End
 }
 
-/// Whether it also covers older cells that its writer lacked.
+/// Whether a write to this field clears the key, including older cells that its writer did not hold.
 pub(crate) fn begins(field: &Field) -> bool {
     field.is_whole_key() || empties(field) && end(field) != BLANK_END
 }
 
-/// The field that says that the key has ended at this deadline.
+/// Returns the field of the expiry marker for this deadline.
 pub(crate) fn end_field(at: WallTime) -> Field {
     joined(END, [&at.0.to_be_bytes()])
 }
 
-/// The deadline at which the key has ended by a field that says so.
+/// Returns the deadline in an expiry marker's field.
 pub(crate) fn end(field: &[u8]) -> WallTime {
     let at = field.get(1..).and_then(|at| at.try_into().ok());
     WallTime(at.map_or(0, u64::from_be_bytes))
 }
 
-/// The field with what an origin added.
+/// Returns the field of an origin's count.
 #[inline]
 pub(crate) fn count_field(origin: Origin) -> Field {
     Field::new(&count_name(origin))
 }
 
-/// The name of that field.
+/// Like `count_field`, as bytes for a lookup.
 #[inline]
 pub(crate) fn count_name(origin: Origin) -> [u8; 1 + ORIGIN_BYTES] {
     let mut name = [COUNT; 1 + ORIGIN_BYTES];
@@ -223,7 +223,8 @@ pub(crate) fn count_name(origin: Origin) -> [u8; 1 + ORIGIN_BYTES] {
 /// The name of a *filler*: a cell that uses up a dot and is never stored. No writer has the origin 0.
 const FILLER: [u8; 1 + ORIGIN_BYTES] = [COUNT, 0, 0, 0, 0, 0, 0, 0, 0];
 
-/// The field of a filler. It is as long as that of an end, so both count the same towards a slot's size.
+/// Returns the field of a filler. It is as long as an expiry marker's, so both count the same towards a log slot's
+/// size.
 pub(crate) fn filler_field() -> Field {
     Field::new(&FILLER)
 }
@@ -238,17 +239,17 @@ pub(crate) fn hash_field(name: &[u8]) -> Field {
     hash_name(name).field()
 }
 
-/// The name of that field.
+/// Like `hash_field`, for a lookup.
 pub(crate) fn hash_name(name: &[u8]) -> Sought {
     Sought::joined(HASH, [name])
 }
 
-/// The member of a sorted set with this name.
+/// Returns the field of a sorted set's member.
 pub(crate) fn sorted_field(member: &[u8]) -> Field {
     sorted_name(member).field()
 }
 
-/// The name of that field.
+/// Like `sorted_field`, for a lookup.
 pub(crate) fn sorted_name(member: &[u8]) -> Sought {
     Sought::joined(SORTED, [member])
 }
@@ -258,35 +259,35 @@ pub(crate) fn name(field: &[u8]) -> &[u8] {
     field.get(1..).unwrap_or_default()
 }
 
-/// The member of a set, as added by an origin. No member is longer than [`NAME_BYTES_MAX`].
+/// Returns the field of a set member, as added by `origin`. No member is longer than [`NAME_BYTES_MAX`].
 pub(crate) fn set_field(member: &[u8], origin: Origin) -> Field {
     set_name(member, origin).field()
 }
 
-/// The name of that field.
+/// Like `set_field`, for a lookup.
 pub(crate) fn set_name(member: &[u8], origin: Origin) -> Sought {
     let length = u16::try_from(member.len()).unwrap_or(u16::MAX);
     Sought::joined(SET, [&length.to_be_bytes(), member, &origin.0.to_be_bytes()])
 }
 
-/// What the fields of a member of a set have in common: they are this and an origin.
+/// Returns the common prefix of a set member's fields. Each field is this prefix followed by an origin.
 pub(crate) fn set_prefix(member: &[u8]) -> Vec<u8> {
     let length = u16::try_from(member.len()).unwrap_or(u16::MAX);
     [&[SET], &length.to_be_bytes()[..], member].concat()
 }
 
-/// The same of a field of a member of a set.
+/// Returns a set member's field without its origin.
 pub(crate) fn set_prefix_of(field: &[u8]) -> &[u8] {
     field.get(..field.len().saturating_sub(ORIGIN_BYTES)).unwrap_or_default()
 }
 
-/// The member in such a prefix.
+/// Returns the member in a prefix from `set_prefix`.
 #[inline]
 pub(crate) fn member_of_prefix(prefix: &[u8]) -> &[u8] {
     prefix.get(3..).unwrap_or_default()
 }
 
-/// Whether a field is one of the member with this prefix.
+/// Whether `field` belongs to the set member with this prefix.
 pub(crate) fn has_set_prefix(field: &[u8], prefix: &[u8]) -> bool {
     field.len() == prefix.len() + ORIGIN_BYTES && field.starts_with(prefix)
 }
@@ -307,7 +308,7 @@ pub(crate) fn list_field(place: Place) -> Field {
     joined(LIST, [&number.to_be_bytes(), &origin.0.to_be_bytes(), &index.to_be_bytes()])
 }
 
-/// Where the element of a field stands.
+/// Decodes the position from a list element's field.
 pub(crate) fn place(field: &[u8]) -> Option<Place> {
     let (number, rest) = field.get(1..)?.split_first_chunk::<8>()?;
     let (origin, rest) = rest.split_first_chunk::<ORIGIN_BYTES>()?;
@@ -323,15 +324,15 @@ pub(crate) fn deadline_value(milliseconds: u64) -> [u8; 8] {
     milliseconds.to_be_bytes()
 }
 
-/// The deadline in the bytes of a cell; bytes that are none never pass.
+/// Decodes a deadline. A malformed value never expires.
 pub(crate) fn deadline(value: &[u8]) -> u64 {
     value.try_into().map_or(u64::MAX, u64::from_be_bytes)
 }
 
-/// The bytes of a stamp within a count.
+/// The size of a count's start stamp.
 const FROM_BYTES: usize = 20;
 
-/// The value of a count: the sum, and from which stamp it counts; without one from the cell's own.
+/// Encodes a count's sum and start stamp. Without a start stamp, the count starts at its cell's stamp.
 pub(crate) fn count_value(sum: i64, from: Option<Stamp>) -> Content {
     let mut bytes = [0; 8 + FROM_BYTES];
     let (own, rest) = bytes.split_at_mut(8);
@@ -348,7 +349,7 @@ pub(crate) fn count_sum(value: &[u8]) -> i64 {
     value.first_chunk::<8>().map_or(0, |sum| i64::from_be_bytes(*sum))
 }
 
-/// The role of a cell; those of the store's owner have none.
+/// Returns the role of a cell. It is `Other` for a whole-key cell and for the cells of reserved keys.
 #[inline]
 pub(crate) fn role_of(key: &Key, field: &[u8]) -> Role {
     match field.is_empty() || key.is_reserved() {
@@ -357,7 +358,7 @@ pub(crate) fn role_of(key: &Key, field: &[u8]) -> Role {
     }
 }
 
-/// The stamp that a whole key's must be above to cover a cell with this role, stamp and content.
+/// Returns the stamp that a whole-key write must exceed to cover a cell with this role, stamp and content.
 #[inline]
 pub(crate) fn floor(role: Role, stamp: Stamp, content: &Content) -> Stamp {
     match (role, content) {
@@ -366,7 +367,7 @@ pub(crate) fn floor(role: Role, stamp: Stamp, content: &Content) -> Stamp {
     }
 }
 
-/// From which stamp a count counts; `own` is that of its cell, and is never exceeded.
+/// Returns a count's start stamp, which is at most `own`, the stamp of its cell.
 pub(crate) fn count_from(value: &[u8], own: Stamp) -> Stamp {
     let from = value.get(8..).filter(|rest| rest.len() == FROM_BYTES).and_then(|rest| {
         let (epoch, rest) = rest.split_first_chunk::<4>()?;
@@ -380,7 +381,7 @@ pub(crate) fn count_from(value: &[u8], own: Stamp) -> Stamp {
     from.map_or(own, |from| from.min(own))
 }
 
-/// Has a count begin with the write that carries it.
+/// Makes a count start at the stamp of the write that carries it.
 pub(crate) fn count_from_now(cell: &mut CellWrite) {
     if let Some(value) = cell.content.value().filter(|_| is_count(cell)) {
         cell.content = count_value(count_sum(value), None);
@@ -392,7 +393,7 @@ pub(crate) fn is_first_count(content: &Content) -> bool {
     content.value().is_some_and(|value| value.len() == 8)
 }
 
-/// The bytes of a score, of which zero has no sign.
+/// Encodes a score. Negative zero becomes zero.
 pub(crate) fn score_value(score: f64) -> [u8; 8] {
     (score + 0.0).to_bits().to_be_bytes()
 }
@@ -403,7 +404,7 @@ pub(crate) fn score(value: &[u8]) -> f64 {
 }
 
 /// The value of a count that a fold has merged: the sum, 4 bytes `FF`, and the first 16 bytes of the stamp of its
-/// `latest` increment, or zeros. It counts from its own stamp.
+/// `latest` increment, or zeros. The count starts at its cell's stamp.
 pub(crate) fn merged_count(sum: i64, latest: Option<Stamp>) -> Content {
     let packed = latest.map_or(0, |it| {
         u128::from(it.epoch.0) << 96
@@ -418,17 +419,17 @@ fn merged_stamp(content: &Content) -> Option<Stamp> {
     let packed = content.value()?.get(8..)?.strip_prefix(&[0xff; 4])?;
     let packed = u128::from_be_bytes(packed.try_into().ok()?);
     let (epoch, lamport) = (Epoch((packed >> 96) as u32), Lamport((packed >> 32) as u64));
-    // A count that began within its own transaction has ones here.
+    // A count that began within its own transaction has all bits set here, and is not a merged count.
     (epoch.0 < u32::MAX).then_some(Stamp { epoch, lamport, origin: Origin((packed as u64) << 32) })
 }
 
-/// When a client last added to a count whose cell has the stamp `own`. A fold raises that, but must not change which
-/// type of a key is visible.
+/// Returns the stamp of the last client increment to a count whose cell has the stamp `own`. A fold raises the cell's
+/// stamp, but must not change which type of a key is visible.
 pub(crate) fn counted_at(content: &Content, own: Stamp) -> Stamp {
     merged_stamp(content).filter(|it| it.lamport > Lamport(0)).unwrap_or(own)
 }
 
-/// Whether a value is that of a count that holds what several origins added.
+/// Whether a value is a merged count, which holds the increments of several origins.
 pub(crate) fn is_merged_count(content: &Content) -> bool {
     merged_stamp(content).is_some()
 }
@@ -453,7 +454,7 @@ pub(crate) fn owner(key: &Key, field: &[u8]) -> Option<Origin> {
 mod tests {
     use super::*;
 
-    /// What is put into a field is read from it, and the order of the fields is that of the numbers.
+    /// Fields decode to what was encoded, and list fields sort numerically.
     #[test]
     fn fields_say_what_they_are() {
         let place = |number, index| Place { number, origin: Origin(7), index };
@@ -477,7 +478,6 @@ mod tests {
         assert_eq!(end(field.as_bytes()), WallTime(1_700_000_000_000));
     }
 
-    /// A count says from where it counts, and never from after its own stamp.
     #[test]
     fn a_count_says_from_where_it_counts() {
         let stamp =

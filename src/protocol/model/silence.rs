@@ -1,8 +1,9 @@
-//! How long a node waits for a reply to forwarded requests before it asks another node too.
+//! The hedging delay: how long a node waits for a reply to forwarded requests before it also sends them to another
+//! node.
 
 use std::time::Duration;
 
-/// Twice a backup's shortest wait for the primary.
+/// The shortest delay, which is twice a backup's shortest wait for the primary.
 pub(crate) const SILENCE_MIN: Duration = Duration::from_millis(50);
 
 /// Slow replies raise the wait up to this, a quarter of a request's timeout.
@@ -17,6 +18,7 @@ impl Silence {
         self.0 = waited.max(self.0 * 7 / 8);
     }
 
+    /// Returns the delay for a link with this round trip.
     pub(crate) fn limit(&self, round_trip: Duration) -> Duration {
         (SILENCE_MIN + 4 * round_trip).max((2 * self.0).min(SILENCE_MAX))
     }

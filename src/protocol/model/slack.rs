@@ -41,7 +41,7 @@ impl Slack {
         self.current = slack;
     }
 
-    /// The extension for work that may need so many round trips.
+    /// Returns the deadline extension for work that may need this many round trips.
     pub(crate) fn times(&self, round_trips: u32, now: Time) -> Duration {
         let (former, until) = self.former;
         round_trips * if now < until { self.current.max(former) } else { self.current }

@@ -1,20 +1,20 @@
-//! The two numbers of a write: a stamp that orders it and a dot that counts it.
+//! Stamps, which order writes, and dots, which identify their cells.
 //!
-//! A [`Stamp`] is Lamport's clock (Lamport 1978, "Time, Clocks, and the Ordering of Events"): the
-//! counter is greater than that of everything its writer had seen, and the writer's [`Origin`]
-//! breaks ties, so stamps are totally ordered and the order respects causality. Counters jump when
-//! a foreign stamp is seen, so they say nothing about what is missing.
+//! A [`Stamp`] is Lamport's clock (Lamport 1978, "Time, Clocks, and the Ordering of Events"): the counter is greater
+//! than that of everything its writer had seen, and the writer's [`Origin`] breaks ties, so stamps are totally ordered
+//! and the order respects causality. Counters jump when a foreign stamp is seen, so they say nothing about what is
+//! missing.
 //!
-//! A [`Dot`] does (Preguiça et al. 2010, "Dotted Version Vectors"): each origin numbers the cells it
-//! writes 1, 2, 3, … per shard, without holes, so a missing number is a missing cell. A write of
-//! several cells has one stamp and as many dots in a row: with one dot for all of them, a node that
-//! passes on what is left of a write could not say what it passes on (see `delta`).
+//! A [`Dot`] does reveal gaps (Preguiça et al. 2010, "Dotted Version Vectors"): each origin numbers the cells it writes
+//! 1, 2, 3, … per shard, without holes, so a missing number is a missing cell. A write of several cells has one stamp
+//! and one consecutive dot per cell. With a single dot, a node that forwards only the surviving cells of a write could
+//! not say which cells it sent (see `delta`).
 //!
-//! A counter never falls behind the numbers: the `seq` of a dot is at most the Lamport counter of
-//! its stamp, so a vector that claims greater numbers than the counters seen is a lie.
+//! The `seq` of a dot is at most the Lamport counter of its stamp. A vector with sequence numbers above all counters
+//! seen is therefore invalid.
 //!
-//! The epoch is the most significant part of a stamp: it grows whenever a cluster changes its
-//! consistency mode, so that a straggler with a huge counter never beats a later mode.
+//! The epoch is the most significant part of a stamp: it grows whenever a cluster changes its consistency mode, so that
+//! a delayed write with a huge counter never beats a write from a later epoch.
 
 use std::fmt;
 
@@ -45,7 +45,7 @@ pub struct Lamport(pub u64);
 impl Lamport {
     /// The counter of a write of `cells` cells, or `None` when the counter is exhausted.
     ///
-    /// It grows by one per cell, so that it never falls behind the numbers of the dots.
+    /// It grows by one per cell, so that it never falls behind the dots' sequence numbers.
     pub fn after(self, cells: u64) -> Option<Self> {
         self.0.checked_add(cells).map(Self)
     }
@@ -62,7 +62,7 @@ pub struct Stamp {
     pub origin: Origin,
 }
 
-/// The name of a cell of a write: the `seq`-th of its origin in its shard, counted from 1.
+/// Identifies one cell of a write: the `seq`-th cell that its origin wrote in its shard, counted from 1.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Dot {
     /// The writer.
@@ -72,7 +72,8 @@ pub struct Dot {
 }
 
 impl Stamp {
-    /// The stamp as all text for people has it: `Lamport 5 at bob`. Its `Display` is the exact form, for programs.
+    /// Formats the stamp as all human-readable output does: `Lamport 5 at bob`. `Display` gives the exact form, for
+    /// programs.
     pub(crate) fn written_at(self, writer: &str) -> String {
         format!("Lamport {} at {writer}", self.lamport.0)
     }

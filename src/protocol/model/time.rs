@@ -1,8 +1,7 @@
-//! Time as a value.
+//! Monotonic and wall-clock time, as plain values.
 //!
-//! The protocol never reads a clock: whoever calls it says what time it is. [`Time`] is monotonic
-//! and counts from an arbitrary start that is the same for the whole life of a node (its start) or
-//! of a simulated world (its first instant). It is never sent to a peer.
+//! The protocol never reads a clock; its caller passes the time in. [`Time`] is monotonic and counts from a fixed,
+//! arbitrary instant: the start of the node or of the simulation. It is never sent to a peer.
 
 use std::fmt;
 use std::ops::{Add, Sub};
@@ -14,10 +13,10 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Time(u64);
 
-/// A point in time as people count it, in milliseconds since 1970.
+/// Wall-clock time, in milliseconds since 1970.
 ///
-/// Only deadlines are judged by it. The clocks of peers differ, so the same key may be gone at one
-/// of them and not yet at another, for as long as their clocks are apart.
+/// Only key expiry depends on it. Peers' clocks differ, so a key may have expired at one peer but not at another, for
+/// as long as the skew between them.
 #[derive(
     Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug, Serialize, Deserialize,
 )]

@@ -1,12 +1,12 @@
 //! Version vectors with gaps: which dots a node holds.
 //!
-//! Eager pushes arrive out of order and some never arrive, so a single highest number per origin is
-//! not enough: per origin a [`Intervals`] holds the exact set of sequence numbers, as ranges. Ranges
-//! are kept apart by at least one missing number, sorted and never empty, so equal sets have equal
-//! representations and a hash of one is a hash of the set.
+//! Eager pushes arrive out of order and some never arrive, so a single highest number per origin is not enough: per
+//! origin a [`Intervals`] holds the exact set of sequence numbers, as ranges. Ranges are kept apart by at least one
+//! missing number, sorted and never empty, so equal sets have equal representations and a hash of one is a hash of the
+//! set.
 //!
-//! A vector only grows, until a fold drops its finished origins. What it claims to hold, a node holds or has replaced by something greater
-//! (see `delta` for how that stays true while writes go on).
+//! A vector only grows, until a fold drops its finished origins. For each dot in its vector, a node either holds the
+//! cell or has replaced it with a greater version. `delta` explains how that stays true during concurrent writes.
 
 use serde::de::Error;
 use serde::ser::SerializeSeq;
@@ -29,8 +29,8 @@ pub const RANGES_PUSHED_MAX: usize = 16_384;
 
 /// The most ranges, of all origins together, that a vector from a peer may have; 64 MiB of memory.
 ///
-/// A node that is being filled holds, until the end of the delta, only the dots that it was sent,
-/// which can be as many ranges as there are cells.
+/// During a full sync a node holds, until the end of the delta, only the dots that it was sent, which can be as many
+/// ranges as there are cells.
 pub const RANGES_MAX: usize = 4 << 20;
 
 /// The most origins a vector may name; one takes about 100 bytes.
@@ -42,16 +42,16 @@ pub struct Intervals {
     ranges: Ranges,
 }
 
-/// Inclusive bounds. Nearly always there is one range per origin, and a vector of a thousand origins
-/// is copied, sent and compared as a whole: one range needs no memory of its own.
+/// Ranges with inclusive bounds. A single range is stored inline, because nearly every origin has just one, and a
+/// vector of a thousand origins is copied, sent and compared as a whole.
 #[derive(Clone, Eq)]
 enum Ranges {
     One([(u64, u64); 1]),
-    /// Any number, also none or one.
+    /// Any number of ranges, including zero or one.
     Many(Vec<(u64, u64)>),
 }
 
-/// Per origin the sequence numbers held.
+/// The sequence numbers that a node holds, per origin.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize)]
 pub struct VersionVector {
     origins: BTreeMap<Origin, Intervals>,
@@ -92,7 +92,7 @@ impl Intervals {
         after > 0 && self.ranges[after - 1].1 >= seq
     }
 
-    /// Adds `seq`; says whether it was missing.
+    /// Adds `seq`. Returns whether it was missing.
     #[inline]
     pub fn insert(&mut self, seq: u64) -> bool {
         // Nearly every number is the successor of the last.
@@ -115,7 +115,7 @@ impl Intervals {
         from == to
     }
 
-    /// The ranges that touch or overlap those from `first` to `last`: from this one to before that.
+    /// Returns the half-open index range of the ranges that touch or overlap `first..=last`.
     fn touching(&self, first: u64, last: u64) -> (usize, usize) {
         let from = self.ranges.partition_point(|range| range.1 < first.saturating_sub(1));
         let to = self.ranges.partition_point(|range| range.0 <= last.saturating_add(1));
@@ -228,7 +228,7 @@ impl Intervals {
 }
 
 impl Ranges {
-    /// The same as a list that can be changed.
+    /// Converts to the `Many` form, and returns its vector.
     fn many(&mut self) -> &mut Vec<(u64, u64)> {
         if let Self::One(one) = self {
             *self = Self::Many(one.to_vec());
@@ -241,7 +241,8 @@ impl Ranges {
 }
 
 impl From<Vec<(u64, u64)>> for Ranges {
-    /// What most vectors consist of for ever, the closed origins of earlier starts, is one range each.
+    /// Stores a single range inline. Most entries of a vector are origins of earlier incarnations, which keep one range
+    /// forever.
     fn from(ranges: Vec<(u64, u64)>) -> Self {
         match ranges[..] {
             [one] => Self::One([one]),
@@ -329,7 +330,7 @@ impl VersionVector {
         self.origins.get(&dot.origin).is_some_and(|intervals| intervals.contains(dot.seq))
     }
 
-    /// Adds `dot`; says whether it was missing.
+    /// Adds `dot`. Returns whether it was missing.
     #[inline]
     pub fn insert(&mut self, dot: Dot) -> bool {
         self.change(dot.origin, |held| held.insert(dot.seq))
@@ -368,7 +369,8 @@ impl VersionVector {
         ranges.fold(0, |sum: u64, (first, last)| sum.saturating_add(last - first).saturating_add(1))
     }
 
-    /// A copy to be sent, with no more ranges than a peer takes. To claim less is always safe.
+    /// Returns a copy to send, truncated to the number of ranges that a peer accepts. Reporting fewer dots is always
+    /// safe.
     pub fn to_send(&self) -> Self {
         let mut copy = self.clone();
         // A full sync may bring cells of more dropped origins than a vector can name.
@@ -386,7 +388,7 @@ impl VersionVector {
         copy
     }
 
-    /// Hands out the same dots as vectors of at most `ranges_max` ranges each.
+    /// Splits the dots into vectors of at most `ranges_max` ranges, and calls `take` with each.
     pub(crate) fn pieces(&self, ranges_max: usize, mut take: impl FnMut(&Self)) {
         let mut piece = Self::default();
         for (origin, held) in &self.origins {
@@ -463,7 +465,8 @@ impl VersionVector {
         rest
     }
 
-    /// What is held of each origin, and what `other` holds of it, in one pass over both.
+    /// Iterates over this vector's origins, with the intervals that `self` and `other` hold of each, in one pass over
+    /// both.
     fn beside<'a>(
         &'a self,
         other: &'a Self,
@@ -507,14 +510,14 @@ impl<'de> Visitor<'de> for RangesVisitor {
         f.write_str("gaps and lengths of ranges, in turn")
     }
 
-    /// Reads pair by pair, so that a long list takes its own memory once and no more.
+    /// Decodes pair by pair, so that a long list needs no intermediate copy.
     fn visit_seq<A: SeqAccess<'de>>(self, mut numbers: A) -> Result<Intervals, A::Error> {
         let mut ranges: Vec<(u64, u64)> = Vec::new();
         let mut after = 0u64;
         while let Some(gap) = numbers.next_element::<u64>()? {
             let length = numbers.next_element::<u64>()?;
             let length = length.ok_or_else(|| A::Error::custom("a gap without a length"))?;
-            // A gap of nothing is only right before the first range: later it would touch.
+            // A gap of zero is valid only before the first range. Elsewhere two ranges would touch.
             if gap == 0 && after != 0 {
                 return Err(A::Error::custom("ranges that touch"));
             }
@@ -613,7 +616,7 @@ mod tests {
             prop_assert_eq!(set, intervals(&(&ours | &theirs)));
         }
 
-        /// However a vector has come about, a single range takes no memory of its own.
+        /// A single range is stored inline, whichever operation produced the vector.
         #[test]
         fn one_range_is_kept_in_place(ours in dots(), theirs in dots()) {
             let (ours, theirs) = (vector(&ours), vector(&theirs));
@@ -629,7 +632,8 @@ mod tests {
             }
         }
 
-        /// Two vectors are merged, compared and taken apart as sets of dots, and know their size.
+        /// Merge, comparison and difference behave as on sets of dots, and the counts of origins and ranges stay
+        /// correct.
         #[test]
         fn vectors_are_sets_of_dots(ours in dots(), theirs in dots()) {
             let mut vector = vector(&ours);
