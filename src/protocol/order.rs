@@ -1,11 +1,11 @@
-//! Which path a task takes, and whether it may start beside the tasks that its connection has under way.
+//! Decides which path a task takes, and whether it may start while its connection has other tasks in flight.
 //!
 //! The rule: a shard executes one connection's commands in the order sent. The Redis listener, `Db`, a replica's agent
-//! and the simulator all ask [`path`], and those with connections ask [`UnderWay::admit`]. The one choice left to
-//! others is a voter's, between the log and a quorum query (`strong::requests::reads`).
+//! and the simulator all call [`path`], and those with connections also call [`UnderWay::admit`]. The only decision
+//! made elsewhere is a voter's choice between the log and a quorum query (`strong::requests::reads`).
 //!
-//! The tasks that a connection submits under one hold of a shard's lock are a *run*. The log keeps the order of a run's
-//! writes and of the reads behind them. A run of only reads is answered from one state, or in one log entry.
+//! The tasks that a connection submits during one acquisition of a shard's lock are a *run*. The log keeps the order of
+//! a run's writes and of the reads behind them. A run of only reads is answered from one state, or in one log entry.
 
 use super::command::operation::{Expiry, Keys, Operation, Text, When};
 use super::command::parse::{Command, Flags, Verb};
@@ -31,7 +31,7 @@ pub(crate) enum Access {
     Wait,
 }
 
-/// What the caller has at hand.
+/// The caller's access to the task's shard.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Place {
     /// A replica that answers by itself, as in eventual mode.
@@ -74,15 +74,15 @@ pub(crate) fn path(access: Access, accepts_stale: bool, place: Place) -> Path {
 /// The tasks of one connection that have no outcome yet.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct UnderWay {
-    /// The first task, and the hold of the lock that it came in.
+    /// The first task, and the id of the lock acquisition in which it was submitted.
     first: Option<(Access, u64)>,
     has_watch: bool,
-    /// Whether a transaction has selected a database, which it takes back if it aborts.
+    /// Whether a transaction has selected a database. The selection is undone if the transaction aborts.
     pub(crate) has_select: bool,
 }
 
 impl Access {
-    /// Judges a command by its row in the table, before its task is built. The task may turn out to be a
+    /// Classifies a command by its row in the command table, before its task is built. The task may turn out to be a
     /// [`Self::Lookup`] or [`Self::Set`], which start under the same conditions.
     #[inline]
     pub(crate) fn of_command(command: &Command) -> Self {
@@ -94,7 +94,8 @@ impl Access {
         }
     }
 
-    /// Judges `SET key value` in the default database. Only the general path knows the errors for bad arguments.
+    /// Classifies `SET key value` in the default database. Invalid arguments take the general path, which produces the
+    /// errors.
     #[inline]
     pub(crate) fn of_set(key: &[u8], value: &[u8]) -> Self {
         let fits = key.len() <= KEY_BYTES_MAX && value.len() <= VALUE_BYTES_MAX;
@@ -134,8 +135,8 @@ impl From<ServiceState> for Place {
 }
 
 impl UnderWay {
-    /// What is under way once a task has joined; `None` if it has to wait for the outcomes of the others. `hold`
-    /// identifies the present hold of the replica's lock.
+    /// Returns the new state if the task may start now, or `None` if it must wait for the other tasks' outcomes. `hold`
+    /// identifies the current acquisition of the replica's lock.
     #[inline]
     pub(crate) fn admit(self, access: Access, path: Path, hold: u64) -> Option<Self> {
         let may_join = self.first.is_none_or(|(first, since)| match path {
@@ -167,7 +168,7 @@ mod tests {
 
     const KINDS: [Access; 4] = [Access::Read, Access::Write, Access::Watch, Access::Transaction];
 
-    /// Which of [`KINDS`] may follow `first` in the same hold.
+    /// Returns which of [`KINDS`] may follow `first` during the same lock acquisition.
     fn followers(path: Path, first: Access) -> [bool; 4] {
         let under_way = UnderWay::default().admit(first, path, 0).unwrap();
         KINDS.map(|it| under_way.admit(it, path, 0).is_some())
