@@ -1,4 +1,5 @@
-//! A node that fails at a chosen time in a comparison: it falls silent, and keeps its memory if it returns.
+//! A scheduled node failure in a `compare` run. The node stops communicating, and still has its in-memory state if it
+//! returns.
 
 use std::fmt;
 use std::str::FromStr;
@@ -10,9 +11,10 @@ const TIME_MAX: Duration = Duration::from_secs(3_600);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Fault {
-    /// A number of the profile, in which the first primary is 0. `None` is the primary at that time.
+    /// The node's number in the profile, where the first primary is 0. `None` means the node that is primary at that
+    /// time.
     pub(crate) node: Option<usize>,
-    /// From the start of the load.
+    /// When the node fails, counted from the start of the load.
     pub(crate) start: Duration,
     /// `None` if the node never returns.
     pub(crate) length: Option<Duration>,

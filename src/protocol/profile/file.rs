@@ -1,13 +1,12 @@
-//! Reading a profile's TOML text strictly: every key known, every value in its unit and range.
+//! Parses a profile's TOML strictly: every key must be known, and every value must have its unit and be in range.
 //!
-//! serde refuses unknown keys and names those it knows; the small types here ([`Time`],
-//! [`Percent`], [`Rate`], [`NodesText`]) refuse values that are not of their form, with an example
-//! of one that is, so that the TOML reader adds the line and a picture of it. What only shows when
-//! keys are seen together (jitter above latency, a partition without an end) is refused afterwards
-//! with the key's name.
+//! serde rejects unknown keys and lists the known ones. The value types here ([`Time`], [`Percent`], [`Rate`],
+//! [`NodesText`]) reject a malformed value with an example of a valid one, and the TOML parser adds the line number and
+//! an excerpt. Errors that involve several keys, such as jitter above latency or a partition without an end, are
+//! reported afterwards with the key's name.
 //!
-//! Every number has an upper bound, so that no sum of delays can overflow and a typing error
-//! (`latency = "20min"`) is told rather than waited for.
+//! Every number has an upper bound, so that no sum of delays can overflow, and a typo such as `latency = "20min"` gives
+//! an error instead of a long wait.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -26,9 +25,9 @@ use super::{
 };
 use crate::msgpack;
 
-/// No link on or off this planet that QUIC's default timers survive is slower than this.
+/// The highest latency. QUIC's default timers do not survive a slower link.
 const LATENCY_MAX: Duration = Duration::from_secs(60);
-/// A timetable longer than a day is a typing error.
+/// The longest time in a partition's schedule. More than a day is assumed to be a typo.
 const TIMETABLE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 /// Below 1 kbit/s (in bytes per second) a QUIC handshake takes longer than its timeout.
 const BANDWIDTH_MIN: u64 = 125;
@@ -36,7 +35,7 @@ const BANDWIDTH_MIN: u64 = 125;
 const BANDWIDTH_MAX: u64 = 125_000_000_000;
 /// The largest cluster that a profile may name.
 const NODES_MAX: usize = 10_000;
-/// Links are looked up by walking the tables, so a profile cannot have any number of them.
+/// The most tables of one kind, because a link lookup scans them all.
 const TABLES_MAX: usize = 1_000;
 /// Bounds the sets of nodes to about 100 MB.
 const RANGES_MAX: usize = 4_000_000;
@@ -189,10 +188,10 @@ pub(super) fn parse(name: &str, text: &str) -> Result<Profile, ProfileError> {
     })
 }
 
-/// The checks that need more than one key, and the name to put on what they refuse.
+/// Validates values that depend on other keys. It holds the profile's name for error messages.
 struct Check<'a> {
     profile: &'a str,
-    /// The entries of all sets so far, with groups written out.
+    /// The number of entries in all node sets so far, with groups expanded.
     ranges: std::cell::Cell<usize>,
 }
 
@@ -234,7 +233,7 @@ impl Check<'_> {
                 let problem = "this name already means a set of nodes; choose another";
                 return Err(self.refuse(key, problem));
             }
-            // A group is made of nodes, not of groups: no cycles to look for.
+            // A group cannot contain groups, so there are no cycles to detect.
             let nodes = self.nodes(&key, text, &Groups::new())?;
             groups.insert(name.clone(), nodes);
         }
@@ -312,8 +311,8 @@ impl Check<'_> {
         Err(self.refuse(format!("{table}.jitter"), problem))
     }
 
-    /// Checks each override against the default, and where several can meet on one link, against
-    /// the smallest latency and the largest jitter that any of them sets.
+    /// Checks that jitter does not exceed latency for each override, applied to the default alone and on top of each
+    /// earlier override, because several may apply to one link.
     fn jitter_of_overrides(&self, default: &Link, all: &[Override]) -> Result<(), ProfileError> {
         for (index, special) in all.iter().enumerate() {
             let mut link = default.clone();
@@ -437,7 +436,7 @@ struct Percent(f64);
 #[derive(Clone, Copy)]
 struct Rate(Option<NonZeroU64>);
 
-/// A set of nodes as written: words to be looked up.
+/// A set of nodes as written: ranges and group names, not yet resolved.
 struct NodesText(Vec<String>);
 
 fn faults<'de, D: Deserializer<'de>>(source: D) -> Result<Vec<String>, D::Error> {
@@ -494,7 +493,7 @@ impl<'de> Deserialize<'de> for Rate {
     }
 }
 
-/// Reads a string and turns it into a value, or says which form it should have had.
+/// Deserializes a string and parses it with `read`. On failure, the error describes the expected `form`.
 fn deserialize_words<'de, D: Deserializer<'de>, T>(
     source: D,
     form: &'static str,
@@ -552,7 +551,7 @@ impl<'de> Deserialize<'de> for NodesText {
     }
 }
 
-/// One element of a list of nodes: a number or a word, but not another list.
+/// One element of a list of nodes: a number or a string, but not another list.
 struct OneNode(String);
 
 impl<'de> Deserialize<'de> for OneNode {

@@ -1,13 +1,15 @@
-//! The wires that packets of several senders share: the medium, and each node's port in the receiving direction.
+//! Emulates the bottlenecks that several senders share: the medium, such as Wi-Fi, and each node's downlink.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::{LinkState, Nodes, Ports, Profile};
 
-/// A wire if it is limited, the time on its clock, and how often a packet takes it.
+/// A bottleneck on a packet's path: its rate limiter if it has one, the time on its clock, and how many times the
+/// packet crosses it.
 pub(crate) type Passage<'a> = (Option<&'a mut LinkState>, Duration, usize);
 
+/// The rate limiters of the medium and of the downlinks.
 #[derive(Debug, Default)]
 pub(crate) struct Junction {
     medium: Option<LinkState>,
@@ -29,12 +31,13 @@ impl Junction {
         }
     }
 
-    /// How often a packet takes the medium. An unknown receiver counts as wired.
+    /// Returns how many times a packet crosses the medium. An unknown receiver counts as wired.
     pub(crate) fn crossings(&self, from: usize, to: Option<usize>) -> usize {
         let ends = [from].into_iter().chain(to);
         self.wireless.as_ref().map_or(1, |nodes| ends.filter(|it| nodes.contains(*it)).count())
     }
 
+    /// Returns the shared bottlenecks on a packet's path: the medium and the receiver's downlink.
     pub(crate) fn passages(
         &mut self,
         from: usize,

@@ -1,38 +1,36 @@
-//! What one direction of a link does to a packet: the model under every emulated network.
+//! Models one direction of a link. Every emulated network is built on this model.
 //!
-//! A [`Link`] is the description (how late, how lossy, how wide, when cut), a [`LinkState`] is one
-//! direction of it in use, and [`LinkState::fate`] decides about one packet: dropped, and why, or
-//! delivered after so long, perhaps twice. The UDP socket of a real node and the simulator call
-//! this same function, so a profile means the same in both.
+//! A [`Link`] holds the parameters: latency, loss, bandwidth and cuts. A [`LinkState`] is one direction in use.
+//! [`LinkState::fate`] decides whether a packet is dropped, and why, or else when it is delivered and whether it is
+//! duplicated. The UDP socket of a real node and the simulator call this same function, so a profile means the same in
+//! both.
 //!
-//! The order of the decisions is that of a real path: a cut swallows the packet first; then it
-//! waits for its turn on the wire (a bounded queue that drops its tail); then it may be lost on the
-//! way; then it travels.
+//! The order of the decisions is that of a real path: first a cut, then a bounded tail-drop queue for the wire, then
+//! random loss, then the propagation delay.
 //!
-//! What must stay true:
+//! Invariants:
 //! - Time and randomness come in as arguments; the same seed and the same packets give the same fates.
-//! - Packets keep their order. Jitter alone never lets one packet overtake another: a packet that
-//!   would arrive before its predecessor arrives with it instead. This is what a switch or an
-//!   access point does, and QUIC takes a run of overtaken packets for loss. Only `reorder` (and the
-//!   second copy of a duplicate) arrives out of turn.
-//! - Jitter is symmetric, `latency ± jitter`, so that the mean delay of a sparse flow is `latency`.
-//!   A dense flow sees somewhat more, since order is kept.
+//! - Packets keep their order. Jitter alone never lets one packet overtake another: a packet that would arrive before
+//!   its predecessor arrives with it instead. This is what a switch or an access point does, and QUIC takes a run of
+//!   overtaken packets for loss. Only `reorder` (and the second copy of a duplicate) arrives out of order.
+//! - Jitter is symmetric, `latency ± jitter`, so that the mean delay of a sparse flow is `latency`. A dense flow sees
+//!   somewhat more, since order is kept.
 //! - A packet already on its way when a cut begins still arrives.
 //!
-//! Left out: loss in bursts, and corrupted bits (QUIC would turn them into loss).
+//! Not modelled: loss in bursts, and corrupted bits (QUIC would turn them into loss).
 
 use std::fmt;
 use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long a full queue in front of a narrow link holds a packet, unless the profile says so.
+/// The longest queueing delay on a rate-limited link, unless the profile sets another.
 ///
-/// 100 ms is the buffer of a common home router: enough for a burst, short enough to be felt.
+/// 100 ms is the buffer of a common home router: enough for a burst, yet small enough for its limit to be noticed.
 pub const QUEUE_WAIT_DEFAULT: Duration = Duration::from_millis(100);
 
-/// A reordered packet is late by half to one latency, and the latency is taken as at least this,
-/// so that it is overtaken on a link without latency, too.
+/// A reordered packet is delayed by 0.5 to 1 times the latency. The latency counts as at least this, so that reordering
+/// also works on a link without latency.
 const REORDER_LATENCY_MIN: Duration = Duration::from_millis(1);
 
 /// The second copy of a duplicated packet comes within this time after the first (or within the
@@ -60,7 +58,7 @@ pub struct Link {
     pub cuts: Vec<Cut>,
 }
 
-/// A span of time in which a direction carries nothing, once or again and again.
+/// A period in which one direction of a link carries nothing. It may repeat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Cut {
     /// When it begins, from the start of the run.
@@ -76,7 +74,7 @@ pub struct Cut {
 pub enum DropReason {
     /// The link was cut at the time.
     Cut,
-    /// The queue in front of a narrow link was full.
+    /// The queue of a rate-limited link was full.
     QueueFull,
     /// Lost on the way, by chance.
     Loss,
@@ -89,20 +87,20 @@ pub enum Fate {
     Drop(DropReason),
     /// It arrives.
     Deliver {
-        /// How long from now.
+        /// The delay until it arrives.
         after: Duration,
         /// How long from now its second copy arrives, if it is duplicated.
         again: Option<Duration>,
     },
 }
 
-/// One direction of a link in use: what the queue and the order of packets need to remember.
+/// The state of one direction of a link, needed for queueing and for keeping packets in order.
 #[derive(Clone, Debug)]
 pub struct LinkState {
     link: Arc<Link>,
-    /// When the wire will have sent all that it was given.
+    /// When the wire will have transmitted all queued packets.
     free_at: Duration,
-    /// The latest arrival of a packet that kept its turn.
+    /// The latest arrival time of a packet that was not reordered.
     last_arrival: Duration,
 }
 
@@ -198,8 +196,8 @@ impl LinkState {
         self.fate(now + wait, bytes, rng).delayed(wait)
     }
 
-    /// Decides about a packet of `bytes` handed to the link at `now`, counted from the start of the
-    /// run, drawing from `rng`. `now` must not run backwards.
+    /// Decides the fate of a packet of `bytes` handed to the link at `now`, counted from the start of the run, drawing
+    /// from `rng`. `now` must not run backwards.
     #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
     pub fn fate(&mut self, now: Duration, bytes: usize, rng: &mut fastrand::Rng) -> Fate {
         let link = &*self.link;
@@ -222,7 +220,7 @@ impl LinkState {
         }
         let arrival = sent.saturating_add(travel_time(link, rng));
         let arrival = if happens(link.reorder, rng) {
-            // Late by itself, and those behind it are not held up by it.
+            // Only this packet is delayed. Later packets do not wait for it.
             let latency = link.latency.max(REORDER_LATENCY_MIN);
             arrival.max(self.last_arrival).saturating_add(latency / 2 + up_to(latency / 2, rng))
         } else {
@@ -250,14 +248,14 @@ fn travel_time(link: &Link, rng: &mut fastrand::Rng) -> Duration {
     link.latency.saturating_sub(link.jitter).saturating_add(up_to(link.jitter * 2, rng))
 }
 
-/// A time drawn evenly from nothing to `most`.
+/// Returns a uniformly random duration from zero to `most`.
 fn up_to(most: Duration, rng: &mut fastrand::Rng) -> Duration {
     let nanos = u64::try_from(most.as_nanos()).unwrap_or(u64::MAX);
     Duration::from_nanos(rng.u64(0..=nanos))
 }
 
-/// Draws whether something of this probability happens; draws nothing for the impossible, so that a
-/// feature which a profile does not use does not shift the random draws of the others.
+/// Returns `true` with this probability. For a probability of zero it draws no random number, so that an unused feature
+/// does not shift the draws of the others.
 fn happens(probability: f64, rng: &mut fastrand::Rng) -> bool {
     probability > 0.0 && rng.f64() < probability
 }

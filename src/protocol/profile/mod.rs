@@ -1,25 +1,25 @@
-//! Profiles: a network written down as a small TOML text, and what each link of it does.
+//! Network profiles: small TOML files that describe the links of an emulated network.
 //!
 //! ```toml
 //! description = "Two rooms with a thin cable between them."
 //! nodes = 6                         # cluster size, if the user names none
-//! edges = [[0, "1-2"], [2, "3-5"]]  # who gossips with whom; without it, everybody
+//! edges = [[0, "1-2"], [2, "3-5"]]  # gossip topology; a full mesh by default
 //! medium = "50 Mbit/s"              # shared by all links
 //! wireless = "downstairs"           # or only by these nodes, behind an access point
-//! port = "1 Gbit/s"                 # what one node sends, over all its links
-//! down = ["primary@1s+2s"]          # who fails in a comparison, when and for how long
+//! port = "1 Gbit/s"                 # a node's send rate, over all its links
+//! down = ["primary@1s+2s"]          # node failures in a comparison: node@start+length
 //!
-//! [addresses]                       # where they live, if each is a process of its own
+//! [addresses]                       # node addresses, if each node is a separate process
 //! 0 = "10.0.0.1:7400"
 //!
 //! [groups]                          # names for sets of nodes
 //! upstairs = "0-2"
 //! downstairs = "3-5"
 //!
-//! [ports]                           # nodes with another port
+//! [ports]                           # nodes with another send rate
 //! downstairs = "100 Mbit/s"
 //!
-//! [downlinks]                       # what a node receives, over all its links
+//! [downlinks]                       # a node's receive rate, over all its links
 //! 5 = "10 Mbit/s"
 //!
 //! [default]                         # every link, unless overridden below
@@ -40,18 +40,16 @@
 //! for = "3s"                        # or `end = "5s"`; `every = "20s"` repeats it
 //! ```
 //!
-//! Nodes are numbered from 0. A set of nodes is a number, `"2"`, `"0-4"`, `"5-"`, `"even"`,
-//! `"odd"`, `"*"`, the name of a group, or a list of these. A partition either has `groups`, and
-//! then two nodes that are in groups but in no common one cannot talk (a node in both groups
-//! bridges them, a node in none talks to all), or `from` and `to`, in both directions unless
-//! `one_way = true`.
+//! Nodes are numbered from 0. A set of nodes is a number, `"2"`, `"0-4"`, `"5-"`, `"even"`, `"odd"`, `"*"`, the name of
+//! a group, or a list of these. A partition either has `groups`, and then two nodes that are in groups but in no common
+//! one cannot talk (a node in both groups bridges them, a node in none talks to all), or `from` and `to`, in both
+//! directions unless `one_way = true`.
 //!
-//! Text goes in and values come out: where a file is read from is the affair of the layers above.
-//! Unknown keys, impossible values and contradictions are refused with the key, the line and what
-//! would have been allowed. Probabilities are percentages in quotes, because a bare `0.5` reads
-//! as a half to one person and as half a percent to the next.
+//! This module only parses text; higher layers read the files. Unknown keys, impossible values and contradictions are
+//! refused with the key, the line and what would have been allowed. Probabilities are percentages in quotes, because a
+//! bare `0.5` reads as a half to one person and as half a percent to the next.
 //!
-//! Left out: profiles that include other profiles, and links that change other than by being cut.
+//! Not supported: profiles that include other profiles, and links that change other than by being cut.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -89,7 +87,8 @@ const BUILTIN: [(&str, &str); 10] = [
 pub struct Profile {
     name: String,
     description: String,
-    /// Of the file's keys and values, without the description. Reports store it, so it must not change between releases.
+    /// A hash of the file's keys and values, without the description. Reports store it, so it must not change between
+    /// releases.
     pub(crate) hash: u64,
     nodes: Option<usize>,
     addresses: BTreeMap<SocketAddr, usize>,
@@ -106,7 +105,7 @@ pub struct Profile {
     pub(crate) faults: Vec<Fault>,
 }
 
-/// Says why there is no such profile.
+/// Why a profile could not be loaded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProfileError {
     /// The text is not TOML, or a key or the form of a value is not known.
@@ -117,12 +116,12 @@ pub enum ProfileError {
         /// What is wrong, with line, column and what was expected.
         problem: String,
     },
-    /// The keys are known, but together or in size they make no sense.
+    /// The keys are known, but their values are out of range or contradict each other.
     #[error("profile {profile:?}, key `{key}`: {problem}")]
     Value {
         /// The profile's name or path.
         profile: String,
-        /// The key, with the table it stands in.
+        /// The key, prefixed with its table.
         key: String,
         /// What is wrong and what is allowed.
         problem: String,
@@ -156,6 +155,7 @@ struct Override {
     change: LinkChange,
 }
 
+/// Selects the links between two sets of nodes.
 #[derive(Clone, Debug)]
 struct Ends {
     from: Nodes,
@@ -181,6 +181,7 @@ struct Partition {
     cut: Cut,
 }
 
+/// The nodes that a partition separates.
 #[derive(Clone, Debug)]
 enum Between {
     Groups(Vec<Nodes>),
@@ -188,11 +189,11 @@ enum Between {
 }
 
 impl Profile {
-    /// The profile that `text` describes; `name` is its name or path, for errors and reports.
+    /// Parses a profile. `name` is its name or path, for errors and reports.
     ///
     /// # Errors
-    /// When the text is not TOML, has unknown keys, or values that are impossible. The error names
-    /// the profile, the key or line, and what is allowed. It is the author's of the text to repair.
+    /// When the text is not TOML, has unknown keys, or values that are impossible. The error names the profile, the key
+    /// or line, and what is allowed. The profile's author must fix it.
     pub fn parse(name: &str, text: &str) -> Result<Self, ProfileError> {
         file::parse(name, text)
     }
@@ -200,7 +201,7 @@ impl Profile {
     /// The built-in profile of this name.
     ///
     /// # Errors
-    /// [`ProfileError::Unknown`], which lists the names there are.
+    /// [`ProfileError::Unknown`], which lists the valid names.
     pub fn builtin(name: &str) -> Result<Self, ProfileError> {
         let (name, text) = BUILTIN
             .iter()
@@ -214,12 +215,12 @@ impl Profile {
         BUILTIN.iter().map(|(name, _)| *name)
     }
 
-    /// The name it was asked for by: a built-in name or a path.
+    /// Returns the profile's built-in name or path.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// One sentence for people.
+    /// Returns the profile's one-sentence description.
     pub fn description(&self) -> &str {
         &self.description
     }
@@ -229,7 +230,8 @@ impl Profile {
         self.nodes
     }
 
-    /// Which node lives at which address, where every node is a process of its own and cannot be told.
+    /// Returns the node number of each address. Nodes that run as separate processes have no other way to learn the
+    /// numbers.
     pub fn addresses(&self) -> &BTreeMap<SocketAddr, usize> {
         &self.addresses
     }
@@ -252,13 +254,13 @@ impl Profile {
             && self.ports.lowest().or(self.downlinks.lowest()).is_none()
     }
 
-    /// What links do unless overridden, and what a link to an unknown node does.
+    /// Returns the link that applies without an override, and to an unknown node.
     pub fn default_link(&self) -> Arc<Link> {
         Arc::clone(&self.default)
     }
 
-    /// What the direction from node `from` to node `to` does. Nodes are numbered from 0. Links that
-    /// nothing is special about share one value.
+    /// Returns the link from node `from` to node `to`. Nodes are numbered from 0. All links without overrides or cuts
+    /// share one value.
     pub fn link(&self, from: usize, to: usize) -> Arc<Link> {
         let mut link = None;
         for special in self.overrides.iter().filter(|special| special.ends.include(from, to)) {
@@ -285,12 +287,12 @@ impl Profile {
         Self { partitions: partitions.clone(), ..self.clone() }
     }
 
-    /// Whether a word means a set of nodes, so that no group can have it as its name.
+    /// Whether a name already denotes a set of nodes, so that no group may use it.
     pub(crate) fn is_reserved(word: &str) -> bool {
         NodeRange::parse(word).is_some()
     }
 
-    /// The idle wire that all packets of a node cross before their links, if its rate is limited.
+    /// Returns a new rate limiter for all packets that `node` sends, if its send rate is limited.
     pub(crate) fn port(&self, node: usize) -> Option<LinkState> {
         self.ports.rate(node).map(|rate| LinkState::wire(rate, self.default.queue))
     }
@@ -305,7 +307,7 @@ impl Profile {
         ends.map(Ends::last_named).chain(cut).chain([self.ports.last_named()]).max()?
     }
 
-    /// The latency that all links have, if they have the same.
+    /// Returns the latency of all links, unless an override sets another.
     pub(crate) fn common_latency(&self) -> Option<Duration> {
         self.overrides.iter().all(|it| it.change.latency.is_none()).then_some(self.default.latency)
     }
@@ -527,7 +529,7 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever the text, reading it ends in a profile or an error, never in a panic.
+        /// No input makes the parser panic.
         #[test]
         fn any_text_is_read_or_refused(text in "[a-z0-9=\\[\\]\"'%.\n -]{0,200}") {
             if let Err(error) = Profile::parse("noise.toml", &text) {
@@ -535,7 +537,7 @@ mod tests {
             }
         }
 
-        /// A one-way `from`/`to` rule reaches exactly the pairs it names.
+        /// A one-way `from`/`to` rule applies to exactly the pairs that it names.
         #[test]
         fn one_way_rules_reach_what_they_name(a in 0usize..9, b in 0usize..9, x in 0usize..9, y in 0usize..9) {
             let profile = parse(&format!(

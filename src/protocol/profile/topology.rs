@@ -29,7 +29,7 @@ pub(crate) enum Topology {
     Tree4,
 }
 
-/// The first name of each is the one shown. `tree2` and `total` are Maelstrom's.
+/// The accepted names. Each topology is displayed with its first name. `tree2` and `total` are Maelstrom's names.
 const NAMES: [(&str, Topology); 11] = [
     ("mesh", Topology::Mesh),
     ("line", Topology::Line),
@@ -52,7 +52,7 @@ pub(crate) struct Graph {
 }
 
 impl Topology {
-    /// What applies to `profile` unless another topology is asked for.
+    /// Returns the default topology of `profile`.
     pub(crate) fn of(profile: &Profile) -> Self {
         if profile.edges.is_empty() { Self::Mesh } else { Self::Profile }
     }
@@ -67,7 +67,7 @@ impl Topology {
         }
     }
 
-    /// The graph of so many nodes; `None` for the mesh.
+    /// Builds the graph for this many nodes. Returns `None` for the mesh.
     pub(crate) fn graph(self, nodes: usize, profile: &Profile) -> Option<Graph> {
         let width = grid_width(nodes);
         let is_edge = |low: usize, high: usize| match self {
@@ -88,7 +88,8 @@ impl Topology {
             .then(|| Graph { topology: self, neighbours: (0..nodes).map(neighbours).collect() })
     }
 
-    /// Refuses a graph in which some node would never get a write, or with an edge to nowhere.
+    /// Rejects a disconnected graph, in which some node would never get a write, and an edge to a node that does not
+    /// exist.
     pub(crate) fn check(self, nodes: usize, profile: &Profile) -> Result<(), String> {
         let size = nodes.max(profile.nodes.unwrap_or(0));
         let last = profile.edges.iter().filter_map(|it| it.last_named()).max();
@@ -111,7 +112,7 @@ impl Topology {
     }
 }
 
-/// The nodes in a row of the grid.
+/// Returns the number of nodes in a row of the grid.
 pub(crate) fn grid_width(nodes: usize) -> usize {
     nodes.saturating_sub(1).isqrt() + 1
 }
@@ -121,7 +122,7 @@ impl Graph {
         self.neighbours.get(node).map_or(&[], Vec::as_slice)
     }
 
-    /// Each edge once.
+    /// Iterates over the edges, each in one direction only.
     pub(crate) fn edges(&self) -> impl Iterator<Item = (usize, usize)> {
         let all = (0..).zip(&self.neighbours);
         all.flat_map(|(low, all)| all.iter().filter(move |it| **it > low).map(move |it| (low, *it)))
