@@ -1,4 +1,4 @@
-//! Where clients' tasks enter a shard.
+//! The shard's entry points for clients' tasks, and for eviction, backup and restore.
 //!
 //! [`Shard::submit`] follows the path that `protocol::order` names. In eventual mode it executes the task at once
 //! (`protocol::write`). Otherwise it hands the task to `strong`, which sends a write through the primary.
@@ -69,7 +69,8 @@ impl Shard {
         }
     }
 
-    /// Takes a plain `SET` on [`Path::Set`] without building a task. On `None` the mode has changed: call [`Self::submit`].
+    /// Executes a plain `SET` on [`Path::Set`] without building a task. On `None` the mode has changed: call
+    /// [`Self::submit`].
     #[inline]
     pub(crate) fn set(
         &mut self,
@@ -109,7 +110,7 @@ impl Shard {
             && task.step.is_write()
             && let Some(conflict) = self.roster.script_conflict(self.wire_level())
         {
-            // Only the router knows whether another replica may have run it.
+            // A task with a ticket may be a retry. Only the router knows whether another replica may have run it.
             let failure =
                 ticket.map_or(Failure::ScriptConflict(conflict), |_| Failure::TicketUnused);
             self.answered().push((token, Outcome::failed(failure)));
@@ -118,8 +119,8 @@ impl Shard {
         }
     }
 
-    /// The outcomes that have come later. The caller takes them after [`Self::finish`], and passes them on when it
-    /// does the output's replies.
+    /// Returns the outcomes of queued tasks. The caller takes them after [`Self::finish`], and delivers them together
+    /// with the output's replies.
     pub(crate) fn answered(&mut self) -> &mut Answered {
         self.strong.answered()
     }
@@ -143,14 +144,16 @@ impl Shard {
         self.waiters.settle(self.state.store(), now, self.state.wall(), answered);
     }
 
-    /// Takes the node's limit, policy and usage, of which `own` is this replica's part.
+    /// Updates this replica with the node's memory limit, eviction policy and usage. `own` is this replica's part of
+    /// the usage.
     pub(crate) fn follow_budget(&mut self, budget: &Budget, own: Usage) {
         self.state.follow_budget(budget.limit, budget.usage.bytes - own.bytes, budget.can_evict());
         self.state.set_other_logs(budget.usage.other_logs(own));
         self.eviction.set_policy(budget.policy);
     }
 
-    /// This replica's part of the node's usage. One that is moving in or out is not serving, and evicts nothing.
+    /// Returns this replica's part of the node's memory usage. A replica that is moving in or out is not serving, and
+    /// evicts nothing.
     #[inline]
     pub(crate) fn memory_usage(&mut self, is_serving: bool) -> Usage {
         self.eviction.forget_changed(&self.state);
@@ -211,22 +214,23 @@ impl Shard {
         }
     }
 
-    /// Sends a step on its way that no client waits for.
+    /// Submits an internal step, for which no client waits.
     fn dispatch_own(&mut self, now: Time, step: Step<'_>, output: &mut Output) {
         let operation = Task::new(Context::default(), step).encode(false);
         let moment = Moment { wall: self.state.wall(), dice: 0 };
         self.feed(now, StrongInput::Call(Asker::Nobody, Call::new(operation, moment)), output);
     }
 
-    /// Lets cells and orphans take so much memory, or as much as there is, before clients' writes are refused.
+    /// Sets the memory limit for cells and orphans, above which clients' writes are refused. `None` removes the limit.
     pub fn limit_memory(&mut self, bytes_max: Option<usize>) {
         self.state.limit_memory(bytes_max);
     }
 
-    /// Copies cells for a backup, about `bytes_max` bytes of them, from `cursor` on; and says where to
-    /// go on, or `None` at the end. As `Shard::export_cells`, for a caller that encodes them elsewhere;
-    /// but all cells of a key come together, as it depends on all of them what becomes of it when it is
-    /// restored.
+    /// Copies about `bytes_max` bytes of cells for a backup, starting at `cursor`. Also returns the next cursor, or
+    /// `None` at the end.
+    ///
+    /// This is like `Shard::export_cells`, for a caller that encodes the cells itself. A key is never split across
+    /// calls, because restoring it depends on all its cells.
     pub fn back_up(&self, cursor: &Cursor, bytes_max: usize) -> (Vec<BackedUp>, Option<Cursor>) {
         let (cells, next) = self.state.store().kept(cursor, bytes_max, false);
         let is_flushed = |key: &[u8]| is_mark(key) || self.state.store().is_flushed(key);
@@ -234,12 +238,12 @@ impl Shard {
         (cells.map(BackedUp).collect(), next)
     }
 
-    /// Restores the first cells of a backup, which stand in the order of [`cells`](crate::protocol::restore::cells), key by key until
-    /// about `bytes_max` bytes are done, takes them out, and counts what became of them.
+    /// Restores about `bytes_max` bytes from the front of a backup, key by key. Removes those cells from the queue, and
+    /// adds the results to `counts`. The queue must be in the order of [`cells`](crate::protocol::restore::cells).
     ///
     /// # Errors
-    /// When a cell that is missing cannot be written. The keys before its own are dealt with and
-    /// counted; its own is taken out, and may be restored in part if it has many cells.
+    /// If a missing cell cannot be written. Earlier keys are restored and counted. The failing key is removed from the
+    /// queue, and may be partly restored if it has many cells.
     pub fn restore(
         &mut self,
         now: Time,
@@ -268,14 +272,14 @@ impl Shard {
         restored
     }
 
-    /// Whether to tell an event for each change of a key.
+    /// Sets whether the shard emits an event for each change of a key.
     pub fn tell_changes(&mut self, tells: bool) {
         if self.state.watch_changes(tells) {
             self.expiry.tell_deadlines(&self.state);
         }
     }
 
-    /// Whether to collect keys for [`Self::take_touched`].
+    /// Sets whether to collect keys for [`Self::take_touched`].
     pub(crate) fn track_touched(&mut self, tracks: bool) {
         self.state.track_touched(tracks);
     }
@@ -293,7 +297,7 @@ impl Shard {
 }
 
 impl Shard {
-    /// Why `key`, or `name` in it (a field of a hash, a member), shows what it shows.
+    /// Explains the visible value of `key`, or of the hash field or member `name` in it.
     pub fn why(&self, now: Time, wall: WallTime, key: &[u8], name: Option<&[u8]>) -> Why {
         self.state.why(now, wall, key, name, |origin| self.writer_of(origin))
     }

@@ -1,6 +1,7 @@
-//! The released requests on keys, as an adapter: each becomes a task, and its outcome a [`Reply`].
+//! Adapts the public API's requests on keys: each becomes a task, and its outcome a [`Reply`].
 //!
-//! Programs send these to [`Shard::handle`] or through `Node::enter`. The listeners, `Db` and the simulator submit tasks.
+//! Programs send these to [`Shard::handle`] or through `Node::enter`. The listeners, `Db` and the simulator submit
+//! tasks.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +16,8 @@ use crate::protocol::strong::event::Submission;
 use crate::protocol::wire::boundary::{Output, Reply, Request};
 use crate::protocol::wire::outcome::{Outcome, Refusal, Token};
 
-/// The first token of the adapter's tasks. It has its own, because a caller may use one token for several requests.
+/// The first token of the adapter's tasks. The adapter assigns its own tokens, because a caller may use one token for
+/// several requests.
 const FIRST_TOKEN: u64 = 1 << 62;
 
 type ToReply = fn(Outcome) -> Reply;
@@ -60,7 +62,7 @@ impl Shard {
             }
             _ => return None,
         };
-        // Only plain writes lack a moment. They refuse a reserved key even where they would not change it.
+        // Only plain writes come without a `Moment`. They refuse a reserved key even where they would not change it.
         if moment.is_none() && operation.keys().iter().any(|key| key.starts_with(RESERVED_PREFIX)) {
             return Some(Reply::Reserved);
         }

@@ -1,7 +1,7 @@
 //! One client's wait for peers to hold a write, as in `WAIT`.
 //!
-//! Peers confirm the write when it arrives. A question is repeated because it can be lost with its link, and because
-//! a peer below wire level 24 answers only once.
+//! Peers confirm the write when it arrives. A query is repeated because it can be lost with its link, and because a
+//! peer below wire level 24 answers only once.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,22 +16,24 @@ use crate::protocol::strong::event::StrongInput;
 use crate::protocol::wire::boundary::{Output, Reply};
 use crate::protocol::wire::outcome::Token;
 
-/// The first pause before a question is repeated. It doubles each time.
+/// The initial delay before a query is repeated. It doubles each time.
 pub(crate) const PATIENCE_FIRST: Duration = Duration::from_millis(20);
 pub(crate) const PATIENCE_MAX: Duration = Duration::from_millis(500);
 const _: () = assert!(PATIENCE_MAX.as_millis() < REMEMBERED.as_millis());
 
+/// Tracks which peers have confirmed one write.
 pub(crate) struct Copies {
     token: Token,
     dot: Dot,
     holders: BTreeSet<NodeId>,
-    /// For each linked peer: when it was last asked, and the pause after that.
+    /// For each linked peer: when it was last queried, and the delay until the next query.
     asked: BTreeMap<NodeId, (Time, Duration)>,
+    /// Whether a peer that lacks the write confirms it on arrival, without another query.
     do_peers_confirm: bool,
 }
 
 impl Copies {
-    /// The answers are replies to `token`.
+    /// Starts waiting for copies of `dot`. Peers' answers appear in the shard's output as replies to `token`.
     pub(crate) fn new(token: Token, dot: Dot) -> Self {
         Self {
             token,
@@ -46,7 +48,7 @@ impl Copies {
         self.holders.len()
     }
 
-    /// Asks the peers that are new or due. Call it every [`PATIENCE_FIRST`].
+    /// Queries the peers that are new or due. Call it every [`PATIENCE_FIRST`].
     pub(crate) fn ask(&mut self, shard: &mut Shard, now: Time, output: &mut Output) {
         self.do_peers_confirm = shard.wire_level() >= LEVEL_0_5;
         self.asked.retain(|peer, _| shard.gossip.peers().live(*peer).is_some());

@@ -1,4 +1,5 @@
-//! Chooses the parts of a shard's message that travel as a transfer.
+//! Selects the large values in a shard's message, which are cut out of its frame and sent separately by
+//! `protocol::transfer`.
 
 use bytes::Bytes;
 
@@ -10,7 +11,7 @@ use crate::protocol::wire::codec::CHECKSUM_BYTES;
 use crate::protocol::wire::message::{Envelope, Message};
 use crate::protocol::wire::strong_message::StrongMessage;
 
-/// Cuts `frame`, the encoding of `envelope`. Returns `None` if it is sent as it is.
+/// Marks the parts to cut out of `frame`, the encoding of `envelope`. Returns `None` if the frame is sent unchanged.
 pub(crate) fn cut<'a>(envelope: &Envelope, frame: &'a Bytes) -> Option<Cutter<'a>> {
     if !Cutter::suits_entries(frame.len()) {
         return None;
@@ -35,7 +36,7 @@ pub(crate) fn cut<'a>(envelope: &Envelope, frame: &'a Bytes) -> Option<Cutter<'a
             StrongMessage::Core { bytes, .. } => {
                 let kind =
                     if Purpose::of(bytes) == Purpose::Forward { Kind::Request } else { Kind::Log };
-                // The library's message is the last field.
+                // The consensus library's message is the last field of the frame.
                 let bytes = &frame[frame.len() - bytes.len()..];
                 cut(kind, &|cutter| {
                     _ = batches_in(bytes, |batch| cutter.batch(batch, entries_in(batch)))

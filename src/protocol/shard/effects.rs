@@ -8,6 +8,7 @@ use crate::protocol::wire::boundary::Output;
 use crate::protocol::write::WritePath;
 
 impl Shard {
+    /// Passes one input to the `Strong` component, and applies its effects.
     pub(crate) fn feed(&mut self, now: Time, input: StrongInput<'_>, output: &mut Output) {
         let Self { strong, state, gossip, roster, expiry, collection, waiters, startup, .. } = self;
         let writer = WritePath { state, gossip, roster, expiry, collection, waiters };
@@ -37,7 +38,8 @@ impl Shard {
         }
     }
 
-    /// Continues as a new generation with the reachable peers, by a plan that was just made.
+    /// Starts a quorum-loss recovery: continues as a new generation with the reachable peers. `plan` must have just
+    /// been computed.
     pub(crate) fn begin_recovery(&mut self, now: Time, plan: &RecoveryPlan, output: &mut Output) {
         self.feed(now, StrongInput::Recover(plan), output);
         self.settle(now, output);

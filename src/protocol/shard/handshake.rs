@@ -1,15 +1,16 @@
-//! What happens when two replicas meet, as when a laptop returns. It begins in [`Shard::receive_handshake`]:
+//! Decides how to sync with a peer when a link comes up, as when a laptop reconnects. The entry point is
+//! [`Shard::receive_handshake`]:
 //!
 //! | The handshake shows that | This replica |
 //! |---|---|
 //! | the peer has another history (`strong::history`) | exchanges no data with it |
-//! | strong mode began without some of its writes | takes but does not give, until they have merged (`strong::late`) |
-//! | some of those cannot merge  | resyncs: it gives nothing until it has joined a peer's copy |
+//! | strong mode began without some of its writes | receives but sends no data, until they have merged (`strong::late`) |
+//! | some of those writes cannot merge | resyncs: it sends no data until it has joined a peer's copy |
 //! | it is damaged, lacks writes of its own, or has only ever run alone | resyncs likewise |
-//! | the peer's Lamport counter has run away | quarantines the peer |
+//! | the peer's Lamport counter is implausibly high | quarantines the peer |
 //! | it missed a fold | applies the fold if it can, and otherwise joins the peer's copy |
 //! | it was retired, or its directory is an old copy | takes a new origin, keeps its data, and repeats the handshake |
-//! | it lacks deletes that the peer has forgotten, past the backlog | joins the peer's copy, and serves meanwhile |
+//! | it lacks tombstones that the peer has collected, past the backlog | joins the peer's copy, and serves meanwhile |
 //! | none of these holds | opens the link, and ordinary rounds merge both sides' writes |
 //!
 //! [`Shard::join`] carries out a join in one step; `lifecycle::join` decides which cells it keeps.
@@ -35,7 +36,7 @@ use crate::protocol::wire::member::{Clearance, Handshake, Rank};
 use crate::protocol::wire::message::Message;
 
 impl Shard {
-    /// Sends a handshake, which `asks` for one in return or not.
+    /// Sends a handshake. With `asks`, the peer must reply with its own.
     pub(crate) fn handshake(&mut self, now: Time, peer: NodeId, asks: bool, output: &mut Output) {
         if self.resync.is_unsynced() {
             return;
@@ -96,13 +97,13 @@ impl Shard {
             return;
         }
         if handshake.yours > self.state.config().incarnation && handshake.yours <= INCARNATION_MAX {
-            // The directory is an old copy: nobody takes this incarnation for the present one.
+            // The data directory is an old copy: peers know a later incarnation, and would reject this one.
             self.renew(now, handshake.yours, output);
             return;
         }
         self.feed(now, StrongInput::PeerLedger(from, &handshake), output);
         if handshake.filling {
-            // It will have other cells than those that were compared.
+            // The peer is resyncing, so an earlier comparison of its cells is obsolete.
             self.gossip.forget_difference(peer);
         }
 
@@ -133,7 +134,7 @@ impl Shard {
             return self.resync.note_stranger();
         }
         if handshake.filling && self.gossip.source() == Some(peer) {
-            // It has no copy to give.
+            // The source of this node's resync is itself resyncing, so it cannot send a full copy.
             self.gossip.close(&mut self.state, peer, output);
         }
         if !self.meet_fold(now, peer, epoch, &mut handshake, output) {
@@ -176,7 +177,7 @@ impl Shard {
         late::end_expired(&mut self.writer(), &ledger, seen, output);
     }
 
-    /// The part of a handshake that concerns folds. Returns whether the handshake goes on.
+    /// Reconciles the two replicas' folds. Returns whether to continue processing the handshake.
     fn meet_fold(
         &mut self,
         now: Time,
@@ -210,8 +211,8 @@ impl Shard {
         false
     }
 
-    /// Acts on what a peer says of this node. Returns whether this node has enrolled again; `None` if the
-    /// handshake must start over.
+    /// Acts on this node's clearance: the membership status that the peer's handshake reports for it. Returns whether
+    /// this node has rewritten its roster entry, or `None` if the handshake must start over.
     fn hear_own_clearance(
         &mut self,
         now: Time,
@@ -247,7 +248,8 @@ impl Shard {
         }
     }
 
-    /// Completes a handshake: opens the link as far as both standings allow, and answers if needed.
+    /// Completes a handshake: opens the link in the directions that both sides' clearances allow, and replies if
+    /// needed.
     fn open_link(
         &mut self,
         now: Time,
@@ -276,10 +278,11 @@ impl Shard {
         }
     }
 
-    /// Goes on as a new origin, with all that is here: the old one is over, and what it said and is
-    /// still under way does not count any more. The new incarnation has a greater number than `after`.
-    /// Answers whether it may begin now; if not, nothing has changed. An incarnation that has been left is not
-    /// followed by another one.
+    /// Switches to a new origin and keeps all data. The old origin's messages that are still in flight are ignored from
+    /// now on. The new incarnation's number is greater than `after`.
+    ///
+    /// Returns `false`, and changes nothing, if it is too soon for another incarnation or this node is leaving the
+    /// cluster.
     pub(crate) fn renew(&mut self, now: Time, after: u64, output: &mut Output) -> bool {
         if self.roster.is_leaving() || !self.resync.may_renew(now) {
             return false;
@@ -301,7 +304,7 @@ impl Shard {
         handshake: &Handshake,
         output: &mut Output,
     ) -> bool {
-        // A peer in an earlier epoch may have been left out.
+        // A peer in an earlier epoch may have been left out of a mode switch.
         if self.gossip.source().is_some()
             || handshake.filling
             || epoch != self.state.epoch()
@@ -322,12 +325,12 @@ impl Shard {
         true
     }
 
-    /// Whether this node resyncs: it gives nothing to its peers until it has joined the data of one.
+    /// Whether this node is resyncing: it sends no data to its peers until it has joined a peer's full copy.
     pub fn is_filling(&self) -> bool {
         self.state.integrity().is_resyncing()
     }
 
-    /// Whether a live peer wants a full copy, as far as it has said so.
+    /// Whether a live peer has reported that it is resyncing, and so needs a full copy.
     pub fn fills_itself(&self, peer: NodeId) -> bool {
         self.view().fills_itself(peer)
     }
@@ -349,7 +352,7 @@ impl Shard {
         self.writer().begin_incarnation(0, output);
         self.gossip.close_all(&mut self.state, output);
         if why == Distrust::Differs {
-            // What differed from the cells that were here says nothing of those to come.
+            // The resync replaces the cells, so the differences found so far are obsolete.
             self.gossip.give_up_repair();
         }
         output.events.push(Event::Rebuilding { why });
@@ -358,13 +361,13 @@ impl Shard {
         true
     }
 
-    /// What a resyncing node does instead of a round, while it has no source.
+    /// Looks for a peer that can send a full copy. A resyncing node without a source does this instead of a round.
     pub(crate) fn seek_source(&mut self, now: Time, output: &mut Output) {
         if self.gossip.source().is_some() {
             return;
         }
         let peers: Vec<_> = self.gossip.peers().ids().collect();
-        // Any member may have the base that a left-out one needs.
+        // A node that was left out of a switch needs the switch's base, and any member may have it.
         let has_all_links =
             self.roster.actives().all(|(node, _)| self.gossip.is_linked(&self.state, node));
         let is_hopeless = peers.iter().all(|peer| self.fills_itself(*peer))
@@ -375,7 +378,7 @@ impl Shard {
         peers.into_iter().for_each(|peer| self.request_handshake(now, peer, output));
     }
 
-    /// Joins the source's copy with this replica's data. Without one, a resync goes on with what is here.
+    /// Joins the source's copy with this replica's data. Without a copy, it ends the resync with the local data alone.
     pub(crate) fn join(&mut self, now: Time, peer: Option<Peer<'_>>, output: &mut Output) {
         if let Some(peer) = peer.as_ref().filter(|_| self.standing().has_late_writes)
             && let Ok(fold) = peer.fold(&self.state)
@@ -428,7 +431,8 @@ impl Shard {
         self.collection.forget_reports(&self.roster);
         self.gossip.forget_reports();
         self.folding.restart_pruning(now);
-        // What the old origin has reported may no longer hold, and its counts may be orphans. A resync began a new one.
+        // Take a new origin: the old one's reports may no longer be true, and its counter increments may be orphans. A
+        // resync already took one when it began.
         let origin = self.state.config().origin;
         if need.is_none() || self.state.fold().is_some_and(|it| it.drops(origin)) {
             self.writer().begin_incarnation(0, output);

@@ -42,7 +42,7 @@ impl Shard {
         self.backlog.size(&self.state)
     }
 
-    /// Notes what the node's other replicas keep for retired members.
+    /// Sets how much memory the node's other replicas keep for retired members.
     pub(crate) fn share_backlog(&mut self, other_bytes: usize) {
         self.backlog.set_other_bytes(other_bytes);
     }
@@ -57,7 +57,8 @@ impl Shard {
         self.gossip.always_push_upkeep();
     }
 
-    /// Hands a peer what it lacks at once if only rounds carry clients' writes, for a node that cannot wait.
+    /// Starts a push round with one peer at once, if eager pushes are off. It is for a node that cannot wait for the
+    /// next round.
     pub(crate) fn hasten_round(&mut self, now: Time, output: &mut Output) {
         let peer = self.peers().find(|peer| self.is_open_to(*peer));
         if let Some(peer) = peer.filter(|_| !self.config().eager && self.exchanges().0 == 0) {
@@ -66,7 +67,7 @@ impl Shard {
         }
     }
 
-    /// How many of this replica's writes a peer may lack, as far as rounds have told.
+    /// Returns an upper bound on how many of this replica's writes a peer lacks, based on past rounds.
     pub(crate) fn lag_max(&self, peer: NodeId) -> u64 {
         self.gossip.lag_max(&self.state, peer)
     }
@@ -84,7 +85,7 @@ impl Shard {
         self.state.transfers_mut().take_packets()
     }
 
-    /// Tells peers which of their routed batches wait here, so that these do not time out there.
+    /// Notifies peers that their routed batches are still pending here, so that they do not time them out.
     pub(crate) fn report_pending(
         &mut self,
         now: Time,
@@ -93,7 +94,7 @@ impl Shard {
         self.state.transfers_mut().report_pending(now, batches);
     }
 
-    /// The next tasks are another client's, and may pass the earlier ones of this output.
+    /// Marks the following tasks as another client's. They may overtake the earlier tasks of this output.
     pub(crate) fn next_client(&mut self) {
         self.strong.end_run();
     }
@@ -108,7 +109,7 @@ impl Shard {
         self.gossip.assume_links(&mut self.state, ids, round_trip);
     }
 
-    /// The live peers whose round trip differs from the `current` one, each with that.
+    /// Returns the live peers whose recorded round trip differs from `current`, each with the current value.
     pub(crate) fn changed_round_trips(
         &self,
         current: impl Fn(NodeId) -> Option<std::time::Duration>,
@@ -120,7 +121,7 @@ impl Shard {
             .collect()
     }
 
-    /// Names the members that are to give up their votes.
+    /// Sets the members that must give up their votes.
     pub(crate) fn set_abstaining(
         &mut self,
         now: Time,
@@ -138,7 +139,8 @@ impl Shard {
         [self.roster.ended(), &[self.config().incarnation]].concat()
     }
 
-    /// Takes over those of this node's deleted replica of the shard, so that their writes keep this node's name.
+    /// Adopts the incarnations of this node's earlier, deleted replica of the shard, so that their writes keep this
+    /// node's name.
     pub(crate) fn inherit_incarnations(&mut self, ended: Vec<u64>) {
         self.roster.note_ended(&self.state, ended);
     }
@@ -151,7 +153,7 @@ impl Shard {
         self.state.notify(notice);
     }
 
-    /// Makes records of conflicts from now on. The caller then calls [`Self::take_losses`] with each output.
+    /// Enables conflict records. The caller then calls [`Self::take_losses`] with each output.
     pub(crate) fn record_losses(&mut self) {
         self.state.store_mut().record_losses();
     }
@@ -171,7 +173,7 @@ impl Shard {
         self.state.raise_level(level);
     }
 
-    /// The late writes that were just left to gossip.
+    /// Takes the late writes that strong mode has just released for gossip to spread.
     pub(crate) fn take_released(&mut self) -> Vec<Dot> {
         self.strong.take_released()
     }

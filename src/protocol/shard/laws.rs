@@ -1,13 +1,12 @@
-//! Laws of replication: a few shards on a network that drops, doubles and reorders, with restarts,
-//! seen by somebody who knows every write ever made.
+//! Property tests of replication. A few shards run on a network that drops, duplicates and reorders messages, with
+//! restarts. A checker knows every write ever made.
 //!
-//! After every step, at every node:
-//! 1. for every dot that is marked, the node has that cell or something greater in its place;
-//! 2. the dot of every cell that it has is marked.
+//! A dot is *marked* if it is in a node's version vector. Two invariants hold at every node after every step:
+//! 1. for every marked dot, the node has that cell or a greater version in its place;
+//! 2. the dot of every stored cell is marked.
 //!
-//! When the faults stop, all nodes hold the same, and it is what merging the marked writes in any
-//! order gives. That the rules of `delta` are needed is shown by breaking them one at a time: each
-//! broken rule breaks the first law.
+//! When the faults stop, all nodes converge on the result of merging the marked writes in any order. To show that each
+//! rule of `delta` is needed, the tests break one at a time and expect the first invariant to fail.
 
 use crate::protocol::wire::chunk::ExchangeId;
 use crate::protocol::wire::outcome::Written;
@@ -34,16 +33,16 @@ use crate::protocol::wire::event::Event;
 
 const NODES: usize = 3;
 
-/// What happens next; numbers choose among what there is.
+/// One step of a run. A `usize` selects a node or a message in flight.
 #[derive(Clone, Debug)]
 enum Step {
-    /// A node makes these writes in one go: of each cell its key, field, and whether it is deleted.
+    /// A node makes a batch of writes. Each cell is (key, field, whether it is deleted).
     Write(usize, Vec<Vec<(u8, u8, bool)>>),
     Deliver(usize),
     Duplicate(usize),
     Drop(usize),
     Pass(u64),
-    /// A node loses everything and comes back as a new origin; what is under way stays so.
+    /// A node loses all data and restarts as a new origin. Messages in flight are kept.
     Restart(usize),
 }
 
@@ -53,13 +52,13 @@ enum Fault {
     None,
     /// The sender's vector is merged with the first chunk.
     MergesEarly,
-    /// What replaced a cell during the exchange is not sent.
+    /// A write that replaced a cell during the exchange is not sent.
     SkipsReplaced,
     /// A part of a write marks all of its dots, as if it had only one.
     MarksWholeWrites,
-    /// A delta is taken that was not asked for.
+    /// A delta that was not requested is accepted.
     TakesAnything,
-    /// Parts of two sendings are taken for one.
+    /// Chunks of two exchanges are treated as one delta.
     MixesSendings,
 }
 
@@ -241,7 +240,7 @@ impl World {
         }
     }
 
-    /// The two laws, and that the model and the books agree.
+    /// Checks both invariants, and that the vectors contain only dots that were written.
     fn check(&self) -> Result<(), TestCaseError> {
         for shard in &self.shards {
             let cells = shard.state.store().dump();
@@ -269,7 +268,7 @@ impl World {
         Ok(())
     }
 
-    /// No more faults: everything arrives, in order, until all is quiet.
+    /// Delivers all messages in order and without faults, then checks that the nodes have converged.
     fn settle(&mut self) -> Result<(), TestCaseError> {
         for _ in 0..400 {
             while !self.wire.is_empty() {
@@ -330,7 +329,7 @@ fn strategies() -> impl proptest::strategy::Strategy<Value = Strategy> {
     ]
 }
 
-/// Takes the steps and checks the laws after each.
+/// Runs the steps, and checks the invariants after each.
 fn run(mut world: World, steps: &[Step]) -> Result<World, TestCaseError> {
     for step in steps {
         world.step(step);
@@ -342,7 +341,7 @@ fn run(mut world: World, steps: &[Step]) -> Result<World, TestCaseError> {
 proptest! {
     #![proptest_config(RunnerConfig { failure_persistence: None, ..proptest::test_runner::Config::with_cases(256) })]
 
-    /// Whatever is lost, doubled, late or restarted: nobody marks what it lacks, and all agree.
+    /// Despite loss, duplication, delay and restarts, no node marks a dot that it lacks, and all converge.
     #[test]
     #[ignore = "needs the optimised build of tests/run"]
     fn a_marked_dot_has_had_its_effect(
@@ -354,7 +353,7 @@ proptest! {
     }
 }
 
-/// Whether any of many runs with `fault` breaks a law; the first that does is the last.
+/// Whether any of many random runs with `fault` violates an invariant. It stops at the first violation.
 fn bites(fault: Fault) -> bool {
     let config = RunnerConfig {
         cases: if fault == Fault::None { 200 } else { 2_000 },

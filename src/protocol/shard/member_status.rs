@@ -1,4 +1,4 @@
-//! Questions about the members, start-up and this replica's own data.
+//! Queries on a shard about the members, start-up and the completeness of this replica's data.
 
 use super::Shard;
 use crate::protocol::lifecycle::startup::{Launch, Startup, StartupView, Unready};
@@ -19,7 +19,7 @@ impl Shard {
         self.view().launched()
     }
 
-    /// Whether writes go both ways between a member and this one.
+    /// Whether the link to a member carries writes in both directions.
     pub(crate) fn is_open_to(&self, node: NodeId) -> bool {
         self.view().is_open_to(node)
     }
@@ -40,7 +40,8 @@ impl Shard {
         self.strong.generations().separate(self.view())
     }
 
-    /// What any advice to go on without the absent members must add, if that could split the cluster.
+    /// Returns a warning to append to any advice to continue without the absent members, if doing so could split the
+    /// cluster.
     pub(crate) fn split_caution(&self) -> Option<&'static str> {
         mode::split_caution(self.view())
     }
@@ -110,7 +111,7 @@ impl Shard {
         }))
     }
 
-    /// Whether this node has forgotten deletes, has never had a peer, and shares no history with a peer's cluster.
+    /// Whether this node has collected tombstones, has never had a peer, and shares no history with a peer's cluster.
     pub(crate) fn is_stranger_to(&self, handshake: &Handshake) -> bool {
         !self.state.horizon().is_empty()
             && handshake.rank.members > 1
@@ -129,7 +130,8 @@ impl Shard {
         startup.unready(now, &self.startup_view())
     }
 
-    /// Why this copy is known to be partial. What only a retired member had is not missing.
+    /// Returns why this copy is known to be partial, if it is. Writes that only a retired member had do not count as
+    /// missing.
     pub(crate) fn gap(&self) -> Option<Gap> {
         let has_members = self.roster.actives().count() > 1;
         if self.replica_state().is_behind() || !self.state.may(Duty::Export) {
@@ -142,7 +144,7 @@ impl Shard {
         }
     }
 
-    /// Whether a member that this node has met since its start is still far ahead.
+    /// Whether a member that has sent a handshake since this node's start is still far ahead.
     fn lacks_much(&self) -> bool {
         let is_awaited =
             |peer| !self.view().has_joined() || self.roster.actives().any(|(node, _)| node == peer);
@@ -188,7 +190,7 @@ impl Shard {
         self.is_resync_pending() || is_unmet
     }
 
-    /// Whether a resync or a join is under way or due, or late writes have yet to merge.
+    /// Whether a resync or a join is running or due, or late writes have yet to merge.
     pub(crate) fn is_resync_pending(&self) -> bool {
         self.state.integrity().is_resyncing()
             || self.standing().left_out
@@ -200,6 +202,8 @@ impl Shard {
         self.replica_state().is_current() && self.service().is_serving() && self.reaches_voters()
     }
 
+    /// Whether this node may lead a fold now: it has the lowest id of the awaited members and open links to all of
+    /// them, and no switch, recovery, resync or departure is in progress.
     pub(crate) fn leads_folds(&self) -> bool {
         let (own, ledger) = (self.state.config().node, self.ledger());
         // A member that has left is still handing over its writes.
@@ -214,7 +218,8 @@ impl Shard {
             && !(self.is_switching() || self.is_recovering() || self.standing().is_superseded())
     }
 
-    /// The latest member that this node replaces, whose flag it takes over, and all members to retire.
+    /// Returns the latest member that this node replaces, whose `--consistency` flag it inherits, and all members to
+    /// retire.
     pub(crate) fn predecessors(&self, startup: &Startup) -> (Option<NodeId>, Vec<NodeId>) {
         let mut nodes = self.roster.predecessors(
             &self.state,

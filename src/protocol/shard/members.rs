@@ -24,12 +24,12 @@ impl Shard {
         self.roster.members()
     }
 
-    /// Whether there was no room for a member, so that it is not let in.
+    /// Whether a member was refused because the roster is full.
     pub fn is_roster_full(&self) -> bool {
         self.roster.is_full()
     }
 
-    /// Whether what a peer sends is taken, by what is known of it now.
+    /// Whether this node accepts `message` from a peer, given the peer's current incarnation and handshake state.
     pub fn admits(&self, peer: NodeId, origin: Origin, message: &Message) -> bool {
         let clearance = match message {
             _ if !self.state.config().roster => return true,
@@ -59,12 +59,12 @@ impl Shard {
         }
     }
 
-    /// Since when a member is away, as far as this node has noticed.
+    /// Returns when this node noticed that a member became unreachable.
     pub fn away_since(&self, node: NodeId) -> Option<Time> {
         self.roster.away_since(node)
     }
 
-    /// Writes an entry of the roster. A retired member's says whether it `has_backlog`.
+    /// Writes a roster entry. For a retired member, `has_backlog` says whether the cluster keeps a backlog for it.
     pub(crate) fn enroll(
         &mut self,
         now: Time,
@@ -124,9 +124,10 @@ impl Shard {
         }
     }
 
-    /// Draws the consequences of entries that have changed.
+    /// Reacts to roster entries that have changed.
     pub(crate) fn settle_roster(&mut self, now: Time, output: &mut Output) {
-        // Nobody else looks at this node's own entry: what the pause forbids now is still to be done.
+        // New origins are rate-limited. If one is refused now, this node must review its own entry again later, because
+        // no other node will.
         let mut refused = false;
         while let Some(consequence) = self.roster.next_consequence(&self.state, &self.gossip, now) {
             match consequence {
@@ -147,8 +148,8 @@ impl Shard {
         }
     }
 
-    /// Tells the members that this node stops in order, so that majorities no longer count it. Call it once
-    /// a peer has all that this node holds.
+    /// Announces a clean shutdown, so that majorities no longer count this node. Call it once a peer has all of this
+    /// node's data.
     pub(crate) fn rest(&mut self, now: Time, output: &mut Output) {
         self.state.set_now(now);
         self.gossip.take_up_pushes(output);
@@ -172,12 +173,12 @@ impl Shard {
         }
     }
 
-    /// Sets the wire levels that this node speaks, before its first input.
+    /// Sets the wire levels that this node supports, before its first input.
     pub(crate) fn support_levels(&mut self, levels: Levels) {
         self.state.support_levels(levels, self.roster.level_in_use());
     }
 
-    /// Follows a level that another member has raised, or raises it once all members speak a higher one.
+    /// Adopts a wire level that another member has raised, or raises the level once all members support a higher one.
     pub(super) fn settle_level(&mut self, now: Time, output: &mut Output) {
         // A data shard may move to any node, so its own members do not decide.
         if self.launched().is_some_and(|launch| launch.is_placed) {
@@ -199,7 +200,7 @@ impl Shard {
         }
     }
 
-    /// Tells a shard how it was started, before its first input. Without this call it follows no flag,
+    /// Passes the start-up options to the shard, before its first input. Without this call it ignores `--consistency`,
     /// replaces no member and is always ready.
     pub(crate) fn launch(&mut self, now: Time, launch: Launch, output: &mut Output) {
         let is_new = self.roster.member(self.state.config().node).is_none();
@@ -214,7 +215,7 @@ impl Shard {
         let Some(startup) = self.startup.as_ref().filter(|_| self.is_starting()) else {
             return;
         };
-        // The flag and the handshakes below must still see the old stage.
+        // Work on a copy: the `--consistency` logic and the handshakes below must still see the old start-up stage.
         let (mut next, view) = (startup.clone(), self.startup_view());
         if next.advance(now, self.peers(), &view) && !next.launch().is_placed {
             let (latest, replaces) = self.predecessors(&next);

@@ -4,12 +4,12 @@
 //! [`Output`], and [`Shard::finish`] completes that. Many inputs may share one output, and so one push and one sync.
 //! Time and randomness are passed in, so the server and the simulator run the same code, and a run can be replayed.
 //!
-//! The shard owns the replicated state and the components, and routes between them. `clients` takes tasks, and `compat`
-//! the released requests on keys. `replication` takes deltas and full copies, `handshake` new links, and `members` the
-//! roster. `upkeep` runs collection, expiry and folding, and `effects` serves strong mode.
+//! The shard owns the replicated state and the components, and routes between them. `clients` handles tasks, and
+//! `compat` the public API's requests on keys. `replication` handles deltas and full copies, `handshake` new links, and
+//! `members` the roster. `upkeep` runs collection, expiry and folding, and `effects` serves strong mode.
 //!
-//! Sources: Demers et al. 1987 for rounds; van Renesse et al. 2008, "Efficient Reconciliation and
-//! Flow Control for Anti-Entropy Protocols", for budgets; Lamport 1978 for stamps.
+//! Sources: Demers et al. 1987 for rounds; van Renesse et al. 2008, "Efficient Reconciliation and Flow Control for
+//! Anti-Entropy Protocols", for budgets; Lamport 1978 for stamps.
 
 use std::fmt;
 use std::time::Duration;
@@ -91,7 +91,7 @@ pub struct Shard {
 }
 
 impl Shard {
-    /// A shard with what an earlier one held.
+    /// Builds a shard from recovered state. `need` is a resync that must be resumed.
     pub(super) fn recovered(mut state: Replicated, need: Option<Need>, strong: Strong) -> Self {
         state.resume(
             strong.standing().ledger.epoch,
@@ -135,14 +135,14 @@ impl Shard {
         self.strong.view(&self.state, &self.gossip, &self.roster, self.startup.as_ref())
     }
 
-    /// The way into the store.
+    /// Returns the write path, through which all writes enter the store.
     #[inline]
     pub(super) fn writer(&mut self) -> WritePath<'_> {
         let Self { state, gossip, roster, expiry, collection, waiters, .. } = self;
         WritePath { state, gossip, roster, expiry, collection, waiters }
     }
 
-    /// What the shard was told when it started, or since then.
+    /// Returns the shard's current configuration.
     pub fn config(&self) -> &Config {
         self.state.config()
     }
@@ -162,12 +162,12 @@ impl Shard {
         self.state.store()
     }
 
-    /// Answers reads without entering the shard.
+    /// Returns a handle that reads the store without the shard's lock.
     pub fn reader(&self) -> Reader {
         self.state.store().reader().clone()
     }
 
-    /// What this node holds.
+    /// Returns the version vector: the dots that this node holds.
     pub fn vector(&self) -> &VersionVector {
         self.state.vector()
     }
@@ -182,7 +182,7 @@ impl Shard {
         self.gossip.peers().ids().filter(|peer| !self.is_foreign(*peer))
     }
 
-    /// What was counted.
+    /// Returns the shard's statistics.
     pub fn counters(&self) -> &Counters {
         self.state.counters()
     }
@@ -324,14 +324,14 @@ impl Shard {
         output.wake = self.next_wake();
     }
 
-    /// The same, breaking a rule.
+    /// Returns this shard with a deliberate bug enabled.
     #[cfg(test)]
     pub(crate) fn breaking(mut self, careless: Careless) -> Self {
         self.state.break_rule(careless);
         self
     }
 
-    /// A message of this shard, for what its caller has to say to peers.
+    /// Wraps a message in this shard's envelope, so that the caller can send it to peers itself.
     pub fn wrap(&self, message: Message) -> Envelope {
         self.state.sender().envelope(message)
     }
@@ -355,7 +355,7 @@ impl Shard {
         deadlines.into_iter().flatten().min()
     }
 
-    /// The link to a node that only routes requests to this replica has begun or ended.
+    /// Reports that the link to a node that only routes requests to this replica went up or down.
     pub(crate) fn follow_router(
         &mut self,
         now: Time,
@@ -510,7 +510,7 @@ impl Shard {
         self.gossip.give_up_stalled(&mut self.state, now, output);
     }
 
-    /// The journal is synced up to `token`.
+    /// Reports that the journal is synced up to `token`.
     pub(crate) fn made_durable(&mut self, now: Time, token: u64, output: &mut Output) {
         self.state.note_durable(token);
         self.feed(now, StrongInput::Durable(token), output);
@@ -543,44 +543,43 @@ impl Shard {
         self.state.store().reader().replica_state().get()
     }
 
-    /// What this node holds, in short.
+    /// Returns the hash of the version vector and the fingerprint of the data.
     pub fn summary(&self) -> (DigestHash, Fingerprint) {
         self.state.summary()
     }
 
-    /// Whether this node holds a dot and all before it of its origin.
+    /// Whether this node holds `dot` and all earlier dots of its origin.
     pub fn holds(&self, dot: Dot) -> bool {
         self.state.holds(dot)
     }
 
-    /// Whether cells and orphans take as much memory as they may. What peers wrote is taken all the same:
-    /// else this node would never agree with them again.
+    /// Whether cells and orphans have reached the memory limit. Peers' writes are still accepted, or this node would
+    /// never converge with them.
     pub fn is_full(&self) -> bool {
         self.state.is_full()
     }
 
-    /// Records that this node has ended in order: no counter was used beyond those in the records, so
-    /// the next incarnation goes on counting where this one ends.
+    /// Records a clean shutdown. No Lamport counter beyond the recorded one was used, so the next incarnation continues
+    /// from it.
     pub fn end(&self, output: &mut Output) {
         self.state.end(output)
     }
 
-    /// Records who this node is as a writer, for a snapshot of its own.
+    /// Writes this node's incarnations and reserved Lamport counters to one of its own snapshots.
     pub fn export_life(&self, append: &mut Append) {
         self.roster.export_ended(append);
         self.state.export_life(append)
     }
 
-    /// Records what it holds, apart from the cells.
+    /// Writes the Lamport counter, version vector and horizon to a snapshot: the state other than the cells.
     pub fn export_head(&self, append: &mut Append) {
         self.state.export_head(append)
     }
 
-    /// Records cells, about `bytes_max` bytes of them, from `cursor` on; answers where to go on, or
-    /// `None` at the end.
+    /// Writes about `bytes_max` bytes of cells to a snapshot, starting at `cursor`. Returns the next cursor, or `None`
+    /// at the end.
     ///
-    /// Cells may change between two calls: what changes meanwhile is in the records that the shard
-    /// appends, and those are to be applied after these.
+    /// Cells may change between two calls. Those changes are in the journal, which must be replayed after the snapshot.
     pub fn export_cells(
         &self,
         cursor: &Cursor,
@@ -600,13 +599,13 @@ impl Shard {
         self.gossip.speaks_at()
     }
 
-    /// How far the delta has come that brings this node most of what it lacks, if one does.
+    /// Returns the progress of the incoming delta that brings most of this node's missing data, if there is one.
     pub fn progress(&self) -> Option<Progress> {
         self.gossip.progress()
     }
 
-    /// How many of the writes that this node held a live peer lacked when it last said what it holds, and when that
-    /// was; `None` if it has not yet.
+    /// Returns how many of this node's writes a live peer lacked according to its last digest, and when that digest
+    /// arrived. Returns `None` before the first digest.
     pub fn lag(&self, peer: NodeId) -> Option<(u64, Time)> {
         self.gossip.lag(peer)
     }

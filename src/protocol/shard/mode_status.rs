@@ -1,4 +1,4 @@
-//! Questions about the mode, the log and the voters.
+//! Queries on a shard about the mode, the log and the voters. "The flag" is a node's `--consistency` option.
 
 use super::Shard;
 use crate::protocol::command::operation::Mode;
@@ -16,17 +16,18 @@ use crate::protocol::wire::record::Append;
 use crate::protocol::wire::standing::Standing;
 
 impl Shard {
-    /// The service state as of now. [`Self::replica_state`] has that of the last input, and costs less.
+    /// Computes the current service state. [`Self::replica_state`] returns the state as of the last input, and is
+    /// cheaper.
     pub(crate) fn service(&self) -> ServiceState {
         self.strong.service(self.view())
     }
 
-    /// How requests are answered here now.
+    /// Returns how this replica currently handles requests.
     pub fn posture(&self) -> Posture {
         self.service().into()
     }
 
-    /// How writes are ordered.
+    /// Returns the consistency mode.
     pub fn mode(&self) -> Mode {
         self.strong.mode(self.view())
     }
@@ -42,7 +43,7 @@ impl Shard {
         self.strong.log().point(&self.state, self.strong.standing())
     }
 
-    /// Writes the standing to a snapshot, without orphans. Returns the current consensus records, to be added later.
+    /// Writes the hard state to a snapshot, without orphans. Returns the current consensus records, to be added later.
     pub fn export_strong(&self, append: &mut Append) -> LogRecords {
         self.strong.log().export(self.strong.standing(), append)
     }
@@ -145,7 +146,7 @@ impl Shard {
         self.strong.switch().flag_obstacle(self.view())
     }
 
-    /// The sets of voters of which each needs a majority.
+    /// Returns the voter sets. A decision needs a majority of each.
     pub(crate) fn voter_sets(&self) -> impl Iterator<Item = Vec<NodeId>> {
         self.strong.log().voter_sets(self.standing())
     }
@@ -188,11 +189,12 @@ impl Shard {
         self.strong.voters().is_changing_voters(self.view(), now)
     }
 
+    /// Whether this member has yet to become a voter, or the voter set is changing.
     pub(crate) fn owes_vote(&self) -> bool {
         self.strong.voters().owes_vote(self.view())
     }
 
-    /// What a backup records about this node.
+    /// Returns the metadata that a backup records about this node.
     pub(crate) fn backup_source(&self) -> BackupSource {
         self.strong.generations().backup_source(self.view(), self.service())
     }

@@ -1,4 +1,5 @@
-//! The writes that this replica has set aside.
+//! Access to a shard's orphans: writes that could not merge by their stamps, and stay hidden until they are applied or
+//! dismissed.
 
 use super::Shard;
 use crate::protocol::model::stamp::Dot;

@@ -1,22 +1,22 @@
-//! From records back to a shard: a pure function of what was durable.
+//! Rebuilds a shard from its snapshot and journal, as a pure function of the durable records.
 //!
-//! What must stay true:
-//! - What was acknowledged and durable is there again, and the shard holds, for every dot that it
-//!   marks, that cell or something greater, as it did before.
-//! - No dot or stamp is used twice. With every start a new incarnation begins, as a new origin: peers may
-//!   hold writes of ours that we do not remember, after a crash or because the directory is a copy or
-//!   was brought back from a backup. Their tail comes back from peers like anybody's writes. To go on
-//!   where nothing can have been lost would save an entry of some 12 bytes in the vector per start,
-//!   and cost a copied directory its writes.
-//! - Stamps of a new incarnation are above those of the last one, also of what was lost in a crash: counters
-//!   are reserved ahead. So of two writes of one client, one before a crash and one after it, the
-//!   second one wins.
+//! Records arrive in *pieces*, each of which became durable as a whole. A *unit* is a group of records that is applied
+//! atomically, and may span pieces.
 //!
-//! The number of an incarnation is a counter in its upper half and random in its lower half, of every incarnation,
-//! also one that begins while the node runs: two copies of a directory begin different incarnations, whatever
-//! they are told of each other. An incarnation that was just one more than what peers had heard of was tried:
-//! it was the very incarnation that the copy's original had lived, and what was written in it was taken for
-//! known.
+//! Invariants:
+//! - Every acknowledged, durable write is restored. For every dot in its vector, the shard again holds that cell or a
+//!   greater version.
+//! - No dot or stamp is used twice. Every start begins a new incarnation with a new origin, because peers may hold
+//!   writes of this node that it has lost: after a crash, or because the directory is a copy or was restored from a
+//!   backup. Those writes return from peers like any others. Keeping the origin when nothing can have been lost would
+//!   save a vector entry of about 12 bytes per start, but would lose the writes of a copied directory.
+//! - A new incarnation's stamps are above all of the previous one's, even those lost in a crash, because counters are
+//!   reserved ahead. So a client's write after a crash wins over its write before the crash.
+//!
+//! The upper half of an incarnation number is a counter, and the lower half is random, also for an incarnation that
+//! begins at run time. Two copies of a directory therefore begin different incarnations, whatever they learn about each
+//! other. Adding one to the highest number that peers know is not enough: a copy could pick an incarnation that the
+//! original has used, and its writes would be mistaken for known ones.
 
 use bytes::Bytes;
 
@@ -43,7 +43,7 @@ use crate::protocol::wire::record;
 use crate::protocol::wire::record::{Append, Begin, Record, RecordError, Recorded};
 use crate::protocol::wire::standing::Standing;
 
-/// A shard that is being made from records. See the module's documentation.
+/// A shard that is being rebuilt from records. See the module's documentation.
 pub struct Recovery {
     store: Store,
     vector: VersionVector,
@@ -52,25 +52,25 @@ pub struct Recovery {
     epoch: Epoch,
     ceiling: Lamport,
     instance: Option<Begin>,
-    /// All that the records name, oldest first.
+    /// All incarnations in the records, oldest first.
     incarnations: Vec<u64>,
     ended: bool,
     horizon: VersionVector,
     /// The greatest stamp of a tombstone.
     last_delete: Option<Stamp>,
-    /// The state before an `Emptied` whose `Filled` has not come.
+    /// The state before an `Emptied` record, until the matching `Filled` record is read.
     before: Option<Box<Before>>,
     hash_seed: u64,
     /// Whether part of the records was lost.
     doubted: bool,
-    /// Whether the records of the replicated log are not all there.
+    /// Whether records of the replicated log are missing.
     has_holes: bool,
     standing: Standing,
     /// The number of the last record of the replicated log, and the records.
     group: (u64, Vec<Bytes>),
     orphans: Orphans,
     decoder: Decoder,
-    /// A unit of which the end has not come.
+    /// The records of the current unit, until its end is read.
     unit: Option<Vec<Record>>,
 }
 
@@ -104,7 +104,7 @@ impl Decoder {
 }
 
 impl Recovery {
-    /// Nothing yet; `hash_seed` is that of the shard's configuration.
+    /// Starts with an empty state. `hash_seed` comes from the shard's configuration.
     pub fn new(hash_seed: u64) -> Self {
         Self {
             store: Store::new(hash_seed),
@@ -129,9 +129,8 @@ impl Recovery {
         }
     }
 
-    /// Takes note that part of the records was lost. The shard shows what there is, and resyncs
-    /// as soon as it meets a peer that can tell what is missing. As a voter it has forgotten what it
-    /// has said, and comes back under another number.
+    /// Reports that some records were lost. The shard serves the remaining data, and resyncs as soon as it reaches a
+    /// peer that can supply the rest. A voter no longer knows its earlier votes, so it rejoins under a new voter id.
     pub fn doubt(&mut self) {
         self.doubted = true;
         self.has_holes = true;
@@ -142,11 +141,11 @@ impl Recovery {
         self.store.cells()
     }
 
-    /// Takes in records that were durable together.
+    /// Applies one piece: records that became durable together.
     ///
     /// # Errors
-    /// When the bytes are not records of this version: another version wrote them, or they are
-    /// damaged in a way that no checksum shows. Nothing more should then be taken in.
+    /// If the bytes are not records of this version: another version wrote them, or they have damage that no checksum
+    /// detected. No further records should then be applied.
     pub fn apply(&mut self, records: &[u8]) -> Result<(), RecordError> {
         let piece = self.decoder.decode(records)?;
         self.take_in(piece);
@@ -156,7 +155,7 @@ impl Recovery {
     /// The second half of [`Self::apply`], for a caller that decodes on another thread.
     pub(crate) fn take_in(&mut self, Piece(records): Piece) {
         if records.first().is_some_and(|first| *first != Record::UnitGoesOn) {
-            // Of a unit before this piece the rest is missing: nobody was told of it.
+            // Discard an unfinished unit from before this piece. It was never acknowledged.
             self.unit = None;
         }
         let mut records = records.into_iter();
@@ -174,7 +173,7 @@ impl Recovery {
         }
     }
 
-    /// Takes a record in, at once or when its unit is whole.
+    /// Applies a record at once, or buffers it until its unit is complete.
     fn gather(&mut self, record: Record, next: Option<&Record>) {
         match (record, &mut self.unit) {
             (Record::UnitBegins, unit) => *unit = Some(Vec::new()),
@@ -182,7 +181,7 @@ impl Recovery {
                 unit.take().into_iter().flatten().for_each(|record| self.take(record, None))
             }
             (record, Some(unit)) => unit.push(record),
-            // Also the rest of a unit whose beginning is in the snapshot before it.
+            // This includes the tail of a unit whose start is covered by the preceding snapshot.
             (record, None) => self.take(record, next),
         }
     }
@@ -232,7 +231,7 @@ impl Recovery {
             Record::Emptied => self.put_away(),
             Record::Doubted => self.doubted = true,
             Record::Filled => (self.before, self.doubted) = (None, false),
-            // What stands in a snapshot and in the journal behind it counts once.
+            // Skip a record that appears in both the snapshot and the journal after it.
             Record::Group(number, ..) if number <= self.group.0 => {}
             Record::Group(number, replace, records) => {
                 self.has_holes |= !replace && number != self.group.0 + 1;
@@ -254,7 +253,8 @@ impl Recovery {
         self.store.forget_displaced();
     }
 
-    /// Collects the tombstones that were gone when a cell with a lower stamp took its place.
+    /// Before a cell is replayed, removes the tombstones above it that had already been collected when it was first
+    /// merged.
     fn make_way(&mut self, Recorded { stamp, seq, cell, .. }: &Recorded) {
         let floor = role::floor(role::role_of(&cell.key, &cell.field), *stamp, &cell.content);
         if self.last_delete > Some(floor) {
@@ -275,7 +275,7 @@ impl Recovery {
         }
     }
 
-    /// Begins again with nothing, and keeps what is here until `Filled`.
+    /// Handles `Emptied`: starts over with an empty state, and keeps the current state until `Filled`.
     fn put_away(&mut self) {
         self.take_back();
         let store = std::mem::replace(&mut self.store, Store::new(self.hash_seed));
@@ -284,7 +284,8 @@ impl Recovery {
         self.before = Some(Box::new(Before { store, vector, horizon }));
     }
 
-    /// Goes back to what was put away, with the cells that have come since. Returns whether that had clients' data.
+    /// Restores the state from before `Emptied`, and adds the cells replayed since. Returns whether that state had
+    /// clients' data, or `None` if no state was saved.
     fn take_back(&mut self) -> Option<bool> {
         let Before { mut store, mut vector, horizon } = *self.before.take()?;
         let (fold, had_data) = (store.fold_record(vector.marker()), store.has_data());
@@ -295,7 +296,8 @@ impl Recovery {
                 store.forget_displaced();
             }
         }
-        // A marker says that a resync of 0.3.0 had the whole copy. The next join brings it again.
+        // A fold marker means that a resync of 0.3.0 had received the whole copy. The next join brings the marker
+        // again.
         if self.vector.marker().is_none() {
             vector.merge(&self.vector);
         }
@@ -338,9 +340,9 @@ impl Recovery {
         }
     }
 
-    /// The shard, and what has to be durable before it does anything.
+    /// Returns the shard, and the records that must be durable before it handles any input.
     ///
-    /// `config` may name any origin and incarnation: they follow from the records.
+    /// The origin and incarnation in `config` are ignored, and derived from the records instead.
     pub fn into_shard(mut self, mut config: Config, random: u32) -> (Shard, Append) {
         let had_data = self.take_back();
         let incarnation =
@@ -356,11 +358,11 @@ impl Recovery {
         if self.doubted {
             append.doubted();
         }
-        // So that the next incarnation is above this one, however early this one dies.
+        // Reserve counters now, so that the next incarnation's stamps are above this one's, however early it crashes.
         let mut recording = Recording::default();
         recording.reserve(self.lamport, &mut append);
-        // The horizon is recorded before the first tombstone goes, and covers those whose turn had
-        // not come: what they had beaten is marked here, as it would have been then.
+        // The horizon is recorded before collection starts, so it may cover tombstones that are still stored. Collect
+        // them now, and add the versions that they superseded to the vector, as collection would have done.
         let mut beaten = VersionVector::default();
         let fold = self.store.fold_record(self.vector.marker());
         let is_dropped = |origin| fold.as_ref().is_some_and(|it| it.drops(origin));
@@ -378,21 +380,21 @@ impl Recovery {
         self.note_own_writes(&config);
         let Self { store, vector, lamport, horizon, doubted, mut standing, .. } = self;
         if self.has_holes && standing.votes() {
-            // What it has said it does not know, so it could contradict itself.
+            // The voter does not know how it has voted, so it could contradict itself.
             standing.forget_voter();
-            // Nor whether it has heard of all slots before the last of which it knows.
+            // Nor does it know whether it has seen all slots before the last one that it has.
             standing.forget_slots();
             self.group = (self.group.0 + 1, Vec::new());
             append.group(self.group.0, true, &[]);
             append.standing(&standing);
         }
         if !standing.has_initial_config() {
-            // What was brought back from another cluster may be of later epochs.
+            // Data restored from another cluster may have stamps of later epochs.
             standing.begin_at(Epoch(self.epoch.0.next_multiple_of(2)));
         }
         let recovered = Recovered { vector, horizon, lamport, doubted, recording };
         let mut state = Replicated::recovered(config, store, recovered);
-        // 0.3.0 forgot that it was left out when its resync began.
+        // Release 0.3.0 dropped the `left_out` flag when a resync began, so derive it again.
         if had_data == Some(true) && holds_orphans(&state, &standing.ledger) {
             standing.leave_out();
         }
@@ -430,7 +432,7 @@ mod tests {
     use crate::protocol::wire::outcome::Token;
 
     impl Recovery {
-        /// What these pieces of a journal come to.
+        /// Replays these pieces of a journal.
         pub(crate) fn of(hash_seed: u64, pieces: impl IntoIterator<Item: AsRef<[u8]>>) -> Self {
             let mut recovery = Self::new(hash_seed);
             pieces.into_iter().for_each(|piece| recovery.apply(piece.as_ref()).unwrap());
@@ -442,7 +444,7 @@ mod tests {
         Config { durability, ..Config::new(NodeId(1), Origin(0), 7) }
     }
 
-    /// A shard that has written, with all that it recorded.
+    /// Returns a shard that has executed the (key, is a delete) steps, and its journal.
     fn written(durability: Durability, steps: &[(u8, bool)]) -> (Shard, Vec<u8>) {
         let (mut shard, append) = Recovery::new(7).into_shard(config(durability), 1);
         let mut records = append.records;
@@ -469,7 +471,7 @@ mod tests {
     }
 
     proptest! {
-        /// What was recorded, and what is exported in pieces of any size, is the shard again.
+        /// Both the journal and a snapshot, exported in pieces of any size, restore the shard.
         #[test]
         fn a_shard_rises_from_its_records(steps in steps(), bytes_max in 1..500usize) {
             let (shard, records) = written(Durability::Always, &steps);
@@ -487,13 +489,13 @@ mod tests {
             }
         }
 
-        /// Every incarnation is another origin; after a crash it is above every counter that the last one
-        /// could use, and after an orderly end it goes on counting.
+        /// Every incarnation has a new origin. After a crash its counter is above any that the previous one could have
+        /// used. After a clean shutdown the counter just continues.
         #[test]
         #[ignore = "needs the optimised build of tests/run"]
         fn no_dot_or_stamp_is_used_twice(steps in steps(), kept in any::<prop::sample::Index>()) {
             let (mut shard, mut records) = written(Durability::Interval, &steps);
-            // What an incarnation begins with is durable before it does anything.
+            // An incarnation's first records are durable before it handles any input, so a crash cannot lose them.
             let begin = Recovery::new(7).into_shard(config(Durability::Interval), 1).1.records.len();
             let ends: Vec<_> = starts(&records).filter(|end| *end >= begin).collect();
             let lost = ends[kept.index(ends.len())];
@@ -542,8 +544,8 @@ mod tests {
         }
     }
 
-    /// A write that is longer than a piece counts when all of its pieces are there, however far the
-    /// disk had come before; and what comes after such a crash counts as ever.
+    /// A write that spans several pieces is replayed only if all of them are durable, wherever the crash occurred.
+    /// Writes after such a crash are replayed normally.
     #[test]
     fn a_long_write_is_there_as_a_whole_or_not_at_all() {
         let (mut shard, begin) = Recovery::new(7).into_shard(config(Durability::Always), 1);
@@ -566,7 +568,7 @@ mod tests {
                 _ => durable.min(1),
             };
             assert_eq!(again.store().keys_live(), keys_live, "{durable} of {}", pieces.len());
-            // The next incarnation goes on behind whatever the last one has left.
+            // The next incarnation appends after whatever the previous one left in the journal.
             let mut output = Output::default();
             again.take_set(b"next", b"1", &mut output);
             let recovery =
@@ -574,7 +576,7 @@ mod tests {
             let (again, _) = recovery.into_shard(config(Durability::Always), 3);
             assert_eq!(again.store().keys_live(), keys_live + 1);
         }
-        // Behind a snapshot that was begun in the middle of it, the rest counts as it stands.
+        // After a snapshot that began in the middle of the write, the remaining pieces are applied as they are.
         let mut export = Append::default();
         shard.export_head(&mut export);
         shard.export_cells(&Cursor::default(), usize::MAX, &mut export);
@@ -585,8 +587,8 @@ mod tests {
         }
     }
 
-    /// A crash between the record of the horizon and the collection of the last tombstone that it
-    /// covers: what that one had beaten is held all the same, in this incarnation and the next.
+    /// A crash occurs after the horizon is recorded, but before the last tombstone that it covers is collected. The
+    /// versions that this tombstone superseded still enter the vector, in this incarnation and the next.
     #[test]
     fn what_a_tombstone_below_the_horizon_had_beaten_is_held() {
         let beaten = Dot { origin: Origin(9), seq: 3 };
@@ -611,8 +613,7 @@ mod tests {
         assert!(shard.vector().contains(beaten), "recorded");
     }
 
-    /// Of two copies that are told of the same incarnation, neither begins the other's next one, nor that
-    /// very incarnation.
+    /// Copies of a directory that learn of the same incarnation all begin distinct incarnations above it.
     #[test]
     fn no_life_is_lived_twice() {
         let told = 7 << 32 | 5;
@@ -632,8 +633,8 @@ mod tests {
         );
     }
 
-    /// The number of an incarnation that no node can have reached is refused, and the greatest one that is
-    /// taken can still be counted on from.
+    /// An incarnation number that no node can have reached is refused. The greatest accepted number still has a
+    /// successor.
     #[test]
     fn an_absurd_number_of_a_life_is_refused() {
         for (incarnation, taken) in [(u64::MAX, false), (2 * INCARNATION_MAX, true)] {
@@ -646,8 +647,8 @@ mod tests {
         }
     }
 
-    /// What a repair put in the place of other bytes under the same stamp stands after a restart,
-    /// with books that agree, and also where nothing had been left of the cell.
+    /// A repair, which replaces a cell's bytes under the same stamp, survives a restart with consistent totals, even if
+    /// the cell had been lost entirely.
     #[test]
     fn what_was_mended_stays_mended() {
         let (one, other) = (&b"one"[..], &b"other"[..]);
@@ -671,7 +672,7 @@ mod tests {
         }
     }
 
-    /// Where each record begins, and where all end.
+    /// Returns the offset of each record, followed by the end of the last.
     fn starts(records: &[u8]) -> impl Iterator<Item = usize> {
         let mut next = Some(0);
         std::iter::from_fn(move || {

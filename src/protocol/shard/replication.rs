@@ -1,4 +1,4 @@
-//! Receiving deltas and full copies, and what follows if a peer has other cells.
+//! Receives deltas and full copies, and handles a fingerprint mismatch with a peer.
 
 use super::Shard;
 use crate::protocol::gossip::overlay::Carrier;
@@ -125,7 +125,7 @@ impl Shard {
         let copy = self.resync.take_copy();
         if self.gossip.trusts(&mut self.state, peer, &captured, output) {
             self.gossip.end_delta(&mut self.state, now, delta, output);
-            // Without a horizon, the peer had not heard yet that this node wants a copy.
+            // A copy without a horizon was sent before the peer learned that this node needs a full copy.
             if let Some((copy, horizon)) = copy.zip(captured.horizon.as_ref()) {
                 self.join(
                     now,
@@ -153,7 +153,7 @@ impl Shard {
         }
     }
 
-    /// A peer holds the same dots but other cells.
+    /// Handles a peer that holds the same dots but different cells, which indicates corruption.
     pub(crate) fn differ(
         &mut self,
         now: Time,
@@ -172,13 +172,13 @@ impl Shard {
         if self.state.is_careless(Careless::LeavesDamage) {
             return;
         }
-        // What a fenced member has told others of its cells must stay true.
+        // A fenced member must not repair cells, because the state that it has reported must stay true.
         if is_new && !self.view().is_fenced() {
             self.gossip.begin_comparison(&mut self.state, peer, output);
         }
     }
 
-    /// In strong mode a peer has other cells: resyncs if it is this node that is damaged.
+    /// Handles a fingerprint mismatch in strong mode: resyncs if this node is the damaged one.
     pub(crate) fn differ_from_voter(&mut self, now: Time, peer: NodeId, output: &mut Output) {
         if !self.votes(peer) || !self.gossip.confirms_damage(&mut self.state, peer) {
             return;

@@ -1,4 +1,4 @@
-//! Stories of a few shards that talk to each other, message after message.
+//! Tests of a few in-memory shards that exchange messages one at a time.
 
 use std::collections::BTreeMap;
 
@@ -27,7 +27,7 @@ use crate::protocol::wire::outcome::Token;
 use std::collections::VecDeque;
 
 impl Shard {
-    /// Takes a client's `SET` at the start of time.
+    /// Executes a client's `SET` at `Time::START`.
     pub(in crate::protocol) fn take_set(&mut self, key: &[u8], value: &[u8], output: &mut Output) {
         self.handle(Time::START, Input::Request(Token(0), Request::Set { key, value }), output);
     }
@@ -40,9 +40,9 @@ struct Cluster {
     under_way: VecDeque<(NodeId, NodeId, Vec<u8>)>,
     events: Vec<Event>,
     sent: Vec<&'static str>,
-    /// Of each stream that was opened for an exchange, whether it has been ended.
+    /// For each stream that was opened for an exchange, whether it has been closed.
     streams: BTreeMap<(NodeId, NodeId, RoundId), bool>,
-    /// Whose messages are lost.
+    /// The node whose outgoing messages are dropped.
     silent: Option<NodeId>,
 }
 
@@ -51,7 +51,7 @@ impl Cluster {
         let shards = (1..=nodes).map(|node| {
             let id = NodeId(u128::from(node));
             let mut config = Config::new(id, Origin(node), node);
-            // What is counted and broken on purpose here has nothing to do with the roster.
+            // These tests count messages and inject faults, and the roster plays no part in either.
             config.roster = false;
             change(&mut config);
             Shard::new(config)
@@ -178,13 +178,13 @@ fn a_missing_write_costs_a_round_trip_and_a_half() {
     }
 }
 
-/// A node says how many writes a peer lacked when the two last compared what they hold.
+/// A node reports how many writes a peer lacked in their last round.
 #[test]
 fn how_far_a_peer_is_behind_is_known_from_rounds() {
     let mut cluster = Cluster::new(2, |config| config.eager = false);
     let peer = cluster.shards[1].state.config().node;
     assert_eq!(cluster.shards[0].lag(peer), None);
-    // Who holds nothing at all says nothing.
+    // An empty peer sends no digest, so give it one write.
     cluster.set(1, "own", "v");
     for key in ["a", "b", "c"] {
         cluster.set(0, key, "v");
@@ -208,7 +208,7 @@ fn of_two_concurrent_writes_the_greater_stamp_wins_and_the_loser_is_told() {
     assert!((0..2).all(|at| cluster.value(at, "k").as_deref() == Some("two")));
     let conflict = Event::Conflict(Conflict { key: "k".into(), winner, loser });
     assert_eq!(cluster.events.iter().filter(|event| **event == conflict).count(), 2);
-    // Whoever writes next has seen both.
+    // The next writer has seen both versions, so there is no new conflict.
     cluster.set(0, "k", "three");
     cluster.deliver();
     assert_eq!(cluster.shards.iter().map(|shard| shard.state.counters().conflicts).sum::<u64>(), 2);
@@ -281,7 +281,7 @@ fn of_writes_to_one_key_in_one_batch_only_the_last_travels() {
     assert_eq!(cluster.value(1, "a").as_deref(), Some("6"));
 }
 
-/// What a bad memory took away or changed comes back from a peer, and both agree again.
+/// A cell that memory corruption removed or changed is repaired from a peer, and both nodes converge.
 #[test]
 fn damage_is_found_and_mended() {
     for (spoilt, kept) in [(None, "v"), (Some("spoilt"), "either")] {
@@ -323,6 +323,7 @@ fn beyond_the_fan_out_hubs_pass_writes_on() {
     }
 }
 
+/// Wraps a message in an envelope from origin 9.
 fn sent(to: u128, message: Message) -> Envelope {
     let mut output = Output::default();
     let shard = crate::protocol::model::id::ShardId(0);
@@ -339,14 +340,15 @@ fn claiming(dots: &[(u64, u64)]) -> VersionVector {
     vector
 }
 
-/// Two nodes that know each other and hold a write each; the answer to what 2 says to 1.
+/// Sets up two linked nodes with one write each, and delivers `message` from node 2 to node 1. Returns the cluster and
+/// the protocol violations that node 1 reports.
 fn after(message: impl Fn(RoundId) -> Message) -> (Cluster, Vec<ProtocolViolation>) {
     let mut cluster = Cluster::new(2, |_| ());
     cluster.set(0, "a", "1");
     cluster.set(1, "b", "2");
     cluster.deliver();
     cluster.events.clear();
-    // So that 1 has asked in the round that 2 answers in.
+    // Node 1 opens the round that the message from node 2 replies to.
     let mut output = Output::default();
     let Shard { gossip, state, .. } = &mut cluster.shards[0];
     gossip.open_round(state, Time::START, NodeId(2), &mut output);
@@ -364,6 +366,7 @@ fn after(message: impl Fn(RoundId) -> Message) -> (Cluster, Vec<ProtocolViolatio
     (cluster, violations)
 }
 
+/// Builds the last chunk of a delta, with no writes and with `vector` as the sender's version vector.
 fn captured(round: RoundId, vector: VersionVector) -> Message {
     let against = DigestHash::of(&claiming(&[(1, 1), (2, 1)]));
     let exchange = ExchangeId(7);
@@ -390,7 +393,7 @@ fn a_vector_with_a_number_above_every_counter_is_refused() {
     assert_eq!(after(message).1, [ProtocolViolation::Overclaim { dot }]);
 }
 
-/// Of a delta of several parts the receiver knows how far it has come, until it is over.
+/// The receiver of a delta with several chunks reports its progress until the delta ends.
 #[test]
 fn how_far_a_long_delta_has_come_is_known() {
     let mut cluster = Cluster::new(2, |config| {
@@ -418,7 +421,7 @@ fn how_far_a_long_delta_has_come_is_known() {
     let cells = parts.iter().map(|part| part.brought.cells);
     assert!(cells.clone().is_sorted_by(|one, other| one < other) && cells.max() < Some(100));
     assert!(cluster.shards.iter().all(|shard| shard.progress().is_none()));
-    // A short one says nothing.
+    // A short delta reports no progress.
     cluster.events.clear();
     cluster.set(0, "key", "value");
     cluster.pass(Duration::from_secs(5));
@@ -486,8 +489,7 @@ fn what_peers_would_not_take_is_refused_here() {
     assert!(cluster.is_converged() && cluster.shards[1].store().keys_live() == 2);
 }
 
-/// Whoever leaves does not come back while others go on writing, and when they greet; if told to
-/// stay after all, it takes part again.
+/// A node that has left does not rejoin through other nodes' writes or handshakes. It rejoins after `Request::Stay`.
 #[test]
 fn who_leaves_comes_back_only_when_told_to() {
     let mut cluster = Cluster::new(3, |config| config.roster = true);
@@ -532,7 +534,7 @@ fn who_leaves_comes_back_only_when_told_to() {
     assert_eq!(cluster.value(2, "after").as_deref(), Some("v"));
 }
 
-/// Many peers fill one node in small chunks at the same time, and none stops another.
+/// Many peers send small chunks to one empty node at the same time, and none blocks another.
 #[test]
 fn many_may_fill_one_node() {
     let mut cluster = Cluster::new(15, |config| {
@@ -573,7 +575,7 @@ fn a_delta_of_one_part_needs_no_room() {
     assert_eq!(asks(19, claiming(&nearly_all)), 1);
 }
 
-/// Whoever opens a stream for an exchange ends it.
+/// Every stream that is opened for an exchange is also closed.
 #[test]
 fn the_streams_of_an_exchange_are_ended() {
     let mut cluster = Cluster::new(2, |config| {
@@ -589,7 +591,7 @@ fn the_streams_of_an_exchange_are_ended() {
     assert!(cluster.streams.values().all(|ended| *ended), "{:?}", cluster.streams);
 }
 
-/// A cluster whose first node has nothing of what the others hold, and is linked to none of them.
+/// Returns a cluster whose first node is empty and has no links, while the others hold `keys` keys.
 fn behind(nodes: u64, keys: usize) -> Cluster {
     let mut cluster = Cluster::new(nodes, |config| config.delta_bytes_max = 1_000);
     cluster.link_first(false);
@@ -617,7 +619,7 @@ impl Cluster {
     }
 }
 
-/// A node that lacks much takes it from one peer, not from each of those that have it.
+/// A node that is far behind fetches the data from one peer, not from every peer that has it.
 #[test]
 fn what_one_sends_is_not_asked_of_another() {
     let keys = 1_000;
@@ -632,7 +634,7 @@ fn what_one_sends_is_not_asked_of_another() {
     assert!(cluster.streams.values().all(|ended| *ended), "every stream has been ended");
 }
 
-/// Who is being sent much by one peer that then stalls asks another, long before it gives that one up.
+/// If the sender of a long delta stalls, the receiver turns to another peer long before the exchange times out.
 #[test]
 fn who_stalls_holds_up_nobody() {
     let mut cluster = behind(3, 1_000);

@@ -1,4 +1,7 @@
 //! Background work: clocks, tombstone collection, expiry, folding and the backlog.
+//!
+//! An *expiry watermark* is a member's replicated statement of the time up to which expired keys may be purged; see
+//! `lifecycle::expiry`.
 
 use super::Shard;
 use crate::protocol::gossip::Partner;
@@ -23,7 +26,7 @@ use crate::protocol::wire::ledger::Call;
 use crate::protocol::wire::notice::Notice;
 
 impl Shard {
-    /// Takes note of the time as people count it.
+    /// Records a wall-clock reading, and reacts if the clock has jumped.
     pub(crate) fn hear_time(&mut self, now: Time, wall: WallTime, output: &mut Output) {
         let expected = self.state.wall();
         self.state.set_wall(now, wall);
@@ -35,8 +38,8 @@ impl Shard {
         }
     }
 
-    /// Learns from a request that the clock was set or the machine has slept, which the next wake-up would show too late.
-    /// A small lag may be the time that the request has waited.
+    /// Uses a request's timestamp to detect that the clock was set or the machine has slept, which the next wake-up
+    /// would show too late. A small lag is ignored, because the request may have been queued.
     pub(crate) fn check_time(&mut self, now: Time, wall: WallTime, output: &mut Output) {
         let behind = self.state.wall_heard().0.saturating_sub(wall.0);
         let is_ahead = || !self.is_local() && (WallTime(1)..wall).contains(&self.state.wall());
@@ -66,7 +69,7 @@ impl Shard {
         self.state.update_hybrid(now, others);
     }
 
-    /// Beside each round: exchanges reports for tombstone collection, and repeats handshakes that were lost.
+    /// Runs with each round. Exchanges reports for tombstone collection, and repeats handshakes that were lost.
     pub(super) fn tend_links(&mut self, now: Time, partner: Partner, output: &mut Output) {
         let Self { collection, state, gossip, roster, expiry, .. } = self;
         if partner.has_round {
@@ -84,12 +87,12 @@ impl Shard {
         }
     }
 
-    /// Up to where tombstones were collected.
+    /// Returns the dots up to which tombstones have been collected.
     pub fn horizon(&self) -> &VersionVector {
         self.state.horizon()
     }
 
-    /// How the collection of tombstones gets on.
+    /// Returns the progress of tombstone collection.
     pub fn collection(&self) -> CollectionStatus {
         self.collection.status(
             &self.state,
@@ -99,7 +102,7 @@ impl Shard {
         )
     }
 
-    /// Collects tombstones, if the time has come and everybody has them.
+    /// Collects the tombstones that all members hold, if a collection step is due.
     pub(crate) fn collect(&mut self, now: Time, output: &mut Output) {
         if !self.collection.begin_step(&self.state, now) {
             return;
@@ -116,12 +119,12 @@ impl Shard {
         }
     }
 
-    /// Retires members that have been away too long, and gives up the backlog of retired ones once it is full.
+    /// Retires members that have been absent too long, and drops the backlog of retired ones once it is full.
     ///
-    /// Only where a majority is linked (`roster/majority`), so that at most one side of a partition does it by itself.
+    /// Both need links to a majority (`roster/majority`), so that at most one side of a partition acts automatically.
     ///
-    /// For how long somebody has been away is not recorded: it counts again after a start, and whichever
-    /// member has counted long enough retires it for all.
+    /// The length of an absence is not persisted, so a restart resets it. The first member whose timer runs out retires
+    /// the absent one for the whole cluster.
     pub(crate) fn retire_the_lost(&mut self, now: Time, output: &mut Output) {
         let retires = self.roster.is_with_most(&self.state, &self.gossip, &[]);
         let others = self.roster.actives().map(|(node, _)| node);
@@ -140,7 +143,7 @@ impl Shard {
                 self.retire(now, node, true, output);
             }
         }
-        // Taking back a claim after the clocks were set back needs every awaited member.
+        // Lowering an expiry watermark after the clocks were set back needs every awaited member.
         let must_forget = self.state.is_full() || self.expiry.claim_is_ahead(&self.state);
         for node in self.backlog.step(&self.state, &self.roster, must_forget) {
             if let Some(member) = self.roster.member(node).filter(|_| retires).cloned() {
@@ -154,16 +157,18 @@ impl Shard {
         }
     }
 
-    /// Forgets what is purgeable for everybody, and claims what can be claimed, if the time has come.
+    /// If an expiry step is due, purges the keys that all members agree are purgeable, and advances this node's expiry
+    /// watermark.
     pub(crate) fn expire(&mut self, now: Time, output: &mut Output) {
         let Some(ended) = self.expiry.begin_step(&mut self.state, &self.gossip, now, output) else {
             return;
         };
         if ended {
-            // There may be no deletion that would see to it.
+            // Without tombstones, `collect` would not retire the absent members that hold up purging.
             self.retire_the_lost(now, output);
         }
-        // An idle log must pass the deadlines too, or a node that is out of memory would never purge a key.
+        // An idle log's clock must pass the keys' deadlines too, or a node that is out of memory would never purge a
+        // key.
         let first = self.state.store().first_deadline();
         let log = self.strong.log().wall(self.strong.standing());
         if log.zip(first).is_some_and(|(log, deadline)| bound_before(log) < deadline)
@@ -217,7 +222,7 @@ impl Shard {
         }
     }
 
-    /// Applies a fold, and greets every peer but the one whose handshake is being answered.
+    /// Applies a fold, and sends a handshake to every peer except the one whose handshake is being answered.
     pub(super) fn apply_fold(
         &mut self,
         now: Time,

@@ -1,4 +1,5 @@
-//! Writes and log entries as short commands. The probes of a comparison are left out.
+//! Renders writes and log entries as short Redis-like commands for the dashboard. The probe keys of `compare --attach`
+//! are left out.
 
 use std::fmt::{self, Write as _};
 
@@ -19,13 +20,13 @@ const ARGUMENTS_MAX: usize = 5;
 /// A longer argument keeps this many bytes at each end.
 const EDGE_BYTES: usize = 48;
 
-/// What the cells of these writes do.
+/// Renders the first few cells of these writes as commands.
 pub(super) fn of_writes(writes: &[Write]) -> Vec<String> {
     let cells = writes.iter().flat_map(|write| &write.cells);
     first_few(cells.filter(|it| !role::is_filler(it) && !is_probe(&it.key)).map(of_cell))
 }
 
-/// A summary of a slot that names no key, and its commands.
+/// Returns a log slot's summary, which contains no key names, and its commands.
 pub(super) fn of_entries(entries: &[&[u8]]) -> (String, Vec<String>) {
     let (mut calls, mut summary) = (Vec::new(), "no command");
     for entry in entries.iter().filter_map(|bytes| Entry::decode(bytes)) {

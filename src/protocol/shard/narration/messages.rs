@@ -1,4 +1,5 @@
-//! What a message says. `{from}` and `{to}` in a text stand for the two peers.
+//! Describes a peer message in a sentence, for the dashboard's timeline. `{from}` and `{to}` in a text stand for the
+//! two peers.
 
 use serde::{Deserialize, Serialize};
 use twox_hash::XxHash3_64;
@@ -166,7 +167,8 @@ impl Narration {
     }
 }
 
-/// A number that sender and receiver both derive from a message. Messages that share one are paired in order.
+/// Returns an id that sender and receiver both derive from a message, to pair its send with its receipt. Messages with
+/// equal ids are paired in order.
 pub(crate) fn identity(message: &Message) -> u32 {
     let detail = match message {
         Message::Push { writes, .. } => {

@@ -20,13 +20,13 @@ const RANGES_MAX: usize = 8;
 /// How far back slots are read from a voter's records. A slot takes about two.
 const RECORDS_MAX: usize = 128;
 
-/// How far a replica has come.
+/// A replica's replication progress.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub(crate) struct Position {
     mode: Mode,
-    /// At a voter in strong mode.
+    /// Present only at a voter in strong mode.
     pub(crate) log: Option<LogPosition>,
-    /// In eventual mode.
+    /// The version vector. It is empty in strong mode.
     vector: Vec<Holding>,
 }
 
