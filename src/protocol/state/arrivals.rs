@@ -1,8 +1,7 @@
-//! When writes came here, to about a second.
+//! Records when writes arrived at this node, to about a second.
 //!
-//! A time in every cell would cost more than the question is worth. Instead it is looked every second how far the
-//! writes of each origin have come, and what is new is remembered: one entry for all that an origin wrote in
-//! a second. The memory is a ring of bounded size, lost with the process.
+//! A timestamp in every cell would cost too much. Instead the version vector is sampled every second, and one entry
+//! covers all of an origin's new writes. The entries are kept in a bounded ring buffer, in memory only.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -12,7 +11,7 @@ use crate::protocol::model::stamp::Dot;
 use crate::protocol::model::time::Time;
 use crate::protocol::model::version::VersionVector;
 
-/// How long between two looks.
+/// The interval between samples.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How many entries are kept: over an hour with one writer, a minute with seventy.
@@ -22,13 +21,13 @@ const ARRIVALS_MAX: usize = 4_096;
 #[derive(Debug)]
 pub(crate) struct Arrivals {
     next_look: Time,
-    /// Up to where each origin's writes had come at the last look.
+    /// Each origin's highest gap-free sequence number at the last sample.
     seen: BTreeMap<Origin, u64>,
     /// The oldest first.
     ring: VecDeque<Arrival>,
 }
 
-/// The writes of an origin after `before` and up to `last` had come at that time, and not a look earlier.
+/// The sample at `at` was the first to contain the origin's writes after `before`, up to `last`.
 #[derive(Debug)]
 struct Arrival {
     at: Time,
@@ -38,13 +37,13 @@ struct Arrival {
 }
 
 impl Arrivals {
-    /// For a node that begins with what `vector` names; nobody knows when that came.
+    /// Starts from `vector`, whose dots have no known arrival time.
     pub(crate) fn of(vector: &VersionVector) -> Self {
         let seen = vector.iter().map(|(origin, held)| (origin, held.dense())).collect();
         Self { next_look: Time::START, seen, ring: VecDeque::new() }
     }
 
-    /// Looks at what has come, if it is time to.
+    /// Samples the vector, if a sample is due.
     pub(crate) fn look(&mut self, now: Time, vector: &VersionVector) {
         if now < self.next_look {
             return;
@@ -65,10 +64,10 @@ impl Arrivals {
         }
     }
 
-    /// How long a write has been here; `None` if that is not remembered.
+    /// Returns how long ago a dot arrived, or `None` if that is not recorded.
     pub(crate) fn ago(&self, now: Time, dot: Dot) -> Option<Duration> {
         if self.seen.get(&dot.origin).is_none_or(|seen| dot.seq > *seen) {
-            // It came after the last look.
+            // The dot arrived after the last sample.
             return Some(Duration::ZERO);
         }
         let brought =
@@ -85,7 +84,7 @@ mod tests {
         Dot { origin: Origin(origin), seq }
     }
 
-    /// Story: a node starts with three writes, and hears of two more and of another writer.
+    /// A node starts with three writes, then receives more from the same origin and from another.
     #[test]
     fn arrivals_are_known_to_a_second() {
         let second = |number: u64| Time::from_nanos(number * 1_000_000_000);
@@ -107,7 +106,7 @@ mod tests {
         assert_eq!([dot(2, 1), dot(2, 2)].map(ago), [Some(2), Some(0)]);
     }
 
-    /// Story: the ring forgets the oldest, and an origin that is gone is not kept.
+    /// The ring drops its oldest entries, and an origin that leaves the vector is removed.
     #[test]
     fn the_memory_is_bounded() {
         let mut vector = VersionVector::default();

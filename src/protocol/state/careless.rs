@@ -8,21 +8,21 @@ use crate::protocol::model::config::Config;
 pub(crate) enum Careless {
     #[default]
     No,
-    /// It lets everybody in.
+    /// The shard admits every peer, whatever its handshake shows.
     OpensTheGate,
     /// Damage is not repaired.
     LeavesDamage,
-    /// It passes on what has lost to something that it holds.
+    /// The shard relays writes that lost to a version that it holds.
     RelaysLosers,
-    /// What an earlier incarnation of a member had counts for the present one.
+    /// A collection report from a member's earlier incarnation counts for its current one.
     KeepsOldRows,
-    /// It collects although it does not hold all that the members report.
+    /// The shard collects tombstones without holding all the dots that the members report.
     IgnoresRows,
-    /// It collects what it holds itself, whoever else does.
+    /// The shard collects tombstones without waiting for other members to hold them.
     CollectsEarly,
-    /// It never forgets keys that have expired.
+    /// The shard never purges expired keys.
     KeepsExpired,
-    /// It forgets expired keys whatever others claim.
+    /// The shard purges expired keys regardless of other members' expiry watermarks.
     ForgetsEarly,
     /// A voter answers reads without asking a majority.
     ReadsAlone,
@@ -32,19 +32,19 @@ pub(crate) enum Careless {
     IgnoresCutoffs,
     /// Voters do not cut off a node that goes down.
     CutsNobodyOff,
-    /// A TTL counts from the time by which keys expire.
+    /// A new TTL counts from the clock that decides expiry, so it starts too early.
     StartsTtlsEarly,
-    /// A voter acknowledges a TTL without readings from after its command arrived.
+    /// A voter acknowledges a TTL without clock readings from after its command arrived.
     TrustsOwnClocks,
     /// A voter answers writes before they are decided.
     AnswersEarly,
     /// A voter says that records are durable before they are.
     SyncsLate,
-    /// A voter that is left alone goes on alone.
+    /// A voter that has lost all its peers continues without a quorum.
     GoesOnAlone,
-    /// It takes writes of dropped origins for new ones.
+    /// The shard treats writes of dropped origins as new.
     ForgetsFolds,
-    /// It does not record the cells that a fold merges.
+    /// The shard does not journal the cells that a fold merges.
     LosesMerges,
 }
 

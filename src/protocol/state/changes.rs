@@ -1,4 +1,4 @@
-//! Tells listeners which keys a merge has changed.
+//! Emits an event for each key that a merge changes, and tracks those keys for watches.
 
 use super::Replicated;
 use crate::protocol::command::change::Change;
@@ -22,7 +22,7 @@ impl Replicated {
         self.touched = tracks.then(|| self.take_touched());
     }
 
-    /// Notes that a key's value may change. Not every change has an event: an end cell has none.
+    /// Records that a key's value may change. Not every change has an event: an expiry marker has none.
     #[inline]
     pub(crate) fn touch(&mut self, key: &Key) {
         if let Some(touched) = self.touched.as_mut().filter(|it| it.last() != Some(key)) {
@@ -35,7 +35,8 @@ impl Replicated {
         self.touched.as_mut().map(std::mem::take).unwrap_or_default()
     }
 
-    /// Tells that the write with `stamp` has changed a key, unless it was not there and is not there now.
+    /// Emits the events for a change of `key` by the write with `stamp`, unless the key existed neither before nor
+    /// after.
     pub(crate) fn tell_change(
         &mut self,
         stamp: Stamp,
@@ -45,7 +46,7 @@ impl Replicated {
         output: &mut Output,
     ) {
         let is_there = self.store.reader().remains(key);
-        // What comes while this node resyncs is old to everybody else.
+        // Writes that arrive during a resync are old to the rest of the cluster, so they have no events.
         if self.integrity.is_resyncing()
             || change == Some(Change::SILENT)
             || !was_there && !is_there

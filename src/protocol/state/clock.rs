@@ -79,7 +79,7 @@ impl Hybrid {
     ) -> Option<Notice> {
         clocks.push(own);
         clocks.sort_unstable();
-        // Of two middle clocks the earlier, because a counter that ran ahead cannot come back.
+        // With an even number of clocks, take the lower median, because a counter that ran ahead cannot go back.
         let (median, drift) = (clocks[(clocks.len() - 1) / 2].0, DRIFT_MAX.as_millis() as u64);
         let bounded = own.0.clamp(median.saturating_sub(drift), median.saturating_add(drift));
         self.reading = (WallTime(bounded), now);
@@ -147,8 +147,8 @@ impl Replicated {
         }
     }
 
-    /// Whether a foreign counter is too far ahead to be believed. Hybrid counters always are believed,
-    /// so that empty nodes and nodes with a Lamport clock can join.
+    /// Whether a peer's counter is implausibly far ahead. Hybrid counters are always accepted, so that empty nodes and
+    /// nodes with a Lamport clock can join.
     pub(crate) fn is_runaway(&self, theirs: Lamport) -> bool {
         theirs.0.saturating_sub(self.lamport.0) > self.config.lamport_jump_max
             && !HYBRID_COUNTERS.contains(&theirs.0)

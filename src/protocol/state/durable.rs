@@ -1,4 +1,4 @@
-//! What of the state is known to be durable, and exporting it for a snapshot.
+//! Tracks which dots are durable, reserves Lamport counters in the journal, and exports the state for a snapshot.
 
 use super::Replicated;
 use crate::protocol::model::fold::Fold;
@@ -10,12 +10,12 @@ use crate::protocol::wire::record::{Append, Begin};
 use crate::protocol::wire::standing::Standing;
 
 impl Replicated {
-    /// What this node holds for good, and may tell the others to hold.
+    /// Returns the dots that this node may report to others as durably held. Without a journal, that is all of them.
     pub(crate) fn reportable(&self) -> &VersionVector {
         if self.keeps_records() { &self.durable.vector } else { &self.vector }
     }
 
-    /// Asks to be told when what is here now is durable, unless that is known or asked already.
+    /// Requests a notification when the current vector is durable, unless it already is or a request is pending.
     pub(crate) fn make_reportable(&mut self, output: &mut Output) {
         let known = self.durable.vector == self.vector || self.durable.asked.is_some();
         if self.keeps_records() && !known {
@@ -24,7 +24,8 @@ impl Replicated {
         }
     }
 
-    /// The number that comes back when all that an output has so far, and all before, is durable.
+    /// Returns the sync token that `Input::Durable` will carry once this output's records, and all earlier ones, are
+    /// durable.
     pub(crate) fn be_told(&mut self, output: &mut Output) -> u64 {
         *output.append.tell.get_or_insert_with(|| {
             self.durable.token += 1;
@@ -32,21 +33,21 @@ impl Replicated {
         })
     }
 
-    /// Forgets what was durable, as it is not here any more.
+    /// Clears the durable vector, because it no longer describes the current state.
     pub(super) fn nothing_is_durable(&mut self) {
         self.durable.vector = VersionVector::default();
         self.durable.asked = None;
     }
 
-    /// The records that were written when `token` was given out are durable.
+    /// Reports that all records up to the sync token `token` are durable.
     pub(crate) fn note_durable(&mut self, token: u64) {
         if let Some((_, vector)) = self.durable.asked.take_if(|(asked, _)| *asked <= token) {
             self.durable.vector = vector;
         }
     }
 
-    /// Records that this node has ended in order: no counter was used beyond those in the records, so
-    /// the next incarnation goes on counting where this one ends.
+    /// Records a clean shutdown. No Lamport counter beyond the recorded one was used, so the next incarnation continues
+    /// from it.
     pub(crate) fn end(&self, output: &mut Output) {
         if self.keeps_records() {
             output.append.counter(self.lamport);
@@ -54,20 +55,20 @@ impl Replicated {
         }
     }
 
-    /// Records the standing.
+    /// Appends the hard state to the journal.
     pub(crate) fn record_standing(&self, standing: &Standing, output: &mut Output) {
         if self.keeps_records() {
             output.append.standing(standing);
         }
     }
 
-    /// Records who this node is as a writer, for a snapshot of its own.
+    /// Writes this node's incarnation and reserved Lamport counters, for its own snapshot or journal.
     pub(crate) fn export_life(&self, append: &mut Append) {
         append.begin(Begin { incarnation: self.config.incarnation });
         append.ceiling(self.recording.ceiling());
     }
 
-    /// Records what it holds, apart from the cells.
+    /// Writes the Lamport counter, version vector and horizon to a snapshot: the state other than the cells.
     pub(crate) fn export_head(&self, append: &mut Append) {
         append.counter(self.lamport);
         if self.integrity.is_damaged() {
@@ -77,11 +78,10 @@ impl Replicated {
         append.horizon(&self.horizon);
     }
 
-    /// Records cells, about `bytes_max` bytes of them, from `cursor` on; answers where to go on, or
-    /// `None` at the end.
+    /// Writes about `bytes_max` bytes of cells to a snapshot, starting at `cursor`. Returns the next cursor, or `None`
+    /// at the end.
     ///
-    /// Cells may change between two calls: what changes meanwhile is in the records that the shard
-    /// appends, and those are to be applied after these.
+    /// Cells may change between two calls. Those changes are in the journal, which must be replayed after the snapshot.
     pub(crate) fn export_cells(
         &self,
         cursor: &Cursor,
@@ -94,17 +94,17 @@ impl Replicated {
     }
 }
 
-/// What is known to be durable here, of what is held.
+/// The part of the version vector that is known to be durable.
 #[derive(Debug, Default)]
 pub(crate) struct Durable {
     vector: VersionVector,
-    /// What will be, once this number is called.
+    /// A pending sync token, and the vector that is durable once that token is confirmed.
     asked: Option<(u64, VersionVector)>,
     token: u64,
 }
 
 impl Durable {
-    /// All that a shard has risen with.
+    /// Starts from a recovered vector, all of which is durable.
     pub(crate) fn of(vector: VersionVector) -> Self {
         Self { vector, asked: None, token: 0 }
     }
@@ -115,11 +115,10 @@ impl Durable {
     }
 }
 
-/// How many counters are reserved at a time: the distance by which an incarnation that begins after a crash
-/// is ahead of where it could have been.
+/// How many Lamport counters are reserved at a time. After a crash, the next incarnation skips up to this many.
 const LAMPORT_RESERVED: u64 = 1 << 20;
 
-/// What a shard keeps in mind about its records.
+/// The Lamport counters that are reserved in the journal, so that a crash reuses none.
 #[derive(Debug, Default)]
 pub(crate) struct Recording {
     /// The greatest counter that may be used.
@@ -132,8 +131,8 @@ impl Recording {
         self.ceiling
     }
 
-    /// Sees to it that counters are reserved a good while before they are used: half of what is
-    /// reserved at a time is many times what is written until the next sync.
+    /// Renews the reservation once half of it is used. The other half is many times what is written before the next
+    /// sync.
     pub(crate) fn reserve(&mut self, lamport: Lamport, append: &mut Append) {
         if lamport.0.saturating_add(LAMPORT_RESERVED / 2) > self.ceiling.0 {
             self.ceiling = Lamport(lamport.0.saturating_add(LAMPORT_RESERVED));

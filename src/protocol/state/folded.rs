@@ -1,4 +1,4 @@
-//! The latest fold, and what follows from it for writes of dropped origins.
+//! Applies folds to the replicated state, and handles writes from the origins that they dropped.
 
 use super::Replicated;
 use crate::protocol::model::cell::{CellWrite, Write};
@@ -46,7 +46,8 @@ impl Replicated {
         self.has_dropped(dot.origin) && self.fold().is_some_and(|it| it.holds(dot))
     }
 
-    /// Whether a count that is not held may have an earlier part in a sum that a fold has merged here.
+    /// Whether an incoming counter cell, which is not held, may include increments that a fold has already merged into
+    /// a sum here.
     pub(crate) fn may_have_counted(&self, cell: &CellWrite) -> bool {
         role::is_count(cell)
             && role::owner(&cell.key, &cell.field)
@@ -55,12 +56,13 @@ impl Replicated {
             && self.store.has_merged_count(&cell.key)
     }
 
-    /// Whether this node holds all of `theirs` that still counts.
+    /// Whether this node holds all dots of `theirs`, in its vector or through its fold.
     pub(crate) fn has_all(&self, theirs: &VersionVector) -> bool {
         self.context().covers(theirs)
     }
 
-    /// Carries out a fold whose cut is held. The journal gets the merged cells and the marker as one unit.
+    /// Applies a fold. This node must hold all dots of its `cut`. The merged cells and the marker are journaled
+    /// atomically.
     pub(crate) fn apply_fold(&mut self, fold: Fold, output: &mut Output) {
         let keeps_records = self.keeps_records();
         #[cfg(test)]
@@ -84,7 +86,7 @@ impl Replicated {
         self.adopt_fold(fold);
     }
 
-    /// Removes what the vector's fold has dropped and a replay or a join has brought back.
+    /// Reapplies the vector's fold, to remove dropped origins that a replay or a join has brought back.
     pub(super) fn resume_fold(&mut self) {
         if let Some(fold) = self.store.fold_record(self.vector.marker()) {
             self.adopt_fold(fold);

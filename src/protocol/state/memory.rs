@@ -11,7 +11,7 @@ pub(crate) struct OtherLogs {
 }
 
 impl Replicated {
-    /// Takes the node's limit together with what the other replicas use of it, so that both are of one moment.
+    /// Sets the node's limit and the other replicas' usage in one call, so that the two are consistent.
     pub(crate) fn follow_budget(
         &mut self,
         limit: Option<usize>,
@@ -58,8 +58,9 @@ impl Replicated {
         self.config.memory_bytes_max.is_some_and(|limit| self.node_bytes() >= limit / 100 * percent)
     }
 
-    /// Whether the node's cells and orphans take as much memory as they may. What peers wrote is taken all the same:
-    /// else this node would never agree with them again. While eviction keeps up, its tombstones may exceed the limit.
+    /// Whether the node's cells and orphans have reached the memory limit. Peers' writes are still accepted, or this
+    /// node would never converge with them. While eviction keeps up, its tombstones may take usage up to twice the
+    /// limit.
     pub(crate) fn is_full(&self) -> bool {
         self.config
             .memory_bytes_max

@@ -1,11 +1,11 @@
 //! The replicated state: the store, its version vector and the clocks.
 //!
-//! [`Replicated`] is what the components above work on. It validates writes, and knows which of them
-//! are durable. It knows nothing of peers.
+//! [`Replicated`] is what the components above work on. It validates writes, and knows which of them are durable. It
+//! knows nothing of peers.
 //!
-//! Its fields are private. Each transition is a method that states the invariant it keeps: `origin` has this
-//! node's counters and incarnations, `resync` the horizon and the steps of a resync, `folded` the latest fold, and `memory` the limit.
-//! The store, the counters and the random source are lent out.
+//! Its fields are private. Each transition is a method that states the invariant it keeps: `origin` has this node's
+//! counters and incarnations, `resync` the horizon and the steps of a resync, `folded` the latest fold, and `memory`
+//! the limit. The store, the counters and the random source are exposed by mutable reference.
 
 mod arrivals;
 #[cfg(test)]
@@ -61,29 +61,29 @@ pub(crate) struct Replicated {
     seq: u64,
     store: Store,
     vector: VersionVector,
-    /// Up to where tombstones were collected; never more than the vector.
+    /// The dots up to which tombstones have been collected. It never exceeds `vector`.
     horizon: VersionVector,
     fold: Option<Fold>,
     integrity: Integrity,
-    /// Whether somebody showed more of this origin than is known here.
+    /// Whether a peer has shown dots of this node's origin that this node has lost.
     forgot: bool,
     /// The memory of the orphans, which counts towards the limit.
     orphan_bytes: usize,
     /// The memory of the node's other replicas, which counts as well.
     other_bytes: usize,
     other_logs: OtherLogs,
-    /// Whether eviction can still free memory, in any of them.
+    /// Whether eviction can still free memory in any of the node's replicas.
     can_evict: bool,
     tells_changes: bool,
-    /// The last change that was told, with its write and key.
+    /// The last change event, with its write's stamp and its key, to suppress duplicates.
     told: Option<(Stamp, Key, Change)>,
-    /// The keys that cells were merged into, while a mirror wants them.
+    /// The keys that cells were merged into, while a mirroring watch needs them.
     touched: Option<Vec<Key>>,
     counters: Counters,
     rng: fastrand::Rng,
-    /// When the input that is being handled came.
+    /// The time of the current input.
     now: Time,
-    /// The wall clock as last heard, and when that was.
+    /// The last wall-clock reading. The next field says when it was taken.
     wall: WallTime,
     heard: Time,
     hybrid: Option<Hybrid>,
@@ -96,7 +96,7 @@ pub(crate) struct Replicated {
     careless: Careless,
 }
 
-/// What a journal replay finds, apart from the cells.
+/// The result of a journal replay, apart from the cells.
 #[derive(Default)]
 pub(crate) struct Recovered {
     pub(crate) vector: VersionVector,
@@ -107,7 +107,7 @@ pub(crate) struct Recovered {
 }
 
 impl Replicated {
-    /// The state that a journal replay has found. It goes on after the last dot of its origin.
+    /// Builds the state from a journal replay. New writes continue after the last dot of its origin.
     pub(crate) fn recovered(config: Config, mut store: Store, recovered: Recovered) -> Self {
         store.note_writer(config.origin);
         let Recovered { vector, horizon, lamport, doubted, recording } = recovered;
@@ -155,7 +155,7 @@ impl Replicated {
         Self::recovered(config, store, Recovered::default())
     }
 
-    /// Takes over what the components above have recovered, before the first input.
+    /// Adopts the values that higher components have recovered. Call it before the first input.
     pub(crate) fn resume(&mut self, epoch: Epoch, orphan_bytes: usize, is_resyncing: bool) {
         (self.epoch, self.orphan_bytes) = (epoch, orphan_bytes);
         if is_resyncing {
@@ -180,7 +180,8 @@ impl Replicated {
         } = tuning;
     }
 
-    /// Speaks `levels` in place of the build's, before the first input. The level in use stays `in_use`.
+    /// Supports `levels` instead of this build's wire levels. The level in use stays `in_use`. Call it before the first
+    /// input.
     pub(crate) fn support_levels(&mut self, levels: Levels, in_use: u8) {
         self.level = ClusterLevel::new(levels);
         self.level.raise(in_use);
@@ -191,17 +192,17 @@ impl Replicated {
         self.level.raise(level)
     }
 
-    /// An input has come at `now`.
+    /// Sets the time of the current input.
     pub(crate) fn set_now(&mut self, now: Time) {
         self.now = now;
     }
 
-    /// The wall clock showed `wall` at `now`.
+    /// Records that the wall clock showed `wall` at `now`.
     pub(crate) fn set_wall(&mut self, now: Time, wall: WallTime) {
         (self.wall, self.heard) = (wall, now);
     }
 
-    /// The wall clock as it was last heard.
+    /// Returns the last wall-clock reading, without adding the time since.
     pub(crate) fn wall_heard(&self) -> WallTime {
         self.wall
     }
@@ -234,26 +235,27 @@ impl Replicated {
         self.vector.merge(captured);
     }
 
-    /// What ends a delta: the vector with a counter that bounds its dots, and the horizon for a peer that resyncs.
+    /// Returns the trailer of a delta: the vector, a Lamport counter that bounds its dots, and the horizon if the peer
+    /// resyncs.
     pub(crate) fn capture(&self, with_horizon: bool) -> Captured {
         let horizon = with_horizon.then(|| self.horizon.to_send());
         Captured { vector: self.vector.to_send(), lamport: self.lamport, horizon }
     }
 
-    /// Notes about when the dots held by now have come.
+    /// Records the approximate arrival time of new dots.
     pub(crate) fn note_arrivals(&mut self, now: Time) {
         self.arrivals.look(now, &self.vector);
     }
 }
 
-/// What became of a write of a peer.
+/// The result of merging a peer's write.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Merge {
-    /// All of it stands from now on.
+    /// All its cells were new, and are now the current versions.
     Stands,
-    /// Some of it was missing.
+    /// Some of its dots were new, but not all its cells became the current versions.
     Missing,
-    /// It was here already.
+    /// All its dots were already held.
     Known,
 }
 
@@ -316,18 +318,18 @@ impl Replicated {
         &mut self.rng
     }
 
-    /// What this node holds, in short.
+    /// Returns the hash of the version vector and the fingerprint of the data.
     pub(crate) fn summary(&self) -> (DigestHash, Fingerprint) {
         (DigestHash::of(&self.vector), self.store.fingerprint())
     }
 
-    /// Whether this node holds a dot and all before it of its origin.
+    /// Whether this node holds `dot` and all earlier dots of its origin.
     pub(crate) fn holds(&self, dot: Dot) -> bool {
         self.vector.origin(dot.origin).is_some_and(|held| held.dense() >= dot.seq)
             || self.fold_holds(dot)
     }
 
-    /// When the input that is being handled came.
+    /// Returns the time of the current input.
     pub(crate) fn now(&self) -> Time {
         self.now
     }
@@ -367,7 +369,8 @@ impl Replicated {
         std::mem::take(&mut self.notices)
     }
 
-    /// A stamp as it is to be compared with those of this cluster: the least if its writer is none of it.
+    /// Makes a stamp comparable with this cluster's. A stamp from an unknown origin or a later epoch gets the lowest
+    /// epoch and counter.
     pub(crate) fn comparable(&self, stamp: Stamp) -> Stamp {
         match self.vector.origin(stamp.origin).is_some() || self.has_dropped(stamp.origin) {
             true if stamp.epoch <= self.epoch => stamp,
@@ -375,11 +378,11 @@ impl Replicated {
         }
     }
 
-    /// Marks the versions that a collected tombstone had beaten, which may never have come here: when
-    /// they have died with those who had them, only the tombstone names them, and a node that comes
-    /// back with one would take it for unseen and keep it.
+    /// Adds to the vector the versions that a collected tombstone had superseded. They may never have arrived here, and
+    /// if the nodes that held them are gone, only the tombstone names them. A node that returns with one would
+    /// otherwise consider it unseen, and keep it.
     ///
-    /// Every active member has the tombstone, so none has any of these or ever will.
+    /// This is safe because every active member has the tombstone, so none stores any of these versions or ever will.
     pub(crate) fn hold_beaten(&mut self, beaten: &Seen, output: &mut Output) {
         let live = beaten.without(|origin| self.has_dropped(origin));
         let held = hold_beaten(
@@ -394,8 +397,8 @@ impl Replicated {
     }
 }
 
-/// Marks in `vector` what a collected tombstone had beaten, as far as it can exist and is not by
-/// `origin` itself; answers what is new.
+/// Adds to `vector` the dots that a collected tombstone had superseded, except impossible ones and those of `origin`.
+/// Returns the new dots.
 pub(crate) fn hold_beaten(
     beaten: &Seen,
     origin: Origin,

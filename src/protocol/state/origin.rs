@@ -9,7 +9,7 @@ use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::outcome::Written;
 
 impl Replicated {
-    /// Names a write of this shard.
+    /// Returns the identifier of a write in this shard.
     #[inline]
     pub(crate) fn name(&self, stamp: Stamp, dot: Dot) -> Written {
         Written { shard: self.config.shard, stamp, dot }
@@ -39,7 +39,8 @@ impl Replicated {
         Dot { origin: self.config.origin, seq: self.seq }
     }
 
-    /// Goes on under a new origin, of an incarnation above `after` that no copy of the data directory takes.
+    /// Switches to a new origin. Its incarnation is above `after`, and differs from any that a copy of the data
+    /// directory would choose.
     pub(crate) fn begin_incarnation(&mut self, after: u64, output: &mut Output) {
         let before = self.config.incarnation;
         let random = self.rng.u32(..) ^ before as u32;
@@ -53,7 +54,7 @@ impl Replicated {
     }
 }
 
-/// The number of an incarnation that follows another one and that nobody else begins.
+/// Returns a unique successor of `incarnation`: the upper half is incremented, and the lower half is random.
 pub(crate) fn incarnation_after(incarnation: u64, random: u32) -> u64 {
     (((incarnation >> 32) + 1) << 32) | u64::from(random)
 }

@@ -8,7 +8,7 @@ use crate::protocol::model::version::VersionVector;
 use crate::protocol::store::Cursor;
 use crate::protocol::wire::boundary::Output;
 
-/// How many bytes of cells are recorded in one go when the journal begins again.
+/// How many bytes of cells are exported per step when the whole state is rewritten to the journal.
 const REWRITE_BYTES: usize = 1 << 20;
 
 impl Replicated {
@@ -21,11 +21,11 @@ impl Replicated {
     }
 
     pub(crate) fn may(&self, duty: Duty) -> bool {
-        // A voter holds exactly what the log has applied.
+        // A voter must hold exactly what the log has applied, so late writes keep a replica out of consensus.
         self.integrity.permits(duty) && (duty != Duty::Consensus || self.store.late().is_none())
     }
 
-    /// Raises the horizon over `held` dots, before their cells are removed. The journal has every rise.
+    /// Raises the horizon over `held` dots, before their cells are removed. Every increase is journaled.
     pub(crate) fn advance_horizon(&mut self, held: &VersionVector, output: &mut Output) {
         self.horizon.merge(held);
         if self.keeps_records() {
@@ -37,8 +37,8 @@ impl Replicated {
         self.integrity.begin_resync();
     }
 
-    /// Collects the tombstones that would beat a peer's new cells although that peer has `seen` them. It has forgotten
-    /// them, so the cells have survived there, and must here. Returns whether there were any.
+    /// Collects the tombstones that would supersede a peer's new cells and that the peer has `seen`. The peer has
+    /// collected them already, so the cells survived there and must survive here too. Returns whether there were any.
     pub(crate) fn forget_deletes(
         &mut self,
         writes: &[Write],
@@ -70,7 +70,7 @@ impl Replicated {
         !forgotten.is_empty()
     }
 
-    /// Takes cells out of a key and leaves nothing in their place. The journal gets the rest of the key again.
+    /// Removes cells from a key without leaving tombstones. The key's remaining cells are journaled again.
     pub(crate) fn remove_cells(&mut self, key: &Key, dots: &VersionVector, output: &mut Output) {
         let cells = self.store.cells_of(key);
         let Some(last) = cells.iter().map(|(stamp, ..)| *stamp).max() else { return };
@@ -90,8 +90,8 @@ impl Replicated {
         self.store.forget_displaced();
     }
 
-    /// Ends a join with the new vector and horizon. Records only add to those, so if either `shrinks`, the journal
-    /// begins again. Call it within a unit.
+    /// Ends a join with the new vector and horizon. Journal records can only add to those, so if either `shrinks`, the
+    /// whole state is rewritten. Call it within an atomic unit of records.
     pub(crate) fn end_join(
         &mut self,
         vector: VersionVector,
@@ -114,7 +114,7 @@ impl Replicated {
         }
     }
 
-    /// Records the whole state again. A start before the next [`Self::end_join`] goes on with a resync.
+    /// Rewrites the whole state to the journal. A restart before the next [`Self::end_join`] resumes the resync.
     pub(crate) fn record_again(&self, output: &mut Output) {
         if !self.keeps_records() {
             return;

@@ -10,10 +10,10 @@ use crate::protocol::wire::chunk::Captured;
 use crate::protocol::wire::event::ProtocolViolation;
 
 impl Replicated {
-    /// Whether `write`, which a peer sent, may be applied.
+    /// Checks that a peer's write may be applied.
     pub(crate) fn judge(&self, write: &Write) -> Result<(), ProtocolViolation> {
         let (theirs, ours) = (write.stamp.lamport, self.lamport);
-        // Nobody is in a later epoch than the messages that we accept.
+        // Only messages of the current epoch are accepted, so no write in them can have a later one.
         if !write.is_well_formed() || write.stamp.epoch > self.epoch {
             return Err(ProtocolViolation::Malformed);
         }
@@ -23,7 +23,7 @@ impl Replicated {
         self.judge_origin(write.last_dot())
     }
 
-    /// Whether there is room for all origins that a message names.
+    /// Checks that the vector has room for all origins of these writes.
     pub(crate) fn judge_origins(&self, writes: &[Write]) -> Result<(), ProtocolViolation> {
         // A full sync brings the cells of dropped origins too, which leave the vector when it ends.
         let writes = writes
@@ -31,7 +31,7 @@ impl Replicated {
             .filter(|write| !self.integrity.is_resyncing() && !self.fold_holds(write.dot()));
         let origins = writes.map(|write| write.stamp.origin);
         let unknown = origins.filter(|origin| self.vector.origin(*origin).is_none());
-        // Nearly every message names none that is unknown.
+        // This set is empty for nearly every message.
         let unknown: BTreeSet<_> = unknown.collect();
         let origins = self.vector.len() + unknown.len();
         if unknown.is_empty() || origins <= ORIGINS_MAX {
@@ -40,7 +40,7 @@ impl Replicated {
         Err(ProtocolViolation::Crowd { origins })
     }
 
-    /// Whether `dot`, which a peer has, is not one of ours that we never made.
+    /// Rejects a peer's dot that has this node's origin, but that this node never issued.
     fn judge_origin(&self, dot: Dot) -> Result<(), ProtocolViolation> {
         match dot.origin == self.config.origin && dot.seq > self.seq {
             true => Err(ProtocolViolation::Impostor { dot, made: self.seq }),
@@ -61,18 +61,18 @@ impl Replicated {
         std::mem::take(&mut self.forgot)
     }
 
-    /// Whether a peer can hold what it claims to, as far as we can know.
+    /// Checks that a peer's vector has no dots of this node's origin that this node never issued.
     pub(crate) fn judge_claim(&self, theirs: &VersionVector) -> Result<(), ProtocolViolation> {
         let origin = self.config.origin;
         let seq = theirs.origin(origin).map_or(0, Intervals::last);
         self.judge_origin(Dot { origin, seq })
     }
 
-    /// Whether the vector that ends a delta may be merged: from then on we do not ask for what it
-    /// names.
+    /// Checks that the vector at the end of a delta may be merged. After the merge, this node never requests those
+    /// dots.
     ///
-    /// No dot has a number above the Lamport counter of its stamp, and that counter is told along
-    /// with the vector: the cell with the greatest stamp may have been a tombstone that is collected.
+    /// No dot's sequence number exceeds the Lamport counter of its stamp. The sender includes its counter with the
+    /// vector, because the cell with the greatest stamp may have been a tombstone that has been collected.
     pub(crate) fn judge_capture(&mut self, captured: &Captured) -> Result<(), ProtocolViolation> {
         let (theirs, ours) = (captured.lamport, self.lamport);
         if self.is_runaway(theirs) {
