@@ -28,7 +28,7 @@ const RECHECK_TIME: Duration = Duration::from_millis(50);
 /// The most bytes of commands that wait at one replica.
 const BYTES_MAX: usize = 64 << 20;
 
-/// Orders waiters: when the client began to wait, then a serial number.
+/// A waiter's position in the wait queue: the time at which the client began to wait, then a serial number.
 type Turn = (u64, u64);
 
 #[derive(Debug)]
@@ -46,15 +46,17 @@ pub(crate) struct Waiters {
     all: BTreeMap<Turn, Waiter>,
     by_key: BTreeMap<Key, BTreeSet<Turn>>,
     by_lease: BTreeSet<(Time, Turn)>,
-    /// Keys with waiters that were written since the last look.
+    /// Keys that have waiters and were written since the waiters were last polled.
     changed: BTreeSet<Key>,
+    /// When to retry the remaining waiters, and of which keys.
     recheck: Option<(Time, BTreeSet<Key>)>,
     serial: u64,
     bytes: usize,
 }
 
 impl Waiters {
-    /// Parks a client. It is tried at the next [`Self::settle`]. A lease of zero ends its earlier wait instead.
+    /// Parks a client, whose command is tried at the next [`Self::settle`]. A lease of zero cancels the client's
+    /// earlier wait instead.
     pub(crate) fn add(
         &mut self,
         now: Time,
@@ -90,7 +92,7 @@ impl Waiters {
         self.all.insert(turn, Waiter { token, database, command, keys, until });
     }
 
-    /// Notes that a cell of `key` was merged.
+    /// Records that a cell of `key` was merged.
     #[inline]
     pub(crate) fn note(&mut self, key: &Key) {
         if !self.by_key.is_empty() && self.by_key.contains_key(key) {
@@ -98,7 +100,7 @@ impl Waiters {
         }
     }
 
-    /// Whether [`Self::settle`] has keys to look at.
+    /// Whether [`Self::settle`] has changed keys to check.
     pub(crate) fn has_changes(&self) -> bool {
         !self.changed.is_empty()
     }
@@ -129,13 +131,14 @@ impl Waiters {
         }
     }
 
-    /// Wakes every waiter: the replica has halted, and their next attempts say so.
+    /// Wakes every waiter after the replica has halted. The clients get the error when they retry.
     pub(crate) fn release_all(&mut self, answered: &mut Answered) {
         while let Some(turn) = self.all.keys().next().copied() {
             self.answer(turn, true, answered);
         }
     }
 
+    /// Tries the waiters of the changed keys in a dry run, and wakes those whose commands succeed.
     fn wake_ready(&mut self, store: &Store, now: Time, wall: WallTime, answered: &mut Answered) {
         let mut rehearsal = Rehearsal::new(store, wall);
         for key in std::mem::take(&mut self.changed) {
@@ -150,7 +153,7 @@ impl Waiters {
                 }
             }
             ready.into_iter().for_each(|turn| self.answer(turn, true, answered));
-            // The rehearsal may have given this key's element to a waiter of another key.
+            // The dry run may have given this key's element to a waiter of another key.
             if rehearsal.has_written() && self.by_key.contains_key(&key) {
                 self.recheck
                     .get_or_insert_with(|| (now + RECHECK_TIME, BTreeSet::new()))

@@ -1,11 +1,11 @@
-//! Why a key shows what it shows: the version that stands, and those that lost to it.
+//! Explains a key's current value: which version won, and which versions lost to it.
 //!
-//! Of two writes made without knowledge of each other one is dropped. The latest of those are
-//! remembered, so that a person whose write has vanished can ask where it went. What they held is gone;
-//! who wrote them, what beat them and when that was found here is not.
+//! Of two concurrent writes, one is dropped. The replica remembers the latest such conflicts, so that a user can find
+//! out why a write has vanished. It records who wrote the loser, which write won and when it detected the conflict, but
+//! not the lost value.
 //!
-//! The memory is a ring of bounded size, lost with the process. When the version that stands came here is
-//! known to about a second (`arrivals`).
+//! The conflicts are kept in a bounded ring buffer, in memory only. The winner's arrival time is known to about a
+//! second (`arrivals`).
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -24,14 +24,14 @@ use crate::protocol::wire::event::{Conflict, Event};
 #[deprecated(note = "renamed to `Winner`")]
 pub use Winner as Standing;
 
-/// How many conflicts are kept to be asked for.
+/// How many recent conflicts are kept for queries.
 const CONFLICTS_MAX: usize = 1_024;
 
 /// The latest conflicts, oldest first.
 #[derive(Debug, Default)]
 pub(crate) struct Conflicts(VecDeque<Remembered>);
 
-/// A conflict, the field of the write that brought it about, and when that was.
+/// A conflict, with the time at which it was detected and the field of the write that caused it.
 #[derive(Debug)]
 struct Remembered {
     at: Time,
@@ -52,57 +52,57 @@ impl Conflicts {
     }
 }
 
-/// Who wrote something, as far as the roster knows.
+/// The author of a write, as far as the roster can identify it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Writer {
-    /// The origin.
+    /// The write's origin.
     pub origin: Origin,
-    /// The node that writes or wrote under it, with its name.
+    /// The ID and name of the node that uses or used this origin.
     pub node: Option<(NodeId, String)>,
 }
 
-/// A version that stands.
+/// The version that currently wins.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Winner {
-    /// Its place in the order.
+    /// The version's position in the total order of writes.
     pub stamp: Stamp,
-    /// Its name.
+    /// The dot that identifies the version.
     pub dot: Dot,
-    /// Who wrote it.
+    /// The version's author.
     pub writer: Writer,
-    /// The bytes of its value; nothing if it is a deletion.
+    /// The size of the value in bytes, or `None` for a tombstone.
     pub bytes: Option<usize>,
-    /// How long ago it came here, to about a second; nothing if that was too long ago, or before the node
-    /// was started.
+    /// How long ago the version arrived at this node, to about a second. `None` if it arrived too long ago, or before
+    /// the node started.
     pub ago: Option<Duration>,
 }
 
 /// A version that was dropped.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Loser {
-    /// The place in the order that it had.
+    /// The version's position in the total order of writes.
     pub stamp: Stamp,
-    /// Who wrote it.
+    /// The version's author.
     pub writer: Writer,
-    /// What it lost to.
+    /// The stamp of the version that it lost to.
     pub to: Stamp,
-    /// How long ago this node found that out.
+    /// How long ago this node detected the conflict.
     pub ago: Duration,
 }
 
-/// Why a key, or a field of it, shows what it shows.
+/// An explanation of the current value of a key, or of one of its fields.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Why {
-    /// Redis' word for what the key shows; `none` if nothing.
+    /// The key's Redis type name, or `none` if the key does not exist.
     pub kind: &'static str,
-    /// The version with the greatest stamp that is kept, if any is.
+    /// The stored version with the greatest stamp, if there is one.
     pub winner: Option<Winner>,
-    /// What is remembered to have lost, the latest first.
+    /// The losing versions that the node still remembers, latest first.
     pub losers: Vec<Loser>,
 }
 
-/// Whether a field is what a client calls `name`, or without one belongs to the value; the whole key's cell speaks for
-/// every name.
+/// Whether `field` stores the hash field or member `name`. The whole-key cell matches every name. Without a name, all
+/// cells match except the deadline and the end markers.
 fn is_named(field: &Field, name: Option<&[u8]>) -> bool {
     let bytes = field.as_bytes();
     let Some(name) = name else { return !matches!(Role::of(bytes), Role::Deadline | Role::End) };
@@ -115,6 +115,7 @@ fn is_named(field: &Field, name: Option<&[u8]>) -> bool {
 }
 
 impl Replicated {
+    /// Counts and remembers a conflict, and emits its event.
     pub(crate) fn conflict(
         &mut self,
         key: Key,
@@ -124,7 +125,7 @@ impl Replicated {
         output: &mut Output,
     ) {
         let conflict = Conflict { key, winner, loser };
-        // Only their comparison counts the conflicts of probes.
+        // Conflicts on probe keys are counted only by the comparison that wrote them.
         if !conflict.key.is_internal() {
             self.counters.conflicts += 1;
             self.conflicts.remember(self.now, field, conflict.clone());
@@ -132,8 +133,9 @@ impl Replicated {
         output.events.push(Event::Conflict(conflict));
     }
 
-    /// Counts the keys of which a join has left only `kept` cells, which the peer had not seen. They have met a delete or
-    /// an expiry that the peer has forgotten. `gone` has the highest stamp that each key lost.
+    /// Records a conflict for each key whose only live cells after a join are in `kept`, the dots that the peer had not
+    /// seen. Those writes were concurrent with a delete or an expiry that the peer has since purged. `gone` has the
+    /// highest stamp that the join removed from each key.
     pub(crate) fn count_survivors(
         &mut self,
         gone: Vec<(Key, Stamp)>,
@@ -155,7 +157,7 @@ impl Replicated {
         self.conflicts.iter()
     }
 
-    /// Why `key`, or `name` in it (a field of a hash, a member), shows what it shows.
+    /// Explains the current value of `key`, or of its hash field or member `name`.
     pub(crate) fn why(
         &self,
         now: Time,
@@ -188,7 +190,7 @@ mod tests {
     use crate::protocol::shard::Shard;
     use crate::protocol::wire::boundary::{Input, Lane, Output, Reply};
 
-    /// A shard of node `number`, which has met nobody.
+    /// Creates the shard of node `number` (1 or 2), which has received nothing from its peer yet.
     fn shard(number: u64) -> Shard {
         let node = NodeId(u128::from(number));
         let mut config = Config::new(node, Origin(number), number);
@@ -201,7 +203,7 @@ mod tests {
         shard
     }
 
-    /// Sets the key; its stamp, and the push that tells of it.
+    /// Sets the key `k`, and returns the write's stamp and its push message.
     fn set(shard: &mut Shard, value: &[u8]) -> (Stamp, crate::protocol::wire::message::Envelope) {
         let mut output = Output::default();
         shard.take_set(b"k", value, &mut output);
@@ -212,8 +214,8 @@ mod tests {
         }
     }
 
-    /// Story: of two writes made at the same time the one that vanished is told, with its writer, what
-    /// beat it, and since when; a write that had seen the other is no loss.
+    /// The loser of two concurrent writes is reported with its writer, the winner and the age of the conflict. A write
+    /// that its successor had seen is not reported.
     #[test]
     fn a_vanished_write_is_explained() {
         let (mut one, mut two) = (shard(1), shard(2));
@@ -230,13 +232,13 @@ mod tests {
         let winner = why.winner.unwrap();
         assert_eq!((winner.stamp, winner.bytes), (stands, Some(6)));
         assert_eq!(winner.ago, Some(Duration::ZERO));
-        // Without a roster nobody knows whose origin that is.
+        // Without a roster, a peer's origin cannot be mapped to a node.
         assert_eq!(winner.writer, Writer { origin: Origin(2), node: None });
         let writer = Writer { origin: Origin(1), node: Some((NodeId(1), "node 1".to_owned())) };
         let ago = Duration::from_millis(2);
         assert_eq!(why.losers, [Loser { stamp: lost, writer, to: stands, ago }]);
         assert_eq!(one.why(now, WallTime(0), b"other", None).winner, None);
-        // To hold a write is to hold all before it.
+        // A shard holds a write only once it also has all earlier writes of that origin.
         assert!(!one.holds(winner.dot));
         for push in earlier {
             one.handle(now, Input::Message(NodeId(2), push), &mut Output::default());
