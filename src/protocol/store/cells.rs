@@ -1,12 +1,12 @@
-//! The cells of one key that have a field: found by name, by dot, and in order.
+//! The cells of one key, other than its whole-key cell, with lookup by name, by dot and in sorted order.
 //!
-//! Most keys have few cells, which lie in one sorted list. Of many, each keeps
-//! its place until it goes. A hash table knows the place by name, and the index of dots (`index`) by dot. A write thus
-//! touches no order, unless a reader has asked for one (`orders`). The elements of a list are in a sorted list of
-//! names instead of the table: they are read in order, and hardly ever written twice.
+//! Most keys have *few* cells, which are stored in one sorted vector. In a key with *many* cells, each cell has a
+//! stable position, its *place*. A hash table maps names to places, and the dot index (`index`) maps dots to places. A
+//! write therefore updates no sort order, unless a read has built one (`orders`). List elements are indexed by a sorted
+//! list of names instead of the hash table, because they are read in order and rarely overwritten.
 //!
-//! What must stay true: every cell is found by its name, and by its dot in the place that the index
-//! has; nothing depends on the order within the hash table, and no reply on that of the places.
+//! Invariants: every cell can be found by its name, and at the place that the dot index has for it. Nothing depends on
+//! the hash table's order, and no reply depends on the order of the places.
 
 use std::ops::Bound;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -24,17 +24,17 @@ use crate::protocol::model::cell::Field;
 use crate::protocol::model::role::{self, Role};
 use crate::protocol::model::stamp::Dot;
 
-/// So many cells are few: one of them is looked for with six comparisons by name, and by dot in
-/// all. In tests so few that the laws come across both forms.
+/// The most cells in the sorted-vector form, where a lookup by name takes six comparisons and a lookup by dot is
+/// linear. It is small in tests, so that the property tests exercise both forms.
 const FEW_MAX: usize = if cfg!(test) { 2 } else { 64 };
 
-/// Of so many places one must be taken; else the cells are put into fewer.
+/// A key is compacted when it has more than this many places per cell.
 const PLACES_PER_CELL_MAX: usize = 4;
 
-/// Gives each arrangement of cells in places its own number.
+/// The source of unique layout IDs. A layout is one assignment of cells to places.
 static LAYOUTS: AtomicU64 = AtomicU64::new(0);
 
-/// See the module's documentation.
+/// The cells of one key that have a field.
 #[derive(Clone)]
 pub(super) struct Cells(Form);
 
@@ -42,7 +42,7 @@ type Named = (Field, Cell);
 
 #[derive(Clone)]
 enum Form {
-    /// In the order of their names.
+    /// Sorted by name.
     Few(Vec<Named>),
     Many(Box<Many>),
 }
@@ -52,28 +52,28 @@ struct Many {
     places: NamedPlaces,
     /// The sum of [`Cell::version`].
     version: u64,
-    /// Changes when cells change places.
+    /// The layout ID, which changes when cells move to other places.
     layout: u64,
-    /// Where the elements of a list are.
+    /// The places of the list elements.
     list: Names,
-    /// Where the other names are. All adds of one member of a set have the same hash.
+    /// The places of all other cells. All adds of one set member have the same hash.
     by_name: Tables,
     orders: Orders,
 }
 
-/// Where a cell lies, until cells are added or taken out.
+/// The position of a cell. It is valid until a cell is added or removed.
 #[derive(Clone, Copy)]
 pub(super) struct At(usize);
 
 impl At {
-    /// What the index is to know of it.
+    /// Returns the place to record in the dot index.
     #[inline]
     pub(super) fn place(self) -> u32 {
         self.0 as u32
     }
 }
 
-/// The last cell of a key that a walk has passed.
+/// The last cell of a key that an iteration has returned, from which it can resume.
 #[derive(Clone, Debug)]
 pub(super) enum Bookmark {
     Name(Field),
@@ -87,7 +87,7 @@ impl Default for Cells {
 }
 
 impl Cells {
-    /// Few cells, in the order of their names.
+    /// Creates the sorted-vector form from cells that are already sorted by name.
     pub(super) fn sorted(all: Vec<Named>) -> Self {
         Self(Form::Few(all))
     }
@@ -103,12 +103,12 @@ impl Cells {
         self.len() == 0
     }
 
-    /// Whether there are so many that each keeps its place while others come and go.
+    /// Whether the cells are in the form for large keys, in which inserts and removals do not move other cells.
     pub(super) fn are_many(&self) -> bool {
         matches!(self.0, Form::Many(_))
     }
 
-    /// Where the cell of this name lies.
+    /// Returns the position of the cell with this name.
     pub(super) fn place(&self, name: &[u8]) -> Option<At> {
         match &self.0 {
             Form::Few(few) => search(few, name).ok().map(At),
@@ -116,14 +116,14 @@ impl Cells {
         }
     }
 
-    /// The hash by which a name is found among many cells.
+    /// Returns the hash under which a large key indexes `name`, or `None` for a small key.
     #[inline]
     pub(super) fn hash(&self, name: &[u8]) -> Option<u64> {
         let Form::Many(many) = &self.0 else { return None };
         Some(many.by_name.hash(name))
     }
 
-    /// The place that a name with this hash probably has among many cells, found without comparing names.
+    /// Returns the probable place of a name with this hash in a large key, without comparing names.
     #[inline]
     pub(super) fn guess(&self, hash: u64) -> Option<u32> {
         let Form::Many(many) = &self.0 else { return None };
@@ -138,19 +138,18 @@ impl Cells {
         }
     }
 
-    /// The cell of this name.
     #[inline]
     pub(super) fn get(&self, name: &[u8]) -> Option<&Cell> {
         self.placed_at(self.place(name)?.place()).map(|(_, cell)| cell)
     }
 
-    /// The cell of this name, whose dot stays as it is.
+    /// Returns the cell with this name. The caller must not change its dot.
     pub(super) fn get_mut(&mut self, name: &[u8]) -> Option<&mut Cell> {
         let place = self.place(name)?;
         self.at_mut(place)
     }
 
-    /// The cell with this dot, and its name; `place` is what the index knows, and counts if they are many.
+    /// Returns the name and cell with this dot. `place` comes from the dot index, and matters only for a large key.
     pub(super) fn find(&self, dot: Dot, place: u32) -> Option<(&[u8], &Cell)> {
         let is_it = |named: &(&[u8], &Cell)| named.1.dot() == dot;
         match &self.0 {
@@ -159,7 +158,7 @@ impl Cells {
         }
     }
 
-    /// Where the next cell will lie that is added, unless all change places with it.
+    /// Returns the place that the next inserted cell will get, unless that insert moves all cells.
     pub(super) fn next_place(&self) -> u32 {
         match &self.0 {
             Form::Few(_) => 0,
@@ -167,12 +166,12 @@ impl Cells {
         }
     }
 
-    /// The cells and where they lie, if they are many.
+    /// Iterates over the places and cells of a large key. It yields nothing for a small key.
     pub(super) fn places(&self) -> impl Iterator<Item = (u32, &Cell)> {
         self.placed().take_while(|_| self.are_many()).map(|(place, _, cell)| (place, cell))
     }
 
-    /// All cells, wherever they lie.
+    /// Iterates over all cells, with their places and names.
     pub(super) fn placed(&self) -> impl Iterator<Item = (u32, &[u8], &Cell)> {
         let (few, many) = match &self.0 {
             Form::Few(few) => (&few[..], None),
@@ -195,7 +194,8 @@ impl Cells {
         }
     }
 
-    /// The cells that follow a bookmark, each with its own. If cells have changed places since, it starts over.
+    /// Iterates over the cells after `bookmark`, each with its own bookmark. It starts over if the cells have moved
+    /// since.
     pub(super) fn after(
         &self,
         bookmark: Option<&Bookmark>,
@@ -228,7 +228,7 @@ impl Cells {
         match &self.0 {
             Form::Few(few) => {
                 let from = few[search(few, prefix).unwrap_or_else(|at| at)..].iter();
-                // Between the member's fields a peer may have put one that is none.
+                // A peer may have written a malformed field that sorts between the member's fields.
                 let near = from.take_while(|(field, _)| field.starts_with(prefix));
                 near.map(borrowed).filter(|(field, _)| is_own(field)).collect()
             }
@@ -246,13 +246,13 @@ impl Cells {
         }
     }
 
-    /// Frees a few dozen cells, on the way to dropping all. False if none was left.
+    /// Frees a few dozen cells, as one step of an incremental drop. Returns false if nothing was left.
     pub(super) fn shed(&mut self) -> bool {
         let Form::Many(many) = &mut self.0 else { return false };
         many.orders.shed() || many.list.shed() || many.places.shed()
     }
 
-    /// The cell that lies there.
+    /// Returns the name and cell at `place`.
     #[inline]
     pub(super) fn placed_at(&self, place: u32) -> Option<(&[u8], &Cell)> {
         match &self.0 {
@@ -261,7 +261,7 @@ impl Cells {
         }
     }
 
-    /// The cells that show in an order, if they are many.
+    /// Returns a sort order of a large key's live cells, building it if needed. Returns `None` for a small key.
     pub(super) fn order(&self, by: Order) -> Option<&Names> {
         match &self.0 {
             Form::Few(_) => None,
@@ -269,13 +269,14 @@ impl Cells {
         }
     }
 
-    /// Whether a read by this order finds it ready. `elements` is how many elements of a list show.
+    /// Whether a read can use this order without building it first. `elements` is the number of live list elements.
     pub(super) fn has_order(&self, by: Order, elements: usize) -> bool {
         let Form::Many(many) = &self.0 else { return true };
         by == Order::Place && many.list.len() == elements || many.orders.has(by)
     }
 
-    /// The `live` elements of a list that show, if no other cell lies between them.
+    /// Iterates over the live list elements, whose number is `live`. Returns `None` for a small key that has other
+    /// cells too.
     pub(super) fn elements(&self, live: usize) -> Option<Range<'_>> {
         let (order, places) = match &self.0 {
             Form::Few(few) => return (few.len() == live).then(|| Range::Few(few.iter())),
@@ -285,8 +286,9 @@ impl Cells {
         Some(Range::Many(order.range(Bound::Unbounded, Bound::Unbounded), places))
     }
 
-    /// Adds a cell of a name that none has; `hasher` guards large keys against chosen names. Whether all
-    /// cells have changed places. Cells that `may_pack` stay few.
+    /// Inserts a cell under a new name, and returns whether all cells have moved to new places.
+    ///
+    /// `hasher` protects large keys against hash flooding. If `may_pack` is set, a sorted vector keeps its form.
     pub(super) fn insert(
         &mut self,
         field: Field,
@@ -315,7 +317,7 @@ impl Cells {
         }
     }
 
-    /// Puts a cell in the place of another of the same name, which it hands out.
+    /// Replaces a cell by another version with the same name, and returns the old version.
     pub(super) fn replace(&mut self, At(place): At, cell: Cell) -> Option<Cell> {
         match &mut self.0 {
             Form::Few(few) => Some(std::mem::replace(&mut few.get_mut(place)?.1, cell)),
@@ -329,7 +331,6 @@ impl Cells {
         }
     }
 
-    /// Takes the cell of this name out.
     pub(super) fn remove(&mut self, name: &[u8]) -> Option<Cell> {
         match &mut self.0 {
             Form::Few(few) => Some(few.remove(search(few, name).ok()?).1),
@@ -337,7 +338,7 @@ impl Cells {
         }
     }
 
-    /// Keeps the cells that `stays` names; it is asked once for each.
+    /// Keeps only the cells for which `stays` returns true. It is called once for each cell.
     pub(super) fn retain(&mut self, mut stays: impl FnMut(&[u8], &Cell) -> bool) {
         match &mut self.0 {
             Form::Few(few) => few.retain(|(field, cell)| stays(field, cell)),
@@ -354,7 +355,8 @@ impl Cells {
         }
     }
 
-    /// Cells with names between these, in order. Of many cells only those in [`Order::Name`].
+    /// Iterates in order over the cells with names between `from` and `to`. A large key yields only the cells that
+    /// [`Order::Name`] includes.
     pub(super) fn range(&self, from: Bound<&[u8]>, to: Bound<&[u8]>) -> Range<'_> {
         match &self.0 {
             Form::Few(few) => {
@@ -379,8 +381,8 @@ impl Cells {
         }
     }
 
-    /// Gives memory back after cells have gone; whether all cells lie in other places now that the
-    /// index must know. Cells that `may_pack` become few.
+    /// Frees memory after removals. Returns whether the cells have moved, so that the dot index needs their new places.
+    /// If `may_pack` is set, the cells return to the sorted-vector form.
     pub(super) fn tighten(&mut self, may_pack: bool) -> bool {
         let cells = self.len();
         let Form::Many(many) = &mut self.0 else { return false };
@@ -453,7 +455,7 @@ impl Many {
         Some(cell)
     }
 
-    /// All cells; the elements of a list in their order, which makes them cheap to insert again.
+    /// Removes and returns all cells. List elements come in order, which makes them cheap to insert again.
     fn take(&mut self) -> Vec<Named> {
         let (list, count) = (std::mem::take(&mut self.list), self.places.len() as u32);
         let places = list.range(Bound::Unbounded, Bound::Unbounded).chain(0..count);
@@ -465,16 +467,15 @@ impl Many {
     }
 }
 
-/// Whether a name is in the hash table: those of a list's elements are not.
+/// Whether a name belongs in the hash table. The names of list elements do not.
 fn is_hashed(name: &[u8]) -> bool {
     Role::of(name) != Role::List
 }
 
-/// Cells in the order of their names.
+/// An iterator over cells in the order of their names.
 pub(super) enum Range<'a> {
-    /// Of few.
     Few(std::slice::Iter<'a, Named>),
-    /// Of many: the names in order, and where the cells lie.
+    /// The places in the order of the names, and the cells that they refer to.
     Many(names::Range<'a>, &'a NamedPlaces),
 }
 
@@ -535,7 +536,7 @@ mod tests {
         Cell::new(stamp, seq, Content::from(&seq.to_le_bytes()[..]), Seen::default())
     }
 
-    /// Cells, and where they lie as the index is told.
+    /// A key's cells, with a model of the dot index.
     #[derive(Default)]
     struct Listed {
         cells: Cells,
@@ -575,14 +576,14 @@ mod tests {
         }
     }
 
-    /// As long as the name of an element of a list.
+    /// Builds a field that has the length of a list element's field.
     fn named(role: u8, name: u8) -> Field {
         Field::new(&[&[role][..], &[0; 19], &[name]].concat())
     }
 
     proptest! {
-        /// Whatever is put in and taken out: a tree of the same cells finds the same by name, by dot
-        /// and in order, in either direction and between any two names.
+        /// After any inserts and removals, lookups by name and by dot match a `BTreeMap`, and so do ranges between any
+        /// two names, in both directions.
         #[test]
         fn cells_are_found_by_name_by_dot_and_in_order(
             steps in proptest::collection::vec((0..12u8, 0..10u8), 0..60),
@@ -640,7 +641,7 @@ mod tests {
         }
     }
 
-    /// What many cells took is given back when few are left of them.
+    /// A large key frees its places once most of its cells are removed.
     #[test]
     fn places_are_given_back() {
         let mut listed = Listed::default();

@@ -1,24 +1,25 @@
-//! Tells a reader that takes no lock whether what it has read is a snapshot.
+//! Lets a reader without the shard's lock check that it has read a consistent snapshot, much as a seqlock does.
 //!
-//! The writer counts its writes, and marks each partition with the count at which its last change is complete. A reader
-//! notes the count first. If no partition that it has read has a later mark, it has seen exactly the writes up to then.
+//! The writer counts its writes, and *marks* each partition with the count at which its last change is complete. A
+//! reader loads the count first. If no partition that it has read has a later mark, it has seen exactly the writes up
+//! to that count.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 
-/// Only the store's writer changes it.
+/// The write counters of a store. Only the store's writer changes them.
 #[derive(Default)]
 pub(super) struct Changes {
     /// Twice the number of complete writes, and odd during a write of several cells.
     count: AtomicU64,
     /// The mark of the last write of several cells.
     last_of_several: AtomicU64,
-    /// The mark of the last write that may have changed what any key shows.
+    /// The mark of the last write that may have affected every key, such as a flush.
     last_of_all: AtomicU64,
 }
 
-/// While this is kept, all changes count as one write.
+/// A guard that makes all changes count as one write until it is dropped.
 pub(in crate::protocol) struct Several(Option<Arc<Changes>>);
 
 impl Changes {
@@ -36,7 +37,7 @@ impl Changes {
         mark
     }
 
-    /// Begins a write of several cells, unless one is under way.
+    /// Begins a write of several cells. If one is already in progress, the returned guard does nothing.
     pub(super) fn several(self: &Arc<Self>) -> Several {
         let count = self.count.load(Relaxed);
         Several(count.is_multiple_of(2).then(|| {
@@ -46,7 +47,7 @@ impl Changes {
         }))
     }
 
-    /// The locks of the map order a read between two calls of this.
+    /// Returns the current count. The map's locks keep a read ordered between two calls of this method.
     #[inline]
     pub(super) fn count(&self) -> u64 {
         self.count.load(Acquire)

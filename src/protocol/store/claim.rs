@@ -1,4 +1,7 @@
-//! A member's claim about expired keys, and its encoding. The parent module explains the protocol.
+//! Expiry claims and their encoding.
+//!
+//! Each member publishes a *claim* in a reserved key: a set of watermarks from which the members work out when expired
+//! keys may be purged. `lifecycle::expiry` explains the protocol.
 
 use std::time::Duration;
 
@@ -9,21 +12,25 @@ use crate::msgpack;
 use crate::protocol::model::time::WallTime;
 use crate::protocol::model::version::VersionVector;
 
-/// Which keys nobody writes any more who takes them for alive.
+/// A set of expired keys that will get no more writes from a node that considers them live.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Purgeable {
-    /// They end by then.
+    /// The keys expire at or before this time.
     pub(crate) until: WallTime,
-    /// All their cells have these dots.
+    /// The dots of all their cells are in this vector.
     pub(crate) dots: VersionVector,
 }
 
-/// What a member claims.
+/// The expiry watermarks that one member has published.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Claim {
+    /// The member evaluates all further requests at this time or later.
     pub(crate) judged: WallTime,
+    /// The dots that all members hold. The member admits no peer that lacks them.
     pub(crate) held: VersionVector,
+    /// The keys that this member considers purgeable.
     pub(crate) purgeable: Purgeable,
+    /// The keys that all members have declared purgeable, as far as this member knows.
     pub(crate) agreed: Purgeable,
     /// Whether the member is short of memory, and asks the others to claim `judged` too.
     pub(crate) urgent: bool,
@@ -34,7 +41,7 @@ pub(crate) struct Claim {
 struct Tail(VersionVector, VersionVector, VersionVector, #[serde(default)] bool);
 
 impl Claim {
-    /// Three times, 8 bytes each, and a [`Tail`] in MessagePack.
+    /// Encodes the claim as three timestamps of 8 bytes each, followed by a [`Tail`] in MessagePack.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let times = [self.judged, self.purgeable.until, self.agreed.until];
         let mut bytes = times.map(|time| time.0.to_be_bytes()).concat();
@@ -48,7 +55,7 @@ impl Claim {
         bytes
     }
 
-    /// What was encoded; none if the bytes are no claim.
+    /// Decodes a claim. Returns `None` if the bytes are malformed.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let (judged, rest) = bytes.split_first_chunk::<8>()?;
         let (purgeable, rest) = rest.split_first_chunk::<8>()?;
@@ -60,7 +67,7 @@ impl Claim {
         Some(Self { judged: time(judged), held, purgeable, agreed, urgent })
     }
 
-    /// Whether it claims all that an earlier one does.
+    /// Whether every watermark of this claim is at least as far as in `other`.
     pub(crate) fn covers(&self, other: &Self) -> bool {
         self.judged >= other.judged
             && self.held.spans(&other.held)
@@ -68,7 +75,7 @@ impl Claim {
             && self.agreed.covers(&other.agreed)
     }
 
-    /// By when keys end of which an encoded claim says that they are purgeable.
+    /// Reads `purgeable.until` from an encoded claim, rounded down to a bucket boundary of the TTL index.
     pub(crate) fn bound(bytes: &[u8]) -> Option<WallTime> {
         let until = bytes.get(8..16)?.try_into().ok()?;
         Some(bound_before(WallTime(u64::from_be_bytes(until))))
@@ -76,7 +83,7 @@ impl Claim {
 }
 
 impl Purgeable {
-    /// What all of several say.
+    /// Returns the intersection of the sets, or `None` if there are none.
     pub(crate) fn common(all: impl Iterator<Item = Self>) -> Option<Self> {
         all.reduce(|one, other| Self {
             until: one.until.min(other.until),
@@ -84,13 +91,13 @@ impl Purgeable {
         })
     }
 
-    /// Whether it names all keys that another does.
+    /// Whether this set includes all keys of `other`.
     pub(crate) fn covers(&self, other: &Self) -> bool {
         self.until >= other.until && self.dots.spans(&other.dots)
     }
 
-    /// Adds what else is so. Dots that come with a much earlier time are left out: a clock was set
-    /// back, and they may belong to keys that are alive.
+    /// Extends this set by `other`, unless `other` has a much earlier time. That means that a clock was set back, so
+    /// its dots may belong to live keys.
     pub(crate) fn merge(&mut self, other: &Self) {
         if self.until.0.saturating_sub(other.until.0) > 2 * GRACE.as_millis() as u64 {
             return;
@@ -100,14 +107,14 @@ impl Purgeable {
     }
 }
 
-/// The key of the claims.
+/// The reserved key that stores the claims, one cell per member.
 pub(crate) const CLAIMS_KEY: &[u8] = b"\0quorumor/passed";
 
-/// How long after its deadline a key is left alone: more than clocks of one cluster differ, and more than
-/// a clock is set back by what keeps it right.
+/// How long a key is kept after it expires. It exceeds both the clock skew within a cluster and the backward steps of
+/// clock synchronization.
 pub const GRACE: Duration = Duration::from_secs(60);
 
-/// Whether a key is that of the claims.
+/// Whether `key` is the key that stores the claims.
 pub(crate) fn is_claim(key: &[u8]) -> bool {
     key == CLAIMS_KEY
 }

@@ -1,13 +1,12 @@
-//! Which keys end, in the order of their deadlines, and what they add to the fingerprint.
+//! The TTL index: the keys that have a deadline, in order of expiry, and their share of the fingerprint.
 //!
-//! A key with a deadline is listed once, so what has passed is found without looking at anything else,
-//! for some 40 bytes a key. Deadlines are gathered in *steps* of [`STEP`]: of each step the sum of the
-//! hashes of its keys' cells is known. A step that has passed for everybody (see
-//! [`Deadlines::pass`]) adds nothing to the fingerprint any more: of its keys one node may still have
-//! the cells while another has forgotten them.
+//! Each such key is listed once, at about 40 bytes, so expired keys are found without a scan. Deadlines are grouped
+//! into *buckets* of [`STEP`], and each bucket keeps the sum of the hashes of its keys' cells. A bucket that has
+//! expired at all members (see [`Deadlines::pass`]) is excluded from the fingerprint, because one node may still store
+//! its keys while another has purged them.
 //!
-//! What must stay true: what is listed depends on the cells that are kept and on nothing else, and what
-//! the fingerprint leaves out on them and on the bounds that are among them.
+//! Invariant: the index depends only on the stored cells. So does the excluded part of the fingerprint, because the
+//! members' expiry watermarks are cells too.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -18,59 +17,59 @@ use super::index::Slot;
 use crate::protocol::model::database::{DATABASE_INDEXES, Database};
 use crate::protocol::model::time::WallTime;
 
-/// How far apart the bounds are up to which deadlines have passed: small beside the grace of `expiry`,
-/// large enough that a cluster has few steps to go through.
+/// The width of a bucket. It is small compared with the grace period of `expiry`, and large enough to keep the number
+/// of buckets low.
 pub(in crate::protocol) const STEP: Duration = Duration::from_secs(8);
 
 const STEP_MILLISECONDS: u64 = STEP.as_millis() as u64;
 
-/// A key that ends, as the list has it.
+/// The index's data about one key with a deadline.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Ending {
     /// Milliseconds since 1970.
     pub(super) deadline: u64,
-    /// Whether it would show something before.
+    /// Whether the key has a value, regardless of its deadline.
     pub(super) is_live: bool,
     /// The sum of the hashes of its live cells.
     pub(super) sum: Fingerprint,
     pub(super) database: Database,
 }
 
-/// The keys of one step.
+/// The totals of the keys in one bucket.
 #[derive(Clone, Copy, Default, Debug)]
 struct Step {
     keys: usize,
-    /// By database.
+    /// The number of keys with a value, by database.
     live: [u32; DATABASE_INDEXES],
     sum: Fingerprint,
 }
 
-/// The keys that end. See the module's documentation.
+/// The TTL index.
 #[derive(Default, Debug)]
 pub(super) struct Deadlines {
-    /// The database of each that would show something before its deadline.
+    /// Maps each key's (deadline, slot) to its database, or to `None` if the key has no value.
     keys: BTreeMap<(u64, Slot), Option<Database>>,
     steps: BTreeMap<u64, Step>,
-    /// How many would show something before their deadlines.
+    /// The number of listed keys with a value, expired or not, by database.
     live: [usize; DATABASE_INDEXES],
-    /// The number of the last step that has passed for everybody.
+    /// The number of the last bucket that has expired at all members.
     passed: u64,
-    /// What the steps up to there add up to.
+    /// The hash sum of the buckets up to and including `passed`.
     hidden: Fingerprint,
 }
 
-/// The greatest bound between two steps that is not after `wall`.
+/// Rounds `wall` down to a bucket boundary.
 pub(in crate::protocol) fn bound_before(wall: WallTime) -> WallTime {
     WallTime(wall.0 - wall.0 % STEP_MILLISECONDS)
 }
 
-/// The step of a deadline: step n ends with the bound n.
+/// Returns the number of a deadline's bucket. Bucket n ends at the n-th boundary, inclusive.
 fn step_of(deadline: u64) -> u64 {
     deadline.div_ceil(STEP_MILLISECONDS)
 }
 
 impl Deadlines {
-    /// Lists a key again.
+    /// Updates the entry of the key in `slot`. `None` means that the key has no deadline.
     pub(super) fn change(&mut self, slot: Slot, before: Option<Ending>, now: Option<Ending>) {
         if before == now {
             return;
@@ -111,7 +110,7 @@ impl Deadlines {
         }
     }
 
-    /// Takes note of the bound up to which deadlines have passed for everybody.
+    /// Sets the watermark up to which keys have expired at all members.
     pub(super) fn pass(&mut self, bound: WallTime) {
         let passed = bound.0 / STEP_MILLISECONDS;
         if passed > self.passed {
@@ -124,7 +123,7 @@ impl Deadlines {
         self.passed = passed;
     }
 
-    /// What keys with deadlines up to a bound add up to.
+    /// Returns the hash sum of the keys that expire by the bucket boundary `bound`.
     pub(super) fn sum_until(&self, bound: WallTime) -> Fingerprint {
         self.sum_of(0..=bound.0 / STEP_MILLISECONDS)
     }
@@ -136,12 +135,12 @@ impl Deadlines {
         })
     }
 
-    /// What the fingerprint leaves out.
+    /// Returns the hash sum that is excluded from the fingerprint.
     pub(super) fn hidden(&self) -> Fingerprint {
         self.hidden
     }
 
-    /// How many keys would show something if their deadlines were not over at `now`.
+    /// Counts the keys that have a value but have expired at `now`.
     pub(super) fn expired(&self, now: WallTime) -> usize {
         self.expired_in(None, now)
     }
@@ -166,12 +165,12 @@ impl Deadlines {
             + rest.filter(|(_, live)| live.is_some() && (only.is_none() || **live == only)).count()
     }
 
-    /// How many keys would show something before their deadlines, passed or not.
+    /// Counts the listed keys that have a value, expired or not.
     pub(super) fn live(&self) -> usize {
         self.live.iter().sum()
     }
 
-    /// The keys with deadlines up to `until`, in order, from `from` on.
+    /// Iterates in order over the (deadline, slot) pairs that start at `from` and expire by `until`.
     pub(super) fn from(
         &self,
         from: (u64, Slot),
@@ -181,7 +180,7 @@ impl Deadlines {
         keys.take_while(move |(deadline, _)| *deadline <= until.0)
     }
 
-    /// The first deadline.
+    /// Returns the earliest deadline and the slot of its key.
     pub(super) fn first(&self) -> Option<(u64, Slot)> {
         self.keys.first_key_value().map(|(key, _)| *key)
     }
@@ -198,7 +197,7 @@ mod tests {
 
     use super::*;
 
-    /// Of a key, how it ends from now on, if it does; and what time it is.
+    /// A key, its new (deadline, liveness, hash sum) if it has a deadline, and the current time.
     type Change = (u8, Option<(u64, bool, u64)>, u64);
 
     fn endings() -> impl Strategy<Value = Vec<Change>> {
@@ -208,8 +207,7 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever is listed, changed and taken out, and wherever the bound is: the books say what
-        /// counting says.
+        /// After any inserts, updates, removals and moves of the watermark, the totals match a recount.
         #[test]
         fn the_books_agree_with_counting(endings in endings()) {
             let mut deadlines = Deadlines::default();

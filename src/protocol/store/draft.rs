@@ -12,7 +12,7 @@ use crate::protocol::model::id::Origin;
 use crate::protocol::model::packed::Packer;
 use crate::protocol::model::time::WallTime;
 
-/// The default has no cells.
+/// A private copy of one key. The default value has no cells.
 pub(in crate::protocol) struct Draft(Form);
 
 enum Form {
@@ -54,7 +54,7 @@ impl Draft {
         }
     }
 
-    /// Hands what the key shows to `read`.
+    /// Calls `read` with the key's visible value at `now`.
     pub(in crate::protocol) fn look<T>(
         &self,
         now: WallTime,

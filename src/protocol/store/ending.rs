@@ -1,7 +1,7 @@
-//! Keys that end: keeping the list of deadlines, and forgetting what has ended.
+//! Maintains the TTL index and the other per-key totals, and purges expired keys.
 //!
-//! Whoever changes the cells of a key looks at it before and has the books settled afterwards. When a key
-//! may be forgotten is decided in `expiry`.
+//! Code that changes a key's cells must capture the key's state first, and call `settle` afterwards to update the
+//! indexes. `expiry` decides when a key may be purged, from the watermarks that the members publish as *claims*.
 
 use super::claim::{CLAIMS_KEY, Claim, Purgeable, is_claim};
 use super::deadlines::Ending;
@@ -20,11 +20,12 @@ use crate::protocol::model::stamp::{Dot, Stamp};
 use crate::protocol::model::time::WallTime;
 use crate::protocol::model::version::VersionVector;
 
-/// What the books have of a key before its cells change.
+/// The state of a key before its cells change, as far as the indexes depend on it.
 pub(super) struct Before {
     is_live: bool,
     ending: Option<Ending>,
-    /// The sum of the hashes of its live cells; none if it has but the whole key's.
+    /// The sum of the hashes of its live cells, or `None` if the key stores no sum, as when it has only the whole-key
+    /// cell.
     sum: Option<Fingerprint>,
     fingerprint: Fingerprint,
     newer: Option<Newer>,
@@ -42,7 +43,7 @@ impl Before {
         }
     }
 
-    /// The key's sum once the fingerprint has become `now`.
+    /// Returns the key's new hash sum, derived from the store's new fingerprint `now`.
     #[inline]
     fn sum_after(&self, now: Fingerprint) -> Option<Fingerprint> {
         Some(self.sum?.plus(Fingerprint(now.0.wrapping_sub(self.fingerprint.0))))
@@ -64,7 +65,7 @@ impl View<'_> {
         })
     }
 
-    /// The greatest stamp of the cells, if the key has ended and all of them are purgeable.
+    /// Returns the greatest stamp of the key's cells, if its deadline and all its dots are within `purgeable`.
     fn purgeable(&self, purgeable: &Purgeable) -> Option<Stamp> {
         let all = self.deadline()? <= purgeable.until.0 && self.is_within(&purgeable.dots);
         if all { self.cells().map(|cell| cell.stamp()).max() } else { None }
@@ -76,7 +77,7 @@ impl View<'_> {
 }
 
 impl Entry {
-    /// The sum of the hashes of the live cells, from the cells.
+    /// Computes the sum of the hashes of the live cells from scratch.
     pub(super) fn recompute_sum(&self) -> Fingerprint {
         let mut sum = Fingerprint::default();
         self.cells().for_each(|(field, cell)| sum.add(hash_cell(&self.key, field, cell.brief())));
@@ -85,7 +86,7 @@ impl Entry {
 }
 
 impl Books {
-    /// Brings up to date what is known of a key as a whole, after its cells have changed.
+    /// Updates the key's hash sum, the key counts and the TTL index after the key's cells have changed.
     pub(super) fn settle(&mut self, entry: &mut Entry, before: Before) {
         if entry.key.is_reserved() {
             return;
@@ -99,7 +100,7 @@ impl Books {
         self.recount(&entry.view(), entry.slot, before);
     }
 
-    /// The same for a packed key.
+    /// Like `settle`, for a packed key.
     #[inline]
     pub(super) fn settle_table(&mut self, table: &mut Editor<'_>, slot: Slot, before: Before) {
         table.set_sum(before.sum_after(self.fingerprint).unwrap_or_default());
@@ -110,6 +111,7 @@ impl Books {
         }
     }
 
+    /// Adds the key to the fold candidates if a fold could shrink it, and returns whether it did.
     #[inline]
     fn list_if_shared(&mut self, view: &View<'_>, slot: Slot) -> bool {
         view.is_shared().then(|| self.shared.insert(slot)).is_some()
@@ -125,12 +127,12 @@ impl Books {
         self.marks.recount(before.newer, view, slot);
     }
 
-    /// Lists a key again, whose sum has been made again.
+    /// Updates the TTL index after a key's hash sum was recomputed.
     pub(super) fn relist(&mut self, entry: &Entry, before: Before) {
         self.deadlines.change(entry.slot, before.ending, entry.view().ending());
     }
 
-    /// Takes note of what a member claims to have passed.
+    /// Records the expiry watermark from a member's encoded claim. `None` removes the member's watermark.
     pub(super) fn take_bound(&mut self, member: Field, claim: Option<&[u8]>) {
         match claim.and_then(Claim::bound) {
             Some(bound) => drop(self.bounds.insert(member, bound)),
@@ -157,7 +159,7 @@ impl Store {
         self.map.get(key)?.view().cell(&role::DEADLINE_NAME).map(|cell| cell.stamp())
     }
 
-    /// How many keys show something at `now`.
+    /// Returns the number of keys that are visible at `now`.
     pub fn keys_shown(&self, now: WallTime) -> usize {
         match self.is_flushing() {
             true => Database::all().map(|database| self.keys_in(database, now).0).sum(),
@@ -165,12 +167,12 @@ impl Store {
         }
     }
 
-    /// How many keys are kept that have a deadline, passed or not.
+    /// Returns the number of stored keys that have a deadline, expired or not.
     pub fn keys_with_deadline(&self) -> usize {
         self.books.deadlines.len()
     }
 
-    /// How many keys show something at `now` and have a deadline.
+    /// Returns the number of keys that are visible at `now` and have a deadline.
     pub fn keys_ending(&self, now: WallTime) -> usize {
         let deadlines = &self.books.deadlines;
         match self.is_flushing() {
@@ -179,24 +181,24 @@ impl Store {
         }
     }
 
-    /// Up to where deadlines have passed for everybody: what ends before shows nowhere.
+    /// Returns the expiry watermark: keys that expire before it are no longer visible at any member.
     #[inline]
     pub(crate) fn bound(&self) -> WallTime {
         self.books.bound()
     }
 
-    /// The first deadline of a key that is kept.
+    /// Returns the earliest deadline of any stored key.
     pub(in crate::protocol) fn first_deadline(&self) -> Option<WallTime> {
         self.books.deadlines.first().map(|(deadline, _)| WallTime(deadline))
     }
 
-    /// The first deadline, and which key has it.
+    /// Returns the earliest deadline and its key.
     pub(in crate::protocol) fn first_ending(&self) -> Option<(WallTime, Key)> {
         let (deadline, slot) = self.books.deadlines.first()?;
         Some((WallTime(deadline), self.key_at(slot)?))
     }
 
-    /// Keys with deadlines up to `until`, in order, from `from` on.
+    /// Iterates in order over the (deadline, slot) pairs that start at `from` and expire by `until`.
     pub(in crate::protocol) fn ended_from(
         &self,
         from: (u64, Slot),
@@ -218,24 +220,25 @@ impl Store {
         self.map.get(key)?.view().purgeable(purgeable)
     }
 
-    /// Whether a member claims that a key is purgeable, and so drops it before it merges a write to it.
+    /// Whether `member` has declared the key purgeable. It then drops the key's cells before it merges a write to the
+    /// key.
     pub(crate) fn is_purgeable_at(&self, key: &[u8], member: NodeId) -> bool {
         self.claims().iter().any(|(node, .., claim)| {
             *node == member && self.purgeable(key, &claim.purgeable).is_some()
         })
     }
 
-    /// Takes note of which keys all members claim that they are purgeable.
+    /// Sets the keys that all members have declared purgeable.
     pub(in crate::protocol) fn agree(&mut self, agreed: Purgeable) {
         self.agreed = agreed;
     }
 
-    /// Whether all members claim of a key that it is purgeable: each drops what it has of it when the key is written.
+    /// Whether all members have declared the key purgeable, so that each drops its old cells when the key is written.
     pub(in crate::protocol) fn is_agreed(&self, key: &[u8]) -> bool {
         self.agreed.until > WallTime(0) && self.purgeable(key, &self.agreed).is_some()
     }
 
-    /// Whether the dots of all cells of a key are among these.
+    /// Whether `dots` includes all cells of the key.
     pub(in crate::protocol) fn is_within(&self, key: &[u8], dots: &VersionVector) -> bool {
         self.map.get(key).is_none_or(|entry| entry.view().is_within(dots))
     }
@@ -246,12 +249,12 @@ impl Store {
         entry.map(|it| it.view().cells().map(|cell| cell.dot()).collect()).unwrap_or_default()
     }
 
-    /// Whether a key has any cell, also a tombstone.
+    /// Whether the key has any cell, even if only a tombstone.
     pub(in crate::protocol) fn has_cells(&self, key: &[u8]) -> bool {
         self.map.get(key).is_some()
     }
 
-    /// Takes out the cells of a key with stamps up to `last`: they count as displaced.
+    /// Purges the key's cells with stamps up to `last`, and records their dots as displaced.
     pub(in crate::protocol) fn forget(&mut self, key: &Key, last: Stamp) {
         let mut entry = self.map.open(&mut self.slots, key);
         let before = Before::of(&entry.view(), entry.slot, &self.books);
@@ -286,12 +289,13 @@ impl Store {
         (entry.view().cells().count(), footprint::key(&entry.view()))
     }
 
-    /// The least memory that the keys take that have expired by `now`: each has a value and a deadline.
+    /// Returns a lower bound for the memory of the keys that have expired by `now`. Each has at least a value and a
+    /// deadline.
     pub(in crate::protocol) fn expired_bytes_min(&self, now: WallTime) -> usize {
         footprint::EXPIRING_KEY_MIN * self.books.deadlines.expired(now)
     }
 
-    /// What members claim about deadlines: the numbers of the cell, and what is in it.
+    /// Returns each member's expiry claim, with the stamp and dot of the cell that stores it, sorted by member.
     pub(in crate::protocol) fn claims(&self) -> Vec<(NodeId, Stamp, Dot, Claim)> {
         let Some(entry) = self.map.get(CLAIMS_KEY) else { return Vec::new() };
         let claim = |(field, cell): (&[u8], &Cell)| {

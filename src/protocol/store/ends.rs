@@ -1,23 +1,27 @@
-//! What the end of a key covers.
+//! End markers: cells that record that a key has expired, and supersede (*cover*) its old cells.
 //!
-//! The first write to a key that is past its deadline says so, by a cell that names the deadline (`role`). Several
-//! peers may write it again at the same time, and what each of them has added must stay. So an end covers what is
-//! older, as a deletion of the whole key does, but spares writes to a key that was recreated after the deadline. Each
-//! write carries the time of the last recreation that its writer had seen ([`Seen::ends`]).
+//! The first write to an expired key includes an end marker, whose field holds the deadline (`role`). Several peers may
+//! recreate the key concurrently, and all their writes must survive. So a marker covers older cells, as a deletion of
+//! the whole key does, but spares writes that were made after the key was recreated. To tell them apart, each write
+//! carries the time of the last recreation that its writer had seen ([`Seen::ends`]).
 //!
-//! What must stay true: what stays does not depend on the order in which it comes. So whatever goes must cover no
-//! more than what it goes for.
-//! - An end covers what an end at an earlier deadline with a lower stamp covers.
-//! - A deletion or string of the whole key covers what an end with a lower stamp covers, and more.
-//! - Of cells that several write (strings, fields of hashes, scores, deadlines) the greatest stamp wins, whether its
-//!   writer knew of the end or not. Covered by an end it loses its value, and stays as a deletion of what is older.
-//! - What only one writes (counts, members, elements) covers nothing of others, and goes. A removal that such an add
-//!   had beaten may be kept by whom it reaches later: it has nothing left to remove.
+//! Invariant: the surviving cells do not depend on the order of arrival. A cell may therefore be dropped only in favor
+//! of a cell that covers at least as much.
+//! - A marker covers everything that a marker with an earlier deadline and a lower stamp covers.
+//! - A whole-key deletion or string covers everything that a marker with a lower stamp covers, and more.
+//! - In cells with several writers (strings, hash fields, scores, deadlines) the greatest stamp wins, whether or not
+//!   its writer knew of the expiry. If a marker covers the winner, the winner becomes a tombstone, which still beats
+//!   older versions.
+//! - Cells with a single writer (counts, set adds, list elements) cover no other writer's cells, and are dropped. If a
+//!   dropped add had beaten a removal, a replica that receives the removal later may store it. That is harmless,
+//!   because nothing is left to remove.
 //!
-//! And who holds the same dots must have the same cells. So what has lost its value to an end travels with that
-//! (`delta`), as long as there is one: who gets it without may be taken for damaged.
+//! Replicas with the same dots must also have the same cells. So a cell that a marker has turned into a tombstone is
+//! sent together with that marker (`delta`), as long as the marker exists. A replica that received the cell alone could
+//! be diagnosed as corrupt.
 //!
-//! Once an end is collected as tombstones are, nobody needs to know of it: whoever writes then has a greater stamp.
+//! Markers are collected like tombstones. They are no longer needed then, because all further writes have greater
+//! stamps.
 //!
 //! [`Seen::ends`]: crate::protocol::model::cell::Seen::ends
 
@@ -33,18 +37,18 @@ use crate::protocol::model::role::{Role, role_of};
 use crate::protocol::model::stamp::{Dot, Stamp};
 use crate::protocol::model::time::WallTime;
 
-/// What an end at this deadline covers, with this stamp.
+/// Whether an end marker with the deadline `end` and this stamp covers the cell `old`.
 fn covers((end, stamp): (WallTime, Stamp), of_role: Role, field: &[u8], old: &Cell) -> bool {
     old.knows_ends(of_role, field) < end && old.floor(of_role) < stamp
 }
 
-/// Whether a cell that an end covers stays as a deletion: it may have won over others.
+/// Whether a covered cell of this role must remain as a tombstone, because it may have beaten other writers' versions.
 pub(super) fn stays_as_deletion(of_role: Role) -> bool {
     !matches!(of_role, Role::End | Role::Count | Role::Set | Role::List)
 }
 
 impl Fields {
-    /// The cells that say that the key has ended, and at which deadline.
+    /// Iterates over the key's end markers, as (deadline, field, cell).
     pub(super) fn ends(&self) -> impl Iterator<Item = (WallTime, &[u8], &Cell)> {
         let (from, to) = Role::End.range();
         let range = || self.cells.range(Bound::Included(&from), Bound::Excluded(&to));
@@ -53,7 +57,7 @@ impl Fields {
         ends.map(|(field, cell)| (role::end(field), field, cell))
     }
 
-    /// Takes the value of a cell away, which stays as a deletion.
+    /// Turns a cell into a tombstone with the same stamp and dot.
     fn delete(&mut self, key: &Key, slot: Slot, field: &[u8], books: &mut Books) {
         let Some(at) = self.cells.place(field) else { return };
         let Some(mut cell) = self.cells.at_mut(at).map(|cell| cell.clone()) else { return };
@@ -65,7 +69,7 @@ impl Fields {
 }
 
 impl Cell {
-    /// Up to when the writer of this version knew which deadlines of the key had passed.
+    /// Returns the time up to which this version's writer knew of the key's expiries.
     pub(super) fn knows_ends(&self, of_role: Role, field: &[u8]) -> WallTime {
         match of_role {
             Role::End => role::end(field),
@@ -75,18 +79,18 @@ impl Cell {
 }
 
 impl Entry {
-    /// Whether there is any cell that says that the key has ended: hardly ever.
+    /// Whether the key has an end marker, which is rare.
     #[inline]
     pub(super) fn has_ends(&self) -> bool {
         self.fields.as_ref().is_some_and(|fields| fields.live(Role::End) > 0)
     }
 
-    /// The cells that say that the key has ended.
+    /// Iterates over the key's end markers.
     pub(super) fn end_cells(&self) -> impl Iterator<Item = &Cell> {
         self.fields.iter().flat_map(|fields| fields.ends()).map(|(.., cell)| cell)
     }
 
-    /// An end that covers what is not above `floor` and was written by somebody who knew ends up to `known`.
+    /// Finds an end marker that covers a cell with this `floor` stamp, whose writer knew of expiries up to `known`.
     pub(super) fn end_over(&mut self, known: WallTime, floor: Stamp) -> Option<&mut Cell> {
         let fields = self.fields.as_mut()?;
         let mut ends = fields.ends();
@@ -96,7 +100,7 @@ impl Entry {
         fields.cells.get_mut(&field)
     }
 
-    /// The end that covers one of the cells.
+    /// Returns the dot of an end marker that covers `cell`.
     pub(super) fn end_of(&self, field: &[u8], cell: &Cell) -> Option<Dot> {
         let (of_role, mut ends) =
             (Role::of(field), self.fields.iter().flat_map(|fields| fields.ends()));
@@ -104,7 +108,7 @@ impl Entry {
         end.map(|(.., end)| end.dot())
     }
 
-    /// Whether there is one among those whose dots count.
+    /// Whether `end_over` would find a marker among those whose dots `counts` accepts.
     pub(super) fn has_end_over(
         &self,
         known: WallTime,
@@ -115,7 +119,8 @@ impl Entry {
         ends.any(|(end, _, cell)| end > known && cell.stamp() > floor && counts(cell.dot()))
     }
 
-    /// An end that nothing covers is up against its own earlier version; then it covers what it is to.
+    /// Merges an end marker that no other cell covers. It competes with the stored version of its field, and if it
+    /// wins, drops or tombstones the cells that it covers.
     pub(super) fn merge_end(&mut self, field: &Field, mut winner: Winner<'_>) -> Merged {
         let end = (role::end(field), winner.new.stamp());
         // No correct peer sends a value.
@@ -140,7 +145,7 @@ impl Entry {
             let goes = covered || other == &**field;
             if goes {
                 winner.replaces(other, old);
-                // Two ends of the same expiry say the same.
+                // Two markers for the same expiry are equivalent, so they do not conflict.
                 winner.lost.pop_if(|it| other == &**field && it.dot == old.dot());
             }
             goes
@@ -186,12 +191,12 @@ mod tests {
     use crate::protocol::store::Store;
     use crate::protocol::store::tests::{filled, from_scratch};
 
-    /// A cell of somebody's: of which kind, under which of two names, whether it has a value, by how much the
-    /// stamp grows, and up to when its writer knows ends.
+    /// One generated cell: its origin, its kind, one of two names, whether it has a value, the jump of its Lamport
+    /// counter, and the time up to which its writer knows of expiries.
     type Step = (u8, u8, u8, bool, u64, u64);
 
-    /// Cells of three origins, each of which forgets no end that it knew of. Members are removed by all who may have
-    /// seen them.
+    /// Builds the writes of three origins. An origin never forgets an expiry that it knew of. A set removal targets
+    /// another origin's add, which the remover has seen.
     fn history(steps: &[Step]) -> Vec<(Stamp, u64, CellWrite)> {
         let mut last = BTreeMap::<Origin, (u64, u64, u64)>::new();
         let steps = steps.iter().map(|(origin, kind, name, shows, jump, known)| {
@@ -232,7 +237,7 @@ mod tests {
         steps.collect()
     }
 
-    /// All that stays, but for removals of members, and whether it shows.
+    /// Returns the stored cells except set removals, each with its stamp, its dot and whether it is live.
     fn stays(store: &Store) -> BTreeMap<Field, (Stamp, Dot, bool)> {
         let cells = store.dump().into_iter().map(|((_, field), (stamp, dot, content))| {
             (field, (stamp, dot, content.value().is_some()))
@@ -245,7 +250,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig { cases: 4_000, ..ProptestConfig::default() })]
 
-        /// In any order the same cells stay, and the books agree with them.
+        /// Every merge order leaves the same cells, and the indexes and totals match them.
         #[test]
         #[ignore = "needs the optimised build of tests/run"]
         fn what_an_end_covers_does_not_depend_on_the_order(

@@ -1,7 +1,10 @@
-//! One key's cells: what is kept of it, and what prevails when a version comes.
+//! The unpacked form of a key, and the general merge of a new cell version into it.
 //!
-//! What must stay true: of two versions of a cell, and of a cell and what covers it, it depends on
-//! nothing but the two which one stays. `role` has the roles with rules of their own, and `ends` what an end covers.
+//! A new version competes with the stored version of its field, and with the cells that can supersede (*cover*) it: the
+//! whole-key cell and the end markers of past expiries.
+//!
+//! Invariant: which of two competing cells survives depends only on those two cells. `role` lists the roles that have
+//! special rules, and `ends` explains end markers.
 
 use foldhash::fast::FixedState;
 
@@ -16,8 +19,8 @@ use crate::protocol::model::role;
 use crate::protocol::model::role::{ROLES, Role, role_of};
 use crate::protocol::model::stamp::{Dot, Stamp};
 
-/// All that is kept of one key: at least one cell. That of the whole key stands apart because most
-/// keys have no other.
+/// The stored cells of one key, of which there is at least one. The whole-key cell is separate because most keys have
+/// no other.
 #[derive(Clone)]
 pub(super) struct Entry {
     pub(super) key: Key,
@@ -26,23 +29,22 @@ pub(super) struct Entry {
     pub(super) fields: Option<Box<Fields>>,
 }
 
-/// The cells of a key that have a field, and how many of them show in each role.
+/// The cells of a key that have a field, with the number of live cells in each role.
 #[derive(Clone, Default)]
 pub(super) struct Fields {
     pub(super) cells: Cells,
     live: [u32; ROLES],
-    /// How many of the adds that show are of members that others have added as well and are not the
-    /// first of these.
+    /// The number of live set adds beyond the first of each member. A member has one add per origin that added it.
     adds_again: u32,
     /// The bytes of all names and values.
     pub(super) bytes: usize,
-    /// No name and value have had more than 2 to the power of this many bytes.
+    /// No cell's name and value together have exceeded 2 to the power of this many bytes.
     longest_bits: u8,
 
-    /// Whether the books list the key as shared.
+    /// Whether the store lists the key among those that a fold could shrink.
     pub(super) is_listed: bool,
-    /// The sum of the hashes of all live cells of the key, that of the whole key included; kept up to
-    /// date by `ending`.
+    /// The sum of the hashes of all live cells of the key, including the whole-key cell. `Books::settle` keeps it up to
+    /// date.
     pub(super) sum: Fingerprint,
 }
 
@@ -51,7 +53,7 @@ fn bytes_of(field: &[u8], cell: &Cell) -> usize {
 }
 
 impl Fields {
-    /// As [`Cells::sorted`].
+    /// Builds the fields from cells that are sorted by name, as [`Cells::sorted`] does.
     pub(super) fn sorted(all: Vec<(Field, Cell)>) -> Self {
         let (mut fields, mut last_add) = (Self::default(), None);
         for (field, cell) in &all {
@@ -88,12 +90,12 @@ impl Fields {
         self.adds_again = self.cells.unordered().filter(is_again).count() as u32;
     }
 
-    /// How many cells of a role show; of those that say that the key has ended, how many there are.
+    /// Returns the number of live cells of a role. End markers have no value, but all of them count.
     pub(super) fn live(&self, role: Role) -> usize {
         self.live[role.index()] as usize
     }
 
-    /// How many cells show.
+    /// Returns the number of cells that have a value.
     #[inline]
     pub(super) fn shown(&self) -> usize {
         self.live.iter().sum::<u32>() as usize - self.live(Role::End)
@@ -104,7 +106,7 @@ impl Fields {
         self.live(Role::Set) - self.adds_again as usize
     }
 
-    /// The adds of a member of a set that show.
+    /// Iterates over the live adds of the set member with this prefix.
     pub(super) fn adds<'a, 'p>(
         &'a self,
         prefix: &'p [u8],
@@ -112,12 +114,12 @@ impl Fields {
         self.cells.of_member(prefix).into_iter().filter(|(_, cell)| cell.shows())
     }
 
-    /// Whether a cell is counted.
+    /// Whether a cell is included in the per-role counts.
     fn counts(field: &[u8], cell: &Cell) -> bool {
         cell.shows() || Role::of(field) == Role::End
     }
 
-    /// A cell that is there counts from now on, or no longer.
+    /// Updates the per-role counts when the cell at `field` starts or stops being counted.
     fn turn(&mut self, field: &[u8], shown: bool, shows: bool) {
         let of_role = Role::of(field);
         if shown == shows {
@@ -125,7 +127,7 @@ impl Fields {
         }
         let live = &mut self.live[of_role.index()];
         *live = *live + u32::from(shows) - u32::from(shown);
-        // If no member has several adds, none of them is another one of this member.
+        // A removal can skip the search if no member has several adds.
         if of_role == Role::Set && (shows || self.adds_again > 0) {
             let mut adds = self.adds(role::set_prefix_of(field));
             let has_another = adds.any(|(other, _)| other != field);
@@ -136,7 +138,7 @@ impl Fields {
         }
     }
 
-    /// Adds a cell of a name that none has; whether all cells lie in other places now.
+    /// Inserts a cell under a new name, and returns whether all cells have moved to new places.
     pub(super) fn insert(&mut self, field: Field, cell: Cell, hasher: &FixedState) -> bool {
         self.turn(&field, false, Self::counts(&field, &cell));
 
@@ -144,12 +146,12 @@ impl Fields {
         self.cells.insert(field, cell, hasher, record::is_small(self.cells.len() + 1, self.bytes))
     }
 
-    /// Tells the index where all cells lie.
+    /// Writes the current place of every cell to the dot index.
     pub(super) fn list(&self, index: &mut Index) {
         self.cells.places().for_each(|(place, cell)| index.place(cell.dot(), place));
     }
 
-    /// Gives memory back after cells have gone.
+    /// Frees memory after removals, and updates the dot index if cells have moved.
     pub(super) fn tighten(&mut self, index: &mut Index) {
         // The margin keeps a key near the limit from changing its form back and forth.
         let (cells, bytes) = (self.cells.len() * 4 / 3, self.bytes * 2);
@@ -158,7 +160,7 @@ impl Fields {
         }
     }
 
-    /// Puts a cell in the place of another of the same name.
+    /// Replaces a cell by another version with the same name.
     pub(super) fn replace(&mut self, field: &[u8], at: At, cell: Cell) {
         let (counts, bytes) = (Self::counts(field, &cell), bytes_of(field, &cell));
         if let Some(old) = self.cells.replace(at, cell) {
@@ -175,21 +177,22 @@ impl Fields {
         Some(old)
     }
 
-    /// Whether there are several cells and all of their stamps are `old`, so that they can go at once.
+    /// Whether the cells can be dropped in bulk: there are several, and `old` accepts all their stamps.
     pub(super) fn can_go_at_once(
         &self,
         key: &Key,
         books: &Books,
         old: impl Fn(Stamp) -> bool,
     ) -> bool {
-        // A count is covered from its floor, which is never above its stamp. Reserved keys keep no sum.
+        // Checking stamps suffices for counts too, because a count's floor is never above its stamp. The bulk path
+        // needs the hash sum, which reserved keys do not keep.
         self.cells.len() > 2
             && !key.is_reserved()
             && (books.newest.is_none_or(&old)
                 || self.cells.unordered().all(|(_, cell)| old(cell.stamp())))
     }
 
-    /// Takes out what `covered` names.
+    /// Removes the cells for which `covered` returns true.
     pub(super) fn remove_where(&mut self, mut covered: impl FnMut(&[u8], &Cell) -> bool) {
         let Self { cells, live, bytes, .. } = self;
         cells.retain(|field, cell| {
@@ -200,7 +203,7 @@ impl Fields {
             }
             !goes
         });
-        // What goes may have been all adds of a member but one.
+        // The removed cells may have included duplicate adds.
         if self.adds_again > 0 {
             self.count_adds_again();
         }
@@ -336,18 +339,19 @@ impl Entry {
         }
     }
 
-    /// Whether something stands that this version would lose to.
+    /// Whether `new` would lose to a stored cell.
     pub(super) fn beats(&self, key: &Key, field: &[u8], new: &Cell) -> bool {
         self.beats_by(key, field, new, |_| true)
     }
 
-    /// Whether the cell with this dot would beat a version, or take its value.
+    /// Whether the stored cell at `dot` would beat `new`, or turn it into a tombstone.
     pub(super) fn covers(&self, key: &Key, field: &[u8], new: &Cell, dot: Dot) -> bool {
         let is_it = |other| other == dot;
         self.beats_by(key, field, new, is_it)
             || field.is_empty() && self.has_end_over(new.seen().ends(), new.stamp(), is_it)
     }
 
+    /// Whether `new` would lose to one of the stored cells whose dots `counts` accepts.
     fn beats_by(&self, key: &Key, field: &[u8], new: &Cell, counts: impl Fn(Dot) -> bool) -> bool {
         let of_role = role_of(key, field);
         let mut whole = self.whole.iter().filter(|whole| counts(whole.dot()));
@@ -362,7 +366,7 @@ impl Entry {
         own.is_some_and(|own| own.stamp() != new.stamp() && own.prevails(new, of_role, field))
     }
 
-    /// Takes one cell out, whose dot is still in the index.
+    /// Removes and returns one cell. The caller must remove its dot from the index.
     pub(super) fn take(&mut self, field: &[u8], index: &mut Index) -> Option<Cell> {
         if field.is_empty() {
             return self.whole.take();
@@ -376,13 +380,13 @@ impl Entry {
         cell
     }
 
-    /// All cells: that of the whole key first, the others in an order that may differ between replicas.
+    /// Iterates over all cells: the whole-key cell first, then the others in an order that may differ between replicas.
     pub(super) fn cells(&self) -> impl Iterator<Item = (&[u8], &Cell)> {
         let fields = self.fields.iter().flat_map(|fields| fields.cells.unordered());
         self.whole.iter().map(|cell| (&[][..], cell)).chain(fields)
     }
 
-    /// The cell with this dot and the place that the index names, and its name.
+    /// Returns the field and cell with this dot. `place` comes from the dot index.
     pub(super) fn find(&self, dot: Dot, place: u32) -> Option<(&[u8], &Cell)> {
         match self.whole.as_ref().filter(|whole| whole.dot() == dot) {
             Some(whole) => Some((&[], whole)),
@@ -390,7 +394,7 @@ impl Entry {
         }
     }
 
-    /// The cell of this name.
+    /// Returns the cell at `field`. The empty field selects the whole-key cell.
     pub(super) fn cell(&self, field: &[u8]) -> Option<&Cell> {
         match field.is_empty() {
             true => self.whole.as_ref(),
@@ -398,7 +402,7 @@ impl Entry {
         }
     }
 
-    /// The cell of this name, whose content stays as it is.
+    /// Returns the cell at `field`. The caller must not change its content.
     pub(super) fn cell_mut(&mut self, field: &[u8]) -> Option<&mut Cell> {
         match field.is_empty() {
             true => self.whole.as_mut(),
@@ -406,7 +410,7 @@ impl Entry {
         }
     }
 
-    /// Changes a copy of an entry, as a command that is to be followed by others of the same write.
+    /// Applies an uncommitted change, so that later commands of the same transaction or script can read it.
     pub(super) fn stage(&mut self, field: Field, content: Content, origin: Origin) {
         let Brief { stamp, seq, .. } = Brief::staged(&content, origin);
         let new = Cell::new(stamp, seq, content, Seen::default());
@@ -423,7 +427,7 @@ impl Entry {
     }
 }
 
-/// A version that takes its place, and what it replaces.
+/// The state of one merge: the incoming version, and the concurrent versions that it has replaced so far.
 pub(super) struct Winner<'a> {
     pub(super) key: &'a Key,
     field: &'a [u8],
@@ -435,6 +439,7 @@ pub(super) struct Winner<'a> {
 }
 
 impl Winner<'_> {
+    /// Accounts for the replacement of `old`: records any conflict, updates the indexes and absorbs its causal context.
     pub(super) fn replaces(&mut self, field: &[u8], old: &Cell) {
         self.beats(field, old);
         self.books.displace(self.key, field, old.brief());
@@ -464,7 +469,7 @@ impl Winner<'_> {
 
     /// Reports a replaced version as a loser, unless the new one's writer had seen it.
     pub(super) fn beats(&mut self, field: &[u8], old: &Cell) {
-        // A removal that an add outlives took what it had seen: nothing is lost.
+        // A set removal that loses to an add has still removed the adds that it had seen, so nothing is lost.
         if self.of_role != Role::Set {
             // Only a writer that has seen an element knows its position.
             let late = self.books.missed().filter(|_| self.of_role != Role::List);
@@ -487,8 +492,8 @@ mod tests {
         Cell::new(stamp, seq, Content::from(&b""[..]), Seen::default())
     }
 
-    /// Fields that begin like those of a member but are none, as a peer may send them, hide no add and
-    /// are not counted, whatever goes.
+    /// A peer may send malformed fields that start with a set member's prefix. They hide no add and are not counted,
+    /// even after removals.
     #[test]
     fn what_is_no_member_changes_nothing_of_a_set() {
         let (first, second) = (role::set_field(b"m", Origin(1)), role::set_field(b"m", Origin(3)));

@@ -1,11 +1,11 @@
 //! Keys that a flush has hidden and that are not deleted yet.
 //!
 //! Deleting a million keys takes seconds. An asynchronous flush in strong mode therefore writes one *mark* for each
-//! database, a cell of [`MARKS_KEY`]. From then on a key of that database whose cells are older than the mark shows
-//! nothing and is not counted. `lifecycle::sweep` deletes those keys in slices, and then the mark.
+//! database, a cell of [`MARKS_KEY`]. From then on, a key of that database whose cells are older than the mark is
+//! invisible and is not counted. `lifecycle::sweep` deletes those keys in slices, and then the mark.
 //!
-//! Whoever writes a hidden key first replaces all of it, so any one cell tells the age of a key. Marks do not outlast
-//! strong mode: a switch or a recovery deletes the remaining keys at once.
+//! The first write to a hidden key replaces all its cells, so any one cell shows whether a key is older than the mark.
+//! Marks do not outlast strong mode: a switch or a recovery deletes the remaining keys at once.
 
 use std::collections::BTreeSet;
 
@@ -18,27 +18,27 @@ use crate::protocol::model::database::{DATABASE_INDEXES, Database};
 use crate::protocol::model::stamp::Stamp;
 use crate::protocol::model::time::WallTime;
 
-/// The key of the marks.
+/// The reserved key that stores the flush marks.
 pub(in crate::protocol) const MARKS_KEY: &[u8] = b"\0quorumor/flushed";
 
-/// The name of a database's mark.
+/// Returns the field that stores a database's mark.
 pub(in crate::protocol) fn mark_field(database: Database) -> Field {
     Field::new(&[database.index() as u8])
 }
 
-/// Whether a key is that of the marks.
+/// Whether `key` is the key that stores the flush marks.
 pub(in crate::protocol) fn is_mark(key: &[u8]) -> bool {
     key == MARKS_KEY
 }
 
-/// The marks that stand, by database.
+/// The current flush marks, by database.
 #[derive(Default)]
 pub(super) struct Marks {
-    /// `None` without any.
+    /// `None` if no database has a mark.
     all: Option<Box<[Option<Mark>; DATABASE_INDEXES]>>,
 }
 
-/// A mark, and the live keys that are newer than it.
+/// A mark's stamp, with the number and the deadlines of the live keys that are newer.
 struct Mark {
     stamp: Stamp,
     live: usize,
@@ -89,7 +89,7 @@ impl Marks {
                 .is_some_and(|mark| entry.is_older_than(mark.stamp))
     }
 
-    /// How an entry is counted.
+    /// Returns the key's contribution to its mark's totals, or `None` unless the key is live and newer than a mark.
     #[inline]
     pub(super) fn newer(&self, entry: &View<'_>, slot: Slot) -> Option<Newer> {
         self.all.as_ref()?;
@@ -99,7 +99,7 @@ impl Marks {
             .then(|| Newer { database, deadline: entry.deadline().map(|at| (at, slot)) })
     }
 
-    /// Counts an entry again that has changed.
+    /// Updates the mark's totals after a key has changed.
     #[inline]
     pub(super) fn recount(&mut self, before: Option<Newer>, entry: &View<'_>, slot: Slot) {
         let now = self.newer(entry, slot);
@@ -135,7 +135,7 @@ impl Books {
 }
 
 impl Store {
-    /// Takes note of the marks, after one has been merged.
+    /// Reloads the marks from their cells, after one of those has changed.
     pub(super) fn read_marks(&mut self) {
         for database in Database::all() {
             let stamp = self.map.mark(database);
@@ -155,7 +155,7 @@ impl Store {
         self.map.note_marks(self.is_flushing());
     }
 
-    /// Whether any mark stands.
+    /// Whether any database has a mark.
     #[inline]
     pub(in crate::protocol) fn is_flushing(&self) -> bool {
         self.books.marks.all.is_some()
@@ -172,8 +172,8 @@ impl Store {
             && self.map.get(key).is_some_and(|entry| self.books.marks.hide(&entry.view()))
     }
 
-    /// Whether a key would show at `now` but for a flush. Replicas agree on that, although one may have forgotten an
-    /// expired key that another keeps.
+    /// Whether a key would be visible at `now` if a flush did not hide it. Replicas agree on this, even if only some of
+    /// them have purged an expired key.
     pub(in crate::protocol) fn awaits_sweep(&self, key: &[u8], now: WallTime) -> bool {
         self.map
             .get(key)

@@ -1,4 +1,7 @@
-//! What a fold does to the cells. Every replica has the same cells of the dropped origins, and derives the same.
+//! Applies a fold to the stored cells.
+//!
+//! A fold drops finished origins. Their counts and set adds are merged, and their dots leave the causal contexts. Every
+//! replica has the same cells of those origins, so all replicas compute the same result.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -40,7 +43,7 @@ impl Store {
         self.next_seq(origin, 1).is_some()
     }
 
-    /// The kept cells among `dots`.
+    /// Iterates over the stored cells whose dots are in `dots`.
     pub(in crate::protocol) fn cells_among<'a>(
         &'a self,
         dots: &'a VersionVector,
@@ -50,7 +53,7 @@ impl Store {
             .map(|(stamp, _, cell)| (stamp, cell))
     }
 
-    /// The kept cells among some dots of one origin, in order.
+    /// Iterates in order over the stored cells of `origin` whose sequence numbers are in `dots`.
     pub(in crate::protocol) fn cells_by<'a>(
         &'a self,
         origin: Origin,
@@ -64,21 +67,21 @@ impl Store {
         dots.filter_map(|dot| self.cell(dot).map(|(stamp, cell)| (stamp, dot, cell)))
     }
 
-    /// Leaves one count of the dropped origins per counter, and one add per member of a set. `record` sees each
-    /// change as a version of a cell, which a journal can replay over any earlier or later state.
+    /// Merges the dropped origins' cells into one count per counter and one add per set member. Each change is passed
+    /// to `record` as a cell version, which the journal can replay over any earlier or later state.
     pub(in crate::protocol) fn merge_dropped(
         &mut self,
         fold: &Fold,
         mut record: impl FnMut(Stamp, u64, &CellWrite),
     ) {
-        // These merges are no writes, so nothing loses in them.
+        // These merges are not client writes, so they must not be recorded as conflicts.
         let records_losses = std::mem::take(&mut self.books.losses.is_on);
         for slot in std::mem::take(&mut self.books.shared) {
             let Some(key) = self.key_at(slot) else { continue };
             let groups = self.groups(&key, fold);
             let _several = (!groups.is_empty()).then(|| self.reader.several());
             for (stamp, dot, cell) in groups.into_iter().flat_map(|it| merged(it, fold)) {
-                // Above the old versions, and below every write that is still to come.
+                // This stamp is above the old versions, and below every future write.
                 let stamp = Stamp { epoch: fold.terms.epoch, lamport: fold.floor(), ..stamp };
                 record(stamp, dot.seq, &cell);
                 self.merge(stamp, dot.seq, cell);
@@ -95,7 +98,8 @@ impl Store {
         self.books.losses.is_on = records_losses;
     }
 
-    /// The cells of a key that can become one. An end covers counts by what their writers knew, so those stay apart.
+    /// Returns the groups of a key's cells that can each be merged into one cell. Cells whose writers knew of different
+    /// expiries stay apart, because an end marker may cover only some of them.
     fn groups(&self, key: &Key, fold: &Fold) -> Vec<Vec<Stamped>> {
         let Some(entry) = self.map.get(key) else { return Vec::new() };
         let entry = entry.unpacked();
@@ -119,7 +123,7 @@ impl Store {
         several.map(|group| group.into_iter().map(version).collect()).collect()
     }
 
-    /// Removes the entries and claims of past members, and earlier records.
+    /// Removes the roster entries and expiry claims of former members, and the records of earlier folds.
     pub(in crate::protocol) fn drop_past(&mut self, fold: &Fold) {
         let is_past = |dot: &Dot| {
             (fold.terms.cut.contains(*dot) || fold.holds(*dot))
@@ -139,8 +143,9 @@ impl Store {
         self.provenances = Provenances::default();
     }
 
-    /// Takes dropped origins out of what the live cells in these slots remember as seen. A cell that is newer than the fold
-    /// keeps them until the next one: a member may still hold what it has replaced, and would take that for a conflict.
+    /// Removes the dropped origins from the causal contexts of the live cells in `slots`. A cell that is newer than the
+    /// fold keeps them until the next fold: a member may still hold the version that the cell replaced, and would
+    /// otherwise report a conflict.
     pub(in crate::protocol) fn prune_seen(&mut self, slots: Range<usize>, fold: &Fold) {
         for slot in slots {
             let remembers = |it: &Guard<'_>| match it.view() {
@@ -155,7 +160,7 @@ impl Store {
                 .cells()
                 .filter(|(_, cell)| cell.shows() && is_held(cell.dot()))
                 .filter_map(|(field, cell)| {
-                    // The rank of an add depends on what it has seen of its owner.
+                    // The rank of a set add depends on its owner's dot in the context, so that dot must stay.
                     let owner = role::owner(&key, field);
                     let is_dropped = |origin: Origin| Some(origin) != owner && fold.drops(origin);
                     let (seen, known) =
@@ -191,8 +196,8 @@ impl Store {
         self.map.get(key).is_some_and(|it| it.view().elements(Role::Count).any(is_merged))
     }
 
-    /// About how much memory a fold would free of the key at or after `from` that several origins wrote, if `writers`
-    /// origins stay. Returns its slot too.
+    /// Finds the next key at or after `from` that several origins have written. Returns its slot, and about how much
+    /// memory a fold would free in it if `writers` origins remain.
     pub(in crate::protocol) fn next_foldable(
         &self,
         from: Slot,
@@ -208,7 +213,8 @@ impl Store {
     }
 }
 
-/// The new versions of a group: its latest cell stays, with the sum of all, and the others are deleted.
+/// Returns the cell versions that merge a group. The latest cell survives, with the total if it is a count, and the
+/// others become tombstones.
 fn merged(mut group: Vec<Stamped>, fold: &Fold) -> Vec<Stamped> {
     group.sort_unstable_by_key(|(stamp, dot, _)| (*stamp, *dot));
     let Some(mut latest) = group.pop() else { return group };

@@ -7,40 +7,40 @@ use super::version::Brief;
 use super::view::View;
 use crate::protocol::model::role::Role;
 
-/// What a packed key takes beside its name, and each of its fields beside name and value.
+/// The overhead of a packed key, and of each of its fields, beyond names and values.
 const PACKED_KEY: usize = 54;
 const PACKED_FIELD: usize = 14;
-/// What a packed key with fields adds.
+/// The extra overhead of a packed key that has fields.
 const TABLE: usize = 28;
-/// What the name of a count, set member or list element saves, as it omits its origin.
+/// The bytes that a packed count, set member or list element saves by omitting the origin from its name.
 const OWNER: usize = 12;
 
-/// The same for a key that is not packed.
+/// The overhead of an unpacked key, and of each of its fields.
 const UNPACKED_KEY: usize = 128;
 const UNPACKED_FIELD: usize = 108;
 
-/// The same for a key with many fields, which has hash tables.
+/// The overhead of a large key, which has hash tables, and of each of its fields.
 const LARGE_KEY: usize = 2_000;
 const LARGE_KEY_FIELD: usize = 80;
 pub(super) const LARGE_FIELDS: usize = 64;
 
-/// What a deadline takes in the list of all.
+/// The size of an entry in the TTL index.
 const DEADLINE: usize = 48;
 
-/// What a tombstone takes beside its key and name.
+/// The overhead of a tombstone, beyond its key and field.
 const TOMBSTONE: usize = 88;
 
-/// About what one origin's count or add takes.
+/// The approximate size of one origin's count or set add.
 pub(super) const SHARE: usize = 112;
 
-/// The least that a key with a deadline takes.
+/// The minimum size of a key with a deadline.
 pub(super) const EXPIRING_KEY_MIN: usize = PACKED_KEY + PACKED_FIELD + DEADLINE;
 
 pub(super) fn tombstone(key: &[u8], field: &[u8]) -> usize {
     TOMBSTONE + key.len() + field.len()
 }
 
-/// The name and value of a cell that shows.
+/// Returns the bytes of a live cell's field and value, or 0 for a tombstone.
 #[inline]
 pub(super) fn content(field: &[u8], cell: Brief<'_>) -> usize {
     cell.value.map_or(0, |value| field.len() + value.len())
@@ -52,7 +52,7 @@ pub(super) fn plain(key: &[u8]) -> usize {
     PACKED_KEY + key.len()
 }
 
-/// What the live cells of a key take beside their [`content`]. Its cost does not grow with the key.
+/// Returns the memory that a key's live cells take beyond their [`content`]. It runs in constant time.
 #[inline]
 pub(super) fn structure(view: &View<'_>) -> usize {
     if let View::Packed(record) = view {
@@ -63,7 +63,7 @@ pub(super) fn structure(view: &View<'_>) -> usize {
     let layout = if fields == 0 && view.string().is_none() {
         return 0;
     } else if cells > LARGE_FIELDS {
-        // A member has no value, and an element's name is also in an order.
+        // A set member has no value, and a list element's name is stored a second time in the sorted index.
         LARGE_KEY + fields * LARGE_KEY_FIELD - 30 * live(Role::Set) + 25 * live(Role::List)
     } else {
         UNPACKED_KEY + fields * UNPACKED_FIELD
@@ -71,7 +71,7 @@ pub(super) fn structure(view: &View<'_>) -> usize {
     view.key().len() + layout + live(Role::Deadline) * DEADLINE
 }
 
-/// The same of a packed key.
+/// Like `structure`, for a packed key.
 #[inline(always)]
 pub(super) fn packed(record: &Record<'_>) -> usize {
     let has = |role| record.control(role).is_some_and(|it| it.value.is_some());
@@ -84,7 +84,7 @@ pub(super) fn packed(record: &Record<'_>) -> usize {
     plain(record.key) + TABLE + elements * element + deadlines * (PACKED_FIELD + DEADLINE)
 }
 
-/// What the live cells of a key take.
+/// Returns the total memory of a key's live cells.
 pub(super) fn key(view: &View<'_>) -> usize {
     structure(view) + view.cells().filter_map(|cell| cell.content_bytes()).sum::<usize>()
 }

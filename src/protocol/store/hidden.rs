@@ -1,13 +1,14 @@
-//! Records of values that stay in the store, hidden by a concurrent value of another type.
+//! Conflict records for values that remain stored but are hidden by a concurrent value of another type.
 //!
-//! `rivals` finds one pair of cells per conflict, which is enough to count it. But a type hides all elements of another,
-//! and a merge that replaces one cell may be hidden by a second. So a merge notes what it may have hidden, whatever else
-//! it has found, and one reading of the key after the input decides. Only keys that hold several types pay for that.
+//! `rivals` finds one pair of cells per conflict, which is enough to count it but not to record every lost value: one
+//! type hides all elements of another, and a cell that wins its own merge may be hidden by a different cell. So every
+//! merge also lists the cells that it may have hidden, as *candidates*. After the input, one read of the key decides
+//! which of them are hidden. Only keys that hold several types pay for this.
 //!
-//! A value is hidden either as it arrives or by a later merge. The winner's writer sees the first case, so the second
-//! needs no search, except where a removal leaves another type on top.
+//! A value is hidden either on arrival or by a later merge. The node that wrote the winner always sees the first case,
+//! so the second needs no search, except when a removal makes another type visible.
 //!
-//! Left out: that exception in large keys, where every removal would have to read the whole key.
+//! Limitation: that exception is not handled in large keys, where every removal would have to read the whole key.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,7 +32,7 @@ pub(super) struct Candidates(BTreeMap<Key, Vec<Candidate>>);
 pub(super) struct Candidate {
     pub(super) field: Field,
     pub(super) stamp: Stamp,
-    /// Whether this node has shown its value.
+    /// Whether the cell's value has been visible at this node.
     pub(super) was_held: bool,
 }
 
@@ -40,14 +41,14 @@ impl Candidates {
         self.0.is_empty()
     }
 
-    /// Notes a cell that has arrived beside values of another type.
+    /// Adds a cell that has arrived in a key with values of another type.
     #[cold]
     pub(super) fn add_arrival(&mut self, key: &Key, field: &Field, stamp: Stamp) {
         let candidate = Candidate { field: field.clone(), stamp, was_held: false };
         self.0.entry(key.clone()).or_default().push(candidate);
     }
 
-    /// Notes the values of the type that was `shown` before a removal, if another type shows now.
+    /// Adds the values of the type `shown`, which was visible before a removal, if another type is visible now.
     #[cold]
     pub(super) fn add_overturned(&mut self, entry: &Entry, shown: Kind) {
         let view = entry.view();
@@ -64,7 +65,7 @@ impl Candidates {
 
 impl Entry {
     /// Whether the key holds values of another type than the cell at `field`. A string and counts are one type only if
-    /// the string is a number, which the reading finds out.
+    /// the string is a number, which the later read checks.
     #[inline]
     pub(super) fn has_other_type(&self, field: &[u8]) -> bool {
         let Some(fields) = &self.fields else { return false };
@@ -77,7 +78,7 @@ impl Entry {
                 || of_role != Role::Count && self.whole.as_ref().is_some_and(|it| it.shows()))
     }
 
-    /// The type that a small key shows, if a removal at `field` could leave another one on top.
+    /// Returns the visible type of a small key, if a removal at `field` could make another type visible.
     #[inline]
     pub(super) fn contested_kind(&self, field: &[u8]) -> Option<Kind> {
         let is_contested = !field.is_empty()
@@ -88,13 +89,14 @@ impl Entry {
 }
 
 impl Store {
-    /// Whether a record's loser is only hidden, in a small key. The rest of its delta may bring it back.
+    /// Whether a record's loser is still stored, though hidden, in a small key. The rest of the same delta may make it
+    /// visible again.
     pub(crate) fn may_uncover(&self, record: &Record) -> bool {
         self.stamp(record.loser.dot()).is_some() && self.is_small(&record.key)
     }
 
-    /// Takes the records of the candidates that a read lacks, except the `recorded` ones, and the number of those for
-    /// which their key has no room.
+    /// Drains the candidates, and returns conflict records for those that are hidden and not already `recorded`. Also
+    /// returns how many records were skipped because of the limit per key.
     pub(super) fn take_hidden(&mut self, recorded: &BTreeSet<Dot>) -> (Vec<Record>, u64) {
         let (mut records, mut skipped) = (Vec::new(), 0);
         for (key, mut candidates) in std::mem::take(&mut self.books.losses.hidden.0) {
@@ -118,8 +120,9 @@ impl Store {
         self.map.get(key).is_none_or(|it| it.view().field_count() <= SMALL_CELLS_MAX)
     }
 
-    /// Whether this replica reads a large key: for a late write, or if it has written another type above a candidate.
-    /// So the key's later writes, which are all of one type, cost no reading.
+    /// Whether this replica must read a large key to check its candidates. It must for a late write, or if it has
+    /// itself written another type with a greater stamp than a candidate. The key's later writes, which all have one
+    /// type, thus cause no read.
     fn must_read(&self, key: &Key, candidates: &[Candidate]) -> bool {
         let Some(lowest) = candidates.iter().map(|it| it.stamp).min() else { return false };
         if self.books.newest.is_some_and(|it| it.epoch > lowest.epoch) {

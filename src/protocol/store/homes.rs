@@ -1,10 +1,13 @@
-//! The homes of a block of the dot index. Only cells of large keys have a place, so most blocks store just slots.
+//! A compact list of the cell locations in one block of the dot index.
+//!
+//! A location is a key's slot and the cell's place within that key. Only cells of large keys have a place, so most
+//! blocks store just slots.
 
 use super::index::{Home, Slot};
 
 #[derive(Debug, Default)]
 pub(super) struct Homes {
-    /// The slot of each, followed by its place if the list `has_places`.
+    /// The slot of each location, followed by its place if `has_places` is set.
     words: Vec<u32>,
     has_places: bool,
 }
@@ -20,7 +23,7 @@ impl Homes {
         self.words.is_empty()
     }
 
-    /// The last of the first `count` homes.
+    /// Returns the location at index `count - 1`, if there is one.
     #[inline]
     pub(super) fn last_of(&self, count: usize) -> Option<Home> {
         let at = self.start(count.checked_sub(1)?);
@@ -52,7 +55,7 @@ impl Homes {
         (self.words[to], self.words[to + last]) = (self.words[from], self.words[from + last]);
     }
 
-    /// Keeps the first `count`, and memory for at least `room`.
+    /// Keeps the first `count` locations, and shrinks the capacity to no less than `room`.
     pub(super) fn truncate(&mut self, count: usize, room: usize) {
         self.words.truncate(self.start(count));
         self.words.shrink_to(self.start(room));

@@ -1,7 +1,8 @@
-//! Merges a cell where it lies, if it simply wins: it conflicts with nothing, and covers no other cell.
+//! The fast path of a merge: updates a key in place if the new cell wins, conflicts with nothing and covers no other
+//! cell.
 //!
-//! Nearly all merges are of this kind. The result is that of the general merge in `entry`, which has to unpack the key.
-//! Each function returns false, and changes nothing, if that one is needed.
+//! Nearly all merges are of this kind. The result equals that of the general merge in `entry`, which has to unpack the
+//! key. Each merge function here returns false, and changes nothing, if the general merge is needed.
 
 use super::ending::Before;
 use super::entry::Entry;
@@ -17,7 +18,7 @@ use crate::protocol::model::role::{self, Role};
 use crate::protocol::model::stamp::Dot;
 
 impl Books {
-    /// Merges a cell of a client's key. `known` is what a snapshot adds to its context.
+    /// Merges a cell of a client's key. `known` has the dots that a snapshot adds to its causal context.
     #[inline]
     pub(super) fn merge_in_place(
         &mut self,
@@ -41,7 +42,8 @@ impl Books {
         }
     }
 
-    /// Counts a small string that is a new key, or replaces its own writer's.
+    /// Updates the indexes for a small string that creates a key, or that replaces an earlier string of the same
+    /// origin.
     #[inline]
     fn replace_plain(
         &mut self,
@@ -61,7 +63,7 @@ impl Books {
         true
     }
 
-    /// Counts a value that replaces another. Returns the change of the fingerprint.
+    /// Updates the indexes for a live value that replaces another. Returns the change of the fingerprint.
     #[inline]
     fn succeed(&mut self, key: &Key, field: &[u8], [old, new]: [Brief<'_>; 2], home: Home) -> u128 {
         let name = hash_name(key, field);
@@ -122,8 +124,8 @@ impl Books {
         true
     }
 
-    /// Whether no cell of another name can cover a new one or conflict with it. That holds if the new one has the
-    /// higher stamp in each pair with a control.
+    /// Whether no cell of another field can cover `new` or conflict with it. That holds if `new` has the higher stamp
+    /// in every pair that involves a control cell: the whole-key cell, the deadline or an end marker.
     #[inline]
     fn is_undisputed(&self, record: &Record<'_>, of_role: Role, new: &NewCell) -> bool {
         let is_older = |it: Item<'_>| match Role::of(it.stem) {
@@ -140,7 +142,7 @@ impl Books {
             && (of_role != Role::Deadline || is_newest())
     }
 
-    /// The new version as it is to be kept, if it wins over `old` and its writer had seen that.
+    /// Returns the cell to store, if `new` wins over `old` and its writer had seen `old`.
     fn successor(&self, old: &Cell, new: &NewCell, field: &[u8]) -> Option<Cell> {
         let mut new = Cell::new(new.stamp, new.seq, new.content.clone(), new.seen.clone());
         let wins = old.stamp() != new.stamp() && !old.prevails(&new, Role::of(field), field);

@@ -1,16 +1,17 @@
-//! Where the cell of each dot is kept, in the order of the dots: the slot of its key, and its place there.
+//! The dot index: an ordered map from each stored cell's dot to its *location*, which is the slot of its key and its
+//! place within the key.
 //!
-//! Every merge takes one dot out and puts one in, mostly at the end, and a delta walks through a
-//! range of them. So the numbers of an origin are cut into blocks of [`BLOCK`]; a block has two bits for
-//! each number and the homes of those that are kept, at 4 or 8 bytes each. A block without any is dropped,
-//! so what the index takes depends on the cells that are kept and not on how often they were
-//! overwritten. A tree of single dots takes five times the memory and twice the time.
+//! A merge removes one dot and inserts another, usually at the end, and a delta iterates over a range of dots. So each
+//! origin's sequence numbers are divided into blocks of [`BLOCK`]. A block has two bits per number, plus 4 or 8 bytes
+//! for the location of each stored cell. Empty blocks are dropped, so the index's size depends on the stored cells and
+//! not on how often they were overwritten. A tree of single dots takes five times the memory and twice the time.
 //!
-//! New keys get consecutive slots, and new cells of a large key consecutive places. A block of nothing else stores
-//! one [`Run`] instead of its homes. In other blocks, consecutive cells of one small key share a home.
+//! New keys get consecutive slots, and new cells of a large key get consecutive places. A block that holds only such a
+//! sequence stores one [`Run`] instead of its locations. In other blocks, consecutive cells of one small key share a
+//! location.
 //!
-//! A number that is taken out leaves its home behind until half of them are left: the dots of keys that are
-//! overwritten lie all over the index, and to move what comes after each was a tenth of a merge.
+//! Removal is lazy: a block keeps unused locations until they make up half of its list. The dots of overwritten keys
+//! are scattered over the index, and shifting the list on each removal took a tenth of a merge's time.
 
 use std::collections::BTreeSet;
 use std::hint::black_box;
@@ -21,15 +22,14 @@ use super::homes::Homes;
 use crate::protocol::model::id::Origin;
 use crate::protocol::model::stamp::Dot;
 
-/// How many numbers share a block: enough that the table of blocks is small, few enough that their bits are found
-/// in one place in memory.
+/// The sequence numbers per block: enough to keep the table of blocks small, and few enough that a block's bitmaps are
+/// close together in memory.
 const BLOCK: u64 = 256;
 
-/// Numbers whose bits share a word.
+/// The bits per word of a bitmap.
 const WORD: u64 = 64;
 
-/// Blocks with fewer homes are not tightened: they would grow again with the next writes to a key that is written all
-/// the time.
+/// Blocks with fewer locations are not compacted, because the next writes to a hot key would grow them again.
 const LEFT_MAX: usize = if cfg!(test) { 2 } else { 8 };
 
 /// The number of a key, given when it first appears.
@@ -42,16 +42,16 @@ impl Slot {
     }
 }
 
-/// Where a cell is kept.
+/// The location of a stored cell.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Home {
     /// The slot of its key.
     pub(crate) slot: Slot,
-    /// Its place among the cells of the key, if these are many; see `store::cells`.
+    /// The cell's position within its key, if the key is large; see `store::cells`.
     pub(crate) place: u32,
 }
 
-/// The dots of all cells that are kept.
+/// Maps the dots of all stored cells to their locations.
 #[derive(Debug, Default)]
 pub(crate) struct Index {
     names: BTreeSet<Name>,
@@ -62,24 +62,24 @@ pub(crate) struct Index {
 /// The origin of a block, and its `seq / BLOCK`.
 type Name = (Origin, u64);
 
-/// [`BLOCK`] numbers in a row, of which some are kept.
+/// [`BLOCK`] consecutive sequence numbers, with the locations of those whose cells are stored.
 #[derive(Debug, Default)]
 struct Block {
-    /// Bit `n % WORD` of word `n / WORD` is set if number `n` of the block is kept.
+    /// Bit `n % WORD` of word `n / WORD` is set if the cell with number `n` of the block is stored.
     kept: Bits,
-    /// The same for the numbers at which a stored home begins. It applies up to the next of them.
+    /// A bitmap of the numbers at which an entry of `homes` starts. The entry applies up to the next set bit.
     housed: Bits,
-    /// The homes of those, in their order. Both are empty while `run` gives all homes.
+    /// One location for each set bit of `housed`, in order. Both are empty while `run` gives all locations.
     homes: Homes,
     run: Run,
-    /// How many numbers are kept: baseline x86-64 has no instruction that counts bits.
+    /// The number of set bits in `kept`, cached because baseline x86-64 has no instruction that counts bits.
     len: usize,
 }
 
-/// Homes that go up by one with each number of a block.
+/// A sequence of locations in which the slot or the place increases by one with each number.
 #[derive(Clone, Copy, Debug, Default)]
 struct Run {
-    /// One number within the block, and its home.
+    /// One number within the block and its location, from which the others are computed.
     known: (u32, Home),
     /// Whether the place goes up, rather than the slot.
     is_one_key: bool,
@@ -98,7 +98,7 @@ impl Run {
 
 type Bits = [u64; (BLOCK / WORD) as usize];
 
-/// The bits that are set in a word, each by itself.
+/// Iterates over the set bits of a word, as single-bit masks.
 fn ones(mut word: u64) -> impl Iterator<Item = u64> {
     std::iter::from_fn(move || {
         let first = word & word.wrapping_neg();
@@ -118,13 +118,13 @@ fn first_from(bits: &Bits, from: u64) -> Option<u64> {
 }
 
 impl Block {
-    /// The word of a number, and its bit in there.
+    /// Returns the word index and the bit mask of a sequence number.
     fn bit(seq: u64) -> (usize, u64) {
         let within = seq % BLOCK;
         ((within / WORD) as usize, 1 << (within % WORD))
     }
 
-    /// How many stored homes begin at or before a number.
+    /// Counts the stored locations that start at or before `seq`.
     fn homes_up_to(&self, seq: u64) -> usize {
         let (word, bit) = Self::bit(seq);
         let before: u32 = self.housed[..word].iter().map(|word| word.count_ones()).sum();
@@ -140,7 +140,7 @@ impl Block {
         self.len == 0
     }
 
-    /// Keeps a number, or gives it another home.
+    /// Inserts a sequence number, or changes its location.
     fn insert(&mut self, seq: u64, home: Home) {
         let (word, bit) = Self::bit(seq);
         let used = |word: usize| self.housed[word] | self.kept[word];
@@ -157,7 +157,7 @@ impl Block {
         self.kept[word] |= bit;
     }
 
-    /// Gives a number a home, and leaves the later numbers theirs.
+    /// Sets the location of a number in the middle of the block, and preserves the locations of later numbers.
     fn house_within(&mut self, seq: u64, home: Home) {
         let at = self.homes_up_to(seq);
         let present = self.homes.last_of(at);
@@ -173,7 +173,7 @@ impl Block {
             }
             self.housed[word] |= bit;
         }
-        // Numbers that arrive out of order join the next home, if it is the same.
+        // A number that arrives out of order shares the following entry if their locations are equal.
         let at = self.homes_up_to(seq);
         if self.homes.last_of(at + 1) == Some(home)
             && let Some((word, bit)) = first_from(&self.housed, seq % BLOCK + 1).map(Self::bit)
@@ -183,7 +183,8 @@ impl Block {
         }
     }
 
-    /// Whether the run gives this home. If not, all homes are stored from now on.
+    /// Whether the run yields this location for `seq`. If it does not, the block switches to storing its locations
+    /// explicitly.
     fn continues_run(&mut self, seq: u64, home: Home) -> bool {
         let (number, first) = self.run.known;
         match self.len {
@@ -214,9 +215,9 @@ impl Block {
         }
     }
 
-    /// Drops the homes that were left behind.
+    /// Drops the locations that only removed numbers used.
     fn tighten(&mut self) {
-        // Without a branch, which would be mispredicted for every other home.
+        // The loop is branchless, because a branch would be mispredicted for every other location.
         let (mut from, mut to, mut is_unused) = (0, 0, false);
         for (housed, kept) in self.housed.iter_mut().zip(self.kept) {
             let begins = std::mem::take(housed);
@@ -238,12 +239,12 @@ impl Block {
         self.keeps(seq).then(|| stored().unwrap_or_else(|| self.run.home(seq)))
     }
 
-    /// The first kept number at or after number `from` of the block, counted within it.
+    /// Returns the first present number at or after `from`. Both are relative to the block.
     fn next(&self, from: u64) -> Option<u64> {
         first_from(&self.kept, from)
     }
 
-    /// The last kept number before number `before` of the block, counted within it.
+    /// Returns the last present number below `before`. Both are relative to the block.
     fn previous(&self, before: u64) -> Option<u64> {
         let last = (before / WORD) as usize;
         let below = (1 << (before % WORD)) - 1;
@@ -258,7 +259,7 @@ fn name(dot: Dot) -> Name {
     (dot.origin, dot.seq / BLOCK)
 }
 
-/// Numbers in a row are spread evenly by the golden ratio.
+/// Hashes a block ID. Multiplying by the golden ratio spreads consecutive numbers evenly.
 fn hash((origin, number): Name) -> u64 {
     origin.0.wrapping_add(number).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(32)
 }
@@ -280,13 +281,13 @@ impl Index {
         entry.or_insert_with(new).get_mut().1.insert(dot.seq, home);
     }
 
-    /// Loads into the processor's cache what removing a dot will touch.
+    /// Prefetches the memory that removing `dot` will touch.
     #[inline]
     pub(super) fn prefetch(&self, dot: Dot) {
         black_box(self.block(name(dot)).map(|block| (block.kept, block.homes.len())));
     }
 
-    /// Takes note that the cell of a dot has another place in its key, if the dot is listed.
+    /// Updates the place of a dot's cell within its key, if the dot is listed.
     pub(crate) fn place(&mut self, dot: Dot, place: u32) {
         let block = self.blocks.find_mut(hash(name(dot)), |it| it.0 == name(dot));
         if let Some((_, block)) = block
@@ -326,12 +327,12 @@ impl Index {
         std::iter::successors(self.names.first().map(|it| it.0), next)
     }
 
-    /// Where the cell of a dot is kept.
+    /// Returns the location of the cell at `dot`.
     pub(crate) fn home(&self, dot: Dot) -> Option<Home> {
         self.block(name(dot))?.home(dot.seq)
     }
 
-    /// The last number before `before` of an origin that is listed.
+    /// Returns the last listed sequence number of `origin` below `before`.
     pub(crate) fn previous(&self, origin: Origin, before: u64) -> Option<u64> {
         let within =
             |number, before| Some(number * BLOCK + self.block((origin, number))?.previous(before)?);
@@ -340,7 +341,7 @@ impl Index {
         })
     }
 
-    /// The first number at or after `from` of an origin that is listed.
+    /// Returns the first listed sequence number of `origin` at or after `from`.
     pub(crate) fn next(&self, origin: Origin, from: u64) -> Option<u64> {
         let within =
             |number, from| Some(number * BLOCK + self.block((origin, number))?.next(from)?);
@@ -387,7 +388,7 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever is put in and taken out, the index is an ordered map of dots.
+        /// After any inserts and removals, the index matches a `BTreeMap` of dots.
         #[test]
         fn the_index_is_an_ordered_map(
             steps in proptest::collection::vec((dots(), 0..4u8, 0..12u32), 0..300),
@@ -397,7 +398,7 @@ mod tests {
         ) {
             let (mut index, mut model) = (Index::default(), BTreeMap::new());
             for (dot, step, number) in steps {
-                // Most homes continue a run.
+                // Most locations continue a run.
                 let next = dot.seq as u32;
                 let home = match number {
                     0 => Slot(next / 2).home(next / 3),

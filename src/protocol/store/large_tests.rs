@@ -1,4 +1,4 @@
-//! Keys with many cells: walking them while they change, and replacing them at once.
+//! Tests of large keys: iterating over them while they change, and replacing or purging them in bulk.
 
 use std::collections::BTreeSet;
 
@@ -119,7 +119,7 @@ fn the_slices_of_a_scan_follow_changes() {
     let (mut writer, mut live, mut random) =
         (Writer::new(), BTreeSet::new(), fastrand::Rng::with_seed(1));
     for round in 0..20 {
-        // After many changes, unread slices are dropped and made again.
+        // After many changes, the unread slices of the scan order are dropped and must be rebuilt.
         for _ in 0..if round % 5 == 0 { 8_000 } else { 50 } {
             let (number, is_live) = (random.u32(..600), random.bool());
             writer.put(1, field(number), is_live.then_some(b"v"));

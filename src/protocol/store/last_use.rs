@@ -1,4 +1,6 @@
-//! When a key was last used, in the few bits that its entry has for that.
+//! A key's last-use time for eviction, in 32 bits.
+//!
+//! A read that is reported to the peers takes a *lease*: it counts as a use slightly in the future (see `usage`).
 
 use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::Relaxed;
@@ -8,7 +10,7 @@ use std::sync::atomic::Ordering::Relaxed;
 pub(super) struct LastUse(AtomicU32);
 
 impl LastUse {
-    /// As [`Candidate::idle`].
+    /// Returns the milliseconds since the last use plus one lease, as in [`Candidate::idle`].
     #[inline]
     pub(super) fn idle(&self, now: u32) -> u32 {
         match self.0.load(Relaxed) {
@@ -32,8 +34,9 @@ impl LastUse {
     }
 }
 
-/// For how long a reported read keeps its key ahead of all that are only written.
+/// How long a reported read ranks its key as more recent than all keys that are only written.
 pub(crate) const LEASE_MILLISECONDS: u32 = 1_000;
 
-/// How far another thread's reading of the clock may be ahead. Anything further is a use of 49 days ago.
+/// How far another thread's clock reading may be ahead. A time further ahead has wrapped around, and means a use 49
+/// days ago.
 pub(super) const AHEAD_MILLISECONDS_MAX: u32 = 60_000;

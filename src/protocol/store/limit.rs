@@ -15,7 +15,7 @@ use crate::protocol::model::role::Role;
 const CELLS_MAX: usize = 2_000;
 const BYTES_MAX: usize = 512 << 10;
 
-/// Whether a read may be slow, and whether it would have been.
+/// Limits the work of a read, if it is on, and records whether the read hit the limit.
 pub(crate) struct Limit {
     is_on: bool,
     is_exceeded: Cell<bool>,
@@ -24,13 +24,13 @@ pub(crate) struct Limit {
 /// How much of a key a read touches at most.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::protocol) enum Extent {
-    /// So many bytes of a string. With 0, only what any key has at hand: its type, size, TTL and single names.
+    /// This many bytes of a string. With 0, only data that is cheap for any key: its type, size, TTL and single names.
     Text(usize),
-    /// So many cells, found by name.
+    /// This many cells, found by name.
     Named(usize),
-    /// So many cells, found in an order that the first such read has to build.
+    /// This many cells, found in a sort order that the first such read has to build.
     Ordered(Order, usize),
-    /// All of it, or so many cells if repetitions make that more.
+    /// The whole key, or this many cells if repetitions make that more.
     Whole(usize),
 }
 
@@ -91,13 +91,13 @@ impl Extent {
         let walks_all = || match self {
             Self::Whole(_) => true,
             Self::Ordered(by, _) if !fields.cells.has_order(by, fields.live(Role::List)) => true,
-            // Among concurrent writes of several types, only the stamps of all cells tell which shows.
+            // If concurrent writes have left several types, finding the visible type takes the stamps of all cells.
             _ => {
                 let kinds = KINDS.iter().filter(|kind| fields.live(kind.role()) > 0).count();
                 kinds + usize::from(entry.view().string().is_some()) > 1
             }
         };
-        // A range ends with the key.
+        // A range cannot have more cells than the key.
         let cells = match self {
             Self::Ordered(_, cells) => cells.min(fields.cells.len()),
             _ => self.cells(),

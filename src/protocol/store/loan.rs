@@ -1,10 +1,10 @@
 //! Uncommitted changes made in place to a large key, and undone before anything is merged.
 //!
-//! A transaction or script reads its own writes. For a small key it reads a copy, but copying a queue of a
-//! million jobs for every script would make each job cost as much as the whole queue.
+//! A transaction or script reads its own writes. For a small key it reads a copy, but copying a queue of a million jobs
+//! for every script would make each job cost as much as the whole queue.
 //!
-//! While a [`Loan`] exists the key's books are not kept, nothing may be merged, and
-//! [`Reader::snapshot`] tells other threads to read again.
+//! While a [`Loan`] exists, the store's indexes and totals do not reflect the key's changes, nothing may be merged, and
+//! [`Reader::snapshot`] makes other threads retry their reads.
 
 use super::Reader;
 use super::entry::Entry;
@@ -12,7 +12,7 @@ use super::version::Cell;
 use crate::protocol::model::cell::{Content, Field, Key};
 use crate::protocol::model::id::Origin;
 
-/// The changes to one key. Dropping it restores the key.
+/// Temporary changes to one key. Dropping this value restores the key.
 pub(in crate::protocol) struct Loan<'a> {
     reader: &'a Reader,
     key: Key,
@@ -21,7 +21,8 @@ pub(in crate::protocol) struct Loan<'a> {
 }
 
 impl Reader {
-    /// Lends a key if it is too large to copy. The caller holds [`Reader::several`] for as long as the loan.
+    /// Borrows a key for temporary changes, if it is too large to copy. The caller must hold the guard from
+    /// [`Reader::several`] until they are undone.
     pub(in crate::protocol) fn lend(&self, key: &[u8]) -> Option<Loan<'_>> {
         let entry = self.map.unflushed(key)?;
         let is_large = entry.view().fields().is_some_and(|fields| fields.cells.are_many());
@@ -30,7 +31,7 @@ impl Reader {
 }
 
 impl Loan<'_> {
-    /// Changes a field, which is not the whole key's.
+    /// Changes a field, which must not be the whole-key field.
     pub(in crate::protocol) fn stage(&mut self, field: Field, content: Content, origin: Origin) {
         let Some(mut entry) = self.reader.map.large_mut(&self.key) else { return };
         self.undo.push((field.clone(), entry.cell(&field).cloned()));

@@ -1,4 +1,7 @@
-//! A key that the store's writer has locked: changes it, and moves it to where its new size belongs.
+//! Write access to one locked key.
+//!
+//! A key is stored as a short packed record, as a long packed record or unpacked (see `partition`). After a change,
+//! this module moves it to the form that fits its new size.
 
 use std::ops::{Deref, DerefMut};
 
@@ -18,11 +21,11 @@ use super::version::Brief;
 use crate::protocol::model::cell::{Key, Seen};
 use crate::protocol::model::packed::Packer;
 
-/// Where the entry of each slot is. Only the store's writer has it.
+/// Maps each slot, which is a key's number, to the key's entry. Only the store's writer uses it.
 #[derive(Default)]
 pub(super) struct Slots {
     locations: Places<Location>,
-    /// Where a record is written before it is stored, and one of its cells.
+    /// Reusable buffers: `record` for a record that is being built, and `scratch` for one of its cells.
     record: Packer,
     scratch: Packer,
     structure_bytes: usize,
@@ -56,7 +59,7 @@ struct Site<'a> {
 /// A locked key, unpacked. Dropping it stores the entry, or removes it if it has no cell.
 pub(super) struct GuardMut<'a> {
     locked: Locked<'a>,
-    /// `None` if the partition has it unpacked.
+    /// The entry, or `None` if the partition already stores it unpacked.
     unpacked: Option<Entry>,
     /// Whether another change follows at once, so that packing can wait for that.
     pub(super) stays_unpacked: bool,
@@ -122,8 +125,8 @@ impl<'a> Locked<'a> {
         self.site.unpacked_mut()
     }
 
-    /// Stores a string as a new key, or in the place of a [plain](Raw::plain) one. `admit` sees that one, and may refuse.
-    /// Returns whether it was stored.
+    /// Stores a string under a new key, or over a [plain](Raw::plain) string. `admit` gets the old string, if any, and
+    /// may refuse. Returns whether the new string was stored.
     #[inline]
     pub(super) fn put_plain(
         &mut self,
@@ -142,8 +145,8 @@ impl<'a> Locked<'a> {
         is_admitted
     }
 
-    /// Lets `change` edit the key if it is new or a packed table. Returns whether it did, as `change` tells.
-    /// Unless this edit `is_last`, the table gets room to grow.
+    /// Calls `change` to edit the key in place, if the key is new or a packed table. Returns false if it is neither, or
+    /// if `change` returns false. Unless `is_last` is set, the table gets spare capacity for further edits.
     #[inline]
     pub(super) fn edit(
         &mut self,
@@ -223,7 +226,7 @@ impl Site<'_> {
         }
     }
 
-    /// Stores the key in a new place, or removes it.
+    /// Stores the key in a new form, or removes it if `form` is `None`.
     fn replace(&mut self, locations: &mut Places<Location>, form: Option<Form<'_>>) {
         let mut last_use = std::mem::take(&mut self.first_use);
         if let Some(handle) = self.handle.take() {
@@ -232,7 +235,7 @@ impl Site<'_> {
             if let Some(location) = moved.and_then(|moved| locations.get_mut(moved.0)) {
                 location.handle = handle;
             }
-            // It is the next free slot.
+            // The freed slot is the next to be reused, so the key gets it back below.
             locations.take(self.slot.0);
         }
         if let Some(form) = form {

@@ -1,9 +1,11 @@
-//! Captures the two cells of a conflict while a merge still has both.
+//! Builds conflict records, by capturing the two cells of a conflict while a merge still has both.
 //!
-//! A record means that a reader lost something. It needs all of these, so more pairs count as conflicts than are recorded:
-//! 1. Two writes met. A fold and a replay of the journal are no writes.
-//! 2. Provably, neither writer had seen the other. A write that only arrives after its successor has no record.
-//! 3. After the whole input, a read lacks the effect of one of them (`readings`).
+//! A record means that readers have lost the effect of a write. It requires all of the following, so more conflicts are
+//! counted than recorded:
+//! 1. Two writes conflicted. A fold and a replay of the journal do not count as writes.
+//! 2. Provably, neither writer had seen the other's write. A write that merely arrives after its successor gets no
+//!    record.
+//! 3. After the whole input is processed, a read lacks the effect of one of the writes (`readings`).
 
 use std::collections::BTreeSet;
 
@@ -16,7 +18,7 @@ use crate::protocol::model::conflict::{Record, Side};
 use crate::protocol::model::stamp::{Dot, Stamp};
 use crate::protocol::model::time::WallTime;
 
-/// The most cells that are compared with a read, of those that one write has replaced.
+/// Of the cells that one write has replaced, at most this many are checked against a read.
 const PAIRS_PER_WRITE_MAX: usize = 1_024;
 
 /// A cell with its field.
@@ -34,17 +36,19 @@ pub(super) struct Losses {
 /// What [`Store::take_losses`] returns.
 #[derive(Default)]
 pub(crate) struct Lost {
-    /// Each record, and whether this replica must report it. The loser's writer does, unless its cell is only hidden:
-    /// that conflict may show nowhere but here.
+    /// Each record, and whether this replica must report it. Normally the loser's writer reports. If the loser is only
+    /// hidden, this replica does too, because no other may detect the conflict.
     pub(crate) records: Vec<(Record, bool)>,
-    /// The losers beyond [`PAIRS_PER_WRITE_MAX`] that one write has replaced, and the hidden ones without room.
+    /// The number of unrecorded losers: those beyond [`PAIRS_PER_WRITE_MAX`] for one write, and hidden values beyond
+    /// the limit per key.
     pub(crate) skipped: u64,
-    /// The TTLs that have lost, with or without a record. They apply to the lost values before them.
+    /// The key, stamp and deadline of each TTL that has lost, with or without a record. A TTL applies to the key's
+    /// earlier lost values.
     pub(crate) ttls: Vec<(Key, Stamp, WallTime)>,
 }
 
 impl Losses {
-    /// Notes a cell that a concurrent one has replaced. Where a delete replaces a delete, nothing is lost.
+    /// Records that the concurrent `winner` has replaced `loser`. Nothing is lost if both are deletes.
     #[cold]
     pub(super) fn note(&mut self, key: &Key, winner: Named<'_>, loser: Named<'_>) {
         if winner.1.shows() || loser.1.shows() {
@@ -53,7 +57,7 @@ impl Losses {
     }
 
     fn note_pair(&mut self, key: &Key, high: Named<'_>, low: Named<'_>) {
-        // A full list has forgotten its lowest dots.
+        // A full causal context has dropped its lowest dots, so the winner's writer may have seen the loser.
         let seen = high.1.seen();
         let may_be_seen = seen.entries().len() >= SEEN_DOTS_MAX
             && seen.iter().all(|it| it.seq >= low.1.dot().seq);
@@ -70,7 +74,8 @@ impl Losses {
         self.records.push(Record { key, winner, loser, was_held: true, at, number: 0 });
     }
 
-    /// Completes the records from `first` on, which the cell `new` has caused. Their key had this `deadline` before.
+    /// Completes the records from index `first` on, which the merge of `new` has added. `deadline` is the key's
+    /// deadline before that merge.
     #[inline]
     pub(super) fn end_merge(&mut self, first: usize, new: Dot, deadline: Option<u64>) {
         for record in self.records.iter_mut().skip(first) {
@@ -102,7 +107,7 @@ fn side(field: &[u8], cell: &Cell) -> Side {
 }
 
 impl Store {
-    /// Makes records from now on. The caller must [take](Self::take_losses) them after each input.
+    /// Turns on conflict recording. The caller must [take](Self::take_losses) the records after each input.
     pub(in crate::protocol) fn record_losses(&mut self) {
         self.books.losses.is_on = true;
     }
@@ -114,7 +119,7 @@ impl Store {
         records.extract_if(latest, |it| it.loser.dot() == loser).for_each(drop);
     }
 
-    /// Notes a pair of cells that both stay, if they are provably concurrent.
+    /// Records a conflict between two cells that both remain stored, if they are provably concurrent.
     pub(super) fn note_rival(&mut self, key: &Key, field: &[u8], rival: Dot) {
         let (Some(entry), Some(home)) = (self.map.get(key), self.books.index.home(rival)) else {
             return;
@@ -130,7 +135,7 @@ impl Store {
         }
     }
 
-    /// Takes the records of the pairs of which a read at `now` lacks one.
+    /// Drains the captured pairs, and returns records for those in which a read at `now` lacks one write's effect.
     #[inline]
     pub(in crate::protocol) fn take_losses(&mut self, now: WallTime) -> Option<Lost> {
         let Losses { records, hidden, .. } = &self.books.losses;

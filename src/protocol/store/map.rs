@@ -1,12 +1,13 @@
-//! The entries of a store, found by key from any thread and by slot from the writer.
+//! The concurrent map of a store's entries. Any thread can look one up by key, and the writer also by slot.
 //!
 //! Keys are spread by hash over 256 partitions, which a `DashMap` locks. A table that grows thus rehashes only 1/256 of
 //! the keys. The writer changes a key through a [`Locked`].
 //!
-//! `DashMap` admits readers past a waiting writer, so overlapping reads could keep it out for ever. A writer that has to
-//! wait therefore closes a gate, which readers pass before a read, when they hold no guard.
+//! `DashMap` lets readers overtake a waiting writer, so overlapping reads could starve it. A writer that has to wait
+//! therefore locks a mutex, the *gate*. Readers wait at the gate before a read, while they hold no guard.
 //!
-//! A key has the same partition at every node, so that `SCAN` needs no index (`scan`). Only the tables are seeded.
+//! A key has the same partition at every node, so that `SCAN` needs no index (`scan`). Only the hash tables within the
+//! partitions are seeded.
 
 use std::borrow::Cow;
 use std::hash::BuildHasher;
@@ -137,7 +138,7 @@ impl Map {
         })
     }
 
-    /// No change of `key` has a later mark than this.
+    /// Returns the change mark of the key's partition (see `changes`). No change of `key` has a later mark.
     pub(super) fn changed_at(&self, key: &[u8]) -> u64 {
         self.numbered(Position::of(key).partition()).map_or(0, |it| it.changed_at)
     }
@@ -156,7 +157,7 @@ impl Map {
 }
 
 impl Guard<'_> {
-    /// The entry as it is kept, which costs no unpacking.
+    /// Returns the entry in its stored form, without unpacking it.
     #[inline]
     pub(super) fn stored(&self) -> Stored<'_> {
         self.partition.get(self.handle)
@@ -167,7 +168,7 @@ impl Guard<'_> {
         self.stored().view()
     }
 
-    /// The entry. For a packed key this costs an allocation per cell.
+    /// Returns the unpacked entry. For a packed key this costs an allocation per cell.
     pub(super) fn unpacked(&self) -> Cow<'_, Entry> {
         match self.stored() {
             Stored::Packed(raw, head) => Cow::Owned(raw.open().unpack(head.slot)),
@@ -187,7 +188,8 @@ mod tests {
     use crate::protocol::model::id::Origin;
 
     proptest! {
-        /// Keys of one partition grow, shrink and go, in slabs of several chunks and unpacked.
+        /// Keys of one partition grow, shrink and are removed, which moves them between multi-chunk slabs and the
+        /// unpacked form.
         #[test]
         #[ignore = "needs the optimised build of tests/run"]
         fn a_key_keeps_its_slot_and_value_wherever_it_moves(

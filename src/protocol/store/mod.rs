@@ -1,24 +1,27 @@
 //! The cells of one shard, with the indexes that find them by name and by dot.
 //!
-//! The shard is the only writer. Anybody may hold a [`Reader`], which answers reads from the same
-//! concurrent map without entering the shard. The order of that map is random:
-//! whatever needs an order sorts (`scan`) or has an index. Keys get a number when they first appear (their *slot*),
-//! which makes the cursor of local sweeps and keeps the index of dots (`index`) small.
+//! The shard is the only writer. Any thread may hold a [`Reader`], which reads the same concurrent map without taking
+//! the shard's lock. The map's order is random, so code that needs an order sorts (`scan`) or uses an index.
 //!
-//! What must stay true:
-//! - a cell with a field is kept only while its stamp is not below its key's whole-key cell's;
-//! - the dot index names exactly the cells that are kept, tombstones included;
-//! - the fingerprint is the sum of the hashes of the live cells, so it depends on which cells are
-//!   live and not on the order in which they came; keys whose deadline has passed for everybody
-//!   (`expiry`) are left out of it, as one node may have forgotten them and another not yet;
-//! - the list of tombstones names exactly the tombstones that are kept;
-//! - a slot belongs to one key as long as anything of that key is kept, and to nobody or another key
-//!   afterwards.
+//! Terms used throughout the store:
+//! - A *slot* is the number that a key gets when it first appears; it is unrelated to hash slots and log slots. Slots
+//!   serve as the cursor of local sweeps and keep the dot index (`index`) small.
+//! - A *place* is a cell's position within its key (`cells`).
+//! - A cell is *live* if it has a value, that is, if it is not a tombstone.
+//! - The *whole-key cell* has the empty field, and holds a string or the deletion of the key. It *covers*, that is,
+//!   supersedes, the key's older cells. So does an *end marker*, which records that the key expired (`ends`).
+//! - A *reserved* key ([`Key::is_reserved`]) holds the shard's own metadata. Its cells are like any others, but clients
+//!   never see it: key counts and scans leave it out.
 //!
-//! Keys of the store's owner ([`Key::is_reserved`]) are cells like all others, but no client ever
-//! sees them: neither counts nor scans name them.
+//! Invariants:
+//! - A cell with a field is stored only while its stamp is not below that of the whole-key cell.
+//! - The dot index lists exactly the stored cells, tombstones included.
+//! - The fingerprint is the sum of the hashes of the live cells, so it does not depend on their order of arrival. It
+//!   excludes keys that have expired at all members (`expiry`), because one node may have purged them before another.
+//! - The tombstone index lists exactly the stored tombstones.
+//! - A key keeps its slot as long as any of its cells is stored. Afterwards the slot may be reused.
 //!
-//! When a tombstone may be collected is not decided here but in `stability`.
+//! `stability` decides when a tombstone may be collected.
 
 mod cells;
 mod changes;
@@ -104,61 +107,64 @@ pub(crate) use removal::prevails;
 pub(super) use shown::Shown;
 pub use shown::{Kind, Text};
 
-/// How many slots a scan passes in one go that show nothing, such as those of keys that were deleted: it takes a
-/// fraction of a millisecond.
+/// How many slots without a visible key, such as those of deleted keys, one scan call may skip. That takes a fraction
+/// of a millisecond.
 const PASSED_MAX: usize = 1_000;
 
 /// How many blocks of a few dozen cells are freed in one go: a fraction of a millisecond.
 const GARBAGE_SLICE: usize = 64;
 
-/// How many displaced dots there is room for between writes.
+/// The capacity that the list of displaced dots keeps between writes.
 const DISPLACED_ROOM: usize = 4_096;
 
-/// A place among all cells that are kept: in the order of the slots.
+/// A position in an iteration over all stored cells, in slot order.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Cursor {
     slot: u64,
-    /// The last cell of that slot's key that was handed out. A cursor that cuts a key never leaves its node.
+    /// The last cell returned of the key in `slot`. It is not serialized, because a cursor that points into the middle
+    /// of a key never leaves its node.
     #[serde(skip)]
     after: Option<Bookmark>,
 }
 
 /// A hash of all live cells of a shard that does not depend on the order of their arrival.
 ///
-/// The sum modulo 2¹²⁸ of one XXH3 hash per cell. It finds damage, not malice.
+/// It is the sum modulo 2¹²⁸ of one XXH3 hash per cell. It detects accidental corruption, but not tampering.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Fingerprint(u128);
 
-/// A version that conflicts with a new one, whose writer does not say that it had seen it.
+/// A stored version that conflicts with a new version, because the new version's causal context does not include it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Loser {
-    /// Its place in the order.
+    /// The version's position in the total order of writes.
     pub stamp: Stamp,
-    /// Its name.
+    /// The dot that identifies the version.
     pub dot: Dot,
-    /// Whether it is a tombstone: of one that was collected, nobody can say that it was seen.
+    /// Whether the version is a tombstone. A writer that has collected a tombstone can no longer list it as seen.
     pub is_deletion: bool,
 }
 
-/// What became of one cell of a write.
+/// The result of merging one cell of a write.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Merged {
-    /// It is now what the cell holds.
+    /// The new version is now stored.
     Won {
-        /// Versions that it replaced although its writer had not seen them, or else one that stays and conflicts with it.
+        /// The versions that it replaced although its writer had not seen them. If there are none, this may hold one
+        /// conflicting cell that remains stored.
         lost: Vec<Loser>,
     },
-    /// It is what the cell holds, but as a deletion: an end of the key covers it.
+    /// The new version is stored, but as a tombstone, because the key has expired and its end marker covers the
+    /// version.
     Ended {
-        /// The end, where it was written without having seen this one.
+        /// The end marker's stamp, if its writer had not seen the new version.
         concurrent_with: Option<Stamp>,
     },
-    /// A greater version stood already.
+    /// A greater version was already stored.
     Lost {
-        /// The winner, where it was written without having seen this one.
+        /// The winner's stamp, if its writer had not seen the new version.
         concurrent_with: Option<Stamp>,
     },
-    /// This very version stood already.
+    /// The same version was already stored.
     Known,
 }
 
@@ -169,50 +175,52 @@ pub struct Store {
     slots: Slots,
     provenances: Provenances,
     books: Books,
+    /// The expired keys that all members have declared purgeable.
     agreed: Purgeable,
 }
 
-/// What is known of all cells together; changes with every merge.
+/// The indexes and totals over all cells. Every merge updates them.
 #[derive(Default)]
 struct Books {
-    /// Guards the tables of large keys against chosen names; changes nothing visible.
+    /// Protects the hash tables of large keys against hash flooding. The seed has no visible effect.
     hasher: FixedState,
-    /// The cells that are kept, by their dots.
+    /// The location of each stored cell, by dot.
     index: Index,
-    /// The tombstones among them.
+    /// The dots of the stored tombstones.
     tombstones: BTreeSet<Dot>,
-    /// Of all live cells, those of keys that have passed included.
+    /// The fingerprint of all live cells, including those of expired keys.
     fingerprint: Fingerprint,
-    /// That of the cells of the store's owner.
+    /// The fingerprint of the reserved keys alone.
     reserved: Fingerprint,
     deadlines: Deadlines,
-    /// Up to where deadlines have passed for everybody, by each member that says so.
+    /// For each member with an expiry claim, the time up to which it claims that keys have expired at all members.
     bounds: BTreeMap<Field, WallTime>,
     marks: Marks,
     /// The greatest stamp of a client's cell that was merged.
     newest: Option<Stamp>,
     /// The dots that missed a switch and that the cluster still lacks. No write of a later epoch has seen them.
     late: Option<VersionVector>,
-    /// The late dots that were left to gossip in this epoch. Its writes have seen them only if they say so.
+    /// The late dots that were left to gossip in this epoch. A write of this epoch has seen them only if its causal
+    /// context lists them.
     released: Option<VersionVector>,
     witness: Witness,
     losses: Losses,
-    /// By database.
+    /// The number of keys with a value, by database.
     keys_live: [usize; DATABASE_INDEXES],
     tombstone_bytes: usize,
     /// The sum of [`footprint::content`].
     content_bytes: usize,
     cells: usize,
     bytes: usize,
-    /// Dots whose cells were replaced or covered lately.
+    /// The dots of the cells that recent merges have replaced or covered.
     displaced: Vec<Dot>,
-    /// Keys that may have several counts, or several adds of one member.
+    /// Keys that a fold could shrink: they may have counts from several origins, or several adds of one set member.
     shared: BTreeSet<Slot>,
     /// The cells of large keys that were replaced, until they are freed slice by slice.
     garbage: Vec<Cells>,
 }
 
-/// A cell to merge, without its name. It is the `seq`-th of its origin.
+/// A cell to merge, without its key and field. Its dot is (`stamp.origin`, `seq`).
 pub(super) struct NewCell {
     pub(super) stamp: Stamp,
     pub(super) seq: u64,
@@ -228,7 +236,7 @@ impl NewCell {
 }
 
 impl Store {
-    /// An empty store; `hash_seed` guards its map against chosen keys and changes nothing visible.
+    /// Creates an empty store. `hash_seed` protects its map against hash flooding and has no visible effect.
     pub fn new(hash_seed: u64) -> Self {
         let hasher = FixedState::with_seed(hash_seed);
         let map = Arc::new(Map::new(hasher.clone()));
@@ -242,26 +250,27 @@ impl Store {
         }
     }
 
-    /// Answers reads from the same cells.
+    /// Returns a handle for reading this store from any thread.
     pub fn reader(&self) -> &Reader {
         &self.reader
     }
 
-    /// The hash of all live cells, but for keys whose deadlines have passed for everybody.
+    /// Returns the hash of all live cells, excluding keys that have expired at all members.
     pub fn fingerprint(&self) -> Fingerprint {
         let mut fingerprint = self.books.fingerprint;
         fingerprint.remove(self.books.deadlines.hidden().0);
         fingerprint
     }
 
-    /// The same of the cells of clients.
+    /// Returns the fingerprint without the reserved keys.
     pub(super) fn clients_fingerprint(&self) -> Fingerprint {
         let mut clients = self.fingerprint();
         clients.remove(self.books.reserved.0);
         clients
     }
 
-    /// The same, leaving out keys with deadlines up to `wall`, give or take what is between two bounds.
+    /// Returns the fingerprint without the reserved keys, and without keys that expire by `wall`, which is rounded down
+    /// to a bucket boundary of the TTL index.
     pub(super) fn clients_fingerprint_at(&self, wall: WallTime) -> Fingerprint {
         let mut clients = self.books.fingerprint;
         clients.remove(self.books.deadlines.sum_until(deadlines::bound_before(wall)).0);
@@ -288,7 +297,7 @@ impl Store {
         self.books.released = self.books.late.take();
     }
 
-    /// Notes that the cluster has these dots.
+    /// Records that the cluster now has the `merged` dots, so they are no longer late.
     pub(super) fn remove_late(&mut self, merged: &VersionVector) {
         self.books.late = self.late().map(|late| late.without(merged));
     }
@@ -299,17 +308,17 @@ impl Store {
         entry.view().cells().filter(CellView::shows).map(|cell| cell.dot()).collect()
     }
 
-    /// How many keys show something, be it past its deadline.
+    /// Returns the number of keys that have a value, including expired keys that are not purged yet.
     pub fn keys_live(&self) -> usize {
         self.books.keys_live[..DATABASES].iter().sum()
     }
 
-    /// How many cells are kept, tombstones included.
+    /// Returns the number of stored cells, tombstones included.
     pub fn cells(&self) -> usize {
         self.books.cells
     }
 
-    /// How many tombstones are kept.
+    /// Returns the number of stored tombstones.
     pub fn tombstones(&self) -> usize {
         self.books.tombstones.len()
     }
@@ -319,43 +328,45 @@ impl Store {
         self.books.tombstone_bytes
     }
 
-    /// Whether any cell of a client's key is kept.
+    /// Whether the store has a client's key or a tombstone.
     pub(super) fn has_data(&self) -> bool {
         self.keys_live() + self.tombstones() > 0
     }
 
-    /// Bytes of the keys and values of all cells kept.
+    /// Returns the total bytes of the keys, fields and values of all stored cells.
     pub fn bytes(&self) -> usize {
         self.books.bytes
     }
 
-    /// About how much memory the cells and their indexes take, but for the orders in which large keys are read.
+    /// Estimates the memory that the cells and their indexes take, excluding the sort orders that reads build for large
+    /// keys.
     pub fn memory_bytes(&self) -> usize {
         self.slots.structure_bytes() + self.books.content_bytes + self.books.tombstone_bytes
     }
 
-    /// As [`Reader::prepare`].
+    /// See [`Reader::prepare`].
     pub(super) fn prepare(&self, key: &[u8], field: &Field, origin: Origin) -> (Key, Seen) {
         self.reader.prepare(key, field, origin)
     }
 
-    /// What a writer here would have seen of a cell: it, and what it covers or is covered by.
+    /// Returns the causal context for a local write to a cell: the stored version, and the cells that it covers or is
+    /// covered by.
     ///
-    /// Exact for a cell. What is seen of a whole key with fields names one dot per origin for all of
-    /// them, and so may pass over an older write to one field that had not been seen.
+    /// The context is exact for a single cell. For a whole key with fields it has only one dot per origin, so it may
+    /// include an older write to a field that this replica has not seen.
     pub fn seen(&self, key: &[u8], field: &Field, origin: Origin) -> Seen {
         self.prepare(key, field, origin).1
     }
 
-    /// Merges one cell of a write that has `stamp`; it is the `seq`-th of its origin.
+    /// Merges one cell of the write with `stamp`. The cell's dot is (`stamp.origin`, `seq`).
     ///
-    /// What it displaces is added to `Store::displaced`.
+    /// The dots of the cells that it replaces or covers are added to `Store::displaced`.
     pub fn merge(&mut self, stamp: Stamp, seq: u64, cell: CellWrite) -> Merged {
         let CellWrite { key, field, content, seen } = cell;
         self.merge_cell(&key, &field, NewCell { stamp, seq, content, seen }, true)
     }
 
-    /// Merges one cell, and returns whether it won. `is_last`: no cell of the same key follows at once.
+    /// Merges one cell. `is_last` is false if another cell of the same key follows at once, so that packing can wait.
     pub(super) fn merge_cell(
         &mut self,
         key: &Key,
@@ -366,7 +377,8 @@ impl Store {
         self.merge_known(key, field, (new, &Seen::default()), is_last, true)
     }
 
-    /// The same with what a snapshot says is known beyond the cell. Only tests refuse to merge `in_place`.
+    /// Merges one cell, together with `known`: the dots of the losers that a snapshot has recorded for it. `in_place`
+    /// allows the fast path, and only tests turn it off.
     fn merge_known(
         &mut self,
         key: &Key,
@@ -436,14 +448,14 @@ impl Store {
         merged
     }
 
-    /// Merges a cell that is known to have lost, if what it lost to is still kept.
+    /// Merges a cell that is known to have lost, provided that its winner is still stored.
     pub(super) fn lose(&mut self, stamp: Stamp, seq: u64, cell: CellWrite) {
         if self.would_lose(stamp, seq, &cell) {
             self.merge(stamp, seq, cell);
         }
     }
 
-    /// Whether something greater stands where this version of a cell is to go.
+    /// Whether this version of a cell would lose to a stored cell.
     pub(super) fn would_lose(&self, stamp: Stamp, seq: u64, cell: &CellWrite) -> bool {
         let Some(entry) = self.map.get(&cell.key) else { return false };
         let (content, seen) = (cell.content.clone(), cell.seen.clone());
@@ -454,7 +466,8 @@ impl Store {
         )
     }
 
-    /// Whether anything with a greater stamp stands that a later version of this cell would lose to, replace or cover.
+    /// Whether a stored cell outranks this version: the version would lose to it or, if it is a whole-key write, any
+    /// cell of the key has a greater stamp.
     pub(super) fn outranks(&self, stamp: Stamp, seq: u64, cell: &CellWrite) -> bool {
         match cell.field.is_whole_key() {
             true => self.greatest_stamp(&cell.key) > Some(stamp),
@@ -466,7 +479,7 @@ impl Store {
         self.map.get(key)?.view().cells().map(|cell| cell.stamp()).max()
     }
 
-    /// Puts a cell back as [`Store::kept`] handed it out.
+    /// Restores a cell that [`Store::kept`] has returned.
     pub(super) fn restore(&mut self, kept: KeptCell, is_last: bool) {
         let KeptCell { stamp, seq, cell: CellWrite { key, field, content, seen }, known } = kept;
         self.merge_known(
@@ -478,8 +491,8 @@ impl Store {
         );
     }
 
-    /// The cells from `cursor` on, about `bytes_max` bytes of them, and where to go on; `None` at the
-    /// end. Unless `cuts_keys`, all cells of a key come together, however many they are.
+    /// Returns about `bytes_max` bytes of cells from `cursor` on, and the next cursor, which is `None` at the end.
+    /// Unless `cuts_keys` is set, all cells of a key are returned together, however many there are.
     pub(super) fn kept(
         &self,
         cursor: &Cursor,
@@ -496,7 +509,7 @@ impl Store {
             let (view, first) = (entry.view(), cells.len());
             let resumed = cursor.after.as_ref().filter(|_| slot == cursor.slot);
             let (mut after, key) = (resumed.cloned(), view.owned_key());
-            // A packed key is never cut.
+            // A packed key is never split across pages.
             let all = match view.fields().map(|it| &it.cells) {
                 None => Left(view.cells().map(|cell| (None, cell))),
                 Some(fields) => {
@@ -527,23 +540,23 @@ impl Store {
         (cells, None)
     }
 
-    /// The dots whose cells were replaced or covered since they were last forgotten.
+    /// Returns the dots of the cells that were replaced or covered since the list was last cleared.
     pub(super) fn displaced(&self) -> &[Dot] {
         &self.books.displaced
     }
 
-    /// Forgets what was displaced so far.
+    /// Clears the list of displaced dots.
     pub(crate) fn forget_displaced(&mut self) {
         self.books.displaced.clear();
         self.books.displaced.shrink_to(DISPLACED_ROOM);
     }
 
-    /// The first number at or after `from` of `origin` that a kept cell has.
+    /// Returns the first sequence number at or after `from` for which a cell of `origin` is stored.
     pub(super) fn next_seq(&self, origin: Origin, from: u64) -> Option<u64> {
         self.books.index.next(origin, from)
     }
 
-    /// The stamp of an origin's last cell that is kept, up to this dot.
+    /// Returns the stamp of the last stored cell of `dot`'s origin, up to and including `dot`.
     pub(super) fn latest_up_to(&self, dot: Dot) -> Option<Stamp> {
         self.stamp(Dot {
             seq: self.books.index.previous(dot.origin, dot.seq.checked_add(1)?)?,
@@ -551,7 +564,7 @@ impl Store {
         })
     }
 
-    /// The dots of all cells that are kept of the write with `stamp`, of which `dot` is one.
+    /// Returns the dots of all stored cells of the write with `stamp`. `dot` must belong to that write.
     pub(super) fn dots_of(&self, stamp: Stamp, dot: Dot) -> impl Iterator<Item = Dot> {
         let Dot { origin, seq } = dot;
         let at = move |seq| Dot { origin, seq };
@@ -563,7 +576,7 @@ impl Store {
         before.chain(after).map(at)
     }
 
-    /// The end that covers the cell that `dot` names, if that is kept all the same.
+    /// Returns the dot of the end marker that covers the cell at `dot`, if that cell remains stored as a tombstone.
     pub(super) fn end_over(&self, dot: Dot) -> Option<Dot> {
         self.find(dot, |view, cell| {
             let field = (!cell.shows() && view.has_ends()).then(|| cell.field())?;
@@ -571,12 +584,12 @@ impl Store {
         })?
     }
 
-    /// The stamp of the cell that `dot` names, if it is kept.
+    /// Returns the stamp of the cell at `dot`, if it is stored.
     pub(crate) fn stamp(&self, dot: Dot) -> Option<Stamp> {
         self.find(dot, |_, cell| cell.stamp())
     }
 
-    /// The cell that `dot` names with its stamp, if it is kept.
+    /// Returns the cell at `dot` and its stamp, if it is stored.
     pub(super) fn cell(&self, dot: Dot) -> Option<(Stamp, CellWrite)> {
         self.find(dot, |view, cell| (cell.stamp(), cell.to_write(view.owned_key())))
     }
@@ -589,8 +602,8 @@ impl Store {
         view.find(dot, place).map(|cell| read(&view, cell))
     }
 
-    /// Of the cells of `key` whose fields `wanted` names, the one with the greatest stamp: its numbers,
-    /// and the bytes of its value unless it is a tombstone.
+    /// Finds the cell of `key` with the greatest stamp among the fields that `wanted` accepts. Returns its stamp, its
+    /// dot and the size of its value, which is `None` for a tombstone.
     pub(super) fn greatest(
         &self,
         key: &[u8],
@@ -605,7 +618,7 @@ impl Store {
         Some((cell.stamp(), cell.dot(), cell.value().map(<[u8]>::len)))
     }
 
-    /// How many keys a scan over everything looks at.
+    /// Returns the number of slots that a full scan visits, free ones included.
     pub(super) fn slots(&self) -> usize {
         self.slots.len()
     }
@@ -614,12 +627,12 @@ impl Store {
         self.map.at(&self.slots, slot)
     }
 
-    /// Every key of which anything is kept, in the order of the slots.
+    /// Iterates over all keys that have a stored cell, in slot order.
     fn keys(&self) -> impl Iterator<Item = Key> {
         (0..self.slots() as u32).filter_map(|slot| self.key_at(Slot(slot)))
     }
 
-    /// Frees a slice of the cells that large keys have left behind.
+    /// Frees a bounded number of the cells of replaced or deleted large keys.
     pub(super) fn free_garbage(&mut self) {
         self.books.free_garbage(GARBAGE_SLICE);
     }
@@ -628,22 +641,22 @@ impl Store {
         !self.books.garbage.is_empty()
     }
 
-    /// The key in a slot and its kind, if it shows something at `now`.
+    /// Returns the key in `slot` and its type, if clients can see it at `now`.
     pub(super) fn shown_in(&self, slot: usize, now: WallTime) -> Option<(Key, Kind)> {
         self.listed(&self.entry_in(slot)?.view(), now)
     }
 
-    /// A key and its kind, if clients see it at `now`.
+    /// Returns the key of `view` and its type, if clients can see it at `now`.
     fn listed(&self, view: &View<'_>, now: WallTime) -> Option<(Key, Kind)> {
         let (kind, key) = (view.kind(now)?, view.owned_key());
         (!key.is_internal() && !self.books.marks.hide(view)).then_some((key, kind))
     }
 
-    /// Hands the stored names of keys that show something at `now` to `found`, from `cursor` on: `count` of them, or fewer if many
-    /// slots are passed that show nothing.
+    /// Calls `found` with the stored names of `count` keys that are visible at `now`, from `cursor` on. It finds fewer
+    /// if it has to skip many slots without a visible key.
     ///
-    /// Returns the cursor to go on with, or 0 at the end. A key that lives through the whole scan
-    /// is handed out exactly once. The cursor is valid only for this store.
+    /// Returns the next cursor, or 0 at the end. A key that exists throughout the scan is reported exactly once. The
+    /// cursor is valid only for this store.
     pub fn scan(
         &self,
         cursor: u64,
@@ -680,7 +693,7 @@ impl Books {
         Self { hasher, ..Self::default() }
     }
 
-    /// Enters a cell that is kept from now on, in this place among those of its key.
+    /// Adds a newly stored cell to the indexes and totals.
     fn keep(&mut self, key: &Key, field: &[u8], new: Brief<'_>, home: Home) {
         if new.value.is_some() {
             let hash = hash_cell(key, field, new);
@@ -700,7 +713,7 @@ impl Books {
         self.free_garbage(1);
     }
 
-    /// Frees so many blocks of a few dozen cells.
+    /// Frees up to `blocks` blocks of garbage, each of a few dozen cells.
     #[inline]
     fn free_garbage(&mut self, blocks: usize) {
         for _ in 0..blocks {
@@ -711,13 +724,14 @@ impl Books {
         }
     }
 
-    /// Strikes out a cell whose place another takes.
+    /// Removes a replaced cell from the indexes and totals, and records its dot as displaced.
     fn displace(&mut self, key: &Key, field: &[u8], old: Brief<'_>) {
         self.strike(key, field, old);
         self.displaced.push(old.dot());
     }
 
-    /// The same for all cells of a client's key but `whole`. Their sum spares hashing them again. `meet` sees each.
+    /// Displaces all `fields` of a client's key, but not its whole-key cell `whole`. The key's hash sum saves hashing
+    /// them again. Calls `meet` for each displaced cell.
     fn displace_all(
         &mut self,
         key: &Key,
@@ -749,7 +763,7 @@ impl Books {
         self.bytes -= bytes_of(key, field, old);
     }
 
-    /// Strikes out a cell that is kept no longer.
+    /// Removes a cell that is no longer stored from the indexes and totals.
     fn strike(&mut self, key: &Key, field: &[u8], old: Brief<'_>) {
         self.uncount(key, field, old);
         if old.value.is_some() {
@@ -767,7 +781,8 @@ fn bytes_of(key: &Key, field: &[u8], cell: Brief<'_>) -> usize {
     key.len() + field.len() + cell.value_bytes()
 }
 
-/// The hash of a cell's name, numbers and value, each seeded with the one before. A tombstone's is zero.
+/// Hashes a cell's key, its field, its stamp and dot, and its value, seeding each hash with the previous one. A
+/// tombstone's hash is zero.
 fn hash_cell(key: &[u8], field: &[u8], cell: Brief<'_>) -> u128 {
     hash_version(hash_name(key, field), cell)
 }

@@ -1,4 +1,5 @@
-//! The cells of a large key in their places. The names of a block of places share one buffer.
+//! Stores the names and cells of a large key at stable positions, called *places*. The names in each block of places
+//! share one buffer.
 
 use super::places::{BLOCK, Places};
 use super::version::Cell;
@@ -10,7 +11,7 @@ pub(super) struct NamedPlaces {
     names: Vec<Box<Block>>,
 }
 
-/// The names of [`BLOCK`] places, one after the other. That of a free place stays until the place is taken again.
+/// The concatenated names of [`BLOCK`] places. The name of a freed place remains until the place is reused.
 #[derive(Clone)]
 struct Block {
     bytes: Vec<u8>,
@@ -33,12 +34,12 @@ impl Block {
         self.bytes.extend_from_slice(name);
         self.starts[at + 1] = self.bytes.len() as u32;
         if at + 1 == BLOCK {
-            // Allocators keep an allocation that is shrunk by less than half.
+            // Clone to drop the spare capacity, because allocators keep an allocation that is shrunk by less than half.
             self.bytes = self.bytes.clone();
         }
     }
 
-    /// Replaces one of the first `count` names.
+    /// Replaces the name at index `at`. `count` is the number of names in the block.
     fn replace(&mut self, at: usize, count: usize, name: &[u8]) {
         let span = self.span(at);
         let growth = name.len() as i32 - span.len() as i32;
@@ -87,7 +88,7 @@ impl NamedPlaces {
         self.cells.take(place)
     }
 
-    /// Drops the last block, on the way to dropping everything. False if none was left.
+    /// Frees the last block, as one step of an incremental drop. Returns false if none was left.
     pub(super) fn shed(&mut self) -> bool {
         self.names.pop();
         self.cells.shed()

@@ -1,11 +1,11 @@
-//! The names of a key's cells in their order, each with the place where its cell lies.
+//! A sorted map from the names of a key's cells to their positions in the key (*places*).
 //!
-//! Names lie in runs, one after the other, each so short that a name is put into its middle cheaply. A
-//! name before all others or behind them, as that of an element is which is pushed, is compared once and
-//! put at the end of a run. A tree from the standard library took a third of the time of such a push: it
-//! walks down from its root for each end that is looked at, and once more to insert.
+//! The names are stored in a sequence of sorted *runs*, each short enough that an insert in its middle is cheap. A name
+//! that sorts before or after all others, as in a list push, is compared once and added at the end of a run. A
+//! `BTreeMap` took a third of the time of such a push, because it descends from the root for each end that is read, and
+//! once more to insert.
 //!
-//! What must stay true: no run is empty, and names ascend within runs and from run to run.
+//! Invariant: no run is empty, and names ascend within runs and from run to run.
 
 use std::cmp::Ordering;
 use std::collections::VecDeque;
@@ -13,20 +13,20 @@ use std::ops::Bound;
 
 use crate::protocol::model::cell::Field;
 
-/// The most names in a run: few enough to be moved for one that comes between them. In tests so few that
-/// small keys have several runs.
+/// The most names in a run: few enough to shift for an insert. It is small in tests, so that small keys have several
+/// runs.
 const RUN_MAX: usize = if cfg!(test) { 4 } else { 128 };
 
 type Run = VecDeque<(Field, u32)>;
 
-/// See the module's documentation.
+/// A sorted map from cell names to places.
 #[derive(Clone, Default)]
 pub(super) struct Names {
     runs: VecDeque<Run>,
     count: usize,
 }
 
-/// A place between names: the run, and how many names of it are before.
+/// A position between two names: the index of a run, and an offset within it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Gap {
     run: usize,
@@ -42,7 +42,7 @@ impl Names {
         self.runs.front()?.front().map(|(name, _)| name)
     }
 
-    /// Drops the last run, on the way to dropping everything. False if none was left.
+    /// Frees the last run, as one step of an incremental drop. Returns false if none was left.
     pub(super) fn shed(&mut self) -> bool {
         self.runs.pop_back().is_some()
     }
@@ -51,7 +51,7 @@ impl Names {
         self.runs.back()?.back().map(|(name, _)| name)
     }
 
-    /// How a name compares with all there are: before them, behind them, or neither.
+    /// Returns `Less` if `name` sorts before all stored names, `Greater` if after all of them, and otherwise `Equal`.
     fn beside(&self, name: &[u8]) -> Ordering {
         match (self.first(), self.last()) {
             (_, Some(last)) if last.as_bytes() >= name => match self.first() {
@@ -82,7 +82,7 @@ impl Names {
         }
     }
 
-    /// Behind all names.
+    /// Returns the position after the last name.
     fn end(&self) -> Gap {
         Gap { run: self.runs.len(), at: 0 }
     }
@@ -111,7 +111,7 @@ impl Names {
         if run.len() < RUN_MAX {
             return run.insert(gap.at, (name, place));
         }
-        // Before it grows: its room would stay.
+        // Split the run before inserting, or it would grow and keep the extra capacity.
         let middle = run.len() / 2;
         let mut half = run.split_off(middle);
         match gap.at.checked_sub(middle) {
@@ -121,7 +121,6 @@ impl Names {
         self.runs.insert(gap.run + 1, half);
     }
 
-    /// Takes a name out.
     pub(super) fn remove(&mut self, name: &[u8]) {
         let Ok(Gap { run: number, at }) = self.search(name) else { return };
         let Some(run) = self.runs.get_mut(number) else { return };
@@ -135,7 +134,7 @@ impl Names {
         }
     }
 
-    /// Puts a short run and the next one together if that makes no long one.
+    /// Merges a short run with the next one, if the result is at most half full.
     fn join(&mut self, number: usize) {
         let lengths = [number, number + 1].map(|run| self.runs.get(run).map(VecDeque::len));
         let [Some(short), Some(next)] = lengths else { return };
@@ -157,7 +156,7 @@ impl Names {
         }
     }
 
-    /// Behind so many names.
+    /// Returns the position after the first `number` names.
     fn gap(&self, number: usize) -> Gap {
         let mut all = self.range(Bound::Unbounded, Bound::Unbounded);
         match self.count.checked_sub(number) {
@@ -173,14 +172,14 @@ impl Names {
         }
     }
 
-    /// The places of the cells with these numbers in the order of the names.
+    /// Iterates over the places of the names whose indexes in the sorted order are in `span`.
     pub(super) fn part(&self, span: std::ops::Range<usize>) -> Range<'_> {
         Range { runs: &self.runs, from: self.gap(span.start), to: self.gap(span.end) }
     }
 
-    /// The places of the cells whose names are between these, in the order of the names.
+    /// Iterates in order over the places of the names between `from` and `to`.
     pub(super) fn range(&self, from: Bound<&[u8]>, to: Bound<&[u8]>) -> Range<'_> {
-        // Where a name ends up, and where the next one would.
+        // Finds the positions just before and just after a name.
         let around = |name: &[u8]| match self.search(name) {
             Ok(gap) => (gap, Gap { at: gap.at + 1, ..gap }),
             Err(gap) => (gap, gap),
@@ -208,7 +207,7 @@ pub(super) struct Range<'a> {
 }
 
 impl Range<'_> {
-    /// Passes so many by, run by run.
+    /// Skips `count` names at the front, a run at a time.
     fn pass(&mut self, mut count: usize) {
         while self.from < self.to {
             let is_last = self.from.run == self.to.run;
@@ -223,7 +222,7 @@ impl Range<'_> {
         }
     }
 
-    /// Passes so many by at the end.
+    /// Skips `count` names at the back, a run at a time.
     fn pass_back(&mut self, mut count: usize) {
         while self.from < self.to {
             let is_last = self.from.run == self.to.run;
@@ -288,11 +287,11 @@ mod tests {
 
     use super::*;
 
-    /// What is done to names, one byte each.
+    /// An operation on a map whose names have one byte each.
     #[derive(Clone, Copy, Debug)]
     enum Act {
         Insert(u8),
-        /// Behind all others, or before them.
+        /// Inserts a name after all others (true) or before them (false).
         Push(bool),
         Remove(u8),
     }
@@ -314,8 +313,8 @@ mod tests {
     }
 
     proptest! {
-        /// Law: it is a sorted map, whatever is added and taken out: each name is found, and every range is
-        /// the same from both ends. Runs are neither empty nor too long.
+        /// After any inserts and removals, lookups and ranges from both ends match a `BTreeMap`. No run is empty or too
+        /// long.
         #[test]
         fn it_is_a_sorted_map(
             acts in proptest::collection::vec(act(), 0..120),
@@ -373,7 +372,7 @@ mod tests {
                     prop_assert_eq!(names.part(number..end).collect::<Vec<_>>(), &all[number..end]);
                 }
             }
-            // From both ends in turn.
+            // Consume the range from both ends alternately.
             let (mut ends, mut range) = (Vec::new(), range);
             while let Some(one) = range.next() {
                 ends.push(one);

@@ -1,6 +1,6 @@
-//! The members of a key by score or by hash, numbered from 0.
+//! A view of a key's members sorted by score or by hash, and indexed from 0.
 //!
-//! A large key keeps these orders (`orders`). A small one sorts only the part that a read asks for.
+//! A large key caches these orders (`orders`). For a small key, only the part that a read asks for is sorted.
 
 use std::ops::Range;
 
@@ -20,7 +20,7 @@ type Member<'a> = (&'a [u8], &'a [u8]);
 pub(in crate::protocol) struct Ordered<'a>(Form<'a>);
 
 enum Form<'a> {
-    /// The members with their ranks, in the order of their fields, which breaks ties.
+    /// The members with their numeric sort keys, in the order of their fields, which breaks ties.
     Few(Vec<(u64, Member<'a>)>),
     /// `span` is the part of `names` that has the wanted role.
     Many { names: &'a Names, cells: &'a Cells, span: Range<usize> },
@@ -53,7 +53,8 @@ impl<'a> Ordered<'a> {
         }
     }
 
-    /// How many come before a point, which is given as in `orders`. Its number begins at `start`, and a name may follow.
+    /// Counts the members before `point`, a sort key as `orders` encodes it. Its 8-byte number begins at offset
+    /// `start`, and a name may follow.
     fn before(&self, point: &[u8], start: usize) -> usize {
         match &self.0 {
             Form::Few(few) => {
@@ -67,17 +68,17 @@ impl<'a> Ordered<'a> {
         }
     }
 
-    /// How many come before this point, by score.
+    /// Counts the members before this point in the order by score.
     pub(in crate::protocol) fn before_score(&self, score: f64, edge: Edge<'_>) -> usize {
         self.before(&edge.rank(score), 0)
     }
 
-    /// How many have a smaller hash.
+    /// Counts the members with a smaller hash.
     pub(in crate::protocol) fn before_hash(&self, kind: Kind, hash: u64) -> usize {
         self.before(&hash_rank(kind.role(), hash), 1)
     }
 
-    /// The members with a range of numbers.
+    /// Iterates over the members whose indexes are in `wanted`.
     pub(in crate::protocol) fn part(
         &self,
         wanted: Range<usize>,
@@ -102,9 +103,9 @@ impl<'a> Ordered<'a> {
         }
     }
 
-    /// The members with these numbers, in the given order.
+    /// Returns the members at these indexes, in the given order.
     pub(in crate::protocol) fn chosen(&self, numbers: &[usize]) -> Vec<Member<'a>> {
-        // To find one takes longer the more there are.
+        // A single lookup gets slower as the key grows, so for many lookups it is cheaper to collect all members once.
         let few = numbers.len() < (self.len() / 16).clamp(2, 1_024);
         let all: Vec<_> = if few { Vec::new() } else { self.part(0..self.len()).collect() };
         let one = |number: &usize| match few {
@@ -115,7 +116,7 @@ impl<'a> Ordered<'a> {
     }
 }
 
-/// What `all` would have in a range if it were sorted.
+/// Returns the elements that would be at the indexes `wanted` if `all` were sorted.
 fn sorted_part(mut all: Vec<u128>, wanted: Range<usize>) -> Vec<u128> {
     if wanted.is_empty() {
         return Vec::new();

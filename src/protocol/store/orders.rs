@@ -1,13 +1,13 @@
-//! The cells of a key that show, in the orders that reads need: fields by name, elements without those that were taken
-//! out, members by score, and whatever a scan goes through by hash.
+//! Cached sort orders over the live cells of a large key: fields by name, list elements by position, sorted-set members
+//! by score, and scanned members by hash.
 //!
-//! Deleted cells stay until every member of the cluster has heard of them, so more and more of them would be passed by
-//! at the end of a list from which elements are taken. And sorting all members for the first ten, or hashing all for
-//! the next page, took milliseconds at 50,000 of them. So a key with many cells has these orders too, each made when
-//! somebody first reads by it, and kept up from then on.
+//! Tombstones remain until every member of the cluster has received them, so pops from a list would have to skip more
+//! and more of them. And sorting all members to get the first ten, or hashing all for the next page, took milliseconds
+//! at 50,000 members. So a large key builds each order on the first read that needs it, and maintains it from then on.
+//! A cell's sort key in an order is called its *rank*.
 //!
-//! What must stay true: an order depends on nothing but the values that show, since all replicas have to choose the same
-//! members by the same random seed.
+//! Invariant: an order depends only on the live values, because all replicas must choose the same members from the same
+//! random seed.
 
 use std::sync::OnceLock;
 use std::sync::atomic::AtomicUsize;
@@ -22,18 +22,19 @@ use crate::protocol::model::cell::Field;
 use crate::protocol::model::role;
 use crate::protocol::model::role::Role;
 
-/// What an order goes by.
+/// The criterion by which cells are sorted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(in crate::protocol) enum Order {
-    /// Elements of a list, by their places.
+    /// List elements, by their position in the list.
     Place,
     /// Members of a sorted set, by their scores, and those of one score by name.
     Score,
     /// Fields of a hash and members of sets, by the hashes of their names.
     Hash,
-    /// One of [`SLICES`] consecutive parts of that. A scan of a large key sorts each when it gets there.
+    /// One of [`SLICES`] consecutive parts of the order by hash. A scan of a large key sorts each part when it reaches
+    /// it.
     Slice(u8),
-    /// Everything but the elements of a list, by name. It also has the cells that mark the ends of a key.
+    /// All live cells except list elements, by name. It also includes the end markers of the key's past expiries.
     Name,
 }
 
@@ -41,19 +42,19 @@ const ALL: [Order; 4] = [Order::Place, Order::Score, Order::Hash, Order::Name];
 
 const SLICES: u8 = 64;
 
-/// From so many cells on, sorting them all would hold up other clients for over 20 ms.
+/// From this many cells on, sorting them all would block other clients for over 20 ms.
 const SLICED_MIN: usize = if cfg!(test) { 100 } else { 65_536 };
 
 const HASH_BITS: u32 = 53;
 
 impl Order {
-    /// The orders that a scan of `count` among `cells` goes through, from `cursor` on.
+    /// Returns the orders that a scan visits from `cursor` on, for a page of `count` members in a key of `cells` cells.
     pub(in crate::protocol) fn of_scan(
         cells: usize,
         count: usize,
         cursor: u64,
     ) -> impl Iterator<Item = Self> {
-        // Each slice costs a pass over all cells, so a long page is better off with the whole.
+        // Each slice costs a pass over all cells, so the whole order is cheaper for a long page.
         let is_sliced = cells >= SLICED_MIN && count < cells / 8;
         let slices = (slice_of(cursor)..SLICES).take_while(move |_| is_sliced).map(Self::Slice);
         (!is_sliced).then_some(Self::Hash).into_iter().chain(slices)
@@ -64,18 +65,18 @@ fn slice_of(hash: u64) -> u8 {
     (hash >> (HASH_BITS - SLICES.ilog2())).min(SLICES.into()) as u8
 }
 
-/// How many cells may change without anybody reading by an order, beside as many as are in it, until it goes.
+/// An order is dropped once the changes since its last read exceed its size by this number.
 const UNREAD_MAX: usize = 4_096;
 
-/// An order, and how many cells have changed since somebody last read by it.
+/// A built order, with the number of cell changes since it was last read.
 struct Made {
     names: Names,
     unread: AtomicUsize,
-    /// How many cells were walked to make it, deleted ones too.
+    /// How many cells were visited to build it, tombstones included.
     walked: usize,
 }
 
-/// The orders of a key with many cells. A copy of it begins without any.
+/// The cached orders of a large key. A clone starts empty.
 #[derive(Default)]
 pub(super) struct Orders {
     whole: [OnceLock<Made>; ALL.len()],
@@ -89,7 +90,7 @@ impl Clone for Orders {
 }
 
 impl Orders {
-    /// The order by this, made of all cells and where they lie if there is none.
+    /// Returns the order `by`. If it is not cached, builds it from `cells`, which yields (place, field, cell).
     pub(super) fn get<'a>(
         &self,
         by: Order,
@@ -111,13 +112,13 @@ impl Orders {
         &made.names
     }
 
-    /// Whether one of the whole orders is made.
+    /// Whether the order `by` is cached. It is always false for a slice.
     pub(super) fn has(&self, by: Order) -> bool {
         ALL.iter().zip(&self.whole).any(|(it, order)| *it == by && order.get().is_some())
     }
 
-    /// Those that are made and may have this field, without what nobody reads by any more: keeping it up would cost more than making it
-    /// again.
+    /// Iterates over the cached orders that may contain `field`, and counts a change in each. Drops orders that have
+    /// gone unread for so long that maintaining them costs more than rebuilding them.
     #[inline]
     fn made(&mut self, field: &[u8]) -> impl Iterator<Item = (Order, &mut Names)> {
         let slice = self.slices.get_mut().and_then(|all| {
@@ -136,7 +137,7 @@ impl Orders {
         })
     }
 
-    /// Drops a part of one order, on the way to dropping everything. False if nothing was left.
+    /// Frees part of one order, as one step of an incremental drop. Returns false if nothing was left.
     pub(super) fn shed(&mut self) -> bool {
         self.whole
             .iter_mut()
@@ -161,10 +162,10 @@ impl Orders {
         }
     }
 
-    /// A cell has taken the place of another of the same name.
+    /// Updates the orders after `new` has replaced `old` at `field`.
     pub(super) fn replace(&mut self, field: &[u8], old: &Cell, new: &Cell, place: u32) {
         for (by, order) in self.made(field) {
-            // By hash and by place it stays where it is, whatever its value.
+            // Only the order by score depends on a live cell's value.
             let stays = old.shows() == new.shows();
             if stays && (by != Order::Score || old.content == new.content) {
                 continue;
@@ -179,7 +180,7 @@ impl Orders {
     }
 }
 
-/// An order of these cells.
+/// Builds the order `by` from these cells.
 fn make<'a>(by: Order, cells: impl Iterator<Item = (u32, &'a [u8], &'a Cell)>) -> Names {
     let ranked = cells.filter_map(|(place, field, cell)| Some((rank(by, field, cell)?, place)));
     let mut ranked: Vec<(Field, u32)> = ranked.collect();
@@ -189,7 +190,7 @@ fn make<'a>(by: Order, cells: impl Iterator<Item = (u32, &'a [u8], &'a Cell)>) -
     order
 }
 
-/// By what name a cell stands in an order, unless it does not.
+/// Returns a cell's sort key in the order `by`, or `None` if that order excludes the cell.
 fn rank(by: Order, field: &[u8], cell: &Cell) -> Option<Field> {
     let (name, of_role) = (field, Role::of(field));
     if by == Order::Name {
@@ -211,7 +212,7 @@ fn rank(by: Order, field: &[u8], cell: &Cell) -> Option<Field> {
     }
 }
 
-/// `None` for a cell that no scan returns.
+/// Returns the scan hash of a field, or `None` for a cell that no scan returns.
 fn hash_of_field(field: &[u8]) -> Option<u64> {
     match Role::of(field) {
         Role::Set => {
@@ -222,12 +223,13 @@ fn hash_of_field(field: &[u8]) -> Option<u64> {
     }
 }
 
-/// By which a scan goes. It is a cursor, which some clients keep as a number with 53 bits before the point.
+/// Returns the hash that orders a scan. It serves as the cursor, and has 53 bits because some clients store cursors as
+/// doubles.
 pub(in crate::protocol) fn hash(name: &[u8]) -> u64 {
     XxHash3_64::oneshot(name) >> (64 - HASH_BITS)
 }
 
-/// What the ranks of a role's cells with this hash begin with.
+/// Returns the common prefix of the sort keys of cells with this role and hash.
 pub(super) fn hash_rank(of_role: Role, hash: u64) -> [u8; 9] {
     let mut rank = [0; 9];
     let ([first], _) = of_role.range();
@@ -248,16 +250,16 @@ pub(super) fn score_rank(score: f64) -> u64 {
 pub(in crate::protocol) enum Edge<'a> {
     /// Before all of them.
     First,
-    /// Before this one.
+    /// Just before the member with this name.
     At(&'a [u8]),
-    /// Behind this one.
+    /// Just after the member with this name.
     After(&'a [u8]),
-    /// Behind all of them.
+    /// After all of them.
     Last,
 }
 
 impl Edge<'_> {
-    /// What stands there in the order by score.
+    /// Returns the sort key of this point in the order by score.
     pub(super) fn rank(self, score: f64) -> Vec<u8> {
         let bits = score_rank(score);
         match self {

@@ -1,4 +1,4 @@
-//! A packed key behaves as an unpacked one does.
+//! A differential test: a key stored as a packed record must merge and read exactly as an unpacked key does.
 
 use fastrand::Rng;
 
@@ -71,6 +71,7 @@ fn reads(shown: Shown<'_>, field: &Field) -> impl PartialEq + fmt::Debug + use<>
     )
 }
 
+/// Collects the store's cells, indexes, totals and read results for comparison.
 fn books(store: &Store, key: &Key, field: &Field) -> impl PartialEq + fmt::Debug + use<> {
     let by_dot = |dot| (dot, (store.cell(dot), store.end_over(dot)));
     (

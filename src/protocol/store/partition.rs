@@ -1,4 +1,7 @@
-//! The entries of 1/256 of the keys. A short `record` lies in a slab, and a long one has its own allocation.
+//! One partition of the store's map, which holds the entries of 1/256 of the keys.
+//!
+//! A short packed record (see `record`) is stored in a slab, and a long one has its own allocation. Other keys are
+//! stored unpacked.
 
 use std::hash::BuildHasher;
 use std::num::NonZeroU32;
@@ -15,19 +18,20 @@ use super::slab::{Head, Slab};
 use super::version::Brief;
 use super::view::View;
 
-/// The sizes of slabs are multiples of this.
+/// The record sizes of slabs are multiples of this.
 const SIZE_STEP: usize = 8;
 
-/// The low bits of a handle, which name the slab. There is one for each size at most.
+/// The number of low bits of a handle that select the slab. There is at most one slab per record size.
 const SLAB_BITS: u32 = 7;
+// The two highest slab numbers mark entries that are stored outside the slabs.
 const UNPACKED: u32 = (1 << SLAB_BITS) - 1;
 const LONG: u32 = UNPACKED - 1;
 
-/// Where an entry is in its partition, until any entry there changes.
+/// The address of an entry within its partition. It is valid until any entry of the partition changes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Handle(NonZeroU32);
 
-/// An entry as it is kept.
+/// A reference to an entry in its stored form.
 #[derive(Clone, Copy)]
 pub(super) enum Stored<'a> {
     Packed(Raw<'a>, &'a Head),
@@ -68,7 +72,7 @@ impl Handle {
         Some(self.0.get() & UNPACKED).filter(|slab| *slab < LONG).map(|slab| slab as usize)
     }
 
-    /// Its index, if it is among the [`LONG`] or the [`UNPACKED`] entries.
+    /// Returns the entry's index if the handle is of this `kind`, which is [`LONG`] or [`UNPACKED`].
     #[inline]
     fn among(self, kind: u32) -> Option<u32> {
         (self.0.get() & UNPACKED == kind).then(|| self.index())
@@ -198,7 +202,7 @@ impl Partition {
         self.by_key.find(hash, |handle| self.get(*handle).key() == key).copied()
     }
 
-    /// Whether a record may replace this one in its place.
+    /// Whether `record` can overwrite the record at `handle` in place.
     #[inline]
     pub(super) fn fits(&self, handle: Handle, record: &[u8]) -> bool {
         // Some slack, or a record whose numbers vary in length would move back and forth.
@@ -240,14 +244,14 @@ impl Partition {
         if by_key.len() < by_key.capacity() {
             by_key.insert_unique(hash, handle, hash_of);
         } else {
-            // In the order of the slabs: the table's own order would miss the cache for every key.
+            // Rehash in slab order, because the table's own order would miss the cache for every key.
             *by_key = HashTable::with_capacity(2 * by_key.len());
             entries.handles().for_each(|it| _ = by_key.insert_unique(hash_of(&it), it, hash_of));
         }
         handle
     }
 
-    /// Removes a key. Returns when it was last used, and the slot of the key that has its handle now.
+    /// Removes a key. Returns its last use, and the slot of the key that was moved to the freed handle, if any.
     pub(super) fn remove(
         &mut self,
         (hash, hasher): (u64, &FixedState),

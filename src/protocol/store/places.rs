@@ -1,16 +1,17 @@
-//! Places where things stay until they are taken out, as the cells of a large key do.
+//! An arena whose items keep their index, called a *place*, until they are removed. It stores the cells of a large key,
+//! for example.
 //!
-//! They lie in blocks, so that one more never moves those that are there: a vector of a million cells
-//! would be copied as a whole when it grows, while everybody waits, and take up to twice the memory.
+//! Items are stored in blocks, so an insert never moves the others. A single vector of a million cells would be copied
+//! whole when it grows, which blocks all clients, and would take up to twice the memory.
 
 /// How many places share a block.
 pub(super) const BLOCK: usize = 64;
 
-/// Things in numbered places.
+/// An arena of items with stable indexes.
 #[derive(Clone, Debug)]
 pub(super) struct Places<T> {
     blocks: Vec<Vec<Option<T>>>,
-    /// Those where there is nothing.
+    /// The vacant places.
     free: Vec<u32>,
     len: usize,
 }
@@ -27,7 +28,7 @@ impl<T> Places<T> {
         self.len
     }
 
-    /// Where the next thing will be put.
+    /// Returns the place that the next item will get.
     pub(super) fn next(&self) -> u32 {
         let next = || u32::try_from(self.len).expect("4 billion cells of a key");
         self.free.last().copied().unwrap_or_else(next)
@@ -47,12 +48,12 @@ impl<T> Places<T> {
         self.blocks.get_mut(place as usize / BLOCK)?.get_mut(place as usize % BLOCK)
     }
 
-    /// Puts something into the next place, and returns that.
+    /// Inserts an item and returns its place.
     pub(super) fn put(&mut self, thing: T) -> u32 {
         let next = self.next();
         if self.free.pop().is_none() {
             if self.len.is_multiple_of(BLOCK) {
-                // The first block grows with its use: a small store has many of them.
+                // The first block grows on demand, because even a small store has many arenas.
                 self.blocks.push(Vec::with_capacity(if self.len == 0 { 1 } else { BLOCK }));
             }
             self.blocks[self.len / BLOCK].push(Some(thing));
@@ -63,24 +64,24 @@ impl<T> Places<T> {
         next
     }
 
-    /// Takes out what is in a place, which is free then.
+    /// Removes and returns the item at `place`, which becomes free.
     pub(super) fn take(&mut self, place: u32) -> Option<T> {
         let thing = self.place_mut(place)?.take()?;
         self.free.push(place);
         Some(thing)
     }
 
-    /// Drops the last block, on the way to dropping everything. False if none was left.
+    /// Frees the last block, as one step of an incremental drop. Returns false if none was left.
     pub(super) fn shed(&mut self) -> bool {
         self.blocks.pop().is_some()
     }
 
-    /// All things and their places, in the order of these.
+    /// Iterates over all items with their places, in ascending order of place.
     pub(super) fn iter(&self) -> impl Iterator<Item = (u32, &T)> {
         self.iter_from(0)
     }
 
-    /// The same from a place on.
+    /// Like `iter`, starting at the place `first`.
     pub(super) fn iter_from(&self, first: u32) -> impl Iterator<Item = (u32, &T)> {
         let blocks = self.blocks.get(first as usize / BLOCK..).unwrap_or_default();
         let places = (first..).zip(blocks.iter().flatten().skip(first as usize % BLOCK));
@@ -97,7 +98,7 @@ mod tests {
     use super::*;
 
     proptest! {
-        /// Whatever is put in and taken out, everything stays where it was put.
+        /// After any inserts and removals, every item is still at the place that it was given.
         #[test]
         fn things_stay_in_their_places(steps in proptest::collection::vec((0..4u8, 0..200u32), 0..600)) {
             let (mut places, mut model) = (Places::default(), BTreeMap::new());

@@ -1,7 +1,8 @@
-//! Loads into the processor's cache what the next merges or commands will touch.
+//! Prefetches into the CPU cache the memory that the next merges or commands will touch.
 //!
-//! Finding a cell follows up to six pointers, each a cache miss that waits for the one before. Here a group takes
-//! each step together, so that their misses overlap. Nothing changes, and a wrong guess costs only time.
+//! Finding a cell follows up to six pointers, and each is a cache miss that depends on the previous one. This module
+//! advances a group of lookups one step at a time, so that their misses overlap. It changes no data, and a wrong guess
+//! costs only time.
 
 use std::hint::black_box;
 
@@ -18,29 +19,29 @@ use crate::protocol::model::id::Origin;
 use crate::protocol::model::role::{self, Role};
 use crate::protocol::model::stamp::Dot;
 
-/// How many take their steps together: about as many misses as a core can have outstanding.
+/// The number of lookups in a group: about as many misses as a core can have outstanding.
 pub(crate) const GROUP: usize = 32;
 
-/// Fewer have too little to overlap.
+/// Smaller groups are not prefetched, because they have too few misses to overlap.
 pub(crate) const GROUP_MIN: usize = 4;
 
 type Group<T> = SmallVec<[T; GROUP]>;
 
-/// The words of a request that may name a key and a part of it.
+/// The arguments of a request that probably name a key and one of its cells.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub(crate) struct Glimpse<'a> {
     pub(crate) key: &'a [u8],
-    /// The word after the key: a field of a hash or a member of a set.
+    /// The argument after the key: a hash field or a set member.
     pub(crate) next: &'a [u8],
-    /// The last word: a member of a sorted set.
+    /// The last argument: a member of a sorted set.
     pub(crate) last: &'a [u8],
 }
 
-/// Something that names a cell.
+/// Identifies a cell to prefetch.
 trait Wanted: Copy {
     fn key(&self) -> &[u8];
 
-    /// The hash of its name among the cells of a large key.
+    /// Returns the hash under which a large key indexes the cell.
     fn hash(&self, fields: &Fields) -> Option<u64>;
 }
 
@@ -114,9 +115,9 @@ pub(crate) fn prefetch<'a>(group: impl Iterator<Item = (&'a Reader, Glimpse<'a>)
     }
 }
 
-/// Loads the cells that `group` names, and hands the dot of each to `also`.
+/// Prefetches the cells that `group` identifies, and calls `also` with the dot of each.
 fn load(group: &[(&Reader, impl Wanted)], also: Option<impl Fn(Dot)>) {
-    // Taking a lock ends the overlap, so all are taken first. One that a writer holds is passed over.
+    // Taking a lock ends the overlap, so all locks are taken first. A partition that the writer holds is skipped.
     let locked: Group<_> = group
         .iter()
         .filter_map(|(reader, wanted)| Some((reader.map.partition(wanted.key())?, *wanted)))

@@ -1,6 +1,6 @@
-//! Reads past the shard, from the map that it writes.
+//! Reads a shard's map from any thread, without the shard's lock.
 //!
-//! The cells of a write are merged one by one. [`Reader::snapshot`] keeps other threads from seeing a part of it.
+//! The cells of a write are merged one by one. [`Reader::snapshot`] keeps other threads from seeing a partial write.
 
 use std::fmt;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use crate::protocol::model::replica_state::SharedState;
 use crate::protocol::model::stamp::Stamp;
 use crate::protocol::model::time::WallTime;
 
-/// Answers reads from a shard's cells without entering the shard; cheap to clone.
+/// A handle that reads a shard's cells without taking the shard's lock. It is cheap to clone.
 #[derive(Clone)]
 pub struct Reader {
     pub(super) map: Arc<Map>,
@@ -30,7 +30,6 @@ pub struct Reader {
 }
 
 impl Reader {
-    /// Answers reads from this map.
     pub(super) fn new(map: Arc<Map>) -> Self {
         Self {
             map,
@@ -40,19 +39,19 @@ impl Reader {
         }
     }
 
-    /// Whether the cells are fit to answer clients.
+    /// Returns the replica's published state, which says whether it may serve clients.
     #[inline]
     pub(crate) fn replica_state(&self) -> &SharedState {
         &self.replica_state
     }
 
-    /// Says that a write of several cells is being merged, while the value is kept.
+    /// Marks a write of several cells as in progress until the returned guard is dropped.
     pub(in crate::protocol) fn several(&self) -> Several {
         self.map.changes.several()
     }
 
-    /// Reads at one instant: what `read` finds is of the time before or after each write of another thread, never of
-    /// part of one. Answers [`None`] if a write of several cells came in between.
+    /// Runs `read` so that it sees each write of another thread either completely or not at all. Returns [`None`] if a
+    /// write of several cells overlapped with it.
     #[inline]
     pub fn undivided<T>(&self, read: impl FnOnce(&Self) -> T) -> Option<T> {
         self.map.let_writer_pass();
@@ -82,16 +81,16 @@ impl Reader {
         is_intact.then_some(found)
     }
 
-    /// Hands the string at `key` to `read`; `now` judges deadlines.
+    /// Calls `read` with the string at `key`. TTLs are evaluated at `now`.
     ///
-    /// `read` runs while part of the map is locked: it copies the bytes and returns, and must not
-    /// come back to the store. Who asks twice may be answered from before and after a write.
+    /// `read` runs while part of the map is locked, so it should only copy the bytes, and must not call the store. A
+    /// write may happen between two calls.
     #[inline]
     pub fn text<T>(&self, key: &[u8], now: WallTime, read: impl FnOnce(Text<'_>) -> T) -> T {
         self.text_within(&Limit::new(false), key, now, read)
     }
 
-    /// The same, but it finds nothing if that would exceed the limit.
+    /// Like `text`, but finds nothing if the read would exceed `limit`.
     #[inline]
     pub(crate) fn text_within<T>(
         &self,
@@ -121,12 +120,12 @@ impl Reader {
         self.text(key, now, |text| read(text.string()))
     }
 
-    /// Whether `key` shows anything.
+    /// Whether `key` exists at `now`.
     pub fn contains(&self, key: &[u8], now: WallTime) -> bool {
         self.kind(key, now).is_some()
     }
 
-    /// Whether `key` has any value, be it past its deadline or hidden by a flush.
+    /// Whether `key` has a stored value, even if it has expired or a flush hides it.
     pub(crate) fn remains(&self, key: &[u8]) -> bool {
         self.map.get(key).is_some_and(|entry| entry.view().is_live())
     }
@@ -142,20 +141,20 @@ impl Reader {
         entry.is_some_and(|it| it.view().field_count() > super::footprint::LARGE_FIELDS)
     }
 
-    /// What kind of value `key` shows.
+    /// Returns the type of `key`, or `None` if it does not exist at `now`.
     pub fn kind(&self, key: &[u8], now: WallTime) -> Option<Kind> {
         self.map.unflushed(key)?.view().kind(now)
     }
 
-    /// Names what `key` shows here: other cells, another version. What the log has it at is told by
-    /// [`Keys::Versions`](crate::protocol::command::operation::Keys::Versions).
+    /// Returns the version of `key` at this replica, which changes whenever its visible cells do. To get the version
+    /// according to the log, use [`Keys::Versions`](crate::protocol::command::operation::Keys::Versions).
     pub fn version(&self, key: &[u8], now: WallTime) -> Version {
         Version(
             Shown::of(self.map.unflushed(key).as_ref().map(Guard::view).as_ref(), now).version(),
         )
     }
 
-    /// Hands what `key` shows to `read`, which must not come back to the store.
+    /// Calls `read` with the visible value of `key`. `read` must not call the store.
     pub(in crate::protocol) fn look<T>(
         &self,
         key: &[u8],
@@ -165,7 +164,7 @@ impl Reader {
         self.look_within(None, key, now, read)
     }
 
-    /// The same, but it finds nothing if a read of that extent would exceed the limit.
+    /// Like `look`, but finds nothing if a read of the given extent would exceed the limit.
     #[inline]
     pub(in crate::protocol) fn look_within<T>(
         &self,
@@ -189,13 +188,14 @@ impl Reader {
         shown
     }
 
-    /// Grows whenever a read finds that a key has expired.
+    /// Returns how many reads have found an expired key.
     #[inline]
     pub(crate) fn expired_reads(&self) -> u64 {
         self.expired_reads.load(Ordering::Relaxed)
     }
 
-    /// The key of a cell as it is kept, if it is, and what a writer here would have seen of the cell.
+    /// Prepares a local write to a cell. Returns the key, taken from the stored entry if there is one, and the write's
+    /// causal context.
     pub(in crate::protocol) fn prepare(
         &self,
         key: &[u8],
@@ -208,9 +208,10 @@ impl Reader {
         }
     }
 
-    /// The same for what `writer` is about to write there at `now`, which may be past the key's deadline. A deletion
-    /// names its writer's own last version as well: who never got that would take it for news once the deletion has
-    /// been collected (`stability`).
+    /// Like `prepare`, for `content` that `writer` is about to write at `now`, which may be after the key has expired.
+    ///
+    /// The context of a deletion also includes the writer's own last version. Otherwise a replica that never received
+    /// that version would accept it as new once the tombstone has been collected (`stability`).
     pub(in crate::protocol) fn prepare_for(
         &self,
         key: &[u8],
@@ -246,6 +247,6 @@ impl fmt::Debug for Reader {
     }
 }
 
-/// What a key held at some time: equal versions hold equal cells.
+/// Identifies the contents of a key at some time: equal versions mean equal cells.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Version(pub u64);

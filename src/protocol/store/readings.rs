@@ -1,4 +1,7 @@
-//! Decides which of two concurrent writes a reader has lost, if any. The winner is what a read shows instead.
+//! Decides which of two concurrent writes, if any, is lost from a reader's point of view.
+//!
+//! A write is the *loser* if a read of the key lacks its effect. The *winner* is the write that the read returns
+//! instead. `losses` captures the pairs that are evaluated here.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +23,7 @@ const SEARCHED_ELEMENTS_MAX: usize = 1_024;
 /// TTLs that end within this many milliseconds of each other are the same to a reader.
 const SAME_TTL_MILLISECONDS: u64 = 1_000;
 
-/// A key as a read finds it.
+/// A key's stored cells, together with the value that a read returns.
 struct Reading<'a> {
     entry: &'a View<'a>,
     shown: Shown<'a>,
@@ -31,13 +34,14 @@ impl Store {
     pub(super) fn judge(&self, mut pair: Record, now: WallTime) -> Option<Record> {
         let Some(entry) = self.map.get(&pair.key) else { return Some(pair) };
         let entry = &entry.view();
-        // An expiry takes something from a write only if the other write has set that TTL.
+        // Expiry counts as a loss only if one of the two writes has set the TTL. Otherwise read at time 0, when nothing
+        // has expired.
         let has_ttl = pair.winner.deadline().or(pair.loser.deadline()).is_some();
         let reading = Reading {
             entry,
             shown: Shown::of(Some(entry), if has_ttl { now } else { WallTime(0) }),
         };
-        // The TTL goes with the value that was replaced, which has a record if it differs.
+        // The lost TTL belongs to the replaced value, which gets its own record if it differs.
         if pair.loser.deadline().is_some()
             && pair.winner.field.is_whole_key()
             && entry.deadline().is_some()
@@ -60,8 +64,8 @@ impl Store {
         Some(pair)
     }
 
-    /// Judges the other write of a record. If a concurrent write hides that one too, it
-    /// becomes the winner over both. Returns the second record.
+    /// Checks whether a third concurrent write hides the record's winner too. If so, makes that write the winner of
+    /// `record`, and returns a second record in which the former winner loses.
     pub(super) fn judge_winner(&self, record: &mut Record) -> Option<Record> {
         let entry = self.map.get(&record.key)?;
         let entry = &entry.view();
@@ -70,7 +74,8 @@ impl Store {
             return None;
         }
         let mut shown = reading.winner(record.loser.clone(), &record.winner)?;
-        // Nobody adds another type to a value that they have seen. After a delete, only the writer knows what it saw.
+        // No writer adds another type to a value that it has seen, so the two are concurrent. If the hidden write is a
+        // delete, only the node that wrote the visible value knows whether it had seen it.
         let is_concurrent = record.winner.has_value() || self.books.witness.wrote(shown.dot());
         if !is_concurrent || shown.stamp <= record.winner.stamp {
             return None;
@@ -103,7 +108,8 @@ impl Store {
             if is_undone || reading.shows(&loser) {
                 return None;
             }
-            // Nobody adds another type to a value that they have seen. After a delete, only the writer knows what it saw.
+            // No writer adds another type to a value that it has seen, so the two are concurrent. If the candidate is a
+            // delete, only the node that wrote the visible value knows whether it had seen it.
             let is_concurrent = |it: &&CellView<'_>| {
                 !follows(it) && (cell.shows() || self.books.witness.wrote(it.dot()))
             };
@@ -173,7 +179,8 @@ impl Reading<'_> {
         }
     }
 
-    /// What a read shows instead of `loser`, which has met `other`. `None` if the loser's own writer has caused that.
+    /// Returns the write that a read shows instead of `loser`, which conflicted with `other`. Returns `None` if no
+    /// concurrent write hides the loser, as when its own writer has superseded it.
     fn winner(&self, other: Side, loser: &Side) -> Option<Side> {
         let Some(kind) = self.shown.kind() else { return Some(other) };
         let is_concurrent = |cell: &CellView<'_>| {

@@ -1,4 +1,7 @@
-//! Taking cells out of the store: tombstones that have done their work, and cells that a repair replaces. The books are kept as for merges; see the laws in `store`.
+//! Removes cells from the store: collected tombstones, and corrupt cells that a repair replaces. It also lists the
+//! stored cells.
+//!
+//! Removals update the indexes and totals as merges do; see the invariants in `store`.
 
 use twox_hash::XxHash3_64;
 
@@ -14,12 +17,12 @@ use crate::protocol::model::role::{Role, role_of};
 use crate::protocol::model::stamp::{Dot, Stamp};
 
 impl Store {
-    /// Removes the tombstone that `dot` names, if it is kept; answers which versions it had beaten, as
-    /// far as it names them: none if it is that of a field but an end, whose writer may have seen what it leaves
-    /// standing.
+    /// Removes the tombstone at `dot`, or returns `None` if it is not stored.
     ///
-    /// Nothing takes its place, and nothing is told to be displaced: whoever calls this knows that
-    /// nobody is owed the tombstone.
+    /// Returns the versions that the tombstone had beaten, as far as its causal context lists them. The result is empty
+    /// for a field other than an end marker, because its writer may have seen cells that it does not delete.
+    ///
+    /// The dot is not recorded as displaced: the caller guarantees that no peer still needs the tombstone.
     pub(in crate::protocol) fn collect(&mut self, dot: Dot) -> Option<Seen> {
         if !self.books.tombstones.contains(&dot) {
             return None;
@@ -85,10 +88,11 @@ impl Store {
         })
     }
 
-    /// Puts a cell where it should be already: if it is lacking, or an older version is there, or
-    /// other bytes under the same stamp that do not prevail. Says whether that changed anything.
+    /// Merges a cell that the store should already have, and returns whether anything changed. The cell is stored if it
+    /// is missing, if the stored version is older, or if that has the same stamp but different bytes that lose the
+    /// tie-break.
     pub(in crate::protocol) fn repair(&mut self, stamp: Stamp, seq: u64, cell: &CellWrite) -> bool {
-        // A dot names one cell: what has another name here is no version of it.
+        // A dot identifies one cell, so reject a cell whose dot is stored under another key or field.
         let dot = Dot { origin: stamp.origin, seq };
         let other =
             |(_, kept): (Stamp, CellWrite)| kept.key != cell.key || kept.field != cell.field;
@@ -115,7 +119,7 @@ impl Store {
         matches!(merged, Merged::Won { .. } | Merged::Ended { .. })
     }
 
-    /// Makes the fingerprint again, from the cells as they are.
+    /// Recomputes the fingerprint from the stored cells.
     pub(in crate::protocol) fn recompute_fingerprint(&mut self) {
         let (mut fingerprint, mut reserved) = (Fingerprint::default(), Fingerprint::default());
         for slot in 0..self.slots() {
@@ -143,7 +147,7 @@ impl Store {
         dots.into_iter().for_each(|dot| drop(self.collect(dot)));
     }
 
-    /// Spoils a string behind the books' back, or takes it away, as a bad memory would.
+    /// Simulates memory corruption: overwrites a string without a write, or removes it if `content` is `None`.
     #[cfg(test)]
     pub(in crate::protocol) fn spoil(&mut self, key: &[u8], content: Option<&[u8]>) {
         let mut entry = self.map.open(&mut self.slots, key);
@@ -162,7 +166,7 @@ impl Store {
         self.recompute_fingerprint();
     }
 
-    /// Removes all tombstones whose dots are stable; answers what each of them had beaten.
+    /// Removes all tombstones whose dots are stable, and returns the versions that each had beaten.
     pub(in crate::protocol) fn collect_all(
         &mut self,
         is_stable: impl Fn(Dot) -> bool,
@@ -172,17 +176,17 @@ impl Store {
         dots.into_iter().filter_map(|dot| self.collect(dot)).collect()
     }
 
-    /// Every cell that is kept, in the order of the slots and fields.
+    /// Iterates over all stored cells, ordered by slot and then by field.
     pub(crate) fn all(&self) -> impl Iterator<Item = (Stamp, Dot, CellWrite)> {
         self.keys().flat_map(|key| self.cells_of(&key))
     }
 
-    /// The dots of the cells that belong to the store's owner.
+    /// Returns the dots of the cells of reserved keys.
     pub(in crate::protocol) fn reserved_dots(&self) -> Vec<Dot> {
         self.keys().filter(Key::is_reserved).flat_map(|key| self.dots_at(&key)).collect()
     }
 
-    /// The cells that are kept of a key, in the order of the fields.
+    /// Returns the stored cells of a key, ordered by field.
     pub(crate) fn cells_of(&self, key: &[u8]) -> Vec<(Stamp, Dot, CellWrite)> {
         let Some(entry) = self.map.get(key) else { return Vec::new() };
         let (view, key) = (entry.view(), entry.view().owned_key());
@@ -193,7 +197,7 @@ impl Store {
     }
 }
 
-/// Which of two contents under one stamp stands.
+/// Whether the value `one` wins over `other` when both have the same stamp.
 pub(crate) fn prevails(one: &[u8], other: &[u8]) -> bool {
     (XxHash3_64::oneshot(one), one) > (XxHash3_64::oneshot(other), other)
 }

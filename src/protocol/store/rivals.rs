@@ -1,18 +1,18 @@
-//! Conflicts between cells that both stay.
+//! Detects conflicts between two cells that both remain stored.
 //!
-//! A merge reports the cells that it drops. But a write that acts on a whole key (`SET`, `DEL`, a TTL, the first write
-//! after an expiry, a value of another type) also changes what a concurrent write to another cell means, and drops
-//! nothing. Such a pair is a conflict too.
+//! A merge reports the cells that it drops. But a write that affects a whole key (`SET`, `DEL`, a TTL, the first write
+//! after an expiry, a value of another type) can change the meaning of a concurrent write to another cell without
+//! dropping it. Such a pair is a conflict too.
 //!
-//! A cell does not say which other cells of its key its writer had seen, and cells arrive in any order. So a replica
-//! reports a pair only where it knows that the writers had not seen each other:
-//! - It wrote one cell itself before the other arrived, and the other has the lower stamp. Of two concurrent writes, the
-//!   writer of the higher stamp finds that.
-//! - One is late, and the other comes from the cluster that lacks it.
-//! - They are values of different types, and the lower stamp arrives last. No writer that had seen it adds another type,
-//!   or increments a string that is no number.
+//! A cell does not record which other cells of its key its writer had seen, and cells arrive in any order. So a replica
+//! reports a pair only if it can prove that the writes were concurrent:
+//! - The replica wrote one cell itself before the other arrived, and the other has the lower stamp. Of two concurrent
+//!   writers, the one with the higher stamp detects this.
+//! - One cell is a late write, and the other comes from the cluster that lacks it.
+//! - The cells are values of different types, and the lower stamp arrives last. A writer that had seen that value would
+//!   not have added another type, or incremented a non-numeric string.
 //!
-//! Left out: a pair whose higher stamp was written by a node that no longer holds the shard.
+//! Limitation: a pair is missed if the node that wrote the higher stamp no longer holds the shard.
 
 use super::entry::{Entry, Fields};
 use super::version::Cell;
@@ -27,11 +27,11 @@ use crate::protocol::model::version::VersionVector;
 /// How many of its origins a replica remembers. It gets one with each start.
 const OWN_ORIGINS_MAX: usize = 16;
 
-/// The roles of which each is a type of value.
+/// The roles that represent a value type.
 pub(super) const TYPES: [Role; 6] =
     [Role::Count, Role::Hash, Role::Set, Role::List, Role::Sorted, Role::Other];
 
-/// What a replica knows about who had seen what, beyond what the cells say.
+/// A replica's local evidence that writes were concurrent, beyond the causal contexts of the cells.
 #[derive(Default)]
 pub(super) struct Witness {
     /// For each origin of this replica, the last dot that it wrote and has held ever since. The present origin is last.
@@ -59,12 +59,13 @@ impl Witness {
 }
 
 impl Books {
-    /// The kept dots that a write of a later epoch may not have seen.
+    /// Returns the stored late dots, which a write of a later epoch may not have seen.
     pub(super) fn missed(&self) -> Option<&VersionVector> {
         self.late.as_ref().or(self.released.as_ref())
     }
 
-    /// Whether a cell with this stamp can be known as concurrent with a kept one. A replica's own write never is.
+    /// Whether a new cell with this stamp could be proven concurrent with a stored cell. That never applies to the
+    /// replica's own write.
     #[inline]
     pub(super) fn may_have_rival(&self, stamp: Stamp) -> bool {
         Some(stamp) < self.newest || self.late.is_some()
@@ -83,7 +84,7 @@ impl Books {
     }
 }
 
-/// Whether the first cell acts on the second, although their names differ.
+/// Whether the first cell affects the meaning of the second, although their fields differ.
 fn acts_on((field, cell): (&[u8], &Cell), (other_field, other): (&[u8], &Cell)) -> bool {
     let (of_role, other_role) = (Role::of(field), Role::of(other_field));
     match of_role {
@@ -96,7 +97,7 @@ fn acts_on((field, cell): (&[u8], &Cell), (other_field, other): (&[u8], &Cell)) 
 }
 
 impl Fields {
-    /// Whether a role has one value, beside values of another type.
+    /// Whether the key has exactly one live cell of this role, and also has values of another type.
     fn is_new_type(&self, of_role: Role) -> bool {
         self.live(of_role) == 1 && TYPES.iter().any(|it| *it != of_role && self.live(*it) > 0)
     }
@@ -125,7 +126,8 @@ impl Entry {
     }
 }
 
-/// The lowest stamp decides, as the order of cells differs between replicas.
+/// Returns the cell with the lowest stamp among the `cells` that conflict with `new`. It goes by stamp because the
+/// order of the cells differs between replicas.
 fn first_rival<'a>(
     cells: impl Iterator<Item = (&'a [u8], &'a Cell)>,
     new: (&[u8], &Cell),
@@ -154,7 +156,8 @@ fn first_rival<'a>(
 }
 
 impl Store {
-    /// Notes that this replica has written an origin's dots up to this one, and holds all that it had seen then.
+    /// Records that this replica wrote the dots of `last.origin` up to `last`, and still holds everything that it had
+    /// seen then.
     pub(in crate::protocol) fn note_own(&mut self, last: Dot) {
         let own = &mut self.books.witness.own;
         own.retain(|it| it.origin != last.origin);
@@ -162,18 +165,19 @@ impl Store {
         own.drain(..own.len().saturating_sub(OWN_ORIGINS_MAX));
     }
 
-    /// Notes the origin under which this replica writes from now on.
+    /// Records the origin under which this replica writes from now on.
     pub(in crate::protocol) fn note_writer(&mut self, origin: Origin) {
         self.note_own(Dot { origin, seq: u64::MAX });
     }
 
-    /// Says whether the cells that are merged from now on are late, so that no write of a later epoch has seen them.
+    /// Sets whether the cells that are merged from now on are late writes, which no write of a later epoch has seen.
     pub(in crate::protocol) fn set_merging_late(&mut self, is_merging_late: bool) {
         self.books.witness.is_merging_late = is_merging_late;
     }
 
-    /// This replica's write to a whole key, if it covers an element that arrives only now. The write may claim to have
-    /// seen it, as it names only the last dot of each origin. But a `RENAME` has not moved it.
+    /// Returns the stamp of this replica's own whole-key write, if that covers an element that arrives only now. The
+    /// write's context may appear to include the element, because it lists only the last dot of each origin. But if the
+    /// write was a `RENAME`, it has not moved the element.
     pub(in crate::protocol) fn own_replacement(
         &self,
         key: &Key,

@@ -18,16 +18,16 @@ use crate::protocol::model::time::WallTime;
 /// The low bits of a cursor, which a partitioned cluster uses for the shard.
 pub(in crate::protocol) const CURSOR_SHARD_BITS: u32 = 8;
 
-/// With the mark and the shard, a cursor has the 53 bits that JavaScript clients keep.
+/// With the marker bit and the shard, a cursor has the 53 bits that JavaScript clients can represent.
 const POSITION_BITS: u32 = 44;
 
-/// Set in every cursor. One without it is from 0.2.0, and starts the store over.
+/// A marker bit that is set in every cursor. A cursor without it is from 0.2.0, and restarts the scan of this store.
 const CURSOR_MARK: u64 = 1 << (POSITION_BITS + CURSOR_SHARD_BITS);
 
-/// A page takes at least this share of a partition, so a full scan visits each key at most this often.
+/// The most pages per partition, so a full scan visits each key at most this often.
 const PAGES_PER_PARTITION: usize = 32;
 
-/// So many deleted keys cost a page as much as one that must be read to see that it is hidden.
+/// Skipping this many deleted keys costs as much as decoding one key to find that it is hidden.
 const DELETED_PER_HIDDEN: usize = 16;
 
 /// A place in the order of keys.
@@ -56,7 +56,7 @@ impl Position {
         })
     }
 
-    /// 0 after the last key.
+    /// Encodes the position as a cursor, which is 0 after the last key.
     pub(in crate::protocol) fn cursor(self) -> u64 {
         if self == Self::END { 0 } else { CURSOR_MARK | self.0 << CURSOR_SHARD_BITS }
     }
@@ -72,7 +72,8 @@ impl Position {
 }
 
 impl Store {
-    /// The next `count` keys from a position on; more in a large store, up to `count_max`; fewer if many are hidden.
+    /// Returns the next `count` keys from a position on. A large store returns more, up to `count_max`. A page has
+    /// fewer if many keys are hidden.
     pub(in crate::protocol) fn page(
         &self,
         from: Position,

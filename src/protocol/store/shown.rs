@@ -1,8 +1,8 @@
-//! What a key shows: its cells read as one value.
+//! The visible value of a key: its cells interpreted as one Redis value.
 //!
-//! It depends on the cells that have a value and on the time, never on tombstones, so a collected
-//! tombstone changes nothing. Where cells of several kinds show, because they were written
-//! concurrently, the kind of the cell with the greatest stamp counts, and the others stay hidden.
+//! The value depends on the live cells and on the time, never on tombstones, so collecting a tombstone changes nothing.
+//! If concurrent writes have left live cells of several types, the type of the cell with the greatest stamp is visible,
+//! and the others stay hidden.
 
 use std::borrow::Cow;
 use std::ops::Bound;
@@ -22,12 +22,12 @@ use crate::protocol::model::stamp::{Dot, Stamp};
 use crate::protocol::model::time::WallTime;
 use crate::protocol::model::{number, role};
 
-/// What kind of value a key shows, in Redis' words.
+/// The Redis type of a key.
 #[derive(
     Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, serde::Serialize, serde::Deserialize,
 )]
 pub enum Kind {
-    /// A string, or a number that peers add to.
+    /// A string, or a counter that peers increment.
     Text,
     /// A hash.
     Hash,
@@ -45,7 +45,7 @@ pub(super) const KINDS: [Kind; 6] =
     [Kind::Text, Kind::Hash, Kind::Set, Kind::List, Kind::Sorted, Kind::Other];
 
 impl Kind {
-    /// Redis' word for it.
+    /// Returns the name that Redis' `TYPE` uses.
     pub fn name(self) -> &'static str {
         match self {
             Self::Text => "string",
@@ -69,37 +69,37 @@ impl Kind {
     }
 }
 
-/// What a key shows to whoever wants a string, all of it at one instant.
+/// The result of reading a key as a string, at one instant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Text<'a> {
-    /// Nothing.
+    /// The key does not exist.
     Nothing,
-    /// A string.
+    /// The key holds this string.
     Is(&'a [u8]),
-    /// A value of another kind.
+    /// The key holds a value of another type.
     Another,
 }
 
 impl<'a> Text<'a> {
-    /// `None` also for a value of another kind.
+    /// Returns the string, or `None` if the key is missing or has another type.
     #[inline]
     pub(crate) fn string(self) -> Option<&'a [u8]> {
         if let Self::Is(string) = self { Some(string) } else { None }
     }
 }
 
-/// One key as a command sees it at its moment.
+/// One key as a command sees it at the time of its execution.
 #[derive(Clone, Copy)]
 pub(in crate::protocol) struct Shown<'a> {
-    /// Its cells, unless it shows nothing: no command sees what has expired.
+    /// The key's cells, if the key is visible. Commands never see expired cells.
     entry: Option<&'a View<'a>>,
     kind: Option<Kind>,
-    /// Its cells, if it shows nothing.
+    /// The key's remaining cells, if the key has expired or has no value.
     left: Option<&'a View<'a>>,
 }
 
 impl View<'_> {
-    /// What it shows at `now`.
+    /// Returns the type that is visible at `now`, if any.
     pub(super) fn kind(&self, now: WallTime) -> Option<Kind> {
         use Kind::Text;
         let has_string = self.string().is_some();
@@ -116,7 +116,7 @@ impl View<'_> {
         }
     }
 
-    /// The greatest stamp of the cells of a kind that show.
+    /// Returns the greatest stamp among the live cells of a type.
     fn greatest(&self, kind: Kind) -> Option<Stamp> {
         let stamps = self.cells().filter(CellView::shows).filter_map(|cell| match cell.field() {
             field if field.is_whole_key() => (kind == Kind::Text).then(|| cell.stamp()),
@@ -136,7 +136,7 @@ impl<'a> Shown<'a> {
         Self { entry, kind, left }
     }
 
-    /// Hands the string to `read`.
+    /// Calls `read` with the key's value as a string.
     #[inline]
     pub(super) fn read_text<T>(&self, read: impl FnOnce(Text<'_>) -> T) -> T {
         read(match (self.kind, &self.text()) {
@@ -146,18 +146,21 @@ impl<'a> Shown<'a> {
         })
     }
 
-    /// What kind of value shows, if any.
+    /// Returns the key's type, or `None` if the key does not exist.
     pub(in crate::protocol) fn kind(&self) -> Option<Kind> {
         self.kind
     }
 
-    /// The deadline of what shows nothing: it has passed, or is all that is left.
+    /// Returns the deadline of a key that is not visible. Either the deadline has passed, or it is the key's only live
+    /// cell.
     pub(in crate::protocol) fn left_deadline(&self) -> Option<WallTime> {
         self.left?.deadline().map(WallTime)
     }
 
-    /// When what is left has ended, for whoever writes the key again: at its deadline, but after all that anybody knew
-    /// who wrote it, whose clock may have been ahead. Tombstones do not count, as replicas collect them at different times.
+    /// Returns the time for the end marker of a write that recreates this key.
+    ///
+    /// It is the key's deadline, raised above every expiry that the writers of the remaining cells knew of, because
+    /// their clocks may have been ahead. Tombstones do not count, as replicas collect them at different times.
     pub(in crate::protocol) fn end(&self) -> WallTime {
         let cells = self.left.into_iter().flat_map(View::cells).filter(CellView::shows);
         let known = cells.map(|cell| cell.context().0.ends()).max().filter(|known| known.0 > 0);
@@ -165,7 +168,7 @@ impl<'a> Shown<'a> {
         after.max(self.left_deadline()).unwrap_or_default()
     }
 
-    /// Names what shows: other cells, another number.
+    /// Returns a number that changes whenever the visible cells do.
     pub(in crate::protocol) fn version(&self) -> u64 {
         let Some(entry) = self.entry else { return 0 };
         let add = |sum: u64, cell: CellView<'_>| sum.wrapping_add(cell.brief().version());
@@ -175,7 +178,7 @@ impl<'a> Shown<'a> {
         }
     }
 
-    /// Redis' word for how a value like this one lies in its memory, with the bounds that it has by itself.
+    /// Returns the `OBJECT ENCODING` that Redis would report for this value, with its default size limits.
     pub(in crate::protocol) fn encoding(&self) -> &'static str {
         let is_small = |kind, most| {
             let is_short = |(name, value): (&[u8], &[u8])| name.len().max(value.len()) <= 64;
@@ -204,14 +207,14 @@ impl<'a> Shown<'a> {
         self.entry.map_or(0, footprint::key)
     }
 
-    /// An upper bound for the cells that show, which the voters of all releases agree on.
+    /// Returns an upper bound for the size of the live cells. Voters of all releases compute the same bound.
     pub(in crate::protocol) fn bytes_max(&self) -> usize {
         const CELL_BYTES_EXTRA: usize = 216;
         let cells = self.entry.into_iter().flat_map(View::cells);
         cells.filter_map(|cell| Some(CELL_BYTES_EXTRA + cell.content_bytes()?)).sum()
     }
 
-    /// The cells of a copy that `origin` writes.
+    /// Returns the fields and values that `origin` must write to copy this key.
     pub(in crate::protocol) fn copied(&self, origin: Origin) -> Vec<(Field, Vec<u8>)> {
         let Some(kind) = self.kind else { return Vec::new() };
         match kind {
@@ -230,12 +233,12 @@ impl<'a> Shown<'a> {
         }
     }
 
-    /// When the key ends, in milliseconds since 1970.
+    /// Returns when the key expires, in milliseconds since 1970.
     pub(in crate::protocol) fn deadline(&self) -> Option<u64> {
         self.entry?.deadline()
     }
 
-    /// The string, or the number that it and the counts come to.
+    /// Returns the string or, for a counter, the total of the base string and all counts.
     pub(in crate::protocol) fn text(&self) -> Option<Cow<'a, [u8]>> {
         match self.sum() {
             Some(sum) => Some(Cow::Owned(number::count_shown(sum).to_string().into_bytes())),
@@ -243,10 +246,11 @@ impl<'a> Shown<'a> {
         }
     }
 
-    /// What a string and the counts come to, if anybody has counted: several peers may have gone beyond what shows.
+    /// Returns the total of the base string and all counts, or `None` if there are no counts. Concurrent increments may
+    /// take it beyond the range that clients see.
     pub(in crate::protocol) fn sum(&self) -> Option<i128> {
         let entry = self.entry.filter(|it| it.live(Role::Count) > 0)?;
-        // Beside a concurrent string that is no number, only the counts show.
+        // If a concurrent write has set a non-numeric string, only the counts are visible.
         let base = entry.string().and_then(number::integer).unwrap_or(0);
         let counts = entry.elements(Role::Count).filter_map(|cell| cell.value());
         Some(
@@ -254,7 +258,7 @@ impl<'a> Shown<'a> {
         )
     }
 
-    /// What an origin has added, and from which stamp on.
+    /// Returns the sum of an origin's increments, and the stamp from which it counts.
     pub(in crate::protocol) fn count(&self, origin: Origin) -> Option<(i64, Stamp)> {
         let (value, stamp) = self.cell(&role::count_name(origin))?;
         Some((role::count_sum(value), role::count_from(value, stamp)))
@@ -276,7 +280,8 @@ impl<'a> Shown<'a> {
         self.entry?.cell(field).filter(CellView::shows).map(|cell| cell.dot())
     }
 
-    /// The orphan that the log has made a visible cell from. Its other values name nothing that they replace.
+    /// Returns the dot of the orphan from which the log has written a visible cell. Other values that the log writes
+    /// have no dots in their causal context.
     pub(in crate::protocol) fn source(&self, field: &[u8]) -> Option<Dot> {
         let is_logged = |cell: &CellView<'_>| cell.shows() && cell.stamp().epoch.is_strong();
         self.entry?.cell(field).filter(is_logged)?.context().0.iter().next()
@@ -301,8 +306,8 @@ impl<'a> Shown<'a> {
         self.value(name).is_some()
     }
 
-    /// How many fields a hash has, elements a list, or members a sorted set; of a set how many cells, of
-    /// which a member has one for each who added it.
+    /// Returns the number of hash fields, list elements or sorted-set members. For a set it counts cells, and a member
+    /// has one for each origin that added it.
     pub(in crate::protocol) fn count_of(&self, kind: Kind) -> usize {
         self.entry.map_or(0, |entry| entry.live(kind.role()))
     }
@@ -332,7 +337,7 @@ impl<'a> Shown<'a> {
         self.live_adds(prefix).map(|cell| (cell.field(), cell.dot()))
     }
 
-    /// Whether it has any.
+    /// Whether the set member with this prefix has a live add.
     pub(in crate::protocol) fn has_member(&self, prefix: &[u8]) -> bool {
         self.live_adds(prefix).next().is_some()
     }
@@ -350,7 +355,7 @@ impl<'a> Shown<'a> {
         }
     }
 
-    /// The cells that show of a hash or a set, by hash, or of a sorted set, by hash or score.
+    /// Returns the members in sorted order: by hash for a hash or a set, and by hash or score for a sorted set.
     pub(in crate::protocol) fn ordered(&self, kind: Kind, by: Order) -> Option<Ordered<'a>> {
         Some(Ordered::new(self.entry.filter(|_| self.kind == Some(kind))?, by, kind.role()))
     }
@@ -373,7 +378,7 @@ impl<'a> Shown<'a> {
         )
     }
 
-    /// Whether the key holds a value of another type, be it hidden.
+    /// Whether the key holds a value of another type, even a hidden one.
     pub(in crate::protocol) fn has_other_than(&self, kind: Kind) -> bool {
         self.entry
             .is_some_and(|it| it.string().is_some() || it.live_elements() > it.live(kind.role()))
@@ -385,7 +390,7 @@ impl<'a> Shown<'a> {
             && self.entry.and_then(|it| it.greatest(Kind::Other)) > Some(stamp)
     }
 
-    /// The elements of a list, in their order; from either end it is near to any of them.
+    /// Iterates over the list's elements in order. Skipping from either end is cheap.
     pub(in crate::protocol) fn elements(
         &self,
     ) -> impl DoubleEndedIterator<Item = (Place, &'a [u8])> + use<'a> {

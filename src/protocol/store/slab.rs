@@ -1,4 +1,5 @@
-//! Records of one size, side by side. The last one fills the gap that another leaves, so memory follows their count.
+//! A slab of packed records of one size. A removal moves the last record into the gap, so memory use follows the number
+//! of records.
 
 use super::index::Slot;
 use super::last_use::LastUse;
@@ -6,10 +7,10 @@ use super::last_use::LastUse;
 /// The size of an allocation: one that allocators do not round up, and small, as a store has thousands of slabs.
 const CHUNK_BYTES: usize = 8_192;
 
-/// So much is zeroed at once, so that the next records find it in the cache.
+/// A chunk is zeroed this many bytes at a time, so that the memory for the next records is in the cache.
 const AHEAD_BYTES: usize = 2_048;
 
-/// What is kept beside a record.
+/// The metadata that is stored with a record.
 pub(super) struct Head {
     pub(super) slot: Slot,
     pub(super) last_use: LastUse,
@@ -59,7 +60,7 @@ impl Slab {
     pub(super) fn push(&mut self, head: Head, record: &[u8]) {
         let (chunk, span) = self.span(self.len());
         if chunk == self.chunks.len() {
-            // The first chunk grows with its use.
+            // The first chunk grows on demand.
             self.chunks.push(Vec::with_capacity(if chunk == 0 { 0 } else { CHUNK_BYTES }));
         }
         let chunk = &mut self.chunks[chunk];

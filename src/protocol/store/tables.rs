@@ -1,4 +1,6 @@
-//! The places of a large key's cells, by the hash of their names. All adds of one member of a set have the same hash.
+//! The hash index of a large key, which maps the name of each cell to its position in the key (its *place*).
+//!
+//! All adds of one set member have the same hash, so one probe finds them all.
 
 use std::hash::BuildHasher;
 
@@ -8,7 +10,7 @@ use hashbrown::HashTable;
 use super::named::NamedPlaces;
 use crate::protocol::model::role::{self, Role};
 
-/// At so many names the table is split, so that growth rehashes a small part at a time.
+/// At this many names the table is split, so that growth rehashes a small part at a time.
 const SPLIT_AT: usize = if cfg!(test) { 8 } else { 7_168 };
 const PARTS: usize = if cfg!(test) { 4 } else { 256 };
 
@@ -42,7 +44,7 @@ impl Tables {
         self.hasher.hash_one(prefix)
     }
 
-    /// A table uses the lowest and the highest bits of a hash.
+    /// Selects a part by the middle bits of the hash, because `HashTable` uses the lowest and the highest.
     #[inline]
     fn part(&self, hash: u64) -> usize {
         (hash >> 32) as usize & (self.parts.len() - 1)
@@ -53,7 +55,7 @@ impl Tables {
         self.parts[self.part(hash)].find(hash, |place| is_it(*place)).copied()
     }
 
-    /// Adds a name that is not here. `places` has all the others.
+    /// Inserts a new name. `places` supplies the existing names for rehashing.
     pub(super) fn insert(&mut self, name: &[u8], place: u32, places: &NamedPlaces) {
         let hasher = self.hasher.clone();
         let hash_at = |place: &u32| places.get(*place).map_or(0, |(name, _)| hash(&hasher, name));

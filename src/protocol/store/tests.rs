@@ -1,4 +1,5 @@
-//! Laws of the store: it is what merging its cells in any order comes to, and its books agree with them.
+//! Property tests of the store: merging cells in any order gives the same result, and the indexes and totals match the
+//! stored cells.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +9,7 @@ use super::*;
 use crate::protocol::model::stamp::{Epoch, Lamport};
 
 impl Store {
-    /// Every cell that is kept, by name.
+    /// Returns every stored cell, by key and field.
     pub(in crate::protocol) fn dump(&self) -> Cells {
         let mut cells = Cells::new();
         for key in self.keys() {
@@ -24,7 +25,8 @@ impl Store {
 
 pub(in crate::protocol) type Cells = BTreeMap<(Key, Field), (Stamp, Dot, Content)>;
 
-/// The naive model of merging: the greatest stamp for each name, less what whole keys cover.
+/// A reference model of merging: keeps the greatest stamp for each field, and drops the cells that are older than their
+/// whole-key cell.
 pub(in crate::protocol) fn merged(
     cells: impl IntoIterator<Item = ((Key, Field), (Stamp, Dot, Content))>,
 ) -> Cells {
@@ -44,7 +46,7 @@ pub(in crate::protocol) fn merged(
     greatest
 }
 
-/// Cells of writes of three origins, each with a stamp and the dot of its cell.
+/// The cells that three origins have written, each with its stamp and sequence number.
 type History = Vec<(Stamp, u64, CellWrite)>;
 
 fn histories() -> impl Strategy<Value = History> {
@@ -89,8 +91,8 @@ pub(super) fn filled(history: &History) -> Store {
     store
 }
 
-/// Damage, or a peer that lies, may give one dot two stamps: the greater takes the place of the other, and the books
-/// know of it.
+/// Corruption or a faulty peer may give one dot two stamps. The greater replaces the other, and the totals stay
+/// correct.
 #[test]
 fn of_two_cells_with_one_dot_the_greater_stays() {
     let cell = |content: &Option<&[u8]>| {
@@ -116,7 +118,7 @@ fn live(cells: &Cells) -> BTreeSet<Key> {
 }
 
 proptest! {
-    /// In any order and with any repetition: the same cells, and the books agree with them.
+    /// Any order and any repetition give the same cells, and the totals match them.
     #[test]
     #[ignore = "needs the optimised build of tests/run"]
     fn merging_depends_on_neither_order_nor_repetition(
@@ -143,7 +145,7 @@ proptest! {
         prop_assert_eq!(filled(&history).fingerprint(), filled(&other).fingerprint());
     }
 
-    /// The index names exactly the cells that are kept, in order.
+    /// The dot index lists exactly the stored cells, in order.
     #[test]
     fn the_index_names_what_is_kept(history in histories()) {
         let store = filled(&history);
@@ -171,7 +173,7 @@ proptest! {
         prop_assert_eq!(listed, kept.keys().copied().collect());
     }
 
-    /// What is displaced is what was kept before and is not any more.
+    /// The displaced dots are exactly those that were stored before the merge and are not stored after it.
     #[test]
     #[ignore = "needs the optimised build of tests/run"]
     fn what_is_displaced_is_told(history in histories(), order in any::<u64>()) {
@@ -190,7 +192,7 @@ proptest! {
         }
     }
 
-    /// A key that lives through a scan is handed out once, whatever is added meanwhile.
+    /// A key that exists throughout a scan is returned once, whatever is written meanwhile.
     #[test]
     #[ignore = "needs the optimised build of tests/run"]
     fn a_scan_finds_each_key_once(
@@ -207,7 +209,7 @@ proptest! {
             if cursor == 0 {
                 break;
             }
-            // From an origin of its own, above all that was there.
+            // Write from a fresh origin, with a stamp above all earlier ones.
             if let Some((stamp, seq, cell)) = during.next() {
                 let lamport = Lamport(stamp.lamport.0 + 1_000);
                 let origin = Origin(stamp.origin.0 + 10);
@@ -222,8 +224,8 @@ proptest! {
         prop_assert_eq!(distinct.len(), found.len());
     }
 
-    /// Tombstones are taken out one by one, in between merges: what is left is what the model has,
-    /// the books agree, and slots are given out again.
+    /// Tombstones are collected one by one between merges. The remaining cells and the totals match the model, and
+    /// slots are reused.
     #[test]
     #[ignore = "needs the optimised build of tests/run"]
     fn collecting_keeps_the_books(
@@ -235,7 +237,7 @@ proptest! {
         let mut gone = BTreeSet::new();
         for (one, (collects, at)) in history.iter().zip(choices) {
             let (stamp, seq, cell) = one.clone();
-            // Nothing that was covered by a tombstone comes back in what follows.
+            // Skip writes that a collected tombstone may have covered, which a real cluster would not deliver.
             let (new, now) = name(one);
             let later = model.keys().all(|(key, _): &(Key, Field)| *key != new.0)
                 && gone.iter().all(|(key, stamp): &(Key, Stamp)| *key != new.0 || *stamp < now.0);
@@ -279,9 +281,9 @@ proptest! {
         }
     }
 
-    /// A version is called lost exactly if the writer of the one that stands had not seen it.
+    /// A version is reported as a conflict's loser exactly if the winner's writer had not seen it.
     ///
-    /// Three nodes write and hear of each other's writes in any order, or never.
+    /// Three nodes write, and receive each other's writes in any order, or never.
     #[test]
     #[ignore = "needs the optimised build of tests/run"]
     fn concurrency_is_told_exactly(
@@ -313,7 +315,7 @@ pub(super) fn from_scratch(store: &Store) -> Fingerprint {
     fingerprint
 }
 
-/// A node that writes one key, and for each write that it has taken in, those seen before it.
+/// A node that writes one key. It tracks the field and the exact causal past of each write that it has merged.
 struct Writer {
     store: Store,
     origin: Origin,
@@ -338,7 +340,7 @@ impl Writer {
         let stamp = Stamp { epoch: Epoch(0), lamport, origin: self.origin };
         let seen = self.store.seen(b"k", &field, self.origin);
         let key = Key::from("k");
-        // Of this cell or what covers it; and what those had seen, it has seen as well.
+        // The causal past has the writes to this field or to the whole key, and everything that those had seen.
         let related = self.taken.iter().filter(|(_, (other, _))| {
             *other == field || other.is_whole_key() || field.is_whole_key()
         });
@@ -349,6 +351,7 @@ impl Writer {
         Ok((stamp, self.seq, cell, past))
     }
 
+    /// Merges a write, and checks the reported conflicts against its exact causal `past`.
     fn hear(
         &mut self,
         stamp: Stamp,

@@ -1,10 +1,10 @@
-//! When each key was last used, which reads the peers have to hear of, and samples of keys for eviction.
+//! Tracks when each key was last used, queues reads to report to the peers, and samples keys for eviction.
 //!
-//! Every replica sees every write, but a read happens at one. A read is therefore queued for the peers, and then
-//! counts as a use [`LEASE_MILLISECONDS`] in the future, here and there. The key is queued again when half of that
-//! has passed. So a popular key costs two reports a second, and never looks idle while a report is on its way.
+//! Every replica sees every write, but only one sees a read. A read is therefore queued for the peers, and then counts
+//! at all replicas as a use [`LEASE_MILLISECONDS`] in the future: a *lease*. The key is queued again when half of the
+//! lease has passed. So a popular key costs two reports a second, and never looks idle while a report is in flight.
 //!
-//! Recency affects only which keys a node proposes to evict. It is not stored, and reports may be lost.
+//! Recency affects only which keys a node proposes to evict. It is not persisted, and reports may be lost.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -21,7 +21,7 @@ use super::{Reader, Store};
 use crate::protocol::model::cell::Key;
 use crate::protocol::model::time::{Time, WallTime};
 
-/// What a queued key is counted with beside its name.
+/// The overhead that is counted for each queued key, in addition to its name.
 const QUEUED_BYTES_EXTRA: usize = 8;
 
 /// The usage tracking of one store, shared with its readers.
@@ -32,7 +32,7 @@ pub(super) struct Recency(Arc<Shared>);
 struct Shared {
     /// The node's clock in milliseconds, so that keys of all its shards compare. Zero while nothing is tracked.
     clock: AtomicU64,
-    /// The keys that were read since the last report, and how many more bytes of them are taken.
+    /// The keys that were read since the last report. `room` is how many more bytes the queue accepts.
     reads: Mutex<Vec<Key>>,
     room: AtomicUsize,
 }
@@ -183,7 +183,7 @@ mod tests {
         store.candidate(slot, WallTime(0)).unwrap().idle
     }
 
-    /// Also where the stored part of the clock wraps around.
+    /// This also holds when the 32 stored bits of the clock wrap around.
     #[test]
     fn a_popular_key_is_reported_twice_a_second_and_never_looks_idle_at_a_peer() {
         for start in [0, u64::from(u32::MAX) - 5_000] {

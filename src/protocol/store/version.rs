@@ -1,4 +1,7 @@
-//! One version of a cell as the store keeps it, and which of two versions prevails.
+//! One stored version of a cell, and the rules for which of two versions wins.
+//!
+//! A version's *causal context* has two parts: the dots that its writer had `seen`, and the dots that are `known`
+//! because this node has merged them as losers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,10 +17,10 @@ use crate::protocol::model::role::{self, Role};
 use crate::protocol::model::stamp::{Dot, Epoch, Lamport, Stamp};
 use crate::protocol::model::version::VersionVector;
 
-/// So many shared provenances are remembered; more than a cluster has writers at one time.
+/// The most shared provenances that are cached. It exceeds the number of writers that a cluster has at one time.
 const SHARED_MAX: usize = 1_024;
 
-/// A version of a cell: 32 bytes, of an `Option` as well.
+/// A version of a cell. It takes 32 bytes, and so does an `Option<Cell>`.
 #[derive(Clone, Debug)]
 pub(super) struct Cell {
     /// The low halves of its Lamport time and its sequence number.
@@ -26,7 +29,7 @@ pub(super) struct Cell {
     provenance: Arc<Provenance>,
 }
 
-/// A version of a cell without its context, borrowed from wherever it is.
+/// A borrowed version of a cell, packed or not, without its causal context.
 #[derive(Clone, Copy)]
 pub(super) struct Brief<'a> {
     pub(super) stamp: Stamp,
@@ -36,7 +39,7 @@ pub(super) struct Brief<'a> {
 }
 
 impl<'a> Brief<'a> {
-    /// An uncommitted version, which is above all others.
+    /// Creates an uncommitted version, whose stamp is above all others.
     pub(super) fn staged(content: &'a Content, origin: Origin) -> Self {
         let stamp = Stamp { epoch: Epoch(u32::MAX), lamport: Lamport(u64::MAX), origin };
         Self { stamp, seq: 1, value: content.value() }
@@ -58,7 +61,8 @@ impl<'a> Brief<'a> {
         self.stamp.origin == new.stamp.origin && self.stamp < new.stamp && self.seq < new.seq
     }
 
-    /// Its part of the number that names what its key shows, for `WATCH`. Voters of all releases compute the same.
+    /// Returns the cell's contribution to its key's version number, for `WATCH`. Voters of all releases compute the
+    /// same value.
     #[inline]
     pub(super) fn version(self) -> u64 {
         let numbers = [self.stamp.origin.0, self.seq].map(u64::to_le_bytes);
@@ -66,16 +70,16 @@ impl<'a> Brief<'a> {
     }
 }
 
-/// Who wrote a version, and what went before it. Cells that only one origin has written share it.
+/// A version's writer and causal context. Cells that only one origin has written share one allocation of it.
 #[derive(Clone, PartialEq, Debug)]
 struct Provenance {
     origin: Origin,
     epoch: Epoch,
     /// The high halves of the Lamport time and the sequence number.
     high: (u32, u32),
-    /// What its writer had seen.
+    /// The dots that the version's writer had seen.
     seen: Seen,
-    /// What this node has merged beyond that: losers, which the next write here will have seen.
+    /// The dots of further losers that this node has merged. The next local write lists them as seen.
     known: Seen,
 }
 
@@ -108,12 +112,13 @@ impl Provenances {
 }
 
 impl Cell {
-    /// A version that is not kept anywhere yet.
+    /// Creates a version with its own provenance.
     pub(super) fn new(stamp: Stamp, seq: u64, content: Content, seen: Seen) -> Self {
         Self::beside(None, (stamp, seq), content, (seen, Seen::default()))
     }
 
-    /// A version with what it has `seen` and what is `known` beyond. It shares the provenance of `other` if it can.
+    /// Creates a version with the causal context (`seen`, `known`). It shares the provenance of `other` if they are
+    /// equal.
     #[inline]
     pub(super) fn beside(
         other: Option<&Self>,
@@ -136,7 +141,7 @@ impl Cell {
         Self { low: (stamp.lamport.0 as u32, seq as u32), content, provenance }
     }
 
-    /// Whether `new` is a later version by the same writer, and neither knows of another's.
+    /// Whether `new` is a later version by the same writer, and both have an empty causal context.
     #[inline]
     pub(super) fn is_followed_by(&self, new: &NewCell) -> bool {
         let Provenance { origin, epoch, high: own, seen, known } = &*self.provenance;
@@ -146,14 +151,14 @@ impl Cell {
             && self.seq() < new.seq
     }
 
-    /// That later version.
+    /// Builds the cell for `new` with this cell's provenance. `is_followed_by` must hold.
     #[inline]
     pub(super) fn followed_by(&self, new: &NewCell) -> Self {
         Self::of(new.stamp, new.seq, new.content.clone(), Arc::clone(&self.provenance))
     }
 
-    /// Keeps the value in the memory of a former one, if that fits and is unshared. The allocator then gets back the block
-    /// that it has just handed out, and its next one is still in the cache.
+    /// Moves the value into the buffer of `former`, if that has the same size and is unshared. The allocator then gets
+    /// back the block that it has just handed out, so its next block is still in the cache.
     #[inline]
     pub(super) fn move_into(&mut self, former: Content) {
         if let (Content::Value(own), Content::Value(mut former)) = (&mut self.content, former)
@@ -185,12 +190,12 @@ impl Cell {
         Dot { origin: self.origin(), seq: self.seq() }
     }
 
-    /// What its writer had seen.
+    /// Returns the dots that the version's writer had seen.
     pub(super) fn seen(&self) -> &Seen {
         &self.provenance.seen
     }
 
-    /// What this node has merged beyond that.
+    /// Returns the dots of the further losers that this node has merged.
     pub(super) fn known(&self) -> &Seen {
         &self.provenance.known
     }
@@ -200,7 +205,7 @@ impl Cell {
         Arc::make_mut(&mut self.provenance).known.merge(known);
     }
 
-    /// Whether it has a value.
+    /// Whether the cell has a value, as opposed to being a tombstone.
     pub(super) fn shows(&self) -> bool {
         self.content.value().is_some()
     }
@@ -221,12 +226,13 @@ impl Cell {
         [self.seen(), self.known()]
     }
 
-    /// The stamp that the whole key's must be above to cover this cell.
+    /// Returns the stamp that a whole-key cell must exceed to cover this cell.
     pub(super) fn floor(&self, of_role: Role) -> Stamp {
         role::floor(of_role, self.stamp(), &self.content)
     }
 
-    /// If this version [prevails](Self::prevails) or is the same, the result for `new`. `None` means that `new` wins.
+    /// Returns the merge result for `new` if this version [wins](Self::prevails) or is the same. `None` means that
+    /// `new` wins.
     pub(super) fn stays(
         &mut self,
         new: &Self,
@@ -257,12 +263,13 @@ impl Cell {
         }
     }
 
-    /// The order of the versions of a member of a set that `owner` added.
+    /// Returns the sort key for versions of a set member that `owner` added. The version that knows the later add wins,
+    /// then a removal, then the greater stamp.
     fn rank(&self, owner: Origin) -> (u64, bool, Stamp) {
         (self.latest_of(owner), !self.shows(), self.stamp())
     }
 
-    /// The number of the latest dot of `owner` that this version is or has seen.
+    /// Returns the sequence number of the latest dot of `owner` that this version is or has seen.
     pub(super) fn latest_of(&self, owner: Origin) -> u64 {
         match self.origin() == owner {
             true => self.seq(),
@@ -270,14 +277,15 @@ impl Cell {
         }
     }
 
-    /// Whether the writer of this version had seen `other`. It had seen all of earlier epochs, unless `other` `is_late`.
+    /// Whether the writer of this version had seen `other`. A writer has seen all writes of earlier epochs, except late
+    /// ones.
     fn has_seen(&self, other: &Self, is_late: impl FnOnce() -> bool) -> bool {
         self.origin() == other.origin()
             || self.provenance.epoch > other.provenance.epoch && !is_late()
             || self.seen().contains(other.dot())
     }
 
-    /// `other` as a loser, unless the writer of this version had seen it.
+    /// Returns `other` as a conflict's loser, unless the writer of this version had seen it.
     #[inline]
     pub(super) fn unseen(&self, other: &Self, late: Option<&VersionVector>) -> Option<Loser> {
         let loser =
@@ -286,7 +294,7 @@ impl Cell {
         (!self.has_seen(other, is_late)).then(loser)
     }
 
-    /// Remembers that this node has seen `other`, which is not what the cell holds.
+    /// Adds the superseded version `other`, and its causal context, to this cell's `known` dots.
     pub(super) fn absorb(&mut self, other: &Self) {
         let is_news = |dot: &Dot| dot.origin != self.origin() && !self.seen().contains(*dot);
         let (dot, earlier) =
@@ -302,7 +310,7 @@ impl Cell {
         known.forget(own, seen);
     }
 
-    /// Takes note of a smaller version; the stamp of this one if neither writer had seen the other.
+    /// Absorbs a losing version. Returns this version's stamp if the two were concurrent.
     pub(super) fn absorb_loser(&mut self, loser: &Self, witness: &Witness) -> Option<Stamp> {
         let concurrent = !self.has_seen(loser, || witness.has_missed(self, loser));
         self.absorb(loser);

@@ -42,7 +42,7 @@ impl<'a> View<'a> {
         }
     }
 
-    /// The key, in the store's own memory if it can be shared.
+    /// Returns an owned key, which shares the store's allocation if the key is unpacked.
     #[inline]
     pub(super) fn owned_key(&self) -> Key {
         match self {
@@ -92,7 +92,7 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Whether several origins have counted, or have added one member.
+    /// Whether a fold could shrink the key: it has counts from several origins, or several adds of one set member.
     #[inline]
     pub(super) fn is_shared(&self) -> bool {
         self.live(Role::Count) > 1 || self.live(Role::Set) > self.members()
@@ -104,7 +104,7 @@ impl<'a> View<'a> {
         self.live_elements() > 0 || self.string().is_some()
     }
 
-    /// [`Fields::sum`], if the key has fields.
+    /// Returns the hash sum of the live cells ([`Fields::sum`]), if the key stores one.
     #[inline]
     pub(super) fn sum(&self) -> Option<Fingerprint> {
         match self {
@@ -122,7 +122,7 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Its value.
+    /// Returns the value of the whole-key cell.
     #[inline]
     pub(super) fn string(&self) -> Option<&'a [u8]> {
         self.whole()?.value()
@@ -155,7 +155,7 @@ impl<'a> View<'a> {
         }
     }
 
-    /// The cell with this dot, and with the place that the index names.
+    /// Returns the cell with this dot. `place` comes from the dot index.
     #[inline]
     pub(super) fn find(&self, dot: Dot, place: u32) -> Option<CellView<'a>> {
         match self {
@@ -164,7 +164,7 @@ impl<'a> View<'a> {
         }
     }
 
-    /// All cells: that of the whole key first, the others in an order that may differ between replicas.
+    /// Iterates over all cells: the whole-key cell first, then the others in an order that may differ between replicas.
     pub(super) fn cells(&self) -> impl Iterator<Item = CellView<'a>> {
         match self {
             Self::Packed(record) => Left(record.items().map(CellView::Packed)),
@@ -208,7 +208,7 @@ impl<'a> View<'a> {
         cells.unwrap_or_default()
     }
 
-    /// The cells that say that the key has expired, each with that deadline.
+    /// Iterates over the end markers, which record the key's past expiries, each with its deadline.
     #[inline]
     pub(super) fn ends(&self) -> impl Iterator<Item = (WallTime, CellView<'a>)> {
         match self {
@@ -239,7 +239,8 @@ impl<'a> View<'a> {
         }
     }
 
-    /// What `origin` has seen of a field if it writes here: the cell, and what it covers or is covered by.
+    /// Returns the causal context for a write by `origin` to `field`: the stored version, and the cells that it covers
+    /// or is covered by.
     pub(super) fn seen(&self, field: &Field, origin: Origin) -> Seen {
         let mut seen = Seen::default();
         if role::begins(field) {
@@ -249,14 +250,14 @@ impl<'a> View<'a> {
             self.cell(field).inspect(|cell| cell.add_to(&mut seen, origin));
         }
         if self.has_ends() {
-            // Writes carry the time at which the key was recreated, so that their effect does not depend on whether
-            // the end has been collected.
+            // Writes carry the time at which the key was recreated, so that their effect does not depend on whether the
+            // end marker has been collected.
             for (end, cell) in self.ends() {
                 let (of_writer, known) = cell.context();
                 seen.insert_ends(end.max(of_writer.ends()).max(known.ends()));
             }
         }
-        // Its own earlier writes are implied.
+        // The origin's own earlier writes are implied.
         seen.forget(Dot { origin, seq: 0 }, &Seen::default());
         seen
     }
@@ -308,7 +309,8 @@ impl<'a> CellView<'a> {
         self.brief().dot()
     }
 
-    /// What its writer had seen, and what this node has merged beyond that.
+    /// Returns the causal context: the dots that the cell's writer had seen, and those of the losers that this node has
+    /// merged since.
     #[inline]
     pub(super) fn context(&self) -> (Cow<'a, Seen>, Cow<'a, Seen>) {
         match self {
@@ -337,7 +339,7 @@ impl<'a> CellView<'a> {
         CellWrite { key, field: self.field(), content, seen: self.context().0.into_owned() }
     }
 
-    /// Adds this version, unless `origin` wrote it, and all that is known to precede it.
+    /// Adds this version's causal context to `seen`, and also its dot unless `origin` wrote it.
     #[inline(always)]
     fn add_to(&self, seen: &mut Seen, origin: Origin) {
         let dot = match self {

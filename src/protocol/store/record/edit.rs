@@ -1,4 +1,6 @@
-//! Which keys are packed, and how a record is written and changed.
+//! Decides which keys are packed, and writes and edits their records.
+//!
+//! A *table* is the record of a key with fields. The parent module describes its layout.
 
 use std::ops::Range;
 
@@ -12,17 +14,19 @@ use crate::protocol::store::version::Brief;
 
 /// The longest record in a slab, and the longest that is not a table.
 pub(in crate::protocol::store) const SHORT_BYTES_MAX: usize = 512;
-/// The most cells in a table: 128 elements, and room for controls and tombstones. Unit tests pass it sooner.
+/// The most cells in a table: 128 elements, and room for controls and tombstones. It is smaller in unit tests, so that
+/// they exceed it.
 const CELLS_MAX: usize = if cfg!(test) { 6 } else { 144 };
-/// What each further cell may add in name and value. Longer values gain little from packing, and are cheaper to share
-/// than to copy.
+/// The allowance for the name and value of each further cell. Longer values gain little from packing, and are cheaper
+/// to share than to copy.
 const CONTENT_BYTES_PER_CELL: usize = 96;
-/// What a cell may add to a record in all. Offsets stay within 15 bits.
+/// The allowance for each cell, overhead included. It keeps offsets within 15 bits.
 const BYTES_PER_CELL: usize = CONTENT_BYTES_PER_CELL + 48;
-/// About what a writer takes. A table with more writers than cells is packed again, which drops the unused ones.
+/// The approximate size of an entry in the list of writers. A table with more writers than cells is repacked, which
+/// drops the unused ones.
 const WRITER_BYTES: usize = 20;
 
-/// Changes a table. It keeps the counts in the header, and the caller keeps the sum.
+/// Edits a table in place. It maintains the counts in the header, and the caller maintains the hash sum.
 pub(in crate::protocol::store) struct Editor<'a> {
     bytes: &'a mut Vec<u8>,
     scratch: &'a mut Packer,
@@ -31,14 +35,15 @@ pub(in crate::protocol::store) struct Editor<'a> {
     start: usize,
 }
 
-/// Whether a key with so many cells, and so many bytes of names and values, is small enough to pack.
+/// Whether a key is small enough to pack, given its number of cells and the bytes of their names and values.
 #[inline]
 pub(in crate::protocol::store) fn is_small(cells: usize, bytes: usize) -> bool {
     cells <= CELLS_MAX
         && bytes <= SHORT_BYTES_MAX + cells.saturating_sub(1) * CONTENT_BYTES_PER_CELL
 }
 
-/// The allocation for a record outside the slabs. Allocators have four sizes per doubling, so the rest is free room to grow.
+/// Returns the capacity to allocate for a record outside the slabs. Allocators have four size classes per doubling, so
+/// rounding up gives room to grow at no cost.
 #[inline]
 pub(in crate::protocol::store) fn capacity_for(bytes: usize) -> usize {
     let bytes = bytes.max(SHORT_BYTES_MAX + 1);
@@ -72,7 +77,7 @@ pub(in crate::protocol::store) fn pack(
     record: &mut Packer,
     scratch: &mut Packer,
 ) -> bool {
-    // The node's own keys share their values with its components.
+    // Reserved keys stay unpacked, because the node's components share their value buffers.
     if entry.key.is_reserved() {
         return false;
     }
@@ -163,7 +168,7 @@ impl<'a> Editor<'a> {
             && self.is_of_type(name)
     }
 
-    /// Whether the key keeps a single type with this field. A string and counts are one.
+    /// Whether the key would still have a single type with this field. A string and counts are the same type.
     #[inline]
     fn is_of_type(&self, name: &Name<'_>) -> bool {
         let has_string = || self.record().control(Role::Other).is_some_and(|it| it.value.is_some());
@@ -200,7 +205,8 @@ impl<'a> Editor<'a> {
         self.replace_bytes(span);
     }
 
-    /// Makes a cell the table's only one. Its writer starts from its numbers, so a counter keeps its size.
+    /// Makes `cell` the table's only cell. The writer entry is rebased on it, so that a counter's record does not grow
+    /// with each increment.
     #[inline]
     fn put_only(&mut self, name: &Name<'_>, cell: Brief<'_>, context: Context<'_>) {
         let (mut out, writer) = (Packer(std::mem::take(self.bytes)), Writer::of(cell, 0));
@@ -260,7 +266,7 @@ impl<'a> Editor<'a> {
         self.write_header();
     }
 
-    /// Where a line of the directory begins.
+    /// Returns the byte offset of a directory entry.
     #[inline]
     fn line(&self, number: usize) -> usize {
         let Header { cell_bytes, writer_bytes, .. } = self.header;
@@ -301,13 +307,13 @@ impl<'a> Editor<'a> {
 }
 
 impl Record<'_> {
-    /// Where a cell lies among the cells.
+    /// Returns a cell's byte range within the cells section.
     #[inline]
     fn bytes_of(&self, at: usize) -> Range<usize> {
         offset(self.directory[at])..self.cells.len() - self.item(at).bytes_after()
     }
 
-    /// The counts once a cell is replaced or added.
+    /// Returns the header as it will be after a cell is replaced or added.
     #[inline]
     fn header_after(&self, at: Result<usize, usize>, name: &Name<'_>, will_live: bool) -> Header {
         let mut header = self.header;

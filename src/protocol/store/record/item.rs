@@ -1,8 +1,9 @@
-//! One cell within a record.
+//! The encoding of one cell within a packed record.
 //!
 //! A byte of flags says which of these follow: name, value, writer, owner, list index, Lamport step, sequence step, and
-//! context. A *writer* is an origin and an epoch, with the numbers that its cells count their steps from. Cells refer to
-//! it by its offset, so each can be read and replaced without the others.
+//! causal context. A *writer* is an origin and an epoch, with a base Lamport counter and a base sequence number. A
+//! *step* is a cell's difference from that base. Cells refer to their writer by its offset, so each can be read and
+//! replaced without the others.
 
 use std::cmp::Ordering;
 
@@ -23,7 +24,8 @@ const LAMPORT: u8 = 1 << 5;
 const SEQ: u8 = 1 << 6;
 const CONTEXT: u8 = 1 << 7;
 
-/// What a cell's writer had seen, and what is known beyond that.
+/// A cell's causal context: the dots that its writer had seen, and the dots of the losers that this node has merged
+/// since.
 pub(in crate::protocol::store) type Context<'a> = [&'a Seen; 2];
 
 /// A field, split so that a record need not repeat its role or its owner.
@@ -38,7 +40,7 @@ pub(in crate::protocol::store) struct Name<'a> {
     index: u32,
 }
 
-/// A cell, of which the name and the value are decoded.
+/// A partly decoded cell. The name and value are ready, and the rest is decoded on demand.
 #[derive(Clone, Copy)]
 pub(in crate::protocol::store) struct Item<'a> {
     flags: u8,
@@ -113,12 +115,12 @@ impl<'a> Name<'a> {
 }
 
 impl Writer {
-    /// A writer whose numbers are those of its first cell.
+    /// Creates a writer entry whose bases are the stamp and sequence number of its first cell.
     pub(super) fn of(first: Brief<'_>, offset: usize) -> Self {
         Self { offset, stamp: first.stamp, seq: first.seq }
     }
 
-    /// The writer of a stamp.
+    /// Finds the entry with the origin and epoch of `stamp`.
     #[inline]
     pub(super) fn find(writers: &[u8], stamp: Stamp) -> Option<Self> {
         let mut rest = Packed::new(writers);
@@ -286,12 +288,13 @@ impl<'a> Item<'a> {
     }
 }
 
-/// The distance between two numbers, with its sign in the lowest bit.
+/// Returns `to - from` in zigzag encoding, which has the sign in the lowest bit.
 fn step(from: u64, to: u64) -> u64 {
     let step = to.wrapping_sub(from).cast_signed();
     (step << 1 ^ step >> 63).cast_unsigned()
 }
 
+/// Adds a zigzag-encoded difference to `from`.
 fn after(from: u64, step: u64) -> u64 {
     from.wrapping_add(step >> 1 ^ (step & 1).wrapping_neg())
 }

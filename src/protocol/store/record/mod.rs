@@ -41,11 +41,11 @@ const BY_INDEX: [Role; ROLES] = {
     [Deadline, End, Count, Hash, Set, List, Sorted, Other]
 };
 
-/// A line of the directory: 15 bits of offset, one that says whether the cell is live, and the [`tag`] of its dot.
+/// A directory entry: 15 bits for the cell's offset, one bit that says whether it is live, and the [`tag`] of its dot.
 type Line = [u8; 3];
 const LIVE: u16 = 1 << 15;
 
-/// The bytes of a record, perhaps with padding behind them.
+/// The bytes of a record, possibly followed by padding.
 #[derive(Clone, Copy)]
 pub(super) struct Raw<'a>(pub(super) &'a [u8]);
 
@@ -54,19 +54,19 @@ pub(super) struct Raw<'a>(pub(super) &'a [u8]);
 pub(super) struct Record<'a> {
     pub(super) key: &'a [u8],
     pub(super) header: Header,
-    /// [`Fields::sum`]; see [`Header::has_sum`].
+    /// The hash sum of the live cells, as in [`Fields::sum`]. See [`Header::has_sum`].
     sum: Option<&'a [u8; 16]>,
     cells: &'a [u8],
     writers: &'a [u8],
     directory: &'a [Line],
 }
 
-/// What a table says about its cells.
+/// A table's header: its flags, its cell counts and the sizes of its sections.
 #[derive(Clone, Copy)]
 pub(super) struct Header {
     /// The role of the elements.
     pub(super) role: Role,
-    /// [`Fields::is_listed`].
+    /// Whether the key is listed as a fold candidate, as in [`Fields::is_listed`].
     pub(super) is_listed: bool,
     /// A table of nothing but counts stores no sum: it would be a fifth of the record, and only a TTL needs it.
     has_sum: bool,
@@ -74,7 +74,7 @@ pub(super) struct Header {
     count: u8,
     /// How many elements are live.
     pub(super) live: u8,
-    /// How many of those add a set member that another one adds too.
+    /// The number of live set adds beyond the first of each member.
     pub(super) adds_again: u8,
     cell_bytes: u16,
     writer_bytes: u16,
@@ -86,7 +86,7 @@ pub(super) struct Live<'r, 'a> {
     lines: std::slice::Iter<'a, Line>,
 }
 
-/// A byte that tells most dots of a record apart.
+/// Returns a one-byte hash of a sequence number, which distinguishes most dots of a record.
 #[inline]
 fn tag(seq: u64) -> u8 {
     (seq.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 56) as u8
@@ -153,7 +153,7 @@ impl<'a> Raw<'a> {
         Some(Item::new(cell, Role::Other, writer))
     }
 
-    /// The only cell, if it is a string whose writer had seen no other's version.
+    /// Returns the only cell, if it is a *plain* string: one with an empty causal context.
     #[inline]
     pub(super) fn plain(self) -> Option<Brief<'a>> {
         self.single().filter(|it| it.value.is_some() && !it.has_context()).map(|it| it.brief())
@@ -200,7 +200,7 @@ impl<'a> Record<'a> {
         self.directory.len()
     }
 
-    /// [`Fields::sum`], if it is stored.
+    /// Returns the hash sum of the live cells ([`Fields::sum`]), if the record stores it.
     #[inline]
     pub(super) fn sum(&self) -> Option<Fingerprint> {
         self.sum.map(|it| Fingerprint(u128::from_le_bytes(*it)))
@@ -211,7 +211,7 @@ impl<'a> Record<'a> {
         Fingerprint(hashes.fold(0, u128::wrapping_add))
     }
 
-    /// The cell with this number in the directory.
+    /// Returns the cell at this directory index.
     #[inline(always)]
     pub(super) fn item(&self, at: usize) -> Item<'a> {
         let mut item = self.element(self.directory[at]);
@@ -236,13 +236,13 @@ impl<'a> Record<'a> {
         (0..self.header.controls.into()).map(|at| self.item(at))
     }
 
-    /// The control of a role that has at most one: [`Role::Other`] for the whole key's.
+    /// Returns the control cell of a role that has at most one. [`Role::Other`] selects the whole-key cell.
     #[inline]
     pub(super) fn control(&self, role: Role) -> Option<Item<'a>> {
         if self.header.controls == 0 { None } else { self.controls().find(|it| it.role == role) }
     }
 
-    /// The numbers of the elements, if they have this role.
+    /// Returns the directory indexes of the elements, or an empty range if they have another role.
     #[inline]
     fn span(&self, role: Role) -> Range<usize> {
         let first = if role == self.header.role { self.header.controls.into() } else { self.len() };
@@ -263,7 +263,7 @@ impl<'a> Record<'a> {
         Live { record: self, lines: lines.iter() }
     }
 
-    /// The number of the cell with this name, or the number that it would get.
+    /// Returns the directory index of the cell with this name, or else the index at which to insert it.
     pub(super) fn search(&self, name: &Name<'_>) -> Result<usize, usize> {
         let Range { mut start, mut end } = match name.is_element() {
             true => self.span(name.role),
@@ -288,7 +288,7 @@ impl<'a> Record<'a> {
         rest.take_while(move |it| it.stem == member).filter(|it| it.value.is_some())
     }
 
-    /// The number of the cell with this dot. It decodes only cells with the dot's tag.
+    /// Returns the directory index of the cell with this dot. It decodes only cells with the dot's tag.
     #[inline]
     pub(super) fn position(&self, dot: Dot) -> Option<usize> {
         let is_it = |at: &usize| self.item(*at).brief().dot() == dot;
