@@ -1,4 +1,7 @@
-//! Turns the entries of the log that change data into writes under the log's origin.
+//! Turns the log entries that change data into writes under the log's origin.
+//!
+//! An entry holds *calls*, which are encoded client requests. A call's *author* is its client's node, with that node's
+//! term. A forwarded call also has a *ticket*, by which the log applies it at most once.
 
 use super::Batch;
 use crate::protocol::command::flush;
@@ -33,8 +36,8 @@ pub(crate) struct Applier<'a> {
 }
 
 impl Applier<'_> {
-    /// Applies an entry's header. Returns the start of its TTLs, or `None` if the entry is void: its epoch or its
-    /// proposer's term has ended, or its times are from before a rewind.
+    /// Applies an entry's header, and returns the time from which its relative TTLs count. Returns `None` if the entry
+    /// is void: its epoch or its proposer's term has ended, or it was timed before the log's clock was rewound.
     pub(crate) fn admit_entry(
         &mut self,
         epoch: Epoch,
@@ -55,7 +58,8 @@ impl Applier<'_> {
         Some(ttl_start)
     }
 
-    /// Raises an author's cutoff to its term. If that term has ended, returns the author in its current one.
+    /// Raises the cutoff of the author's node to the author's term. If that term has already ended, returns the author
+    /// with the node's current term.
     fn meet(&mut self, author: Author) -> Option<Author> {
         let cutoffs = &mut self.standing.ledger.opened.as_mut()?.extension.cutoffs;
         if cutoffs.raise(author) {
@@ -77,7 +81,8 @@ impl Applier<'_> {
         })
     }
 
-    /// Applies the calls of an entry that [`Self::admit_entry`] has judged. Returns this node's calls that were not applied.
+    /// Applies the calls of entry `number` of the proposer `by`. `ttl_start` is the result of [`Self::admit_entry`].
+    /// Returns this node's calls that were not applied.
     pub(crate) fn apply_calls(
         &mut self,
         by: u64,
@@ -134,7 +139,8 @@ impl Applier<'_> {
                     self.requests.answer_applied(now, asker, outcome, lease)
                 }
                 None if is_own => {}
-                // The proposer could confirm only its own start, and this one is from an earlier copy.
+                // The TTL started with an earlier copy of the call, and the proposer can confirm only the start of its
+                // own entry.
                 None if start.is_some_and(|it| it < ttl_start) => {
                     outcomes.push(Outcome::failed(Refusal::Unknown))
                 }
@@ -166,8 +172,8 @@ impl Applier<'_> {
         (outcome, start)
     }
 
-    /// Executes a call, and returns with its outcome the start of any relative TTL that it has set. A read advances the
-    /// log's time at every voter, but runs only if `is_asked`.
+    /// Executes a call. Returns its outcome, and the start of any relative TTL that it has set. A read advances the
+    /// log's time at every voter, but runs only if `is_asked` is set.
     fn apply_call(
         &mut self,
         action: &mut Action<'_>,
@@ -222,7 +228,7 @@ impl Applier<'_> {
         Answer::Ok
     }
 
-    /// Applies a decided batch, one key at a time.
+    /// Applies a decided batch of a restore, one key at a time.
     fn apply_restore(&mut self, batch: &Batch) -> Outcome {
         let (mut counts, mut written) = (Restored::default(), None);
         for cells in batch.keys() {
@@ -252,7 +258,7 @@ impl Applier<'_> {
         if !Log::relaxes(self.standing, epoch) {
             return false;
         }
-        // In eventual mode, deleting a hidden key could undo another node's new write to it.
+        // Finish any flush now: in eventual mode, deleting a hidden key could undo another node's new write to it.
         for cells in flush::remainder(self.writer.state.store(), self.standing.ledger.wall) {
             self.write_log(cells);
         }

@@ -43,7 +43,7 @@ const AWAITED_TIME: Duration = Duration::from_millis(100);
 /// The primary's delayed messages, and the timing of recent slots.
 #[derive(Debug, Default)]
 pub(super) struct Batching {
-    /// The slot that is under way, and when it began.
+    /// The slot in flight, and when it began.
     slot: Option<(u64, Time)>,
     /// When the previous slot was decided.
     decided: Option<Time>,
@@ -61,7 +61,7 @@ struct Backup {
     replied: Option<u64>,
     /// Until when this backup counts as having waiting clients.
     awaited_until: Time,
-    /// The request for the slot that is under way, and when it is due.
+    /// The delayed request for the slot in flight, and when it is due.
     request: Option<(Time, StrongMessage)>,
     /// The delayed decisions, and when each is due.
     decisions: Vec<(Time, StrongMessage)>,
@@ -77,7 +77,7 @@ impl Backup {
         self.replied == slot.checked_sub(1)
     }
 
-    /// Whether anybody waits for decisions that are held back.
+    /// Whether clients of this backup may be waiting for delayed decisions.
     fn misses_decisions(&self, now: Time) -> bool {
         now < self.awaited_until
     }
@@ -89,7 +89,7 @@ impl Backup {
 }
 
 impl Batching {
-    /// Notes an incoming consensus message.
+    /// Records an incoming consensus message.
     pub(super) fn hear(&mut self, now: Time, from: NodeId, purpose: Purpose) {
         match purpose {
             Purpose::Reply(slot) if self.is_under_way(slot) => {
@@ -100,19 +100,19 @@ impl Batching {
         }
     }
 
-    /// Notes that a client waits for this backup to apply decisions.
+    /// Records that a client waits for this backup to apply decisions.
     pub(super) fn attend(&mut self, now: Time, backup: NodeId) {
         self.backups.entry(backup).and_modify(|backup| backup.awaited_until = now + AWAITED_TIME);
     }
 
-    /// Notes that clients wait at all backups.
+    /// Records that clients wait at all backups.
     pub(super) fn attend_all(&mut self, now: Time) {
         for backup in self.backups.values_mut() {
             backup.awaited_until = now + AWAITED_TIME;
         }
     }
 
-    /// Notes a decision, and drops the delayed requests for its slot.
+    /// Records a decision, and drops the delayed requests for its slot.
     pub(super) fn decide(&mut self, now: Time, slot: u64) {
         if let Some((_, began)) = self.slot.take_if(|(under_way, _)| *under_way <= slot) {
             (self.decided, self.was_slow) = (Some(now), now.since(began) >= HELD_MAX);
@@ -200,7 +200,7 @@ impl Batching {
         self.slot.is_some_and(|(under_way, _)| under_way == slot)
     }
 
-    /// Whether anything about this slot may be held back.
+    /// Whether messages about this slot may be delayed.
     fn is_thrifty(&self, now: Time, slot: u64) -> bool {
         let is_quick = |(under_way, began)| under_way == slot && now.since(began) < HELD_MAX;
         self.streak >= BUSY_SLOTS && !self.was_slow && self.slot.is_some_and(is_quick)

@@ -1,7 +1,8 @@
-//! What the voter set, the mode switch and late writes see of the replica.
+//! The interface through which the voter set, the mode switch and the late writes access the replica.
 //!
 //! Queries take a [`View`] and changes take a [`Context`]. A step cannot call into another part of strong mode, so it
-//! queues that work as [`Next`]. Work for the shard is an [`Effect`]. `Next` runs after the step, effects after the input.
+//! queues that work as [`Next`]. Work for the shard is an [`Effect`]. `Next` runs after the step, and effects after the
+//! input.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -69,7 +70,7 @@ pub(super) enum Next {
 /// The version vector and Lamport counter that each fenced member has reported.
 pub(crate) type Answers = BTreeMap<NodeId, (VersionVector, Lamport)>;
 
-/// Adds an answer. Drops answers from before a fold, so that they are requested again.
+/// Adds a member's report. Drops reports from before the latest fold, so that they are requested again.
 pub(crate) fn note_answer(
     answers: &mut Answers,
     peer: NodeId,
@@ -117,7 +118,7 @@ impl<'a> View<'a> {
         Tally::of(self.members_without(&[]), |node| self.roster.rests(node), is_in)
     }
 
-    /// Whether writes go both ways between a member and this one.
+    /// Whether this node exchanges writes with `node` in both directions.
     pub(crate) fn is_open_to(self, node: NodeId) -> bool {
         node == self.state.config().node
             || self.gossip.peers().live(node).is_some_and(|link| link.takes && link.gives)
@@ -210,7 +211,7 @@ impl Context<'_> {
     pub(crate) fn be_fenced(&mut self, epoch: Epoch, members: &[NodeId]) {
         if self.standing.fenced != epoch || self.standing.fenced_with != members {
             self.standing.fence(epoch, members);
-            // The next base is all that the fenced members hold.
+            // The next base includes everything that the fenced members hold, so no write here is late any more.
             self.standing.withhold(false);
             self.state.store_mut().set_late(None);
             // A repair would change cells after this member has reported them.

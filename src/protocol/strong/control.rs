@@ -33,7 +33,7 @@ impl Control {
             || self.switch.waits(view)
     }
 
-    /// Takes a message about the voter set or a switch.
+    /// Handles a message about the voter set or a switch.
     pub(crate) fn receive(&mut self, cx: &mut Context<'_>, peer: NodeId, message: StrongMessage) {
         let Self { voters, switch, .. } = self;
         match message {
@@ -71,7 +71,7 @@ impl Control {
         }
     }
 
-    /// Applies an entry of the log about the voter set, or one that begins or gives up a switch.
+    /// Applies a log entry that changes the voter set, or that begins or aborts a switch.
     pub(crate) fn apply(&mut self, cx: &mut Context<'_>, entry: Entry<'_>) {
         let Self { voters, switch, .. } = self;
         match entry {
@@ -111,7 +111,7 @@ impl Control {
         self.generations.reset_ledger(cx, wanted);
     }
 
-    /// Ends a recovery, as the new log exists. The caller records the standing.
+    /// Ends a recovery once the new log exists. The caller records the hard state.
     pub(crate) fn end_merging(&mut self, cx: &mut Context<'_>) {
         if cx.standing.end_merging() {
             // The operator has chosen the mode; `--consistency` does not bootstrap another.

@@ -87,7 +87,7 @@ pub(crate) enum StrongInput<'a> {
     Replaces(Option<NodeId>),
     /// The cells are about to be replaced, so this voter can no longer apply the log to them.
     StopFollowing,
-    /// A join has ended, and has set these cells aside.
+    /// A join has ended, and has set these cells aside as orphans.
     Joined(Vec<Stamped>),
     OrphansApplied(&'a [Dot]),
     DismissOrphans,
@@ -122,7 +122,7 @@ pub(crate) enum Effect {
     HandshakeAll,
     /// Begin a resync, from this peer if possible.
     Resync(Distrust, Option<NodeId>),
-    /// End a resync with the data that is here.
+    /// End a resync without a peer, keeping the local data.
     JoinAlone,
     /// The named voter holds different cells under the same dots.
     DiffersFrom(NodeId),
@@ -142,13 +142,13 @@ pub(crate) struct Submission<'a> {
     pub(crate) token: Token,
     pub(crate) task: &'a Task<'a>,
     pub(crate) moment: Moment,
-    /// Whether the replica's own data will do for a read in strong mode.
+    /// Whether a read in strong mode may be served from the replica's possibly stale data.
     pub(crate) accepts_stale: bool,
     /// Whether a read must follow the writes before it.
     pub(crate) in_order: bool,
     /// Set by the router of another node, which may send the task to a second replica.
     pub(crate) ticket: Option<Ticket>,
-    /// Set by a router, which then renews the task if the log voids it.
+    /// Set by a router, which then resubmits the task in its new term if the log voids it.
     pub(crate) author: Option<Author>,
     /// Set by a router: how long ago the task reached its client's node.
     pub(crate) age: Duration,
@@ -170,12 +170,12 @@ impl<'a> Submission<'a> {
     }
 }
 
-/// Which writes this node's disk takes.
+/// Which writes this node's disk accepts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) enum Disk {
     #[default]
     Writable,
-    /// Only those that add no data.
+    /// The disk is low on space, and accepts only writes that add no data.
     Short,
     Unwritable,
 }

@@ -1,16 +1,15 @@
 //! Generations: keeping a recovered cluster apart from the members that it left behind.
 //!
-//! `quorumor recover` and `quorumor restore --data` fork a cluster's history. Each fork is a
-//! [`Generation`] with a random id; a cluster that was never forked is generation 0. Every handshake
-//! carries the sender's generation, and both sides compare them (`history`). A link between
-//! two generations stays up but carries only handshakes, so neither side overwrites, retires or
-//! resyncs the other. So does a link between two clusters of one generation that have each been in strong mode.
-//! For as long as such a link is up, the verdict at both ends names the split.
+//! `quorumor recover` and `quorumor restore --data` fork a cluster's history. Each fork is a [`Generation`] with a
+//! random id; a cluster that was never forked is generation 0. Every handshake carries the sender's generation, and
+//! both sides compare them (`history`). A link between two generations stays up but carries only handshakes, so neither
+//! side overwrites, retires or resyncs the other. The same holds for a link between two clusters of one generation that
+//! have each been in strong mode. While such a link is up, the diagnosis at both ends reports the split.
 //!
-//! A node changes generation only where that loses nothing.
+//! A node changes generation only if that loses no data.
 //!
-//! A node that learns that its generation was replaced is *superseded*. It keeps its data, but stops
-//! serving clients and accepts no new members: what it acknowledged would be lost when it rejoins.
+//! A node that learns that its generation was replaced is *superseded*. It keeps its data, but stops serving clients
+//! and accepts no new members, because the writes that it acknowledged would be lost when it rejoins.
 
 use std::collections::BTreeMap;
 
@@ -44,7 +43,7 @@ pub(crate) struct BackupSource {
     has_lost_quorum: bool,
 }
 
-/// What the latest handshake of each peer said.
+/// The peers' generations, according to their latest handshakes.
 #[derive(Debug, Default)]
 pub(crate) struct Generations {
     peers: BTreeMap<NodeId, Seen>,
@@ -57,14 +56,14 @@ pub(crate) struct Generations {
 #[derive(Debug)]
 struct Seen {
     relation: Relation,
-    /// The roster may not have it.
+    /// The peer's name, which the roster may lack.
     name: Option<String>,
     is_superseded: bool,
     number: u32,
     epoch: Epoch,
     /// The peer's voter id, if it has lost that voter's records.
     lost_vote: Option<Voter>,
-    /// What the peer held once it had joined the running recovery.
+    /// The peer's version vector after it joined the running recovery.
     held: Option<VersionVector>,
 }
 
@@ -110,7 +109,7 @@ impl Generations {
         seen.filter(|(_, it)| !it.is_superseded).map(|(peer, it)| (peer, it.name.clone())).collect()
     }
 
-    /// What the operator has to do about nodes of different generations.
+    /// Returns a warning that tells the operator what to do about nodes of different generations.
     pub(crate) fn generation_warning(&self, view: View<'_>) -> Option<String> {
         const REJOIN: &str = "move its data directory aside and start it empty";
         let ours = view.generation();
@@ -139,7 +138,7 @@ impl Generations {
         ))
     }
 
-    /// What a backup records about this node.
+    /// Returns the state that a backup records about this node.
     pub(crate) fn backup_source(&self, view: View<'_>, service: ServiceState) -> BackupSource {
         let needs_quorum = view.standing.has_group() && service != ServiceState::Local;
         BackupSource {
@@ -180,7 +179,7 @@ impl Generations {
         view.gossip.peers().ids().filter(move |peer| !self.is_foreign(*peer))
     }
 
-    /// Notes what a peer's handshake said of its generation.
+    /// Records the generation that a peer has announced in its handshake.
     pub(crate) fn note_handshake(
         &mut self,
         cx: &mut Context<'_>,

@@ -106,18 +106,19 @@ struct Unsynced {
 /// One voter's part of the log.
 pub(crate) struct Group {
     replica: Replica,
-    /// The links at the start, which fix the depth of the pipeline.
+    /// The link timing when this voter started, which fixes the depth of the pipeline.
     pub(crate) timing: Timing,
-    /// The links now.
+    /// The current link timing.
     current: Timing,
-    /// The time of the last call, and how far [`Group::fill`] has put the library's clock ahead of it.
+    /// The time of the last call. `lead` is how far [`Group::fill`] has advanced the library's clock beyond it.
     now: Time,
     lead: Duration,
     /// Until when the voters may be storing a large proposal.
     busy_until: Time,
     /// No timer fires before this.
     paused_until: Time,
-    /// The same while the primary leads the log to new voters. It ends with the change.
+    /// Like `paused_until`, while the primary advances the log to a new voter set. It is cleared when the change takes
+    /// effect.
     changing_until: Option<Time>,
     /// When the timers first fired after the last decision, and their present backoff.
     retrying: Option<(Time, Duration)>,
@@ -142,7 +143,7 @@ pub(crate) struct Group {
     slots: u64,
     /// One past the highest slot that this voter has recorded.
     mark: u64,
-    /// The configurations, each with its first slot. An *order* lists a configuration's voters, primary first.
+    /// The configurations, each as its first slot and its voters, primary first.
     orders: Vec<(u64, Vec<Voter>)>,
     /// Whether this voter has been in a configuration, and may still be needed for slots that it voted on.
     is_needed: bool,
@@ -228,7 +229,7 @@ impl Group {
         (self.number, &self.records)
     }
 
-    /// The entries of the slots that the last `records_max` records are about, decided or not.
+    /// Returns the entries of the slots in the last `records_max` records, whether decided or not.
     pub(crate) fn latest_slots(&self, records_max: usize) -> BTreeMap<u64, Vec<&[u8]>> {
         let latest = self.records.iter().skip(self.records.len().saturating_sub(records_max));
         // A later record of a slot replaces an earlier one.
@@ -331,7 +332,7 @@ impl Group {
         }
     }
 
-    /// Notes that a request for `slot` on the fast path leaves now.
+    /// Records that a fast-path request for `slot` is being sent.
     pub(crate) fn note_request(&mut self, now: Time, slot: u64) {
         if self.is_pipelined() && self.current.has_waves() {
             self.waves.note_slot(now, self.committed(), slot);
@@ -342,7 +343,7 @@ impl Group {
         self.timing.slots_in_flight() > 1
     }
 
-    /// Whether this primary's new entries wait for the slots that it has started.
+    /// Whether this primary's new entries must wait until its current wave of slots is decided (see `waves`).
     pub(crate) fn awaits_wave(&self, now: Time) -> bool {
         self.waves.is_open(now, self.committed())
     }
@@ -355,12 +356,12 @@ impl Group {
         has_entries
     }
 
-    /// Notes that a request for `slot` on the slow path leaves now.
+    /// Records that a slow-path request for `slot` is being sent.
     pub(crate) fn note_slow_request(&mut self, now: Time, slot: u64) {
         self.congestion.note_request(now, slot);
     }
 
-    /// All records up to this number are durable.
+    /// Reports that all records up to `number` are durable, and returns the actions that waited for them.
     pub(crate) fn persisted(&mut self, now: Time, number: u64) -> Vec<Done> {
         let mut done = Vec::new();
         while self.waiting.front().is_some_and(|first| first.number <= number) {
@@ -397,12 +398,12 @@ impl Group {
         )
     }
 
-    /// When a primary that was asked at `asked` counts as silent.
+    /// Returns when the primary counts as silent, if a request that was sent at `asked` stays unanswered.
     pub(crate) fn silent_at(&self, asked: Time) -> Time {
         self.delayed(asked + timing::PRIMARY_PATIENCE)
     }
 
-    /// Adapts a LAN's timer to the links, to their queues and to the size of the proposals.
+    /// Delays a deadline that suits a LAN, according to the links, their queues and the size of the proposals.
     fn delayed(&self, due: Time) -> Time {
         let lag = self.current.lag().max(self.congestion.lag(due));
         (self.busy_until.clamp(due, due + timing::BUSY_MAX) + lag)
@@ -419,11 +420,12 @@ impl Group {
         self.paused_until = self.paused_until.max(until);
     }
 
-    /// Starts slots for copies of `entry` without the primary, up to the slot at which the next one takes over.
-    /// Returns whether it started any.
+    /// Proposes copies of `entry` without the primary, up to the slot at which the next primary takes over. Returns
+    /// whether it started any slots.
     ///
-    /// A backup gives each entry a slot of its own if their hedge timers fire one by one. They fire now, because the
-    /// library's clock is put forward, which is safe like any other timing.
+    /// The library's hedge timer is how long a backup waits for the primary before it proposes an entry itself. Each
+    /// entry gets its own slot if these timers fire one by one. This method fires them at once by advancing the
+    /// library's clock, which is safe because safety never depends on timing.
     pub(crate) fn fill(&mut self, now: Time, entry: &Bytes) -> bool {
         let (next, window) = (self.committed(), u64::from(self.timing.slots_in_flight()));
         let change = orders(&self.core())
@@ -433,7 +435,7 @@ impl Group {
             .find(|from| *from > next);
         let end = change.unwrap_or(u64::MAX).min(next + window);
         let count = end.saturating_sub(self.mark());
-        // Each step of the clock also brings retransmissions closer, so it waits for half a window.
+        // Each advance of the clock also brings retransmissions closer, so wait until half a window is free.
         if count == 0 || count < window / 2 && Some(end) != change {
             return false;
         }
@@ -451,7 +453,7 @@ impl Group {
             self.lead = self.lead.max(Time::from_nanos(due.0).since(self.now));
             let hedged = self.replica.metrics().hedged;
             self.wake(now);
-            // Entries whose timers fire together share one slot, as older ones do that are overdue.
+            // Entries whose timers fire together, such as older overdue ones, share one slot.
             missing -= u64::from(self.replica.metrics().hedged > hedged);
         }
         true
@@ -462,7 +464,7 @@ impl Group {
         let since = self.retrying.map_or(now, |(since, _)| since);
         self.retrying =
             (self.mark() > self.committed()).then(|| (since, timing::backoff(now.since(since))));
-        // It fails only if actions were left behind, which `take` never does.
+        // The call fails only if earlier actions were not collected, and every call here collects them.
         let at = self.at(now);
         let result = self.replica.handle_timeout(at);
         debug_assert!(result.is_ok(), "{result:?}");
@@ -557,7 +559,7 @@ impl Group {
         self.number
     }
 
-    /// The library's clock.
+    /// Converts `now` to the library's clock.
     fn at(&mut self, now: Time) -> Timestamp {
         self.now = self.now.max(now);
         Timestamp((self.now + self.lead).as_nanos())
@@ -644,7 +646,7 @@ mod tests {
     use super::*;
     use crate::protocol::model::id::NodeId as Node;
 
-    /// A group of one decides what it is given, and comes back from its records with all of it.
+    /// A single voter decides its proposals, and recovers all of them from its records after a restart.
     #[test]
     fn a_group_of_one_decides_and_comes_back() {
         let voters = BTreeMap::from([(Voter(9), Node(1))]);
@@ -674,8 +676,8 @@ mod tests {
         }
     }
 
-    /// What a voter has recorded of a slot counts although it does not know it decided, also after a restart:
-    /// it may be decided, and a read must not miss it.
+    /// A slot that a voter has recorded counts even if the voter does not know that it is decided, also after a
+    /// restart. The slot may be decided, so a read must not miss it.
     #[test]
     fn a_mark_is_past_what_is_not_decided() {
         let mut disks = [const { (0, Vec::new()) }; 2];
@@ -690,7 +692,7 @@ mod tests {
         assert_eq!(backup.latest_slots(8), [(0, vec![b"entry".as_slice()])].into());
     }
 
-    /// The messages of a slot are read for what they are.
+    /// `Purpose` classifies each of the library's messages for a slot correctly.
     #[test]
     fn purposes_follow_the_librarys_messages() {
         let [mut disk, mut other_disk] = [const { (0, Vec::new()) }; 2];
@@ -729,14 +731,14 @@ mod tests {
         }
     }
 
-    /// One of three voters, with what its disk has.
+    /// Starts one of three voters from its disk, and carries out its first actions.
     fn begin(voter: u32, disk: &mut (u64, Vec<Bytes>)) -> Group {
         let mut group = rise(voter, disk).unwrap();
         settle(&mut group, disk);
         group
     }
 
-    /// The same before it has done anything.
+    /// Loads one of three voters from its disk, without carrying out any action.
     fn rise(voter: u32, disk: &(u64, Vec<Bytes>)) -> Result<Group, String> {
         let voters: BTreeMap<_, _> = (1..=3).map(|it| (Voter(it), Node(it.into()))).collect();
         let initial_config = InitialConfig { id: [1; 16], voters, wanted: 3, succeeds: Vec::new() };
@@ -751,7 +753,7 @@ mod tests {
         )
     }
 
-    /// Hands one voter what another has to say to it; answers what that was for.
+    /// Delivers the pending messages of `from` that are addressed to `to`, and returns their purposes.
     fn tell(from: &mut Group, disk: &mut (u64, Vec<Bytes>), to: &mut Group) -> Vec<Purpose> {
         let mut said = settle(from, disk);
         said.retain(|(voter, _)| *voter == to.voter());
@@ -764,12 +766,12 @@ mod tests {
         said.iter().map(|(_, bytes)| Purpose::of(bytes)).collect()
     }
 
-    /// Does all that a call has left; answers what is to be said.
+    /// Carries out the group's pending actions, and returns the messages to send.
     fn settle(group: &mut Group, disk: &mut (u64, Vec<Bytes>)) -> Vec<(Voter, Bytes)> {
         group_settles(group, disk, &mut Vec::new())
     }
 
-    /// Makes durable what a group wants so; answers what it has to say then.
+    /// Persists the group's records to `disk`, appends its decisions to `decided`, and returns the messages to send.
     fn group_settles(
         group: &mut Group,
         disk: &mut (u64, Vec<Bytes>),

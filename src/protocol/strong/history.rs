@@ -16,7 +16,7 @@ use crate::protocol::strong::context::View;
 use crate::protocol::wire::ledger::{InitialConfig, Ledger, Phase};
 use crate::protocol::wire::lineage::{Generation, Kind, Lineage};
 
-/// One end of a handshake.
+/// The history of one side of a handshake.
 pub(crate) struct History<'a> {
     node: NodeId,
     lineage: &'a Lineage,
@@ -51,7 +51,7 @@ pub(crate) enum Verdict {
     Adopt,
     /// Adopt the group that this member's sole voter has begun.
     Succeeded,
-    /// Both have a history that the other lacks.
+    /// Stay separate, because each group has a history that the other lacks.
     Part,
 }
 
@@ -186,7 +186,7 @@ impl<'a> History<'a> {
     }
 }
 
-/// Compares two groups. Both sides come to matching verdicts.
+/// Decides which of two voter groups survives. Both sides reach matching results.
 fn judge(ours: Side<'_>, theirs: Side<'_>) -> Verdict {
     let fork = forked_in(ours, theirs);
     let was_used = |(_, ledger): Side<'_>| {
@@ -204,7 +204,7 @@ fn judge(ours: Side<'_>, theirs: Side<'_>) -> Verdict {
     if was_used(loser) || is_ahead { Verdict::Part } else { verdict }
 }
 
-/// The epoch in which two related groups parted.
+/// Returns the epoch in which two related groups forked.
 fn forked_in(ours: Side<'_>, theirs: Side<'_>) -> Option<Epoch> {
     let replaced_in = |(_, ledger): Side<'_>, id| {
         ledger.replaced.iter().find(|(group, _)| *group == id).map(|(_, epoch)| *epoch)

@@ -1,10 +1,12 @@
 //! Late writes: the writes of a member that was left out of a switch to strong mode.
 //!
-//! A late write keeps its dot and stamp, and merges like any other. The mode decides only when:
+//! They lie outside the switch's *base*, the writes with which the strong epoch began. A late write keeps its dot and
+//! stamp, and merges like any other. The mode decides only when:
 //!
 //! 1. The member finds its late writes as it enters the epoch ([`find`]). It then holds client requests, sends no data
 //!    to its peers and does not follow the log.
-//! 2. It deletes the keys that have `expired` offline, and catches up by gossip. Conflicting late writes lose here, by their stamps.
+//! 2. It deletes the keys that have `expired` offline, and catches up by gossip. Conflicting late writes lose here, by
+//!    their stamps.
 //! 3. In strong mode it sends the rest through the log, one [`LateBatch`] at a time.
 //! 4. It gossips and serves again. In eventual mode, gossip now spreads the late writes.
 //!
@@ -38,18 +40,18 @@ pub(crate) use expired::end_expired;
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// Below wire level 25, every vote and retry copies a batch. So batches begin at this size, and double only while each
-/// merges within this time, before the log's timers add copies.
+/// merges within `QUICK_MERGE`, before the log's timers add copies.
 const FIRST_BATCH_BYTES: usize = 2 << 10;
 const QUICK_MERGE: Duration = Duration::from_millis(25);
 
-/// The progress of merging this member's late writes. The store has their dots, and the standing a durable flag.
+/// The progress of merging this member's late writes. The store has their dots, and the hard state has a durable flag.
 #[derive(Debug, Default)]
 pub(crate) struct LateWrites {
     /// A peer, and its vector after it readmitted this member. The vector covers every tombstone that a voter may
     /// collect without waiting for this member.
     target: Option<(NodeId, VersionVector)>,
     has_checked_streams: bool,
-    /// The dots of the batch that is under way.
+    /// The dots of the batch in flight.
     sent: Option<VersionVector>,
     sent_at: Time,
     bytes_max: usize,
@@ -58,7 +60,8 @@ pub(crate) struct LateWrites {
     released: Vec<Dot>,
 }
 
-/// Notes in the standing what this replica holds beyond the base of a strong epoch that is new to it.
+/// Checks this replica's data against the base of a strong epoch that is new to it. Records in the hard state whether
+/// the replica has late writes or needs a resync.
 pub(crate) fn find(state: &Replicated, standing: &mut Standing) {
     let ledger = &standing.ledger;
     let Some(opened) = ledger.opened.as_ref().filter(|it| it.epoch > state.epoch()) else { return };
@@ -110,20 +113,20 @@ pub(super) fn beyond_base(state: &Replicated, ledger: &Ledger) -> VersionVector 
 }
 
 impl LateWrites {
-    /// Starts catching up (step 2 above), if the standing says that there are late writes.
+    /// Starts catching up (step 2 above), if the hard state says that there are late writes.
     pub(crate) fn track(&mut self, state: &mut Replicated, standing: &Standing) {
         let late = standing.has_late_writes.then(|| beyond_base(state, &standing.ledger));
         state.store_mut().set_late(late);
         *self = Self { sent: self.sent.take(), ..Self::default() };
     }
 
-    /// Like `track`, after a join, which has set aside the writes that would tear a stream.
+    /// Like `track`, after a join, which has already set aside the writes that would delete only part of a stream.
     pub(crate) fn track_joined(&mut self, state: &mut Replicated, standing: &Standing) {
         self.track(state, standing);
         self.has_checked_streams = true;
     }
 
-    /// Takes the handshake of a peer with the same epoch and fold.
+    /// Handles the handshake of a peer with the same epoch and fold.
     pub(crate) fn note_handshake(
         &mut self,
         cx: &mut Context<'_>,

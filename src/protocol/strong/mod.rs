@@ -7,15 +7,15 @@
 //! A voter that *follows* the log takes these writes only from the log, because an operation must see the same data at
 //! every voter. If the entries that it lacks were truncated, it stops following until a state transfer.
 //!
-//! The first switch bootstraps the voter group, which remains in eventual mode to decide switches. The *ledger* holds
-//! the decided epoch and voter set; non-voters and lagging voters learn it from handshakes. A member's *standing* is
-//! its durable copy of the ledger, with its own vote and fence.
+//! The first switch bootstraps the voter group, which continues to exist in eventual mode to decide switches. The
+//! *ledger* holds the decided epoch and voter set; non-voters and lagging voters learn it from handshakes. A member's
+//! *hard state* is its durable copy of the ledger, with its own vote and fence.
 //!
 //! # Files
 //! - `event`, `status`, `service`: inputs and effects, read-only queries, and the service state.
 //! - `turn`: routes one input between the parts below.
 //! - `requests`: proposing, forwarding and holding requests; reads.
-//! - `recall`: the replies to a voter's entries in slots that it skips.
+//! - `recall`: fetches the replies to a voter's own entries in slots that it skips.
 //! - `log`, `group`, `batching`: the log, the consensus library's wrapper, and how a busy primary sends fewer messages.
 //! - `applier`, `restoring`: turning decided calls and backups into writes.
 //! - `control`, `context`: the owner of `mode`, `voters`, `generation` and `late`, and their access to the replica.
@@ -104,7 +104,8 @@ pub(crate) struct Strong {
 }
 
 impl Strong {
-    /// Starts from what the journal had. `records` are the consensus records, with the number of the last one.
+    /// Restores the state that was recovered from the journal. `records` has the number of the last consensus record,
+    /// and the records.
     pub(crate) fn new(
         state: &mut Replicated,
         standing: Standing,
@@ -143,7 +144,7 @@ impl Strong {
         self.requests.end_run();
     }
 
-    /// The late writes that were just left to gossip, for the router.
+    /// Takes the last dots of the late writes that were just released to gossip. The router needs them.
     pub(crate) fn take_released(&mut self) -> Vec<Dot> {
         self.control.late.take_released()
     }

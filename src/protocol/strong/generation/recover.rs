@@ -25,7 +25,7 @@ use crate::protocol::wire::lineage::{Lineage, Merging};
 /// How long the coordinator waits for a survivor that does not answer: long enough for a restart.
 const SURVIVOR_PATIENCE: Duration = Duration::from_secs(10);
 
-/// What a recovery does.
+/// The parameters of a quorum-loss recovery.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct RecoveryPlan {
     pub(crate) generation: u32,
@@ -58,7 +58,8 @@ pub(crate) enum RecoveryRefused {
     Superseded,
 }
 
-/// An eventual epoch after `epoch`, and after any that a switch in `epoch` can have led to.
+/// Returns an eventual epoch that is later than `epoch`, and than any epoch that a switch begun in `epoch` could have
+/// reached.
 pub(super) fn epoch_after(epoch: Epoch) -> Epoch {
     Epoch(epoch.0.saturating_add(4) & !1)
 }
@@ -101,7 +102,7 @@ impl Generations {
         Ok(RecoveryPlan { generation: view.generation().saturating_add(1), mode, survivors, lost })
     }
 
-    /// Whether most voters are reachable and able to vote; without voters, most members.
+    /// Whether a majority of the voters is reachable and able to vote. Without a voter group, it counts the members.
     pub(crate) fn has_working_majority(&self, view: View<'_>) -> bool {
         let is_up = |node: NodeId| {
             node == view.state.config().node || self.peers(view).any(|it| it == node)
@@ -148,7 +149,7 @@ impl Generations {
         cx.state.begin_epoch(epoch);
     }
 
-    /// Step 2, at the coordinator. Returns the mode to continue in, once it holds all that the survivors do.
+    /// Step 2, at the coordinator. Returns the mode to continue in, once this node has all of the survivors' writes.
     pub(crate) fn merge_survivors(&mut self, cx: &mut Context<'_>) -> Option<Mode> {
         let merging = cx.standing.lineage.merging.clone();
         let merging = merging.filter(|it| it.coordinator == cx.state.config().node)?;

@@ -35,7 +35,7 @@ const FIRST_STEP: &[u8] = &4u32.to_le_bytes();
 /// The prefix of the primary's proposals.
 const PRIMARY_PRIORITY: &[u8] = &u64::MAX.to_le_bytes();
 
-/// What a message of the log is for.
+/// The kind of a consensus message, with its slot if it has one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Purpose {
     /// The fast path: the primary asks voters to record a slot, and any majority of replies decides it.
@@ -113,7 +113,7 @@ fn slot_of(record: &[u8], kind: &[u8]) -> Option<u64> {
     Some(u64::from_le_bytes(*record.strip_prefix(kind)?.first_chunk()?))
 }
 
-/// A record of these parts, with its checksum.
+/// Concatenates the parts into a record, and appends its checksum.
 fn sealed(parts: &[&[u8]]) -> Bytes {
     let checksum = parts.iter().fold(0, |sum, part| crc32c::crc32c_append(sum, part));
     [parts, &[&checksum.to_le_bytes()]].concat().concat().into()
@@ -130,7 +130,7 @@ pub(super) fn unabridge(record: &Bytes, before: &[Bytes]) -> Bytes {
 fn proposal_recorded(slot: u64, records: &[Bytes]) -> Option<&[u8]> {
     let mut last = records.iter().rev().take(LOOK_BACK_RECORDS);
     let record = last.find(|record| slot_of(record, RECORDED) == Some(slot))?;
-    // Before the tags of two other proposals, and the checksum.
+    // The proposal ends before the tags of two other proposals and the checksum.
     record.get(PROPOSAL_AT..record.len() - 2 - 4)
 }
 
@@ -194,7 +194,7 @@ pub(crate) fn batches_in<'a>(message: &'a [u8], mut found: impl FnMut(&'a [u8]))
     })
 }
 
-/// Our entries in a batch. The other kinds are the library's own.
+/// Iterates over the application's entries in a batch, skipping the library's internal ones.
 pub(crate) fn entries_in(batch: &[u8]) -> impl Iterator<Item = &[u8]> {
     let mut rest = batch.get(4..).unwrap_or_default();
     let all = std::iter::from_fn(move || {

@@ -11,10 +11,11 @@ use crate::protocol::model::time::Time;
 /// How long a request waits for its answer before it is resent, on a LAN: longer than a slow disk's sync.
 const RETRANSMIT: Duration = Duration::from_millis(250);
 
-/// The least time that a backup waits for the primary, on a LAN: a disk stall must not start a takeover.
+/// The minimum *hedge* delay on a LAN: the time that a backup waits for the primary before it proposes by itself. A
+/// disk stall must not start a takeover.
 const HEDGE_MIN: Duration = Duration::from_millis(25);
 
-/// The longest such time on a LAN.
+/// The maximum hedge delay on a LAN.
 pub(super) const HEDGE_MAX: Duration = Duration::from_millis(200);
 
 /// The extra delay of a joining voter on a LAN. At most 4 of 9 voters are down, and each waits one hedge longer than
@@ -39,12 +40,12 @@ const PIPELINE_SLOTS: u32 = 64;
 /// How long a primary may leave a request unanswered before it is replaced, on a LAN.
 pub(super) const PRIMARY_PATIENCE: Duration = Duration::from_millis(150);
 
-/// How long the timers rest after each slot while the primary leads a pipelined log to new voters. The library would
-/// have every voter contest a whole window of those slots, which floods a narrow link.
+/// How long the timers pause after each slot while the primary advances a pipelined log to a new voter set. Otherwise
+/// the library would have every voter contest a whole window of those slots, which floods a slow link.
 pub(super) const CHANGE_PAUSE: Duration = Duration::from_millis(300);
 
-/// The least delay of the timers for each further open slot: its messages on a narrow, shared medium. Retrying all
-/// slots of a full pipeline at once would keep them from ever finishing.
+/// The minimum timer delay for each further open slot: the time that its messages take on a slow, shared medium.
+/// Retrying all slots of a full pipeline at once would keep them from ever finishing.
 pub(super) const SLOT_TIME: Duration = Duration::from_millis(20);
 
 /// The time allowed to check and store a byte of a proposal. Without transfers, sending it counts too.
@@ -54,8 +55,8 @@ const SEND_TIME_PER_BYTE: Duration = Duration::from_nanos(400);
 /// The most that large proposals delay a timer, as the primary may have died. It is below the clients' timeout.
 pub(super) const BUSY_MAX: Duration = Duration::from_secs(3);
 
-/// The delay of the timers while retries have decided nothing for so long. The retries of all voters and shards can
-/// fill a narrow medium by themselves.
+/// Returns the timer delay after retries have decided nothing for the duration `retrying`. The retries of all voters
+/// and shards can saturate a slow medium by themselves.
 pub(super) fn backoff(retrying: Duration) -> Duration {
     retrying.saturating_sub(RETRANSMIT).min(2 * RETRANSMIT)
 }
@@ -63,13 +64,14 @@ pub(super) fn backoff(retrying: Duration) -> Duration {
 /// The most that congestion delays a timer, as the primary may have died.
 const CONGESTION_LAG_MAX: Duration = Duration::from_secs(1);
 
-/// How long a measurement of congestion holds, from its request. A later reply shows an outage, not a queue.
+/// How long a measurement of congestion stays valid, counted from its request. A later reply indicates an outage, not a
+/// queue.
 const CONGESTION_TIME: Duration = Duration::from_secs(2);
 
-/// How long the first request of a contested slot has waited for a reply.
+/// Measures queueing delay by how long the first request of a contested slot waits for a reply.
 ///
-/// A link's round trip leaves out queues. Once they are longer than the hedge, every voter would contest every slot,
-/// and those messages would keep the queues full.
+/// A link's round trip excludes queues. Once they are longer than the hedge delay, every voter would contest every
+/// slot, and those messages would keep the queues full.
 #[derive(Debug, Default)]
 pub(super) struct Congestion {
     /// The slot after the last one that was requested.
@@ -93,7 +95,7 @@ impl Congestion {
         }
     }
 
-    /// Like [`Timing::lag`], for a timer that is due then.
+    /// Like [`Timing::lag`], for a timer that expires at `due`.
     pub(super) fn lag(&self, due: Time) -> Duration {
         if due < self.until { self.lag } else { Duration::ZERO }
     }
@@ -116,7 +118,7 @@ impl Timing {
         }
     }
 
-    /// The same links with transfers, which add `delay` to the round trip.
+    /// Adjusts the timing for links that use large-value transfers, which add `delay` to the round trip.
     pub(crate) fn with_transfers(self, delay: Duration) -> Self {
         Self { round_trip: self.round_trip + delay, uses_transfers: true }
     }
@@ -140,7 +142,7 @@ impl Timing {
         (config.hedge_min, config.hedge_max) = (nanoseconds(HEDGE_MIN), nanoseconds(HEDGE_MAX));
     }
 
-    /// For how many slots beyond the decided ones the library takes requests.
+    /// Returns for how many slots beyond the decided ones the library accepts requests.
     pub(super) fn slots_recorded(self) -> u64 {
         4 * u64::from(self.slots_in_flight())
     }

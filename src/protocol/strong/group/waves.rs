@@ -20,7 +20,7 @@ const WAITING_MAX: usize = 256;
 /// The longest wait for a wave. A queued write has no deadline until it is proposed, so a stalled log must not keep it.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// Begins a bundle. The library's messages begin with `QP`.
+/// The prefix of a bundle. The library's messages begin with `QP`.
 const MARK: &[u8] = b"QB";
 
 /// A bundle ends at this size, at which a few more bytes of headers do not matter.
@@ -30,7 +30,7 @@ const BUNDLE_BYTES_MAX: usize = 8 << 10;
 #[derive(Debug, Default)]
 pub(super) struct Waves {
     began: Time,
-    /// The slot after its last one.
+    /// One past the wave's last slot.
     end: u64,
     waiting: Vec<Bytes>,
 }
@@ -39,12 +39,13 @@ pub(super) struct Waves {
 pub(crate) struct Bundle;
 
 impl Waves {
-    /// Whether new entries must wait. Those that come at the instant at which a wave begins join it.
+    /// Whether new entries must wait for the current wave. Entries that arrive at the instant at which it begins join
+    /// it.
     pub(super) fn is_open(&self, now: Time, committed: u64) -> bool {
         self.began < now && now < self.began + WAIT_MAX && committed < self.end
     }
 
-    /// Notes that the primary has started a slot, or repeats its request.
+    /// Records that the primary has started a slot, or has repeated its request.
     pub(super) fn note_slot(&mut self, now: Time, committed: u64, slot: u64) {
         if slot >= self.end && !self.is_open(now, committed) {
             (self.began, self.end) = (now, slot + 1);
@@ -66,7 +67,8 @@ impl Waves {
 }
 
 impl Bundle {
-    /// A bundle of `earlier`, which may be one, and `next`. A message that transfers could shorten stays apart.
+    /// Bundles `next` with `earlier`, which is a message or a bundle. Returns `None` if the bundle is full, or if a
+    /// message is large enough that transfers could shorten it.
     pub(crate) fn join(earlier: &[u8], next: &[u8]) -> Option<Bytes> {
         let (mut bundle, added) = match earlier.starts_with(MARK) {
             true => (earlier.to_vec(), &[next][..]),
@@ -82,7 +84,8 @@ impl Bundle {
         Some(bundle.into())
     }
 
-    /// The messages of a bundle, or `bytes` itself if it is none. A truncated message is left out.
+    /// Iterates over the messages of a bundle, or yields `bytes` itself if it is not a bundle. A truncated message is
+    /// dropped.
     pub(crate) fn split(mut bytes: Bytes) -> impl Iterator<Item = Bytes> {
         let whole = (!bytes.starts_with(MARK)).then(|| std::mem::take(&mut bytes));
         let mut at = MARK.len();

@@ -55,8 +55,8 @@ pub(crate) struct LateBatch {
 }
 
 impl LateBatch {
-    /// The oldest late writes by stamp, so that causes merge before their effects. Also returns the dots that they
-    /// settle.
+    /// Builds a batch of the oldest late writes by stamp, so that causes merge before their effects. Also returns the
+    /// dots that stop being late once it has merged.
     pub(super) fn oldest(
         state: &Replicated,
         ledger: &Ledger,
@@ -107,7 +107,8 @@ impl LateBatch {
         }
     }
 
-    /// Adds what ends a delta, for the dots beyond the base that have no cell.
+    /// Completes the last batch, as a delta's last chunk does: adds the dots beyond the base that no longer have a
+    /// cell.
     fn end(&mut self, state: &Replicated, ledger: &Ledger) {
         let (dots, mut stored) = (beyond_base(state, ledger), VersionVector::default());
         let cells = dots.iter().flat_map(|(origin, held)| state.store().cells_by(origin, held));
@@ -140,7 +141,8 @@ impl LateBatch {
         is_valid.then_some(batch)
     }
 
-    /// The answer, if the batch must not merge at this slot. It depends only on what all voters agree on.
+    /// Returns the refusal if the batch must not merge at this slot. The result depends only on state that all voters
+    /// share.
     pub(crate) fn refusal(&self, store: &Store, ledger: &Ledger) -> Option<Answer> {
         let cells =
             || self.writes.iter().flat_map(|it| it.cells.iter().map(|cell| (it.stamp, cell)));

@@ -1,5 +1,8 @@
+//! Deletes the keys that expired while their member was away and missed a switch to strong mode.
+//!
 //! A key that holds only late writes, and has expired when its member returns, counts as deleted right after its last
-//! write. Otherwise its content and its TTL would merge with a key that others have created under the same name.
+//! write. Otherwise its content and its TTL would merge with a key that others have created under the same name. The
+//! deletion is an *end marker*, the cell that records an expiry.
 
 use crate::protocol::lifecycle::backdate::backdate;
 use crate::protocol::model::cell::{CellWrite, Content, Key, Write};
@@ -14,9 +17,10 @@ use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::ledger::Ledger;
 use crate::protocol::write::WritePath;
 
-/// Writes an end for each such key, as one more late write. It must run before any cell of a peer is merged.
+/// Writes an end marker for each such key, as one more late write. It must run before any cell of a peer is merged.
 ///
-/// What that peer has `seen` is not late: another member may have brought the key, and the cluster may have extended it.
+/// Dots that the peer has `seen` do not count as late: another member may have delivered the key, and the cluster may
+/// have extended its TTL.
 pub(crate) fn end_expired(
     writer: &mut WritePath<'_>,
     ledger: &Ledger,
@@ -37,7 +41,7 @@ pub(crate) fn end_expired(
     writer.state.store_mut().set_late(Some(late));
 }
 
-/// The end of an expired key and the stamp of its last write, if all that it holds is late.
+/// Returns the stamp of an expired key's last write and its end marker, if all its live cells are late.
 fn end_of(
     state: &Replicated,
     ledger: &Ledger,

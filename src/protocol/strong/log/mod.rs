@@ -81,7 +81,7 @@ pub(crate) struct Log {
     replay: Option<Replay>,
     syncs: Syncs,
     applier: Applier,
-    /// When the tail becomes long by its age.
+    /// When the log's tail becomes due for truncation because of its age.
     ages_at: Option<Time>,
     pub(super) outcomes: Outcomes,
 
@@ -112,12 +112,14 @@ impl Log {
         self.role.records().0
     }
 
-    /// The last record that `peer` can have heard of, unless this voter has lost records. Call it for each handshake.
+    /// Returns the number of the last record that `peer` can know of, unless this voter has lost records. Call it for
+    /// each handshake.
     pub(crate) fn last_record_known_to(&mut self, peer: NodeId) -> u64 {
         self.unchecked.remove(&peer).unwrap_or_else(|| self.last_record())
     }
 
-    /// This voter and its last durable record, for a message. New records must not hide a loss that `to` has yet to reveal.
+    /// Returns this voter's id and last durable record number, for a message to `to`. Until that peer's handshake it
+    /// reports the number from the restart, so that new records cannot hide a loss that the handshake would reveal.
     pub(crate) fn signature(&self, to: NodeId) -> Option<(Voter, u64)> {
         let group = self.group()?;
         Some((group.voter(), self.unchecked.get(&to).copied().unwrap_or_else(|| group.durable())))
@@ -197,12 +199,12 @@ impl Log {
             && self.fewest_voters(standing).is_some_and(|it| it < self.voters_to_serve)
     }
 
-    /// A voter of this group has completed a handshake.
+    /// Records that a voter of this group has completed a handshake.
     pub(crate) fn note_hello(&mut self, peer: NodeId) {
         self.peer_hello.insert(peer);
     }
 
-    /// The standing has changed, and is recorded whole at the end of the slot.
+    /// Marks the hard state as changed, so that all of it is recorded at the end of the slot.
     pub(crate) fn note_changed(&mut self) {
         self.applier.changed = true;
     }
