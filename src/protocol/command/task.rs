@@ -1,8 +1,9 @@
-//! Tasks: everything that a client can ask of a shard, with the connection's settings.
+//! Tasks: the requests that a client can send to a shard, with the connection's settings.
 //!
-//! [`Operation`] is a released type and cannot grow, so a [`Task`] wraps it and adds databases, scripts and the
-//! commands in [`direct`](super::direct). The rules of [`operation`](super::operation) hold for all of them.
-//! A task that is just an operation is encoded as that operation.
+//! [`Operation`] is a released type and cannot gain variants, so a [`Task`] wraps it and adds databases, scripts and
+//! the commands in [`direct`](super::direct). The rules of [`operation`](super::operation) hold for all of them. A task
+//! that is just an operation is encoded as that operation. A key's *stored name* is its name in the store, which also
+//! encodes its database.
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -27,7 +28,7 @@ use crate::protocol::model::id::Origin;
 use crate::protocol::model::level::{LEVEL_0_3, LEVEL_0_4, LEVEL_0_7, LEVEL_MAX};
 use crate::protocol::store::{Extent, Limit, Reader, Store};
 
-/// Starts an encoded task: MessagePack's `false`, which starts no operation and no restore batch.
+/// The first byte of an encoded task: MessagePack's `false`, which no encoded operation or restore batch starts with.
 const TAG: u8 = 0xc2;
 
 /// A request to a shard.
@@ -49,15 +50,16 @@ pub(crate) enum Step<'a> {
     Flush {
         is_all: bool,
     },
-    /// Deletes keys that such a flush has hidden, by their stored names.
+    /// Deletes keys that an asynchronous flush has hidden, by their stored names.
     Sweep(#[serde(borrow)] Vec<Argument<'a>>),
-    /// Deletes keys by their stored names, to free memory. With `is_volatile`, one that has lost its TTL meanwhile stays.
+    /// Deletes keys by their stored names, to free memory. With `is_volatile`, a key that has lost its TTL meanwhile is
+    /// kept.
     Evict {
         #[serde(borrow)]
         keys: Vec<Argument<'a>>,
         is_volatile: bool,
     },
-    /// A transaction. Its steps are no transactions or waits.
+    /// A transaction. Its steps cannot be transactions or waits.
     Batch {
         #[serde(borrow)]
         watched: Vec<(Database, Argument<'a>, Version)>,
@@ -65,7 +67,7 @@ pub(crate) enum Step<'a> {
     },
     /// Parks the client at one replica; never enters the log.
     Wait(#[serde(borrow)] Wait<'a>),
-    /// Applies orphans, from wire level 22. With `overwrites`, also over newer writes.
+    /// Applies orphans, from wire level 22. With `overwrites`, they also replace newer writes.
     Adopt {
         #[serde(borrow)]
         keys: Vec<OrphanedKey<'a>>,
@@ -73,12 +75,12 @@ pub(crate) enum Step<'a> {
     },
 }
 
-/// A wait until a blocking command is worth another try. The answer is 1 if it is, and 0 after the lease.
+/// A wait until a blocking command is worth retrying. The answer is 1 if it is, and 0 when the lease expires.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub(crate) struct Wait<'a> {
     #[serde(borrow)]
     pub(crate) command: ArgumentList<'a>,
-    /// When the client began to wait, in microseconds since 1970; earlier ones are woken first.
+    /// When the client began to wait, in microseconds since 1970. The longest-waiting client is woken first.
     pub(crate) since: u64,
     pub(crate) lease: Duration,
 }
@@ -89,7 +91,7 @@ pub(crate) struct Performed {
     pub(crate) cells: Cells,
     pub(crate) answer: Answer,
     pub(crate) effects: Option<Box<Effects>>,
-    /// The work of its scripts, in about the time of one Lua instruction; the same at every replica.
+    /// The work of the task's scripts, in units of about one Lua instruction. It is the same at every replica.
     pub(crate) work: u64,
 }
 
@@ -109,7 +111,7 @@ impl<'a> Step<'a> {
         }
     }
 
-    /// Whether it may change keys.
+    /// Whether the step may change keys.
     #[inline]
     pub(crate) fn is_write(&self) -> bool {
         self.any(|step| match step {
@@ -121,7 +123,7 @@ impl<'a> Step<'a> {
         })
     }
 
-    /// Whether it is refused at the memory limit. A script is judged by the first command that it writes with.
+    /// Whether the step is refused at the memory limit. A script is checked later, at its first write command.
     #[inline]
     pub(crate) fn may_grow(&self) -> bool {
         self.any(|step| match step {
@@ -131,8 +133,8 @@ impl<'a> Step<'a> {
         })
     }
 
-    /// Whether it is refused while disk space is short. A script that writes is, unless it has the flag `allow-oom`:
-    /// another replica may take it, so the decision must come before it runs.
+    /// Whether the step is refused while disk space is low. This includes a script that may write, unless it has the
+    /// flag `allow-oom`: another replica may execute the script, so the decision must be made before it runs.
     pub(crate) fn needs_space(&self) -> bool {
         self.may_grow()
             || self
@@ -143,7 +145,8 @@ impl<'a> Step<'a> {
         self.any(|step| matches!(step, Self::Script(_)))
     }
 
-    /// Whether its answer may contain the time or an idle time. The log's clock advances only with entries.
+    /// Whether the answer may contain the current time or an idle time. This matters because the log's clock advances
+    /// only with entries.
     pub(crate) fn reads_clock(&self) -> bool {
         self.any(|step| match step {
             Self::Command(words) => words.reads_clock(),
@@ -151,12 +154,12 @@ impl<'a> Step<'a> {
         })
     }
 
-    /// Whether its answer may contain the time that a key has left.
+    /// Whether the answer may contain a key's remaining TTL.
     pub(crate) fn reads_ttl(&self) -> bool {
         self.any_operation(|it| matches!(it, Operation::Keys(Keys::TimeToLive { .. })))
     }
 
-    /// Whether it may set or report a relative TTL.
+    /// Whether the step may set or report a relative TTL.
     pub(crate) fn uses_ttl_start(&self) -> bool {
         use operation::{Ends, Expiry};
         self.has_script()
@@ -179,7 +182,7 @@ impl<'a> Step<'a> {
         })
     }
 
-    /// Whether it may read other keys than those that it names.
+    /// Whether the step may read keys that it does not name.
     #[inline]
     pub(crate) fn needs_store(&self) -> bool {
         match self {
@@ -189,7 +192,7 @@ impl<'a> Step<'a> {
         }
     }
 
-    /// Whether it is about every key of a database, or contains a command that is.
+    /// Whether the step, or a command in it, covers every key of a database.
     pub(crate) fn spans_database(&self) -> bool {
         self.any(|step| match step {
             Self::Operation(operation) => {
@@ -200,7 +203,7 @@ impl<'a> Step<'a> {
         })
     }
 
-    /// Why eventual mode refuses it as an error text for `what`, if it does.
+    /// Returns the error text if eventual mode refuses the step. `what` names the command in that text.
     #[inline]
     pub(crate) fn refusal(
         &self,
@@ -219,7 +222,7 @@ impl<'a> Step<'a> {
         }
     }
 
-    /// The keys that it names.
+    /// Returns the keys that the step names.
     pub(crate) fn keys(&self) -> Vec<Argument<'a>> {
         match self {
             Self::Operation(operation) => operation.keys(),
@@ -236,7 +239,7 @@ impl<'a> Step<'a> {
         }
     }
 
-    /// Performs it. A step that fails has changed nothing, unless it is a script.
+    /// Executes the step. A step that fails has changed nothing, unless it is a script.
     pub(super) fn perform(&self, cx: &mut Execution<'_>) -> Answer {
         if cx.mode() == Mode::Eventual
             && let Some(text) =
@@ -303,7 +306,8 @@ impl<'a> Step<'a> {
 }
 
 impl<'a> Task<'a> {
-    /// A task with only as much of `context` as `step` depends on, so that most are encoded as plain operations.
+    /// Creates a task that keeps only the parts of `context` that `step` depends on, so that most tasks are encoded as
+    /// plain operations.
     #[inline]
     pub(crate) fn new(context: Context, step: Step<'a>) -> Self {
         let context = match &step {
@@ -317,7 +321,7 @@ impl<'a> Task<'a> {
         Self { context, step }
     }
 
-    /// What it deletes, if it is `FLUSHALL` or `FLUSHDB`.
+    /// Returns the scope of the flush, if the task is `FLUSHALL` or `FLUSHDB`.
     pub(crate) fn flush(&self) -> Option<Flush> {
         match &self.step {
             Step::Operation(Operation::Keys(Keys::Flush)) | Step::Flush { is_all: true } => {
@@ -329,7 +333,7 @@ impl<'a> Task<'a> {
         }
     }
 
-    /// Its first key, for prefetching; `None` unless it is an operation in the default database.
+    /// Returns the first key, for prefetching. Returns `None` unless the task is an operation in the default database.
     #[inline]
     pub(crate) fn first_key(&self) -> Option<&'a [u8]> {
         match &self.step {
@@ -340,18 +344,19 @@ impl<'a> Task<'a> {
         }
     }
 
-    /// The stored names of the keys that it names.
+    /// Returns the stored names of the task's keys.
     pub(crate) fn stored_keys(&self) -> impl Iterator<Item = Cow<'a, [u8]>> + use<'a> {
         let database = self.context.database;
         self.step.keys().into_iter().map(move |key| database.stored(key.0))
     }
 
-    /// The bytes for a log entry or another node. `is_full`: whether this node is out of memory.
+    /// Encodes the task for a log entry or another node. `is_full` says whether this node is out of memory.
     pub(crate) fn encode(&self, is_full: bool) -> Vec<u8> {
         self.encode_at(self.context.level.unwrap_or_default(), is_full)
     }
 
-    /// The same for a log of this wire level. A plain operation carries no level, unless it depends on it.
+    /// Encodes the task for a log at wire level `level`. A plain operation carries no level, unless its result depends
+    /// on the level.
     pub(crate) fn encode_at(&self, level: u8, is_full: bool) -> Vec<u8> {
         if let Step::Operation(operation) = &self.step
             && self.context == Context::default()
@@ -378,7 +383,7 @@ impl<'a> Task<'a> {
         bytes.first() == Some(&TAG)
     }
 
-    /// The task that `bytes` are, or what is wrong with them.
+    /// Decodes and validates a task.
     pub(crate) fn decode(bytes: &'a [u8]) -> Result<Self, operation::DecodeError> {
         let Some(rest) = bytes.strip_prefix(&[TAG]) else {
             return Operation::decode(bytes).map(Self::from);
@@ -394,7 +399,7 @@ impl<'a> Task<'a> {
         }
     }
 
-    /// Executes it at a replica whose writes have `origin`.
+    /// Executes the task at a replica that writes as `origin`.
     #[inline]
     pub(crate) fn execute(
         &self,
@@ -410,7 +415,8 @@ impl<'a> Task<'a> {
         self.finish(cx)
     }
 
-    /// Answers it without the shard's lock; `None` if it writes or needs more than the keys that it names.
+    /// Executes a read without the shard's lock. Returns `None` if the task writes or needs more than the keys that it
+    /// names.
     #[inline]
     pub(crate) fn read(&self, reader: &Reader, limit: &Limit, moment: Moment) -> Option<Performed> {
         if self.step.is_write() || self.step.needs_store() {
@@ -427,16 +433,17 @@ impl<'a> Task<'a> {
         Some(self.finish(cx))
     }
 
-    /// Runs it at `level` or above. Plain operations carry no level, and take that of their epoch.
+    /// Raises the task's wire level to at least `level`. Plain operations carry no level, and take the level of their
+    /// epoch.
     pub(crate) fn raise_level(&mut self, level: Option<u8>) {
         self.context.level = self.context.level.max(level);
     }
 
-    /// Answers it from `store`. The caller drops whatever it would write.
+    /// Executes the task as a read of `store`. The caller discards any cells that it would write.
     pub(crate) fn look(&self, store: &Store, moment: Moment) -> Performed {
         let mut cx =
             Execution::new(store.reader(), Some(store), moment, Mode::Strong, Origin(0).into());
-        // No other replica has to agree.
+        // No other replica has to reproduce the result, so the latest level is safe.
         cx.context = Context { level: Some(LEVEL_MAX), ..self.context };
         cx.hint_events();
         self.finish(cx)
@@ -469,7 +476,8 @@ fn remove(cx: &mut Execution<'_>, stored: &[Argument<'_>], is_volatile: bool) ->
 mod tests {
     use super::*;
 
-    /// At level 21 a task has the bytes that 0.2.0 reads. Above, it keeps its level, and a later one is refused.
+    /// At level 21 a task is encoded in the format of 0.2.0. Above that it carries its level, and an unknown level is
+    /// rejected.
     #[test]
     fn a_task_carries_its_level() {
         let task = Task::new(Context::default(), Step::Flush { is_all: true });

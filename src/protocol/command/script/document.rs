@@ -1,4 +1,5 @@
-//! What `cjson` and `cmsgpack` share: building Lua values through serde, and telling arrays from maps.
+//! Code shared by the Lua libraries `cjson` and `cmsgpack`: builds Lua values through serde, and distinguishes arrays
+//! from maps.
 
 use std::borrow::Cow;
 use std::cell::{Cell, RefCell};
@@ -10,13 +11,13 @@ use serde::de::{self, DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visit
 use super::budget::{Budget, fault};
 use super::{convert, lazy};
 
-/// The deepest document that is encoded or decoded.
+/// The maximum nesting depth of a document that is encoded or decoded.
 pub(super) const DEPTH_MAX: usize = 100;
 
-/// The work of encoding or decoding one value.
+/// The work charged to the script's budget for encoding or decoding one value.
 pub(super) const VALUE_WORK: u64 = 20;
 
-/// How many keys a table has, and the highest if all are positive integers.
+/// Returns the number of keys in a table, and the highest key if all keys are positive integers.
 pub(super) fn shape(
     lua: &Lua,
     budget: &Budget,
@@ -43,10 +44,11 @@ pub(super) struct Decoder<'a> {
     unescape: fn(&str) -> Cow<'_, [u8]>,
     /// An error of Lua or of the budget, which serde's errors cannot carry.
     failure: RefCell<Option<mlua::Error>>,
-    /// What a script is told about bad input, in place of the parser's text.
+    /// The error text that a metered script gets for invalid input, in place of the parser's own text.
     problem: Cell<&'static str>,
 }
 
+/// Deserializes one Lua value. The second field is the value's nesting depth.
 #[derive(Clone, Copy)]
 struct Seed<'a>(&'a Decoder<'a>, usize);
 
@@ -66,7 +68,7 @@ impl<'a> Decoder<'a> {
         value.map_err(|error| self.failure.take().unwrap_or_else(|| self.fault(error)))
     }
 
-    /// The error for input that the parser has refused.
+    /// Returns the script error for input that the parser rejected.
     pub(super) fn fault(&self, error: impl fmt::Display) -> mlua::Error {
         match self.budget.is_metered() {
             true => fault(self.lua, self.problem.get()),
@@ -79,6 +81,7 @@ impl<'a> Decoder<'a> {
         E::custom(problem)
     }
 
+    /// Converts a Lua error to a serde error, and saves the original in `failure`.
     fn check<T, E: de::Error>(&self, result: mlua::Result<T>) -> Result<T, E> {
         result.map_err(|error| {
             self.failure.replace(Some(error));

@@ -7,15 +7,15 @@ use super::budget::{Abort, Budget, MEMORY_BYTES_MAX, fault};
 use super::convert;
 use super::portable::{LONG_LIMIT, long};
 
-/// The work of one conversion.
+/// The work charged to the script's budget for one conversion.
 const CONVERSION_WORK: u64 = 40;
 
 const FLAGS: &[u8] = b"-+ #0";
 
-/// `%s` without a precision copies a string of this length whole, NUL bytes included.
+/// `%s` without a precision copies a string of at least this length whole, NUL bytes included.
 const WHOLE_BYTES_MIN: usize = 100;
 
-/// What stands between a `%` and its conversion letter.
+/// The flags, width and precision between a `%` and its conversion letter.
 struct Shape<'a> {
     flags: &'a [u8],
     width: usize,
@@ -81,7 +81,7 @@ fn number_of(lua: &Lua, budget: &Budget, value: &Value) -> mlua::Result<Option<f
 }
 
 impl<'a> Shape<'a> {
-    /// Returns it with what follows it.
+    /// Parses the specification at the start of `text`, and returns it with the remaining text.
     fn read(text: &'a [u8]) -> Result<(Self, &'a [u8]), &'static str> {
         let (flags, rest) = text.split_at(text.iter().take_while(|it| FLAGS.contains(it)).count());
         if flags.len() > FLAGS.len() {
@@ -134,12 +134,12 @@ impl<'a> Shape<'a> {
         let precision = self.precision.map(|digits| format!(".{digits}")).unwrap_or_default();
         let (template, mut text) =
             (format!("%{flags}{width}{precision}{}", char::from(letter)), String::new());
-        // It fails only on a bad template or argument type, and both were checked.
+        // The call fails only on a bad template or argument type, and both were checked.
         let _ = printf_c_locale(&mut text, template.as_str(), &mut [argument]);
         bytes.extend(text.bytes());
     }
 
-    /// `%e` and `%g`, whose last digit `fish_printf` can get wrong.
+    /// Formats `%e` and `%g`, whose last digit `fish_printf` can get wrong.
     fn scientific(&self, letter: u8, number: f64) -> Vec<u8> {
         let (is_general, has) = (letter | 0x20 == b'g', |flag| self.flags.contains(&flag));
         let places = self.precision.unwrap_or(6).saturating_sub(is_general.into());
@@ -181,7 +181,7 @@ fn unsigned_long(number: f64) -> u64 {
     }
 }
 
-/// `%q`.
+/// Implements `%q`: appends `text` as a Lua string literal.
 fn quote(text: &[u8], bytes: &mut Vec<u8>) {
     bytes.push(b'"');
     for byte in text {

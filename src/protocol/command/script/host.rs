@@ -1,4 +1,6 @@
-//! The `redis` library of scripts, and `math.random`.
+//! The `redis` library of Lua scripts, and a deterministic `math.random`.
+//!
+//! Each command is charged to the script's budget as *work*, whose unit is about one Lua instruction.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -19,7 +21,7 @@ use crate::protocol::command::task::Step;
 use crate::protocol::model::slot::slot_of;
 use crate::protocol::store::Kind;
 
-/// The work of a command, and of each cell that it writes: their cost at every replica.
+/// The work charged for a command, and for each cell that it writes. This reflects their cost at every replica.
 const COMMAND_WORK: u64 = 100;
 const CELL_WORK: u64 = 100;
 
@@ -27,7 +29,7 @@ const CELL_WORK: u64 = 100;
 const ARGUMENT_WORK: u64 = 5;
 const COMBINED_ELEMENT_WORK: u64 = 30;
 
-/// How the names of those [`LINEAR`] commands begin that copy, hash or sort every element.
+/// The name prefixes of the [`LINEAR`] commands that copy, hash or sort every element.
 const COMBINING: [&str; 7] = ["sdiff", "sinter", "sort", "sunion", "zdiff", "zinter", "zunion"];
 
 /// The longest message that a script may publish, as for `PUBLISH`.
@@ -72,13 +74,13 @@ const LINEAR: &[&str] = &[
     "zunionstore",
 ];
 
-/// One run's access to the keys.
+/// Executes the Redis commands that one run of a script calls.
 pub(super) struct Host<'h, 'd> {
     cx: &'h mut Execution<'d>,
     invocation: &'h Invocation<'h>,
     budget: &'h Budget,
     has_written: bool,
-    /// What its writes and messages take outside the interpreter.
+    /// The memory that the run's published messages take outside the interpreter.
     bytes: usize,
     /// The buffers for the arguments of a command.
     request: (Vec<u8>, Vec<Span>),
@@ -120,7 +122,7 @@ impl<'h, 'd> Host<'h, 'd> {
         }
     }
 
-    /// `redis.setresp`.
+    /// Implements `redis.setresp`.
     pub(super) fn set_protocol(&mut self, version: Option<f64>) -> mlua::Result<()> {
         let version = version.filter(|it| [2.0, 3.0].contains(it));
         self.cx.context.is_resp3 = version
@@ -129,7 +131,7 @@ impl<'h, 'd> Host<'h, 'd> {
         Ok(())
     }
 
-    /// `redis.call`, or `redis.pcall`, which returns an error instead of raising it.
+    /// Implements `redis.call` or, with `is_protected`, `redis.pcall`, which returns an error instead of raising it.
     pub(super) fn call(
         &mut self,
         lua: &Lua,
@@ -215,6 +217,7 @@ impl<'h, 'd> Host<'h, 'd> {
         Ok(answer)
     }
 
+    /// Returns the error text if this script may not make `call`.
     fn refusal(&self, call: &Call<'_, '_>) -> Option<&'static str> {
         let (flags, context) = (call.command.flags, self.cx.context);
         let is_elsewhere = |(first, last)| {
@@ -263,7 +266,7 @@ impl<'h, 'd> Host<'h, 'd> {
             let elements = sizes.iter().sum::<usize>() as u64;
             self.budget.charge(elements)?;
             if COMBINING.iter().any(|prefix| name.starts_with(prefix)) {
-                // These copy one set and look its members up in the others.
+                // `SINTER` and `SDIFF` copy one set and look up its members in the others.
                 let inputs = sizes.get(usize::from(name.ends_with("store"))..).unwrap_or_default();
                 let copied = match name {
                     _ if name.starts_with("sinter") => inputs.iter().min(),
@@ -289,7 +292,7 @@ impl<'h, 'd> Host<'h, 'd> {
         })
     }
 
-    /// The few commands without keys that scripts may call.
+    /// Executes the few commands without keys that scripts may call.
     fn keyless(&mut self, call: &Call<'_, '_>) -> Result<Answer, Misread> {
         let (arguments, now) = (call.arguments, self.cx.now());
         Ok(match (call.command.verb, call.command.name) {
@@ -315,7 +318,7 @@ impl<'h, 'd> Host<'h, 'd> {
                     message.into(),
                     name == "spublish",
                 ));
-                // Replicas know different subscribers.
+                // Replicas know different subscribers, so a real count would not be deterministic.
                 Answer::Integer(0)
             }
             _ => return Err(Misread::Text("ERR This Redis command is not allowed from script")),
@@ -336,7 +339,7 @@ fn sorted_keys(cx: &Execution<'_>, pattern: Option<&[u8]>, kind: Option<&[u8]>) 
     Answer::bulks(keys)
 }
 
-/// The table `redis`. Its `call`, `pcall` and `setresp` are replaced for each run.
+/// Builds the Lua table `redis`. Its `call`, `pcall` and `setresp` are replaced for each run.
 pub(super) fn library(lua: &Lua, budget: &Rc<Budget>) -> mlua::Result<Table> {
     let redis = lua.create_table()?;
     let constants = [
@@ -380,7 +383,7 @@ pub(super) fn library(lua: &Lua, budget: &Rc<Budget>) -> mlua::Result<Table> {
         budget.charge(100 + text.as_bytes().len() as u64).map(|()| sha1_hex(&text.as_bytes()))
     };
     redis.set("sha1hex", lua.create_function(sha1hex)?)?;
-    // Every voter would log the same line, and again at each replay.
+    // `redis.log` does nothing, because every voter would log the same line, and again at each replay.
     redis.set("log", lua.create_function(|_, _: MultiValue| Ok(()))?)?;
     redis.set("replicate_commands", lua.create_function(|_, ()| Ok(true))?)?;
     let set_repl = |lua: &Lua, flags: f64| match flags == 3.0 {

@@ -1,21 +1,23 @@
-//! Charges for chains of `__index` and `__newindex` tables, which Lua follows inside one instruction. From wire level 23.
+//! Charges a script for chains of `__index` and `__newindex` tables, which Lua follows inside one instruction. Applies
+//! from wire level 23.
 //!
-//! A script can change a metatable at any time, so the tables that last got one are sampled while it runs.
+//! A script can change a metatable at any time, so the tables that most recently got a metatable are sampled while it
+//! runs. Sampling happens on *ticks*: the budget's checks, which run after a fixed number of instructions.
 
 use mlua::{Table, Value};
 
-/// Lua follows no longer chain. `tables.lua` remembers as many tables.
+/// The longest chain that Lua follows. Also the number of tables that `tables.lua` remembers.
 const LINKS_MAX: usize = 100;
 
-/// A chain this long costs nothing extra.
+/// A chain of up to this length costs nothing extra.
 const FREE_LINKS: usize = 10;
 
 /// The ticks between two samples.
 const SAMPLE_TICKS: usize = 4;
 
-/// The longest chain that one run has made.
+/// Tracks the longest metatable chain seen in one run of a script.
 pub(super) struct Inheritance {
-    /// `sampled` of `tables.lua`.
+    /// The tables that most recently got a metatable: `sampled` in `tables.lua`.
     tables: Table,
     ticks: usize,
     longest: usize,
@@ -26,7 +28,7 @@ impl Inheritance {
         Self { tables, ticks: 0, longest: 0 }
     }
 
-    /// Returns the work that each instruction of this tick may have hidden.
+    /// Counts a tick, and returns the extra work that each of its instructions may have spent on following a chain.
     pub(super) fn tick(&mut self) -> usize {
         self.ticks += 1;
         if self.ticks.is_multiple_of(SAMPLE_TICKS)
@@ -40,7 +42,8 @@ impl Inheritance {
     }
 }
 
-/// 0 for a cycle: following one raises an error, which has its own charge.
+/// Returns the length of the chain that starts at `table`. Returns 0 for a cycle, because following it raises an error,
+/// which is charged separately.
 fn links(table: &Table, event: &str) -> usize {
     let parent = |it: &Table| it.metatable()?.raw_get::<Value>(event).ok()?.as_table().cloned();
     let links = std::iter::successors(parent(table), parent).take(LINKS_MAX + 1).count();

@@ -1,5 +1,6 @@
-//! Rewrites a source so that its operators report to the [meter](super::meter) and are [portable](super::portable),
-//! and measures the compiler's work.
+//! Rewrites a Lua source so that its operators report to the [meter](super::meter) and are [portable](super::portable),
+//! and estimates the compiler's work. The inserted function calls are called *guards*. The meter defines the two
+//! passes, estimated and exact.
 //!
 //! | Source | Becomes | In which pass |
 //! |---|---|---|
@@ -11,7 +12,7 @@
 //! | `t[k]` | `t[index(k)]` | Exact |
 //! | `#t` | `#sized(t)` | Exact |
 //!
-//! It finds expressions without parsing statements, and accepts any input. Line numbers stay the same.
+//! The rewriter finds expressions without parsing statements, and accepts any input. Line numbers stay the same.
 
 use std::ops::Range;
 
@@ -22,7 +23,7 @@ use super::source::{GUARD, next_token};
 /// Lua refuses sources that nest more than 200 levels deep.
 const DEPTH_MAX: usize = 220;
 
-/// A variable and two keys, as in `tables.lua`.
+/// The longest table path that is passed to the key guard: a variable and two keys, as in `tables.lua`.
 const PATH_MAX: usize = 3;
 
 /// A rewritten source.
@@ -31,12 +32,13 @@ pub(super) struct Instrumented {
     pub(super) cost: Cost,
 }
 
-/// What a source costs apart from its instructions.
+/// The cost of a source, apart from executing its instructions.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Cost {
-    /// The compiler's work beyond reading it: constants that collide, and lists of jumps that it walks to their end.
+    /// The compiler's work beyond reading the source: hash collisions among constants, and walks to the end of jump
+    /// lists.
     pub(super) compiling: u64,
-    /// The most work that its constants can hide in one instruction.
+    /// The most extra work that the source's constants can cause inside one instruction.
     pub(super) worst: u64,
 }
 
@@ -47,9 +49,9 @@ struct Rewriter<'a> {
     depth: usize,
     is_exact: bool,
     watches_tables: bool,
-    /// Further arguments, each with the position of its closing bracket.
+    /// Extra arguments for key guards, each with the token position of the guard's closing parenthesis.
     arguments: Vec<(usize, String)>,
-    /// The tokens to wrap and the text that opens the brackets around them, inner ones first.
+    /// The token ranges to wrap in parentheses, each with its opening text. Inner ranges come first.
     wraps: Vec<(Range<usize>, String)>,
     /// The positions of the operators that become commas.
     commas: Vec<usize>,
@@ -126,7 +128,7 @@ fn is_arithmetic(token: &[u8]) -> bool {
 }
 
 impl<'a> Rewriter<'a> {
-    /// The token at a position; empty after the last.
+    /// Returns the token at a position, or an empty slice past the end.
     fn token(&self, at: usize) -> &'a [u8] {
         self.tokens.get(at).map_or(&[], |range| &self.source[range.clone()])
     }
@@ -145,14 +147,16 @@ impl<'a> Rewriter<'a> {
         }
     }
 
-    /// Turns the operation from `start` to here into a call. The brackets rule out a tail call, which has no line.
+    /// Turns the binary operation from `start` to the current token into a call of `guard`. Extra parentheses prevent a
+    /// tail call, which would lose the line number.
     fn call(&mut self, start: usize, operator: usize, guard: &str) {
         self.commas.push(operator);
         self.wrap(start..self.at, guard);
         self.enclose(start..self.at, "(".to_owned());
     }
 
-    /// Guards the operand of `..` from `start` to here. A variable stays in place, so that an error can name it.
+    /// Guards the operand of `..` from `start` to the current token, so that a NaN prints without a sign. A variable
+    /// stays in place, so that an error can name it.
     fn spell(&mut self, start: usize) {
         match self.token(start) {
             name if self.at == start + 1 && is_name(name) => {
@@ -218,7 +222,7 @@ impl<'a> Rewriter<'a> {
         self.depth -= 1;
     }
 
-    /// Reads what follows a `[`.
+    /// Reads an index expression after its `[`.
     fn index(&mut self) {
         let start = self.at;
         self.block();
@@ -255,7 +259,7 @@ impl<'a> Rewriter<'a> {
         }
     }
 
-    /// Reads operands joined by `..` and arithmetic. False if none starts here.
+    /// Reads operands joined by `..` and arithmetic operators. Returns false if an operand is missing.
     fn term(&mut self) -> bool {
         let (first, mut is_joined) = (self.at, false);
         // Where the current operand of `..` and the current product start, and the operators that await their right side.
@@ -306,7 +310,7 @@ impl<'a> Rewriter<'a> {
         true
     }
 
-    /// Reads one value with its fields, indexes and calls. False if none starts here.
+    /// Reads one value with its fields, indexes and calls. Returns false if no value starts here.
     fn operand(&mut self) -> bool {
         let token = self.peek();
         self.at += 1;
@@ -334,10 +338,11 @@ impl<'a> Rewriter<'a> {
         true
     }
 
-    /// Reads what follows a name or a closing bracket.
+    /// Reads the field accesses, indexes and calls after a name or a closing parenthesis.
     fn suffixes(&mut self) {
         let text = |token: &[u8]| String::from_utf8_lossy(token).into_owned();
-        // The variable and the keys that lead to the value so far, while it is harmless to evaluate them again.
+        // The variable and keys that lead to the current value. `None` once it is no longer safe to evaluate them
+        // twice.
         let mut path =
             Some(self.token(self.at - 1)).filter(|it| is_name(it)).map(|it| vec![text(it)]);
         loop {
@@ -369,6 +374,7 @@ impl<'a> Rewriter<'a> {
     }
 
     fn output(&self) -> Vec<u8> {
+        // Each edit is (byte offset, order among edits at that offset, text to insert).
         let mut edits = Vec::with_capacity(2 * self.wraps.len());
         let mut source = self.source.to_vec();
         self.commas.iter().for_each(|operator| source[self.tokens[*operator].start] = b',');
@@ -376,7 +382,7 @@ impl<'a> Rewriter<'a> {
             edits.push((self.tokens[tokens.start].start, 2, opening.clone()));
             let end = self.tokens[tokens.end - 1].end;
             edits.push((end, 0, ")".to_owned()));
-            // After a literal, a bracket starts a new statement. After the guard it would be a call.
+            // After a literal, `(` starts a new statement. After the guard it would be a call, so insert a `;`.
             edits.extend((self.token(tokens.end) == b"(").then(|| (end, 1, ";".to_owned())));
         }
         let arguments = self.arguments.iter();

@@ -1,4 +1,4 @@
-//! The `cjson` library, with lua-cjson's default settings.
+//! The `cjson` library for Lua scripts, with lua-cjson's default settings.
 
 use std::borrow::Cow;
 use std::rc::Rc;
@@ -9,7 +9,7 @@ use super::budget::{Abort, Budget, MEMORY_BYTES_MAX, fault};
 use super::convert::{format, kind, number};
 use super::document::{DEPTH_MAX, Decoder, VALUE_WORK, shape};
 
-/// cjson passes bytes that are no UTF-8 through. While a text is parsed they stand in this private-use range.
+/// cjson passes invalid UTF-8 bytes through. During parsing they are mapped to the private-use range that starts here.
 const ESCAPED_BYTES: u32 = 0x10_fe00;
 
 const INVALID: &str = "the text is not valid JSON";
@@ -119,7 +119,8 @@ impl Encoder<'_> {
         Ok(())
     }
 
-    /// A table whose keys are all positive integers is an array; any other, and an empty one, is an object.
+    /// Encodes a table as an array if all its keys are positive integers. Any other table, including an empty one,
+    /// becomes an object.
     fn table(&mut self, value: &Value, table: &Table, depth: usize) -> mlua::Result<()> {
         let (count, last) = shape(self.lua, self.budget, table)?;
         let start = self.text.len();

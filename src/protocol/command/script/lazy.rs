@@ -1,8 +1,9 @@
-//! Lists whose strings enter Lua one at a time, in an [exact pass](super::meter).
+//! Lazy lists, whose strings are created in Lua one at a time. Only an [exact pass](super::meter) uses them.
 //!
-//! Making 30,000 strings that [collide](super::chains) takes 450 million comparisons if all exist at once. A script
-//! that walks such a list needs only one at a time. So it gets an empty table whose metatable fetches elements, and
-//! `exact.lua` hides the difference. Whatever needs the real table fills it first.
+//! Creating 30,000 strings whose hashes [collide](super::chains) takes 450 million comparisons if all exist at once. A
+//! script that iterates over such a list needs only one string at a time. So it gets an empty table whose metatable
+//! fetches elements, and `exact.lua` hides the difference. An operation that needs the real table materializes it
+//! first.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -20,7 +21,7 @@ const COLLISION_WORK_MAX: u64 = 100_000;
 /// Shorter lists are not examined.
 const ELEMENTS_MIN: usize = 256;
 
-/// The most lazy lists of a run. Each holds one of the few thousand references that mlua has.
+/// The maximum number of lazy lists in a run. Each holds one of mlua's few thousand references.
 const LISTS_MAX: usize = 256;
 
 /// The work of examining one element.
@@ -28,7 +29,7 @@ const ELEMENT_WORK: u64 = 20;
 
 const METATABLE: &str = "lazy";
 
-/// The lists that are not filled yet.
+/// The lists that are not materialized yet.
 #[derive(Default)]
 pub(super) struct LazyLists(RefCell<Vec<LazyList>>);
 
@@ -39,13 +40,13 @@ struct LazyList {
 }
 
 impl LazyLists {
-    /// The elements of `table`, if it is lazy.
+    /// Returns the elements of `table`, if it is lazy.
     pub(super) fn elements(&self, table: &Table) -> Option<Rc<[Answer]>> {
         self.0.borrow().iter().find(|it| it.table == *table).map(|it| Rc::clone(&it.elements))
     }
 }
 
-/// A lazy list of these elements, if they collide and the run has room for them.
+/// Returns a lazy list of `elements`, if their hashes collide and the run's limits allow another lazy list.
 pub(super) fn list(lua: &Lua, budget: &Budget, elements: &[Answer]) -> mlua::Result<Option<Table>> {
     let is_flat = |it: &Answer| matches!(it, Answer::Bulk(_) | Answer::Nil | Answer::Double(_));
     if !budget.is_exact() || elements.len() < ELEMENTS_MIN || !elements.iter().all(is_flat) {
@@ -70,7 +71,7 @@ pub(super) fn list(lua: &Lua, budget: &Budget, elements: &[Answer]) -> mlua::Res
     Ok(Some(table))
 }
 
-/// Makes `table` an ordinary one, if it is lazy.
+/// Materializes `table` as an ordinary table, if it is lazy.
 pub(super) fn fill(lua: &Lua, budget: &Budget, table: &Table) -> mlua::Result<()> {
     let Some(elements) = budget.lazy.elements(table) else { return Ok(()) };
     budget.lazy.0.borrow_mut().retain(|it| it.table != *table);

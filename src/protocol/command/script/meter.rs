@@ -1,11 +1,13 @@
-//! Measures the work that hides inside single Lua instructions, from wire level 22.
+//! Measures *hidden work*: the work inside single Lua instructions, which an instruction count misses. Applies from
+//! wire level 22.
 //!
-//! Every string that a script makes is charged for its [collisions](super::chains). Comparisons, conversions and
-//! table lookups are too frequent for that, so a script first runs with an *estimate*: each instruction is assumed
-//! to be the worst one possible with the values made so far. If that adds up to too much, the script starts again
-//! in an *exact* pass, which charges each operand and collects colliding garbage early.
+//! Every string that a script creates is charged for its hash [collisions](super::chains). Comparisons, conversions and
+//! table lookups are too frequent for that, so a script first runs with an *estimate*: each instruction is assumed to
+//! be the most expensive one possible with the values created so far. If the estimate grows too large, the script
+//! restarts in an *exact* pass, which charges each operand and garbage-collects colliding strings early.
 //!
-//! Nothing here depends on the allocator or on earlier scripts, except collections, which only an exact pass has.
+//! Nothing here depends on the allocator or on earlier scripts, except those garbage collections, which only an exact
+//! pass runs.
 
 use std::rc::Rc;
 
@@ -15,16 +17,16 @@ use super::budget::{Budget, TICK_INSTRUCTIONS, bounded};
 use super::chains::{COMPARED_BYTES_PER_UNIT, Numbers, Strings};
 use super::convert;
 
-/// The estimate at which a script starts again.
+/// The estimate above which a script restarts in an exact pass.
 const ESTIMATE_MAX: u64 = 50_000_000;
 
 /// Collisions count this many times in the estimate, so that most of the budget is left for the exact pass.
 const COLLISION_FACTOR: u64 = 8;
 
-/// An instruction may hide this much work.
+/// The hidden work per instruction that the estimate ignores.
 const HIDDEN_WORK_FREE: u64 = 8;
 
-/// The work of measuring a value, and as much again for remembering a new one.
+/// The work of measuring a value. Recording a new value costs the same again.
 const VALUE_WORK: u64 = 20;
 
 /// The first few short strings of a run are not measured, which spares most scripts the cost. As in `meter.lua`.
@@ -34,14 +36,14 @@ const SHORT_BYTES: usize = 64;
 /// How a run accounts for hidden work.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) enum Pass {
-    /// Not at all, as at wire level 21.
+    /// Ignores hidden work, as at wire level 21.
     #[default]
     Unmetered,
     Estimated,
     Exact,
 }
 
-/// The values that one run has made.
+/// Tracks the values that one run has created, and the hidden work that they can cause.
 #[derive(Default)]
 pub(super) struct Meter {
     is_exact: bool,
@@ -51,14 +53,15 @@ pub(super) struct Meter {
     /// The most work that one instruction can hide.
     worst: u64,
     estimate: u64,
-    /// In an exact pass, the strings in long chains. A collection finds out which of them were garbage.
+    /// In an exact pass, the strings in long hash chains. A garbage collection reveals which of them were unused.
     colliding: Vec<Vec<u8>>,
-    /// The work of collisions since the last collection, and how much makes the next one worthwhile.
+    /// The work of collisions since the last garbage collection, and the amount that makes the next one worthwhile.
     collisions: u64,
     collisions_min: u64,
 }
 
-/// The most work of comparing a string or converting it to a number. Lua compares from one zero byte to the next.
+/// Returns an upper bound on the work of comparing a string or converting it to a number. Lua compares strings in
+/// segments, from one zero byte to the next.
 pub(super) fn operand_work(bytes: &[u8]) -> u64 {
     let is_numeric = |byte: &&u8| {
         byte.is_ascii_hexdigit()
@@ -72,7 +75,7 @@ pub(super) fn operand_work(bytes: &[u8]) -> u64 {
     (bytes.len() / COMPARED_BYTES_PER_UNIT + digits / 4 + 2 * zeros) as u64
 }
 
-/// Adds the functions that `meter.lua` and `exact.lua` report with to `native`.
+/// Adds to `native` the functions through which `meter.lua` and `exact.lua` report work.
 pub(super) fn register(lua: &Lua, native: &Table, budget: &Rc<Budget>) -> mlua::Result<()> {
     let own = Rc::clone(budget);
     let note = move |_: &Lua, text: LuaString| own.meter(|meter| meter.string(&text.as_bytes()));
@@ -96,7 +99,7 @@ impl Meter {
         Self { is_exact: pass == Pass::Exact, ..Self::default() }
     }
 
-    /// Notes a string, and returns the work of making it.
+    /// Records a string, and returns the work of creating it.
     pub(super) fn string(&mut self, bytes: &[u8]) -> u64 {
         if bytes.len() <= SHORT_BYTES && self.unmeasured < UNMEASURED_STRINGS {
             self.unmeasured += 1;
@@ -115,14 +118,14 @@ impl Meter {
         VALUE_WORK * (1 + u64::from(walk.is_new)) + bytes.len() as u64 / 32 + walk.work
     }
 
-    /// Notes a number that becomes a table key, and returns the work of storing it.
+    /// Records a number that becomes a table key, and returns the work of storing it.
     pub(super) fn number_key(&mut self, number: f64) -> u64 {
         let walk = self.numbers.add(number);
         self.allow_for(walk.work);
         VALUE_WORK * (1 + u64::from(walk.is_new)) + walk.work
     }
 
-    /// The most work of collisions in looking up a key.
+    /// Returns an upper bound on the work that collisions add to a lookup of `key`.
     pub(super) fn lookup(&self, key: &Value) -> u64 {
         match key {
             Value::String(text) => self.strings.lookup_work(&text.as_bytes()),
@@ -130,17 +133,17 @@ impl Meter {
         }
     }
 
-    /// From now on, one instruction may hide this much work.
+    /// Raises the bound on one instruction's hidden work to at least `work`.
     pub(super) fn allow_for(&mut self, work: u64) {
         self.worst = self.worst.max(work);
     }
 
-    /// Accounts for the instructions of one tick.
+    /// Adds one tick, that is `TICK_INSTRUCTIONS` instructions, to the estimate.
     pub(super) fn tick(&mut self) {
         self.estimate = self.estimate.saturating_add(self.tick_estimate());
     }
 
-    /// Whether the script must start again before it runs for another tick.
+    /// Whether the script must restart in an exact pass before it runs for another tick.
     pub(super) fn needs_exact_pass(&self) -> bool {
         !self.is_exact && self.estimate + self.tick_estimate() > ESTIMATE_MAX
     }
@@ -149,17 +152,19 @@ impl Meter {
         self.worst.saturating_sub(HIDDEN_WORK_FREE) * u64::from(TICK_INSTRUCTIONS)
     }
 
-    /// Whether collisions have cost more than a collection of this much work, which may shorten the chains.
+    /// Whether collisions have cost enough to justify a garbage collection that costs `work` and may shorten the
+    /// chains.
     pub(super) fn wants_collection(&self, work: u64) -> bool {
         self.is_exact && self.collisions > self.collisions_min.max(2 * work)
     }
 
-    /// The work of [`Self::forget_collected`].
+    /// Returns the work that [`Self::forget_collected`] would take.
     pub(super) fn forgetting_work(&self) -> u64 {
         self.colliding.iter().map(|it| VALUE_WORK + self.strings.work(it) / 2).sum()
     }
 
-    /// Forgets the colliding strings that a collection has just freed: those that take memory when made again.
+    /// Forgets the colliding strings that a garbage collection has just freed. A string was freed if creating it again
+    /// allocates memory.
     pub(super) fn forget_collected(&mut self, lua: &Lua) -> mlua::Result<()> {
         if self.colliding.is_empty() {
             return Ok(());

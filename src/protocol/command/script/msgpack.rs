@@ -1,4 +1,4 @@
-//! The `cmsgpack` library.
+//! The `cmsgpack` library for Lua scripts.
 
 use std::io::Cursor;
 use std::rc::Rc;
@@ -14,7 +14,7 @@ use super::portable::Text;
 /// Tables nested deeper are packed as nil, as in lua-cmsgpack.
 const NESTING_MAX: usize = 16;
 
-/// The most values that one call returns: what Lua's stack takes.
+/// The maximum number of values that one call returns, limited by the size of Lua's stack.
 const RESULTS_MAX: usize = 7_000;
 
 const INVALID: &str = "the text is not valid MessagePack";
@@ -48,7 +48,8 @@ pub(super) fn library(lua: &Lua, budget: &Rc<Budget>) -> mlua::Result<Table> {
     Ok(cmsgpack)
 }
 
-/// Up to `count` values from an offset on, after the offset of the next one, or -1 at the end.
+/// Decodes up to `count` values, starting at offset `from`. Returns the offset of the next value (-1 at the end of the
+/// input) and the values.
 fn unpack(
     lua: &Lua,
     budget: &Budget,
@@ -112,7 +113,7 @@ fn pack(
     if bytes.len() > MEMORY_BYTES_MAX { Err(budget.abort(Abort::Memory)) } else { Ok(()) }
 }
 
-/// A table whose keys are 1 to n is an array.
+/// Packs a table as an array if its keys are 1 to n, and otherwise as a map.
 fn pack_table(
     lua: &Lua,
     budget: &Budget,

@@ -19,11 +19,11 @@ pub(super) enum Stop {
 pub(super) enum Capture {
     Open(usize),
     Text(Range<usize>),
-    /// `()`: an offset from 0.
+    /// The position capture `()`, as a 0-based offset.
     Position(usize),
 }
 
-/// One pattern on one text.
+/// Matches one pattern against one text.
 pub(super) struct Matcher<'a> {
     text: &'a [u8],
     pattern: &'a [u8],
@@ -31,6 +31,7 @@ pub(super) struct Matcher<'a> {
     pub(super) steps_left: u64,
 }
 
+/// The end offset of a match, or `None` if the text does not match.
 type Matched = Result<Option<usize>, Stop>;
 
 /// Whether `byte` is in the class `%letter`.
@@ -101,7 +102,7 @@ impl<'a> Matcher<'a> {
         Self { text, pattern, captures: Vec::new(), steps_left: steps }
     }
 
-    /// Where a match ends that begins exactly at `start`.
+    /// Returns the end of the match that begins exactly at `start`, if there is one.
     pub(super) fn match_at(&mut self, start: usize) -> Matched {
         self.captures.clear();
         self.rest(start, self.pattern, 0)
@@ -219,7 +220,7 @@ impl<'a> Matcher<'a> {
         Ok(end)
     }
 
-    /// `%b`.
+    /// Matches `%b`: text between balanced `open` and `close` bytes.
     fn balanced(&mut self, start: usize, open: u8, close: u8) -> Matched {
         if self.text.get(start) != Some(&open) {
             return Ok(None);
@@ -239,7 +240,7 @@ impl<'a> Matcher<'a> {
         Ok(None)
     }
 
-    /// `%1` to `%9`.
+    /// Matches a back-reference, `%1` to `%9`.
     fn repeated(&mut self, at: usize, digit: u8) -> Matched {
         match usize::from(digit)
             .checked_sub(b'1'.into())

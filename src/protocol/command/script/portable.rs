@@ -1,14 +1,14 @@
-//! From wire level 22, replaces the library functions whose results depend on the processor or the C library.
+//! From wire level 22, replaces the Lua library functions whose results depend on the processor or the C library.
 //!
 //! | Functions | What differs |
 //! |---|---|
 //! | `math.*` | The last digit |
 //! | `string.format`, `tonumber` with a base | C's `long` has 32 bits on Windows |
-//! | Those that take an integer | What a number beyond 64 bits becomes. Here it is what x86-64 makes of it. |
-//! | Those that build a string | The size of their buffer, and so the garbage that counts towards the limits |
-//! | Those that take a string | Whether a NaN is printed with a sign. Here it never is. |
+//! | Functions that take an integer | The conversion of a number beyond 64 bits. The replacements follow x86-64. |
+//! | Functions that build a string | The size of their buffer, and so the garbage that counts towards the limits |
+//! | Functions that take a string | Whether a NaN is printed with a sign. The replacements never print one. |
 //!
-//! `portable.lua` guards the functions that stay in C, and the operators.
+//! `portable.lua` wraps the operators and the functions that stay in C.
 
 use std::ops::Deref;
 use std::rc::Rc;
@@ -18,7 +18,7 @@ use mlua::{FromLua, FromLuaMulti, Lua, LuaString, MultiValue, Table, Value, Vari
 use super::budget::{Abort, Budget, MEMORY_BYTES_MAX, bounded, fault};
 use super::{convert, format};
 
-/// The work of an element of `table.concat`.
+/// The work charged to the script's budget for each element of `table.concat`.
 const ELEMENT_WORK: u64 = 12;
 
 /// 2⁶³.
@@ -48,7 +48,7 @@ impl Deref for Text {
     }
 }
 
-/// Turns a NaN into its text.
+/// Converts a NaN to the string `nan` in a portable interpreter. Returns other values unchanged.
 pub(super) fn spelled(lua: &Lua, value: Value) -> mlua::Result<Value> {
     match value {
         Value::Number(number) if number.is_nan() && lua.app_data_ref::<Portable>().is_some() => {
@@ -58,7 +58,7 @@ pub(super) fn spelled(lua: &Lua, value: Value) -> mlua::Result<Value> {
     }
 }
 
-/// A number as a 64-bit integer.
+/// Converts a number to a 64-bit integer as x86-64 does: NaN and numbers out of range become `i64::MIN`.
 pub(super) fn long(number: f64) -> i64 {
     if number < LONG_LIMIT { number as i64 } else { i64::MIN }
 }
@@ -110,7 +110,7 @@ pub(super) fn register(lua: &Lua, native: &Table, budget: &Rc<Budget>) -> mlua::
     builder(lua, &table, "concat", budget, concat)
 }
 
-/// Defines a function that returns the bytes that `build` makes.
+/// Adds the function `name` to `library`. The function returns the bytes from `build` as a Lua string.
 fn builder<A: FromLuaMulti>(
     lua: &Lua,
     library: &Table,
@@ -163,14 +163,15 @@ fn register_math(lua: &Lua, math: &Table) -> mlua::Result<()> {
     math.set("modf", lua.create_function(split)?)
 }
 
-/// With a whole exponent, computes in twice the precision and rounds once, so that `10^-5` equals `1e-5`.
+/// Raises `base` to `exponent`. For an integer exponent, computes in twice the precision and rounds once, so that
+/// `10^-5` equals `1e-5`.
 fn pow(base: f64, exponent: f64) -> f64 {
     let rough = libm::pow(base, exponent);
     if exponent.fract() != 0.0 || exponent.abs() > 1024.0 || !(1e-280..1e280).contains(&rough.abs())
     {
         return rough;
     }
-    // Each number is the sum of a pair.
+    // Double-double arithmetic: each number is represented as the sum of a (high, low) pair.
     let times = |(high, low): (f64, f64), (by_high, by_low): (f64, f64)| {
         let product = high * by_high;
         let error = libm::fma(high, by_high, -product) + (high * by_low + low * by_high);
@@ -188,7 +189,7 @@ fn pow(base: f64, exponent: f64) -> f64 {
     (0..u32::BITS - count.leading_zeros()).rev().fold((1.0, 0.0), step).0
 }
 
-/// What a 64-bit `strtoul` reads, if that is the whole text.
+/// Parses `text` as a 64-bit `strtoul` does. Returns `None` unless the whole text is a number.
 fn parse_unsigned(text: &[u8], base: u32) -> Option<u64> {
     let text = text.split(|byte| *byte == 0).next()?;
     let text = str::from_utf8(text).ok()?.trim_matches([' ', '\t', '\n', '\x0b', '\x0c', '\r']);

@@ -1,8 +1,9 @@
-//! The interpreters.
+//! Creates and reuses Lua interpreters, and runs scripts in them.
 //!
-//! Creating an interpreter and compiling a script take far longer than a typical run, so each thread keeps one.
-//! What it holds differs between replicas, and so does the point at which it would reach a memory limit. It
-//! therefore gets a small budget; a run that exceeds it is rolled back and repeated in a fresh interpreter.
+//! Creating an interpreter and compiling a script take far longer than a typical run, so each thread keeps an
+//! interpreter. Its heap differs between replicas, and so does the point at which it would reach a memory limit. A run
+//! in a reused interpreter is therefore a *trial* with a small budget. A trial that exceeds the budget is rolled back
+//! and repeated in a fresh interpreter.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -30,15 +31,15 @@ use crate::protocol::model::level::{LEVEL_0_3, LEVEL_0_4};
 /// A transaction starts no further script after this much work.
 const TRANSACTION_WORK_MAX: u64 = WORK_MAX;
 
-/// A reused interpreter collects its garbage between runs, once it has grown by half, and by this much. With
-/// little garbage, the heap stays in the processor's cache.
+/// A reused interpreter collects garbage between runs, once its heap has grown both by half and by this many bytes.
+/// With little garbage, the heap stays in the processor's cache.
 const GARBAGE_BYTES_MIN: usize = 128 << 10;
 
-/// Guards add to a source, but no more than this.
+/// The maximum size of a source after guard calls have been inserted.
 const PREPARED_BYTES_MAX: usize = 8 * SOURCE_BYTES_MAX;
 
 thread_local! {
-    /// One for each wire level.
+    /// This thread's reused interpreters, one for each wire level that changed the sandbox.
     static REUSED: RefCell<[Option<Runtime>; 3]> = const { RefCell::new([None, None, None]) };
 }
 
@@ -50,23 +51,24 @@ struct Runtime {
     error_line: Rc<Cell<Option<usize>>>,
     redis: Table,
     launch: Function,
-    /// Clears what `meter.lua` remembers of a run.
+    /// Clears the state that `meter.lua` keeps for a run.
     reset: Option<Function>,
-    /// In the registry: a `Function` would hold one of the few thousand slots that arguments need too.
+    /// Compiled scripts by SHA-1. They are kept in Lua's registry, because a `Function` would hold one of the few
+    /// thousand slots that arguments need too.
     compiled: BTreeMap<String, (RegistryKey, Cost)>,
-    /// What it held after its last collection.
+    /// The interpreter's heap size after its last garbage collection.
     live_bytes: usize,
 }
 
 /// How a run ended.
 enum Ended {
     Answered(Answer),
-    /// A command needs strong mode. Half a script would mislead, so its writes are discarded.
+    /// A command needs strong mode. A half-executed script would be misleading, so its writes are discarded.
     NeedsStrong(Answer),
     Aborted(Abort),
 }
 
-/// Runs a script on a staged context.
+/// Runs a script. `cx` must be staging its writes, so that they can be rolled back.
 pub(super) fn run(cx: &mut Execution<'_>, invocation: &Invocation<'_>) -> Answer {
     if cx.work >= TRANSACTION_WORK_MAX {
         return Answer::Misread(
@@ -122,7 +124,7 @@ pub(super) fn measure(
     cx: &mut Execution<'_>,
     invocation: &Invocation<'_>,
 ) -> Option<(Answer, usize, u64)> {
-    // As at wire level 22, so that the fingerprints of two releases compare.
+    // Run as at wire level 22, so that the fingerprints of different releases are comparable.
     let mut runtime = Runtime::new(Pass::Estimated, false).ok()?;
     let Ended::Answered(answer) = runtime.run(cx, invocation, false, 0) else { return None };
     Some((answer, runtime.lua.used_memory(), runtime.budget.work()))
@@ -149,7 +151,7 @@ fn compile(lua: &Lua, source: &[u8]) -> mlua::Result<Function> {
     lua.load(source).set_name("@user_script").set_mode(ChunkMode::Text).into_function()
 }
 
-/// The innermost cause of an error.
+/// Returns the innermost cause of an error.
 fn root(error: &Error) -> &Error {
     match error {
         Error::CallbackError { cause, .. } | Error::WithContext { cause, .. } => root(cause),
@@ -160,7 +162,7 @@ fn root(error: &Error) -> &Error {
     }
 }
 
-/// The text of an error from Rust, and whether it has its own error code.
+/// Returns the text of an error raised in Rust, and whether the text has its own error code.
 fn text_of(error: &Error, budget: &Budget) -> (Vec<u8>, bool) {
     match (root(error), root(error).downcast_ref::<Fault>()) {
         (_, Some(Fault(text))) => (text.clone(), true),
@@ -170,7 +172,7 @@ fn text_of(error: &Error, budget: &Budget) -> (Vec<u8>, bool) {
     }
 }
 
-/// A text for one of mlua's errors that does not change with its version.
+/// Returns a text for an mlua error that stays the same across mlua versions.
 fn own_text(error: &Error) -> String {
     const KINDS: [&str; 5] = ["nil", "boolean", "string", "table", "function"];
     match error {
@@ -265,7 +267,7 @@ impl Runtime {
         })
     }
 
-    /// The functions with which the prelude charges work and handles errors.
+    /// Registers the functions that `prelude.lua` uses to charge work and handle errors.
     fn register_guards(
         lua: &Lua,
         native: &Table,
@@ -288,7 +290,7 @@ impl Runtime {
             own.charge(1_000)?;
             match error {
                 Value::Error(error) => own.string(lua, &text_of(&error, &own).0).map(Value::String),
-                // `error` has printed a NaN, whose sign depends on the processor.
+                // Lua's `error` has formatted a NaN. Remove its sign, which depends on the processor.
                 Value::String(text)
                     if own.is_metered()
                         && (text == "-nan" || text.as_bytes().ends_with(b": -nan")) =>
@@ -338,7 +340,7 @@ impl Runtime {
         Ok(function)
     }
 
-    /// `KEYS` or `ARGV`.
+    /// Builds the table `KEYS` or `ARGV`.
     fn list(&self, words: &[Argument<'_>]) -> mlua::Result<Table> {
         let (lua, budget) = (&self.lua, &self.budget);
         if budget.is_exact() {
@@ -353,7 +355,7 @@ impl Runtime {
         budget::bounded(lua, bytes, || lua.create_sequence_from(strings))
     }
 
-    /// Runs a script that has `spent` some work in an earlier pass.
+    /// Runs a script in this interpreter. `spent` is the work that an earlier pass has already used.
     fn run(
         &mut self,
         cx: &mut Execution<'_>,
@@ -400,7 +402,7 @@ impl Runtime {
         }
     }
 
-    /// The script's answer, or the error that it raised.
+    /// Sets the limits and calls the script. Returns its answer, or the error that it raised.
     fn attempt(
         &mut self,
         cx: &mut Execution<'_>,
@@ -449,7 +451,7 @@ impl Runtime {
         })
     }
 
-    /// The error reply for an uncaught error, in Redis' form.
+    /// Returns the error reply for an uncaught error, in Redis' format.
     fn describe(&self, error: &Value, sha: &str) -> Vec<u8> {
         let (text, has_code) = match error {
             Value::Error(error) => text_of(error, &self.budget),
@@ -463,7 +465,7 @@ impl Runtime {
         [if has_code { b"" } else { &b"ERR "[..] }, &text, place.as_bytes()].concat()
     }
 
-    /// Prepares a reused interpreter for its next run, unless it is not worth keeping.
+    /// Prepares a reused interpreter for its next run. Returns `None` if it is not worth keeping.
     fn tidy(mut self) -> Option<Self> {
         // An aborted run may have grown the interpreter's stacks, which changes when they overflow.
         if self.budget.aborted().is_some() {

@@ -1,18 +1,19 @@
-//! The code of a script stands once in a log entry, however many of the entry's calls run it.
+//! Deduplicates script code within a log entry: the code appears once, however many of the entry's calls run it.
 //!
-//! A call with empty code means that of the last call before it with the same digest.
+//! A call with empty code uses the code of the last earlier call with the same SHA-1 digest.
 
 use std::collections::BTreeMap;
 
 use crate::protocol::command::operation::Argument;
 use crate::protocol::command::task::{Step, Task};
 
-/// The scripts that the calls of one entry have carried so far.
+/// The code of the scripts seen so far in one log entry, by SHA-1 digest.
 #[derive(Default)]
 pub(crate) struct SharedCode<'a>(BTreeMap<&'a str, Argument<'a>>);
 
 impl<'a> SharedCode<'a> {
-    /// The next encoded call without its code, if an earlier one carries that.
+    /// Re-encodes the entry's next task without its script code. Returns `None` unless an earlier task carries the same
+    /// code.
     pub(crate) fn omit(&mut self, encoded: &'a [u8]) -> Option<Vec<u8>> {
         if !Task::is_tagged(encoded) {
             return None;
@@ -24,7 +25,7 @@ impl<'a> SharedCode<'a> {
             .then(|| task.encode(task.context.is_full))
     }
 
-    /// Gives the next decoded call its code back. False if no earlier one carries it.
+    /// Restores the omitted code of the entry's next decoded task. Returns false if no earlier task carries that code.
     pub(crate) fn restore(&mut self, task: &mut Task<'a>) -> bool {
         let Step::Script(invocation) = &mut task.step else { return true };
         let known = self.0.entry(invocation.sha).or_insert(invocation.code);

@@ -14,7 +14,7 @@ pub(super) const GUARD: &[u8] = b"__quorumor_key";
 const FLAGS: [&str; 5] =
     ["no-writes", "allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"];
 
-/// The flags of a first line such as `#!lua flags=no-writes`, and the source from the end of that line on.
+/// Returns the flags of a first line such as `#!lua flags=no-writes`, and the source from the end of that line on.
 pub(super) fn split_shebang(body: &[u8]) -> Result<(Vec<&str>, &[u8]), Misread> {
     if !body.starts_with(b"#!") {
         return Ok((Vec::new(), body));
@@ -39,7 +39,7 @@ pub(super) fn split_shebang(body: &[u8]) -> Result<(Vec<&str>, &[u8]), Misread> 
     }
 }
 
-/// Rewrites a source that compiles.
+/// Strips comments and indentation, and inserts the key guards. `source` must compile.
 pub(super) fn prepare(source: &[u8]) -> Result<Vec<u8>, Misread> {
     if memmem::find(source, GUARD).is_some() {
         return Err(Misread::Text(
@@ -84,7 +84,7 @@ pub(super) fn prepare(source: &[u8]) -> Result<Vec<u8>, Misread> {
     Ok(prepared)
 }
 
-/// The string, comment or single byte that `rest` begins with, and whether it only separates tokens.
+/// Returns the string, comment or single byte that `rest` begins with, and whether it is whitespace or a comment.
 pub(super) fn next_token(rest: &[u8]) -> (&[u8], bool) {
     let (length, is_blank) = match rest {
         [b'-', b'-', comment @ ..] => {
@@ -104,7 +104,7 @@ pub(super) fn next_token(rest: &[u8]) -> (&[u8], bool) {
     (&rest[..length], is_blank)
 }
 
-/// The length of the `[==[ ... ]==]` that `text` begins with.
+/// Returns the length of the long bracket `[==[ ... ]==]` that `text` begins with.
 fn long_bracket(text: &[u8]) -> Option<usize> {
     let level = text.strip_prefix(b"[")?.iter().take_while(|byte| **byte == b'=').count();
     let inside = text[1 + level..].strip_prefix(b"[")?;

@@ -1,4 +1,4 @@
-//! `string.find`, `match`, `gmatch` and `gsub`, on the bounded matcher in `pattern`.
+//! Implements Lua's `string.find`, `match`, `gmatch` and `gsub` with the step-limited matcher in `pattern`.
 
 use std::cell::Cell;
 use std::ops::Range;
@@ -15,13 +15,13 @@ use super::portable::{Text, spelled};
 /// How deeply `gsub` callbacks may nest: each level takes much of the thread's stack.
 const NESTING_MAX: usize = 8;
 
-/// The work of a call, beside its steps.
+/// The work charged to the script's budget for a call, in addition to its matching steps.
 const CALL_WORK: u64 = 20;
 
-/// The work of asking a table or function for a replacement.
+/// The work charged for getting a `gsub` replacement from a table or function.
 const CALLBACK_WORK: u64 = 40;
 
-/// The name of `meter.lua`'s function for that in the registry.
+/// The registry name of the function in `meter.lua` that gets a `gsub` replacement.
 pub(super) const REPLACE: &str = "replace";
 
 /// A text that a script searches.
@@ -37,6 +37,7 @@ struct Found {
     captures: Vec<Capture>,
 }
 
+/// The arguments of `find` and `match`: text, pattern, start position and the `plain` flag.
 type Arguments = (Text, Text, Option<f64>, Value);
 
 /// Adds `find`, `match`, `gsub`, and `seek` for the prelude's `gmatch`, to `native`.
@@ -83,7 +84,7 @@ fn split_anchor(pattern: &[u8]) -> (&[u8], bool) {
 }
 
 impl Search<'_> {
-    /// The first match at or after `from`.
+    /// Returns the first match at or after `from`.
     fn first(&self, pattern: &[u8], from: usize, is_anchored: bool) -> mlua::Result<Option<Found>> {
         let steps = self.budget.left();
         let mut matcher = Matcher::new(self.text, pattern, steps);
@@ -110,7 +111,7 @@ impl Search<'_> {
         }
     }
 
-    /// The captures; with `or_whole`, the whole match if the pattern has none.
+    /// Returns the captures as Lua values. With `or_whole`, returns the whole match if the pattern has no captures.
     fn values(&self, found: &Found, or_whole: bool) -> mlua::Result<MultiValue> {
         let whole =
             (or_whole && found.captures.is_empty()).then(|| Capture::Text(found.range.clone()));
@@ -219,7 +220,7 @@ impl Search<'_> {
         Ok(())
     }
 
-    /// Asks a table or function for a replacement, and passes its error on as text.
+    /// Gets a replacement from a table or function in a protected call, and propagates an error as text.
     fn call_protected(&self, by: &Value, captures: MultiValue) -> mlua::Result<Value> {
         self.budget
             .meter(|meter| CALLBACK_WORK + captures.front().map_or(0, |it| meter.lookup(it)))?;
@@ -237,7 +238,7 @@ impl Search<'_> {
         }
     }
 
-    /// Appends what a table or function gives for a match.
+    /// Appends the replacement that a table or function returns for a match.
     fn replace(&self, by: &Value, found: &Found, result: &mut Vec<u8>) -> mlua::Result<()> {
         let mut values = self.values(found, true)?;
         let value: Value = match by {

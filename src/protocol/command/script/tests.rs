@@ -1,4 +1,4 @@
-//! The sandbox, the limits, and a script's view of its own writes.
+//! Tests of the Lua sandbox, its limits, and a script's view of its own writes.
 
 mod metered;
 mod portable;
@@ -212,7 +212,7 @@ fn command() -> impl Strategy<Value = String> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(100))]
 
-    /// In tests a key with three cells is large, so these scripts change keys in place.
+    /// In test builds a key with three cells counts as large, so these scripts exercise in-place changes of keys.
     #[test]
     #[ignore = "needs the optimised build of tests/run"]
     fn a_script_does_what_its_commands_do_one_by_one(

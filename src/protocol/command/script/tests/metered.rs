@@ -1,12 +1,13 @@
-//! What wire level 22 adds: hidden work is charged, an exact pass changes no result, and error texts are fixed.
+//! Tests of script metering, added in wire level 22: work inside single Lua instructions is charged, the meter's exact
+//! pass changes no result, and error texts are stable.
 
 use super::*;
 use crate::protocol::model::level::LEVEL_0_3;
 
-/// Makes a string that is too costly to estimate.
+/// A script prefix that forces an exact pass, by creating a string whose estimated cost is too high.
 const FORCE_EXACT: &str = "local _ = ('\\0'):rep(2e5) ";
 
-/// Jobs of 512 bytes that differ only in bytes that Lua does not hash.
+/// Returns JSON jobs of 512 bytes that collide, because they differ only in bytes that Lua does not hash.
 fn jobs(count: usize) -> Vec<String> {
     (0..count).map(|id| format!(r#"{{"id":"{id:05}","data":"{}"}}"#, "x".repeat(488))).collect()
 }
@@ -128,7 +129,7 @@ fn a_lazy_list_behaves_like_a_table() {
 /// A failure here means that voters of two builds would disagree. Keep the old text.
 #[test]
 fn the_error_texts_that_scripts_see_are_fixed() {
-    // The call, its error at level 21 as in release 0.2.0, and its error from level 22.
+    // Each case has three lines: the call, its error at level 21 (as in release 0.2.0), and its error from level 22.
     let cases = include_str!("errors.txt")
         .trim()
         .split("\n\n")

@@ -1,10 +1,11 @@
-//! Scripts give the same results on every platform, and on Linux x86-64 those of plain Lua.
+//! Tests that scripts give the same results on every platform, and that these match plain Lua on Linux x86-64.
 
 use super::*;
 
 const KNOWN: &str = include_str!("../known.lua");
 
-/// Runs a script in each pass. Returns its answer, which must be the same in both.
+/// Runs a script in the meter's estimated pass and in its exact pass. Returns the answer, which must be the same in
+/// both.
 fn in_both_passes(script: &str) -> Answer {
     let mut replica = Replica::new(Mode::Strong);
     let answer = replica.eval(script);
@@ -57,12 +58,13 @@ fn an_operator_reports_its_error_at_the_line_of_the_script() {
     replica.fails("local a\nreturn 'x' .. a", "user_script:2: attempt to concatenate local 'a'");
 }
 
-/// At wire level 21 the C functions are called, which are the reference only on this platform.
+/// Compares with the C functions, which wire level 21 still calls. They are the reference only on this platform.
 #[cfg(all(target_os = "linux", target_arch = "x86_64", target_env = "gnu"))]
 mod beside_c {
     use super::*;
 
-    /// Whether an expression fails, and else its values, are the same at both levels.
+    /// Asserts that an expression fails at both the first and the latest wire level, or returns the same values at
+    /// both.
     fn assert_same(expression: &str) {
         let script = format!(
             "local a, b, t = 7, -2.5, setmetatable({{3}}, {{__mod = function() return 1 end, __pow = function() return 2 end}}) \
@@ -85,7 +87,7 @@ mod beside_c {
         prop_oneof![
             prop::sample::select(edges),
             (-9..9_i32).prop_map(|it| it.to_string()),
-            // Close to a tie in some digit.
+            // Numbers close to a rounding tie in some digit.
             (1..999_999, 0..12).prop_map(|(digits, shift)| format!("{digits}5e-{shift}")),
             (-1e6..1e6_f64).prop_map(|it| format!("{it:e}")),
             prop::num::f64::NORMAL.prop_map(|it| format!("{it:e}")),
