@@ -1,41 +1,42 @@
-//! Deltas: the cells that the other side lacks, sent in chunks, without losing any on the way.
+//! Sends and receives deltas: the cells that a peer lacks, in chunks. The transfer of one delta is an *exchange*.
 //!
-//! # The hole to avoid
-//! A node no longer holds a write whose every cell was replaced, perhaps by another origin's write.
-//! Suppose it marked such a dot as seen at a peer to which the replacing cell never came, and then
-//! died: the peer would believe to hold what it does not, and no vector would show it. So:
+//! # Avoiding undetectable gaps
+//! A node no longer holds a write once all its cells were overwritten, perhaps by another origin. Suppose the node made
+//! a peer mark such a dot as held, and died before it sent the overwriting cell. The peer would lack data, and no
+//! version vector would reveal that. Three rules prevent it:
 //!
-//! 1. a chunk marks only the dots that it carries, and every cell has a dot of its own;
-//! 2. the sender's vector, captured when the exchange began, is merged by the receiver after every
-//!    chunk has arrived, and every cell that it has refused has come through the log;
-//! 3. for every cell that was live at the capture, the exchange carries that cell or whatever
-//!    replaced it meanwhile. `Outgoing::displaced` sees to that: it is told of every cell that is
-//!    replaced while the exchange runs, and lists what to send at the end.
+//! 1. A chunk marks only the dots that it carries, and every cell has its own dot.
+//! 2. The sender captures its vector when the exchange begins. The receiver merges that vector only after every chunk
+//!    has arrived, and every cell that it refused has come through the log.
+//! 3. For every cell that was live at the capture, the exchange carries that cell or its replacement.
+//!    `Outgoing::displaced` is called for every cell that is overwritten during the exchange, and queues the
+//!    replacements to be sent last.
 //!
-//! What has lost its value to the end of its key (`store::ends`) travels with that.
+//! A cell that lost its value because its key expired (`store::ends`) is sent together with the cell that records the
+//! expiry.
 //!
-//! What then holds at every moment: for every dot that a node has marked, it has that cell or
-//! something greater in its place, and it has marked the dot of every cell that it has. So nodes
-//! with equal vectors have equal cells.
+//! The invariant is that for every marked dot, a node has that cell or a greater version, and that it has marked the
+//! dot of every cell that it has. So nodes with equal vectors have equal cells.
 //!
-//! Why a dot per cell and not per write: of a write to two keys whose first cell was replaced, a
-//! node passes on the second. With one dot for both, the receiver would mark the first as well,
-//! without anything in its place until the exchange is complete, which it may never be.
+//! Dots are per cell, not per write. If a write covered two keys and its first cell was overwritten, a node forwards
+//! only the second. With one dot for both, the receiver would mark the first cell too, and would lack its replacement
+//! until the exchange completes, which may never happen.
 //!
-//! A broken exchange merges nothing; the writes that it brought stay. A vector is merged only after
-//! a delta of which all parts belong to one sending, and which answers a digest that this node has
-//! sent since it started: an answer to an earlier incarnation leaves out what that one held.
+//! An interrupted exchange merges no vector, but the writes that it delivered stay. A vector is merged only if all
+//! chunks belong to one exchange, and that exchange answers a digest that this node has sent since it started. An
+//! answer to an earlier incarnation omits the cells that the earlier incarnation held.
 //!
-//! Chunks flow against credit, [`CREDIT_CHUNKS`] ahead, so an exchange holds little memory at either
-//! end and in between, and a slow receiver slows only its own.
+//! Flow control is by credit, with up to [`CREDIT_CHUNKS`] chunks in flight. So an exchange takes little memory at
+//! either end and in the network, and a slow receiver slows only its own exchange.
 //!
 //! # One sender at a time
-//! Who lacks much lacks it of everybody, and each of them would send all of it. So while a delta of
-//! several parts comes in, others are not asked, and what they begin to send is *declined* with its
-//! first part, before which they send no more. When the delta is over, those are asked for the rest, which
-//! is little. A sender of which nothing has come for [`STALL`] holds up nobody: others are asked beside it.
-//! Several senders would not be faster: a full sync is limited by its receiver, which has more work with
-//! what comes out of order, and each sender looks at all keys to find its own.
+//! If a node is far behind, every peer would send it the same large delta. So while a multi-chunk delta is arriving,
+//! the node requests no others, and *declines* any other at its first chunk. Senders wait for credit after that chunk.
+//! When the delta is complete, the node requests the small remainder from the postponed peers. If the sender is silent
+//! for [`STALL`], the node requests deltas from other peers too.
+//!
+//! Several senders would not be faster. A full sync is limited by its receiver, for which out-of-order cells are more
+//! work, and each sender would scan all keys to find its share.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
@@ -53,93 +54,90 @@ use crate::protocol::wire::message::RoundId;
 
 pub use crate::protocol::wire::chunk::{Captured, Chunk, Load, Progress};
 
-/// How many chunks may be under way: enough to fill a link while credit returns.
+/// The maximum number of chunks in flight: enough to saturate a link while credit returns.
 pub const CREDIT_CHUNKS: u32 = 4;
 
-/// How many deltas of several parts a shard sends at once, and how many it receives: more only
-/// compete.
+/// The maximum number of multi-chunk deltas that a shard sends at once, and also that it receives. More would only
+/// compete with each other.
 pub const EXCHANGES_MAX: usize = 8;
 
-/// How many cells may be waiting that were replaced behind an exchange's back before it is given up.
+/// An exchange is aborted once more than this many replacements for overwritten cells are queued.
 ///
-/// Reached when a bulk transfer runs much slower than writes come; the next one has less to send.
+/// This happens when a bulk transfer is much slower than the write rate. The next exchange has less to send.
 const REPLACING_MAX: usize = 1 << 20;
 
-/// How many gaps there may be between the chunks that have arrived: more than come out of order on
-/// any link, as no more are under way than [`CREDIT_CHUNKS`] and those doubled on the way.
+/// The maximum number of gaps between received chunks. Reordering cannot cause this many, because only
+/// [`CREDIT_CHUNKS`] chunks and their duplicates are in flight.
 const GAPS_MAX: usize = 64;
 
-/// How long an exchange waits for the other side before it is given up: longer than any link worth
-/// using takes for a chunk.
+/// The timeout after which an exchange with a silent peer is aborted. It is longer than any usable link takes for a
+/// chunk.
 pub const PATIENCE: Duration = Duration::from_secs(10);
 
-/// How long nothing may come of a delta of several parts until others are asked beside it: longer than
-/// credit takes to return on any link worth using, much shorter than [`PATIENCE`].
+/// How long a multi-chunk delta may be silent before this node requests deltas from other peers too. It is longer than
+/// credit takes to return on any usable link, and much shorter than [`PATIENCE`].
 pub const STALL: Duration = Duration::from_millis(500);
 
-/// How long a delta of several parts may be silent until another is begun with the same peer. That one
-/// shares the link, so on a slow link it only delays the first: a chunk takes 2 s at 1 Mbit/s.
+/// How long a multi-chunk delta may be silent before another one starts with the same peer. The second delta shares the
+/// link, so on a slow link it only delays the first: a chunk takes 2 s at 1 Mbit/s.
 const RESTART_AFTER: Duration = Duration::from_secs(3);
 
-/// How many rounds are remembered in which a peer was told what this node holds: as many as come
-/// within the patience for an exchange, unless they come more than a hundred a second.
+/// How many sent digests are remembered. This covers the exchange timeout at up to 100 rounds per second.
 const TOLD_MAX: usize = 1_024;
 
 /// The sending end of an exchange.
 #[derive(Debug)]
 pub(crate) struct Outgoing {
-    /// The round that it belongs to.
     pub(crate) round: RoundId,
-    /// When it is given up unless credit arrives.
+    /// When the exchange is aborted unless credit arrives.
     pub(crate) deadline: Time,
     id: ExchangeId,
     against: DigestHash,
     captured: Option<Captured>,
-    /// What is still to be walked through: ranges of dots that the receiver lacks.
+    /// The dots that the receiver lacks and that are not sent yet, as inclusive (origin, first, last) ranges.
     ranges: VecDeque<(Origin, u64, u64)>,
-    /// Cells that took the place of others before the walk came to those.
+    /// Cells that overwrote unsent cells. They are sent after `ranges`.
     replacing: BTreeSet<Dot>,
-    /// The write of which all cells were put into `replacing`, as it goes into the next part.
+    /// The write whose cells were all added to `replacing`, because it goes into the next chunk.
     completed: Option<Stamp>,
     next_number: u32,
     credit: u32,
     overrun: bool,
     load: Option<Load>,
-    /// Whether the receiver resyncs.
+    /// Whether the receiver is resyncing.
     fills: bool,
 }
 
 /// The receiving end of an exchange.
 #[derive(Debug)]
 pub(crate) struct Incoming {
-    /// The round that it belongs to.
     pub(crate) round: RoundId,
-    /// When it is given up unless a chunk arrives.
+    /// When the exchange is aborted unless a chunk arrives.
     pub(crate) deadline: Time,
-    /// How many writes it brought that were missing.
+    /// The number of received writes that this node lacked.
     pub(crate) writes: usize,
-    /// The dots that it brought and that this replica takes only from the log.
+    /// The received dots that this replica accepts only from the log.
     pub(super) refused: VersionVector,
     brought: Load,
     expected: Option<Load>,
     since: Time,
-    /// When the latest part came.
+    /// When the latest chunk arrived.
     heard: Time,
     id: ExchangeId,
-    /// Numbers of the chunks applied, plus one.
+    /// The numbers of the applied chunks, each incremented by one.
     arrived: Intervals,
-    /// How many chunks there are, once known, and the sender's vector.
+    /// The total number of chunks and the sender's vector, once the last chunk has arrived.
     end: Option<(u64, Captured)>,
 }
 
-/// The exchanges of a shard that are under way, with the peer at the other end.
+/// A shard's exchanges in flight, each with the peer at the other end.
 #[derive(Debug, Default)]
 pub(crate) struct Exchanges {
     pub(crate) outgoing: Vec<(NodeId, Outgoing)>,
     pub(crate) incoming: Vec<(NodeId, Incoming)>,
-    /// Rounds in which a peer was told what this node holds, and may answer with a delta.
+    /// The digests that this node has sent. The peer may answer each with one delta.
     told: VecDeque<(NodeId, RoundId, DigestHash)>,
-    /// Peers that are asked once the delta of several parts is over that comes in.
+    /// The peers to request a delta from once the incoming multi-chunk delta ends.
     postponed: BTreeSet<NodeId>,
     /// Whether all peers are postponed, because the log is bringing the missing writes.
     pub(super) is_paused: bool,
@@ -147,32 +145,32 @@ pub(crate) struct Exchanges {
     pub(super) deferred: BTreeMap<NodeId, Deferred>,
 }
 
-/// The vector of a complete delta, which counts as held once the `awaited` dots are.
+/// The vector of a complete delta. It is merged once this node holds the `awaited` dots.
 #[derive(Debug)]
 pub(super) struct Deferred {
     pub(super) awaited: VersionVector,
     pub(super) vector: VersionVector,
 }
 
-/// What to do with a part of a delta beside applying its writes.
+/// How to handle a received chunk, besides applying its writes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Followed {
-    /// It belongs to this one of the incoming deltas.
+    /// Track it in the incoming delta at this index.
     By(usize),
-    /// Its sender is told to send no more of it.
+    /// Ask the sender to stop sending the delta.
     Declined,
-    /// Nothing.
+    /// Do nothing else.
     No,
 }
 
 impl Exchanges {
-    /// When the first is to be given up.
+    /// Returns the earliest deadline of any exchange.
     pub(crate) fn deadline(&self) -> Option<Time> {
         let outgoing = self.outgoing.iter().map(|(_, exchange)| exchange.deadline);
         outgoing.chain(self.incoming.iter().map(|(_, delta)| delta.deadline)).min()
     }
 
-    /// Gives all exchanges at least until then.
+    /// Extends the deadline of every exchange to at least `until`.
     pub(crate) fn postpone(&mut self, until: Time) {
         let outgoing = self.outgoing.iter_mut().map(|(_, it)| &mut it.deadline);
         for deadline in outgoing.chain(self.incoming.iter_mut().map(|(_, it)| &mut it.deadline)) {
@@ -180,12 +178,12 @@ impl Exchanges {
         }
     }
 
-    /// Where the exchange of `round` with `peer` stands among the outgoing ones.
+    /// Returns the index of the outgoing exchange of `round` with `peer`.
     pub(crate) fn position(&self, peer: NodeId, round: RoundId) -> Option<usize> {
         self.outgoing.iter().position(|(to, exchange)| *to == peer && exchange.round == round)
     }
 
-    /// Takes note that `peer` is being told what this node holds, by a digest with this hash.
+    /// Records that this node is sending `peer` a digest with this hash.
     pub(crate) fn tell(&mut self, peer: NodeId, round: RoundId, hash: DigestHash) {
         if self.told.len() == TOLD_MAX {
             self.told.pop_front();
@@ -193,11 +191,11 @@ impl Exchanges {
         self.told.push_back((peer, round, hash));
     }
 
-    /// The receiving end of the exchange that a part belongs to, if that is to be followed.
+    /// Finds or starts the incoming exchange that `chunk` belongs to.
     ///
-    /// A first part makes one, once for each time that the peer was told what this node holds. With
-    /// another of several parts under way, or too many, it is declined, unless it has only this part: its
-    /// writes stay.
+    /// A first chunk starts an exchange, at most once for each digest sent to the peer. A multi-chunk delta is declined
+    /// if another one is arriving, or if there are too many exchanges. The writes of a declined chunk are still
+    /// applied.
     pub(crate) fn follow(
         &mut self,
         peer: NodeId,
@@ -227,19 +225,19 @@ impl Exchanges {
         Followed::By(self.incoming.len() - 1)
     }
 
-    /// Whether somebody is sending this node much: others are not asked meanwhile.
+    /// Whether a multi-chunk delta is arriving and has not stalled. No other delta is requested meanwhile.
     pub(crate) fn is_served(&self, now: Time) -> bool {
         let comes = |one: &Incoming| one.expected.is_some() && now < one.heard + STALL;
         self.incoming.iter().any(|(_, one)| comes(one))
     }
 
-    /// Whether `peer` is sending this node much, however slowly.
+    /// Whether a multi-chunk delta is arriving from `peer`, even slowly.
     fn is_served_by(&self, peer: NodeId, now: Time) -> bool {
         let comes = |one: &Incoming| one.expected.is_some() && now < one.heard + RESTART_AFTER;
         self.incoming.iter().any(|(from, one)| *from == peer && comes(one))
     }
 
-    /// Whether `peer` may be asked now; if not, it is asked later.
+    /// Whether a delta may be requested from `peer` now. If not, adds the peer to `postponed`.
     pub(crate) fn may_ask(&mut self, peer: NodeId, now: Time) -> bool {
         let may = !self.is_paused && !self.is_served(now) && !self.is_served_by(peer, now);
         if !may {
@@ -248,18 +246,18 @@ impl Exchanges {
         may
     }
 
-    /// Those that are to be asked now; forgets them.
+    /// Removes and returns the postponed peers.
     pub(crate) fn take_postponed(&mut self) -> BTreeSet<NodeId> {
         std::mem::take(&mut self.postponed)
     }
 
-    /// Sends no more of what a peer has declined; whether there was such a delta.
+    /// Stops sending a delta that `peer` has declined. Returns whether there was such a delta.
     pub(crate) fn decline(&mut self, peer: NodeId, round: RoundId) -> bool {
         let at = self.position(peer, round);
         at.map(|at| self.outgoing.swap_remove(at)).is_some()
     }
 
-    /// Whether a part would be followed; see [`Exchanges::follow`].
+    /// Whether `chunk` belongs to an incoming exchange or answers a sent digest; see [`Exchanges::follow`].
     pub(crate) fn would_follow(&self, peer: NodeId, round: RoundId, chunk: &Chunk) -> bool {
         let is_it = |(from, one): &&(NodeId, Incoming)| *from == peer && one.round == round;
         match self.incoming.iter().find(is_it) {
@@ -268,7 +266,7 @@ impl Exchanges {
         }
     }
 
-    /// How far the largest delta has come that is being received in several parts.
+    /// Returns the progress of the largest incoming multi-chunk delta.
     pub(crate) fn progress(&self) -> Option<Progress> {
         let under_way = self.incoming.iter().filter_map(|(from, delta)| {
             let (brought, since) = (delta.brought, delta.since);
@@ -277,35 +275,35 @@ impl Exchanges {
         under_way.max_by_key(|progress| progress.expected.cells)
     }
 
-    /// Forgets what `peer` was told.
+    /// Forgets the digests sent to `peer`, and its deferred vector.
     pub(crate) fn forget(&mut self, peer: NodeId) {
         self.told.retain(|(told, ..)| *told != peer);
         self.deferred.remove(&peer);
     }
 
-    /// Whether one more delta of several parts may be sent to `peer`.
+    /// Whether another multi-chunk delta may be sent to `peer`.
     pub(crate) fn has_room(&self, peer: NodeId, now: Time) -> bool {
         let is_active = |one: &Outgoing| now + PATIENCE < one.deadline + RESTART_AFTER;
         self.outgoing.len() < EXCHANGES_MAX
             && !self.outgoing.iter().any(|(to, one)| *to == peer && is_active(one))
     }
 
-    /// Whether somebody who resyncs is being sent anything.
+    /// Whether any outgoing delta goes to a resyncing peer.
     pub(crate) fn fills(&self) -> bool {
         self.outgoing.iter().any(|(_, one)| one.fills)
     }
 
-    /// Whether any of these is still to be sent to somebody.
+    /// Whether an outgoing delta has yet to send any of `dots`.
     pub(crate) fn owe(&self, dots: &[Dot]) -> bool {
         self.outgoing.iter().any(|(_, one)| one.owes(dots))
     }
 
-    /// Gives up what still has any of these to send; answers how many that were.
+    /// Aborts the outgoing deltas that have yet to send any of `dots`. Returns their number.
     pub(crate) fn give_up_owing(&mut self, dots: &[Dot]) -> u64 {
         self.outgoing.extract_if(.., |(_, one)| one.owes(dots)).count() as u64
     }
 
-    /// Tells the outgoing ones that a write with the dots `by` took the place of `displaced`.
+    /// Notifies the outgoing deltas that a write with the dots `by` has overwritten the given cells.
     #[inline]
     pub(crate) fn displaced(&mut self, displaced: &[Dot], by: RangeInclusive<Dot>) {
         for (_, exchange) in &mut self.outgoing {
@@ -313,7 +311,7 @@ impl Exchanges {
         }
     }
 
-    /// Forgets what is under way with a peer, in one direction or both, without a word.
+    /// Drops the exchanges with `peer` in one direction or both, without a message or an event.
     pub(crate) fn drop_directions(&mut self, peer: NodeId, incoming: bool, outgoing: bool) {
         if incoming {
             self.incoming.retain(|(from, _)| *from != peer);
@@ -323,7 +321,7 @@ impl Exchanges {
         }
     }
 
-    /// Removes those that `hopeless` points out by peer and deadline.
+    /// Removes the exchanges for whose peer and deadline `hopeless` returns true. Returns their peers and rounds.
     pub(crate) fn remove(
         &mut self,
         hopeless: impl Fn(NodeId, Time) -> bool,
@@ -363,7 +361,7 @@ impl Outgoing {
             replacing: BTreeSet::new(),
             completed: None,
             next_number: 0,
-            // The receiver may decline what follows.
+            // Only one chunk at first, because the receiver may decline the rest.
             credit: 1,
             overrun: false,
             load: None,
@@ -371,7 +369,7 @@ impl Outgoing {
         })
     }
 
-    /// Sends these dots as well, which the vector does not name.
+    /// Adds `dots` to the delta, although the captured vector does not list them.
     pub(crate) fn include(&mut self, dots: &VersionVector) {
         for (origin, held) in dots.iter() {
             self.ranges.extend(held.ranges().iter().map(|(first, last)| (origin, *first, *last)));
@@ -379,9 +377,9 @@ impl Outgoing {
         self.ranges.make_contiguous().sort_unstable();
     }
 
-    /// Takes note that the cells `displaced` were replaced by a write with the dots `by`.
+    /// Records that a write with the dots `by` has overwritten the given cells.
     ///
-    /// If the receiver was still to get one of them, it gets that write instead.
+    /// If one of those cells was still unsent, the receiver gets that write instead.
     pub(crate) fn displaced(&mut self, displaced: &[Dot], by: &RangeInclusive<Dot>) {
         let mut owed = false;
         for dot in displaced {
@@ -399,28 +397,28 @@ impl Outgoing {
         dots.iter().any(|dot| self.is_ahead(*dot) || self.replacing.contains(dot))
     }
 
-    /// Whether the walk is still to come to `dot`.
+    /// Whether `dot` is in one of the unsent ranges.
     fn is_ahead(&self, dot: Dot) -> bool {
         // The ranges are in the order of the dots.
         let at = self.ranges.partition_point(|range| (range.0, range.2) < (dot.origin, dot.seq));
         self.ranges.get(at).is_some_and(|range| range.0 == dot.origin && range.1 <= dot.seq)
     }
 
-    /// Lets one more chunk go; as many as may be under way after the first.
+    /// Adds credit for one more chunk, or for a full window after the first chunk.
     pub(crate) fn add_credit(&mut self, deadline: Time) {
         let more = if self.next_number == 1 { CREDIT_CHUNKS } else { 1 };
         self.credit = (self.credit + more).min(CREDIT_CHUNKS);
         self.deadline = deadline;
     }
 
-    /// Whether it cannot be finished.
+    /// Whether the exchange cannot finish, because more than `REPLACING_MAX` replacements were queued.
     pub(crate) fn is_overrun(&self) -> bool {
         self.overrun
     }
 
-    /// The next chunk of about `bytes_max` bytes, if there is credit.
+    /// Returns the next chunk of about `bytes_max` bytes, if there is credit.
     ///
-    /// The one with `captured` is the last, after which the exchange is over.
+    /// The last chunk carries `captured` and ends the exchange.
     pub(crate) fn next_chunk(&mut self, store: &Store, bytes_max: usize) -> Option<Chunk> {
         self.credit = self.credit.checked_sub(1)?;
         self.completed = None;
@@ -429,7 +427,8 @@ impl Outgoing {
         let mut bytes = 0;
         while let Some(dot) = self.next_dot(store) {
             let full = bytes >= bytes_max;
-            // The counts that a fold has merged share a stamp, and are no write.
+            // The counts that a fold has merged share a stamp but are not one write, so they may be split across
+            // chunks.
             let is_folded = || {
                 self.captured.as_ref().is_some_and(|it| {
                     it.vector.origin(dot.origin).is_none()
@@ -442,7 +441,8 @@ impl Outgoing {
             }
             let Some((stamp, cell)) = store.cell(dot) else { break };
             self.pass(dot);
-            // The rest of the end's write may come later: a key that has ended shows nothing anyhow.
+            // Include the cell that records the key's expiry. The rest of that cell's write may come later, because an
+            // expired key is invisible anyway.
             if cell.content == Content::Tombstone
                 && let Some(end) = store.end_over(dot)
                 && let Some((of, cell)) = store.cell(end).filter(|_| ends.insert(end))
@@ -460,8 +460,8 @@ impl Outgoing {
         Some(Chunk { exchange: self.id, against: self.against, number, writes, captured, load })
     }
 
-    /// About how much it brings in all: of the dots that the receiver lacks, many may have been
-    /// replaced, and then there are fewer cells.
+    /// Estimates the delta's total size. It may have fewer cells than the receiver lacks dots, because many cells may
+    /// have been overwritten.
     pub(crate) fn estimate(&mut self, store: &Store) {
         let lacking = self.ranges.iter().map(|(_, first, last)| (last - first).saturating_add(1));
         let lacking = lacking.fold(0, u64::saturating_add);
@@ -471,13 +471,13 @@ impl Outgoing {
         self.load = Some(Load { cells, bytes: u64::try_from(bytes).unwrap_or(u64::MAX) });
     }
 
-    /// The next cell to send; passes over what is not kept any more.
+    /// Returns the dot of the next cell to send, skipping dots whose cells are no longer stored.
     fn next_dot(&mut self, store: &Store) -> Option<Dot> {
         while let Some(&(origin, first, last)) = self.ranges.front() {
             let next = store.next_seq(origin, first);
             match next {
                 Some(seq) if seq <= last => return Some(Dot { origin, seq }),
-                // Nothing is kept of these ranges any more.
+                // Drop the ranges that have no stored cells left.
                 _ => {
                     while let Some(range) = self.ranges.front()
                         && range.0 == origin
@@ -496,15 +496,15 @@ impl Outgoing {
             if self.completed == Some(stamp) {
                 return Some(dot);
             }
-            // Other cells of the same write may have come by themselves, and be owed to nobody. They
-            // go along, so that what is left of a write arrives together.
+            // Other cells of the same write may have arrived separately and not be queued. Queue them too, so that the
+            // surviving cells of a write arrive together.
             self.completed = Some(stamp);
             self.replacing.extend(store.dots_of(stamp, dot));
         }
         None
     }
 
-    /// Goes on behind `dot`, which is being sent.
+    /// Advances past `dot`, which is being sent.
     fn pass(&mut self, dot: Dot) {
         match self.ranges.front_mut() {
             Some(range) if range.2 > dot.seq => range.1 = dot.seq + 1,
@@ -514,7 +514,8 @@ impl Outgoing {
     }
 }
 
-/// Adds a cell to what is sent, with others of its write if they are next to it; answers about how many bytes it takes.
+/// Appends a cell to `writes`, extending the last write if the cell continues it. Returns the approximate number of
+/// bytes added.
 fn add(writes: &mut Vec<Write>, stamp: Stamp, dot: Dot, cell: CellWrite) -> usize {
     let bytes = cell.bytes();
     match writes.last_mut() {
@@ -531,14 +532,14 @@ fn add(writes: &mut Vec<Write>, stamp: Stamp, dot: Dot, cell: CellWrite) -> usiz
 
 #[cfg(test)]
 impl Outgoing {
-    /// Breaks rule 3, to show that it is needed.
+    /// Breaks rule 3 of the module docs, so that a test can show that the rule is needed.
     pub(crate) fn forget_replacing(&mut self) {
         self.replacing.clear();
     }
 }
 
 impl Incoming {
-    /// The receiving end of an exchange of which a first chunk has come.
+    /// Creates the receiving end of an exchange when its first chunk arrives.
     fn new(round: RoundId, id: ExchangeId, now: Time) -> Self {
         Self {
             round,
@@ -555,19 +556,19 @@ impl Incoming {
         }
     }
 
-    /// Whether it has several parts.
+    /// Whether the delta has several chunks.
     pub(crate) fn is_long(&self) -> bool {
         self.expected.is_some()
     }
 
-    /// Takes note of what a part has brought, and of how much it says that there is in all.
+    /// Records the size of a received chunk, and the delta's total size if the chunk announces it.
     pub(crate) fn brought(&mut self, load: Load, expected: Option<Load>) {
         self.brought.cells = self.brought.cells.saturating_add(load.cells);
         self.brought.bytes = self.brought.bytes.saturating_add(load.bytes);
         self.expected = expected.or(self.expected);
     }
 
-    /// Takes note that the chunk `number` was applied; the sender's vector once all were.
+    /// Records that chunk `number` was applied. Returns the sender's vector once all chunks are applied.
     pub(crate) fn applied(
         &mut self,
         number: u32,
@@ -601,8 +602,8 @@ mod tests {
         Dot { origin, seq }
     }
 
-    /// A write whose third cell was replaced comes as two pieces. Only the first takes the place of
-    /// a cell that the receiver was still to get; the second goes along.
+    /// A write whose third cell was overwritten arrives as two pieces. Only the first piece replaces an unsent cell,
+    /// but the second is sent in the same chunk.
     #[test]
     fn what_is_left_of_a_write_goes_together() {
         let mut store = Store::new(7);
@@ -632,7 +633,7 @@ mod tests {
         assert!(chunk.captured.is_some(), "and that was all");
     }
 
-    /// A string loses its value after a delta has begun: the receiver is told by what.
+    /// If a string expires after a delta has begun, the receiver also gets the cell that records the expiry.
     #[test]
     fn what_has_ended_travels_with_its_end() {
         let (mut store, mut ours) = (Store::new(7), VersionVector::default());

@@ -1,10 +1,11 @@
-//! What linked peers held at their handshake and this node still lacks.
+//! Tracks how far this node is behind its peers. A peer's *target* is the set of dots that the peer held at its
+//! handshake and this node lacked.
 //!
 //! The target is fixed at the handshake, so a node reaches it however fast clients keep writing.
 //!
-//! A node is *far behind* only when it returns: after a start, or after it had no link at all. Lag in
-//! steady operation never counts. Of two nodes that both lack writes only the one that lacks more is
-//! behind, so that the other keeps serving when a partition heals.
+//! A node is *far behind* only when it returns: after a start, or after it had no link at all. Lag in steady operation
+//! never counts. If two nodes both lack writes, only the one that lacks more is behind, so that the other keeps serving
+//! when a partition heals.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,19 +16,20 @@ use crate::protocol::model::time::Time;
 use crate::protocol::model::version::VersionVector;
 use crate::protocol::state::Replicated;
 
-/// How many missing dots are far behind. Fewer arrive within a round trip, unless they are large.
+/// The number of missing dots from which a node is far behind. Fewer cells arrive within a round trip, unless they are
+/// large.
 const FAR_DOTS: u64 = 1_000;
 
-/// A small copy is incomplete if it lacks more than one dot for every so many that it holds.
+/// A small replica counts as incomplete if its ratio of held to missing dots is below this.
 const HELD_PER_MISSING: u64 = 10;
 
 /// How long after its first link a node counts as returning: long enough to meet the other members.
 const RETURN_WINDOW: Duration = Duration::from_secs(5);
 
-/// How long a node stays behind a peer that sends nothing. Then it serves what it has.
+/// How long a node stays far behind a peer that sends nothing. After that, the node serves the data that it has.
 const STALL_MAX: Duration = Duration::from_secs(5);
 
-/// The dots that each linked peer had and this node had not.
+/// The target of each linked peer, and the catch-ups in progress.
 #[derive(Debug, Default)]
 pub(crate) struct Lag {
     targets: BTreeMap<NodeId, VersionVector>,
@@ -42,7 +44,7 @@ pub(crate) struct Lag {
 #[derive(Debug)]
 struct CatchUp {
     is_far: bool,
-    /// When it began, or a long delta was last under way.
+    /// When the catch-up began, or when a multi-chunk delta was last in flight.
     active_at: Option<Time>,
 }
 
@@ -61,13 +63,13 @@ impl Lag {
         });
     }
 
-    /// Notes that a node without links has got one.
+    /// Records that this node has gained a link after it had none.
     pub(crate) fn reconnect(&mut self, now: Time) {
         self.returning_until = Some(now + RETURN_WINDOW);
     }
 
-    /// Ends catch-ups that are complete or have stalled. `is_receiving` tells whether a long delta
-    /// is under way.
+    /// Ends catch-ups that are complete or have stalled. `is_receiving` returns whether a multi-chunk delta is
+    /// arriving.
     pub(crate) fn advance(
         &mut self,
         now: Time,
@@ -85,12 +87,13 @@ impl Lag {
         });
     }
 
-    /// Whether this node has returned and still lacks much of what a linked peer had then.
+    /// Whether this node has returned and still lacks much of a linked peer's target.
     pub(crate) fn is_far_behind(&self) -> bool {
         self.catch_ups.values().any(|catch_up| catch_up.is_far)
     }
 
-    /// The peers, linked or not, that had much at this node's return that it still lacks.
+    /// Returns the peers, linked or not, that were ahead when this node returned and whose targets are still far from
+    /// reached.
     fn far_ahead(&self, ours: &VersionVector) -> impl Iterator<Item = NodeId> {
         let much = FAR_DOTS.min(ours.dots() / HELD_PER_MISSING + 1);
         let ahead = self.unreached.iter().filter(move |(_, it)| it.without(ours).dots() >= much);
@@ -105,12 +108,12 @@ impl Lag {
 }
 
 impl Gossip {
-    /// The peers with which this node began to catch up, and is not nearly done.
+    /// Returns the peers with which this node has begun a catch-up that is far from complete.
     pub(crate) fn far_ahead(&self, state: &Replicated) -> impl Iterator<Item = NodeId> {
         self.lag.far_ahead(state.vector())
     }
 
-    /// Whether a linked peer has said what it holds.
+    /// Whether a linked peer has reported its version vector.
     pub(crate) fn has_target(&self) -> bool {
         !self.lag.targets.is_empty()
     }

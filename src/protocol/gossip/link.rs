@@ -1,4 +1,7 @@
-//! The state of each link: which directions a handshake has opened, and what was told over it.
+//! The gossip state of each link: which directions a handshake has opened, and what this node last sent in a handshake.
+//!
+//! A peer's *clearance* is this node's decision on whether to gossip with it. A peer is *cleared* if that is
+//! `Clearance::Active`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,28 +17,31 @@ use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::event::{Event, ProtocolViolation};
 use crate::protocol::wire::member::{Clearance, Handshake};
 
-/// How many peers that are not cleared are asked to greet in one interval: as many as a push goes to.
+/// The maximum number of uncleared peers from which a handshake is requested in one interval. It matches the fan-out of
+/// a push.
 const UNCLEARED_ASKED_MAX: usize = 16;
 
-/// How often the pause between two such questions to one peer is doubled: to about a minute, if
-/// rounds come every second.
+/// How often the backoff between handshake requests to one peer doubles. It reaches about a minute if rounds run every
+/// second.
 const ASK_DOUBLINGS_MAX: u32 = 6;
 
-/// How often an entry is written again for a peer whose counter is equal to its own: it may have lost to another's,
-/// and the next one as well if somebody retires this node meanwhile. A peer without room knows none of them.
+/// How often this node rewrites its roster entry for a peer that does not know the entry although their Lamport
+/// counters tie. The entry may have lost to another node's write, and so may the next one if a member retires this node
+/// meanwhile. Retries are limited because a peer with a full roster accepts none of them.
 const EVEN_MAX: u8 = 4;
 
 /// What a handshake has changed on a link.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Opened {
-    /// Whether the peer has not been told yet how it stands now.
+    /// Whether the peer has yet to be sent its current clearance.
     pub(crate) is_untold: bool,
     /// Whether the link is open both ways, and was not before.
     pub(crate) is_newly_open: bool,
 }
 
 impl Gossip {
-    /// Opens the link to a live peer that has greeted, as far as both standings allow.
+    /// Opens the link to a live peer after its handshake, in the directions that both clearances allow. Returns `None`
+    /// if the peer is down.
     pub(crate) fn open(
         &mut self,
         state: &Replicated,
@@ -49,7 +55,7 @@ impl Gossip {
         let link = self.peers.live_mut(peer)?;
         (link.clearance, link.filling, link.start) =
             (clearance, handshake.filling, handshake.start);
-        // A peer gives up its deltas when it folds.
+        // A peer aborts its deltas when it folds.
         let has_folded = link.floor != handshake.digest.0.floor();
         (link.floor, link.is_stale) = (handshake.digest.0.floor(), false);
         let before = (link.takes, link.gives);
@@ -58,7 +64,7 @@ impl Gossip {
         let cleared = clearance == Clearance::Active;
         let knows_us = handshake.standing_of(state.config().origin) == Some(Clearance::Active);
         link.takes = cleared && !handshake.filling;
-        // What a node holds by its vector may be lost, if its records have a hole.
+        // If part of the journal is lost, this node's vector may list writes that it no longer has.
         let may_give = state.may(Duty::Vouch) && state.store().late().is_none();
         link.gives = cleared && !is_filling && may_give && knows_us;
         let (takes, gives) = (link.takes, link.gives);
@@ -81,7 +87,7 @@ impl Gossip {
         Some(Opened { is_untold, is_newly_open: (has_changed || has_released) && takes && gives })
     }
 
-    /// Notes what a peer that has greeted holds, if this node can catch up from it.
+    /// Sets a peer's catch-up target from its handshake, if this node can catch up from that peer.
     pub(crate) fn note_target(
         &mut self,
         state: &Replicated,
@@ -98,26 +104,27 @@ impl Gossip {
         }
     }
 
-    /// Notes under which origin a peer knows this node.
+    /// Records the origin under which a peer knows this node.
     pub(crate) fn note_known_as(&mut self, peer: NodeId, handshake: &Handshake) {
         if let Some(link) = self.peers.live_mut(peer) {
             link.knows_as = handshake.you.map(|(origin, _)| origin);
         }
     }
 
-    /// Notes the hash of the vector that was reported to a peer.
+    /// Records the hash of the vector that was reported to a peer.
     pub(crate) fn note_report(&mut self, peer: NodeId, hash: DigestHash) {
         if let Some(link) = self.peers.live_mut(peer) {
             link.reported = Some(hash);
         }
     }
 
-    /// Forgets what was reported under an earlier origin.
+    /// Forgets the reports that this node sent under an earlier origin.
     pub(crate) fn forget_reports(&mut self) {
         self.peers.all_mut().for_each(|link| link.reported = None);
     }
 
-    /// Takes note of a link, or of its latest round trip. Returns whether it is new; `None` if it is not used.
+    /// Records a new link, or an existing link's latest round trip. Returns whether the link is new, or `None` if the
+    /// peer is this node or is quarantined.
     pub(crate) fn link_up(
         &mut self,
         state: &Replicated,
@@ -138,7 +145,8 @@ impl Gossip {
         Some(is_new)
     }
 
-    /// Begins with open links to all of the sorted `ids`, which must be as empty as this replica and keep no roster.
+    /// Starts with open links to all of the sorted `ids`. This replica and those peers must be empty and keep no
+    /// roster.
     pub(crate) fn assume_links(
         &mut self,
         state: &mut Replicated,
@@ -150,7 +158,7 @@ impl Gossip {
         self.start_rounds(state, state.now());
     }
 
-    /// A link is gone, and with it any quarantine.
+    /// Removes a link that went down, and lifts the peer's quarantine.
     pub(crate) fn link_down(
         &mut self,
         state: &mut Replicated,
@@ -163,7 +171,7 @@ impl Gossip {
         self.peers.update_slack(now);
     }
 
-    /// Takes nothing more from a peer until it has been down.
+    /// Rejects everything from a peer until its link has gone down.
     pub(crate) fn quarantine(
         &mut self,
         state: &mut Replicated,
@@ -177,7 +185,7 @@ impl Gossip {
         output.events.push(Event::Quarantined { peer, why });
     }
 
-    /// Forgets all that is under way with a peer.
+    /// Removes a peer, and drops everything in flight with it.
     fn part_from(&mut self, state: &mut Replicated, peer: NodeId, output: &mut Output) {
         self.give_up(state, |other, _| other == peer, output);
         self.exchanges.forget(peer);
@@ -193,7 +201,7 @@ impl Gossip {
         }
     }
 
-    /// Neither takes from a peer nor gives to it until it is cleared again.
+    /// Stops exchanging data with a peer in both directions, until it is cleared again.
     pub(crate) fn close(&mut self, state: &mut Replicated, peer: NodeId, output: &mut Output) {
         self.give_up(state, |other, _| other == peer, output);
         self.exchanges.forget(peer);
@@ -206,8 +214,8 @@ impl Gossip {
         }
     }
 
-    /// Closes a link until both ends have the same fold. The peer keeps its standing, so it need not enroll again.
-    /// Returns whether `is_stale` is news.
+    /// Closes a link until both ends have the same fold. The peer keeps its clearance, so it need not enroll again.
+    /// Returns whether the link's `is_stale` flag has changed.
     pub(crate) fn suspend(
         &mut self,
         state: &mut Replicated,
@@ -226,7 +234,7 @@ impl Gossip {
         })
     }
 
-    /// Gives nothing to any peer until its next handshake.
+    /// Stops sending data to each peer until its next handshake.
     pub(crate) fn stop_giving(&mut self) {
         self.peers.all_mut().for_each(|link| link.gives = false);
         self.pushes.reroute();
@@ -238,7 +246,7 @@ impl Gossip {
         peers.into_iter().for_each(|peer| self.close(state, peer, output));
     }
 
-    /// Notes that a live peer is being greeted, and returns how it stands here.
+    /// Records that a handshake is being sent to a live peer, and returns the peer's clearance.
     pub(crate) fn note_handshake(
         &mut self,
         state: &Replicated,
@@ -262,7 +270,7 @@ impl Gossip {
         self.peers.live(peer).is_some_and(|link| link.asked.is_none_or(is_due))
     }
 
-    /// The peers whose links are not open both ways and that are due to be asked again.
+    /// Returns the peers whose links are not open both ways and that are due for another handshake request.
     pub(crate) fn uncleared(&self, state: &Replicated, now: Time) -> Vec<NodeId> {
         let interval = state.config().interval;
         let due = |peer: &NodeId| {
@@ -277,7 +285,8 @@ impl Gossip {
         peers
     }
 
-    /// Counts a tie between this node's entry and a peer's counter. Returns whether it is worth another try.
+    /// Counts a tie between the Lamport counters of this node's roster entry and of a peer. Returns whether to write
+    /// the entry again.
     pub(crate) fn count_tie(&mut self, peer: NodeId) -> bool {
         self.peers.live_mut(peer).is_some_and(|link| {
             link.even = link.even.saturating_add(1);

@@ -1,15 +1,15 @@
-//! Gossip: spreading writes by eager push, and making up for lost pushes by anti-entropy rounds.
+//! Gossip: spreads writes by eager push, and makes up for lost pushes by anti-entropy rounds.
 //!
 //! [`Gossip`] owns the links and their deltas. It reads the replicated state and leaves merging to the shard.
 //!
-//! - `peers`, `link`: who is up, and which directions of each link are open.
+//! - `peers`, `link`: which peers are up, and which directions of each link are open.
 //! - `push`: eager pushes, their batching and relays.
 //! - `overlay`: topologies and rumors, for experiments.
-//! - `schedule`: when a round starts, and with whom.
-//! - `round`, `delta`: digests and the deltas that answer them.
+//! - `schedule`: when a round starts, and with which peer.
+//! - `round`, `delta`: digests and the deltas that answer them. An *exchange* is the transfer of one delta.
 //! - `source`: moving a slow full sync to a faster peer.
-//! - `repair`: a full comparison when equal vectors hide different cells.
-//! - `questions`: whether a peer holds a write.
+//! - `repair`: a full comparison when vectors are equal but cells differ.
+//! - `questions`: queries about whether a peer holds a write.
 //! - `lag`: how far this node is behind its peers.
 
 pub mod delta;
@@ -44,16 +44,16 @@ use overlay::{Arrival, Overlay};
 use push::Pushes;
 use repair::Repair;
 
-/// The links to peers, and all that is under way on them.
+/// The links to peers, with the pushes and deltas in flight on them.
 #[derive(Debug, Default)]
 pub(crate) struct Gossip {
     peers: Peers,
-    /// Peers from which nothing is taken until they are down.
+    /// Peers whose data is rejected until they go down.
     quarantined: BTreeSet<NodeId>,
     pushes: Pushes,
     next_round: Option<Time>,
     exchanges: Exchanges,
-    /// The peer whose full copy this node fetches. Closing the link ends that.
+    /// The peer whose full copy this node is fetching. Closing the link cancels the fetch.
     source: Option<NodeId>,
     pub(crate) questions: questions::Questions,
     sync: Option<source::SyncWatch>,
@@ -64,7 +64,7 @@ pub(crate) struct Gossip {
 }
 
 impl Gossip {
-    /// The live peers.
+    /// Returns the live peers.
     pub(crate) fn peers(&self) -> &Peers {
         &self.peers
     }
@@ -73,7 +73,7 @@ impl Gossip {
         self.quarantined.contains(&peer)
     }
 
-    /// When a delta stalls, a push is due or the next round begins.
+    /// Returns the next time at which a delta times out, a push is due, a round begins or a full sync is reviewed.
     pub(crate) fn deadline(&self, now: Time) -> Option<Time> {
         let stalls = self.exchanges.deadline().map(|deadline| deadline + self.exchange_slack(now));
         [stalls, self.pushes.deadline(), self.next_round, self.sync.as_ref().map(|it| it.review_at)]
@@ -82,12 +82,12 @@ impl Gossip {
             .min()
     }
 
-    /// Puts pushes that were held back where those that follow can join them.
+    /// Moves held-back pushes into `output`, so that later writes can be batched with them.
     pub(crate) fn take_up_pushes(&mut self, output: &mut Output) {
         self.pushes.take_up(output);
     }
 
-    /// Holds an output's pushes back if others have left just now.
+    /// Holds back the pushes in `output` if other pushes were sent very recently.
     pub(crate) fn hold_back_pushes(&mut self, now: Time, output: &mut Output) {
         self.pushes.hold_back(now, output);
     }
@@ -98,18 +98,18 @@ impl Gossip {
         self.pushes.review(state, now);
     }
 
-    /// How many deltas are being sent and how many received.
+    /// Returns the numbers of outgoing and incoming deltas.
     pub(crate) fn exchange_counts(&self) -> (usize, usize) {
         (self.exchanges.outgoing.len(), self.exchanges.incoming.len())
     }
 
-    /// Tells the outgoing deltas which cells the write of `dots` has displaced.
+    /// Notifies the outgoing deltas of the cells that the write with `dots` has overwritten.
     pub(crate) fn displaced(&mut self, state: &mut Replicated, dots: RangeInclusive<Dot>) {
         self.exchanges.displaced(state.store().displaced(), dots);
         state.store_mut().forget_displaced();
     }
 
-    /// Whether a chunk belongs to a delta that this node has asked for.
+    /// Whether a chunk belongs to a delta that this node has requested.
     pub(crate) fn would_follow(&self, peer: NodeId, round: RoundId, chunk: &Chunk) -> bool {
         self.exchanges.would_follow(peer, round, chunk)
     }
@@ -126,7 +126,7 @@ impl Gossip {
         self.source = source;
     }
 
-    /// Whether this node takes nothing but a full copy from a peer, and gives it nothing.
+    /// Whether this node is waiting for a full copy, so that it accepts no other data from `peer` and sends it none.
     pub(crate) fn is_filling(&self, state: &Replicated, peer: NodeId) -> bool {
         state.integrity().is_resyncing() || self.source == Some(peer)
     }
@@ -141,17 +141,17 @@ impl Gossip {
         self.exchanges.fills()
     }
 
-    /// Whether an outgoing delta has yet to send any of these cells.
+    /// Whether an outgoing delta has yet to send any of the cells with these dots.
     pub(crate) fn owes(&self, dots: &[Dot]) -> bool {
         self.exchanges.owe(dots)
     }
 
-    /// Gives up the deltas that have yet to send any of these cells, and returns their number.
+    /// Aborts the deltas that have yet to send any of these dots. Returns the number of aborted deltas.
     pub(crate) fn give_up_owing(&mut self, dots: &[Dot]) -> u64 {
         self.exchanges.give_up_owing(dots)
     }
 
-    /// Forgets all deltas, as the store is no longer the one that they were about.
+    /// Drops all deltas in flight, because the store that they refer to has been replaced.
     pub(crate) fn drop_exchanges(&mut self) {
         self.exchanges = Exchanges::default();
     }

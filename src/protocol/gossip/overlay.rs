@@ -1,15 +1,16 @@
-//! Other ways for writes to travel, for experiments: along the edges of a graph, as rumors, or in classic rounds.
+//! Alternative ways to spread writes, for experiments: along the edges of a graph, as rumors, or in classic rounds.
 //!
-//! **Graph.** A node pushes to its neighbours, passes on what is new to it, and opens its timed rounds with them.
-//! A node that is down or lacks the shard is bridged: its neighbours take its place. Handshakes, the reports
-//! for tombstone collection and the log of strong mode still use every link.
+//! **Graph.** A node pushes to its neighbours, forwards writes that are new to it, and opens its timed rounds with its
+//! neighbours. A node that is down or lacks the shard is bridged: its neighbours take its place. Handshakes, the
+//! reports for tombstone collection and the log of strong mode still use every link.
 //!
-//! **Rumor.** This is the variant with feedback and a coin of Demers et al. 1987: a node tells random peers until,
-//! with probability 1/K at each peer that already knew, it loses interest. Here the interest travels with the
-//! push, which saves the feedback message: a peer to which the write is news sends two copies on, its own and the
-//! sender's, and one that knew it sends the sender's on with probability 1 − 1/K.
+//! **Rumor.** This is the "feedback, coin" variant of Demers et al. 1987: a node sends a write to random peers, and
+//! loses interest with probability 1/K at each peer that already had it. Here the receiver continues on the sender's
+//! behalf, which saves the feedback message. A peer to which the write is new forwards two copies, its own and the
+//! sender's. A peer that already had it forwards the sender's copy with probability 1 − 1/K.
 //!
-//! **Classic.** All nodes open their rounds at the same instants, each with fan-out partners drawn afresh.
+//! **Classic.** All nodes open their rounds at the same instants. Each time, a node draws as many random partners as
+//! its fan-out.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -39,7 +40,7 @@ pub(crate) struct Overlay {
     /// K, if writes spread as rumors.
     pub(crate) rumor: Option<u8>,
     pub(crate) keeps_arrivals: bool,
-    /// Whether rounds are classic. That needs a common clock, so it is never sent to another process.
+    /// Whether rounds are classic. They need a common clock, so this flag is never sent to another process.
     #[serde(skip)]
     pub(crate) is_classic: bool,
 }
@@ -52,14 +53,14 @@ pub(crate) struct Arrival {
     pub(crate) carrier: Carrier,
 }
 
-/// What brings writes.
+/// The mechanism that delivered a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Carrier {
     Push,
     Round,
 }
 
-/// What is kept of a message's writes while they are merged.
+/// The parts of a received message that the overlay still needs after the writes are merged.
 pub(crate) struct Incoming {
     from: NodeId,
     carrier: Carrier,
@@ -82,7 +83,7 @@ impl Overlay {
         self.ids.iter().position(|id| *id == node)
     }
 
-    /// The next multiple of `interval`, if rounds are classic.
+    /// Returns the next multiple of `interval`, if rounds are classic.
     pub(super) fn next_step(&self, now: Time, interval: Duration) -> Option<Time> {
         let step = (interval.as_nanos() as u64).max(1);
         self.is_classic.then(|| Time::from_nanos((now.as_nanos() / step + 1) * step))
@@ -92,7 +93,8 @@ impl Overlay {
         self.graph.is_none() && self.rumor.is_none()
     }
 
-    /// The one leg to all neighbours of `me`; `None` if the usual legs apply.
+    /// Returns a single push message addressed to all live neighbours of `me`, or `None` if the default routing
+    /// applies.
     pub(super) fn legs(&self, me: NodeId, peers: &Peers) -> Option<Vec<Leg>> {
         let (graph, me) = (self.graph.as_ref()?, self.number(me)?);
         let (mut seen, mut open, mut found) = (BTreeSet::from([me]), vec![me], Vec::new());
@@ -120,7 +122,8 @@ impl Gossip {
         &self.arrivals
     }
 
-    /// Opens the timed rounds for which `drawn` was drawn from all peers.
+    /// Opens this interval's rounds. `drawn` is the partner that the scheduler picked from all peers, which the overlay
+    /// may replace.
     pub(crate) fn open_timed_rounds(
         &mut self,
         state: &mut Replicated,
@@ -147,7 +150,8 @@ impl Gossip {
         }
     }
 
-    /// Keeps what [`Self::follow`] needs. A graph passes on a short delta too: it may have overtaken a push.
+    /// Saves the data that [`Self::follow`] needs after the merge. A graph also forwards a short delta, because it may
+    /// have overtaken a push.
     pub(crate) fn expect(
         &self,
         state: &Replicated,
@@ -169,7 +173,7 @@ impl Gossip {
         Incoming { from, carrier, stamps, to_pass_on }
     }
 
-    /// Notes and passes on writes that were merged.
+    /// Records the arrival of merged writes, and forwards them along the overlay.
     pub(crate) fn follow(
         &mut self,
         state: &mut Replicated,
@@ -191,7 +195,8 @@ impl Gossip {
             .copied()
             .filter(|it| *it != from)
             .collect();
-        // As in a relay, only what stands here: a write that lost to a tombstone must not outlive it elsewhere.
+        // As in a relay, forward only writes that won here: a write that lost to a tombstone must not outlive that
+        // tombstone elsewhere.
         for (write, merge) in to_pass_on.into_iter().zip(merged) {
             match (self.overlay.rumor, merge) {
                 (None, Merge::Stands) if !others.is_empty() => {
@@ -222,7 +227,7 @@ impl Gossip {
         }
     }
 
-    /// `None` in the mesh.
+    /// Returns this node's live neighbours, or `None` in a full mesh.
     fn neighbours(&mut self, state: &Replicated) -> Option<Arc<[NodeId]>> {
         self.overlay.graph.as_ref()?;
         let (legs, _) = self.route(state.config());
@@ -230,7 +235,7 @@ impl Gossip {
     }
 }
 
-/// Whether a write of whole keys is still the latest of each.
+/// Whether a write of whole keys is still the latest write to each of its keys.
 fn stands(state: &Replicated, write: &Write) -> bool {
     let stamp = |key| state.store().reader().stamp(key).map(|(stamp, _)| stamp);
     write.cells.iter().all(|cell| stamp(&cell.key) == Some(write.stamp))

@@ -1,19 +1,19 @@
-//! Whom to tell: the peers that are up, partners for rounds, and the way of eager pushes.
+//! The live peers, the choice of partners for anti-entropy rounds, and the routing of eager pushes.
 //!
 //! # Rounds
-//! Partners come from a random permutation of the live peers, dealt again when it is used up, so
-//! that everybody is met once before anybody is met twice; peers never met come first.
+//! Partners come from a random permutation of the live peers, which is reshuffled when it is used up. So every peer
+//! gets one round before any gets a second. Peers that have never had a round come first.
 //!
 //! # Eager pushes
-//! Up to the fan-out, a write goes straight to every live peer. Beyond it, the sorted ids of all
-//! live nodes are cut into about √n spans, each with its least node as hub; the writer sends to the
-//! hubs, a hub passes on to the rest of its span, by the same rule if that is still too many. Every
-//! node computes the same spans from the same view; where views differ for a moment some node gets
-//! a write twice or not at all, and the round brings it.
+//! Up to the fan-out, a write goes straight to every live peer. With more peers, the sorted ids of all live nodes are
+//! cut into about √n *spans*, and the lowest id in each span is its *hub*. The writer sends to the hubs. Each hub
+//! relays to the rest of its span, and splits it again if it still exceeds the fan-out. Nodes with the same view of
+//! live peers compute the same spans. While views differ, a node may get a write twice, or miss it until a round
+//! delivers it.
 //!
-//! A hub does not pass on each write by itself: it gathers what comes within the *relay window* and
-//! sends it as one message. With the default window, about the time of a hop, that costs half a hop
-//! on average and at most one, and turns n messages per write into about 2√n.
+//! A hub batches the writes that arrive within the *relay window* into one message. The default window is about the
+//! time of one hop. It adds half a hop of delay on average and one at most, and reduces n messages per write to about
+//! 2√n.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -29,68 +29,70 @@ use crate::protocol::wire::member::Clearance;
 use crate::protocol::wire::message::Span;
 use crate::protocol::wire::switch::Start;
 
-/// On faster links a relay does not gather: its timer would take longer than the hop.
+/// If a hop is shorter than this, a hub does not batch, because its timer would take longer than the hop.
 const RELAY_WINDOW_MIN: Duration = Duration::from_millis(1);
 
-/// The longest default relay window: nobody should wait longer for fewer messages unasked.
+/// The longest default relay window. Trading more latency for fewer messages needs an explicit setting.
 const RELAY_WINDOW_MAX: Duration = Duration::from_millis(100);
 
-/// The most partners that are dealt at once. More peers are met in several deals.
+/// The maximum number of partners in one permutation. More peers are split into groups, which take turns.
 const DEAL_MAX: usize = 256;
 
 /// A live peer.
 #[derive(Clone, Debug)]
 pub(crate) struct Peer {
-    /// Whether a round with it has happened.
+    /// Whether this node has had a round with the peer.
     met: bool,
     pub(crate) round_trip: Duration,
-    /// Whether its writes are taken, and whether ours are given to it.
+    /// Whether this node accepts writes from the peer, and whether it sends writes to the peer.
     pub(crate) takes: bool,
     pub(crate) gives: bool,
     /// This node's origin in the peer's last handshake. The peer drops requests from any other origin.
     pub(crate) knows_as: Option<Origin>,
-    /// Whether it wants a full copy, and gives nothing meanwhile.
+    /// Whether the peer is waiting for a full copy. It sends no data meanwhile.
     pub(crate) filling: bool,
-    /// Whether it gives nothing, as it wants a full copy or has late writes.
+    /// Whether the peer sends no data, because it is waiting for a full copy or has late writes.
     pub(crate) withholds: bool,
-    /// How it stands here, under its present origin.
+    /// This node's decision on whether to gossip with the peer under its current origin.
     pub(crate) clearance: Clearance,
-    /// What it was last told of that, and whether we were filling ourselves.
+    /// The content of our last handshake to the peer: its origin, its clearance, and whether this node was waiting for
+    /// a full copy.
     pub(crate) told: Option<(Origin, Clearance, bool)>,
-    /// When it was last asked to greet.
+    /// When this node last requested a handshake from the peer.
     pub(crate) asked: Option<Time>,
-    /// How often it was asked since it was last cleared both ways.
+    /// The number of handshake requests since the link was last open both ways.
     pub(crate) asked_in_vain: u32,
-    /// How often it did not know this node's entry while its counter was equal to that of the entry.
+    /// How often the peer did not know this node's roster entry although its Lamport counter equalled the entry's.
     pub(crate) even: u8,
-    /// How the cluster is to begin, as far as it knew when it last greeted.
+    /// The mode in which the cluster is to start, according to the peer's last handshake.
     pub(crate) start: Start,
-    /// The floor of its vector when it last greeted.
+    /// The floor of the peer's vector at its last handshake, which identifies its latest fold.
     pub(crate) floor: u64,
-    /// What it held when the link opened, if this node had tombstones then. Every later delta was made after that.
+    /// The peer's vector when the link opened, if this node had tombstones then. Every later delta was built from a
+    /// state at least this recent.
     pub(crate) held: VersionVector,
-    /// Whether it has to take over this node's fold.
+    /// Whether the peer must adopt this node's fold.
     pub(crate) is_stale: bool,
-    /// The hash of what was last reported to it.
+    /// The hash of the vector that was last reported to the peer.
     pub(crate) reported: Option<DigestHash>,
-    /// How many writes it lacked when it last said what it holds, and when that was.
+    /// How many writes the peer lacked at its last digest, and when that was.
     pub(crate) lacked: Option<(u64, Time)>,
-    /// How many of this node's dots it held then.
+    /// How many of this node's dots the peer held at that time.
     pub(crate) shared_dots: u64,
 }
 
-/// The live peers and the order in which they are met.
+/// The live peers, and the order in which they become partners for rounds.
 #[derive(Debug, Default)]
 pub(crate) struct Peers {
     /// Sorted, and a superset of the live peers. The nodes of a simulated mesh share one list.
     ids: Arc<Vec<NodeId>>,
     /// `None` for a listed node that is down.
     links: BTreeMap<NodeId, Option<Peer>>,
-    /// Stands for every listed node without an entry in `links`; see [`Self::assume`].
+    /// The default state of every listed node without an entry in `links`; see [`Self::assume`].
     assumed: Option<Peer>,
     /// How many live peers have each round trip.
     round_trips: BTreeMap<Duration, usize>,
-    /// What is left of the current deal, and its number.
+    /// The remaining partners of the current group, and that group's index.
     permutation: Vec<NodeId>,
     deal: Option<usize>,
     pub(crate) slack: Slack,
@@ -98,12 +100,12 @@ pub(crate) struct Peers {
     pub(crate) last_up: Option<Time>,
 }
 
-/// One message of an eager push: to whom, and to which span it is passed on.
+/// One message of an eager push: its receivers, and the span to which they relay it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Leg {
     pub(crate) to: Arc<[NodeId]>,
     pub(crate) relay: Option<Span>,
-    /// Whether it waits for the relay window: it is sent by a hub to its own span.
+    /// Whether the message waits for the relay window, because a hub sends it to its own span.
     pub(crate) gathers: bool,
 }
 
@@ -134,7 +136,7 @@ impl Peer {
 }
 
 impl Peers {
-    /// Open links to all of the sorted `ids` but `me`. A link takes memory only once it is used.
+    /// Creates open links to all of the sorted `ids` except `me`. A link takes memory only once it is used.
     pub(super) fn assume(ids: Arc<Vec<NodeId>>, me: NodeId, round_trip: Duration) -> Self {
         Self {
             round_trips: (ids.len() > 1).then(|| (round_trip, ids.len() - 1)).into_iter().collect(),
@@ -145,7 +147,7 @@ impl Peers {
         }
     }
 
-    /// Adds a peer, or takes note of its latest round trip; says whether it is new.
+    /// Adds a peer, or records its latest round trip. Returns whether the peer is new.
     pub(crate) fn up(&mut self, peer: NodeId, round_trip: Duration, cleared: bool) -> bool {
         *self.round_trips.entry(round_trip).or_default() += 1;
         if let Some(link) = self.live_mut(peer) {
@@ -166,13 +168,13 @@ impl Peers {
         }
     }
 
-    /// Brings the slack up to date with the live peers' round trips.
+    /// Updates the slack that is added to timeouts, from the slowest live peer's round trip.
     pub(crate) fn update_slack(&mut self, now: Time) {
         let slowest = self.round_trips.keys().next_back().copied();
         self.slack.update(now, slowest.unwrap_or_default());
     }
 
-    /// A live peer.
+    /// Returns the state of `peer`, if it is up.
     pub(crate) fn live(&self, peer: NodeId) -> Option<&Peer> {
         match self.links.get(&peer) {
             Some(link) => link.as_ref(),
@@ -185,19 +187,17 @@ impl Peers {
         self.live(peer).is_some_and(|link| link.knows_as == Some(origin))
     }
 
-    /// Whether a peer held both dots when its link opened, as far as [`Peer::held`] tells.
+    /// Whether any peer held both dots when its link opened, according to [`Peer::held`].
     pub(crate) fn held_both(&self, one: Dot, other: Dot) -> bool {
         let mut links = self.ids().filter_map(|peer| self.live(peer));
         links.any(|link| link.held.contains(one) && link.held.contains(other))
     }
 
-    /// A live peer, to be changed.
     pub(crate) fn live_mut(&mut self, peer: NodeId) -> Option<&mut Peer> {
         self.ids.binary_search(&peer).ok()?;
         self.links.entry(peer).or_insert_with(|| self.assumed.clone()).as_mut()
     }
 
-    /// All live peers, to be changed.
     pub(crate) fn all_mut(&mut self) -> impl Iterator<Item = &mut Peer> {
         self.links.values_mut().flatten().chain(&mut self.assumed)
     }
@@ -210,7 +210,7 @@ impl Peers {
         })
     }
 
-    /// The live peers to which writes are given.
+    /// Returns the live peers to which this node sends writes.
     pub(crate) fn receivers(&self) -> impl Iterator<Item = NodeId> {
         self.all().filter(|(_, peer)| peer.gives).map(|(id, _)| id)
     }
@@ -219,7 +219,7 @@ impl Peers {
         self.live(peer).is_some_and(|it| it.gives)
     }
 
-    /// So many different receivers, or all; each is equally likely.
+    /// Returns `count` distinct receivers chosen uniformly at random, or all receivers if there are fewer.
     pub(super) fn sample(&self, count: usize, rng: &mut fastrand::Rng) -> Vec<NodeId> {
         let mut drawn = BTreeSet::new();
         for _ in 0..count.saturating_mul(4).min(self.ids.len()) {
@@ -231,7 +231,7 @@ impl Peers {
         rng.choose_multiple(self.receivers(), count)
     }
 
-    /// Removes a peer; says whether it was there.
+    /// Removes a peer. Returns whether it was up.
     pub(crate) fn down(&mut self, peer: NodeId) -> bool {
         let Some(round_trip) = self.live(peer).map(|it| it.round_trip) else { return false };
         self.uncount(round_trip);
@@ -252,14 +252,14 @@ impl Peers {
         self.all().map(|(id, _)| id)
     }
 
-    /// Takes note that a round with `peer` has begun.
+    /// Records that a round with `peer` has begun.
     pub(crate) fn met(&mut self, peer: NodeId) {
         if let Some(Some(peer)) = self.links.get_mut(&peer) {
             peer.met = true;
         }
     }
 
-    /// The partner for the next round.
+    /// Picks the partner for the next round.
     pub(crate) fn next_partner(&mut self, rng: &mut fastrand::Rng) -> Option<NodeId> {
         let strangers: Vec<_> = self
             .links
@@ -291,13 +291,14 @@ impl Peers {
         rng.shuffle(&mut self.permutation);
     }
 
-    /// How long a relay gathers by default: the shortest hop. Load only ever inflates a measured round trip.
+    /// Returns the default relay window: the time of the shortest hop. The minimum is used because load only ever
+    /// inflates a measured round trip.
     pub(crate) fn relay_window(&self) -> Duration {
         let hop = self.round_trips.keys().next().map(|shortest| *shortest / 2);
         hop.filter(|hop| *hop >= RELAY_WINDOW_MIN).unwrap_or_default().min(RELAY_WINDOW_MAX)
     }
 
-    /// The messages by which a write of `me` reaches everybody.
+    /// Returns the messages that `me` sends so that its write reaches every peer.
     pub(crate) fn legs(&self, me: NodeId, fanout: usize) -> Vec<Leg> {
         let receivers: Vec<_> = self.receivers().collect();
         if receivers.len() <= fanout {
@@ -308,7 +309,7 @@ impl Peers {
         Self::spans(me, &everybody, fanout)
     }
 
-    /// The messages by which `me` passes a push on to `span`.
+    /// Returns the messages with which `me` relays a push to `span`.
     pub(crate) fn relay_legs(&self, me: NodeId, span: Span, fanout: usize) -> Vec<Leg> {
         let from = self.ids[self.ids.partition_point(|id| *id < span.first)..].iter().copied();
         let within = from.take_while(|id| span.contains(*id));
@@ -316,12 +317,13 @@ impl Peers {
         if rest.len() <= fanout { Leg::direct(rest, true) } else { Self::spans(me, &rest, fanout) }
     }
 
-    /// To how many hubs a write goes among more nodes than its fan-out reaches.
+    /// Returns the number of hubs for a write, when `nodes` exceeds the fan-out.
     pub(crate) fn hubs(nodes: usize, fanout: usize) -> usize {
         nodes.isqrt().max(2).min(fanout.max(1))
     }
 
-    /// Cuts sorted ids into spans; a span whose hub is `me` is passed on by the same rule at once.
+    /// Cuts sorted ids into spans, and returns one message per hub. If `me` is a hub, the result includes the messages
+    /// to its own span.
     fn spans(me: NodeId, nodes: &[NodeId], fanout: usize) -> Vec<Leg> {
         let spans = Self::hubs(nodes.len(), fanout);
         let mut legs = Vec::new();
@@ -364,7 +366,7 @@ mod tests {
         peers
     }
 
-    /// Everybody that a push of `me` reaches, how often, and the messages that it takes.
+    /// Returns the nodes that a push from `me` reaches, with duplicates, and the number of messages.
     fn reach(me: u128, count: u128, fanout: usize) -> (Vec<NodeId>, usize) {
         let mut reached = Vec::new();
         let mut messages = 0;

@@ -1,14 +1,15 @@
-//! Eager pushes: a write is sent the moment it is made, and passed on where peers are many.
+//! Eager pushes: a write is sent as soon as it is made, and relayed in large clusters.
 //!
-//! `peers` decides who sends to whom. A *leg* is one message's receivers: in a small cluster, all peers. In a large one, a
-//! *hub* relays to others, and batches writes per leg until the relay window closes.
+//! `peers` decides the routing. A *leg* is the set of receivers of one message: in a small cluster, all peers. In a
+//! large cluster, a *hub* relays to other nodes, and batches writes per leg until the relay window closes.
 //!
 //! A large value skips the hubs if its receivers can exchange it in stripes.
 //!
-//! A write is pushed at once, unless pushes already leave at their highest sustained rate. It then waits for the next
-//! one, or until 256 KiB are waiting.
+//! A write is pushed at once, unless pushes are already sent at their highest sustained rate. The write is then *held
+//! back* until the next push is due, or until 256 KiB are waiting.
 //!
-//! A push of a large value may wait for a narrow link. While any does, those that were overwritten are withdrawn.
+//! A push of a large value may queue on a slow link. While any push is queued, pushes whose values were overwritten are
+//! withdrawn.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,46 +28,46 @@ use crate::protocol::transfer::stripes::STRIPED_BYTES_MIN;
 use crate::protocol::wire::boundary::{Lane, Output, PUSH_BYTES_MAX, Send, Sender};
 use crate::protocol::wire::message::{Message, Span};
 
-/// The most bytes that a hub gathers before it passes them on without waiting any longer.
+/// A hub relays its batch without waiting for the window once it exceeds this many bytes.
 const GATHERED_BYTES_MAX: usize = 4 * PUSH_BYTES_MAX;
 
-/// The sustained time between pushes, for each receiver. A message costs its sender and receiver 80 to 200 µs of
-/// processor time together, however little it says.
+/// The sustained time between pushes, per receiver. Even a tiny message costs its sender and receiver 80 to 200 µs of
+/// processor time together.
 const PAUSE_PER_PEER: Duration = Duration::from_micros(250);
 const PAUSE_PEERS_MAX: usize = 16;
 
 /// How many bytes are held back at most, in messages of [`PUSH_BYTES_MAX`].
 const HELD_BYTES_MAX: usize = 4 * PUSH_BYTES_MAX;
 
-/// When the shard asks to be woken for what it holds back, if nobody has come back by then.
+/// How long after the end of a pause the shard's own timer sends held-back pushes, if the caller has not done so.
 const PATIENCE: Duration = Duration::from_millis(10);
 
-/// How often waiting pushes are checked against the store, and for how long after a large push at least. The caller may
-/// encode and offer it later, on another thread.
+/// How often queued pushes are checked for overwritten values, and the minimum time for which checks continue after a
+/// large push. The caller may encode and queue that push later, on another thread.
 const REVIEW_INTERVAL: Duration = Duration::from_millis(50);
 const REVIEW_TIME_MIN: Duration = Duration::from_millis(500);
 
-/// The way of pushes from here, and what waits to be passed on.
+/// The routing of this node's pushes, and the writes that wait to be pushed or relayed.
 #[derive(Debug, Default)]
 pub(crate) struct Pushes {
-    /// The legs of a local write and the relay window, under the present view of who is up; worked
-    /// out when first needed, since peers often come and go many at a time.
+    /// The legs of a local write and the relay window, for the current set of live peers. Computed lazily, because many
+    /// peers often come and go at once.
     route: Option<(Arc<[Leg]>, Duration)>,
     gathered: Vec<(Leg, Write)>,
     gathered_bytes: usize,
     deadline: Option<Time>,
-    /// What was to leave too soon after the last pushes.
+    /// Pushes that are held back because they followed the previous ones too soon.
     held: Vec<Send>,
     /// Until when pushes are held back.
     pause_until: Time,
-    /// When waiting pushes are checked next, and when the last large one left.
+    /// When queued pushes are checked next, and when the last large push was sent.
     review: Option<(Time, Time)>,
     /// Whether [`Config::eager`] concerns only clients' writes.
     always_pushes_upkeep: bool,
 }
 
 impl Pushes {
-    /// Forgets the way after a peer has come or gone, or its round trip has changed.
+    /// Invalidates the cached route after a peer has come or gone, or its round trip has changed.
     pub(crate) fn reroute(&mut self) {
         self.route = None;
     }
@@ -85,7 +86,7 @@ impl Pushes {
         }
     }
 
-    /// Puts what was held back where what follows can join it.
+    /// Moves held-back pushes into `output`, so that later writes can be batched with them.
     #[inline]
     pub(crate) fn take_up(&mut self, output: &mut Output) {
         if !self.held.is_empty() {
@@ -93,8 +94,8 @@ impl Pushes {
         }
     }
 
-    /// Holds an output's messages back if they are nothing but pushes and others have left just now; the last thing
-    /// before it is carried out.
+    /// Holds back the messages in `output` if they are all pushes and other pushes were sent very recently. Must be the
+    /// last step before the caller processes the output.
     pub(crate) fn hold_back(&mut self, now: Time, output: &mut Output) {
         self.take_up(output);
         let is_push = |send: &Send| {
@@ -116,7 +117,7 @@ impl Pushes {
         }
     }
 
-    /// Keeps a write to be sent with others when the window closes.
+    /// Adds a write to the batch that is sent when the relay window closes.
     fn gather(
         &mut self,
         now: Time,
@@ -137,7 +138,7 @@ impl Pushes {
         }
     }
 
-    /// Sends what was gathered, if its window has closed.
+    /// Sends the relay batch, if its window has closed.
     pub(crate) fn wake(&mut self, now: Time, sender: Sender, output: &mut Output) {
         if self.deadline.is_some_and(|deadline| deadline <= now) {
             self.flush(sender, output);
@@ -159,7 +160,7 @@ fn pushes_large_value(send: &Send) -> bool {
 }
 
 impl Gossip {
-    /// The legs of a local write and the relay window.
+    /// Returns the legs of a local write and the relay window.
     pub(super) fn route(&mut self, config: &Config) -> (Arc<[Leg]>, Duration) {
         let route = self.pushes.route.get_or_insert_with(|| {
             let window = config.relay_window.unwrap_or_else(|| self.peers.relay_window());
@@ -169,7 +170,7 @@ impl Gossip {
         route.clone()
     }
 
-    /// When the batched pushes are due.
+    /// Returns when the held-back pushes are due, if there are any.
     pub(crate) fn speaks_at(&self) -> Option<Time> {
         (!self.pushes.held.is_empty()).then_some(self.pushes.pause_until)
     }
@@ -178,12 +179,12 @@ impl Gossip {
         self.pushes.always_pushes_upkeep = true;
     }
 
-    /// Whether the writes of the log, the roster and other upkeep are pushed.
+    /// Whether internal writes, such as those of the log and the roster, are pushed.
     pub(crate) fn pushes_upkeep(&self, config: &Config) -> bool {
         config.eager || self.pushes.always_pushes_upkeep
     }
 
-    /// Queues a new write of this node for all peers. Nothing repeats a push that is lost.
+    /// Queues a new write of this node for all peers. A lost push is not retransmitted.
     pub(crate) fn push(
         &mut self,
         state: &mut Replicated,
@@ -214,7 +215,7 @@ impl Gossip {
         }
     }
 
-    /// Passes on the writes of a push that asked for it.
+    /// Relays the writes of a received push to `span`.
     pub(crate) fn relay(
         &mut self,
         state: &mut Replicated,
@@ -228,8 +229,8 @@ impl Gossip {
         #[cfg(test)]
         let only_standing = only_standing && !state.is_careless(Careless::RelaysLosers);
         if only_standing {
-            // Only what stands here: what a tombstone has beaten here must not come to a node that
-            // has collected the tombstone.
+            // Relay only writes that won here. A write that lost to a tombstone must not reach a node that has
+            // collected that tombstone.
             let mut merged = merged.into_iter();
             writes.retain(|_| merged.next() == Some(Merge::Stands));
         }
@@ -268,7 +269,8 @@ impl Gossip {
         }
     }
 
-    /// The size of a write's largest value, if that may travel in stripes. In an overlay they would take forbidden links.
+    /// Returns the size of a write's largest value, if it may be sent in stripes. An overlay rules out stripes, because
+    /// they would use links outside it.
     #[inline]
     fn bytes_to_stripe(&self, write: &Write) -> Option<usize> {
         let largest = write.cells.iter().filter_map(|it| Some(it.content.value()?.len())).max();
@@ -301,7 +303,7 @@ mod tests {
         shard
     }
 
-    /// What leaves when a member is added, and when the rest is to.
+    /// Adds a set member. Returns the messages that are sent at once, and when the held-back ones are due.
     fn add(shard: &mut Shard, at: Time, name: &str) -> (Vec<Send>, Option<Time>) {
         let mut output = Output::default();
         let operation = Operation::Sets(Sets::Add("s".into(), vec![name.as_bytes().into()]));

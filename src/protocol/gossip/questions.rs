@@ -1,7 +1,7 @@
-//! Questions whether a peer holds a write.
+//! Queries about whether a peer holds a write.
 //!
-//! A peer answers at once. If it lacks the write, it answers again when the write arrives. Earlier releases ignore
-//! that second answer, and send none.
+//! A peer answers at once. If it lacks the write, it answers again when the write arrives. Earlier releases neither
+//! send that second answer nor act on it.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -14,23 +14,24 @@ use crate::protocol::wire::boundary::{Lane, Output};
 use crate::protocol::wire::message::{Message, RoundId};
 use crate::protocol::wire::outcome::Token;
 
-/// The most open questions in each direction. The oldest is dropped, and its asker repeats it.
+/// The maximum number of open queries in each direction. Beyond it the oldest query is dropped, and its requester
+/// retries.
 const OPEN_MAX: usize = 4_096;
 
-/// How long a peer remembers a question about a write that it lacks.
+/// How long a node remembers a query about a write that it lacks.
 pub(crate) const REMEMBERED: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Asker {
     pub(crate) token: Token,
-    /// Whether it also wants the second answer.
+    /// Whether the requester also wants the second answer.
     pub(crate) awaits_yes: bool,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Questions {
     asked: VecDeque<(NodeId, RoundId, Asker)>,
-    /// Those that this node has answered with no, and when.
+    /// The queries that this node has answered with no, each with the time of that answer.
     denied: VecDeque<(NodeId, RoundId, Dot, Time)>,
 }
 
@@ -74,7 +75,7 @@ impl Questions {
         });
     }
 
-    /// Who waits for this answer.
+    /// Returns the token of the request that waits for this answer. Closes the query unless a second answer is wanted.
     pub(crate) fn take_asker(
         &mut self,
         peer: NodeId,

@@ -1,20 +1,24 @@
-//! Repair: two nodes hold the same dots but not the same cells, so one of them is damaged.
+//! Repairs replicas that hold the same dots but different cells, which means that one of them is damaged.
 //!
-//! Vectors say nothing then, so the node that notices asks the other for everything, as if it held
-//! nothing, and compares cell by cell: what it lacks it takes, of two versions the greater stamp
-//! stands, and of two contents under one stamp, of which one must be wrong, both keep the one with
-//! the greater hash: two nodes cannot tell which is right, but can agree. At the end the fingerprint
-//! is made again from the cells. The other node notices the same in its turn and does the same.
+//! Version vectors cannot locate the difference. So the node that notices it requests all of the peer's cells with an
+//! empty digest, and compares them one by one:
 //!
-//! What is damaged like this is memory, or our own bookkeeping; what a disk changes is found by its
-//! checksums. A cell that was deleted and collected at one of the two may come back: where it should
-//! not be there any more cannot be known either, and to keep too much loses less.
+//! - It takes the cells that it lacks.
+//! - Of two versions of a cell, the greater stamp wins.
+//! - Of two contents under one stamp, the greater hash wins. Two nodes cannot know which content is right, but they can
+//!   agree.
 //!
-//! In strong mode the voters have applied one log, so what most of them hold is right. Nobody takes single cells then:
+//! Finally the node recomputes its fingerprint from the cells. The peer notices the difference in its own round and
+//! does the same.
+//!
+//! Such damage comes from faulty memory or from a bug in our bookkeeping; checksums catch disk corruption. A cell that
+//! one of the nodes has deleted and collected may come back. That case cannot be told from a lost cell, and keeping too
+//! much is the smaller harm.
+//!
+//! In strong mode the voters have applied one log, so the majority's data is right. No single cells are repaired then:
 //! a node that differs from most voters resyncs.
 //!
-//! Left out: comparing hashes of parts first, which would save traffic in something that should never
-//! happen.
+//! Not implemented: comparing hashes of parts first. It would only save traffic in a case that should never occur.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -31,34 +35,35 @@ use crate::protocol::wire::boundary::{Lane, Output};
 use crate::protocol::wire::event::Event;
 use crate::protocol::wire::message::{Interest, Message, RoundId};
 
-/// How long between two repairs: each brings everything once more.
+/// The minimum time between two repairs, because each one transfers all data.
 const PAUSE: Duration = Duration::from_secs(10);
 
-/// The repair that is under way, and when the last one began.
+/// The repair in progress, and when the last one began.
 #[derive(Debug, Default)]
 pub(crate) struct Repair {
     round: Option<(NodeId, RoundId)>,
     last: Option<Time>,
     repaired: usize,
-    /// In strong mode: the voters whose cells are not those of this node.
+    /// In strong mode, the voters whose cells differ from this node's.
     differing: BTreeSet<NodeId>,
 }
 
 impl Repair {
-    /// What was asked for is not taken any more.
+    /// Cancels the repair in progress, and forgets all differences.
     pub(crate) fn give_up(&mut self) {
         self.round = None;
         self.differing.clear();
     }
 
-    /// A peer holds the same cells.
+    /// Records that `peer` holds the same cells as this node.
     pub(crate) fn agrees(&mut self, peer: NodeId) {
         self.differing.remove(&peer);
     }
 }
 
 impl Gossip {
-    /// Compares writes that come for a repair with what is here, where they are said to be here.
+    /// Compares the writes of a repair round with the local cells, and repairs differences. Skips dots that this node
+    /// has not seen.
     pub(crate) fn compare(
         &mut self,
         state: &mut Replicated,
@@ -93,7 +98,7 @@ impl Gossip {
         }
     }
 
-    /// All has come that a repair asked for.
+    /// Finishes the repair, if the delta that has just completed belongs to it.
     pub(crate) fn compared(
         &mut self,
         state: &mut Replicated,
@@ -107,7 +112,7 @@ impl Gossip {
         }
     }
 
-    /// Counts and reports damage, unless that was done lately. Returns whether it did.
+    /// Counts and reports damage, at most once per `PAUSE`. Returns whether it was reported.
     pub(crate) fn report_damage(
         &mut self,
         state: &mut Replicated,
@@ -125,7 +130,7 @@ impl Gossip {
         is_new
     }
 
-    /// Compares all cells with those of a peer.
+    /// Starts comparing all cells with those of a peer.
     pub(crate) fn begin_comparison(
         &mut self,
         state: &mut Replicated,
@@ -136,7 +141,7 @@ impl Gossip {
         (self.repair.round, self.repair.repaired) = (Some((peer, round)), 0);
     }
 
-    /// Opens a round as if this node held nothing.
+    /// Requests all of a peer's cells, by opening a round with an empty digest.
     pub(crate) fn ask_for_all(
         &mut self,
         state: &mut Replicated,
@@ -152,7 +157,7 @@ impl Gossip {
         round
     }
 
-    /// Notes that a peer has other cells. Returns false if only this node's fingerprint was wrong.
+    /// Records that a peer's cells differ. Returns false if this node's cached fingerprint turns out to be wrong.
     pub(crate) fn confirms_damage(&mut self, state: &mut Replicated, peer: NodeId) -> bool {
         if self.repair.differing.insert(peer) {
             let before = state.store().fingerprint();
@@ -165,17 +170,17 @@ impl Gossip {
         true
     }
 
-    /// The peers that were found to have other cells.
+    /// Returns the peers whose cells were found to differ.
     pub(crate) fn differing(&self) -> impl Iterator<Item = NodeId> {
         self.repair.differing.iter().copied()
     }
 
-    /// Forgets that a peer had other cells.
+    /// Forgets that a peer's cells differed.
     pub(crate) fn forget_difference(&mut self, peer: NodeId) {
         self.repair.agrees(peer);
     }
 
-    /// Ends a comparison that is under way, and forgets all differences.
+    /// Cancels the comparison in progress, and forgets all differences.
     pub(crate) fn give_up_repair(&mut self) {
         self.repair.give_up();
     }
@@ -189,7 +194,7 @@ mod tests {
     use crate::protocol::model::id::Origin;
     use crate::protocol::model::stamp::{Epoch, Lamport, Stamp};
 
-    /// Very many cells that were repaired at once are recorded in pieces that the journal takes.
+    /// A large repair is recorded in pieces that are small enough for the journal.
     #[test]
     fn what_was_mended_is_recorded_in_short_pieces() {
         let durability = Durability::Always;

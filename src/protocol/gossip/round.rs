@@ -1,8 +1,8 @@
 //! Anti-entropy rounds, which deliver every write that a push did not.
 //!
-//! Every interval a node opens a round with one peer. It sends the hash of its version vector, and
-//! the vector itself if that is short. An equal hash ends the round in silence. Otherwise the round
-//! goes on in the directions that the opener's strategy asks for:
+//! Every interval a node opens a round with one peer. It sends the hash of its version vector, and the vector itself if
+//! that is short. If the hashes are equal, the peer does not reply. Otherwise the round continues in the directions
+//! that the opener's strategy asks for:
 //!
 //! | strategy | short vector | long vector |
 //! |---|---|---|
@@ -10,8 +10,8 @@
 //! | pull | open, delta | open, digest, digest, delta |
 //! | push-pull | open, delta + digest, delta | open, digest, delta + digest, delta |
 //!
-//! A side that has nothing to give leaves its message out. Every step can be lost: nothing then
-//! waits for it but the next round.
+//! A side that has nothing to send omits its message. Any message can be lost without blocking anything, and the next
+//! round makes up for it. An *exchange* is the transfer of one delta; see `delta`.
 
 use std::time::Duration;
 
@@ -32,11 +32,11 @@ use crate::protocol::wire::chunk::{Captured, Chunk, ExchangeId, Load, Progress};
 use crate::protocol::wire::event::{Event, ProtocolViolation};
 use crate::protocol::wire::message::{Interest, Message, RoundId};
 
-/// The longest vector, in ranges, that opens a round along with its hash: at about 12 bytes each
-/// it costs less than one message more.
+/// The longest vector, in ranges, that is included in a round's opening message. At about 12 bytes per range it costs
+/// less than an extra message.
 pub(crate) const INLINE_RANGES_MAX: usize = 16;
 
-/// What a cell counts for in the store: its name and its value.
+/// Returns a cell's size as the store counts it: key, field and value.
 fn name_and_value_bytes(cell: &CellWrite) -> u64 {
     let value = cell.content.value().map_or(0, <[u8]>::len);
     (cell.key.len() + cell.field.as_bytes().len() + value) as u64
@@ -49,7 +49,7 @@ pub(crate) struct PeerRound {
     pub(crate) round: RoundId,
 }
 
-/// What a peer says when it opens a round.
+/// The content of the message that opens a round.
 pub(crate) struct Opening {
     pub(crate) hash: DigestHash,
     pub(crate) fingerprint: Fingerprint,
@@ -57,21 +57,21 @@ pub(crate) struct Opening {
     pub(crate) interest: Interest,
 }
 
-/// A delta of which all chunks have come.
+/// A delta whose chunks have all arrived.
 pub(crate) struct Completed {
     peer: NodeId,
     incoming: Incoming,
-    /// Whether it had several chunks, and so a stream of credit to be ended.
+    /// Whether the delta had several chunks, and therefore a stream of credit messages that must be closed.
     has_stream: bool,
 }
 
-/// What the writes of a chunk bring.
+/// Counts the cells and bytes in a chunk's writes.
 pub(crate) fn load_of(writes: &[Write]) -> Load {
     let cells = || writes.iter().flat_map(|write| &write.cells);
     Load { cells: cells().count() as u64, bytes: cells().map(name_and_value_bytes).sum() }
 }
 
-/// Whether a delta would repeat another, or log entries, that are arriving.
+/// Whether a new delta would duplicate a delta or log entries that are already arriving.
 fn would_repeat(state: &Replicated, now: Time) -> bool {
     state.transfers().is_receiving(&[Kind::Delta, Kind::Log], now)
 }
@@ -89,7 +89,7 @@ impl Gossip {
         self.open_round_by(strategy, state, now, peer, output);
     }
 
-    /// Like [`Self::open_round`], whatever this node's own strategy is.
+    /// Like [`Self::open_round`], but with `strategy` instead of the configured one.
     pub(crate) fn open_round_by(
         &mut self,
         strategy: Strategy,
@@ -116,13 +116,13 @@ impl Gossip {
         state.sender().send(peer, Lane::Exchange { round, last: true }, open, output);
     }
 
-    /// Whether to ask `peer` for a delta now. If not, it is asked as soon as the reason has passed.
+    /// Whether to request a delta from `peer` now. If not, the request is postponed until it is allowed.
     fn may_ask(&mut self, state: &Replicated, peer: NodeId, now: Time) -> bool {
         self.exchanges.is_paused |= would_repeat(state, now);
         self.exchanges.may_ask(peer, now)
     }
 
-    /// How far the delta has come that brings this node most of what it lacks, if one does.
+    /// Returns the progress of the largest incoming multi-chunk delta, if there is one.
     pub(crate) fn progress(&self) -> Option<Progress> {
         self.exchanges.progress()
     }
@@ -168,13 +168,14 @@ impl Gossip {
         }
     }
 
-    /// How many of the writes that this node held a live peer lacked when it last said what it holds, and when that
-    /// was; `None` if it has not yet.
+    /// Returns how many of this node's writes a live peer lacked at its last digest, and when that was. Returns `None`
+    /// before its first digest.
     pub(crate) fn lag(&self, peer: NodeId) -> Option<(u64, Time)> {
         self.peers.live(peer)?.lacked
     }
 
-    /// How many of this node's writes `peer` may lack: those that it lacked at [`Self::lag`], and all since.
+    /// Returns an upper bound on the writes that `peer` lacks: those from [`Self::lag`], plus all that this node has
+    /// gained since.
     pub(crate) fn lag_max(&self, state: &Replicated, peer: NodeId) -> u64 {
         let link = self.peers.live(peer);
         let lacked = link.and_then(|it| it.lacked).map_or(0, |(writes, _)| writes);
@@ -182,7 +183,7 @@ impl Gossip {
         state.vector().dots().saturating_sub(link.map_or(0, |it| it.shared_dots)).max(lacked)
     }
 
-    /// This node's digest, which `peer` may answer with a delta.
+    /// Returns this node's digest, and records that `peer` may answer it with a delta.
     pub(crate) fn tell(&mut self, state: &Replicated, peer: NodeId, round: RoundId) -> Digest {
         let vector = state.vector().to_send();
         self.exchanges.tell(peer, round, DigestHash::of(&vector));
@@ -231,8 +232,8 @@ impl Gossip {
         }
     }
 
-    /// Starts sending the cells whose dots are not in `theirs`, with our digest if `sends_digest`. Returns false if there are
-    /// none, or too many deltas are under way.
+    /// Starts sending the cells whose dots are not in `theirs`, with our digest if `sends_digest`. Returns false if
+    /// there are no such cells, or too many deltas are in flight.
     fn send_delta(
         &mut self,
         state: &mut Replicated,
@@ -303,7 +304,7 @@ impl Gossip {
         }
     }
 
-    /// A peer shows what no correct one does, or what this node should know and does not.
+    /// Quarantines a peer for a protocol violation, unless the cause is that this node has lost its own writes.
     pub(crate) fn distrust(
         &mut self,
         state: &mut Replicated,
@@ -340,8 +341,7 @@ impl Gossip {
         state.sender().send(peer, lane, Message::Decline { round }, output);
     }
 
-    /// A peer that takes its time over what others send it wants no more of ours. What it lacks then, it
-    /// will ask for.
+    /// Stops a delta that the peer has declined because it is busy with another. The peer requests the remainder later.
     pub(crate) fn receive_decline(
         &mut self,
         state: &Replicated,
@@ -359,7 +359,7 @@ impl Gossip {
         self.exchanges.is_paused = true;
     }
 
-    /// Ends a pause, and asks the peers that it has postponed.
+    /// Ends a pause, and opens rounds with the peers that were postponed during it.
     pub(crate) fn resume_deltas(&mut self, state: &mut Replicated, now: Time, output: &mut Output) {
         if self.exchanges.is_paused && !would_repeat(state, now) {
             self.exchanges.is_paused = false;
@@ -367,7 +367,7 @@ impl Gossip {
         }
     }
 
-    /// Asks those that were not to be asked, as a long delta came in, for what is still missing.
+    /// Opens rounds with the peers that were postponed while a multi-chunk delta was arriving.
     fn ask_postponed(&mut self, state: &mut Replicated, now: Time, output: &mut Output) {
         if self.exchanges.is_served(now) {
             return;
@@ -379,12 +379,13 @@ impl Gossip {
         }
     }
 
-    /// What slow links add to [`PATIENCE`]: a chunk takes several round trips while QUIC's window grows.
+    /// Returns the time that slow links add to [`PATIENCE`]: a chunk takes several round trips while QUIC's window
+    /// grows.
     pub(crate) fn exchange_slack(&self, now: Time) -> Duration {
         self.peers.slack.times(6, now)
     }
 
-    /// Gives up exchanges, both ways, that `hopeless` points out by peer and deadline.
+    /// Aborts the incoming and outgoing exchanges for whose peer and deadline `hopeless` returns true.
     pub(crate) fn give_up(
         &mut self,
         state: &mut Replicated,
@@ -430,7 +431,7 @@ impl Gossip {
         Some((captured, Completed { peer, incoming, has_stream: number > 0 }))
     }
 
-    /// Notes the dots of a chunk that were not merged.
+    /// Records the dots of a chunk that were not merged.
     pub(crate) fn note_refused(&mut self, peer: NodeId, round: RoundId, refused: &VersionVector) {
         let deltas = self.exchanges.incoming.iter_mut();
         deltas
@@ -438,7 +439,7 @@ impl Gossip {
             .for_each(|(_, it)| it.refused.merge(refused));
     }
 
-    /// Counts the vector of a complete delta as held, as soon as `awaited` and all of its refused dots are.
+    /// Merges the vector of a complete delta as soon as this node holds `awaited` and all of the delta's refused dots.
     pub(crate) fn hold_after(
         &mut self,
         state: &mut Replicated,
@@ -452,7 +453,7 @@ impl Gossip {
         self.hold_deferred(state, output);
     }
 
-    /// Counts the vectors as held that have waited for the log.
+    /// Merges the deferred vectors whose awaited dots have arrived through the log.
     #[inline]
     pub(crate) fn hold_deferred(&mut self, state: &mut Replicated, output: &mut Output) {
         self.exchanges.deferred.retain(|_, Deferred { awaited, vector }| {
@@ -464,7 +465,8 @@ impl Gossip {
         });
     }
 
-    /// Checks the vector at the end of a delta, and distrusts a sender whose claim is impossible.
+    /// Validates the vector at the end of a delta. If it is impossible, handles the protocol violation and returns
+    /// false.
     pub(crate) fn trusts(
         &mut self,
         state: &mut Replicated,
@@ -472,7 +474,7 @@ impl Gossip {
         captured: &Captured,
         output: &mut Output,
     ) -> bool {
-        // Now that the greatest stamp has come, no number can be greater than its counter.
+        // The greatest stamp has arrived by now, so no sequence number can exceed its Lamport counter.
         let claim = state.judge_claim(&captured.vector);
         let verdict = claim.and_then(|()| state.judge_capture(captured));
         verdict.map_err(|why| self.distrust(state, peer, why, output)).is_ok()
@@ -500,7 +502,8 @@ impl Gossip {
         }
     }
 
-    /// Opens the first round with a new peer. If a round moves writes both ways, one of the two suffices.
+    /// Opens the first round with a new peer. A push-pull round moves writes both ways, so only the node with the lower
+    /// id opens it.
     pub(crate) fn open_first_round(
         &mut self,
         state: &mut Replicated,
@@ -513,7 +516,7 @@ impl Gossip {
         }
     }
 
-    /// Gives up the deltas that have stalled.
+    /// Aborts the deltas that have stalled.
     pub(crate) fn give_up_stalled(
         &mut self,
         state: &mut Replicated,

@@ -1,7 +1,8 @@
-//! Moves a slow full sync to a much faster peer, once.
+//! Moves a slow full sync to a much faster peer, at most once.
 //!
-//! A replica without data takes it from whoever links first. If that will take long, it measures the other holders with
-//! padding. It moves only if the source's link is the limit, and a whole copy elsewhere takes under half the remaining time.
+//! An empty replica syncs from the first peer that connects. If that will take long, it measures the bandwidth from the
+//! other peers that hold the data, by requesting padding bytes. The sync moves only if the source's link is the
+//! bottleneck, and a whole copy from another peer takes under half the remaining time.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,19 +16,19 @@ use crate::protocol::wire::boundary::Output;
 
 const REVIEW_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The watch ends after so long without a delta or a new holder.
+/// Monitoring ends after this long without a delta or a new peer that holds the data.
 const IDLE_TIME: Duration = Duration::from_secs(3);
 
-/// A sync with less time to go is left alone.
+/// A sync with less remaining time than this is not moved.
 const REMAINING_SECONDS_MIN: f32 = 0.5;
 
-/// So many of the nearest holders are measured.
+/// How many of the nearest peers that hold the data are measured.
 const CANDIDATES_MAX: usize = 4;
 
-/// If padding from the source is this much faster than its data, processors or disks are the limit.
+/// If padding from the source arrives this many times faster than its data, processors or disks are the bottleneck.
 const SPARE_RATE_MAX: f32 = 3.0;
 
-/// A full sync that is expected or under way.
+/// Monitors a full sync that is expected or in progress.
 #[derive(Debug, Default)]
 pub(super) struct SyncWatch {
     /// The number of dots in each peer's handshake.
@@ -38,7 +39,7 @@ pub(super) struct SyncWatch {
 }
 
 impl Gossip {
-    /// Notes the size of a peer's version vector, if this replica needs a full sync.
+    /// Records the number of dots that a peer holds, if this replica needs a full sync.
     pub(crate) fn note_holder(&mut self, state: &Replicated, peer: NodeId, dots: u64) {
         let lacks_all = || {
             state.integrity().is_resyncing()
@@ -52,7 +53,7 @@ impl Gossip {
         }
     }
 
-    /// Gives up a full sync if another peer would be much faster, and returns that peer.
+    /// Aborts a full sync if another peer would be much faster, and returns that peer.
     pub(crate) fn leave_slow_source(
         &mut self,
         state: &mut Replicated,
@@ -61,7 +62,8 @@ impl Gossip {
     ) -> Option<NodeId> {
         let watch = self.sync.as_mut().filter(|it| it.review_at <= now)?;
         watch.review_at = now + REVIEW_INTERVAL;
-        // A first chunk with a large value has not said yet how much follows.
+        // While a first chunk with a large value is still arriving, the delta's size is unknown. The size of that
+        // transfer is used instead.
         let sync = self.exchanges.progress().map(|it| {
             (
                 it.from,
@@ -81,7 +83,7 @@ impl Gossip {
         };
         watch.ends = now + IDLE_TIME;
         let (incoming, held) = (state.transfers().incoming(source), *watch.holders.get(&source)?);
-        // A replica with data joins the copy of one certain peer.
+        // A replica that has data joins the copy of one specific peer, and cannot change its source.
         let is_bound = self.source.is_some() && !state.integrity().is_resyncing();
         if watch.has_moved
             || is_bound
