@@ -1,8 +1,8 @@
-//! The backlog: what a cluster keeps for retired members, so that their absence changes nothing.
+//! The backlog: the data that a cluster keeps for retired members, so that they can return by ordinary gossip.
 //!
-//! Tombstone collection, expiry and folding wait for a retired member as they do for an active one, while its roster
-//! entry says that it has a backlog. A node whose backlog exceeds `--backlog-size` writes the entry again without
-//! that, for the longest-absent member first. That member must then `join` when it returns.
+//! While a retired member's roster entry has the backlog flag, tombstone collection, expiry and folding wait for it as
+//! for an active member. A node whose backlog exceeds `--backlog-size` rewrites the entry without the flag, for the
+//! longest-absent member first. That member must then join a full copy (`join`) when it returns.
 //!
 //! Redis' `repl-backlog-size` and PostgreSQL's `max_slot_wal_keep_size` are the same idea.
 
@@ -19,10 +19,12 @@ use crate::protocol::wire::member::MEMBERS_MAX;
 /// The default size, unless a tenth of the memory limit is less.
 const SIZE_DEFAULT: usize = 64 << 20;
 
-/// What an origin that waits for a fold is counted with: it is in every vector, report and claim.
+/// The estimated memory of an origin that waits for a fold. It appears in every vector, stability report and expiry
+/// watermark.
 const ORIGIN_BYTES: usize = 4 << 10;
 
-/// The most origins that wait for a fold, whatever the size. Peers refuse a vector with [`ORIGINS_MAX`].
+/// The maximum number of origins that wait for a fold, regardless of the backlog's size. Peers refuse a vector that
+/// exceeds [`ORIGINS_MAX`].
 const WAITING_ORIGINS_MAX: usize = ORIGINS_MAX / 4;
 
 /// The most roster entries that wait for a fold, so that new members always find room.
@@ -31,7 +33,7 @@ const WAITING_MEMBERS_MAX: usize = MEMBERS_MAX / 4;
 /// How long collection gets to take effect before the next member loses its backlog.
 const GIVE_UP_PAUSE: Duration = Duration::from_secs(5);
 
-/// How many cells are weighed in one step: a fraction of a millisecond, unless one key has more.
+/// How many cells are measured in one step. That takes a fraction of a millisecond, unless a single key has more cells.
 const WEIGHED_MAX: usize = 2_048;
 
 /// One replica's part of the node's backlog.
@@ -43,12 +45,12 @@ pub(crate) struct Backlog {
     other_bytes: usize,
     expired: Census<(u64, Slot)>,
     foldable: Census<Slot>,
-    /// How many members had a backlog at the last step, and when one last lost it.
+    /// How many members had a backlog at the last step, and when a member last lost its backlog.
     members: usize,
     given_up: Option<Time>,
 }
 
-/// A sum that is made again and again, a step at a time.
+/// A byte total that is recomputed continually by an incremental scan.
 #[derive(Debug, Default)]
 struct Census<Position> {
     next: Position,
@@ -57,7 +59,8 @@ struct Census<Position> {
 }
 
 impl<Position: Default + Copy> Census<Position> {
-    /// `weigh` gives the position after the first item at or after one, with that item's cells and bytes.
+    /// Continues the scan. `weigh` finds the first item at or after a position, and returns the position after that
+    /// item, its cells and its bytes.
     fn step(&mut self, weigh: impl Fn(Position) -> Option<(Position, usize, usize)>) {
         let mut weighed = 0;
         while weighed < WEIGHED_MAX {
@@ -84,16 +87,17 @@ impl Backlog {
         self.other_bytes = bytes;
     }
 
-    /// The node's limit.
+    /// Returns the node's backlog limit in bytes.
     pub(crate) fn size(&self, state: &Replicated) -> usize {
         let share = state.config().memory_bytes_max.map_or(usize::MAX, |limit| limit / 10);
         self.size.unwrap_or(share.min(SIZE_DEFAULT))
     }
 
-    /// About how much memory this replica could free if all members were up.
+    /// Estimates how much memory this replica could free if all members were up.
     pub(crate) fn bytes(&self, state: &Replicated, roster: &Roster) -> usize {
         let store = state.store();
-        // The latest past members outlast a fold anyway, and so do the origins of a marker and a log.
+        // Some origins survive a fold anyway: those of the listed members, including recent past ones, of the fold's
+        // marker and of the log.
         let origins = state.vector().len().saturating_sub(roster.members().count() + 2);
         store.tombstone_bytes()
             + self.expired.bytes().max(store.expired_bytes_min(state.wall()))

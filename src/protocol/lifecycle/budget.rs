@@ -1,10 +1,11 @@
-//! A node's memory budget: what its replicas use together, and which of their keys go when that is too much.
+//! A node's memory budget: the combined usage of its replicas, and the choice of keys to evict when that is too high.
 //!
-//! The decisions are made over the node's list of data replicas; an unpartitioned node has one. Keys compete
-//! regardless of their shard: each replica contributes samples by its number of keys, and the best of all go.
+//! Decisions cover all of the node's data replicas; an unpartitioned node has one. Keys compete regardless of their
+//! shard: each replica contributes samples in proportion to its number of keys, and the best candidates overall are
+//! evicted.
 //!
-//! A deleted key leaves a tombstone until every member has confirmed it. Eviction therefore aims below the
-//! limit, and writes are refused only at twice the limit (`Replicated::is_full`).
+//! A deleted key leaves a tombstone until every member has confirmed it. Eviction therefore aims below the limit, and
+//! writes are refused only at twice the limit (`Replicated::is_full`).
 
 use std::ops::{Add, Sub};
 
@@ -19,24 +20,25 @@ const SAMPLES: usize = 8;
 /// The fewest victims that a pass samples for: keys may be much smaller than their average.
 const VICTIMS_MIN: usize = 8;
 
-/// A pass frees this much more than the excess, at most 1/256 of the limit, so that not every write needs one.
+/// A pass frees this much more than the excess, at most 1/256 of the limit, so that not every write needs a pass.
 const SLACK_BYTES_MAX: usize = 64 << 10;
 
 /// The memory of one replica, or the sum of several.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Usage {
-    /// All that counts towards the limit.
+    /// All memory that counts towards the limit.
     pub(crate) bytes: usize,
-    /// The existing keys of replicas that can evict now, without those that are being evicted.
+    /// The size of the live keys in replicas that can evict now, excluding keys that are being evicted.
     pub(super) live_bytes: usize,
     pub(super) live_keys: usize,
-    /// How many of these the policy allows to evict.
+    /// How many of the live keys the policy may evict.
     pub(super) candidates: usize,
-    /// Orphans, and the keys of replicas that are moving, loading or without a quorum.
+    /// Memory that cannot be evicted now: orphans, and the keys of replicas that are moving, loading or without a
+    /// quorum.
     pub(super) pinned_bytes: usize,
     /// How many keys are being evicted, or can be when their replica is ready.
     pub(super) deferred: usize,
-    /// The replicated logs and the bytes of their tails, which have a share of their own.
+    /// The number of replicated logs and the bytes of their tails, which have a separate share of the limit.
     pub(super) logs: usize,
     pub(super) log_bytes: usize,
 }
@@ -49,7 +51,7 @@ pub(crate) struct Budget {
     pub(crate) usage: Usage,
 }
 
-/// A replica that takes part in a pass.
+/// A replica that takes part in an eviction pass.
 pub(crate) struct Contender<'a> {
     pub(crate) eviction: &'a Eviction,
     pub(crate) state: &'a Replicated,
@@ -119,7 +121,8 @@ impl Budget {
         self.counted_bytes().saturating_sub(self.target())
     }
 
-    /// Pinned keys displace at most half of the others, or a large shard that moves in would empty the rest.
+    /// Returns the usage that is compared with the target. Pinned keys count for at most half of the target; otherwise
+    /// a large shard that moves in would empty the other shards.
     fn counted_bytes(&self) -> usize {
         self.usage.live_bytes + self.usage.pinned_bytes.min(self.target() / 2)
     }
@@ -147,17 +150,17 @@ impl Usage {
         }
     }
 
-    /// One replica's usage, with the tail of its log.
+    /// Adds the tail of the log to a single replica's usage.
     pub(crate) fn with_log(self, log_bytes: usize) -> Self {
         Self { logs: 1, log_bytes, ..self }
     }
 
-    /// The logs in this sum, without that of one of its terms.
+    /// Returns the log usage in this total, excluding the replica whose usage is `own`.
     pub(crate) fn other_logs(self, own: Self) -> OtherLogs {
         OtherLogs { count: self.logs - own.logs, bytes: self.log_bytes - own.log_bytes }
     }
 
-    /// This sum after one of its terms has changed.
+    /// Returns this total after one replica's usage has changed from `old` to `new`.
     pub(crate) fn replace(self, old: Self, new: Self) -> Self {
         self.combine(old, usize::sub).combine(new, usize::add)
     }

@@ -1,7 +1,7 @@
-//! One replica's part in eviction: its candidates, and the deletes that are under way.
+//! One replica's part in eviction: its candidate keys, and the deletes in flight.
 //!
-//! The node's `budget` chooses among the candidates of all its replicas. An eviction is an ordinary replicated
-//! delete, so replicas never differ in which keys they have.
+//! The node's `budget` chooses among the candidates of all its replicas. An eviction is an ordinary replicated delete,
+//! so replicas never differ in which keys they have.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -15,7 +15,7 @@ use crate::protocol::state::Replicated;
 use crate::protocol::store::Version;
 use crate::protocol::store::usage::Candidate;
 
-/// Keys are evicted while those that exist take more than this share of the limit.
+/// Keys are evicted while the live keys take more than this percentage of the limit.
 pub(super) const TARGET_PERCENT: usize = 90;
 
 /// How many slots are tried for each sample.
@@ -25,11 +25,11 @@ const TRIES_MAX: usize = 16;
 pub(super) const BATCH_KEYS_MAX: usize = 1_024;
 pub(super) const BATCH_BYTES_MAX: usize = 1 << 20;
 
-/// After how long the delete of a chosen key is proposed again. Choosing other keys instead would delete too many
+/// The time after which the delete of a chosen key is proposed again. Choosing other keys instead would delete too many
 /// once the slow proposals commit.
 const RETRY_TIME: Duration = Duration::from_secs(1);
 
-/// How often deletes that are under way are checked for that.
+/// How often deletes in flight are checked for a retry.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// Redis' `maxmemory-policy`.
@@ -53,7 +53,7 @@ const NAMES: [(EvictionPolicy, &str); 6] = [
     (EvictionPolicy::VolatileTtl, "volatile-ttl"),
 ];
 
-/// One replica's eviction.
+/// One replica's eviction state.
 #[derive(Debug, Default)]
 pub(crate) struct Eviction {
     policy: EvictionPolicy,
@@ -70,12 +70,12 @@ struct Victim {
 }
 
 impl EvictionPolicy {
-    /// Whether it evicts only keys with a TTL.
+    /// Whether the policy evicts only keys with a TTL.
     pub(crate) fn is_volatile(self) -> bool {
         matches!(self, Self::VolatileLru | Self::VolatileRandom | Self::VolatileTtl)
     }
 
-    /// Whether it needs to know when keys were used.
+    /// Whether the policy needs the time at which each key was last used.
     pub(crate) fn is_lru(self) -> bool {
         matches!(self, Self::AllLru | Self::VolatileLru)
     }
@@ -112,9 +112,9 @@ impl Eviction {
         self.next_retry
     }
 
-    /// The replica's usage. `may_write` says whether it is in a state to delete keys.
+    /// Returns the replica's memory usage. `may_write` says whether the replica can delete keys now.
     ///
-    /// While the node is below its target, this is an upper bound that costs nothing.
+    /// While the node is below its target, the result is an upper bound that is free to compute.
     #[inline]
     pub(crate) fn usage(&self, state: &Replicated, may_write: impl FnOnce() -> bool) -> Usage {
         let (store, bytes) = (state.store(), state.memory_bytes());
@@ -170,7 +170,7 @@ impl Eviction {
         }
     }
 
-    /// The victims whose delete is to be proposed again.
+    /// Returns the victims whose delete must be proposed again.
     pub(crate) fn overdue(&mut self, state: &Replicated, now: Time, may_write: bool) -> Vec<Key> {
         if self.policy == EvictionPolicy::Never || !may_write || !state.uses_memory(TARGET_PERCENT)
         {
@@ -190,8 +190,9 @@ impl Eviction {
         keys
     }
 
-    /// A sample of `count` candidates, or all of them, each with its rank and the lowest first. Ranks compare
-    /// across the replicas of a node. `volatile-ttl` needs no sample, as the store has that order.
+    /// Returns a sample of `count` candidates, or all of them, with their ranks in ascending order. Ranks are
+    /// comparable across the replicas of a node. `volatile-ttl` needs no sample, because the store already orders keys
+    /// by expiry.
     pub(super) fn ranked<'a>(
         &'a self,
         state: &'a Replicated,
@@ -206,7 +207,7 @@ impl Eviction {
             let tried = (0..count * TRIES_MAX).map(|_| rng.usize(..slots));
             found.extend(tried.filter_map(|slot| self.candidate(state, slot)).take(count));
         }
-        // Few slots may hold a candidate.
+        // Random probing falls short if few slots hold a candidate, so scan for the rest.
         let missing = count.map_or(usize::MAX, |count| count - found.len());
         found.extend(self.in_order(state).take(missing));
         let rank = |it: Candidate| match self.policy.is_lru() {
@@ -220,7 +221,7 @@ impl Eviction {
         Box::new(ranked.into_iter())
     }
 
-    /// The candidates in the order of their deadlines, or of their slots.
+    /// Returns the candidates by expiry time for a volatile policy, and otherwise by slot.
     fn in_order<'a>(&'a self, state: &'a Replicated) -> impl Iterator<Item = Candidate> + 'a {
         let slots: Box<dyn Iterator<Item = usize>> = match self.policy.is_volatile() {
             true => Box::new(state.store().expiring(state.wall())),

@@ -1,60 +1,61 @@
-//! Expiry: when a key whose deadline has passed is forgotten, by everybody and without a message.
+//! Decides when an expired key may be purged. Every member purges locally, without a message per key.
 //!
-//! A key past its deadline shows nothing, by the clock of whoever is asked. Its cells are still there: a
-//! write that is on its way may take the deadline away or put it off, and the first write to the key that
-//! finds it over begins with an *end*, which covers what is left at other nodes, and not what others write again at
-//! the same time (`store::ends`). So the cells may go only when no write can come any more whose writer still saw the
-//! key, and a node may write without an end only when everybody can tell such a write from one that belongs to what
-//! has ended.
+//! A key past its expiry time is invisible, by the clock of the node that serves the request. Its cells remain, because
+//! a write in flight may remove or extend the TTL. The first write to an expired key begins with an *expiry marker*.
+//! The marker supersedes the expired cells at other nodes, but not concurrent writes that also recreate the key
+//! (`store::ends`).
 //!
-//! # Claims
-//! Each member has one cell under a key of the store's own, written again from time to time while
-//! something has passed, and never for a single key. It claims three things:
+//! So the cells may be purged only when no write can arrive whose writer still saw the key as live. And a node may omit
+//! the marker only when every member can distinguish its write from a write to the expired key.
 //!
-//! 1. *judged*, *held*: "I judge what clients ask by this time or a later one. I let in nobody who does
-//!    not hold this." What it holds is what everybody holds (`stability`), and becomes part of its
-//!    horizon.
-//! 2. *purgeable*: "Of keys that end by this time, and whose cells have these dots, there will be no other
-//!    write but by somebody who knew that they are over."
-//! 3. *agreed*: "Of these keys all members claim that they are purgeable."
+//! # Watermarks
+//! Each member publishes an expiry *watermark* (`Claim`) in one cell under a reserved key. It renews the watermark
+//! periodically while expired keys exist, never once per key. A watermark has three parts:
 //!
-//! A member makes the second claim once it has the first from every member, in this incarnation and epoch of
-//! theirs, and all that those had when they made it. The time is the least of the times, the dots are
-//! those in all of the vectors. A write that has not come by then was made by a member that had all these
-//! cells, after the time at which it judges had passed the deadline. No clock need be right for that:
-//! [`GRACE`] says how far a clock may go *back*, or be behind those of others where a node has been let
-//! in that has not claimed anything yet.
+//! 1. `judged` and `held`: the member evaluates client requests at this time or later, and admits no node that lacks
+//!    these dots. They are the dots that all members hold (`stability`), and become part of its horizon.
+//! 2. `purgeable`: keys that expire by this time, and whose cells have these dots, will only be written by nodes that
+//!    know of the expiry.
+//! 3. `agreed`: all members have declared these keys purgeable.
 //!
-//! A write to a purgeable key drops what there is of it first (`Expiry::clear`): then it does not matter whether its writer
-//! still had that or had forgotten it. So who claims that a key is agreed writes a blank end, which covers nothing. And once all
-//! members claim that, its cells are taken out (`Shard::expire`), a bounded number in one waking. It is recorded which
-//! keys were forgotten, so that older records do not bring them back; nobody is told.
+//! A member advances part 2 once it has part 1 from every member's current incarnation and epoch, and all writes that
+//! they held when they published it. It takes the minimum of their times and the intersection of their vectors. Any
+//! write that arrives later was made by a member that had all these cells and considered the key expired. No clock
+//! needs to be correct for this. [`GRACE`] bounds how far a clock may go *back*, or how far the clock of a newly
+//! admitted node without a watermark may lag.
 //!
-//! Whoever has forgotten a key does not know when it ended, and cannot say so with what it writes: an end would cover
-//! that. This is what the third claim is for. Nobody forgets a key as long as there is one who may still write an end.
+//! A write to a purgeable key first drops the key's remaining cells (`Expiry::clear`), so it does not matter whether
+//! the writer had purged them. A member that has declared a key agreed therefore writes a blank marker, which
+//! supersedes nothing. Once all members have declared it agreed, its cells are purged (`Shard::expire`), a bounded
+//! number per wake-up. The journal records the purged keys, so that older records do not bring them back. Peers are not
+//! notified.
+//!
+//! Part 3 is needed because a node that has purged a key no longer knows its expiry time, and cannot attach it to new
+//! writes. Another node's marker would supersede those writes. So no node purges a key while any member may still write
+//! a marker for it.
 //!
 //! # The fingerprint
-//! One node may have forgotten a key and another not. The fingerprint leaves out all keys that end by the
-//! greatest time that any member claims to be purgeable: claims are cells, so with equal vectors it is the same
-//! time (`store`).
+//! One node may have purged a key that another still has. The fingerprint therefore excludes all keys that expire by
+//! the greatest purgeable time of any member. Watermarks are cells, so nodes with equal vectors compute the same time
+//! (`store`).
 //!
 //! # After a join
-//! A node takes over what its peer claims, unless its own claim goes further. The peer claims nothing new while it
-//! sends a full copy.
+//! A node adopts its peer's watermark, unless its own is further ahead. The peer does not advance its watermark while
+//! it sends a full copy.
 //!
 //! # Strong mode
-//! The log writes, and judges by its own time, which a strong epoch begins above all claims. A voter claims
-//! nothing to be purgeable beyond the log's time as it knows it; who does not vote follows the voters. What an
-//! operation decides depends on what keys show, and not on what is left of them: the first write to a key
-//! that shows nothing uses up the same dots at every voter (`Execution::begin`).
+//! All writes come from the log, which evaluates TTLs by its own clock. A strong epoch starts that clock above all
+//! watermarks. A voter declares nothing purgeable beyond the log time that it knows, and non-voters follow the voters.
+//! An operation depends only on visible data, not on unpurged cells: the first write to an absent or expired key uses
+//! the same dots at every voter (`Execution::begin`).
 //!
-//! Left out:
-//! - dropping values earlier, while a member is away. Until it is back or past the `backlog` it may have taken a deadline away, and
-//!   the values are needed then;
-//! - a node that has joined may write an end for a key that others have just forgotten, which covers what they have
-//!   written with lower stamps since.
+//! # Limitations
+//! - Values are not dropped while a member is away. Until it is back or past the `backlog`, it may have removed a TTL,
+//!   and the values are then needed.
+//! - A node that has joined may write a marker for a key that others have just purged. That marker supersedes their
+//!   later writes with lower stamps.
 //!
-//! Sources: as of `stability`; Redis for what a deadline means.
+//! Sources: the same as for `stability`, and Redis for the semantics of TTLs.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -82,68 +83,68 @@ pub(crate) use crate::protocol::store::claim::{Claim, Purgeable};
 
 mod retraction;
 
-/// The same under memory pressure, when keeping keys for [`GRACE`] would stop writes. A key is still
-/// purged only after it has expired by every member's clock.
+/// The grace period under memory pressure, when keeping keys for [`GRACE`] would stop writes. A key is still purged
+/// only after it has expired by every member's clock.
 const GRACE_MIN: Duration = Duration::from_secs(1);
 
-/// How long a member waits after a claim before it makes the next one: what passes meanwhile shares it.
+/// The minimum time between a member's watermarks. Keys that expire meanwhile share the next one.
 const CLAIM_PAUSE: Duration = Duration::from_secs(4);
 
-/// The longest claim, in bytes: a vector of some ten thousand origins, three times. A member with a longer one
-/// makes none, and nothing is forgotten.
+/// The maximum size of an encoded watermark: three vectors of some ten thousand origins. A member whose watermark is
+/// larger publishes none, and nothing is purged.
 const CLAIM_BYTES_MAX: usize = 1 << 20;
 
-/// The longest time between two looks at the clock while some key has a deadline: clocks are set.
+/// The longest time between two checks of the wall clock while any key has a TTL, because the clock may be adjusted.
 const LOOK_MAX: Duration = Duration::from_secs(60);
 
-/// How many keys are looked at in one waking, and about how many cells are taken out: a millisecond's
-/// work, unless a single key has more.
+/// How many keys are examined in one wake-up, and about how many cells are purged. That takes a millisecond, unless a
+/// single key has more cells.
 const SLICE_KEYS_MAX: usize = 2_048;
 const SLICE_CELLS_MAX: usize = 4_096;
 
-/// About how many bytes of names are recorded in one go.
+/// About how many bytes of key names are journaled at once.
 const SLICE_BYTES_MAX: usize = 1 << 20;
 
-/// How long listeners wait at the most for what has passed: many deadlines share a waking.
+/// The longest delay of an expiry event, so that many expirations share one wake-up.
 const TELL_PAUSE: Duration = Duration::from_millis(50);
 
-/// How long clients and peers have the node for themselves between two slices.
+/// The pause between two slices of purging, in which the node serves clients and peers.
 const SLICE_PAUSE: Duration = Duration::from_millis(2);
 
-/// What a shard keeps in mind about keys that end.
+/// A shard's state for purging expired keys.
 #[derive(Debug, Default)]
 pub(crate) struct Expiry {
-    /// When to look next, and the first deadline that there was when that was decided.
+    /// When to check next, and the earliest expiry time when that check was scheduled.
     next: Option<Time>,
     scheduled: Option<WallTime>,
-    /// Whether that was decided under memory pressure.
+    /// Whether the check was scheduled under memory pressure.
     was_hurried: bool,
-    /// Up to which deadline a member that is short of memory wants keys purged.
+    /// The expiry time up to which a member that is short of memory wants keys purged.
     urged: WallTime,
-    /// What this node claims, under which stamp, and when it was claimed.
+    /// This node's watermark, its stamp, and when it was published.
     own: Claim,
     stamp: Option<Stamp>,
     claimed: Option<Time>,
-    /// The last claim of each member that everybody has.
+    /// Each member's latest watermark that all members hold.
     known: BTreeMap<NodeId, (Stamp, Claim)>,
     slice: Option<Slice>,
-    /// The first deadline, and key with that, of which listeners have not been told that it has passed.
+    /// The first (expiry time, slot) in the TTL index for which no expiry event has been emitted.
     untold: (u64, Slot),
 }
 
-/// Keys that are being taken out.
+/// The cursor of an incremental purge.
 #[derive(Debug)]
 struct Slice {
     agreed: Purgeable,
-    /// The first that has not been looked at.
+    /// The first (expiry time, slot) that has not been examined.
     from: (u64, Slot),
 }
 
 impl Expiry {
-    /// What a shard finds in its store when it rises.
+    /// Restores the expiry state from the store when a shard starts.
     ///
-    /// A directory that was restored from a backup has only the claims of others. It takes one over, as after a join,
-    /// because they already write keys without the end that would remove the expired cells here.
+    /// A directory that was restored from a backup has only other members' watermarks. The node adopts one, as after a
+    /// join, because those members already write keys without the marker that would remove the expired cells here.
     pub(crate) fn of(state: &Replicated) -> Self {
         let claims = state.store().claims();
         if let Some((_, stamp, _, own)) = claims.iter().find(|it| it.0 == state.config().node) {
@@ -154,26 +155,26 @@ impl Expiry {
         Self { own, ..Self::default() }
     }
 
-    /// The wall clock was set back to `wall`.
+    /// Handles a wall clock that was set back to `wall`.
     pub(crate) fn rewind(&mut self, now: Time, wall: WallTime) {
         self.urged = self.urged.min(wall);
         self.untold = self.untold.min((wall.0.saturating_add(1), Slot(0)));
         self.next = self.next.map(|_| now);
     }
 
-    /// Goes on with what this node had claimed to be agreed, unless it resyncs.
+    /// Passes the agreed part of this node's watermark to the store again, unless the node is resyncing.
     pub(crate) fn go_on_claiming(&self, state: &mut Replicated) {
         if state.may(Duty::Upkeep) {
             state.store_mut().agree(self.own.agreed.clone());
         }
     }
 
-    /// Sees to it that listeners are told of deadlines that pass from now on, and of none before.
+    /// Starts emitting events for keys that expire from now on, skipping those that have already expired.
     pub(crate) fn tell_deadlines(&mut self, state: &Replicated) {
         self.untold = (state.wall().0.saturating_add(1), Slot(0));
     }
 
-    /// Tells listeners which keys have ended here since they were last told, by this node's clock.
+    /// Emits an event for each key that has expired by this node's clock since the last call.
     fn tell_passed(&mut self, state: &Replicated, output: &mut Output) {
         let (untold, wall) = (self.untold, state.wall());
         if !state.tells_changes() || untold.0 > wall.0 {
@@ -187,14 +188,14 @@ impl Expiry {
                 output.events.push(Event::Changed { key, change: Change::EXPIRED });
             }
         }
-        // Where there are more they come with the next look: very many may have the same deadline.
+        // A full slice resumes at the next slot, because very many keys may share one expiry time.
         self.untold = match passed.get(SLICE_KEYS_MAX - 1) {
             Some((deadline, slot)) => (*deadline, Slot(slot.0.saturating_add(1))),
             None => (wall.0.saturating_add(1), Slot(0)),
         };
     }
 
-    /// How long until listeners have something to be told.
+    /// Returns the time until the next expiry event is due.
     fn until_told(&self, state: &Replicated) -> Option<Duration> {
         if !state.tells_changes() {
             return None;
@@ -204,31 +205,31 @@ impl Expiry {
         Some(left.clamp(TELL_PAUSE, LOOK_MAX))
     }
 
-    /// By which time this node judges what a client asks at `wall`: never by one before what it has
-    /// claimed, unless its clock has been set back since.
+    /// Returns the time at which to evaluate a client request made at `wall`. It is never before this node's watermark,
+    /// unless the clock has been set back since.
     pub(crate) fn judged_at(&self, state: &Replicated, wall: WallTime) -> WallTime {
         let claimed = self.own.judged.max(state.store().bound());
         wall.max(claimed.min(state.wall()))
     }
 
-    /// The first key whose deadline has passed well enough.
+    /// Returns the earliest key that has been expired for the whole grace period.
     fn first_ended(&self, state: &Replicated) -> Option<(WallTime, Key)> {
         state.store().first_ending().filter(|(deadline, _)| *deadline <= self.well_passed(state))
     }
 
-    /// What ends by then is well past its deadline.
+    /// Returns the wall time minus the grace period. Only keys that expire by then may be purged.
     pub(crate) fn well_passed(&self, state: &Replicated) -> WallTime {
         let grace = if self.is_hurried(state) { GRACE_MIN } else { GRACE };
         WallTime(state.wall().0.saturating_sub(grace.as_millis() as u64))
     }
 
-    /// Whether this member, or another that waits for it, needs the memory of expired keys.
+    /// Whether this member, or another that waits for its watermark, needs the memory of expired keys.
     fn is_hurried(&self, state: &Replicated) -> bool {
         let is_wanted = |first| first <= self.urged || state.uses_memory(HURRY_PERCENT);
         state.store().first_deadline().is_some_and(is_wanted)
     }
 
-    /// Takes note of a member's new claim.
+    /// Handles a member's new watermark, which may ask for urgent purging.
     pub(crate) fn hear_claim(&mut self, state: &Replicated, content: &Content) {
         if let Some(claim) = content.value().and_then(Claim::decode).filter(|claim| claim.urgent) {
             let plausible = WallTime(state.wall().0.saturating_add(GRACE.as_millis() as u64));
@@ -236,25 +237,25 @@ impl Expiry {
         }
     }
 
-    /// Whether keys have ended whose cells are kept.
+    /// Whether the store still has keys that expired more than the grace period ago.
     pub(crate) fn has_ended_keys(&self, state: &Replicated) -> bool {
         state.store().first_deadline().is_some_and(|deadline| deadline <= self.well_passed(state))
     }
 
-    /// Whether what this node claims was claimed in an earlier incarnation, and so counts for nobody else.
+    /// Whether this node's watermark is from an earlier incarnation, so that other members ignore it.
     fn claim_is_old(&self, state: &Replicated) -> bool {
         self.stamp.is_some_and(|stamp| stamp.origin != state.config().origin)
     }
 
-    /// When to look for keys that have ended next.
+    /// Returns the time of the next check for expired keys.
     pub(crate) fn deadline(&self) -> Option<Time> {
         self.next
     }
 
-    /// Sees to it that deadlines are looked at, as long as there are any.
+    /// Schedules the next check, as long as any key has a TTL.
     pub(crate) fn schedule(&mut self, state: &Replicated, now: Time) {
         let first = state.store().first_deadline();
-        // After every input this is all there is to do.
+        // This runs after every input, so return early if nothing has changed.
         let is_hurried = self.is_hurried(state);
         let is_same = (self.scheduled, self.was_hurried) == (first, is_hurried);
         if self.next.is_some() && is_same && !state.tells_changes() {
@@ -277,11 +278,11 @@ impl Expiry {
         self.next = next.min();
     }
 
-    /// What every member claims, if all have claimed something in their present lives and it is known
-    /// here what they held when they did.
+    /// Returns every member's watermark. Returns `None` unless each member has published one in its current
+    /// incarnation, and this node has the writes that the member held then.
     ///
-    /// Of a member that has just claimed more it is what it claimed before: else one claim would hold up those of all
-    /// others, until everybody has it.
+    /// Until a member's newest watermark is stable, its previous one is used. Otherwise each new watermark would hold
+    /// up all others until every member had it.
     pub(crate) fn claims(
         &mut self,
         state: &Replicated,
@@ -307,7 +308,7 @@ impl Expiry {
         members.into_iter().map(of_member).collect()
     }
 
-    /// What all members claim to be agreed.
+    /// Returns the keys that all members have declared agreed, which may be purged.
     fn agreed_by_all(&self, state: &Replicated, claims: Option<&Claims>) -> Option<Purgeable> {
         #[cfg(test)]
         if state.is_careless(Careless::ForgetsEarly) {
@@ -317,12 +318,12 @@ impl Expiry {
             });
         }
         let mut agreed = Purgeable::common(claims?.iter().map(|(.., claim)| claim.agreed.clone()))?;
-        // A clock that is ahead of all others does not make this node forget anything early.
+        // Another member's fast clock must not make this node purge early.
         agreed.until = agreed.until.min(self.well_passed(state));
         Some(agreed)
     }
 
-    /// What this node can tell to be purgeable, by what the members claim.
+    /// Returns the keys that this node may declare purgeable, given the members' watermarks.
     fn becomes_purgeable(
         &self,
         state: &Replicated,
@@ -343,7 +344,8 @@ impl Expiry {
         Some(purgeable)
     }
 
-    /// What this node should claim by now, if that is of use for the first key that has ended.
+    /// Returns the watermark to publish now, if it brings the earliest expired key closer to being purged, or the
+    /// current one must be renewed.
     fn claim(
         &mut self,
         state: &mut Replicated,
@@ -357,7 +359,7 @@ impl Expiry {
             && !self.claim_is_ahead(state);
         let others = roster.actives().filter(|(node, _)| *node != state.config().node);
         let all_here = others.map(|(node, _)| node).all(|node| gossip.peers().live(node).is_some());
-        // Who is being filled takes over what this node claims.
+        // A peer that is receiving a full copy adopts this node's watermark, so it must not change meanwhile.
         if pause || !all_here || roster.is_leaving() || log.is_fenced || gossip.is_donor() {
             return None;
         }
@@ -391,7 +393,8 @@ impl Expiry {
         (useful || self.claim_is_old(state)).then_some(claim)
     }
 
-    /// Takes over what a peer claimed when it began the copy that this node has just joined. Returns the claim to write.
+    /// Adopts the watermark that `donor` had when it began the copy that this node has just joined. Returns the
+    /// watermark to publish.
     pub(crate) fn take_over_claim(
         &mut self,
         state: &Replicated,
@@ -399,11 +402,11 @@ impl Expiry {
         is_relied_on: bool,
     ) -> Option<Claim> {
         let claims = state.store().claims().into_iter();
-        // One of an earlier life of the donor may name what died with that.
+        // A watermark from an earlier incarnation of the donor may list dots that were lost with that incarnation.
         let mut of_donor = claims
             .filter(|(node, .., claim)| Some(*node) == donor && state.vector().spans(&claim.held));
         let taken = of_donor.next().map(|(.., claim)| claim).unwrap_or_default();
-        // Other members may rely on this node's claim.
+        // Other members may rely on this node's watermark.
         if is_relied_on && taken.purgeable.until <= self.own.purgeable.until {
             return None;
         }
@@ -415,7 +418,7 @@ impl Expiry {
         (self.stamp.is_some() || claim != Claim::default()).then_some(claim)
     }
 
-    /// Takes out some of the keys of which everybody agrees that they are purgeable.
+    /// Purges one slice of the keys that all members have agreed on.
     fn take_out(
         &mut self,
         state: &mut Replicated,
@@ -435,7 +438,7 @@ impl Expiry {
             let Some(key) = state.store().key_at(slot) else { continue };
             let Some(stamp) = state.store().purgeable(&key, &agreed) else { continue };
             let dots = state.store().dots_at(&key);
-            // Who is being sent part of it gets all of it, and takes it out in its turn.
+            // A peer that is being sent part of the key must get all of it, and purges it by itself.
             if gossip.owes(&dots) {
                 continue;
             }
@@ -453,8 +456,8 @@ impl Expiry {
         }
     }
 
-    /// Whether any key is kept of which this node claims that it is purgeable: hardly ever for longer than a
-    /// few seconds, and what is on the way of every write is to cost nothing otherwise.
+    /// Whether the store may have keys that this node has declared purgeable. That rarely lasts more than a few
+    /// seconds. Every write checks it, so it must be cheap.
     fn keeps_purgeable_keys(&self, state: &Replicated) -> bool {
         let until = self.own.purgeable.until;
         until > WallTime(0)
@@ -462,7 +465,7 @@ impl Expiry {
             && state.may(Duty::Upkeep)
     }
 
-    /// Drops what there is of a key that is purgeable, before a write to it is merged.
+    /// Drops the remaining cells of a purgeable key, before a write to it is merged.
     pub(crate) fn clear(
         &mut self,
         state: &mut Replicated,
@@ -475,7 +478,7 @@ impl Expiry {
         }
         let purgeable = &self.own.purgeable;
         let Some(stamp) = state.store().purgeable(key, purgeable) else { return };
-        // Who has got a part of it would never get the rest.
+        // A peer that has received part of the key would never get the rest, so abort its delta.
         let given_up = gossip.give_up_owing(&state.store().dots_at(key));
         state.counters_mut().deltas_given_up += given_up;
         self.forget(state, vec![(key.clone(), stamp)], output);
@@ -496,8 +499,8 @@ impl Expiry {
         }
     }
 
-    /// Does the part of an expiry step that needs no other component. Returns whether keys have ended,
-    /// if the members' claims are to be looked at.
+    /// Runs the part of an expiry step that needs no other component. Returns `None` if the step is complete. Otherwise
+    /// the caller must check the members' watermarks, and the value says whether there are expired keys.
     pub(crate) fn begin_step(
         &mut self,
         state: &mut Replicated,
@@ -522,12 +525,12 @@ impl Expiry {
         self.awaits_reports(state).then(|| self.has_ended_keys(state))
     }
 
-    /// Whether keys that have ended, or a claim to be renewed, wait for the members' reports.
+    /// Whether expired keys, or a watermark that must be renewed, are waiting for the members' stability reports.
     pub(crate) fn awaits_reports(&self, state: &Replicated) -> bool {
         self.has_ended_keys(state) || self.claim_is_old(state) || self.claim_is_ahead(state)
     }
 
-    /// Purges what all members have agreed on, and returns the next claim to write.
+    /// Purges the keys that all members have agreed on, and returns the next watermark to publish.
     pub(crate) fn advance(
         &mut self,
         state: &mut Replicated,
@@ -543,7 +546,7 @@ impl Expiry {
         self.claim(state, cluster, stable, claims.as_deref(), output)
     }
 
-    /// This node's claim was written with `stamp`.
+    /// Records that this node's watermark was written with `stamp`.
     pub(crate) fn note_claim(
         &mut self,
         state: &mut Replicated,
@@ -556,10 +559,10 @@ impl Expiry {
     }
 }
 
-/// Each member's claim, with its stamp.
+/// Each member's watermark, with its stamp.
 type Claims = [(NodeId, Stamp, Claim)];
 
-/// What expiry reads of the links, the members and the log.
+/// The state of the links, the members and the log that expiry reads.
 #[derive(Clone, Copy)]
 pub(crate) struct ClusterView<'a> {
     pub(crate) gossip: &'a Gossip,
@@ -580,7 +583,8 @@ pub(crate) struct LogView {
     pub(crate) is_fenced: bool,
 }
 
-/// Up to where deadlines have passed for all that the log may still write, as far as is known here.
+/// Returns a time that every future log entry treats as past. A node without the log's time `wall` derives it from the
+/// voters' watermarks.
 fn passed_in_the_log(claims: &Claims, wall: Option<WallTime>, voters: &[NodeId]) -> WallTime {
     let voters = claims.iter().filter(|(node, ..)| voters.contains(node));
     wall.map_or_else(
@@ -589,19 +593,20 @@ fn passed_in_the_log(claims: &Claims, wall: Option<WallTime>, voters: &[NodeId])
     )
 }
 
-/// Raises the horizon for a claim, and returns the claim as it is written, with its cell.
+/// Raises the horizon for a watermark. Returns the watermark as it is written and its cell, or `None` if it is too
+/// large.
 pub(crate) fn claim_cell(
     state: &mut Replicated,
     claim: Claim,
     output: &mut Output,
 ) -> Option<(Claim, CellWrite)> {
-    // Part of what was claimed in an earlier incarnation may be lost.
+    // Some dots of a watermark from an earlier incarnation may have been lost.
     let claim = Claim { held: claim.held.intersection(state.vector()), ..claim };
     let value = claim.encode();
     if value.len() > CLAIM_BYTES_MAX {
         return None;
     }
-    // Before anybody who does not hold it is let in.
+    // Raise the horizon first, so that no node that lacks these dots is admitted.
     state.advance_horizon(&claim.held, output);
     let field = Field::new(&state.config().node.to_bytes());
     let (key, seen) = state.store().prepare(CLAIMS_KEY, &field, state.config().origin);

@@ -1,19 +1,26 @@
-//! Folding: dropping finished origins and past members, so that state follows live data and live members.
+//! Folding: drops finished origins and past members, so that state stays proportional to live data and live members.
+//!
+//! A fold replaces the finished origins in the version vectors by one *marker* dot, and their *counts* (each origin's
+//! share of a counter) by one sum. Its *floor* is a Lamport counter that all later writes exceed. A write is *stable*
+//! once every member holds it (`stability`).
 //!
 //! # The invariant
-//! Replicas exchange writes only while they have the same marker. All replicas with one marker had the same cells
-//! of the origins that it drops, and no write below its floor was under way. So they derive the
-//! same cells from the fold, and none of them takes a write that it held again.
+//! Replicas exchange writes only while they have the same marker. All replicas with one marker had the same cells of
+//! the dropped origins, and no write below the floor was in flight. So they derive the same cells from the fold, and
+//! none of them merges a write a second time.
 //!
 //! # Steps
-//! The active member with the lowest id leads, once no absent member has a `backlog`. Each step waits until the one before it is stable (`stability`).
-//! 1. It picks the origins that no member writes under. Once all hold them, a remover has seen all their adds.
-//! 2. It writes an announcement, whose counter is the floor. Once all hold that, they write above the floor.
-//! 3. It writes the record, with all that it holds as the cut.
-//! 4. It applies the fold and sends every peer a handshake. A member applies it when a handshake shows the marker.
+//! The active member with the lowest id leads, once no absent member has a `backlog`. Each step waits until the
+//! previous one is stable.
+//! 1. The leader picks the origins that no member writes under. Once all members hold their dots, any removal from a
+//!    set has seen all their adds.
+//! 2. It writes an announcement, whose counter is the floor. Once all members hold that, they write above the floor.
+//! 3. It writes the fold record, which lists the dots that it holds as the *cut*.
+//! 4. It applies the fold and sends every peer a handshake. A member applies the fold when a handshake shows the
+//!    marker.
 //!
-//! A member that has missed a fold, or holds what the record did not foresee, must `join`. A crash of the leader before
-//! step 4 leaves only a cell that the next fold removes.
+//! A member that has missed a fold, or holds writes that conflict with the record, must `join`. A crash of the leader
+//! before step 4 leaves only a cell that the next fold removes.
 //!
 //! Source: the pruning of removed nodes in Apache Pekko's Distributed Data.
 
@@ -32,23 +39,24 @@ use crate::protocol::model::version::VersionVector;
 use crate::protocol::state::Replicated;
 use crate::protocol::store::claim::CLAIMS_KEY;
 
-/// How often a server looks for something to fold.
+/// How often a server checks for origins to fold.
 pub(crate) const FOLD_INTERVAL: Duration = Duration::from_secs(10);
 
-/// How often the leader asks for reports during a fold, per interval, and how often it looks during a pause.
+/// How many times per interval the leader polls for stability reports during a fold, and how many times it checks while
+/// the fold is paused.
 const POLLS: u32 = 40;
 const PAUSED_POLLS: u32 = 10;
 
-/// A node without other members folds after so many starts.
+/// A node without other members folds after this many starts.
 const ALONE_ORIGINS_MIN: usize = 8;
 
-/// The smaller side of a split folds after so many starts: by then the other side is taken to be gone.
+/// The smaller side of a split folds after this many starts. By then the other side is assumed to be gone.
 const MINORITY_ORIGINS_MIN: usize = 500;
 
-/// A record that names more dropped origins is replaced by a short one.
+/// A fold record that lists more dropped origins than this triggers another fold, whose record is short.
 const RECORD_ORIGINS_MAX: usize = 64;
 
-/// How many keys are pruned in one waking, and the pause after it.
+/// How many keys are pruned in one wake-up, and the pause before the next.
 const PRUNED_MAX: usize = 1_024;
 const PRUNE_PAUSE: Duration = Duration::from_millis(4);
 
@@ -66,11 +74,11 @@ pub(crate) struct Folding {
 /// A fold that this node leads.
 #[derive(Debug)]
 struct Attempt {
-    /// It is void if one of these changes.
+    /// This node's origin, epoch and marker at the start. The attempt is cancelled if any of them changes.
     basis: (Origin, Epoch, Option<Dot>),
-    /// What is held of the origins to drop.
+    /// The held dots of the origins to drop.
     dropped: VersionVector,
-    /// What must be stable before the next step.
+    /// The dots that must be stable before the next step.
     awaited: VersionVector,
     stage: Stage,
 }
@@ -82,14 +90,14 @@ enum Stage {
     Recorded(Dot),
 }
 
-/// What the leader is to do.
+/// The leader's next action.
 pub(crate) enum Step {
     Wait,
     Write(CellWrite),
     Apply(Fold),
 }
 
-/// What the replicated log needs to stay.
+/// The members and the origin that a fold must keep for the replicated log.
 pub(crate) struct Needed {
     pub(crate) voters: BTreeSet<NodeId>,
     pub(crate) log: Option<Origin>,
@@ -105,7 +113,7 @@ impl Folding {
         self.next_look.into_iter().chain(self.pruning.map(|(at, _)| at)).min()
     }
 
-    /// Whether it is time to look; schedules the next look if so.
+    /// Whether a check is due. If so, schedules the next one.
     pub(crate) fn begin_step(&mut self, now: Time) -> bool {
         let is_due = self.next_look.is_some_and(|at| at <= now);
         if is_due {
@@ -118,14 +126,15 @@ impl Folding {
         self.attempt = None;
     }
 
-    /// This node cannot lead now. A fold goes on later, or a member that restarts often would prevent every one.
+    /// Pauses the fold while this node cannot lead. The fold resumes later; if it started over, a member that restarts
+    /// often would prevent every fold.
     pub(crate) fn pause(&mut self, now: Time) {
         if self.attempt.is_some() {
             self.next_look = self.interval.map(|it| now + it / PAUSED_POLLS);
         }
     }
 
-    /// Begins a fold if there is something to drop. Returns whether one is under way.
+    /// Begins a fold if there is something to drop. Returns whether a fold is in progress.
     pub(crate) fn pick(&mut self, state: &Replicated, roster: &Roster, needed: &Needed) -> bool {
         let basis = (state.config().origin, state.epoch(), state.vector().marker());
         self.attempt.take_if(|it| it.basis != basis);
@@ -142,7 +151,8 @@ impl Folding {
                 last.terms.dropped.len() > RECORD_ORIGINS_MAX
                     || !last.merges_cells() && !state.epoch().is_strong()
             });
-            // Otherwise members that are retired one by one would add up to a majority.
+            // Fold after each retirement. Otherwise members that are retired one by one would add up to look like the
+            // larger side of a split.
             let is_due = is_provisional || !roster.rivals(state.vector().floor()).is_empty();
             let (awaited, stage) = (dropped.clone(), Stage::Picked);
             self.attempt = (dropped.len() >= least || is_due && !is_minority).then_some(Attempt {
@@ -158,7 +168,7 @@ impl Folding {
         self.attempt.is_some()
     }
 
-    /// The next step, if the last one is `stable`.
+    /// Returns the next step, once `stable` covers the previous one.
     pub(crate) fn advance(
         &mut self,
         state: &mut Replicated,
@@ -169,7 +179,7 @@ impl Folding {
         let Some(attempt) = self.attempt.as_mut().filter(|it| stable.covers(&it.awaited)) else {
             return Step::Wait;
         };
-        // More of a finished origin may have come, or a member may have been retired or have returned.
+        // More dots of a finished origin may have arrived, or a member may have been retired or have returned.
         let finished = finished(state, roster, needed);
         if !attempt.dropped.iter().all(|(origin, held)| finished.origin(origin) == Some(held)) {
             self.attempt = None;
@@ -182,7 +192,8 @@ impl Folding {
                 let terms =
                     terms(state, marker, attempt.dropped.clone(), &roster.lasting(&needed.voters));
                 attempt.stage = Stage::Recorded(marker);
-                // An attempt replaces neither the record in force nor one that another leader may have applied.
+                // The field depends on the leader and alternates, so that an attempt overwrites neither the current
+                // record nor a record that another leader may have applied.
                 let field =
                     [&state.config().node.to_bytes()[..], &[terms.number as u8 % 2]].concat();
                 Step::Write(cell(state, &field, Fold::encode(&terms, state.fold())))
@@ -195,7 +206,7 @@ impl Folding {
         }
     }
 
-    /// The cell of [`Step::Write`] was written with `stamp`.
+    /// Records that the cell of [`Step::Write`] was written with `stamp`.
     pub(crate) fn note_written(&mut self, state: &Replicated, stamp: Stamp) {
         let Some(attempt) = &mut self.attempt else { return };
         attempt.awaited.clone_from(state.vector());
@@ -208,7 +219,7 @@ impl Folding {
         self.pruning = Some(self.pruning.map_or((now, 0), |(at, _)| (at, 0)));
     }
 
-    /// Takes dropped origins out of the causal context of the next keys.
+    /// Removes dropped origins from the causal context of the next batch of keys.
     pub(crate) fn prune(&mut self, state: &mut Replicated, now: Time) {
         let Some((_, from)) = self.pruning.take_if(|(at, _)| *at <= now) else { return };
         let Some(fold) = state.fold().cloned() else { return };
@@ -218,11 +229,12 @@ impl Folding {
     }
 }
 
-/// Whether this replica derives from a fold what its leader did.
+/// Whether applying `fold` here gives the same result as at its leader.
 pub(crate) fn can_apply(state: &Replicated, fold: &Fold) -> bool {
     let (held, terms) = (state.vector(), &fold.terms);
     let is_same = |(origin, dots)| held.origin(origin) == Some(dots);
-    // A write below the floor may cover some of the counts, and a reapplied orphan may be one of them.
+    // A write below the floor may supersede some of the counts to be merged, and a reapplied orphan may itself be such
+    // a count.
     let interferes = |(stamp, cell): (Stamp, CellWrite)| {
         let owner = role::owner(&cell.key, &cell.field).filter(|_| cell.content.value().is_some());
         !cell.key.is_reserved()
@@ -238,7 +250,7 @@ pub(crate) fn can_apply(state: &Replicated, fold: &Fold) -> bool {
         && !(fold.merges_cells() && state.store().cells_among(&beyond).any(interferes))
 }
 
-/// What is held of the origins under which nobody writes any more.
+/// Returns the held dots of the origins that no member writes under any more.
 fn finished(state: &Replicated, roster: &Roster, needed: &Needed) -> VersionVector {
     let mut finished = state.vector().clone();
     let own = [Some(state.config().origin), needed.log, finished.marker().map(|it| it.origin)];
@@ -247,6 +259,7 @@ fn finished(state: &Replicated, roster: &Roster, needed: &Needed) -> VersionVect
     finished
 }
 
+/// Builds the content of a fold record. It keeps the roster entries and expiry watermarks of the members in `lasting`.
 fn terms(
     state: &Replicated,
     marker: Dot,

@@ -1,10 +1,11 @@
-//! The join of this replica's data with a peer's full copy, by causal context.
+//! Joins this replica's data with a peer's full copy, by causal context.
 //!
-//! A cell that the other side has seen and no longer holds is gone. Every other cell keeps its dot and stamp, and
-//! merges as usual. The replica takes over the peer's fold. A [`Plan`] is carried out in one step, so an interrupted
-//! join changes nothing, and a repeated one changes nothing more.
+//! A cell that the other side has seen and no longer holds was deleted there, and is removed. Every other cell keeps
+//! its dot and stamp, and merges as usual. The replica adopts the peer's fold. A [`Plan`] is applied in one step, so an
+//! interrupted join changes nothing, and a repeated join is idempotent.
 //!
-//! `verdict` decides about the cells that cannot merge by their stamps, and become orphans.
+//! A submodule decides which cells cannot merge by their stamps and become orphans. A *count* is the cell with one
+//! origin's share of a counter.
 //!
 //! Sources: Almeida, Shoker and Baquero 2018, "Delta State Replicated Data Types"; Gonçalves et al. 2017, "DottedDB".
 
@@ -27,63 +28,68 @@ use crate::protocol::store::claim::{CLAIMS_KEY, Claim, Purgeable};
 use crate::protocol::wire::ledger::Ledger;
 use verdict::{Sides, Verdict, is_live_count};
 
-/// Which new cells of clients are merged as they come. The others are journaled in one step, which takes their memory again.
+/// Which new cells of client keys are merged as they arrive. The others are buffered and journaled in one step, which
+/// doubles their memory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) enum Streamed {
     #[default]
     Nothing,
-    /// Those of keys of which an interrupted copy has brought nothing.
+    /// Only the cells of keys that an earlier, interrupted copy did not deliver.
     NewKeys,
     All,
 }
 
-/// A peer's cells, as far as they have come.
+/// The part of a peer's full copy that has arrived so far.
 #[derive(Debug, Default)]
 pub(crate) struct FullCopy {
     streamed: Streamed,
-    /// The dots of those that this replica holds too.
+    /// The dots of the received cells that this replica holds too.
     shared: VersionVector,
-    /// The live counts among them. If one is incremented before the join, the peer must not seem to have deleted it.
+    /// The live counts among the shared cells. If a count is incremented here before the join, the peer must not appear
+    /// to have deleted it.
     shared_counts: Vec<Stamped>,
-    /// The others.
+    /// The received cells that this replica does not hold.
     cells: BTreeMap<Key, Vec<Stamped>>,
-    /// The number and counter of each origin's latest cell.
+    /// The sequence number and Lamport counter of each origin's latest cell.
     latest: BTreeMap<Origin, (u64, Lamport)>,
 }
 
 /// How far this replica's own state can be relied on.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Trust<'a> {
-    /// Whether it may lack cells that its vector names. Its context then deletes nothing.
+    /// Whether the replica may lack cells that its vector lists. Its causal context then deletes nothing.
     pub(crate) is_damaged: bool,
-    /// Whether nobody else has had the cells that it has forgotten.
+    /// Whether no other node ever had the cells that this replica has deleted and collected.
     pub(crate) is_stranger: bool,
-    /// The ledger, if a switch has left this replica out. Its context then deletes nothing, as voters join no copy.
+    /// The ledger, if a mode switch has left this replica out. Its causal context then deletes nothing, because voters
+    /// cannot join a copy.
     pub(crate) left_out: Option<&'a Ledger>,
 }
 
-/// What a join changes.
+/// The changes that a join makes.
 #[derive(Debug, Default)]
 pub(crate) struct Plan {
-    /// The cells that go, by key.
+    /// The cells to remove, by key.
     pub(crate) removed: Vec<(Key, VersionVector)>,
-    /// The cells that are merged after that: the peer's, and new tombstones for some of them.
+    /// The cells to merge after the removals: the peer's cells, and new tombstones for some of them.
     pub(crate) taken: Vec<Stamped>,
     pub(crate) orphans: Vec<Stamped>,
-    /// The cells of clients that stay although the peer has not seen them.
+    /// The cells of client keys that are kept although the peer has not seen them.
     pub(crate) kept: VersionVector,
     pub(crate) vector: VersionVector,
     pub(crate) horizon: VersionVector,
-    /// Whether the vector or the horizon lacks something that a replay of the old and the new ones would have.
+    /// Whether the new vector or horizon drops dots, so that merging the old and new ones in a replay would give too
+    /// much.
     pub(crate) shrinks: bool,
 }
 
 /// Why a copy cannot be joined now.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Obstacle {
-    /// It lacks the record of its fold, or data that this replica depends on.
+    /// The copy lacks the record of its fold, or data that this replica depends on.
     Incomplete,
-    /// This replica has cells of an origin that the peer has dropped, which members below level 23 would not take.
+    /// This replica has cells of an origin that the peer's fold has dropped. Members below wire level 23 would reject
+    /// them.
     Level,
 }
 
@@ -95,24 +101,24 @@ pub(crate) struct Peer<'a> {
     pub(crate) horizon: &'a VersionVector,
 }
 
-/// What the keys of one join have in common.
+/// The inputs that all keys of one join share.
 struct Join<'a> {
     state: &'a Replicated,
     trust: Trust<'a>,
     theirs: Context<'a>,
     copy: &'a FullCopy,
-    /// This replica's fold, if the peer's neither is it nor follows it.
+    /// This replica's fold, if the peer has not applied it.
     foreign: Option<&'a Fold>,
-    /// Whether there is no peer, so that nothing is known of what the cluster has.
+    /// Whether there is no peer, so that the cluster's data is unknown.
     is_blind: bool,
-    /// Whether the peer has forgotten deletes that this replica has not seen.
+    /// Whether the peer has collected or folded deletes that this replica has not seen.
     has_forgotten: bool,
     /// The expired keys that the peer drops as soon as they are written.
     purgeable: Purgeable,
 }
 
 impl Peer<'_> {
-    /// The record of the peer's fold, if it has folded.
+    /// Returns the record of the peer's fold, if it has folded.
     pub(crate) fn fold(&self, state: &Replicated) -> Result<Option<Fold>, Obstacle> {
         let record = |marker| self.copy.fold(state, marker).ok_or(Obstacle::Incomplete);
         self.vector.marker().map(record).transpose()
@@ -120,7 +126,7 @@ impl Peer<'_> {
 }
 
 impl Plan {
-    /// The plan of a resync that has nothing to join.
+    /// Returns the plan for a resync that has nothing to join.
     pub(crate) fn unchanged(state: &Replicated) -> Self {
         Self { vector: state.vector().clone(), horizon: state.horizon().clone(), ..Self::default() }
     }
@@ -131,7 +137,7 @@ impl FullCopy {
         Self { streamed, ..Self::default() }
     }
 
-    /// Takes the writes of a chunk, and returns those that are to be merged at once.
+    /// Adds the writes of a chunk, and returns those that the caller must merge at once.
     pub(crate) fn add(&mut self, state: &Replicated, writes: Vec<Write>) -> Vec<Write> {
         let mut streamed = Vec::new();
         for write in writes {
@@ -165,14 +171,14 @@ impl FullCopy {
         streamed
     }
 
-    /// The wire level that the peer's roster says is in use.
+    /// Returns the wire level that is in use according to the peer's roster.
     pub(crate) fn level(&self) -> u8 {
         let reserved =
             self.cells.iter().filter(|(key, _)| key.is_reserved()).flat_map(|(_, cells)| cells);
         reserved.filter_map(|(.., cell)| declared_level(cell)).max().unwrap_or_default()
     }
 
-    /// A member's claim about expired keys.
+    /// Returns a member's expiry watermark, as the copy has it.
     fn claim(&self, state: &Replicated, node: NodeId) -> Option<Claim> {
         let own = state.store().cells_of(CLAIMS_KEY);
         let shared = own.iter().filter(|(_, dot, _)| self.shared.contains(*dot));
@@ -193,7 +199,7 @@ impl FullCopy {
     }
 }
 
-/// Whether this replica holds this very version.
+/// Whether this replica holds exactly this version of a cell.
 fn holds(state: &Replicated, (stamp, dot, cell): &Stamped) -> bool {
     state.store().cell(*dot).is_some_and(|(own_stamp, own)| {
         (own_stamp, &own.key, &own.field, &own.content)
@@ -211,7 +217,7 @@ fn has_seen_forgotten(ours: Context<'_>, horizon: &VersionVector, fold: Option<&
             || terms.previous.is_none_or(|it| ours.has_applied(it)) && ours.covers(&terms.dropped))
 }
 
-/// Decides what a join changes. Without a `peer`, the replica goes on with what it has.
+/// Plans a join. Without a `peer`, the replica continues with its own data.
 pub(crate) fn plan(
     state: &Replicated,
     trust: Trust<'_>,
@@ -250,12 +256,12 @@ pub(crate) fn plan(
 }
 
 impl Join<'_> {
-    /// Whether a cell of the peer is gone if this replica has seen it and no longer holds it.
+    /// Whether a peer's cell counts as deleted if this replica has seen it and no longer holds it.
     fn deletes(&self) -> bool {
         !self.trust.is_damaged && self.trust.left_out.is_none()
     }
 
-    /// Makes a tombstone for each cell, which deletes nothing else.
+    /// Creates a backdated tombstone for each cell, which deletes only that cell.
     fn tombstones(&self, mut deleted: Vec<Stamped>) -> Vec<Stamped> {
         deleted.sort_unstable_by_key(|(_, dot, _)| *dot);
         let tombstone = |(stamp, victim, mut cell): Stamped| {
@@ -277,7 +283,7 @@ impl Join<'_> {
             self.state.store().cells_of(&key).into_iter().partition(is_shared);
         let sides = Sides::new(self, &key, shared, only_ours, only_theirs);
         let (verdicts, mut removed) = (sides.verdicts(), VersionVector::default());
-        // A key with orphans is as the peer has it.
+        // A key with orphans takes the peer's content.
         let is_contested = verdicts.iter().any(|(_, verdict)| {
             !matches!(verdict, Verdict::Stays | Verdict::Gone | Verdict::Deleted)
         });
@@ -286,7 +292,7 @@ impl Join<'_> {
         let mut emptied = BTreeSet::new();
         for (stamp, dot, cell) in &sides.only_theirs {
             let own = self.state.store().cell(*dot);
-            // An end that the peer has not seen may have taken the value.
+            // An expiry marker that the peer has not seen may have cleared the cell's value here.
             if deletes
                 && own
                     .as_ref()
@@ -325,7 +331,7 @@ impl Join<'_> {
         deleted
     }
 
-    /// Makes the new vector and horizon. `origins` are those of the peer's cells.
+    /// Computes the new vector and horizon. `origins` are the origins of the peer's cells.
     fn plan_context(
         &self,
         origins: BTreeSet<Origin>,
@@ -342,14 +348,16 @@ impl Join<'_> {
             (1..=own.seq).for_each(|seq| _ = ours.insert(Dot { seq, ..own }));
             store.reserved_dots().into_iter().for_each(|dot| _ = ours.insert(dot));
         } else if let Some(fold) = foreign {
-            // The record has only hashes of its origins, so those without a cell on either side are lost.
+            // The fold record has only hashes of its origins, so origins without a cell on either side cannot be
+            // recovered.
             let own = store.folded_dots(&nothing);
             origins
                 .into_iter()
                 .chain(own.iter().map(|(origin, _)| origin))
                 .for_each(|it| ours.merge(&fold.held(it)));
         }
-        // New tombstones cover only what this peer holds. In eventual mode the horizon makes the others join as well.
+        // The new tombstones cover only this peer's cells. In eventual mode, keeping the horizon makes the other
+        // members join as well.
         let joins_nobody = |it: &Ledger| {
             it.mode() == Mode::Strong || !it.merges_late_writes() || it.legacy_epoch().is_some()
         };
@@ -384,7 +392,7 @@ impl Join<'_> {
         Ok(())
     }
 
-    /// Whether the peer has seen no version of this count of ours. If that is not certain, it may have.
+    /// Whether the peer has certainly seen no version of this local count. Returns false if in doubt.
     fn is_new_count(&self, (stamp, dot, cell): &Stamped) -> bool {
         let Some(owner) = role::owner(&cell.key, &cell.field).filter(|_| !self.is_blind) else {
             return false;
@@ -394,7 +402,8 @@ impl Join<'_> {
         if seen == 0 || dot.origin != owner {
             return seen == 0;
         }
-        // The first version came after the peer's last dot if its counter is higher. Each dot takes at least one count.
+        // The count's first version came after the peer's last dot if its Lamport counter is higher. Each dot advances
+        // that counter by at least one.
         let store = self.state.store();
         let bound =
             |(seq, lamport): (u64, Lamport)| Some(lamport.0.saturating_sub(seq.checked_sub(seen)?));

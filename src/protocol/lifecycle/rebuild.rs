@@ -1,11 +1,11 @@
-//! Fetching a peer's full copy for a `join`, and the resync of a replica that cannot do without one.
+//! Fetches a peer's full copy for a `join`, and drives the resync of a replica that cannot continue without a copy.
 //!
-//! A replica that lacks a peer's horizon or fold asks that peer for a copy. It goes on serving and gossiping with
-//! others, and gives the attempt up with the link.
+//! A replica that lacks a peer's horizon or fold requests a copy from that peer. It keeps serving and gossiping with
+//! other peers, and abandons the attempt if the link closes.
 //!
-//! A replica *resyncs* if its data is not fit to be passed on: it is damaged, it missed a switch and cannot merge, or it has none yet.
-//! It then gives nothing to anybody until it has joined the copy of any peer. If no peer can give one, it goes on with
-//! what it has after [`LONELY_MAX`].
+//! A replica *resyncs* if its data must not be passed on: it is damaged, it missed a mode switch and cannot merge, or
+//! it has no data yet. It then sends no data until it has joined the copy of any peer. If no peer can supply a copy, it
+//! continues with its own data after [`LONELY_MAX`].
 
 use std::time::Duration;
 
@@ -24,12 +24,12 @@ use crate::protocol::wire::ledger::Ledger;
 use crate::protocol::wire::message::RoundId;
 use crate::protocol::wire::notice::Notice;
 
-/// The least time between two resyncs, two joins or two new incarnations. Two copies of a directory would otherwise
-/// outbid each other without a pause.
+/// The minimum time between two resyncs, two joins or two new incarnations. Two nodes started from copies of one
+/// directory would otherwise supersede each other in a tight loop.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// How long a node waits for a copy while all that it is linked with resync as well, or nobody else is
-/// a member any more.
+/// How long a resyncing node waits for a full copy while all of its peers are resyncing too, or no other member is
+/// left.
 pub const LONELY_MAX: Duration = Duration::from_secs(30);
 
 /// How often a node that waits for an upgrade fetches the copy again.
@@ -38,47 +38,47 @@ const UPGRADE_PAUSE: Duration = Duration::from_secs(10);
 /// The copy that this replica fetches, and its resync.
 #[derive(Debug, Default)]
 pub(crate) struct Resync {
-    /// The resync that is under way. `Integrity` tells the other parts.
+    /// The resync in progress. Other components learn of it through `Integrity`.
     need: Option<Need>,
     copy: Option<(RoundId, FullCopy)>,
     /// When the source was chosen or last sent a chunk.
     heard: Time,
-    /// No copy is asked for before then.
+    /// The earliest time at which a copy may be requested.
     resumes: Time,
     began: Option<Time>,
     asked: Option<Time>,
     renewed: Option<Time>,
-    /// The token that says when the last join's orphans are durable. Until then no peer may learn that their dots are
-    /// seen: after a crash, the next join would take them for deleted.
+    /// The sync token that reports when the last join's orphans are durable. Until then no peer may learn that their
+    /// dots are seen: after a crash, the next join would treat them as deleted.
     unsynced: Option<u64>,
 }
 
-/// Why a replica resyncs, and how far it has come.
+/// The reason for a resync, and its progress.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Need {
-    /// Whether it may lack cells that its vector names.
+    /// Whether the replica may lack cells that its vector lists.
     pub(crate) is_damaged: bool,
-    /// Whether it has never had a peer, so that nobody needs to know what it has forgotten.
+    /// Whether the replica has never had a peer, so that its collected deletes concern no other node.
     pub(crate) is_stranger: bool,
-    /// Whether it had no data, and now has part of a copy.
+    /// Whether the replica had no data, and now has part of a copy.
     pub(crate) is_partial: bool,
-    /// Whether its journal is that of an interrupted resync.
+    /// Whether the replica started from the journal of an interrupted resync.
     pub(crate) is_resumed: bool,
-    /// The peer that showed the need.
+    /// The preferred source: the peer that revealed the need to resync.
     preferred: Option<NodeId>,
-    /// Since when it has had no source.
+    /// Since when the resync has had no source.
     lonely: Time,
 }
 
 impl Need {
-    /// The need of a resync that a restart has interrupted.
+    /// Restores the state of a resync that a restart has interrupted.
     pub(crate) fn resumed(is_resumed: bool, is_partial: bool) -> Self {
         Self { is_resumed, is_partial, ..Self::default() }
     }
 }
 
 impl Resync {
-    /// The state after a start.
+    /// Creates the state after a start, with the resync to resume, if any.
     pub(crate) fn resumed(need: Option<Need>) -> Self {
         Self { need, ..Self::default() }
     }
@@ -103,7 +103,7 @@ impl Resync {
         self.need.is_some_and(|need| now.since(need.lonely) >= LONELY_MAX)
     }
 
-    /// Whether a new incarnation may begin now; takes note that it does.
+    /// Whether a new incarnation may begin now. If so, starts the pause before the next one.
     pub(crate) fn may_renew(&mut self, now: Time) -> bool {
         let may_renew = take_turn(&mut self.renewed, now);
         // A new incarnation interrupts a join, which may start again at once.
@@ -111,12 +111,12 @@ impl Resync {
         may_renew
     }
 
-    /// Whether a join may begin now, outside a resync; takes note that it does.
+    /// Whether a join may begin now, outside a resync. If so, starts the pause before the next one.
     pub(crate) fn may_ask(&mut self, now: Time) -> bool {
         take_turn(&mut self.asked, now)
     }
 
-    /// Begins a resync, unless one is under way or has just begun. Returns whether it did.
+    /// Begins a resync, unless one is in progress or began very recently. Returns whether it did.
     pub(crate) fn begin(&mut self, now: Time, why: Distrust, preferred: Option<NodeId>) -> bool {
         let begins =
             self.need.is_none() && (why == Distrust::LeftOut || take_turn(&mut self.began, now));
@@ -139,7 +139,7 @@ impl Resync {
         (self.copy, self.heard) = (None, now);
     }
 
-    /// Asks the source for its copy, unless that is coming. A resync chooses a source first.
+    /// Requests the source's copy, unless it is already arriving. A resync chooses a source first.
     pub(crate) fn fetch(
         &mut self,
         state: &mut Replicated,
@@ -162,7 +162,7 @@ impl Resync {
                 (need.preferred, need.lonely) = (None, now);
                 output.events.push(Event::Refilling);
             }
-            // Another peer may be as new as this node.
+            // Wait for the preferred peer, because another peer may be as empty as this node.
             let is_awaited = |peer: &NodeId| {
                 now.since(need.lonely) < PATIENCE
                     && gossip.peers().live(*peer).is_some_and(|it| !it.filling)
@@ -184,7 +184,7 @@ impl Resync {
         }
     }
 
-    /// The copy that a chunk of `round` belongs to; `None` while that of another round is coming.
+    /// Returns the copy that a chunk of `round` belongs to, or `None` while another round's copy is arriving.
     pub(crate) fn copy_of(
         &mut self,
         state: &Replicated,
@@ -195,7 +195,7 @@ impl Resync {
         self.copy.take_if(|(other, _)| !gossip.is_receiving(*other));
         self.heard = state.now();
         if self.copy.is_none() {
-            // A replica without data takes the cells as they come, and refuses requests until it has all.
+            // A replica without data merges cells as they arrive, and refuses requests until the copy is complete.
             let streamed = match self.need {
                 Some(_) if !state.store().has_data() => Streamed::All,
                 Some(need) if need.is_partial => Streamed::NewKeys,
@@ -211,7 +211,7 @@ impl Resync {
         self.copy.as_mut().filter(|(of, _)| *of == round).map(|(_, copy)| copy)
     }
 
-    /// Takes the copy of which all chunks have come.
+    /// Takes the copy, once all its chunks have arrived.
     pub(crate) fn take_copy(&mut self) -> Option<FullCopy> {
         self.copy.take().map(|(_, copy)| copy)
     }
@@ -235,7 +235,8 @@ impl Resync {
             });
         };
         state.raise_level(peer.copy.level());
-        // Only the base tells a left-out member what the cluster had of its writes. Folds only go forwards.
+        // A left-out member needs a peer that holds the switch's base, because only the base shows which of its writes
+        // the cluster had. Other members must not go back to an earlier fold.
         let is_behind = match left_out {
             Some(ledger) => ledger.opened.as_ref().is_some_and(|it| !peer.vector.spans(&it.base.0)),
             None => {
@@ -264,7 +265,7 @@ impl Resync {
         None
     }
 
-    /// Asks for no copy for a while, as the last one could not be used. Returns whether it was the first of those.
+    /// Requests no copy for `pause`, because the last one was unusable. Returns whether this is the first postponement.
     fn postpone(&mut self, gossip: &mut Gossip, now: Time, pause: Duration) -> bool {
         if let Some(need) = &mut self.need {
             need.preferred = None;
@@ -282,7 +283,7 @@ impl Resync {
         self.unsynced.is_some()
     }
 
-    /// Returns whether that ends the wait.
+    /// Records that the journal is durable up to `token`. Returns whether this releases the waiting handshakes.
     pub(crate) fn note_durable(&mut self, token: u64) -> bool {
         self.unsynced.take_if(|awaited| *awaited <= token).is_some()
     }
@@ -291,7 +292,7 @@ impl Resync {
         (self.need, self.copy, self.resumes) = (None, None, Time::START);
     }
 
-    /// When a resync waits no more, because all other members have left or were retired.
+    /// Returns the time at which a resync stops waiting, if all other members have left or were retired.
     pub(crate) fn left_alone(
         &self,
         state: &Replicated,
@@ -304,7 +305,7 @@ impl Resync {
     }
 }
 
-/// Whether [`PAUSE`] has passed since `last`, which is then now.
+/// Whether [`PAUSE`] has passed since `last`. If so, sets `last` to `now`.
 fn take_turn(last: &mut Option<Time>, now: Time) -> bool {
     let is_due = last.is_none_or(|at| now.since(at) >= PAUSE);
     if is_due {

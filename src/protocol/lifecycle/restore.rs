@@ -1,25 +1,23 @@
-//! Putting a backup back into a running shard: nothing comes back that was deleted, nothing newer
-//! is replaced.
+//! Restores a backup into a running shard, without reviving deleted data or overwriting newer data.
 //!
-//! A backup is what `Shard::export_head` and `Shard::export_cells` wrote at some time, perhaps in this
-//! cluster and perhaps in another. Each of its cells has a stamp and a dot:
+//! A backup is the output of `Shard::export_head` and `Shard::export_cells`, from this cluster or another. Each of its
+//! cells has a stamp and a dot. A cell is skipped in these cases:
 //!
-//! - the dot is held here, or was folded: the cell is here, or was replaced or deleted since. Nothing is done;
-//! - its key exists here, and is not the one that the backup has (`is_same_key`): nothing is done;
-//! - something with a greater stamp stands in its place, or would be covered by it: nothing is done.
-//!   Of a writer that nobody here has heard of, as in a backup of another cluster, no stamp tells what
-//!   was before and what after: then whatever stands there stays;
-//! - otherwise nobody here has seen it. It is written again, as an ordinary write of this node;
-//! - a tombstone is never applied: a backup brings back what was lost, it does not delete.
+//! - Its dot is held here, or was folded. The cell is then present, or was overwritten or deleted since.
+//! - A different key of the same name exists here (`is_same_key`).
+//! - It would overwrite or supersede a local cell with a greater stamp. Stamps of an unknown writer, as in another
+//!   cluster's backup, say nothing about order, so any local cell wins against them.
+//! - It is a tombstone. A restore brings back lost data and never deletes.
 //!
-//! So a backup that is restored into the cluster that it came from changes nothing but what had been
-//! lost, and into an empty one it brings everything back. The counter is brought above a cell's stamp
-//! before the cell is written again: from then on something greater stands in its place, and restoring
-//! the same backup again changes nothing.
+//! Any other cell is new to this cluster, and is written again as an ordinary write of this node.
 //!
-//! The vector of the backup is not merged, since tombstones are not taken: it would claim deletions
-//! that did not happen here. What was restored into *another* cluster, deleted there, and whose
-//! tombstone was collected is therefore restored by the same backup a second time.
+//! So a restore into the original cluster brings back only lost data, and a restore into an empty cluster brings back
+//! everything. The Lamport counter is raised above a cell's stamp before the cell is written again. The new cell
+//! therefore wins against the backup's, and restoring the same backup twice changes nothing.
+//!
+//! The backup's vector is not merged. Tombstones are skipped, so it would imply deletes that did not happen here. As a
+//! result, if a key was restored into *another* cluster and deleted there, the same backup restores it again once the
+//! tombstone is collected.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -33,36 +31,36 @@ use crate::protocol::store::Store;
 use crate::protocol::wire::record;
 use crate::protocol::wire::record::{Append, Record, RecordError};
 
-/// The bytes of cells of one key that are written again in one write, give or take one cell.
+/// The size of one write that restores cells of a key, give or take one cell.
 const WRITE_BYTES: usize = 256 * 1024;
 
-/// The most cells of one key that are written again in one write.
+/// The maximum number of cells of a key that one write restores.
 const WRITE_CELLS_MAX: usize = 1_024;
 
-/// A cell of a backup, on its way back.
+/// A cell of a backup.
 #[derive(Clone, PartialEq, Debug)]
 pub struct BackedUp(pub(crate) KeptCell);
 
-/// What became of the cells of a backup.
+/// The number of a backup's cells that were restored, and that were skipped for each reason.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, serde::Serialize, serde::Deserialize)]
 pub struct Restored {
-    /// Nobody here had seen them: they were written again.
+    /// Cells that were new to this cluster and were written again.
     pub restored: u64,
-    /// They are here, or were replaced or deleted here since.
+    /// Cells that are present, or were overwritten or deleted here since.
     pub known: u64,
-    /// Something newer, or another key of the same name, stands in their place.
+    /// Cells that lost to newer data, or to another key of the same name.
     pub older: u64,
     /// Deletions, which are not applied.
     pub deleted: u64,
 }
 
-/// Why a cell was not restored, although it is missing; those before it were.
+/// Why a missing cell could not be restored. The cells before it were restored.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum RestoreRefused {
-    /// The cells take as much memory as they may.
+    /// The node has reached its memory limit.
     #[error("this node has reached its memory limit: raise --max-memory, then restore again")]
     OutOfMemory,
-    /// The node takes no values of that length.
+    /// The value exceeds the node's size limit.
     #[error(
         "the value of {key} exceeds this node's size limit: raise --max-value, then restore again"
     )]
@@ -70,7 +68,7 @@ pub enum RestoreRefused {
         /// The key.
         key: Key,
     },
-    /// Its counter is further ahead than peers would believe.
+    /// The cell's Lamport counter is further ahead than peers would accept.
     #[error(
         "{key} was written with counter {theirs}, and this node is at {ours}: more than the \
          allowed jump; restore into a new data directory instead"
@@ -92,27 +90,27 @@ pub enum RestoreRefused {
         /// The key.
         key: Key,
     },
-    /// The cluster is in strong mode, or about to be, where a restore would go past the log. Only
-    /// `Shard::restore` returns this; a node restores through the log.
+    /// The cluster is in strong mode or switching to it, so the restore would bypass the log. Only `Shard::restore`
+    /// returns this; a node restores through the log.
     #[error(
         "the cluster is in strong mode: switch it with `quorumor mode eventual`, restore, and switch back"
     )]
     Strong,
-    /// The node cannot count its writes any further.
+    /// The node has run out of sequence numbers.
     #[error("this node has used up its sequence numbers")]
     Exhausted,
-    /// The node cannot make anything durable now. Said by the node, not by its shard.
+    /// The node cannot make writes durable now. The node returns this; a shard never does.
     #[error("writes are refused now")]
     Unwritable,
 }
 
 impl BackedUp {
-    /// About how many bytes it takes.
+    /// Returns the cell's approximate size in bytes.
     pub fn bytes(&self) -> usize {
         self.0.cell.bytes()
     }
 
-    /// Whether it is a deletion, of which nothing shows.
+    /// Whether the cell is a tombstone.
     pub fn is_deletion(&self) -> bool {
         self.0.cell.content == Content::Tombstone
     }
@@ -126,28 +124,29 @@ impl Restored {
         self.deleted += more.deleted;
     }
 
-    /// How many cells there were.
+    /// Returns the total number of cells.
     pub fn cells(&self) -> u64 {
         self.restored + self.known + self.older + self.deleted
     }
 }
 
-/// The cells in a piece of a backup, in the order in which they are to be restored.
+/// Decodes the cells in a piece of a backup, in the order in which they must be restored.
 ///
 /// # Errors
-/// When the bytes are not records of this version, or such as no backup has.
+/// If the bytes are not records of this version, or include a kind of record that backups never contain.
 pub fn cells(records: &[u8]) -> Result<Vec<BackedUp>, RecordError> {
     let mut cells = Vec::new();
     let mut last = None;
     for record in record::read(records, &mut last) {
         match record? {
             Record::Cells(run) => cells.extend(run.into_iter().map(BackedUp)),
-            // What the backed-up node held as a whole, and had come to.
+            // These describe the backed-up node's replication state, which is not restored.
             Record::Held(_) | Record::Counter(_) | Record::Horizon(_) | Record::Doubted => {}
             _ => return Err(RecordError::Impossible),
         }
     }
-    // A whole key before its fields, which have greater stamps, or it would cover them.
+    // A whole-key cell must be restored before the key's fields, which have greater stamps. Otherwise it would
+    // supersede them.
     cells.sort_by(|one, other| {
         (&one.0.cell.key, one.0.stamp).cmp(&(&other.0.cell.key, other.0.stamp))
     });
@@ -176,12 +175,13 @@ impl Extent {
     }
 }
 
-/// Records cells of a backup.
+/// Appends cells to a backup's records.
 pub fn record(cells: Vec<BackedUp>, append: &mut Append) {
     append.cells(cells.into_iter().map(|BackedUp(kept)| kept).collect());
 }
 
-/// The cells of one key that are to be written, behind those that must begin the key again. Counts the others.
+/// Selects the cells of one key to restore, and adds the skipped ones to `counts`. Returns the cells that must be
+/// written first to reset an expired key, and the selected cells.
 pub(crate) fn missing(
     state: &Replicated,
     wall: WallTime,
@@ -190,7 +190,7 @@ pub(crate) fn missing(
 ) -> (Vec<CellWrite>, Vec<KeptCell>) {
     let is_known =
         |kept: &KeptCell| state.vector().contains(Dot { origin: kept.stamp.origin, seq: kept.seq });
-    // Part of it may be counted here already, and nobody knows how much.
+    // An unknown part of a counter's cell may already be counted here.
     let overlaps = |cell: &CellWrite| {
         state.may_have_counted(cell)
             || role::is_merged(cell) && state.store().reader().remains(&cell.key)
@@ -218,7 +218,7 @@ pub(crate) fn missing(
             missing.push(kept);
         }
     }
-    // They stand in the order of their stamps: nothing of them goes before the whole key.
+    // The cells are sorted by stamp, so a whole-key cell comes first.
     let begins = missing.iter().any(|kept| role::begins(&kept.cell.field));
     let deadline = role::deadline_field();
     let decides = missing.iter().any(|kept| kept.cell.field == deadline);
@@ -232,8 +232,8 @@ pub(crate) fn missing(
     (beginning, missing)
 }
 
-/// What a restored key begins with if it has expired here: a delete, and its deadline unless the backup `decides` that.
-/// Some members may have purged the rest of the key and others not.
+/// Returns the cells that reset a key that has expired here: a delete, and its expiry time unless the backup sets one.
+/// They are needed because only some members may have purged the key's remaining cells.
 fn beginning(state: &Replicated, wall: WallTime, key: &Key, decides: bool) -> Vec<CellWrite> {
     let Some(at) = state.store().ended(key, wall) else { return Vec::new() };
     let mut cells = vec![state.cell_write(key, Content::Tombstone, wall)];
@@ -271,12 +271,12 @@ fn is_same_key(state: &Replicated, wall: WallTime, live: &[&KeptCell]) -> bool {
     theirs.reader().kind(key, wall) == state.store().reader().kind(key, wall)
 }
 
-/// Takes as many cells as one write holds, and at least one.
+/// Removes and returns the cells for the next write: as many as fit, and at least one.
 pub(crate) fn next_write(missing: &mut Vec<KeptCell>) -> Vec<KeptCell> {
     missing.drain(..fitting(missing.iter())).collect()
 }
 
-/// How many of these cells the next write takes.
+/// Returns how many of these cells fit into the next write.
 fn fitting<'a>(cells: impl Iterator<Item = &'a KeptCell>) -> usize {
     let mut bytes = 0;
     let fits = |kept: &&KeptCell| {
@@ -286,7 +286,8 @@ fn fitting<'a>(cells: impl Iterator<Item = &'a KeptCell>) -> usize {
     cells.take(WRITE_CELLS_MAX).take_while(fits).count().max(1)
 }
 
-/// Takes out and counts the cells that were held when their origin was folded.
+/// Removes and counts the cells that were held when their origin was folded. In strong mode, does the same for cells in
+/// the vector.
 pub(crate) fn skip_known(
     state: &Replicated,
     cells: &mut VecDeque<BackedUp>,
@@ -317,14 +318,14 @@ mod tests {
     use crate::protocol::store::Cursor;
     use crate::protocol::wire::boundary::Output;
 
-    /// Of a key, a field (0: the whole key) and whether it is deleted.
+    /// A write, as (key, field, whether it is a delete). Field 0 means the whole key.
     type Step = (u8, u8, bool);
 
     fn shard(node: u64) -> Shard {
         Shard::new(Config::new(NodeId(u128::from(node)), Origin(node), node))
     }
 
-    /// Makes a write, of fields as well, which no request does yet.
+    /// Writes one cell directly, without a request, so that any field can be written.
     fn step(shard: &mut Shard, (key, field, delete): Step) {
         let field = Field::new(&[field % 3][..usize::from(field % 3 > 0)]);
         let (key, seen) =
@@ -363,7 +364,7 @@ mod tests {
         counts
     }
 
-    /// What clients see.
+    /// Returns the cells that clients can see.
     fn visible(shard: &Shard) -> BTreeMap<(Key, Field), Content> {
         let cells = shard.state().store().dump().into_iter();
         let live = cells.filter(|(_, (_, _, content))| *content != Content::Tombstone);
@@ -376,7 +377,7 @@ mod tests {
     }
 
     proptest! {
-        /// Where it came from, a backup changes nothing, whatever was written and deleted since.
+        /// In its original shard a backup changes nothing, whatever was written and deleted since.
         #[test]
         #[ignore = "needs the optimised build of tests/run"]
         fn nothing_comes_back_and_nothing_goes_back(
@@ -394,8 +395,8 @@ mod tests {
             prop_assert!(was == (shard.state().store().dump(), shard.summary(), shard.lamport()));
         }
 
-        /// Elsewhere it brings back exactly what showed; a second time it changes nothing, whatever
-        /// was written and deleted since.
+        /// In another shard a backup restores exactly the visible data. A second restore changes nothing, whatever was
+        /// written and deleted since.
         #[test]
         #[ignore = "needs the optimised build of tests/run"]
         fn what_showed_comes_back_elsewhere_once(
@@ -418,8 +419,8 @@ mod tests {
             prop_assert!(was == (new.state().store().dump(), new.summary(), new.lamport()));
         }
 
-        /// Into a shard that knows a part and went its own way, only what is missing and not
-        /// outranked comes back; nothing that has a greater stamp goes.
+        /// A shard has part of the backup and has diverged since. The restore adds only missing cells, and removes no
+        /// cell with a greater stamp.
         #[test]
         #[ignore = "needs the optimised build of tests/run"]
         fn what_is_newer_stays(
@@ -471,8 +472,8 @@ mod tests {
         }
     }
 
-    /// Into another cluster: what was written there stays, however few writes there were, and what is
-    /// missing comes back.
+    /// A restore into another cluster adds the missing keys. That cluster's own writes stay, however low their stamps
+    /// are.
     #[test]
     fn another_cluster_keeps_what_it_has() {
         let (mut old, mut new) = (shard(1), shard(2));
@@ -486,7 +487,7 @@ mod tests {
         assert_eq!((value(b"price"), value(b"a")), (b"new"[..].into(), b"old"[..].into()));
     }
 
-    /// What clients could not write is not restored either, and what came before it is counted.
+    /// A restore obeys the same limits as client writes, and counts the cells that it restored before a refusal.
     #[test]
     fn limits_hold() {
         let mut old = shard(1);

@@ -1,13 +1,15 @@
-//! The roster: who belongs to the cluster, and from whom writes are taken.
+//! The roster: the cluster's members, which are the only nodes whose writes are accepted.
 //!
 //! # Entries are cells
-//! The roster has one cell per member, under a key of the store's own: it spreads, merges and
-//! converges like everything else. A node writes its own entry when it first meets somebody, and
-//! after it has begun a new incarnation; others may write that it is retired. That entries are ordinary
-//! writes is what makes collection safe (`stability`): whoever holds all that a member had written
-//! or seen also knows whom that member had let in by then.
+//! The roster has one cell per member under a reserved key, so it spreads, merges and converges like any other data. A
+//! node *enrolls*, that is, writes its own entry, when it first connects to a peer and after it begins a new
+//! incarnation. Other members may overwrite the entry to retire it. An entry also carries the member's *declaration*:
+//! its settings and flags.
 //!
-//! Who is let in is decided when a link comes up: see `gate`.
+//! Tombstone collection (`stability`) is safe because entries are ordinary writes: a node that holds everything that a
+//! member had written or seen also knows which nodes that member had admitted by then.
+//!
+//! Admission is decided when a link comes up; see `gate`.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -52,11 +54,11 @@ const ROSTER_KEY: &[u8] = cell::RESERVED_PREFIX;
 /// The longest name in an entry, in bytes.
 const NAME_BYTES_MAX: usize = 256;
 
-/// The greatest number of an incarnation that others are believed, and of one that a record names: it grows
-/// by 2³² with every start, so that this is a start every second for some ten years with room above.
+/// The greatest incarnation number that is accepted from a peer or a journal record. The number grows by 2³² with every
+/// start, so this allows a start every second for some ten years, with room to spare.
 pub(crate) const INCARNATION_MAX: u64 = 1 << 62;
 
-/// How many of its former origins a member names.
+/// How many former origins a member's entry lists.
 const FORMER_MAX: usize = 8;
 
 /// The present incarnation of another node, as far as it is known here.
@@ -65,11 +67,11 @@ struct Incarnation {
     incarnation: u64,
     origin: Option<Origin>,
     handshake_number: u32,
-    /// Incarnations up to this one are over.
+    /// All incarnations up to and including this number have ended.
     over: u64,
 }
 
-/// Who belongs. See the module's documentation.
+/// The decoded member list, and this node's own membership state.
 #[derive(Debug, Default)]
 pub(crate) struct Roster {
     members: BTreeMap<NodeId, (Stamp, Member)>,
@@ -78,15 +80,14 @@ pub(crate) struct Roster {
     /// The highest level that any entry has declared in use.
     level_in_use: u8,
     incarnations: BTreeMap<NodeId, Incarnation>,
-    /// Members whose entries have changed since they were last looked at, and the first for whose there was no
-    /// room.
+    /// The members whose changed entries are not processed yet, and the first node that did not fit into the roster.
     changed: BTreeSet<NodeId>,
     /// Whether there was no room for an entry.
     is_full: bool,
     /// The dot of this node's own entry.
     own: Option<Dot>,
     handshakes: u32,
-    /// Whether this node was told to leave, and so must not come back by itself.
+    /// Whether this node was asked to leave, and so must not rejoin by itself.
     leaving: bool,
     rest: Rest,
     /// See [`Declaration::fixes_voters`].
@@ -99,12 +100,12 @@ pub(crate) struct Roster {
     ended: Vec<u64>,
     /// The active members that give up their votes, as the placement table says.
     pub(crate) abstaining: BTreeSet<NodeId>,
-    /// Since when members are away.
+    /// When each absent member's absence began.
     away: BTreeMap<NodeId, Time>,
 }
 
 impl Roster {
-    /// Takes note of an entry that stands from now on.
+    /// Applies a roster cell that has won its merge. Ignores an invalid entry.
     pub(crate) fn note(&mut self, field: &Field, stamp: Stamp, content: &Content) {
         let id = <[u8; 16]>::try_from(field.as_bytes()).map(NodeId::from_bytes);
         let (Ok(node), Some(value)) = (id, content.value()) else { return };
@@ -136,18 +137,18 @@ impl Roster {
         self.changed.insert(node);
     }
 
-    /// The origin of a member that takes part.
+    /// Returns a member's origin, if the member is active.
     pub(crate) fn active(&self, node: NodeId) -> Option<Origin> {
         let (_, member) = self.members.get(&node)?;
         (member.state == State::Active).then_some(member.origin)
     }
 
-    /// The members that take part, with their origins.
+    /// Returns the active members with their origins.
     pub(crate) fn actives(&self) -> impl Iterator<Item = (NodeId, Origin)> {
         self.members.keys().filter_map(|node| Some((*node, self.active(*node)?)))
     }
 
-    /// The retired members for which the cluster keeps a backlog, the longest absent first.
+    /// Returns the retired members for which the cluster keeps a backlog, the longest absent first.
     pub(crate) fn backlogged(&self) -> Vec<NodeId> {
         let mut nodes: Vec<_> =
             self.members.keys().copied().filter(|it| self.has_backlog(*it)).collect();
@@ -160,7 +161,8 @@ impl Roster {
             && self.declaration(node).is_some_and(|it| it.has_backlog)
     }
 
-    /// The members without which nothing is forgotten, with their origins: the active ones, and those with a backlog.
+    /// Returns the members that tombstone collection, expiry and folding wait for, with their origins: the active
+    /// members, and retired ones with a backlog.
     pub(crate) fn awaited(&self) -> impl Iterator<Item = (NodeId, Origin)> {
         let members = self
             .members()
@@ -173,7 +175,8 @@ impl Roster {
         self.incarnations.get(&peer).is_some_and(|instance| instance.origin == Some(origin))
     }
 
-    /// Takes note of a handshake; `None` if it is a late one, else whether it begins a new incarnation.
+    /// Records a peer's handshake. Returns whether it begins a new incarnation, or `None` if it is outdated or there is
+    /// no room for the peer.
     pub(crate) fn meet(
         &mut self,
         peer: NodeId,
@@ -198,7 +201,7 @@ impl Roster {
         Some(new)
     }
 
-    /// Whether a later incarnation of a peer is known than this one.
+    /// Whether `incarnation` is older than the peer's latest known incarnation.
     pub(crate) fn is_older(&self, peer: NodeId, incarnation: u64) -> bool {
         self.incarnations.get(&peer).is_some_and(|instance| incarnation < instance.incarnation)
     }
@@ -207,7 +210,7 @@ impl Roster {
         self.incarnations.get(&peer).is_some_and(|instance| incarnation <= instance.over)
     }
 
-    /// The roster as a shard that has risen finds it in its store.
+    /// Loads the roster from the store, as a shard does when it starts.
     pub(crate) fn of(config: &Config, store: &Store) -> Self {
         let mut roster = Self::default();
         for (stamp, dot, cell) in store.cells_of(ROSTER_KEY) {
@@ -226,32 +229,32 @@ impl Roster {
     }
 }
 
-/// What a changed entry requires.
+/// The action that a changed entry requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Consequence {
     /// There is no room for this member.
     Unlisted(NodeId),
-    /// The link to this member rests on an outdated handshake.
+    /// The link to this member is based on an outdated handshake.
     RepeatHandshake(NodeId),
     /// This node must go on as a new incarnation, with a number above `after`.
     Renew { after: u64 },
-    /// This node's entry names an earlier incarnation.
+    /// This node must rewrite its entry, which names an earlier incarnation.
     Enroll,
 }
 
-/// The highest wire level that a cell declares in use, if it is an entry of the roster.
+/// Returns the highest wire level that a cell declares in use, if the cell is a roster entry.
 pub(crate) fn declared_level(cell: &CellWrite) -> Option<u8> {
     let value = cell.content.value().filter(|_| &*cell.key == ROSTER_KEY)?;
     declaration::decode(value).map(|(.., levels)| levels.in_use)
 }
 
-/// The name in an entry that is not merged into the roster.
+/// Returns the member name from an entry, without merging the entry into the roster.
 pub(crate) fn entry_name(entry: &Write) -> Option<String> {
     let (member, ..) = declaration::decode(entry.cells.first()?.content.value()?)?;
     Some(member.name).filter(|name| name.len() <= NAME_BYTES_MAX)
 }
 
-/// The cell that writes a member's entry.
+/// Builds the cell for a member's entry.
 pub(crate) fn entry_cell(
     state: &Replicated,
     node: NodeId,
@@ -269,7 +272,7 @@ pub(crate) fn entry_cell(
 }
 
 impl Roster {
-    /// All members, past ones included.
+    /// Returns all members, including past ones.
     pub(crate) fn members(&self) -> impl Iterator<Item = (NodeId, &Member)> {
         self.members.iter().map(|(node, (_, member))| (*node, member))
     }
@@ -278,7 +281,7 @@ impl Roster {
         self.members.get(&node).map(|(_, member)| member)
     }
 
-    /// The stamp of a member's entry.
+    /// Returns the stamp of a member's entry.
     pub(crate) fn stamp(&self, node: NodeId) -> Option<Stamp> {
         self.members.get(&node).map(|(stamp, _)| *stamp)
     }
@@ -321,7 +324,7 @@ impl Roster {
         std::mem::take(&mut self.leaving)
     }
 
-    /// This node's entry was written as `dot`.
+    /// Records that this node's entry was written as `dot`.
     pub(crate) fn enrolled(&mut self, dot: Dot) {
         self.own = Some(dot);
     }
@@ -330,7 +333,7 @@ impl Roster {
         self.own = None;
     }
 
-    /// Has an entry looked at again, as if it had changed.
+    /// Queues an entry to be processed again, as if it had changed.
     pub(crate) fn review(&mut self, node: NodeId) {
         self.changed.insert(node);
     }
@@ -339,7 +342,7 @@ impl Roster {
         self.away.remove(&peer);
     }
 
-    /// Starts counting a member's absence, unless that has begun. Returns since when it is away.
+    /// Starts timing a member's absence, unless it is already absent. Returns when the absence began.
     pub(crate) fn unlinked(&mut self, peer: NodeId, now: Time) -> Option<Time> {
         self.members.contains_key(&peer).then(|| *self.away.entry(peer).or_insert(now))
     }
@@ -348,7 +351,8 @@ impl Roster {
         self.away.get(&node).copied()
     }
 
-    /// How strong this node's side is.
+    /// Returns the rank of this node's side of a split. If two sides must join each other's data, the lower rank
+    /// begins.
     pub(crate) fn rank(&self, state: &Replicated) -> Rank {
         let first = self.actives().map(|(node, _)| node).min();
         let members = self.actives().count();
@@ -364,7 +368,7 @@ impl Roster {
         }
     }
 
-    /// The latest origins of this node before the present one.
+    /// Returns this node's most recent origins before the current one.
     fn former_origins(&self, state: &Replicated) -> Vec<Former> {
         let Some((_, member)) = self.members.get(&state.config().node) else {
             return Vec::new();
@@ -378,7 +382,7 @@ impl Roster {
         former
     }
 
-    /// What this node's entry should say now.
+    /// Builds the up-to-date entry for this node.
     pub(crate) fn own_entry(&self, state: &Replicated) -> Member {
         let (config, former) = (state.config(), self.former_origins(state));
         Member {
@@ -390,7 +394,7 @@ impl Roster {
         }
     }
 
-    /// What follows from the next changed entry that needs any action.
+    /// Processes changed entries until one requires an action, and returns that action.
     pub(crate) fn next_consequence(
         &mut self,
         state: &Replicated,
@@ -403,7 +407,8 @@ impl Roster {
             };
             let (entry, origin, incarnation) = (member.state, member.origin, member.incarnation);
             if node != state.config().node {
-                // It says so itself: it is cut off from here, but not lost.
+                // Only the member itself writes an active entry. So it is alive although unreachable from here, and its
+                // absence starts over.
                 if entry == State::Active
                     && let Some(since) = self.away.get_mut(&node)
                 {
@@ -429,7 +434,7 @@ impl Roster {
         None
     }
 
-    /// Completes this node's declaration with what outlives a restart in its entry.
+    /// Completes this node's declaration with the fields that its entry preserves across restarts.
     pub(crate) fn declare(&self, declaration: Declaration) -> Declaration {
         let is_resting = self.rest != Rest::Counts;
         Declaration {
@@ -441,23 +446,24 @@ impl Roster {
         }
     }
 
-    /// Notes how many orphans this node has set aside. Returns whether that is news.
+    /// Records how many orphans this node has set aside. Returns whether the number has changed.
     pub(crate) fn count_orphans(&mut self, count: usize) -> bool {
         let count = NonZeroUsize::new(count);
         std::mem::replace(&mut self.orphans, count) != count
     }
 
-    /// The operator has asked this node for a number of voters.
+    /// Records that the operator has set the number of voters at this node.
     pub(crate) fn fix_voters(&mut self) {
         self.fixes_voters = true;
     }
 
-    /// Whether the operator has asked any member for a number of voters.
+    /// Whether the operator has set the number of voters at any member.
     pub(crate) fn are_voters_fixed(&self) -> bool {
         self.declarations().any(|it| it.fixes_voters)
     }
 
-    /// Says which two active members might get different results from a script at this wire level, if any do.
+    /// Returns a message naming two active members that might get different results from a script at this wire level,
+    /// if there are any.
     pub(crate) fn script_conflict(&self, level: u8) -> Option<String> {
         let dialect = |(node, _)| Some((node, self.declaration(node)?.dialect.as_ref()?));
         let mut dialects = self.actives().filter_map(dialect);
@@ -477,7 +483,7 @@ impl Roster {
         Some(format!("{one} and {other} may compute different results. {remedy}"))
     }
 
-    /// A member's name, if it is known, and its id.
+    /// Formats a member's name, if it is known, and its id.
     pub(crate) fn label(&self, node: NodeId) -> String {
         match self.member(node) {
             Some(member) => format!("{} ({})", member.name.escape_debug(), short_id(node)),
@@ -490,7 +496,7 @@ impl Roster {
         format!("member {name:?}")
     }
 
-    /// Names the members that are down, and what to do about them.
+    /// Returns advice for the operator about members that are down, if there are any.
     pub(crate) fn absence_advice(&self, state: &Replicated, gossip: &Gossip) -> Option<String> {
         let members = self.actives().map(|(node, _)| node);
         let mut absent = members
@@ -508,7 +514,7 @@ impl Roster {
         ))
     }
 
-    /// The latest deadline that an active member claims to be purgeable.
+    /// Returns the latest expiry time up to which an active member has declared keys purgeable.
     pub(crate) fn purgeable_until(&self, state: &Replicated) -> WallTime {
         let counts = |node| node == state.config().node || self.active(node).is_some();
         let claims = state.store().claims().into_iter().filter(|(node, ..)| counts(*node));
@@ -537,8 +543,7 @@ mod tests {
         Member { state, origin, incarnation: 1, name: String::new(), former: Vec::new() }
     }
 
-    /// Story: a member that cannot be reached says through others that it takes part: it is not lost, and is
-    /// counted as away again.
+    /// When an unreachable member's active entry arrives through other peers, its absence is timed from then.
     #[test]
     fn who_is_heard_of_is_not_lost() {
         let mut shard = Shard::new(Config::new(NodeId(0), Origin(0), 0));
@@ -553,7 +558,7 @@ mod tests {
         assert_eq!(hear(State::Active, later), Some(later));
     }
 
-    /// A cluster remembers so many members and no more. Of the first for whom there is no room it says so.
+    /// The roster holds at most `MEMBERS_MAX` members, and reports only the first node that does not fit.
     #[test]
     fn a_full_roster_says_so_once() {
         let mut shard = Shard::new(Config::new(NodeId(0), Origin(0), 0));

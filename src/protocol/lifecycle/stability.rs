@@ -1,37 +1,36 @@
-//! Causal stability: when a tombstone has done its work, and what is remembered of it then.
+//! Tombstone collection by causal stability.
 //!
-//! A tombstone keeps older versions of its cell from coming back, so it must stay as long as
-//! anybody may still send one. Time says nothing about that; what members report does.
+//! A tombstone keeps older versions of its cell from coming back, so it must stay as long as any member may still send
+//! such a version. Elapsed time cannot decide that, but the members' reports can.
 //!
 //! # The rule
-//! Every member reports what it holds (its *row*). A retired member counts while it has a `backlog`. What is in all rows, this
-//! node's own included, is *stable*. A tombstone may go when its dot is stable **and** this node
-//! holds all that is in any row. Then every member has it or something greater, so none has
-//! an older version; and what a member had sent before it had it is in its row, hence known here:
-//! when that comes late, it is passed over. The entries of the roster are writes, too: whom a member
-//! had let in before its report is known here, and asked for a row as well.
+//! Every member reports its version vector, which is stored as that member's *row*. A retired member counts while it
+//! has a `backlog`. A dot that is in all rows, including this node's own, is *stable*. A tombstone may be collected
+//! when its dot is stable **and** this node holds every dot in any row.
 //!
-//! A row counts only for the origin under which it was reported: what an earlier incarnation had, its
-//! successor may have lost.
+//! Every member then has the tombstone or a greater version, so none has an older version. Anything that a member sent
+//! before it had the tombstone is in its row and thus known here, so a delayed copy is ignored. Roster entries are
+//! writes too, so any node that a member admitted before its report is known here, and must report as well.
+//!
+//! A row is valid only for the origin that reported it, because a later incarnation may have lost writes.
 //!
 //! # The horizon
-//! What was stable when tombstones were collected is added to the *horizon*. Who does not hold all
-//! of it may have versions that those tombstones would have beaten, and must `join` first.
+//! The dots that were stable when tombstones were collected are added to the *horizon*. A node that lacks part of the
+//! horizon may have versions that those tombstones would have superseded, and must `join` first.
 //!
-//! # Who wrote after a deletion
-//! Of a tombstone that a writer has collected its write cannot say that it had been seen. Where the
-//! tombstone still stands, the two would look concurrent, and a lost update be told that is none. But
-//! before a node collects, it reports to everybody it is linked with that it holds what goes. Nothing
-//! was lost if the writer had reported so before it wrote, or if the tombstone was stable here.
-//! A report that comes after the write, as when pushes are dropped or the
-//! write takes another way, leaves the false alarm: a number that is one too high, and nothing else.
+//! # Writes after a collected delete
+//! Once a writer has collected a tombstone, its next write to the key cannot state that it saw the delete. A node that
+//! still has the tombstone would consider the two concurrent, and falsely report a lost update. So before a node
+//! collects tombstones, it reports to all linked peers that it holds them. There is no conflict if the writer sent that
+//! report before its write, or if the tombstone was stable here. The report can arrive after the write, if pushes are
+//! dropped or the write takes another route. The only effect is a conflict count that is one too high.
 //!
-//! Left out: passing rows on for others. Every member asks every other one, which is n² reports per
-//! burst of deletions.
+//! Not implemented: relaying other members' rows. Every member queries every other, which takes n² reports per burst of
+//! deletes.
 //!
-//! Sources: Baquero, Almeida and Shoker 2017, "Pure Operation-Based Replicated Data Types", for
-//! causal stability; Wuu and Bernstein 1984, "Efficient Solutions to the Replicated Log and
-//! Dictionary Problems", for tables of what others hold.
+//! Sources: Baquero, Almeida and Shoker 2017, "Pure Operation-Based Replicated Data Types", for causal stability; Wuu
+//! and Bernstein 1984, "Efficient Solutions to the Replicated Log and Dictionary Problems", for tables of the other
+//! nodes' vectors.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -53,59 +52,60 @@ use crate::protocol::wire::message::Message;
 
 mod pressure;
 
-/// How many tombstones are looked at in one waking: about a millisecond's work.
+/// How many tombstones are examined in one wake-up, called a slice: about a millisecond of work.
 const SLICE_MAX: usize = 1_024;
 
-/// From the start of one slice to that of the next. It must be well above a slice's own time, or clients get no turn.
+/// The time between the starts of two slices. It must be well above a slice's duration, or clients starve.
 const SLICE_PERIOD: Duration = Duration::from_millis(4);
 
-/// What a member has reported.
+/// The version vector that a member has reported, and the origin that reported it.
 #[derive(Debug)]
 pub(crate) struct Row {
     pub(crate) origin: Origin,
     pub(crate) vector: VersionVector,
 }
 
-/// Why a member holds up the collection of tombstones, or of keys that have ended.
+/// Why a member blocks the collection of tombstones or the purging of expired keys.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Reason {
-    /// There is no link to it.
+    /// There is no link to the member.
     Down,
-    /// It has not yet reported what is here, or has something that is not.
+    /// The member has not yet confirmed all of this node's writes, or has writes that this node lacks.
     Behind,
 }
 
-/// How the collection of tombstones gets on.
+/// The progress of tombstone collection.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct CollectionStatus {
-    /// How many tombstones wait.
+    /// The number of tombstones that are not collected yet.
     pub tombstones: usize,
-    /// Whom they, or keys that have ended, wait for: since when it is away, if it is, and why.
+    /// The members that tombstones or expired keys wait for, each with the start of its absence, if any, and the
+    /// reason.
     pub blocked_by: Vec<(NodeId, Option<Time>, Reason)>,
-    /// Whether enough members are up to retire by themselves who is away too long.
+    /// Whether enough members are up to automatically retire a member that is absent for too long.
     pub retires: bool,
 }
 
-/// The collection that is under way.
+/// One replica's state of tombstone collection.
 #[derive(Debug, Default)]
 pub(crate) struct Collection {
-    /// When to look next.
+    /// The time of the next collection step.
     next: Option<Time>,
     slice: Option<Slice>,
     /// Members that were retired for lack of memory and have not linked since. Each is retired only once.
     evicted: BTreeSet<NodeId>,
-    /// What members have reported.
+    /// Each member's latest report.
     rows: BTreeMap<NodeId, Row>,
 }
 
-/// A part of the tombstones that is looked at in one waking.
+/// The cursor of a sweep over the tombstones, which advances one slice per wake-up.
 #[derive(Debug)]
 struct Slice {
-    /// What is stable.
+    /// The dots that were stable when the sweep began.
     stable: VersionVector,
-    /// The first dot that has not been looked at.
+    /// The first dot that has not been examined.
     from: Dot,
-    /// Whether everybody was told that this node has what is stable.
+    /// Whether this node has reported to all peers that it holds the stable dots.
     told: bool,
 }
 
@@ -117,7 +117,7 @@ pub(crate) struct Report {
 }
 
 impl Collection {
-    /// Whether a sweep over the tombstones is under way.
+    /// Whether a sweep over the tombstones is in progress.
     pub(crate) fn is_sweeping(&self) -> bool {
         self.slice.is_some()
     }
@@ -132,7 +132,8 @@ impl Collection {
         self.evicted.remove(&node);
     }
 
-    /// Whether a peer holds all that was collected here, and all that it has reported under this origin.
+    /// Whether a peer's vector `held` covers this node's horizon, and everything that the peer has reported under
+    /// `origin`.
     pub(crate) fn is_covered_by(
         &self,
         state: &Replicated,
@@ -148,7 +149,7 @@ impl Collection {
         held.covers(state.horizon()) && row.is_none_or(|row| held.covers(&row.vector))
     }
 
-    /// How the collection of tombstones gets on. `ended`: whether expired keys wait as well.
+    /// Returns the progress of tombstone collection. `ended` says whether expired keys are waiting as well.
     pub(crate) fn status(
         &self,
         state: &Replicated,
@@ -165,7 +166,7 @@ impl Collection {
         for (node, origin) in roster.actives().filter(|(node, _)| *node != state.config().node) {
             let has_all = self.row(state, node, origin).is_some_and(|row| row == state.vector());
             let down = gossip.peers().live(node).is_none();
-            // What has ended waits for a word of every member; who is up gives it within seconds.
+            // Expired keys wait for every member's expiry watermark, which a live member publishes within seconds.
             if (tombstones > 0 && !has_all) || (ended && down) {
                 let since = roster.away_since(node);
                 let reason = if down { Reason::Down } else { Reason::Behind };
@@ -184,8 +185,8 @@ impl Collection {
         counts.then_some(&row.vector)
     }
 
-    /// Reports to a peer and asks for its report, as far as there is news, and
-    /// tombstones, keys that have ended or a claim to be renewed wait for it.
+    /// Sends this node's report to a peer and requests the peer's, each only if it may have changed. Does nothing
+    /// unless tombstones, expired keys or the renewal of an expiry watermark are waiting for reports.
     pub(crate) fn exchange_reports(
         &mut self,
         state: &mut Replicated,
@@ -206,7 +207,8 @@ impl Collection {
         self.report(state, gossip, peer, None, wants, output);
     }
 
-    /// Tells a peer what this node holds, unless it was told or `has` it.
+    /// Sends this node's vector to a peer, unless it was already sent or matches the hash `has`. With `wants`, also
+    /// requests the peer's vector if its hash differs from that.
     fn report(
         &mut self,
         state: &mut Replicated,
@@ -231,7 +233,7 @@ impl Collection {
         state.sender().send(peer, Lane::Push, Message::Report { vector, wants }, output);
     }
 
-    /// Takes the report of an active member.
+    /// Handles a report from an active member.
     pub(crate) fn receive_report(
         &mut self,
         state: &mut Replicated,
@@ -252,12 +254,12 @@ impl Collection {
         }
     }
 
-    /// When to look for tombstones to collect next.
+    /// Returns the time of the next collection step.
     pub(crate) fn deadline(&self) -> Option<Time> {
         self.next
     }
 
-    /// Sees to it that tombstones are looked at from time to time, as long as there are any.
+    /// Schedules the next collection step, as long as there are tombstones.
     pub(crate) fn schedule(&mut self, state: &Replicated, now: Time) {
         if state.store().tombstones() == 0 {
             self.next = None;
@@ -276,7 +278,7 @@ impl Collection {
         state.may(Duty::Upkeep)
     }
 
-    /// Collects the next slice of the tombstones that everybody has.
+    /// Collects the next slice of stable tombstones.
     pub(crate) fn sweep(
         &mut self,
         state: &mut Replicated,
@@ -285,12 +287,12 @@ impl Collection {
         now: Time,
         output: &mut Output,
     ) {
-        // A full copy names the horizon that it began with.
+        // A full copy carries the horizon from when it began, so the horizon must not advance meanwhile.
         if gossip.is_donor() {
             return;
         }
         if self.slice.is_none() {
-            // Where there is nobody to report to, nobody asks for it.
+            // Without peers no report is ever requested, so nothing else would update the reportable vector.
             state.make_reportable(output);
             let Some(stable) = self.stable(state, roster) else { return };
             let from = Dot { origin: Origin(0), seq: 0 };
@@ -311,7 +313,7 @@ impl Collection {
                     .into_iter()
                     .for_each(|peer| self.report(state, gossip, peer, None, None, output));
             }
-            // Before the first of them is gone.
+            // The horizon must advance before the first tombstone is removed.
             state.advance_horizon(&stable, output);
             let mut count = 0;
             for dot in ready {
@@ -329,9 +331,11 @@ impl Collection {
         }
     }
 
-    /// Whether the writer of the cell `by` had this deletion, which still stands here. Having collected it, the write cannot say so.
+    /// Whether the writer of the cell `by` had seen the tombstone `deletion`, which still exists here. The write itself
+    /// cannot say so if its writer had collected the tombstone.
     pub(crate) fn had_collected(&self, state: &Replicated, by: Dot, deletion: Dot) -> bool {
-        // Every member had it before any write that arrives now. Rows do not outlast a fold or a restart, but these do.
+        // Every member had the tombstone before any write that arrives now. Unlike rows, the fold record and the
+        // horizon survive folds and restarts.
         if state.fold_holds(deletion) || state.horizon().contains(deletion) {
             return true;
         }
@@ -342,7 +346,8 @@ impl Collection {
         })
     }
 
-    /// What every awaited member holds, if all of what they hold is here.
+    /// Returns the dots that every awaited member holds. Returns `None` if a report is missing, or lists dots that this
+    /// node lacks.
     pub(crate) fn stable(&self, state: &Replicated, roster: &Roster) -> Option<VersionVector> {
         let mut stable = state.reportable().clone();
         #[cfg(test)]
@@ -376,13 +381,13 @@ mod tests {
     use crate::protocol::wire::message::Envelope;
     use crate::protocol::wire::outcome::Token;
 
-    /// Two members; what one sends waits until it is carried to the other.
+    /// Two members. Their messages are queued until `carry` delivers them.
     struct Two {
         now: Time,
         shards: [Shard; 2],
         wire: Vec<(usize, Envelope)>,
         conflicts: usize,
-        /// Whether reports reach the second.
+        /// Whether reports reach the second node.
         reports: bool,
     }
 
@@ -427,7 +432,7 @@ mod tests {
             }
         }
 
-        /// Lets time pass at one node only, and carries what comes of it.
+        /// Fires the timers of one node only, once per second, and delivers the resulting messages.
         fn wake(&mut self, at: usize, times: usize) {
             for _ in 0..times {
                 self.now = self.now + Duration::from_secs(1);
@@ -437,8 +442,8 @@ mod tests {
         }
     }
 
-    /// The first node collects a deletion and writes the key again, where the second still has the
-    /// tombstone: nothing is lost by that, and nothing is told to be, unless the reports were lost.
+    /// The first node collects a tombstone and writes the key again, while the second still has the tombstone. No
+    /// conflict is reported, unless the first node's reports were lost.
     #[test]
     fn a_write_after_a_deletion_that_its_writer_has_collected_is_no_conflict() {
         for reports in [true, false] {
@@ -458,8 +463,8 @@ mod tests {
         }
     }
 
-    /// A deletion of which the writer did not know is lost, and that is told, although the writer has
-    /// it by the time that its write comes.
+    /// A delete that loses to a concurrent write is reported as a conflict, even if the writer holds the delete by the
+    /// time that its write arrives.
     #[test]
     fn a_deletion_that_was_not_known_is_told_to_be_lost() {
         let mut two = Two::new(true);
@@ -469,14 +474,14 @@ mod tests {
         let delete = Request::Delete(&[b"key"]);
         two.handle(1, Input::Request(Token(0), delete));
         let late: Vec<_> = two.wire.drain(..).collect();
-        // By the second its stamp is the greater one; the first loses to the deletion.
+        // The first of these writes loses to the delete. The second has a greater stamp and wins.
         two.set(0, b"meanwhile");
         two.set(0, b"after");
         let writes: Vec<_> = two.wire.drain(..).collect();
         two.wire = late;
         two.carry();
         assert_eq!(two.conflicts, 1, "at the first");
-        // It reports that it has both before the second has heard of its write.
+        // The first node's report, which covers the delete and the writes, overtakes those writes.
         let report = two.shards[0].state().reportable().clone();
         let report = Message::Report { vector: Some(Digest(report)), wants: None };
         two.wire = vec![(1, two.shards[0].state().sender().envelope(report))];

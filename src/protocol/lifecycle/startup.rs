@@ -1,7 +1,8 @@
-//! A node's way from its start to full membership: link, catch up, replace its predecessor, vote.
+//! Tracks a node from its start to full membership: it connects, catches up, retires the member that it replaces, and
+//! becomes a voter.
 //!
-//! Start-up ends once the cluster can lose another node. It never begins again, so a healthy node does not
-//! turn unready because a peer is down.
+//! Start-up ends once the cluster can lose another node. It never begins again, so a healthy node does not turn unready
+//! because a peer is down.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,14 +13,15 @@ use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::wire::declaration::Dialect;
 use crate::protocol::wire::declaration::Site;
 
-/// How long after its first link a node waits for the other members before it takes them for absent.
+/// How long after its first link a node waits for the other members before it considers them absent.
 const LINK_TIME: Duration = Duration::from_secs(3);
 
-/// How long an in-memory node waits to be found before it takes itself for the first of a new cluster:
-/// longer than the longest pause between two dials of a peer.
+/// How long an in-memory node waits for a peer to connect before it assumes that it is the first node of a new cluster.
+/// This exceeds a peer's longest pause between two dials.
 const REDIAL_TIME: Duration = Duration::from_secs(8);
 
-/// How long a node in eventual mode waits to become a voter. It serves without that, and the voters may be lost.
+/// How long a node in eventual mode waits to become a voter. The wait is limited because the node can serve without a
+/// vote, and the voters may be lost.
 const VOTE_TIME: Duration = Duration::from_secs(30);
 
 /// How the operator started a node.
@@ -34,7 +36,7 @@ pub(crate) struct Launch {
     pub(crate) initial_voters: Option<usize>,
     /// Whether a placement table decides who the members are, so that this node replaces none by itself.
     pub(crate) is_placed: bool,
-    /// How often it looks for origins to fold; `None` if it only follows the folds of others.
+    /// How often the node checks for origins to fold; `None` if it only follows the folds of others.
     pub(crate) folds: Option<Duration>,
     /// `--backlog-size`.
     pub(crate) backlog_size: Option<usize>,
@@ -80,7 +82,7 @@ pub(crate) struct Startup {
     stage: Stage,
     /// Whether this identity has never been in a roster.
     is_new: bool,
-    /// Peers linked during start-up. They ran beside this node, so it does not replace them.
+    /// The peers that were linked during start-up. They ran at the same time as this node, so it does not replace them.
     met: BTreeSet<NodeId>,
     /// Members to retire as soon as a majority is linked.
     replaces: Vec<NodeId>,
@@ -90,7 +92,7 @@ pub(crate) struct Startup {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct StartupView {
     pub(crate) has_peer: bool,
-    /// Whether a handshake has opened a link both ways; and whether all links to members and peers are so.
+    /// Whether a handshake has opened any link both ways, and whether the links to all members and peers are open.
     pub(crate) has_open_link: bool,
     pub(crate) has_all_links: bool,
     /// Whether the roster has several active members.
@@ -102,7 +104,8 @@ pub(crate) struct StartupView {
     pub(crate) owes_vote: bool,
     pub(crate) is_strong: bool,
     pub(crate) is_switch_due: bool,
-    /// Whether it waits for the first voters. It is ready meanwhile, but its start-up goes on when they come.
+    /// Whether the node waits for the initial voters of a strong cluster. It is ready meanwhile, but its start-up
+    /// continues when they arrive.
     pub(crate) awaits_strong: bool,
 }
 
@@ -137,7 +140,7 @@ impl Startup {
         self.stage == Stage::Ready
     }
 
-    /// The members to retire.
+    /// Returns the members to retire.
     pub(crate) fn replaces(&self) -> &[NodeId] {
         &self.replaces
     }
@@ -155,17 +158,17 @@ impl Startup {
         }
     }
 
-    /// Says why start-up has not finished.
+    /// Returns the reason why start-up has not finished, if any.
     ///
-    /// In strong mode only [`Self::advance`] ends it. A vote can be owed again before the next step, as when the
-    /// primary changes, and readiness must not be taken back.
+    /// In strong mode only [`Self::advance`] ends start-up. Before that step the node may again fall behind as a voter,
+    /// for example when the primary changes, and readiness must never be revoked.
     pub(crate) fn unready(&self, now: Time, view: &StartupView) -> Option<Unready> {
         let is_ending =
             matches!(self.stage, Stage::Joined { .. }) && view.is_strong && !view.awaits_strong;
         self.awaited(now, view).or(is_ending.then_some(Unready::NotVoting))
     }
 
-    /// What the next step waits for.
+    /// Returns the condition that the next step waits for.
     pub(crate) fn awaited(&self, now: Time, view: &StartupView) -> Option<Unready> {
         match self.stage {
             Stage::Ready => None,
@@ -207,7 +210,7 @@ impl Startup {
                 && (view.has_all_links || now.since(since) >= LINK_TIME)
         };
         self.stage = match self.stage {
-            // A new node that lost its donor has only part of the data, and waits for a member.
+            // A new node that lost its sync source has only part of the data, so it keeps waiting for a member.
             Stage::Linking { .. } if !(view.has_peer || self.is_new && view.has_members) => {
                 Stage::Alone { since: now }
             }

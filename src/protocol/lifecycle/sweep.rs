@@ -1,7 +1,8 @@
-//! Choosing the slices in which the keys are deleted that a flush has hidden (`store::flushed`).
+//! Deletes the keys that an asynchronous flush has hidden (`store::flushed`), by proposing them in small batches called
+//! *slices*.
 //!
-//! A slice is only a proposal: applying it deletes the keys that are still hidden then. A lost or repeated slice, or
-//! a new primary that starts over, therefore does no harm.
+//! A slice is only a proposal: applying it deletes the keys that are still hidden then. A lost or repeated slice, or a
+//! new primary that starts over, therefore does no harm.
 
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use crate::protocol::model::cell::Key;
 use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::store::Store;
 
-/// A slice ends at so many cells, bytes of keys or slots: about a millisecond of work.
+/// The limits of a slice in cells, key bytes and scanned slots: about a millisecond of work.
 const SLICE_CELLS_MAX: usize = if cfg!(test) { 4 } else { 1_024 };
 const SLICE_BYTES_MAX: usize = 256 << 10;
 const SLICE_SLOTS_MAX: usize = 8_192;
@@ -17,10 +18,10 @@ const SLICE_SLOTS_MAX: usize = 8_192;
 /// The pause between two slices.
 const PAUSE: Duration = Duration::from_millis(1);
 
-/// How long a proposed slice is waited for.
+/// How long to wait for a proposed slice to be applied.
 const RETRY_TIME: Duration = Duration::from_secs(1);
 
-/// One replica's walk through the hidden keys.
+/// One replica's scan of the hidden keys.
 #[derive(Debug, Default)]
 pub(crate) struct Sweep {
     cursor: usize,
@@ -34,8 +35,8 @@ impl Sweep {
         self.next_look
     }
 
-    /// The slice to propose now, if any; an empty one ends a flush. `wall` is not after the time at which it is
-    /// applied.
+    /// Returns the slice to propose now, if any. An empty slice ends a flush. `wall` must not be later than the time at
+    /// which the slice is applied.
     pub(crate) fn next(&mut self, store: &Store, now: Time, wall: WallTime) -> Option<Vec<Key>> {
         if self.next_look.is_some_and(|at| now < at) {
             return None;

@@ -1,4 +1,4 @@
-//! All clocks jump ahead and are corrected.
+//! Tests of key expiry when all clocks jump and are then corrected.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ fn shows(cluster: &mut Cluster, at: usize, key: &str) -> bool {
     cluster.get(at, key) != Answer::Nil
 }
 
-/// Keeps all clocks an hour ahead for so many seconds, with writes.
+/// Keeps all clocks an hour ahead for `seconds` seconds, while writing keys with TTLs.
 fn run_ahead(cluster: &mut Cluster, seconds: u32) {
     cluster.ahead.fill(HOUR);
     (0..cluster.shards.len()).for_each(|at| cluster.wake(at));
@@ -62,7 +62,7 @@ fn ttls_keep_running_after_clocks_return() {
         cluster.pass(10 * SECOND);
         assert!(!shows(&mut cluster, 0, "lease"), "seed {seed}");
         assert!(!is_strong || !shows(&mut cluster, 0, "overtaken"), "seed {seed}");
-        // An absolute deadline, on a key that a stale claim would take for expired.
+        // Set an absolute expiry time on a key that a stale expiry watermark would treat as expired.
         cluster.hset(0, "hash", "a");
         cluster.expire(0, "hash", 600);
         cluster.pass(LONG);
@@ -95,7 +95,7 @@ fn a_wrong_time_does_not_outlast_its_epoch() {
     assert!(!shows(&mut cluster, 1, "lease"));
 }
 
-/// A lease that was taken by the wrong time ends when it should, also in eventual mode.
+/// A TTL that was set while the clocks were wrong still expires on time, also after a switch to eventual mode.
 #[test]
 fn a_rewind_corrects_deadlines_for_later_epochs() {
     let mut cluster = Cluster::new(3);

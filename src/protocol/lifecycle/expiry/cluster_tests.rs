@@ -1,4 +1,4 @@
-//! A cluster whose nodes have disks and clocks of their own, for the stories and laws of `expiry`.
+//! An in-memory test cluster for the `expiry` tests. Each node has its own disk and clock.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -17,12 +17,12 @@ use crate::protocol::wire::codec;
 use crate::protocol::wire::message::Envelope;
 use crate::protocol::wire::outcome::Token;
 
-/// What the clocks show when a story begins.
+/// The wall time at the start of a test, in milliseconds.
 pub(super) const BEGIN: u64 = 1_700_000_000_000;
 
 pub(super) const SECOND: Duration = Duration::from_secs(1);
 
-/// Long enough for everything that has ended to be forgotten.
+/// Long enough for all expired keys to be purged.
 pub(super) const LONG: Duration = Duration::from_secs(180);
 
 pub(super) struct Cluster {
@@ -31,15 +31,15 @@ pub(super) struct Cluster {
     pub(super) disks: Vec<Vec<Vec<u8>>>,
     /// How far each clock is ahead, in milliseconds.
     pub(super) ahead: Vec<u64>,
-    /// Nodes that are not woken.
+    /// Nodes whose timers do not fire.
     pub(super) asleep: BTreeSet<usize>,
     pub(super) cut: BTreeSet<(usize, usize)>,
     pub(super) damage: usize,
-    /// Loses, doubles and turns around what is sent, and keeps what was written off the disk for a while.
+    /// If set, injects faults: messages are dropped, duplicated and reordered, and disk syncs are delayed.
     random: Option<fastrand::Rng>,
-    /// How many of a disk's pieces a crash leaves, and what is to be called once all of them are durable.
+    /// For each disk, the number of pieces that survive a crash, and the tokens to report at its next sync.
     synced: Vec<(usize, Vec<u64>)>,
-    /// Keys of which a node has told that their deadlines have passed, and when.
+    /// The expiry events so far, as (node, key, time).
     pub(super) passed: Vec<(usize, Key, Time)>,
     wire: VecDeque<(usize, usize, Vec<u8>)>,
     replies: Vec<(Token, Reply)>,
@@ -58,7 +58,7 @@ impl Cluster {
         Self::with(nodes, Careless::No, |_| ())
     }
 
-    /// Has the running nodes forget at once what retired members have missed.
+    /// Sets the backlog size of the running nodes to zero, so that they keep nothing for retired members.
     pub(super) fn keep_no_backlog(&mut self) {
         self.shards.iter_mut().flatten().for_each(|shard| shard.backlog_mut().set_size(Some(0)));
     }
@@ -89,7 +89,7 @@ impl Cluster {
         cluster
     }
 
-    /// One node more.
+    /// Adds and starts a node. Returns its index.
     pub(super) fn join(&mut self) -> usize {
         let at = self.shards.len();
         self.shards.push(None);
@@ -100,7 +100,7 @@ impl Cluster {
         at
     }
 
-    /// Starts a node from its disk, after a crash if it runs.
+    /// Starts a node from its disk. A running node crashes first.
     pub(super) fn start(&mut self, at: usize) {
         self.stop(at);
         self.starts += 1;
@@ -201,7 +201,7 @@ impl Cluster {
         self.sync(at, false);
     }
 
-    /// What a node has written becomes durable; with random seed only where it is urgent.
+    /// Makes a node's records durable. While faults are injected, does so only if `urgent`.
     pub(super) fn sync(&mut self, at: usize, urgent: bool) {
         if self.random.is_some() && !urgent {
             return;
@@ -220,7 +220,7 @@ impl Cluster {
         self.handle(at, Input::Wake(wall));
     }
 
-    /// From now on messages are lost, doubled and turned around, and disks lag behind; without random seed not.
+    /// With a seed, restarts all nodes and injects message and disk faults from now on. `None` turns faults off.
     pub(super) fn trouble(&mut self, random: Option<u64>) {
         self.random = random.map(fastrand::Rng::with_seed);
         if random.is_some() {
@@ -228,13 +228,13 @@ impl Cluster {
         }
     }
 
-    /// The end of that.
+    /// Stops injecting faults, and syncs all disks.
     pub(super) fn calm(&mut self) {
         self.random = None;
         (0..self.shards.len()).for_each(|at| self.sync(at, true));
     }
 
-    /// Loses what is under way.
+    /// Drops all messages in flight.
     pub(super) fn lose(&mut self) {
         self.wire.clear();
     }
@@ -243,7 +243,7 @@ impl Cluster {
         self.deliver_some(usize::MAX);
     }
 
-    /// Delivers no more than so many messages.
+    /// Delivers up to `most` messages.
     pub(super) fn deliver_some(&mut self, most: usize) {
         for _ in 0..most {
             if self.wire.is_empty() {
@@ -266,7 +266,7 @@ impl Cluster {
         }
     }
 
-    /// Lets time pass at all nodes that are not asleep.
+    /// Advances time, delivering messages and firing the timers of all nodes that are not asleep.
     pub(super) fn pass(&mut self, time: Duration) {
         let end = self.now + time;
         loop {
@@ -305,20 +305,20 @@ impl Cluster {
         panic!("no answer");
     }
 
-    /// How many cells of clients a node keeps.
+    /// Counts a node's cells, excluding those of reserved keys.
     pub(super) fn cells(&self, at: usize) -> usize {
         let store = self.shard(at).store();
         store.all().filter(|(_, _, cell)| !cell.key.is_reserved()).count()
     }
 
-    /// All nodes hold the same, and nobody has noticed anything else.
+    /// Whether all nodes hold the same data, and none has ever reported damage.
     pub(super) fn agree(&self) -> bool {
         let mut summaries = self.shards.iter().flatten().map(Shard::summary);
         let first = summaries.next();
         self.damage == 0 && summaries.all(|other| Some(other) == first)
     }
 
-    /// Whether it was set, and not refused.
+    /// Sets a key that expires in `seconds`. Returns false if the write was refused.
     pub(super) fn set(&mut self, at: usize, key: &str, seconds: u64) -> bool {
         let expiry = Deadline::Ends(Ends::At((self.wall(at).0 + seconds * 1_000) as i64));
         let set = Operation::set(key, "value", expiry);

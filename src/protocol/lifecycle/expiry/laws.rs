@@ -1,5 +1,4 @@
-//! Laws of forgetting: nobody can tell from any answer whether a node has forgotten a key that has ended,
-//! and all end with the same.
+//! Property tests of expiry: no answer reveals whether a node has purged an expired key, and all nodes converge.
 
 use std::collections::BTreeSet;
 
@@ -19,25 +18,25 @@ const KEYS: [&str; 3] = ["k", "l", "m"];
 /// A step of a run.
 #[derive(Clone, Debug)]
 enum Step {
-    /// A client asks a node.
+    /// A client sends a command to a node.
     Ask { node: usize, kind: u8, key: usize, name: usize, ttl: u64 },
     /// Time passes, in seconds.
     Pass(u64),
-    /// A node sleeps, or wakes again.
+    /// A node's timers stop (true) or resume.
     Sleep(usize, bool),
-    /// A link goes, or comes back.
+    /// A link is cut (true) or restored.
     Cut(usize, usize, bool),
-    /// What is under way is lost.
+    /// All messages in flight are lost.
     Lose,
     /// A node crashes and starts again.
     Crash(usize),
     /// A node resyncs.
     Rebuild(usize),
-    /// A node is retired by another.
+    /// The first node retires the second.
     Retire(usize, usize),
 }
 
-/// Without trouble everybody hears of everything before the next step.
+/// Generates a run. Without faults, every message is delivered before the next step.
 fn steps(nodes: usize, with_trouble: bool) -> impl proptest::strategy::Strategy<Value = Vec<Step>> {
     let node = move || 0..nodes;
     let ttl = prop_oneof![1..8u64, 30..120u64];
@@ -82,7 +81,7 @@ fn operation(kind: u8, key: usize, name: usize, end: u64) -> Operation<'static> 
     }
 }
 
-/// What a node answers to everything that can be asked.
+/// Returns a node's answers to all read commands on all keys.
 fn answers(cluster: &mut Cluster, at: usize) -> Vec<Answer> {
     let mut answers = vec![cluster.ask(at, Operation::Keys(Keys::Size))];
     let reads = KEYS.into_iter().flat_map(reads);
@@ -133,7 +132,7 @@ fn heal(cluster: &mut Cluster) {
     cluster.pass(LONG + LONG);
 }
 
-/// What a node adds to a value of some kind: nothing that anybody else adds.
+/// Returns a write that grows a counter, set, hash or list by one. `number` makes the element unique.
 fn addition(kind: u8, number: &str) -> Operation<'_> {
     let (key, name) = (Argument::from("key"), Argument::from(number));
     match kind {
@@ -144,7 +143,7 @@ fn addition(kind: u8, number: &str) -> Operation<'_> {
     }
 }
 
-/// How much a key holds of the kind.
+/// Returns the value of the counter, or the size of the set, hash or list.
 fn size(cluster: &mut Cluster, at: usize, kind: u8) -> Answer {
     let key = "key".into();
     let answer = cluster.ask(
@@ -168,8 +167,8 @@ fn size(cluster: &mut Cluster, at: usize, kind: u8) -> Answer {
 proptest! {
     #![proptest_config(proptest::test_runner::Config::with_cases(400))]
 
-    /// A key ends again and again, and whoever writes it then does not know yet that others do so as well:
-    /// what each of them adds is there in the end, whether some have forgotten the key by then or not.
+    /// A key expires repeatedly, and each time several nodes recreate it concurrently. Every addition survives, whether
+    /// or not some nodes have purged the key by then.
     #[test]
     #[ignore = "needs the optimised build of tests/run"]
     fn what_several_add_after_a_deadline_is_all_there(
@@ -202,9 +201,8 @@ proptest! {
 proptest! {
     #![proptest_config(proptest::test_runner::Config::with_cases(200))]
 
-    /// Of two runs that are alike but that in one nothing is ever forgotten, all answers are alike; and
-    /// in the other nothing is left in the end of what has ended. Nodes that write a key that is over at
-    /// the same time do not know of each other here: each may begin it again.
+    /// Two runs that differ only in that one never purges give the same answers, and the other run ends without expired
+    /// keys. Nodes that write an expired key concurrently do not know of each other here, so each may recreate it.
     #[test]
     #[ignore = "needs the optimised build of tests/run"]
     fn no_answer_tells_whether_anything_was_forgotten(
@@ -226,8 +224,8 @@ proptest! {
         prop_assert_eq!(&told[0], &told[1]);
     }
 
-    /// Whatever is lost, whoever crashes, resyncs again or is retired: all answer alike in the end,
-    /// nobody takes another for damaged, and nothing is left of what has ended.
+    /// Despite message loss, crashes, resyncs and retirements, all nodes finally give the same answers, none reports
+    /// damage, and no expired key remains.
     #[test]
     #[ignore = "needs the optimised build of tests/run"]
     fn all_end_with_the_same(

@@ -1,4 +1,4 @@
-//! Deleted and expired keys under a memory limit.
+//! Tests that deleted and expired keys are freed under a memory limit.
 
 use super::cluster_tests::{Cluster, LONG, SECOND, id};
 use crate::protocol::command::operation::{Answer, Keys, Mode, Operation};

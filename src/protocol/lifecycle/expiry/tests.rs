@@ -1,4 +1,4 @@
-//! Stories of keys that end.
+//! Scenario tests of key expiry and purging. The parent module explains watermarks and expiry markers.
 
 use std::collections::BTreeSet;
 
@@ -19,8 +19,8 @@ fn names(names: &[&str]) -> Answer {
     Answer::Array(names.iter().map(|name| Answer::bulk(*name)).collect())
 }
 
-/// Clients that always set deadlines leave nothing behind, and what is said and written about that does
-/// not depend on how many keys there were.
+/// Expired keys leave nothing behind, and the number of writes needed to purge them does not depend on the number of
+/// keys.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn what_has_ended_is_forgotten_without_a_word() {
@@ -48,7 +48,7 @@ fn what_has_ended_is_forgotten_without_a_word() {
                 let store = cluster.shard(at).store();
                 assert_eq!((store.keys_live(), store.tombstones()), (0, 0));
                 assert_eq!(cluster.shard(at).counters().keys_expired, keys as u64 + 1);
-                // With few keys the claims take more than they did.
+                // With few keys, the watermarks take more memory than the keys did.
                 assert!(keys == 10 || store.bytes() < before);
             }
             let written = counted(&cluster) - local;
@@ -61,7 +61,7 @@ fn what_has_ended_is_forgotten_without_a_word() {
     assert!((2..=6).contains(&written[0]) && written[0] == written[1], "{written:?}");
 }
 
-/// A node that is alone forgets as well, and what it wrote down before does not bring anything back.
+/// A single node purges too, and replaying its journal brings nothing back.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_single_node_forgets_for_good() {
@@ -78,8 +78,8 @@ fn a_single_node_forgets_for_good() {
     assert_eq!(cluster.shard(0).summary().1, before);
 }
 
-/// Who takes the deadline away in time, where nobody hears of it, is heard in the end: as long as a
-/// member is away nothing is forgotten.
+/// A partitioned member removes or extends a TTL in time. The key survives, because nothing is purged while a member is
+/// away.
 #[test]
 fn a_deadline_that_was_taken_away_in_time_does_not_pass() {
     for put_off in [false, true] {
@@ -105,8 +105,8 @@ fn a_deadline_that_was_taken_away_in_time_does_not_pass() {
     }
 }
 
-/// Where nothing is ever deleted a member that is lost for good holds up what has ended as well: it is named,
-/// until it has been away too long.
+/// Even without tombstones, a permanently lost member blocks the purging of expired keys. It is reported as the blocker
+/// until it is retired.
 #[test]
 fn who_is_lost_for_good_is_retired_where_there_are_only_deadlines() {
     let mut cluster = Cluster::with(3, Careless::No, |config| config.retire_after = 2 * LONG);
@@ -127,8 +127,8 @@ fn who_is_lost_for_good_is_retired_where_there_are_only_deadlines() {
     assert!(cluster.agree());
 }
 
-/// One node has forgotten a key and writes it again, another still has what there was: both show the
-/// same, with every command that may follow.
+/// One node has purged a key and recreates it, while another still has the expired cells. Both return the same data
+/// afterwards.
 #[test]
 fn a_write_after_forgetting_is_not_taken_for_an_old_one() {
     for careless in [Careless::No, Careless::ForgetsEarly] {
@@ -142,7 +142,7 @@ fn a_write_after_forgetting_is_not_taken_for_an_old_one() {
         while careless == Careless::No && !(claims(&cluster, 0) && claims(&cluster, 1)) {
             cluster.pass(Duration::from_millis(100));
         }
-        // It answers, but does nothing by itself.
+        // Node 1 still handles messages, but its timers do not fire.
         cluster.asleep.insert(1);
         while cluster.cells(0) > 0 {
             cluster.pass(SECOND);
@@ -164,8 +164,7 @@ fn a_write_after_forgetting_is_not_taken_for_an_old_one() {
     }
 }
 
-/// The snapshot has a key as it was written again, and the journal that is read over it begins before it
-/// was forgotten.
+/// The snapshot has the recreated key, and the journal that is replayed over it begins before the purge.
 #[test]
 fn older_records_do_not_bring_back_what_was_forgotten() {
     let mut cluster = Cluster::new(1);
@@ -188,8 +187,8 @@ fn older_records_do_not_bring_back_what_was_forgotten() {
     assert_eq!(cluster.cells(0), 2);
 }
 
-/// A node that is filled by one that claims that a key is purgeable takes that over: it does not mix what is
-/// left of the key with what is written by those who have forgotten it.
+/// A new node adopts the watermark of the peer that it syncs from. So it does not mix a purgeable key's remaining cells
+/// with writes from nodes that have purged the key.
 #[test]
 fn who_is_filled_knows_what_is_ripe() {
     let mut cluster = Cluster::new(2);
@@ -205,7 +204,7 @@ fn who_is_filled_knows_what_is_ripe() {
     assert!((0..2).all(|at| cluster.cells(at) == 2), "nobody has forgotten it");
     cluster.asleep.insert(1);
     cluster.set_cut(0, 1, true);
-    // It meets the second one only.
+    // The new node connects only to node 1.
     cluster.cut.insert((0, 2));
     let new = cluster.join();
     cluster.asleep.remove(&1);
@@ -222,8 +221,8 @@ fn who_is_filled_knows_what_is_ripe() {
     assert!(cluster.agree());
 }
 
-/// Who writes to a node that resyncs, and gives the key a deadline, does not bring back what had ended under an
-/// earlier one: neither as long as everybody keeps that, nor where others claim that it is purgeable.
+/// Writing a key and setting its TTL at a resyncing node does not revive the key's expired content, whether or not
+/// other members have declared it purgeable.
 #[test]
 fn a_deadline_set_at_a_node_that_fills_itself_brings_nothing_back() {
     for is_purgeable in [false, true] {
@@ -248,7 +247,7 @@ fn a_deadline_set_at_a_node_that_fills_itself_brings_nothing_back() {
     }
 }
 
-/// What a node has put away and makes again begins again where the key is over meanwhile.
+/// A retired member returns with a write to a key that has expired meanwhile. All nodes end up with the same content.
 #[test]
 fn what_is_made_anew_does_not_join_what_is_over() {
     let mut cluster = Cluster::new(3);
@@ -271,7 +270,7 @@ fn incr() -> Operation<'static> {
     Operation::Text(Text::Add { key: "key".into(), by: 1 })
 }
 
-/// What a node has counted again while nobody heard of it stays when it resyncs again.
+/// A partitioned node restarts an expired counter. The new value survives that node's resync.
 #[test]
 fn what_was_begun_after_a_deadline_outlives_a_rebuild() {
     let mut cluster = Cluster::new(3);
@@ -280,7 +279,7 @@ fn what_was_begun_after_a_deadline_outlives_a_rebuild() {
     cluster.expire(0, "key", 10);
     cluster.deliver();
     [0, 1].into_iter().for_each(|at| cluster.set_cut(at, 2, true));
-    // Its counter is ahead, and the last of this is written to the key itself.
+    // Put node 0's Lamport counter ahead, and then write the key with that higher stamp.
     (0..5).for_each(|_| cluster.hset(0, "other", "name"));
     cluster.ask(0, incr());
     cluster.pass(15 * SECOND);
@@ -294,7 +293,7 @@ fn what_was_begun_after_a_deadline_outlives_a_rebuild() {
     assert!(cluster.agree());
 }
 
-/// An end that nobody has heard of says nothing about what was written since everybody else had forgotten the key.
+/// A returning member's expiry marker does not delete data that the other nodes wrote after they purged the key.
 #[test]
 fn who_returns_does_not_end_what_was_written_since() {
     let mut cluster = Cluster::new(3);
@@ -317,7 +316,8 @@ fn who_returns_does_not_end_what_was_written_since() {
     assert!(cluster.agree());
 }
 
-/// Several commands in one write begin a key again as each alone does, also where nobody needs to be told of its end.
+/// A transaction recreates an expired key as single commands do, also when the key is agreed and needs no expiry
+/// marker.
 #[test]
 fn a_batch_begins_a_key_that_is_agreed_on() {
     let mut cluster = Cluster::new(2);
@@ -341,8 +341,8 @@ fn a_batch_begins_a_key_that_is_agreed_on() {
     assert!(cluster.agree());
 }
 
-/// In strong mode voters forget at different times, and write the same all the same; and a switch finds
-/// the same fingerprints whether a node has forgotten or not.
+/// In strong mode, voters purge at different times but still write the same cells. A mode switch finds equal
+/// fingerprints whether or not a node has purged.
 #[test]
 fn voters_write_the_same_whether_they_have_forgotten_or_not() {
     let mut cluster = Cluster::with(3, Careless::No, |config| config.voters = 3);
@@ -357,7 +357,7 @@ fn voters_write_the_same_whether_they_have_forgotten_or_not() {
     while !agreed(&cluster) {
         cluster.pass(Duration::from_millis(500));
     }
-    // Only the first forgets before the switch.
+    // Only node 0 purges before the switch.
     cluster.shards[1].as_mut().unwrap().state_mut().break_rule(Careless::KeepsExpired);
     cluster.shards[2].as_mut().unwrap().state_mut().break_rule(Careless::KeepsExpired);
     cluster.pass(10 * SECOND);
@@ -382,7 +382,7 @@ fn voters_write_the_same_whether_they_have_forgotten_or_not() {
         assert_eq!(cluster.hkeys(at, "b"), names(&["new"]));
         assert_eq!(cluster.hkeys(at, "c"), names(&[]));
     }
-    // What ends in strong mode is forgotten there, once the log's time has passed it.
+    // A key that expires in strong mode is purged once the log's time has passed its expiry.
     cluster.expire(2, "a", 10);
     cluster.set(0, "d", 10);
     (0..3).for_each(|at| cluster.shards[at].as_mut().unwrap().state_mut().break_rule(Careless::No));
@@ -403,8 +403,8 @@ fn voters_write_the_same_whether_they_have_forgotten_or_not() {
     assert!(cluster.agree());
 }
 
-/// A clock that is far ahead makes nobody forget early, and one that is set back does not make a node
-/// write by a time that has passed for all.
+/// A clock that is far ahead makes no node purge early. A clock that is set back does not make a node evaluate writes
+/// at a time that has passed for all members.
 #[test]
 fn a_wrong_clock_makes_nobody_forget_early() {
     let mut cluster = Cluster::new(2);
@@ -425,8 +425,8 @@ fn a_wrong_clock_makes_nobody_forget_early() {
     assert!(cluster.agree());
 }
 
-/// Listeners are told once of each deadline that passes, soon after it has, by the clock of their node,
-/// although the key is forgotten much later; and of none that passed before they listened.
+/// A node emits one event for each key, soon after the key expires by its own clock, although purging comes much later.
+/// Keys that expired before events were enabled get none.
 #[test]
 fn listeners_are_told_when_a_deadline_passes() {
     let mut cluster = Cluster::new(2);
@@ -455,7 +455,8 @@ fn listeners_are_told_when_a_deadline_passes() {
     }
 }
 
-/// Very many keys may have the same deadline, and others one right after it: listeners are told of each once.
+/// Each key gets exactly one event, even if several slices' worth of keys share an expiry time and others expire right
+/// after it.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn listeners_are_told_of_all_keys_with_the_same_deadline() {
@@ -475,8 +476,7 @@ fn listeners_are_told_of_all_keys_with_the_same_deadline() {
     assert_eq!((told.len(), cluster.passed.len()), (count + 100, count + 100));
 }
 
-/// Of an EXPIRE and a SET that did not know of each other the one with the greater stamp decides whether the new
-/// value has the deadline.
+/// Of a concurrent `EXPIRE` and `SET`, the one with the greater stamp decides whether the new value has a TTL.
 #[test]
 fn a_deadline_beside_a_new_value_holds_if_its_stamp_is_greater() {
     for expire_is_later in [false, true] {
@@ -485,7 +485,7 @@ fn a_deadline_beside_a_new_value_holds_if_its_stamp_is_greater() {
         cluster.ask(0, set("old"));
         cluster.deliver();
         cluster.set_cut(0, 1, true);
-        // Whoever has written more by then has the greater stamp.
+        // The node that has written more gets the greater stamp.
         for number in 0..10 {
             cluster.hset(usize::from(!expire_is_later), "other", &number.to_string());
         }
@@ -503,8 +503,8 @@ fn a_deadline_beside_a_new_value_holds_if_its_stamp_is_greater() {
     }
 }
 
-/// Where memory is full of keys that have ended, clients are refused until they are forgotten, and then
-/// not any more: in strong mode as well, where the log's time goes on although nobody asks it anything.
+/// When memory is full of expired keys, writes are refused only until those keys are purged. This also holds in strong
+/// mode, where the log's time must advance without requests.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn memory_comes_back() {
@@ -534,7 +534,7 @@ fn memory_comes_back() {
     }
 }
 
-/// A claim is read as it was written, and other bytes are none.
+/// A watermark round-trips through its encoding, and truncated bytes are rejected.
 #[test]
 fn a_claim_survives_encoding() {
     let mut dots = VersionVector::default();

@@ -1,7 +1,11 @@
-//! What a join makes of the cells of one key that only this replica holds.
+//! Decides what a join does with the cells of one key that only this replica holds.
 //!
-//! These cannot merge by their stamps, and are set aside as orphans:
-//! - An increment of a count that the other side has merged into a sum, or deleted. The count does not say which part is new.
+//! A *count* is the cell with one origin's share of a counter. A fold merges the counts of finished origins into a
+//! *sum*.
+//!
+//! The following cells cannot merge by their stamps, and are set aside as orphans:
+//! - An increment of a count that the other side has merged into a sum, or deleted. The count does not say which part
+//!   of it is new.
 //! - A write to a whole key that would leave only a part of such a sum or of a stream.
 //! - A late write that [`Ledger::can_merge`] refuses.
 
@@ -16,17 +20,18 @@ use crate::protocol::model::stamp::{Dot, Stamp};
 use crate::protocol::model::time::WallTime;
 use crate::protocol::wire::ledger::Ledger;
 
+/// What a join does with one cell.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Verdict {
-    /// It merges as it is.
+    /// The cell merges unchanged.
     Stays,
-    /// The peer has seen it, and no longer holds it.
+    /// The cell is removed, because the peer has seen it and no longer holds it.
     Gone,
-    /// It has no effect, and the peer's cells count in its place.
+    /// The cell is dropped without effect, and the peer's cells apply instead.
     Void,
-    /// It is the peer's. This replica has deleted it, but holds no cell that beats it.
+    /// The peer's cell needs a new tombstone: this replica has deleted it, but holds no cell that supersedes it.
     Deleted,
-    /// It is an orphan that waits for an operator.
+    /// The cell becomes an orphan that waits for an operator.
     Aside,
 }
 
@@ -41,13 +46,13 @@ pub(super) struct Sides<'a> {
     has_news: bool,
     /// The stamp of the latest part of a stream that this replica has not deleted.
     stream: Option<Stamp>,
-    /// The stamp of the latest sum that a fold has merged only there.
+    /// The stamp of the latest sum that only the peer has.
     merged: Option<Stamp>,
     /// The names of this replica's merged sums and set members, if it has a fold that the peer lacks.
     folded: BTreeSet<Field>,
 }
 
-/// One name for all adds of a set member, and one for all counts.
+/// Returns a name that all adds of one set member share, as do all counts of a key. Other cells keep their field name.
 fn group(cell: &CellWrite) -> Field {
     match role::role_of(&cell.key, &cell.field) {
         Role::Set | Role::Count => Field::new(role::set_prefix_of(&cell.field)),
@@ -82,7 +87,7 @@ impl<'a> Sides<'a> {
         mut only_ours: Vec<Stamped>,
         mut only_theirs: Vec<Stamped>,
     ) -> Self {
-        // The peer forgets such a key when our writes arrive, so it counts as forgotten now.
+        // The peer purges a purgeable key when our writes to it arrive, so treat the key as purged there already.
         let is_written =
             !key.is_reserved() && only_ours.iter().any(|it| !join.theirs.contains(it.1));
         if is_written && join.is_purgeable(shared.iter().chain(&only_theirs)) {
@@ -121,7 +126,8 @@ impl<'a> Sides<'a> {
         self.folded.contains(&group(cell))
     }
 
-    /// Decides about each cell that only this replica holds, and each delete that it has forgotten and nobody else made.
+    /// Returns the disposition of each cell that only this replica holds, and of each delete that only this replica
+    /// made and whose tombstone it has collected.
     pub(super) fn verdicts(&self) -> Vec<(Stamped, Verdict)> {
         let mut all: Vec<_> =
             self.only_ours.iter().map(|it| (it.clone(), self.verdict(it))).collect();
@@ -135,11 +141,12 @@ impl<'a> Sides<'a> {
         let begins =
             |wanted| all.iter().any(|((.., cell), it)| role::begins(&cell.field) && *it == wanted);
         if begins(Verdict::Aside) {
-            // What follows a write to the whole key depends on it.
+            // Later cells depend on the write to the whole key, so they become orphans with it.
             let staying = all.iter_mut().filter(|(_, it)| *it == Verdict::Stays);
             staying.for_each(|(_, verdict)| *verdict = Verdict::Aside);
         } else if begins(Verdict::Stays) && !self.has_news {
-            // That write has replaced the parts of a sum, to which the fold gave a later stamp.
+            // Our write to the whole key has replaced the parts of a sum, but the fold gave the sum a later stamp. So
+            // the sum needs a tombstone.
             let store = self.join.state.store();
             let sums = self.only_theirs.iter().filter(|(stamp, dot, cell)| {
                 role::is_merged(cell) && !store.would_lose(*stamp, dot.seq, cell)
@@ -169,7 +176,7 @@ impl<'a> Sides<'a> {
             return Verdict::Gone;
         }
         if self.key.is_reserved() {
-            // Members below level 23 take nothing of a dropped origin.
+            // Members below wire level 23 accept no cells of a dropped origin.
             let is_refused =
                 self.join.has_dropped(*dot) && self.join.state.level().get() < LEVEL_0_4;
             return if is_refused { Verdict::Gone } else { Verdict::Stays };
@@ -187,13 +194,14 @@ impl<'a> Sides<'a> {
         let is_bare_end = Role::of(&cell.field) == Role::End
             && !self.only_ours.iter().any(|(.., it)| is_live(it));
         if tears && is_bare_end {
-            // It only removes what has expired here, so there is nothing to set aside.
+            // A lone expiry marker only removes data that has expired here, so there is nothing to set aside.
             return Verdict::Void;
         }
         if tears || trust.left_out.is_some_and(refuses) { Verdict::Aside } else { Verdict::Stays }
     }
 
-    /// Whether the peer's counts add up to a sum of this replica, which has seen them all. The sum then adds nothing.
+    /// Whether the peer's counts add up to the local `sum`, and this replica has seen them all. The sum is then
+    /// redundant.
     fn has_parts_of(&self, sum: &CellWrite) -> bool {
         let amount = |cell: &CellWrite| cell.content.value().map_or(0, role::count_sum);
         let others = || self.only_ours.iter().map(|(.., it)| it).filter(|it| it.field != sum.field);
@@ -205,7 +213,8 @@ impl<'a> Sides<'a> {
             && parts.reduce(i64::wrapping_add) == Some(amount(sum))
     }
 
-    /// Whether the peer may have merged an earlier version of a count into a sum, or deleted it and forgotten that.
+    /// Whether the peer may have merged an earlier version of a count into a sum, or deleted it and collected the
+    /// tombstone.
     fn has_unknown_part(&self, version: &Stamped) -> bool {
         let (stamp, dot, cell) = version;
         if let Some((.., theirs)) =
@@ -221,10 +230,11 @@ impl<'a> Sides<'a> {
         (is_dropped && self.merged.is_some() || may_be_deleted) && !self.join.is_new_count(version)
     }
 
-    /// Tombstones for the peer's cells that a left-out replica has deleted, where it has collected the real ones.
+    /// Recreates tombstones for the peer's cells that a left-out replica has deleted, if it has collected the original
+    /// tombstones.
     fn forgotten_deletes(&self) -> impl Iterator<Item = Stamped> {
         let Join { state, trust, .. } = self.join;
-        // An expired key needs none, unless it was written again and its old TTL would hide that.
+        // An expired key needs no tombstones, unless it was written again and its old TTL would hide that write.
         let is_over = has_expired(self.theirs(), state.wall())
             && self.only_ours.iter().all(|it| self.join.theirs.contains(it.1));
         let counts = trust.left_out.is_some() && !trust.is_damaged && !is_over;
@@ -246,7 +256,8 @@ impl<'a> Sides<'a> {
         })
     }
 
-    /// Whether a new count of the peer certainly includes increments that this replica has deleted and forgotten.
+    /// Whether a new count of the peer certainly includes increments that this replica has deleted, and whose tombstone
+    /// it has collected.
     pub(super) fn has_deleted_part(&self, stamp: Stamp, dot: Dot, cell: &CellWrite) -> bool {
         let (state, first) = (self.join.state, role::floor(Role::Count, stamp, &cell.content));
         let has_seen_first = || {
@@ -273,7 +284,7 @@ impl Join<'_> {
         self.theirs.fold.is_some_and(|fold| fold.drops(dot.origin))
     }
 
-    /// Whether the last switch to strong mode went on without a cell that the peer has not seen.
+    /// Whether the last switch to strong mode completed without this cell, which the peer has not seen.
     fn has_missed(&self, ledger: &Ledger, (stamp, dot, cell): &Stamped) -> bool {
         let floor = role::floor(role::role_of(&cell.key, &cell.field), *stamp, &cell.content);
         let is_folded = self.is_blind && self.state.fold_holds(*dot);

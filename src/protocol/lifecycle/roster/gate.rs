@@ -1,15 +1,16 @@
 //! Decides in the handshake whether this replica gossips with a peer, joins its data or refuses it.
 //!
-//! When a link comes up, each side sends its incarnation, its digest and the other's [`Clearance`]. Nothing is sent or taken
-//! until the sender is cleared. A peer is cleared when
+//! When a link comes up, each side sends its incarnation, its digest and the other's [`Clearance`]. No data is sent or
+//! accepted until the peer is *cleared*, which requires that
 //! - its incarnation is current: it has not been retired, and no later one is known;
-//! - it holds everything up to this node's *horizon*, where tombstones were collected, or it asks for a full copy;
-//! - its entry, with its present origin, is in the roster.
+//! - it holds everything up to this node's *horizon*, where tombstones were collected, or it requests a full copy;
+//! - its entry, with its current origin, is in the roster.
 //!
-//! So a node gives writes only to members. A node that asks for a full copy gives nothing on that link, and joins the copy
-//! with its data (`join`). If neither node holds the other's horizon, each joins the other's data, and the lesser rank begins.
+//! So a node sends writes only to members. A node that requests a full copy sends no data on that link, and joins the
+//! copy with its own data (`join`). If neither node holds the other's horizon, each joins the other's data, and the
+//! node with the lower rank begins.
 //!
-//! A message counts only under the sender's present origin. One of an earlier incarnation is ignored.
+//! A message is accepted only under the sender's current origin. Messages of earlier incarnations are ignored.
 
 use super::Roster;
 use crate::protocol::gossip::Gossip;
@@ -23,7 +24,7 @@ use crate::protocol::wire::member::{Clearance, Handshake};
 use crate::protocol::wire::switch::Start;
 
 impl Roster {
-    /// How a peer that has greeted stands here. `covered`: whether it holds all that was collected here.
+    /// Decides a peer's clearance from its handshake. `covered` says whether the peer holds this node's horizon.
     pub(crate) fn clearance(
         &self,
         peer: NodeId,
@@ -39,7 +40,7 @@ impl Roster {
         }
     }
 
-    /// Whether a peer has greeted under an origin other than this one.
+    /// Whether the peer's last handshake came from an origin other than `origin`.
     pub(crate) fn is_other_incarnation(&self, peer: NodeId, origin: Origin) -> bool {
         self.incarnations
             .get(&peer)
@@ -47,7 +48,7 @@ impl Roster {
             .is_some_and(|known| known != origin)
     }
 
-    /// The next handshake for a live peer, without what concerns the consistency mode.
+    /// Builds the next handshake for a live peer. The caller fills in the fields about the consistency mode.
     pub(crate) fn handshake_for(
         &mut self,
         state: &Replicated,
@@ -86,7 +87,8 @@ impl Roster {
         self.own.is_none() && self.active(state.config().node) != Some(state.config().origin)
     }
 
-    /// Whether this node must write its entry again for a peer that does not know it, and whose counter is `theirs`.
+    /// Whether this node must rewrite its entry for a peer that does not know it. `theirs` is the peer's Lamport
+    /// counter.
     pub(crate) fn must_enroll(
         &self,
         state: &Replicated,
@@ -95,13 +97,15 @@ impl Roster {
         theirs: Lamport,
     ) -> bool {
         let own = self.own.and_then(|dot| state.store().stamp(dot));
-        // One of an earlier epoch loses to what others have written of this node since.
+        // An entry with an earlier epoch or counter loses to entries that other members have written for this node
+        // since.
         let is_late = |stamp: Stamp| (stamp.epoch, stamp.lamport) < (state.epoch(), theirs);
-        // And so may one with the same counter as theirs.
+        // An entry with the same counter as the peer's may lose too.
         let is_even = own.is_some_and(|it| (it.epoch, it.lamport) == (state.epoch(), theirs));
         let tries = is_even && gossip.count_tie(peer);
-        // Who leaves is unknown to all who have heard of it: to say it again each time would leave gaps, as
-        // they take nothing else, and nobody could confirm that they have all of it.
+        // A leaving node is `Unknown` to every peer that has learned of its leaving. Rewriting its entry each time
+        // would leave gaps in its dots, because peers accept nothing else from it, and no peer could confirm that it
+        // holds all of this node's writes.
         let leaves = self.leaving && own.is_some();
         !leaves && (own.is_none_or(is_late) || tries)
     }

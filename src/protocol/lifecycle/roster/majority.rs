@@ -15,13 +15,13 @@ use crate::protocol::model::integrity::Duty;
 use crate::protocol::model::majority::Tally;
 use crate::protocol::state::Replicated;
 
-/// Whether this node counts.
+/// Whether this node counts towards majorities.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) enum Rest {
     #[default]
     Counts,
     Stopping,
-    /// It rested when it was started.
+    /// The node was resting when it started, and has not reached a majority since.
     Returned,
 }
 
@@ -31,7 +31,7 @@ impl Roster {
         self.declaration(node).is_some_and(|it| it.is_resting)
     }
 
-    /// Whether `is_in` holds for most of the members that count, apart from those in `without`.
+    /// Whether `is_in` holds for a majority of the members that are not resting, ignoring those in `without`.
     pub(crate) fn is_majority(&self, without: &[NodeId], is_in: impl Fn(NodeId) -> bool) -> bool {
         let members = self.actives().map(|(node, _)| node).filter(|it| !without.contains(it));
         Tally::of(members, |node| self.rests(node), is_in).is_majority()
@@ -51,7 +51,7 @@ impl Roster {
         })
     }
 
-    /// Begins to rest if the members that stay keep a majority. Returns whether the entry must be written.
+    /// Starts resting, if the remaining members keep a majority. Returns whether this node's entry must be rewritten.
     pub(crate) fn begin_rest(&mut self, state: &Replicated, gossip: &Gossip) -> bool {
         let own = state.config().node;
         let has_successor = self.actives().any(|(node, _)| node != own && !self.rests(node));
@@ -63,7 +63,7 @@ impl Roster {
         begins
     }
 
-    /// Counts again once it is linked with a majority. Returns whether the entry must be written.
+    /// Stops resting once this node is linked with a majority. Returns whether its entry must be rewritten.
     pub(crate) fn end_rest(&mut self, state: &Replicated, gossip: &Gossip) -> bool {
         let ends = self.rest == Rest::Returned
             && state.may(Duty::Membership)

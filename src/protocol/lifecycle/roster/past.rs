@@ -1,7 +1,8 @@
-//! Which past members the roster remembers after a fold.
+//! Decides which past members the roster keeps after a fold.
 //!
-//! A retired member may be a laptop that returns with writes of its own. While its origin is in the vectors, its
-//! counts are not merged, so later increments can be added exactly. So the latest past members stay.
+//! A retired member may be a laptop that returns with writes of its own. While its origin is in the vectors, its shares
+//! of counters are not merged into sums, so its later increments can be added exactly. The most recent past members are
+//! therefore kept.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -11,11 +12,11 @@ use crate::protocol::gossip::Gossip;
 use crate::protocol::model::id::{NodeId, Origin};
 use crate::protocol::state::Replicated;
 
-/// So many past members stay, or half as many as there are active ones if that is more.
+/// A fold keeps this many past members, or half the number of active members if that is more.
 const PAST_MIN: usize = 8;
 
 impl Roster {
-    /// The members whose entries outlast a fold.
+    /// Returns the members whose entries a fold keeps.
     pub(crate) fn lasting(&self, voters: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
         let is_needed = |node: &NodeId| {
             self.active(*node).is_some()
@@ -34,7 +35,7 @@ impl Roster {
         lasting.into_iter().collect()
     }
 
-    /// The origins under which a member may write, or under which a retired one may hold writes that nobody else has.
+    /// Returns the origins under which a member may write or, if it is retired, may hold writes that no other node has.
     pub(crate) fn open_origins(&self, node: NodeId) -> impl Iterator<Item = Origin> {
         self.member(node).filter(|it| it.state != State::Left).into_iter().flat_map(|member| {
             let former = member.former.iter().filter(|_| member.state == State::Retired);
@@ -46,7 +47,8 @@ impl Roster {
         self.declaration(node).and_then(|it| it.site?.directory).is_some()
     }
 
-    /// The members with a directory that were retired since the last fold. They may be the other side of a split.
+    /// Returns the members with a data directory that were retired since the fold at `floor`. They may be the other
+    /// side of a split.
     pub(crate) fn rivals(&self, floor: u64) -> Vec<NodeId> {
         let is_rival = |node: &NodeId| {
             self.member(*node).is_some_and(|it| it.state == State::Retired)
@@ -56,7 +58,8 @@ impl Roster {
         self.members.keys().copied().filter(is_rival).collect()
     }
 
-    /// Whether they would be the larger side. If both sides folded, their sums could not be added up when they meet.
+    /// Whether the recently retired members would be the larger side of a split. If both sides folded, their counter
+    /// sums could not be added up when they reconnect.
     pub(crate) fn may_be_minority(&self, floor: u64) -> bool {
         let (rivals, actives): (_, Vec<_>) =
             (self.rivals(floor), self.actives().map(|(node, _)| node).collect());

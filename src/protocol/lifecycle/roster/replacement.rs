@@ -13,8 +13,8 @@ use crate::protocol::wire::declaration::Site;
 impl Roster {
     /// Lists the unlinked members, in any state, that ran where this node runs.
     ///
-    /// A name or an address alone counts only for a new identity. Nothing counts that a linked member
-    /// shares: cloned machines have one host name, and containers on several hosts one address.
+    /// A matching name or address alone is enough only if this node has a new identity. An attribute that a linked
+    /// member shares is ignored: cloned machines have one host name, and containers on several hosts have one address.
     pub(crate) fn predecessors(
         &self,
         state: &Replicated,
@@ -30,7 +30,8 @@ impl Roster {
             |node| has_port && site_of(node).is_some_and(|it| it.address == site.address);
         let same_site = |node| same_name(node) && site_of(node) == Some(site);
         let is_unique = |same: &dyn Fn(NodeId) -> bool| !gossip.peers().ids().any(same);
-        // In-memory nodes on free ports of one machine all look alike, and no partition parts them.
+        // In-memory nodes on ephemeral ports of one machine all have the same site, and no network partition can
+        // separate them.
         let by_site = is_unique(&same_site) || !has_port && site.directory.is_none();
         let by_name = is_new && is_unique(&same_name);
         let by_address = is_new && is_unique(&same_address);
@@ -44,13 +45,14 @@ impl Roster {
             .collect()
     }
 
-    /// Whether a member that the node at `site` replaces can have kept its data.
+    /// Whether `node`, which the node at `site` replaces, may still have its data.
     pub(crate) fn may_return(&self, node: NodeId, site: Site) -> bool {
         let theirs = self.declaration(node).and_then(|it| it.site);
         theirs.is_none_or(|it| it.directory.is_some() && it != site)
     }
 
-    /// The active members among `nodes`; `None` if there are any, and no majority of the rest is linked.
+    /// Returns the active members among `nodes`. Returns `None` if there are some, but this node is not linked with a
+    /// majority of the other members.
     pub(crate) fn replaceable(
         &self,
         state: &Replicated,

@@ -1,8 +1,8 @@
-//! Which member wrote under an origin, also after restarts and folds.
+//! Maps an origin to the member that wrote under it, also after restarts and folds.
 //!
-//! Every start takes a new origin. A member's entry names its latest 8 in `former`, but only those under which it met a
-//! peer. So a node also keeps its incarnations in its records, and declares their origins in its next entry. Nothing
-//! but the names that people read depends on this.
+//! Every start takes a new origin. A member's roster entry lists its latest 8 in `former`, but only those under which
+//! it connected to a peer. So a node also keeps its incarnations in its journal, and declares their origins in its next
+//! entry. The mapping is used only to show member names to people.
 
 use super::Roster;
 use crate::protocol::model::id::{NodeId, Origin};
@@ -10,14 +10,15 @@ use crate::protocol::model::level::LEVEL_0_7;
 use crate::protocol::state::Replicated;
 use crate::protocol::wire::record::{Append, Begin};
 
-/// So many past origins are kept in any case, because their writes may be among the recent conflicts.
+/// The number of recent origins that are always kept, because their writes may be among the recent conflicts.
 const RECENT_ORIGINS: usize = 24;
 
-/// Older ones are kept while the store has a cell of theirs, up to this many in all. Each takes 9 bytes of a handshake.
+/// Older origins are kept while the store has one of their cells, up to this many in total. Each takes 9 bytes of a
+/// handshake.
 const PAST_ORIGINS_MAX: usize = 128;
 
 impl Roster {
-    /// The member that writes or wrote under `origin`, with its name.
+    /// Returns the id and name of the member that writes or wrote under `origin`.
     pub(crate) fn writer<'a>(
         &'a self,
         state: &'a Replicated,
@@ -31,7 +32,7 @@ impl Roster {
         writer.map(|(node, member)| (node, member.name.as_str()))
     }
 
-    /// Notes incarnations of this node that are over.
+    /// Records incarnations of this node that have ended.
     pub(crate) fn note_ended(&mut self, state: &Replicated, ended: impl IntoIterator<Item = u64>) {
         self.ended.extend(ended);
         self.ended.sort_unstable();
@@ -43,7 +44,7 @@ impl Roster {
         &self.ended
     }
 
-    /// Records those incarnations for a snapshot, which replaces the records of their starts.
+    /// Writes the ended incarnations to a snapshot, which replaces the journal records of their starts.
     pub(crate) fn export_ended(&self, append: &mut Append) {
         self.ended.iter().for_each(|&incarnation| append.begin(Begin { incarnation }));
     }
@@ -66,7 +67,7 @@ impl Roster {
         self.past_origins = past;
     }
 
-    /// The origins in a member's entry, the oldest first.
+    /// Returns the origins in a member's entry, oldest first.
     fn listed(&self, node: NodeId) -> impl Iterator<Item = Origin> {
         let past = self.declaration(node).into_iter().flat_map(|it| &it.past_origins).copied();
         let latest = self.member(node).into_iter();
@@ -78,7 +79,7 @@ impl Roster {
     }
 }
 
-/// Applies the bounds to a list that has the oldest first.
+/// Applies `RECENT_ORIGINS` and `PAST_ORIGINS_MAX` to a list that is ordered oldest first.
 fn prune<T: Copy>(past: &mut Vec<T>, state: &Replicated, origin: impl Fn(T) -> Origin) {
     let recent = past.split_off(past.len().saturating_sub(RECENT_ORIGINS));
     past.retain(|it| state.store().has_cells_by(origin(*it)));

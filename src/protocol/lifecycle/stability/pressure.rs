@@ -1,10 +1,10 @@
-//! Memory pressure: when deleted and expired keys must go sooner than usual.
+//! Frees deleted and expired keys sooner under memory pressure.
 //!
-//! Purging them needs every active member (`stability`, `expiry`). Near the memory limit a majority
-//! retires an absent member after seconds instead of `retire_after`. The `backlog` then decides
-//! whether they go.
+//! Purging them needs every active member (`stability`, `expiry`). Near the memory limit, a majority retires an absent
+//! member after seconds instead of `retire_after`. The `backlog` then decides whether the keys are purged.
 //!
-//! A full cache makes a tombstone for every write, so it does not wait for gossip rounds to collect them.
+//! A full cache evicts a key, and so creates a tombstone, for every write. It therefore collects tombstones without
+//! waiting for gossip rounds.
 
 use std::time::Duration;
 
@@ -14,19 +14,21 @@ use crate::protocol::model::id::NodeId;
 use crate::protocol::state::Replicated;
 use crate::protocol::wire::notice::Notice;
 
-/// From this share on, absent members are retired. The rest takes writes until the purge is done.
+/// The percentage of the memory limit from which absent members are retired. The remaining memory absorbs writes until
+/// the purge is done.
 const RETIRE_PERCENT: usize = 75;
 
 /// How long a member may be unlinked under pressure: long enough to dial it again.
 const ABSENCE_MAX: Duration = Duration::from_secs(2);
 
-/// The same when a purge would free little: long enough for a restart.
+/// How long a member may be unlinked when a purge would free little: long enough for a restart.
 const RESTART_TIME: Duration = Duration::from_secs(60);
 
-/// Below the limit, a retirement is worth its cost only if at least one cell in so many can be purged.
+/// Below the limit, a retirement is worth its cost only if at least one in this many cells can be purged.
 const GARBAGE_RATIO: usize = 16;
 
-/// From this share on, a node that evicts asks all peers for their reports and collects at this interval.
+/// From this percentage of the memory limit, an evicting node requests all peers' reports and collects every
+/// `HURRY_INTERVAL`.
 const HURRY_PERCENT: usize = 95;
 const HURRY_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -36,7 +38,7 @@ impl Collection {
         state.can_evict() && state.uses_memory(HURRY_PERCENT)
     }
 
-    /// How often tombstones are collected.
+    /// Returns the time between two collection steps.
     pub(super) fn interval(state: &Replicated) -> Duration {
         match Self::is_hurried(state) {
             true => HURRY_INTERVAL.min(state.config().interval),
@@ -44,7 +46,8 @@ impl Collection {
         }
     }
 
-    /// Whether a member that has been absent for so long is to be retired, because that is about to stop writes.
+    /// Whether to retire a member that has been absent for `absence`, because the data kept for it is about to stop
+    /// writes. If so, records that and emits a warning.
     pub(crate) fn evicts(
         &mut self,
         state: &mut Replicated,
@@ -64,13 +67,13 @@ impl Collection {
         true
     }
 
-    /// How long a member may be absent at the current pressure; `None` without pressure.
+    /// Returns how long a member may be absent at the current memory pressure, or `None` without pressure.
     fn absence_max(&self, state: &Replicated) -> Option<Duration> {
         if !state.uses_memory(RETIRE_PERCENT) {
             return None;
         }
         let expired = state.store().keys_live() - state.store().keys_shown(state.wall());
-        // An expired key has at least a value and a deadline.
+        // An expired key has at least two cells: its value and its expiry time.
         let garbage = state.store().tombstones() + 2 * expired;
         match garbage * GARBAGE_RATIO >= state.store().cells() {
             true => Some(ABSENCE_MAX),
