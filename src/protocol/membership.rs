@@ -1,31 +1,33 @@
-//! Who answers: failure detection as a value.
+//! The failure detector, as a state machine without I/O.
 //!
-//! A [`Membership`] hears of links and datagrams, is woken, and says which peers answer. It is SWIM
-//! (Das, Gupta, Motivala 2002: probes, indirect probes, suspicion that can be refuted, gossip that
-//! rides along) by the crate `foca`, with a layer of its own above and below, because here every pair
-//! of nodes has a link:
+//! A [`Membership`] receives link changes, datagrams and timer wake-ups, and reports which peers are alive. It runs
+//! SWIM (Das, Gupta, Motivala 2002: probes, indirect probes, refutable suspicion, piggybacked gossip) through the crate
+//! `foca`. Every pair of nodes has a link here, so it adds these rules:
 //!
-//! - **A neighbour watches.** SWIM probes at random, so a dead node may stay unprobed for several
-//!   periods, and a short period costs traffic. In addition each node asks its neighbour, the next id
-//!   in a ring, whenever it has not heard from it for `WATCH_AFTER`: somebody notices a death within
-//!   that time, whatever the size of the cluster, for one small question.
-//! - **Everybody asks for himself.** A suspicion, wherever it comes from, is checked on one's own link:
-//!   a question every `ASK_INTERVAL` until something is heard. A peer is [`PeerState::Down`] only if
-//!   it was silent for `CONFIRM_AFTER` here *and* SWIM holds it suspected, unrefuted, or dead. So
-//!   lost packets alone, rumours alone, or a bad link alone accuse nobody.
-//! - **A question says what is suspected**, and the answer refutes it with a greater incarnation, which
-//!   gossip takes to whoever cannot hear the peer himself.
+//! - **Each node watches a neighbour.** SWIM probes at random, so a dead node may stay unprobed for several periods,
+//!   and a short period costs traffic. So each node also pings the next id in a ring, whenever that neighbour has been
+//!   silent for `WATCH_AFTER`. Some node then notices a failure within that time, at any cluster size, for one small
+//!   ping.
+//! - **Each node verifies a suspicion itself**, wherever it came from. It pings the suspect on its own link every
+//!   `ASK_INTERVAL` until something arrives. A peer is [`PeerState::Down`] only if it was silent for `CONFIRM_AFTER`
+//!   here *and* SWIM considers it dead, or suspected without a refutation. So packet loss, rumours or a bad link alone
+//!   never mark a peer as down.
+//! - **A ping carries the suspected incarnation.** The reply refutes it with a greater incarnation, which gossip
+//!   spreads to nodes that cannot reach the peer.
 //! - **Any frame is a sign of life** ([`MembershipInput::Heard`]), not only SWIM's.
-//! - **A slow link gets more time**: its slack (see `slack`) is added to the silence that is tolerated on it.
+//! - **A slow link gets more time.** Its slack, which grows with the round trip (see `slack`), is added to its
+//!   timeouts.
 //! - **Time in which the node itself did not run does not count** (see `clock`).
-//! - **A node that hears nobody doubts its own link first** (see `health`).
+//! - **A node that receives from no peer suspects its own link first** (see `health`).
 //!
-//! What must stay true: nothing that a datagram says is believed about a third node beyond its state
-//! under a name that the node itself has told us, so a liar can start questions, but neither accuse,
-//! nor invent members, nor take a name away. All maps hold only nodes that were linked, at most
-//! `PEERS_MAX`. The same inputs give the same outputs.
+//! A node's SWIM identity is its id and a *renewal* number, which rises when the node restarts or was declared dead.
 //!
-//! What is left out: who belongs to the cluster (this is about who answers), and nodes without links.
+//! Invariants: a datagram can change only the SWIM state of a third node, and only under an identity that the third
+//! node has sent us itself. So a lying peer can trigger pings, but cannot mark a node as down, invent members or take
+//! over an identity. All maps hold only nodes that were linked, at most `PEERS_MAX`. The same inputs give the same
+//! outputs.
+//!
+//! Out of scope: which nodes belong to the cluster (see the roster), and nodes without links.
 
 mod clock;
 mod health;
@@ -47,95 +49,95 @@ use wire::{Identity, Talk};
 
 pub use crate::protocol::membership::peer::PeerState;
 
-/// Peers that are remembered; beyond it, who has been away longest is forgotten. Four times the links
-/// that a node has at most, so that restarts under new names fit.
+/// The maximum number of remembered peers; beyond it, the longest-absent peer is forgotten. It is four times a node's
+/// maximum number of links, to leave room for restarts under new ids.
 const PEERS_MAX: usize = 1024;
-/// A neighbour that was silent for this long is asked whether it is there.
+/// The watched neighbour is pinged after this much silence.
 const WATCH_AFTER: Duration = Duration::from_millis(700);
-/// How often a silent peer is asked: four round trips within a site, and one across a continent.
+/// How often a silent peer is pinged: four round trips within a site, and one across a continent.
 const ASK_INTERVAL: Duration = Duration::from_millis(100);
-/// Silent for this long after the first question, a peer is suspected: then four questions went
-/// unanswered nearby, or two at 200 ms.
+/// A peer is suspected if it stays silent for this long after the first ping. By then four pings went unanswered on a
+/// short link, or two at a round trip of 200 ms.
 const SUSPECT_AFTER: Duration = Duration::from_millis(400);
-/// Silent for this long after the first question, and suspected by SWIM, a peer is down. Ten questions
-/// in vain: at 10 % loss in each direction this happens by chance once in 10⁷ suspicions, and then the
-/// refutation must have been lost as well on its way over all others.
+/// A peer is down if it stays silent for this long after the first ping, and SWIM suspects it. That is ten unanswered
+/// pings. At 10 % loss in each direction this happens by chance once in 10⁷ suspicions, and the refutation must also
+/// have been lost on its way through all other nodes.
 const CONFIRM_AFTER: Duration = Duration::from_secs(1);
-/// How long SWIM must have held it suspected by then, so that it could refute.
+/// How long SWIM must have suspected a peer before it is down, so that the peer has time to refute.
 const REFUTE_WITHIN: Duration = Duration::from_millis(600);
-/// A peer without a link that nobody vouches for is down after this.
+/// A peer without a link is down after this long, unless SWIM reports it alive.
 const UNLINKED_AFTER: Duration = Duration::from_secs(1);
-/// A neighbour that refuted our suspicion answers others but not us: another one is watched meanwhile,
-/// and if the link is cut, QUIC will end it.
+/// How long this node watches another neighbour after the current one has refuted our suspicion. Such a neighbour
+/// answers other nodes but not us. If its link is cut, QUIC will close it.
 const WATCH_REST: Duration = Duration::from_secs(60);
-/// How often linked peers that SWIM does not know, or holds dead, are greeted.
+/// How often this node announces itself to linked peers that SWIM does not know or considers dead.
 const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(1);
-/// How far ahead of ours a renewal of our own may be and still be taken over: 34 years of milliseconds.
+/// The largest jump of this node's renewal number that a peer can cause: 34 years in milliseconds.
 const RENEWAL_JUMP_MAX: u64 = 1 << 40;
 
-/// Something that happens to the failure detector.
+/// An input to the failure detector.
 #[derive(Clone, Copy, Debug)]
 pub enum MembershipInput<'a> {
-    /// There is a link to a peer.
+    /// A link to a peer came up.
     Linked(NodeId),
     /// The link to a peer is gone.
     Unlinked(NodeId),
     /// A datagram arrived.
     Datagram {
-        /// Who sent it, as the link has proven.
+        /// The sender, as authenticated by the link.
         from: NodeId,
-        /// What it says; anything may be in it.
+        /// The payload, which is not trusted.
         bytes: &'a [u8],
     },
-    /// Something else was heard from a peer.
+    /// Other traffic arrived from a peer, which shows that it is alive.
     Heard {
-        /// From whom.
+        /// The sender.
         from: NodeId,
-        /// When.
+        /// The time of arrival.
         at: Time,
     },
-    /// The time that was asked for has come.
+    /// The requested wake-up time has come.
     Wake,
 }
 
-/// What changed about a peer.
+/// A change of a peer's state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum MembershipEvent {
-    /// It does not answer us at the moment.
+    /// The peer currently does not answer this node.
     Suspected(NodeId),
-    /// It does not answer anybody: stop waiting for it.
+    /// The peer answers no node, so callers should stop waiting for it.
     Down(NodeId),
-    /// It is there: for the first time, or again.
+    /// The peer is reachable, for the first time or again.
     Alive(NodeId),
 }
 
-/// What is to be done.
+/// The actions that the caller must carry out.
 #[derive(Debug, Default)]
 pub struct MembershipOutput {
     /// Datagrams to try to send, each at most 1,100 bytes.
     pub send: Vec<(NodeId, Vec<u8>)>,
-    /// What changed.
+    /// The changes of peer states.
     pub events: Vec<MembershipEvent>,
-    /// When to wake the detector; replaces what was asked for before.
+    /// When to wake the detector. Replaces any earlier wake-up time.
     pub wake: Option<Time>,
 }
 
-/// What the detector has counted since its start.
+/// The detector's counters since its start.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, serde::Serialize)]
 pub struct MembershipCounters {
-    /// Datagrams made.
+    /// Datagrams sent.
     pub datagrams: u64,
-    /// Their bytes.
+    /// The total size of the sent datagrams.
     pub datagram_bytes: u64,
-    /// Datagrams that were not understood.
+    /// Received datagrams that were malformed or invalid.
     pub rubbish: u64,
     /// Times that a peer became suspected.
     pub suspected: u64,
     /// Times that a peer was declared down.
     pub downs: u64,
-    /// Times that others held this node dead and it renewed itself.
+    /// Times that other nodes declared this node dead, so that it took a new renewal number.
     pub renewals: u64,
-    /// Times that this node found that it had not run when it wanted to.
+    /// Times that this node woke up late, as when its process was stopped or starved.
     pub late: u64,
 }
 
@@ -152,8 +154,8 @@ pub struct Membership {
 }
 
 impl Membership {
-    /// The detector of node `me`, at `now`. `renewal` names this run of it: greater than those before,
-    /// such as the milliseconds since 1970; if it is not, peers say so and it is raised.
+    /// Creates the detector of node `me`. `renewal` identifies this run of the node, and should be greater than in
+    /// earlier runs: for example the milliseconds since 1970. If peers know a greater one, it is raised.
     pub fn new(me: NodeId, renewal: u64, seed: u64, now: Time) -> Self {
         Self {
             me,
@@ -167,7 +169,7 @@ impl Membership {
         }
     }
 
-    /// Takes one input; what comes of it is added to `output`.
+    /// Handles one input, and adds the resulting actions to `output`.
     pub fn handle(&mut self, now: Time, input: MembershipInput<'_>, output: &mut MembershipOutput) {
         self.now = self.clock.advance(now);
         match input {
@@ -203,24 +205,24 @@ impl Membership {
         output.wake = self.clock.ask(self.due());
     }
 
-    /// Takes the current round trip of every link. A [`MembershipInput::Wake`] must follow.
+    /// Sets the current round trip of every link. A [`MembershipInput::Wake`] must follow.
     pub(crate) fn set_round_trips(&mut self, links: impl IntoIterator<Item = (NodeId, Duration)>) {
         let mut greatest = Duration::ZERO;
         for (node, round_trip) in links {
             let Some(peer) = self.peers.get_mut(&node) else { continue };
-            // Half as much again, for jitter and an estimate that lags.
+            // Add 50 % for jitter and for an estimate that lags.
             peer.set_slack(self.now, slack::of(round_trip) * 3 / 2);
             greatest = greatest.max(peer.slack);
         }
         self.swim.set_slack(greatest, self.now);
     }
 
-    /// The peers that were linked in this run, whether they answer, and since when.
+    /// Returns each peer that was linked in this run, with its state and the time at which that state began.
     pub fn peers(&self) -> impl Iterator<Item = (NodeId, PeerState, Time)> {
         self.peers.iter().map(|(node, peer)| (*node, peer.state, peer.since))
     }
 
-    /// What was counted so far.
+    /// Returns the current counters.
     pub fn counters(&self) -> MembershipCounters {
         let (late, renewals) = (self.clock.late(), self.swim.renewals());
         MembershipCounters { late, renewals, ..self.counters }
@@ -252,7 +254,8 @@ impl Membership {
             self.counters.suspected += 1;
             output.events.push(MembershipEvent::Suspected(node));
         }
-        // It may have left, or both of us may be fine: whoever hears it lets it refute.
+        // The peer may have left, or only the link may have failed. If it is alive, it can refute through any node that
+        // reaches it.
         let identity = peer.renewal.map(|renewal| Identity { node, renewal });
         if let Some(identity) = identity {
             self.swim.suspect(identity, self.now);
@@ -269,7 +272,7 @@ impl Membership {
     }
 
     fn datagram(&mut self, from: NodeId, bytes: &[u8], now: Time, output: &mut MembershipOutput) {
-        // From whoever has no link (any more) nothing is taken: the link is what proves who it is.
+        // Ignore senders without a link, because only the link authenticates a sender.
         let Some(peer) = self.peers.get_mut(&from).filter(|peer| peer.linked) else { return };
         let Ok(talk) = wire::admit(from, self.me, bytes) else {
             self.counters.rubbish += 1;
@@ -311,7 +314,8 @@ impl Membership {
         self.heard(from, Duration::ZERO, now, output);
     }
 
-    /// Takes a renewal above one under which others know us, if our clock has been set back.
+    /// Raises this node's renewal number above `theirs`, under which peers know it. That is needed if its clock was set
+    /// back.
     fn outrank(&mut self, theirs: u64) {
         let ours = self.swim.incarnation().renewal;
         if theirs > ours && theirs - ours <= RENEWAL_JUMP_MAX {
@@ -319,7 +323,7 @@ impl Membership {
         }
     }
 
-    /// Looks after everything that time brings about.
+    /// Handles all timeouts that are due.
     fn look(&mut self, now: Time, output: &mut MembershipOutput) {
         self.learn();
         if let Some(neighbour) = self.neighbour()
@@ -350,7 +354,7 @@ impl Membership {
         }
     }
 
-    /// Asks a silent peer, suspects it, gives it up.
+    /// Pings a silent peer, suspects it or declares it down, depending on the length of its silence.
     fn look_at(&mut self, node: NodeId, patience: u32, now: Time, output: &mut MembershipOutput) {
         let Some(peer) = self.peers.get_mut(&node) else { return };
         if peer.state == PeerState::Down {
@@ -392,14 +396,14 @@ impl Membership {
         }
     }
 
-    /// The next linked node in the ring of ids that is worth watching.
+    /// Returns the next linked node in the ring of ids, skipping nodes that recently refuted our suspicion.
     fn neighbour(&self) -> Option<NodeId> {
         let after = self.peers.range(self.me..);
         let mut ring = after.chain(self.peers.range(..self.me));
         ring.find(|(_, peer)| peer.linked && self.now >= peer.rest_until).map(|(node, _)| *node)
     }
 
-    /// Takes over what SWIM thinks of each peer now, and doubts those that it suspects.
+    /// Copies SWIM's current view of each peer, and starts pinging the peers that it suspects.
     fn learn(&mut self) {
         if !self.swim.take_changed() {
             return;
@@ -426,7 +430,7 @@ impl Membership {
         output.send.push((to, bytes));
     }
 
-    /// When something has to be looked after next.
+    /// Returns the earliest pending deadline.
     fn due(&self) -> Option<Time> {
         if self.peers.is_empty() {
             return None;
@@ -440,7 +444,7 @@ impl Membership {
             if peer.linked {
                 return Some(peer.ask_at);
             }
-            // One that others hear is looked at again when they no longer do.
+            // An unlinked peer that SWIM reports alive needs no timer until that changes.
             let vouched = peer.swim.is_some_and(|view| view.state == foca::State::Alive);
             let verdict = since + peer.excused() + UNLINKED_AFTER * patience;
             let roll_call = Some(since + SUSPECT_AFTER).filter(|at| *at > self.now);
@@ -452,12 +456,12 @@ impl Membership {
         dues.chain(self.health.due()).min()
     }
 
-    /// Lets rumours live longer the more there are to hear them.
+    /// Passes the cluster size to SWIM, which retransmits updates more often in a larger cluster.
     fn resize(&mut self) {
         self.swim.resize(self.peers.values().filter(|peer| peer.linked).count());
     }
 
-    /// Forgets whoever has been without a link longest, if there are too many.
+    /// Forgets the peer that has been unlinked longest, if `PEERS_MAX` is reached.
     fn make_room(&mut self) {
         if self.peers.len() < PEERS_MAX {
             return;
@@ -501,7 +505,7 @@ mod tests {
             one.handle(Time::START, input, &mut output);
             prop_assert!(output.send.is_empty() && output.events.is_empty());
             prop_assert_eq!(one.counters().rubbish, 1);
-            // And it goes on as one that got none.
+            // Afterwards the detector behaves like one that never got the datagram.
             let mut wake = output.wake;
             for _ in 0..50 {
                 let Some(at) = wake else { break };

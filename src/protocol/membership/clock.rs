@@ -1,48 +1,47 @@
-//! A clock that runs only while its node runs.
+//! The failure detector's clock, which advances only while the node runs.
 //!
-//! A process that was stopped, or got no processor for a while, finds on waking that every deadline
-//! has passed, and would accuse all its peers of a silence that was its own. So of the time between
-//! two calls only that is believed which we meant to sleep, and a little more. And a node that has
-//! found itself late first takes in what has arrived meanwhile ([`GRACE`]), and then is slower to
-//! accuse for a while ([`Clock::patience`]): the local health of Lifeguard (Dadgar, Phillips, Currey
-//! 2018, section 4.A).
+//! A process that was stopped or starved of processor time wakes to find that every deadline has passed, and would
+//! suspect all its peers. So between two calls this clock advances by at most the intended sleep, plus a small
+//! tolerance. A node that woke late first processes the messages that arrived meanwhile ([`GRACE`]), and then uses
+//! longer timeouts for a while ([`Clock::patience`]). This is the local health multiplier of Lifeguard (Dadgar,
+//! Phillips, Currey 2018, section 4.A), here called *strain*.
 
 use std::time::Duration;
 
 use crate::protocol::model::time::Time;
 
-/// How much later than asked a wake may come without being taken for starvation: timers of a busy
-/// machine are some milliseconds late, a node without a processor is late by far more.
+/// How late a wake-up may be without counting as starvation. Timers on a busy machine are a few milliseconds late, and
+/// a starved node far more.
 const LATENESS_MAX: Duration = Duration::from_millis(100);
-/// How long a node that was late handles what has arrived before it looks at its deadlines.
+/// How long a node that woke late processes incoming messages before it checks its deadlines.
 const GRACE: Duration = Duration::from_millis(100);
-/// How far patience can grow, as a multiple of what was missed: Lifeguard's limit.
+/// The maximum strain, as in Lifeguard. Each point of strain extends a timeout by its normal length.
 const STRAIN_MAX: u32 = 7;
-/// So much lateness counts as one degree of strain, and after so much time on time one is forgotten.
+/// This much lateness adds one point of strain, and this much time without lateness removes one.
 const STRAIN_STEP: Duration = Duration::from_secs(1);
 
-/// With more links than this, the clock runs slower while there are signs of overload. Every node questions
-/// every suspect, so in a large cluster a few false suspicions cause enough traffic to cause more.
+/// With more links than this, the clock runs slower while there are signs of overload. Every node pings every suspect,
+/// so in a large cluster the traffic from a few false suspicions causes further ones.
 const FULL_SPEED_LINKS_MAX: usize = 50;
-/// So many peers silent at once are such a sign, as is being late.
+/// This many peers that are silent at once are a sign of overload, as is a late wake-up.
 const SILENT_PEERS_MAX: usize = 4;
-/// How many times slower the clock runs then.
+/// How many times slower the clock runs during overload.
 const SLOWDOWN: u32 = 8;
-/// For how long after the last sign, in the world's time.
+/// How long the slowdown lasts after the last sign of overload, in real time.
 const SLOWDOWN_TIME: Duration = Duration::from_secs(10);
 
-/// Turns the time of the world into time in which this node ran.
+/// Converts real time into the time during which this node ran.
 #[derive(Debug, Default)]
 pub(super) struct Clock {
-    /// Until when it runs slower, in the world's time.
+    /// The end of the slowdown, in real time.
     slow_until: Time,
     world: Time,
     own: Time,
-    /// When we asked to be woken, in the world's time.
+    /// The requested wake-up, in real time.
     wake: Option<Time>,
-    /// No deadline is looked at before this.
+    /// No deadline is checked before this time.
     grace_until: Time,
-    /// Deadlines have been looked at since the last grace.
+    /// Whether deadlines have been checked since the last grace period.
     looked: bool,
     strain: u32,
     strain_changed: Time,
@@ -54,7 +53,7 @@ impl Clock {
         Self { world: now, looked: true, ..Self::default() }
     }
 
-    /// Goes on to `now` and returns the node's own time.
+    /// Advances to the real time `now`, and returns the node's own time.
     pub(super) fn advance(&mut self, now: Time) -> Time {
         let gap = now.since(self.world);
         let meant = self.wake.map_or(gap, |wake| wake.since(self.world));
@@ -67,7 +66,7 @@ impl Clock {
             let steps = u32::try_from(steps).unwrap_or(STRAIN_MAX);
             self.strain = self.strain.saturating_add(steps).min(STRAIN_MAX);
             self.strain_changed = self.own;
-            // Who is always late must look at some time all the same.
+            // Never grant two grace periods in a row, or a node that is always late would never check its deadlines.
             if std::mem::take(&mut self.looked) {
                 self.grace_until = self.own + GRACE;
             }
@@ -78,38 +77,38 @@ impl Clock {
         self.own
     }
 
-    /// How many times slower than the world's time the node's own runs.
+    /// Returns how many times slower than real time the clock runs.
     pub(super) fn slowdown(&self) -> u32 {
         if self.world < self.slow_until { SLOWDOWN } else { 1 }
     }
 
-    /// Takes note of how many peers are linked, and how many of them are being questioned.
+    /// Checks for overload, given the numbers of linked peers and of silent peers that are being pinged.
     pub(super) fn observe(&mut self, links: usize, silent: usize) {
         if links > FULL_SPEED_LINKS_MAX && (self.strain > 0 || silent >= SILENT_PEERS_MAX) {
             self.slow_until = self.world + SLOWDOWN_TIME;
         }
     }
 
-    /// Whether deadlines may be looked at now.
+    /// Whether deadlines may be checked now. If so, records that they were.
     pub(super) fn looks(&mut self) -> bool {
         let looks = self.own >= self.grace_until;
         self.looked |= looks;
         looks
     }
 
-    /// The world's time at which our own will be `due`; remembered as the wake that was asked for.
+    /// Converts `due` from the node's own time to real time, and records the result as the requested wake-up.
     pub(super) fn ask(&mut self, due: Option<Time>) -> Option<Time> {
         self.wake =
             due.map(|due| self.world + due.max(self.grace_until).since(self.own) * self.slowdown());
         self.wake
     }
 
-    /// How often its usual patience a node has that was late: 1 if it was not.
+    /// Returns the factor by which timeouts are extended: 1 unless the node was late recently.
     pub(super) fn patience(&self) -> u32 {
         1 + self.strain
     }
 
-    /// How often the node was late.
+    /// Returns the number of late wake-ups.
     pub(super) fn late(&self) -> u64 {
         self.late
     }
