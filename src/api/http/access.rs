@@ -115,7 +115,7 @@ pub(super) fn is_own_address(source: IpAddr) -> bool {
     }
 }
 
-/// The password in an `Authorization` header. The user name of Basic is ignored.
+/// Extracts the password from an `Authorization` header. The user name of Basic authentication is ignored.
 fn password_in(header: &[u8]) -> Option<Vec<u8>> {
     let mut parts = header.splitn(2, |byte| *byte == b' ');
     let (scheme, value) = (parts.next()?, parts.next()?.trim_ascii());

@@ -1,4 +1,4 @@
-//! What the routes with a JSON request share: reading it, and turning errors into responses.
+//! Helpers for the routes that take a JSON request: reading the body, and turning errors into responses.
 
 use std::fmt::Display;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use serde::de::DeserializeOwned;
 use super::response::{Body, text};
 use crate::server::{Exact, PeerError};
 
-/// Enough for what a person types or pastes into a form.
+/// The largest request body: enough for what a person types or pastes into a form.
 const BODY_BYTES_MAX: usize = 1 << 20;
 
 const UPLOAD_TIME_MAX: Duration = Duration::from_secs(10);
@@ -61,12 +61,12 @@ pub(super) async fn read<T: DeserializeOwned>(body: Incoming) -> Result<T, Failu
     })
 }
 
-/// The bytes of a key in a request.
+/// Decodes a key given in a request.
 pub(super) fn key(key: Exact) -> Result<Vec<u8>, Failure> {
     key.into_bytes().ok_or_else(|| Failure::new(StatusCode::BAD_REQUEST, "the key is not base64"))
 }
 
-/// A duration in milliseconds, to the microsecond.
+/// Converts a duration to milliseconds, with microsecond precision.
 pub(super) fn millis(time: Duration) -> f64 {
     time.as_micros() as f64 / 1e3
 }

@@ -1,4 +1,4 @@
-//! What the HTTP listener answers.
+//! Checks each HTTP request and routes it to its handler. The short handlers are in this file too.
 
 use std::time::{Duration, Instant};
 
@@ -24,10 +24,10 @@ pub const HEADER: &str = "x-quorumor";
 /// The longest time that `/agreement` waits.
 pub const WITHIN_MAX: Duration = Duration::from_secs(120);
 
-/// How long a node that leaves waits for a peer to have everything.
+/// How long a leaving node waits for a peer to hold all of its writes.
 const LEAVE_TIME_MAX: Duration = Duration::from_secs(10);
 
-/// What `/mode` takes.
+/// The query syntax of `/mode`, for error messages.
 const MODE_QUERY: &str =
     "/mode?to=eventual, or /mode?to=strong with &without=ID and &voters=N; both with &dry-run";
 
@@ -55,7 +55,7 @@ const INDEX: &str = "quorumor\n\n/health      ok while the node runs\n\
     /orphans/apply  applies the writes in /orphans; ?overwrite: also over newer writes\n\
     /dismiss     discards the writes in /orphans; ?count=N, their current number\n";
 
-/// The answer to a request.
+/// Handles a request and adds the security headers to the response.
 pub(super) async fn answer(
     node: &Node,
     caller: &Caller,
@@ -67,7 +67,7 @@ pub(super) async fn answer(
     })
 }
 
-/// Why a request is not answered, if it is not.
+/// Returns an error response if the access rules, the node's state, the method or a missing header forbid the request.
 fn refused(node: &Node, caller: &Caller, request: &Request<Incoming>) -> Option<Response<Body>> {
     if let Err(denial) = caller.shared.access.check(request, || caller.is_local()) {
         return Some(denied(denial, request));
@@ -109,7 +109,8 @@ fn refused(node: &Node, caller: &Caller, request: &Request<Incoming>) -> Option<
     None
 }
 
-/// Whether a stopped `dev` peer still serves a route: those that show the cluster and start the peer.
+/// Whether a stopped `dev` peer still serves `path`. It keeps the routes needed to view the cluster and to restart the
+/// peer.
 fn outlives_stop(path: &str) -> bool {
     let is_dashboard = path == "/" || path.starts_with("/dashboard/");
     (is_dashboard && path != "/dashboard/compare") || faults::is_route(path) || path == "/inspect"
@@ -198,7 +199,8 @@ async fn page(node: &Node, caller: &Caller, request: Request<Incoming>) -> Respo
     }
 }
 
-/// A node that waits for more nodes is ready, because some deployments start the next one only then.
+/// Handles `/ready`. A node that is waiting for more nodes counts as ready, because some deployments start a node only
+/// once the previous one is ready.
 async fn ready(node: &Node) -> Response<Body> {
     let (unready, verdict) = (node.unready().await, verdict::of(node.admin()));
     match unready {
@@ -209,20 +211,21 @@ async fn ready(node: &Node) -> Response<Body> {
     }
 }
 
-/// Who was retired, and what follows.
+/// The response of `/retire`: the retired member, and the consequences for the cluster.
 #[derive(serde::Serialize)]
 struct Retired {
     #[serde(flatten)]
     member: MemberStatus,
-    /// What somebody should know who relies on the voters.
+    /// A warning about the voters or the redundancy of shards.
     warning: Option<String>,
-    /// Whether strong mode answers nobody without the votes of those who are gone.
+    /// Whether strong mode cannot serve any request without the votes of members that are gone.
     is_missed: bool,
     /// Set if this node was in a minority, which can now become a separate cluster.
     caution: Option<&'static str>,
 }
 
-/// Forgets the writes that do not count, as many as somebody has looked after.
+/// Handles `/dismiss`: discards the orphans, provided that their number still equals the `count` that the operator
+/// reviewed.
 fn dismiss(node: &Node, query: Option<&str>) -> Response<Body> {
     let count = query.and_then(|query| query.strip_prefix("count=")?.parse().ok());
     match count.map(|count| (count, node.dismiss_orphans(count))) {
@@ -250,7 +253,7 @@ fn retire(node: &Node, wanted: &str) -> Response<Body> {
     }
 }
 
-/// Who was named is not to be retired or left out.
+/// Builds the error response for a member that cannot be retired or left out of a switch.
 fn not_meant(error: &MemberError) -> Response<Body> {
     let status = match error {
         MemberError::Unknown { .. } => StatusCode::NOT_FOUND,
@@ -261,7 +264,7 @@ fn not_meant(error: &MemberError) -> Response<Body> {
     text(status, format!("{error}\n"))
 }
 
-/// Switches the mode; what came of it is in the answer.
+/// Handles `/mode`: switches the mode and reports the outcome.
 async fn mode(node: &Node, to: Mode, options: &SwitchOptions) -> Response<Body> {
     #[derive(serde::Serialize)]
     struct Report {
@@ -285,7 +288,7 @@ async fn mode(node: &Node, to: Mode, options: &SwitchOptions) -> Response<Body> 
     }
 }
 
-/// The mode to switch to, and how.
+/// Parses the query of `/mode` into the target mode and the switch options.
 fn wanted_mode(query: Option<&str>) -> Result<(Mode, SwitchOptions), String> {
     let (mut to, mut options) = (None, SwitchOptions::default());
     for part in query.unwrap_or_default().split('&') {
@@ -347,6 +350,7 @@ async fn agreement(node: &Node, within: Duration) -> Response<Body> {
     json(StatusCode::OK, &Report { agreement, unreachable, layout: node.layout() })
 }
 
+/// Parses a `within=DURATION` query. The default is 1 s.
 fn within(query: Option<&str>) -> Result<Duration, String> {
     let Some(query) = query.filter(|query| !query.is_empty()) else {
         return Ok(Duration::from_secs(1));

@@ -1,8 +1,7 @@
-//! What may be very much through the HTTP listener, with bounded memory: backups, both ways, and the writes that do not
-//! count.
+//! The routes that stream large bodies in bounded memory: backup, restore and the orphans.
 //!
-//! A response asks for the next piece when the last one has gone to the system; a request is read as
-//! fast as its cells are restored. So a slow client has a slow transfer and holds up nothing else.
+//! A response produces its next chunk only after the previous one has been written to the socket. A restore reads its
+//! request only as fast as the cells are restored. A slow client therefore delays only its own transfer.
 
 use std::io;
 use std::iter;
@@ -25,10 +24,10 @@ use crate::server::admin::backup::NotBegun;
 use crate::server::admin::orphans::{self, apply::Apply};
 use crate::server::{Node, OrphanStatus, RestoreError, Restored};
 
-/// How long the rest of a request is read that will not be used, so that its sender gets the answer.
+/// How long a failed restore keeps draining the request body, so that the client receives the error response.
 const REST_TIME_MAX: Duration = Duration::from_secs(10);
 
-/// The body of a response that is made piece by piece.
+/// A response body that is produced chunk by chunk. Each poll renews the connection's lease.
 pub(super) struct Pieces {
     node: Node,
     pieces: stream::Boxed<io::Result<Vec<u8>>>,
@@ -37,7 +36,7 @@ pub(super) struct Pieces {
 }
 
 impl Pieces {
-    /// The response that has this body.
+    /// Builds a 200 response that streams `pieces`.
     pub(super) fn respond(
         node: &Node,
         caller: &Caller,
@@ -60,7 +59,7 @@ impl HttpBody for Pieces {
         context: &mut Context<'_>,
     ) -> Poll<Option<io::Result<Frame<Bytes>>>> {
         if self.node.is_closed() {
-            // Breaks off, so that nobody takes it for a whole one.
+            // Abort the connection, so that the client cannot mistake a truncated body for a complete one.
             return Poll::Ready(Some(Err(io::ErrorKind::ConnectionAborted.into())));
         }
         self.lease.renew();
@@ -68,7 +67,7 @@ impl HttpBody for Pieces {
     }
 }
 
-/// Hands out a backup. One that cannot be completed breaks the connection off.
+/// Streams a backup. Aborts the connection if the backup cannot be completed.
 pub(super) fn backup(node: &Node, caller: &Caller, query: Option<&str>) -> Response<Body> {
     let is_local = query.is_some_and(|query| query.split('&').any(|part| part == "local"));
     let Some(place) = caller.shared.transfer() else { return too_many() };
@@ -93,8 +92,7 @@ pub(super) fn backup(node: &Node, caller: &Caller, query: Option<&str>) -> Respo
     }
 }
 
-/// Hands out the writes that do not count as a list in JSON, with one on each line so that it can be read line by
-/// line.
+/// Streams the orphans as a JSON array with one element per line, so that a client can read it line by line.
 pub(super) fn orphans(node: &Node, caller: &Caller) -> Response<Body> {
     #[derive(Serialize)]
     struct Line {
@@ -114,8 +112,7 @@ pub(super) fn orphans(node: &Node, caller: &Caller) -> Response<Body> {
     Pieces::respond(node, caller, place, "application/json", pieces)
 }
 
-/// Applies the orphans. The response has one line of JSON for each key that was left alone, and a summary as its
-/// last line.
+/// Applies the orphans. The response has one line of JSON for each skipped key, and a summary as its last line.
 pub(super) fn apply_orphans(node: &Node, caller: &Caller, query: Option<&str>) -> Response<Body> {
     let overwrites = match query.unwrap_or_default() {
         "" => false,
@@ -154,16 +151,16 @@ pub(super) fn too_many() -> Response<Body> {
     text(StatusCode::SERVICE_UNAVAILABLE, why)
 }
 
-/// What came of a restore that was not finished.
+/// The response to a restore that failed partway.
 #[derive(Serialize)]
 struct Unfinished {
     error: String,
-    /// What was done before, which stays.
+    /// The progress before the failure. It is not rolled back.
     #[serde(flatten)]
     counts: Restored,
 }
 
-/// Takes a backup.
+/// Restores the backup in the request body.
 pub(super) async fn restore(node: &Node, caller: &Caller, mut body: Incoming) -> Response<Body> {
     let Some(_place) = caller.shared.restore() else {
         let why = "another restore is under way: try again when it has ended\n";
@@ -184,7 +181,7 @@ pub(super) async fn restore(node: &Node, caller: &Caller, mut body: Incoming) ->
         Err((status, error)) => {
             log::warn!("a restore was not finished: {error}; {counts:?}");
             let rest = async { while let Some(Ok(_)) = body.frame().await {} };
-            // Whoever goes on sending for longer does without the answer.
+            // A client that keeps sending past the timeout does not get the response.
             let _ = timeout(REST_TIME_MAX, rest).await;
             json(status, &Unfinished { error, counts })
         }

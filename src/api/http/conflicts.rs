@@ -1,4 +1,5 @@
-//! `/conflicts`, `/conflicts/list` and `/conflicts/clear`: the members' records of writes that lost.
+//! `/conflicts`, `/conflicts/list` and `/conflicts/clear`: the members' records of writes that lost to a concurrent
+//! write.
 
 use std::iter;
 
@@ -23,7 +24,7 @@ use crate::server::{Conflict, ConflictWrite, Exact, Node, Omitted, PeerError};
 struct Selection {
     key: Option<Exact>,
     database: i64,
-    /// Whether the start of each value is enough.
+    /// Whether to return only the start of each value.
     shorten: bool,
 }
 
@@ -64,6 +65,7 @@ pub(super) async fn answer(
     Ok(Pieces::respond(node, caller, place, "application/json", pieces))
 }
 
+/// Lists the members that did not respond, with their errors.
 fn unanswered(members: Vec<(String, PeerError)>) -> Value {
     members
         .into_iter()

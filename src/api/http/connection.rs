@@ -1,11 +1,11 @@
-//! Connections of the HTTP listener, and what bounds them.
+//! Accepts and serves HTTP connections, and limits their number and lifetime.
 //!
-//! A connection has a lease: it ends when that runs out, whatever it is doing. A transfer of a backup
-//! renews it with each piece that gets through. Closing the listener ends all leases within a second, so
-//! that no client who stays connected keeps a closed node in memory.
+//! Each connection has a *lease*, a deadline at which it is closed whatever it is doing. A backup transfer renews the
+//! lease with every chunk. Closing the listener ends all connections within a second, so that a client that stays
+//! connected cannot keep a closed node in memory.
 //!
-//! Where there are as many connections as may be, the one that has asked for nothing the longest makes
-//! room for the next: whoever only holds connections keeps nobody out.
+//! At the connection limit, a new connection evicts the one that has been idle longest. Idle connections therefore
+//! cannot lock other clients out.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -29,19 +29,19 @@ use crate::server::Node;
 use crate::system::{self, ClientFile};
 use crate::task;
 
-/// How many more are told at a time that there are too many; beyond these they are just closed.
+/// How many connections over the limit may be receiving a 503 at once. Further ones are closed without a response.
 const REFUSALS_MAX: usize = 64;
 
-/// How long somebody is told that there are too many.
+/// The timeout for sending a 503 to a connection over the limit.
 const REFUSAL_TIME_MAX: Duration = Duration::from_secs(1);
 
-/// How long the head of a request may take, and how long a connection may wait for the next one.
+/// The timeout for receiving a request's head, including the idle time before the request.
 const HEAD_TIME_MAX: Duration = Duration::from_secs(10);
 
-/// The most bytes of a request's head.
+/// The maximum size of a request's head.
 const HEAD_BYTES_MAX: usize = 16 * 1024;
 
-/// Takes connections until the listener closes.
+/// Accepts connections until the listener closes.
 pub(super) async fn accept(node: Node, listener: TcpListener, shared: Arc<Shared>) {
     loop {
         let closes = async {
@@ -55,13 +55,13 @@ pub(super) async fn accept(node: Node, listener: TcpListener, shared: Arc<Shared
         let (stream, from) = match accepted {
             Ok(accepted) => accepted,
             Err(error) => {
-                // Out of descriptors, most likely: others have to close first.
+                // The process is probably out of file descriptors. Wait for other connections to close.
                 log::warn!("http: cannot accept a connection: {error}");
                 task::sleep(Duration::from_millis(100)).await;
                 continue;
             }
         };
-        // Beyond its reserve, HTTP may borrow a few of the files that Redis clients leave unused.
+        // Beyond its own reserve, HTTP may borrow a few of the file descriptors that Redis clients leave unused.
         let reserved = system::reserved_files() / 4;
         let is_beyond = shared.open.load(Ordering::Acquire) >= reserved;
         let file = is_beyond.then(ClientFile::take).flatten();
@@ -72,7 +72,7 @@ pub(super) async fn accept(node: Node, listener: TcpListener, shared: Arc<Shared
         let Some(place) = place else {
             if let Some(place) = Place::take(&shared.refusals, REFUSALS_MAX.min(most / 4)) {
                 task::spawn(async move {
-                    // Whoever does not listen is not told.
+                    // Give up on a client that does not read the response.
                     let _ = timeout(REFUSAL_TIME_MAX, refuse(stream, most)).await;
                     drop(place);
                 });
@@ -88,12 +88,12 @@ pub(super) async fn accept(node: Node, listener: TcpListener, shared: Arc<Shared
             drop((place, file));
             shared.changed.notify(usize::MAX);
         });
-        // Who has come may read its request before others come that need room.
+        // Let the new connection read its request before later connections can evict it as idle.
         task::yield_now().await;
     }
 }
 
-/// Says that there are too many connections.
+/// Responds with a 503 that says there are too many connections.
 async fn refuse(mut stream: TcpStream, most: usize) {
     let why = format!("there are {most} connections already: close some, or try again\n");
     let answer = format!(
@@ -107,7 +107,7 @@ async fn refuse(mut stream: TcpStream, most: usize) {
     if stream.shutdown(std::net::Shutdown::Write).is_err() {
         return;
     }
-    // A request that was not read would have the system take the answer back.
+    // Drain the request. Closing a socket with unread data resets the connection, which may discard the response.
     let mut request = [0; 1024];
     while stream.read(&mut request).await.is_ok_and(|count| count > 0) {}
 }
@@ -130,7 +130,7 @@ async fn serve(
         async move {
             caller.shared.wakes(&caller.lease);
             let answer = answer::answer(&node, &caller, request).await;
-            // Else a transfer is under way from now on.
+            // A streamed body keeps the connection busy. After any other response it counts as idle.
             if matches!(answer.body(), Either::Left(_)) {
                 caller.shared.rests(&caller.lease);
             }
@@ -200,8 +200,8 @@ mod tests {
         timeout(Duration::from_secs(60), waits).await.unwrap();
     }
 
-    /// Story: there are as many connections as may be, and nearly all ask for nothing. Whoever comes with a question
-    /// is answered, and so is who had asked before.
+    /// At the connection limit, with nearly all connections idle, both a new request and one already in flight are
+    /// answered.
     #[test]
     fn idle_connections_make_room() {
         crate::system::raise_open_files_max();
@@ -209,7 +209,7 @@ mod tests {
             let config = NodeConfig::new("test", NodeIdentity::fresh().unwrap());
             let node = Node::start(config).await.unwrap();
             let api = HttpListener::open(node, ([127, 0, 0, 1], 0).into()).await.unwrap();
-            // Nobody is there to agree with, so this waits as long as it may.
+            // The node has no peers to agree with, so this request waits for its whole timeout.
             let busy = ask(api.address(), "/agreement?within=1s").await;
             let shared = &api.shared;
             let open = || shared.open.load(Ordering::Acquire);

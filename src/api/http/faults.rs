@@ -1,6 +1,6 @@
 //! The routes that inject faults: `/links`, `/links/heal`, `/peers/stop` and `/peers/start`.
 //!
-//! Each responds with the faults as they are afterwards.
+//! Each route responds with the faults that are in effect after the change.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -23,7 +23,7 @@ use crate::server::redis::latency::CommandLatency;
 use crate::server::replica::convergence::samples::ConvergenceMetrics;
 use crate::server::{Node, Status, StorageStatus};
 
-/// The node's metrics in the format that the request accepts.
+/// Responds with the node's metrics in the format that the request accepts.
 pub(super) fn answer(node: &Node, headers: &HeaderMap) -> Response<Body> {
     let mut registry = Registry::with_prefix("quorumor");
     registry.register_collector(Box::new(Scrape {
@@ -42,7 +42,7 @@ pub(super) fn answer(node: &Node, headers: &HeaderMap) -> Response<Body> {
     response
 }
 
-/// What one scrape reports.
+/// The data that one scrape reports.
 #[derive(Debug)]
 struct Scrape {
     status: Status,
@@ -206,7 +206,7 @@ fn storage(storage: &StorageStatus, out: &mut Output<'_>) -> fmt::Result {
     out.counters(&totals)
 }
 
-/// The metrics by message kind and by peer.
+/// Writes the metrics that are labelled by message kind or by peer.
 fn traffic(status: &Status, out: &mut Output<'_>) -> fmt::Result {
     let help = "Messages sent, one for each receiver.";
     let messages = status.sent.iter().map(|sent| (sent.kind, ConstCounter::new(sent.messages)));

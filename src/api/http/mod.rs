@@ -1,39 +1,37 @@
-//! The HTTP listener: what a node says about itself, and what can be asked of it, for people, scripts and
-//! monitors.
+//! The HTTP listener: a node's status and admin API, for operators, scripts and monitoring.
 //!
-//! | path | answer |
+//! | path | response |
 //! |---|---|
 //! | `/` | the dashboard for a browser, this list for other clients |
 //! | `/dashboard/…` | the dashboard's files, events and actions |
 //! | `/links`, POST `/links`, `/links/heal`, `/peers/stop`, `/peers/start` | fault injection |
 //! | `/health` | `ok` while the node runs |
-//! | `/ready` | `ok` if clients should ask this node; 503 and the reason if rather another |
+//! | `/ready` | `ok` if clients should use this node; otherwise 503 and the reason |
 //! | `/status` | the node's status as JSON |
-//! | `/members` | who belongs to the cluster |
+//! | `/members` | the cluster's members |
 //! | `/shards?within=5s` | where the shards are, waiting up to the given time for moves to end |
-//! | `/orphans` | writes that a switch of the mode has left out |
-//! | `/conflicts`, POST `/conflicts/list`, `/conflicts/clear` | the members' records of writes that lost |
-//! | `/agreement?within=5s` | whether all live peers hold the same, waiting up to the given time |
+//! | `/orphans` | writes that a mode switch has left out |
+//! | `/conflicts`, POST `/conflicts/list`, `/conflicts/clear` | the members' records of writes that lost a conflict |
+//! | `/agreement?within=5s` | whether all live peers hold the same data, waiting up to the given time |
 //! | `/metrics` | Prometheus text or OpenMetrics, by `Accept` |
-//! | `/backup` | all that the node holds, as a stream |
-//! | POST `/inspect` | what each replica holds of a key |
-//! | POST `/restore` | takes such a stream |
-//! | POST `/retire?node=…` | retires a member that is away |
-//! | POST `/leave` | the node leaves the cluster and ends |
+//! | `/backup` | all of the node's data, as a stream |
+//! | POST `/inspect` | each replica's copy of a key |
+//! | POST `/restore` | restores a backup stream |
+//! | POST `/retire?node=…` | retires a member that is down |
+//! | POST `/leave` | the node leaves the cluster and stops |
 //! | POST `/stay` | cancels the leave of a partitioned node |
 //! | POST `/mode?to=strong` | switches the consistency mode |
 //! | POST `/orphans/apply` | applies the writes in `/orphans` |
-//! | POST `/dismiss?count=…` | forgets the writes in `/orphans` |
+//! | POST `/dismiss?count=…` | discards the writes in `/orphans` |
 //!
-//! # Who may ask
-//! `access` has the rules for passwords, other machines and the `Host` header. To keep other sites out
-//! of a browser's session, nothing is shared across origins and a POST needs a custom header, which
-//! forces a CORS preflight.
+//! # Access control
+//! `access` has the rules for passwords, other machines and the `Host` header. To keep other sites out of a browser's
+//! session, nothing is shared across origins and a POST needs a custom header, which forces a CORS preflight.
 //!
-//! # Bounds
-//! `connection` has them: how many connections, how long for a request's head, and how long without
-//! progress. What a backup holds up is its own connection: the next slice is copied when the last one
-//! has been sent.
+//! # Limits
+//! `connection` limits the number of connections, the time to receive a request's head, and the time without progress.
+//! A slow backup delays only its own connection, because the node copies the next chunk only after it has sent the
+//! previous one.
 
 mod access;
 mod action;
@@ -73,10 +71,10 @@ pub(crate) use mounted::MountedDashboard;
 #[deprecated(note = "renamed to `HttpListener`")]
 pub use HttpListener as HttpDoor;
 
-/// How a listener is to work.
+/// The settings of an HTTP listener.
 #[derive(Debug, Clone, Copy)]
 pub struct HttpSettings {
-    /// Whether other machines may only look.
+    /// Whether other machines are limited to the read-only status and monitoring routes.
     pub protected: bool,
 }
 
@@ -86,7 +84,7 @@ impl Default for HttpSettings {
     }
 }
 
-/// The HTTP listener of one node; it closes when this is dropped, and its connections with it.
+/// The HTTP listener of one node. Dropping it closes the listening socket and all connections.
 #[derive(Debug)]
 pub struct HttpListener {
     address: SocketAddr,
@@ -156,7 +154,7 @@ impl HttpListener {
         self.shared.dashboard.comparison.offer(comparer);
     }
 
-    /// Tells `quorumor invite` about this node.
+    /// Sets the description of this node that `quorumor invite` reads from `/invitation`.
     pub(crate) fn offer_invitation(&self, member: serde_json::Value) {
         self.shared.invitation.get_or_init(|| member);
     }
@@ -166,12 +164,12 @@ impl HttpListener {
         self.shared.invitation_replaced.listen()
     }
 
-    /// Where it listens.
+    /// Returns the address that the listener is bound to.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Closes the listener: requests that are being answered are finished, up to a second.
+    /// Closes the listener. Requests in flight get up to a second to finish.
     pub async fn close(mut self) {
         self.shared.close();
         (&mut self.accepting).await;
@@ -185,5 +183,5 @@ impl Drop for HttpListener {
     }
 }
 
-/// How long a listener that closes waits for answers that are under way.
+/// How long a closing listener waits for responses in flight.
 const CLOSE_TIME_MAX: Duration = Duration::from_secs(1);

@@ -17,13 +17,14 @@ use crate::server::Cluster;
 pub(crate) struct MountedDashboard(Arc<Shared>);
 
 impl MountedDashboard {
-    /// Anybody may operate a local cluster. One with members elsewhere keeps the rules of its HTTP API.
+    /// Creates the dashboard. Any caller may operate a cluster that runs entirely in this process. A cluster with
+    /// members elsewhere keeps the access rules of its HTTP API.
     pub(crate) fn new(cluster: Cluster) -> Self {
         let settings = HttpSettings { protected: !cluster.is_local() };
         Self(Arc::new(Shared::new(HttpAccess { settings, ..HttpAccess::default() }, cluster)))
     }
 
-    /// Answers a request whose path no longer has the mount point.
+    /// Handles a request whose mount point has been stripped from its path.
     pub(crate) async fn answer(
         &self,
         source: IpAddr,
@@ -31,7 +32,7 @@ impl MountedDashboard {
     ) -> Response<Body> {
         let (nodes, path) = (self.0.dashboard.cluster.nodes(), request.uri().path());
         let node = match path {
-            // The first node's clock times the page, even while that node is stopped.
+            // The page's timestamps all come from the first node's clock, even while that node is stopped.
             _ if path == "/" || path.starts_with("/dashboard/") || faults::is_route(path) => {
                 nodes.first()
             }

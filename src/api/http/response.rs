@@ -1,4 +1,4 @@
-//! Responses, and the bodies that they carry.
+//! The HTTP body type, and helpers that build responses.
 
 use bytes::Bytes;
 use http_body_util::combinators::UnsyncBoxBody;
@@ -8,10 +8,10 @@ use hyper::{Response, StatusCode, header};
 
 use crate::server::Node;
 
-/// What a response carries.
+/// A response body: complete (`Left`) or streamed (`Right`).
 pub(super) type Body = Either<Full<Bytes>, UnsyncBoxBody<Bytes, std::io::Error>>;
 
-/// Says that the node has left.
+/// Builds the response that confirms that the node has left the cluster.
 pub(super) fn left(node: &Node) -> Response<Body> {
     #[derive(serde::Serialize)]
     struct Left {

@@ -1,4 +1,5 @@
-//! The routes of a partitioned cluster: `/shards`, and `/leave` and `/stay`, which move replicas.
+//! The routes of a partitioned cluster: `/shards`, `/leave` and `/stay`. `/leave` *drains* the node by moving its
+//! replicas to other nodes, and `/stay` cancels the drain.
 
 use std::time::{Duration, Instant};
 
@@ -11,7 +12,7 @@ use crate::server::admin::partitioned::Partitioned;
 use crate::server::admin::partitioned::leave::DrainError;
 use crate::server::{Node, ShardsStatus};
 
-/// How often a waiting request asks the nodes again.
+/// How often a waiting `/shards` request polls the nodes.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How long `/leave` waits before it answers 202. The drain goes on either way.
@@ -36,12 +37,12 @@ pub(super) async fn answer(node: &Node, within: Duration) -> Response<Body> {
     }
 }
 
-/// The node's shards, if replicas have to move before it can leave.
+/// Returns the node's partitioning procedures, if replicas have to move before the node can leave.
 pub(super) fn moving(node: &Node) -> Option<&Partitioned> {
     node.admin().procedures.partitioned().filter(|shards| shards.leaves_by_moves())
 }
 
-/// Begins a drain and waits for its end. With `?wait` it begins none, and so cannot undo a cancellation.
+/// Starts a drain and waits for it to finish. With `?wait` it only waits, so polling cannot restart a cancelled drain.
 pub(super) async fn leave(
     node: &Node,
     shards: &Partitioned,

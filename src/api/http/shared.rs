@@ -1,4 +1,5 @@
-//! What the connections of a listener share, and who is calling.
+//! The state that the connections of an HTTP listener share: concurrency limits, connection deadlines and the shutdown
+//! signal.
 
 use std::collections::VecDeque;
 use std::net::IpAddr;
@@ -18,49 +19,50 @@ use crate::lock::Mutex;
 use crate::net::wait;
 use crate::server::Cluster;
 
-/// Who asks.
+/// The client of one connection, with the state that its request handlers need.
 #[derive(Debug, Clone)]
 pub(super) struct Caller {
     pub(super) source: IpAddr,
-    /// The address that it connected to.
+    /// The local address that the client connected to.
     pub(super) destination: Option<IpAddr>,
     pub(super) shared: Arc<Shared>,
     pub(super) lease: Arc<Lease>,
 }
 
 impl Caller {
-    /// Whether it runs on this machine.
+    /// Whether the client runs on this machine.
     pub(super) fn is_local(&self) -> bool {
         Some(self.source) == self.destination || is_own_address(self.source)
     }
 }
 
-/// What the connections of a listener share.
+/// The state that all connections of a listener share.
 #[derive(Debug)]
 pub(super) struct Shared {
     pub(super) access: HttpAccess,
     pub(super) dashboard: Dashboard,
-    /// The answer at `/invitation`.
+    /// The response body of `/invitation`.
     pub(super) invitation: OnceLock<serde_json::Value>,
-    /// Told when `quorumor invite` needs the port of the node's own invitation.
+    /// Notified when `quorumor invite` needs the port of the node's own invitation.
     pub(super) invitation_replaced: Signal,
+    /// The number of open connections. This counter and the next four are incremented by taking a `Place`.
     pub(super) open: Arc<AtomicUsize>,
     viewers: Arc<AtomicUsize>,
     pub(super) refusals: Arc<AtomicUsize>,
     transfers: Arc<AtomicUsize>,
     restores: Arc<AtomicUsize>,
-    /// Connections that wait for a request, the one that has waited the longest first.
+    /// The connections that are waiting for a request, longest idle first.
     pub(super) idle: Mutex<VecDeque<Arc<Lease>>>,
     closing: AtomicBool,
-    /// Told when the listener closes, and when a connection of a closing one has ended.
+    /// Notified when the listener starts closing, and when a connection ends.
     pub(super) changed: Signal,
 }
 
-/// How long a connection may go on.
+/// The renewable deadline at which a connection is closed.
 #[derive(Debug)]
 pub(super) struct Lease {
     until: Mutex<Instant>,
-    /// Told when that is sooner than it was.
+    /// Notified when the lease is revoked before its deadline.
     ended: Signal,
 }
 
@@ -69,7 +71,7 @@ impl Lease {
         Self { until: Mutex::new(Instant::now() + CONNECTION_TIME_MAX), ended: Signal::new() }
     }
 
-    /// Goes on, since something has got through: never for less than was left.
+    /// Extends the lease after the connection has made progress. Never shortens it.
     pub(super) fn renew(&self) {
         let mut until = self.until.lock();
         *until = (*until).max(Instant::now() + STALL_TIME_MAX);
@@ -118,32 +120,32 @@ impl Shared {
         self.changed.notify(usize::MAX);
     }
 
-    /// A place among those who take a backup or a list of orphans.
+    /// Acquires a permit for a bulk download, such as a backup or the list of orphans.
     pub(super) fn transfer(&self) -> Option<Place> {
         Place::take(&self.transfers, TRANSFERS_MAX)
     }
 
-    /// A place for a dashboard's event stream.
+    /// Acquires a permit for a dashboard's event stream.
     pub(super) fn viewer(&self) -> Option<Place> {
         Place::take(&self.viewers, VIEWERS_MAX)
     }
 
-    /// The place of the one who restores: two at once would only be in each other's way.
+    /// Acquires the only permit to restore. Two concurrent restores would only interfere with each other.
     pub(super) fn restore(&self) -> Option<Place> {
         Place::take(&self.restores, 1)
     }
 
-    /// A connection waits for a request from now on.
+    /// Marks a connection as waiting for a request, which allows it to be evicted.
     pub(super) fn rests(&self, lease: &Arc<Lease>) {
         self.idle.lock().push_back(Arc::clone(lease));
     }
 
-    /// A connection waits for no request any more.
+    /// Removes a connection from the idle list.
     pub(super) fn wakes(&self, lease: &Arc<Lease>) {
         self.idle.lock().retain(|idle| !Arc::ptr_eq(idle, lease));
     }
 
-    /// Ends the connection that has waited for a request the longest, if there is any that does.
+    /// Closes the connection that has been idle longest. Returns `false` if none is idle.
     pub(super) fn make_room(&self) -> bool {
         let idlest = self.idle.lock().pop_front();
         idlest.inspect(|lease| lease.end()).is_some()
@@ -157,38 +159,38 @@ impl Shared {
         wait::until(&self.changed, || self.is_closing()).await;
     }
 
-    /// Waits until there is no connection any more, but no longer than this.
+    /// Waits until all connections have closed, or the given time has passed.
     pub(super) async fn emptied(&self, most: Duration) {
         let emptied = wait::until(&self.changed, || self.open.load(Ordering::Acquire) == 0);
-        // Those that are left end by themselves.
+        // Any remaining connections close on their own.
         let _ = timeout(most, emptied).await;
     }
 }
 
-/// How long a connection may last, idle or not; whoever needs longer connects again.
+/// How long a connection may last, idle or not. A client that needs longer must reconnect.
 pub(super) const CONNECTION_TIME_MAX: Duration = Duration::from_secs(300);
 
-/// How long a transfer may go without a byte getting through.
+/// How long a transfer may go without progress.
 pub(super) const STALL_TIME_MAX: Duration = Duration::from_secs(60);
 
-/// How many backups and lists of orphans may be taken at the same time: each holds a slice of them.
+/// The maximum number of concurrent bulk downloads (backups, lists of orphans). Each holds one chunk in memory.
 pub(super) const TRANSFERS_MAX: usize = 8;
 
-/// How many dashboards may be open: a class, with connections left for everything else.
+/// How many dashboards may be open: enough for a classroom, while leaving connections for other requests.
 pub(super) const VIEWERS_MAX: usize = CONNECTIONS_MAX / 2;
 
-/// One of a bounded number, until it is dropped.
+/// One unit of a bounded counter, like a semaphore permit. Dropping it releases the unit.
 #[derive(Debug)]
 pub(super) struct Place(Arc<AtomicUsize>);
 
 impl Place {
     pub(super) fn take(of: &Arc<AtomicUsize>, most: usize) -> Option<Self> {
         let place = Self(Arc::clone(of));
-        // Given back by dropping it, if that was one too many.
+        // If the limit is exceeded, dropping the permit undoes the increment.
         (of.fetch_add(1, Ordering::AcqRel) < most).then_some(place)
     }
 
-    /// One more than there may be, as another is about to be given back.
+    /// Acquires a permit regardless of the limit. Use it only when another permit is about to be released.
     pub(super) fn take_over(of: &Arc<AtomicUsize>) -> Self {
         of.fetch_add(1, Ordering::AcqRel);
         Self(Arc::clone(of))
@@ -201,5 +203,5 @@ impl Drop for Place {
     }
 }
 
-/// The most connections at once: a monitor, a few browsers, and some to spare.
+/// The maximum number of connections: enough for a monitor and a few browsers, with some to spare.
 pub(super) const CONNECTIONS_MAX: usize = 256;

@@ -1,4 +1,4 @@
-//! `GET /status`.
+//! `GET /status`: the node's status as JSON.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use crate::server::admin::holding::{self, Holding};
 use crate::server::admin::verdict::{self, VerdictStatus};
 use crate::server::{Layout, Node, Status, WireStatus};
 
-/// The body of `/status`. [`Status`] is exhaustive, so later additions stand beside it.
+/// The body of `/status`. The released [`Status`] is exhaustive and cannot gain fields, so newer fields are added here.
 #[derive(serde::Serialize)]
 struct FullStatus {
     verdict: VerdictStatus,
@@ -26,7 +26,7 @@ struct FullStatus {
     set_aside: Vec<SetAside>,
     holding: Vec<Holding>,
     conflict_records: usize,
-    /// Set at a minority that would become a separate cluster by going on without the others.
+    /// Set if this node is in a minority that would become a separate cluster by continuing without the others.
     caution: Option<&'static str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     layout: Option<Layout>,

@@ -37,7 +37,7 @@ pub(super) struct Divergence {
 }
 
 impl Divergence {
-    /// The members that have diverged for [`DIVERGENCE_TIME`].
+    /// Updates the tracker, and returns the members that have diverged for at least [`DIVERGENCE_TIME`].
     pub(super) fn update(&mut self, all: &[Observed], now: Duration) -> BTreeSet<NodeId> {
         let mut by_digest = BTreeMap::<_, Vec<_>>::new();
         for (id, snapshot) in all.iter().filter_map(|it| Some((it.peer.id, it.live()?))) {
@@ -52,7 +52,7 @@ impl Divergence {
     }
 }
 
-/// The current alerts, the most serious first.
+/// Returns the current alerts, the most serious first. `is_local` means that all members run in this process.
 pub(super) fn of(all: &[Observed], is_local: bool, diverged: BTreeSet<NodeId>) -> Vec<Alert> {
     let live = || all.iter().filter_map(Observed::live);
     let at =
@@ -106,7 +106,7 @@ pub(super) fn of(all: &[Observed], is_local: bool, diverged: BTreeSet<NodeId>) -
     alerts
 }
 
-/// The observer's verdict, if it refuses requests until an operator acts.
+/// Returns this node's diagnosis as an alert, if the node refuses requests until an operator acts.
 pub(super) fn verdict(node: &Node) -> Option<Alert> {
     let verdict = (!node.net().is_offline()).then(|| verdict::of(node.admin()));
     let verdict = verdict.filter(|it| it.service == Service::Blocked)?;
@@ -114,7 +114,7 @@ pub(super) fn verdict(node: &Node) -> Option<Alert> {
     Some(Alert { kind: "verdict", text, remedy: verdict.advice })
 }
 
-/// The alert for writes that are set aside. Members below wire level 23 tell of them only in their snapshots.
+/// Returns the alert for orphans. Members below wire level 23 report their orphans only in their snapshots.
 pub(super) fn orphans(all: &[Observed], set_aside: Vec<SetAside>) -> Option<Alert> {
     let live = all.iter().filter(|it| it.live().is_some_and(|it| it.orphans > 0));
     let live = live.map(|it| it.peer.name.clone());
@@ -131,7 +131,7 @@ pub(super) fn orphans(all: &[Observed], set_aside: Vec<SetAside>) -> Option<Aler
     })
 }
 
-/// One alert for each cause that keeps peers from linking with the observer.
+/// Returns one alert for each cause that keeps peers from linking with this node.
 pub(super) fn unlinked(peers: Vec<UnlinkedPeer>) -> impl Iterator<Item = Alert> {
     let mut by_cause = BTreeMap::<_, Vec<_>>::new();
     for UnlinkedPeer { address, obstacle, .. } in peers {
@@ -143,12 +143,12 @@ pub(super) fn unlinked(peers: Vec<UnlinkedPeer>) -> impl Iterator<Item = Alert> 
     })
 }
 
-/// The remedy for peers that are down.
+/// Returns the remedy for peers that are down.
 pub(super) fn start_peers(is_local: bool) -> &'static str {
     if is_local { "Start the stopped peers" } else { "Start the peers that are down" }
 }
 
-/// The members that are up but outside the largest group that working links connect.
+/// Names the members that are up but outside the largest group that working links connect.
 fn partitioned(all: &[Observed]) -> Option<String> {
     let mut rest: BTreeMap<_, _> =
         all.iter().filter_map(|it| Some((it.peer.id, it.live()?))).collect();
@@ -172,12 +172,12 @@ fn partitioned(all: &[Observed]) -> Option<String> {
     names(all, |it| it.live().is_some() && largest.iter().all(|(id, _)| *id != it.peer.id))
 }
 
-/// The names of the members that match, if there are any.
+/// Names the members that match, if there are any.
 pub(super) fn names(all: &[Observed], is_meant: impl Fn(&Observed) -> bool) -> Option<String> {
     listed(&all.iter().filter(|it| is_meant(it)).map(|it| it.peer.name.clone()).collect::<Vec<_>>())
 }
 
-/// The first names and the number of the others; `None` if there are none.
+/// Joins the names for display, ending a long list with "and N more". Returns `None` if there are none.
 pub(super) fn listed(names: &[String]) -> Option<String> {
     match names.split_at_checked(NAMES_MAX) {
         _ if names.is_empty() => None,

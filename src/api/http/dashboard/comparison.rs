@@ -1,4 +1,4 @@
-//! Runs the attached comparison for the dashboard, one at a time, and keeps the last report.
+//! Runs `compare --attach` for the dashboard, one run at a time, and keeps the last report.
 //!
 //! The comparison belongs to `lab`, which is above this layer, so the command line supplies it.
 
@@ -19,10 +19,10 @@ use crate::task;
 const REPORT_POLICY: &str =
     "default-src 'none'; style-src 'unsafe-inline'; img-src data:; frame-ancestors 'none'";
 
-/// Is told what a comparison is doing.
+/// A callback that receives a comparison's progress messages.
 pub(crate) type Progress = Box<dyn Fn(String) + Send + Sync>;
 
-/// Compares the modes through a node. Returns the HTML report, or why there is none.
+/// Compares the consistency modes through a node. Returns the HTML report or an error message.
 pub(crate) type Comparer = fn(Node, Progress) -> Boxed<Result<String, String>>;
 
 #[derive(Debug, Default)]

@@ -1,6 +1,6 @@
-//! `GET /dashboard/events`: views as server-sent events (HTML Living Standard, section 9.2).
+//! `GET /dashboard/events`: streams views of the cluster as server-sent events (HTML Living Standard, section 9.2).
 //!
-//! A view is taken only when the connection can send it, so a slow viewer skips views and queues none.
+//! A view is built only when the connection can send it, so a slow viewer skips views instead of queueing them.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -15,7 +15,8 @@ use crate::api::http::response::{Body, text, with_kind};
 use crate::api::http::shared::Caller;
 use crate::server::Node;
 
-/// A stream ends before a listener that limits its responses would cut it off. The page then opens the next.
+/// The lifetime of one stream, short enough that a server with a response time limit does not cut it off. The page then
+/// reconnects.
 const STREAM_TIME_MAX: Duration = Duration::from_secs(110);
 
 pub(super) fn stream(node: &Node, caller: &Caller) -> Response<Body> {

@@ -1,4 +1,6 @@
-//! The dashboard's routes that touch keys and values: write and watch it spread, list, inspect, conflicts.
+//! The dashboard's routes that expose keys and values: write, list, inspect and conflicts.
+//!
+//! After a write, the dashboard shows its *spread*: the time at which the write reached each member.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -21,14 +23,15 @@ use crate::server::rpc::member::RecordsQuery;
 use crate::server::{Cluster, ConflictWrite, Exact, KeyCopy, Likeness, Omitted, Version};
 use crate::task;
 
-/// How long a write is followed to a member that lacks it.
+/// How long the dashboard waits for a write to reach a member.
 const FOLLOW_TIME_MAX: Duration = Duration::from_secs(600);
 
-/// How long one request waits at a member, and the pause before the next.
+/// How long one long poll waits at a member for the write to arrive.
 const HOLD_TIME: Duration = Duration::from_secs(5);
+/// The pause between two long polls.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The last write from the dashboard, and where it has arrived.
+/// Tracks the dashboard's last write and the members that it has reached.
 #[derive(Debug, Default)]
 pub(super) struct Spreads(Mutex<Option<Spread>>);
 
@@ -73,7 +76,7 @@ impl Spreads {
         })
     }
 
-    /// Follows a write in place of the previous one, and returns its id. A write that failed has no `dot`.
+    /// Starts tracking a write in place of the previous one, and returns its id. A write that failed has no `dot`.
     fn begin(
         self: &Arc<Self>,
         cluster: &Cluster,
@@ -98,6 +101,8 @@ impl Spreads {
         id
     }
 
+    /// Polls `peer` until it holds `dot`, and records the arrival time. Stops at the timeout or once another write is
+    /// tracked.
     async fn follow(
         this: Weak<Self>,
         id: u64,
@@ -168,7 +173,7 @@ pub(super) async fn write(dashboard: &Dashboard, body: Incoming) -> ActionResult
     Ok(json(StatusCode::OK, &body))
 }
 
-/// One `SCAN` page of the keys that a peer serves. It may be empty before the end.
+/// Returns one `SCAN` page of the keys that a peer serves. A page may be empty even if more follow.
 pub(super) async fn list(cluster: &Cluster, body: Incoming) -> ActionResult {
     #[derive(Deserialize)]
     #[serde(deny_unknown_fields)]
@@ -184,7 +189,7 @@ pub(super) async fn list(cluster: &Cluster, body: Incoming) -> ActionResult {
     let Page { keys, next } = Page::of(outcome.answer).ok_or_else(|| {
         Failure::new(StatusCode::SERVICE_UNAVAILABLE, "this peer cannot list keys now; try another")
     })?;
-    // Only a name that is text can be inspected.
+    // The page can inspect only keys that are valid UTF-8.
     let keys = keys.iter().map(|key| match str::from_utf8(key) {
         Ok(name) => json!({ "name": name, "is_text": true }),
         Err(_) => json!({ "name": key.escape_ascii().to_string(), "is_text": false }),
@@ -192,7 +197,7 @@ pub(super) async fn list(cluster: &Cluster, body: Incoming) -> ActionResult {
     Ok(json(StatusCode::OK, &json!({ "keys": keys.collect::<Value>(), "next": next })))
 }
 
-/// What each replica holds of a key, for the page and for `quorumor get --all`.
+/// Returns each replica's copy of a key, for the page and for `quorumor get --all`.
 pub(in crate::api::http) async fn inspect(cluster: &Cluster, body: Incoming) -> ActionResult {
     #[derive(Deserialize)]
     #[serde(deny_unknown_fields)]
@@ -248,7 +253,8 @@ pub(super) async fn conflicts(cluster: &Cluster) -> Response<Body> {
     json(StatusCode::OK, &rows.collect::<Value>())
 }
 
-/// The counter is a string, because a hybrid one does not fit a JavaScript number.
+/// Converts a version to JSON. The Lamport counter is a string, because a hybrid clock's value does not fit a
+/// JavaScript number.
 fn version(version @ Version { stamp, writer }: &Version) -> Value {
     json!({
         "stamp": stamp.to_string(),

@@ -1,9 +1,10 @@
-//! The dashboard: a page in `assets/`, a stream of views, and the actions behind its controls.
+//! The dashboard: a web page in `assets/`, a stream of views, and the actions behind the page's controls.
 //!
-//! `watch` polls the members while somebody is looking, `view` and `alerts` turn their snapshots into
-//! what the page draws (`shards` and `shard_alerts` for a partitioned cluster), and `events` streams
-//! that. A view holds no keys or values, so it is open like `/status`; `keys` has the routes that do.
-//! `timeline` has the messages and logs. The JSON here is private to the page of the same build.
+//! A *view* is the JSON state of the cluster that the page draws. `watch` polls the members for snapshots while a
+//! dashboard is open. `view` and `alerts` turn the snapshots into a view (with `shards` and `shard_alerts` for a
+//! partitioned cluster), and `events` streams the views. A view holds no keys or values, so it is open like `/status`;
+//! `keys` has the routes that expose them. `timeline` serves the replicas' messages and logs. The JSON here is private
+//! to the page of the same build.
 
 mod alerts;
 #[cfg(feature = "cli")]
@@ -52,7 +53,8 @@ impl Dashboard {
     }
 }
 
-/// Whether a path under `/dashboard/` reveals and changes nothing that `/status` does not.
+/// Whether a path under `/dashboard/` needs no admin access, because it changes nothing and reveals no more than
+/// `/status`.
 pub(super) fn is_open(path: &str) -> bool {
     matches!(path, "/dashboard/events" | "/dashboard/report" | "/dashboard/timeline")
         || path.starts_with("/dashboard/assets/")
@@ -66,7 +68,7 @@ pub(super) fn takes_post(path: &str) -> bool {
     )
 }
 
-/// Whether the client asks for a web page by name, as browsers do and `curl` does not.
+/// Whether the `Accept` header names `text/html` explicitly, as browsers do and `curl` does not.
 pub(super) fn wants_page<B>(request: &Request<B>) -> bool {
     let accepted = request.headers().get_all(header::ACCEPT).iter();
     let mut ranges = accepted.filter_map(|it| it.to_str().ok()).flat_map(|it| it.split(','));
@@ -91,7 +93,7 @@ pub(super) async fn answer(
     }
     let (head, body) = request.into_parts();
     let dashboard = &caller.shared.dashboard;
-    // Only one prefix: the method and access checks have seen the whole path.
+    // Strip the prefix only once, because the method and access checks were made on the whole path.
     let result = match head.uri.path().strip_prefix("/dashboard/").unwrap_or_default() {
         "events" => Ok(events::stream(node, caller)),
         "write" => keys::write(dashboard, body).await,

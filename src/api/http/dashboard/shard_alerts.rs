@@ -6,12 +6,13 @@ use super::alerts::{Alert, listed, names, start_peers};
 use super::shards::{Health, ReplicaState, ReplicaView, ShardMap, ShardView};
 use super::view::Observed;
 
-/// The current alerts, the most serious first.
+/// Returns the current alerts, the most serious first. `is_local` means that all members run in this process.
 pub(super) fn of(map: &ShardMap, all: &[Observed], is_local: bool) -> Vec<Alert> {
     let (copies, start) = (map.copies, start_peers(is_local));
     let heal = format!("{start} and heal the links.");
     let is_down = |replica: &ReplicaView| replica.state == ReplicaState::Down;
-    // The shards that match, and the peers of their replicas that match.
+    // Returns two lists as text: the shards that pass the first filter, and the peers whose replicas of those shards
+    // pass the second.
     let find = |is_meant: &dyn Fn(&ShardView) -> bool, at: &dyn Fn(&ReplicaView) -> bool| {
         let shards: Vec<_> = map.list.iter().filter(|it| is_meant(it)).collect();
         let replicas = shards.iter().flat_map(|shard| &shard.replicas);
@@ -105,7 +106,7 @@ mod tests {
     use crate::protocol::id::NodeId;
     use crate::server::Presence;
 
-    /// The alerts of `nodes` members, each as its text and remedy.
+    /// Returns the alerts of a cluster of `nodes` members, each as its text and remedy.
     fn alerts(table: &Table, nodes: u128, stopped: &[u128]) -> Vec<String> {
         let mut all: Vec<_> = (1..=nodes).map(|node| holding(node, &[])).collect();
         for observed in all.iter_mut().filter(|it| stopped.contains(&it.peer.id.0)) {

@@ -34,15 +34,15 @@ pub(super) struct ShardView {
     slots: (u16, u16),
     pub(super) health: Health,
     pub(super) moving: bool,
-    /// Whether it has reached the target mode.
+    /// Whether the shard has reached the target mode.
     settled: bool,
-    /// As its most advanced serving replica last reported.
+    /// The key count that the most advanced serving replica last reported.
     keys: Option<usize>,
     mode: Option<Mode>,
     pub(super) replicas: Vec<ReplicaView>,
 }
 
-/// The worst that can be said of a shard.
+/// A shard's health. The first variant that applies is reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum Health {
@@ -59,9 +59,9 @@ pub(super) struct ReplicaView {
     pub(super) peer: NodeId,
     pub(super) state: ReplicaState,
     primary: bool,
-    /// Whether it lacks writes that a live replica holds, or has diverged from one.
+    /// Whether this replica lacks writes that a live replica holds, or has diverged from a live replica.
     differs: bool,
-    /// Cell writes that it lacks, counting those of replicas that are down.
+    /// The number of cell writes that this replica lacks, including writes held only by replicas that are down.
     lag: u64,
     copied_percent: Option<u8>,
     #[serde(skip)]
@@ -79,7 +79,7 @@ pub(super) enum ReplicaState {
     Down,
 }
 
-/// What the map is made from.
+/// The inputs from which the shard map is built.
 struct Sources<'a> {
     layout: Layout,
     table: &'a Table,
@@ -105,7 +105,7 @@ impl ShardMap {
         }
     }
 
-    /// The cell writes that `peer` lacks in the shards that it serves.
+    /// Counts the cell writes that `peer` lacks in the shards that it serves.
     pub(super) fn lag(&self, peer: NodeId) -> u64 {
         let replicas = self.list.iter().flat_map(|shard| &shard.replicas);
         replicas.filter(|it| it.peer == peer).fold(0, |sum, it| sum.saturating_add(it.lag))
@@ -117,7 +117,7 @@ impl Sources<'_> {
         self.peers.get(&node).is_some_and(|it| it.peer.presence == Presence::Up)
     }
 
-    /// What `node` last reported of its replica.
+    /// Returns the last snapshot of `node`'s replica of `shard`.
     fn report(&self, node: NodeId, shard: ShardId) -> Option<&ReplicaSnapshot> {
         self.peers.get(&node)?.last.as_ref()?.replicas.get(&shard)
     }
@@ -182,7 +182,8 @@ impl Sources<'_> {
     }
 }
 
-/// Fingerprints count only once a divergence has lasted, because keys expire at slightly different times.
+/// Whether `own` lacks writes of a live replica, or has the same digest but another fingerprint. Fingerprints are
+/// compared only after a lasting divergence (`has_diverged`), because keys expire at slightly different times.
 fn differs(own: &ReplicaSnapshot, live: &[&ReplicaSnapshot], has_diverged: bool) -> bool {
     live.iter().any(|other| {
         !own.vector.covers(&other.vector)
@@ -202,7 +203,7 @@ pub(super) mod tests {
     use crate::protocol::id::Origin;
     use crate::server::rpc::member::Snapshot;
 
-    /// A member that holds this many writes of each of these shards.
+    /// Builds a member from (shard, number of writes held) pairs.
     pub(in crate::api::http::dashboard) fn holding(id: u128, writes: &[(u16, u64)]) -> Observed {
         let replica = |&(shard, count): &(u16, u64)| {
             let mut vector = VersionVector::default();

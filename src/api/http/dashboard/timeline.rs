@@ -1,6 +1,8 @@
-//! `GET /dashboard/timeline?shard=N&NODE=CURSOR…`: what the replicas of a shard have recorded since.
+//! `GET /dashboard/timeline?shard=N&NODE=CURSOR…`: the messages and log positions that a shard's replicas have recorded
+//! since the given cursors.
 //!
-//! All times are on the clock of the views. Commands go only to a caller who may read values.
+//! All times are milliseconds of this node's uptime, as in the dashboard's views. Commands are sent only to a caller
+//! that may read values.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -48,6 +50,7 @@ pub(super) async fn answer(
     Ok(respond(StatusCode::OK, "application/json", body.to_string().into()))
 }
 
+/// Parses the query into the shard and each node's cursor.
 fn parse(query: Option<&str>) -> Option<(Option<ShardId>, BTreeMap<NodeId, u64>)> {
     let (mut shard, mut cursors) = (None, BTreeMap::new());
     for pair in query.unwrap_or_default().split('&').filter(|pair| !pair.is_empty()) {

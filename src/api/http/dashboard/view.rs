@@ -1,4 +1,5 @@
-//! What the page draws, computed from the members' snapshots.
+//! The *view*: the state of the cluster that the dashboard's page draws, computed from the members' snapshots. The
+//! *observer* is the node that serves the page.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -73,7 +74,7 @@ struct PeerView {
     keys: usize,
     /// Cell writes that some member holds and this one lacks.
     lag: Option<u64>,
-    /// Whether it lacks writes, and no member holds all of its own and more.
+    /// Whether this member lacks writes, and no other member holds a strict superset of its writes.
     concurrent: bool,
     voter: bool,
     mode: Mode,
@@ -84,7 +85,7 @@ struct LinkView {
     a: String,
     b: String,
     up: bool,
-    /// Whether the two gossip with each other in the cluster's topology.
+    /// Whether `a` and `b` gossip with each other in the cluster's topology.
     edge: bool,
     /// UDP bytes per second in each direction.
     ab: u64,
@@ -92,12 +93,13 @@ struct LinkView {
     cut: bool,
     latency_ms: f64,
     loss: f64,
-    /// As either end measures them, with or without faults.
+    /// The round trip and packet loss that the link's ends measure, whether or not faults are injected.
     round_trip_ms: Option<f64>,
     packet_loss: Option<f32>,
 }
 
-/// A percentile is `None` if it falls on a write that was refused or has not arrived.
+/// Percentiles of the convergence time. A percentile is `None` if it falls on a write that was refused or has not
+/// arrived.
 #[derive(Debug, PartialEq, Serialize)]
 struct Percentiles {
     count: usize,
@@ -201,7 +203,7 @@ impl View {
         }
     }
 
-    /// Replaces what compares whole peers with what compares the replicas of each shard.
+    /// Adapts the view to a partitioned cluster, which compares the replicas of each shard instead of whole peers.
     fn partitioned(mut self, shards: ShardMap, all: &[Observed], is_local: bool) -> Self {
         self.mode = shards.mode.map_or("mixed".to_owned(), |mode| mode.to_string());
         self.switching = shards.mode.is_none();
@@ -215,7 +217,7 @@ impl View {
 }
 
 impl Percentiles {
-    /// By nearest rank, as in `compare`.
+    /// Computes the percentiles by nearest rank, as `compare` does.
     fn of(mut samples: Vec<Duration>) -> Option<Self> {
         samples.sort_unstable();
         let count = samples.len();
@@ -234,7 +236,7 @@ impl Percentiles {
     }
 }
 
-/// The faults by pair, lower id first.
+/// Returns the link faults, keyed by node pair with the lower id first.
 fn faults(all: &[Observed]) -> BTreeMap<(NodeId, NodeId), LinkFault> {
     let ends = all.iter().flat_map(|it| {
         let faults = it.last.iter().flat_map(|last| &last.faults);

@@ -28,7 +28,8 @@ const INTERVAL_MAX: Duration = Duration::from_secs(1);
 /// How long a view waits for fresh snapshots before it uses older ones.
 const POLL_WAIT: Duration = Duration::from_millis(50);
 
-/// A linked member counts as unreachable after this silence: more than the slowest emulated round trip.
+/// A linked member counts as unreachable after this long without a response. It exceeds the slowest emulated round
+/// trip.
 const SILENCE_MAX: Duration = Duration::from_secs(6);
 
 #[derive(Debug, Default)]
@@ -44,7 +45,7 @@ struct Latest {
     divergence: Divergence,
 }
 
-/// What has come from one member.
+/// The snapshots received from one member.
 #[derive(Debug, Default)]
 struct Samples {
     /// The last snapshot, and when it was requested.
@@ -55,7 +56,7 @@ struct Samples {
 }
 
 impl Watch {
-    /// The current view as a server-sent event, and the time until the next one.
+    /// Returns the current view as a server-sent event, and the time until the next one.
     pub(super) async fn event(&self, dashboard: &Dashboard, node: &Node) -> (Bytes, Duration) {
         let mut latest = self.latest.lock().await;
         let peers = dashboard.cluster.peers();
@@ -63,7 +64,7 @@ impl Watch {
         let interval = INTERVAL_PER_PEER.saturating_mul(count).clamp(INTERVAL_MIN, INTERVAL_MAX);
         match &latest.event {
             Some((at, event)) if at.elapsed() < interval => return (event.clone(), interval),
-            // Nobody has been looking, and old snapshots would pass for the present.
+            // The dashboard has had no viewers for a while. Drop the old snapshots, which would be shown as current.
             Some((at, _)) if at.elapsed() > SILENCE_MAX => self.samples.lock().clear(),
             _ => {}
         }
@@ -94,7 +95,7 @@ impl Watch {
                 poll.await;
             }
         };
-        // The remaining polls go on, and serve the next view.
+        // Polls that miss the timeout keep running, and the next view uses their results.
         let _ = timeout(POLL_WAIT, all).await;
     }
 
