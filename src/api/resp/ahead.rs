@@ -1,34 +1,36 @@
-//! Limits how many replies a client may wait for at once.
+//! Limits how many deferred replies a client may have in flight. A reply is *deferred* if its outcome arrives later,
+//! for example from the log or from another node.
 
-/// About how many bytes the replies may take that one client waits for at once, judged by those that it had lately: who
-/// reads much larger values than before may get sixteen of them, and as many as fitted before, into memory.
+/// The approximate memory budget for one client's deferred replies, estimated from the size of its recent replies. A
+/// client that suddenly reads much larger values can exceed it: it may have as many replies in flight as fitted before,
+/// or 16 if it is new.
 const LATER_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// About how much memory a reply takes that comes later, beside its own bytes.
+/// The approximate memory overhead of a deferred reply, beyond its own bytes.
 const LATER_BYTES_EXTRA: usize = 256;
 
-/// How long the replies of a client are that come later, and so how many it may wait for at once: they are all made
-/// before it has taken the first.
+/// Estimates the size of a client's deferred replies, and from that how many may be in flight. All of them can be in
+/// memory before the client reads the first.
 #[derive(Debug)]
 pub(super) struct Ahead {
-    /// The longest lately, in bytes.
+    /// A decaying maximum of recent reply sizes, in bytes.
     longest: usize,
 }
 
 impl Default for Ahead {
-    /// A new client waits for sixteen.
+    /// A new client may have 16 replies in flight.
     fn default() -> Self {
         Self { longest: LATER_BYTES_MAX / 16 }
     }
 }
 
 impl Ahead {
-    /// Notes the length of a reply.
+    /// Records the length of a reply.
     pub(super) fn note(&mut self, bytes: usize) {
         self.longest = bytes.max(self.longest - self.longest / 8);
     }
 
-    /// How many replies may be waited for at once.
+    /// Returns how many deferred replies may be in flight at once.
     pub(super) fn most(&self) -> usize {
         (LATER_BYTES_MAX / self.longest.max(LATER_BYTES_EXTRA)).max(1)
     }
@@ -38,7 +40,7 @@ impl Ahead {
 mod tests {
     use super::*;
 
-    /// Who reads large values waits for few at once; who has stopped, for as many as others.
+    /// A large reply lowers the limit, and a series of small replies raises it again.
     #[test]
     fn few_large_replies_are_waited_for() {
         let mut ahead = Ahead::default();

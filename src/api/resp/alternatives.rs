@@ -1,6 +1,6 @@
 //! What to use in place of the Redis commands that are left out by design.
 
-/// The advice for an unsupported command, by its lower-case name.
+/// Returns the advice for an unsupported command, given its lower-case name.
 pub(super) fn advice(name: &str) -> Option<&'static str> {
     Some(match name {
         _ if name.starts_with("geo") => {

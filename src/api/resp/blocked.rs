@@ -1,4 +1,8 @@
-//! One connection's blocked command: its place in the line, its deadline and its next attempt.
+//! Drives one connection's blocking command, such as `BLPOP`, until it is served, times out or is interrupted.
+//!
+//! An *attempt* executes the command once without blocking. If it finds nothing, the client is *parked* at a replica
+//! until a write wakes it for the next attempt. The wait queue in `waiting` sends the attempts for one key together,
+//! oldest first.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -21,7 +25,8 @@ use crate::server::replica::ask::time_left;
 use crate::server::requests::Client;
 use crate::task;
 
-/// The pause before another attempt if a wait failed, or woke at once for nothing: the replica that was asked lags.
+/// The pause before another attempt when parking failed or the client was woken at once to no avail, which happens when
+/// the replica lags.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(5);
 
 pub(super) const UNBLOCKED: &str = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
@@ -32,16 +37,16 @@ pub(super) struct Blocking {
     pub(super) arguments: Vec<Vec<u8>>,
     pub(super) context: Context,
     pub(super) card: Arc<Card>,
-    /// What it deletes, if it is a flush.
+    /// The databases to flush, if the command is an asynchronous `FLUSHDB` or `FLUSHALL`.
     pub(super) flush: Option<Flush>,
 }
 
 impl Blocking {
-    /// Takes the client's place among the waiters now. The future runs the command to its end.
+    /// Adds the client to the wait queue immediately. The returned future runs the command to completion.
     pub(super) fn start(self, node: Node, waiting: &Arc<Waiting>) -> future::Boxed<Outcome> {
         if let Some(which) = self.flush {
             self.card.waits(true);
-            // A task of its own runs to the end, even if the client leaves.
+            // Spawn the flush, so that it completes even if the client disconnects.
             return Box::pin(task::spawn(async move {
                 let outcome = node.requests().flush(self.client(), which).await;
                 self.card.waits(false);
@@ -74,7 +79,7 @@ impl Blocking {
         self.context.database
     }
 
-    /// The command with the arguments that an attempt has fixed.
+    /// Returns the command with the arguments that an attempt has resolved, such as the stream ID for `$`.
     pub(super) fn resolved(&self, blocked: Blocked) -> Self {
         let mut resolved = self.clone();
         for (at, id) in blocked.resolved {
@@ -85,12 +90,12 @@ impl Blocking {
         resolved
     }
 
-    /// The request that executes the command once.
+    /// Builds the task that executes the command once.
     pub(super) fn attempt(&self) -> (Client, Task<'_>) {
         (self.client(), Task::new(self.context, Step::Command(self.words())))
     }
 
-    /// Waits until another attempt is worthwhile; false at the deadline.
+    /// Waits until another attempt may succeed. Returns `false` at the deadline.
     pub(super) async fn wait(&self, node: &Node, since: u64, deadline: Option<Instant>) -> bool {
         loop {
             let lease = time_left(deadline);
@@ -100,7 +105,7 @@ impl Blocking {
             match self.park(node, since, lease).await.answer {
                 Ok(Answer::Integer(0)) => {}
                 Ok(Answer::Integer(_)) => return true,
-                // The attempt reports what is wrong, if it lasts.
+                // Parking failed. If the failure persists, the next attempt reports it.
                 _ => {
                     task::sleep(RETRY_PAUSE).await;
                     return true;
@@ -109,6 +114,8 @@ impl Blocking {
         }
     }
 
+    /// Parks the client at a replica for at most `lease`. The answer is 0 unless the client was woken. `since` is when
+    /// the command began to wait, in microseconds since the Unix epoch.
     pub(super) async fn park(&self, node: &Node, since: u64, lease: Duration) -> Outcome {
         let wait = Step::Wait(Wait { command: self.words(), since, lease });
         node.requests().submit(self.client(), &Task::new(self.context, wait)).await
@@ -123,16 +130,18 @@ impl Blocking {
     }
 }
 
-/// What ends a client's stay at a replica.
+/// Why a client is no longer parked.
 pub(super) enum End {
-    /// A round that it had not asked for has served it, or has found it gone.
+    /// The wait queue made an attempt without this client being woken, and either served the client or found it
+    /// disconnected.
     Attempt(Option<Attempted>),
     Woken,
     /// A timeout, `CLIENT UNBLOCK` or a closed connection.
     Stopped,
 }
 
-/// Parks a client after each attempt that finds nothing. `None` if it ends without a result.
+/// Runs the command to completion, parking the client after each attempt that finds nothing. Returns `None` if the wait
+/// ends without a result.
 pub(super) async fn finish(
     node: &Node,
     place: &Place,
@@ -146,7 +155,8 @@ pub(super) async fn finish(
             Attempted::Done(outcome) => return Some(outcome),
             Attempted::Blocked(client, timeout) => (client, timeout),
         };
-        // Not earlier: a command that follows could overtake the first attempt.
+        // Report the client as blocked only now. Otherwise a command sent in response to that report could overtake the
+        // first attempt.
         client.card.waits(true);
         let deadline = began.checked_add(timeout).filter(|_| !timeout.is_zero());
         let waiting = async {
@@ -165,7 +175,8 @@ pub(super) async fn finish(
         };
         outcome = match future::or(served, future::or(stopped, waiting)).await {
             End::Attempt(outcome) => {
-                // Otherwise the replica would wake this client for the next element, and not the one behind it.
+                // Cancel the lease. Otherwise the replica would wake this client for the next element, instead of the
+                // next client in the queue.
                 let node = node.clone();
                 task::spawn(async move { client.park(&node, since, Duration::ZERO).await });
                 outcome

@@ -1,6 +1,7 @@
-//! Blocking commands: try, wait at a replica until a write makes another try worthwhile, and try again.
+//! Recognizes and prepares blocking commands such as `BLPOP`.
 //!
-//! A timeout, `CLIENT UNBLOCK` or a closed connection ends only the waiting. An attempt that is under way is always
+//! Such a command is attempted once. If it finds nothing, it waits at a replica for a write and is then attempted
+//! again. A timeout, `CLIENT UNBLOCK` or a closed connection ends only the waiting. An attempt in flight is always
 //! answered, so a timeout never loses an element. `waiting` decides when attempts are made.
 
 use super::blocked::Blocking;
@@ -15,7 +16,7 @@ use super::session::Session;
 use crate::protocol::command::parse::Call;
 use crate::server::requests::batch::Batch;
 
-/// Whether a call may wait. `XREAD` does only with `BLOCK`; without, it is pipelined like any other command.
+/// Whether a call may block. `XREAD` blocks only with `BLOCK`, and is otherwise pipelined like any other command.
 #[inline]
 pub(super) fn may_wait(command: &Command, arguments: Arguments<'_>) -> bool {
     command.flags.has(Flags::BLOCKING)
@@ -24,7 +25,7 @@ pub(super) fn may_wait(command: &Command, arguments: Arguments<'_>) -> bool {
 }
 
 impl Session {
-    /// Prepares a blocking command, unless it is refused and that has been answered.
+    /// Stores a blocking command for the event loop to run, or writes an error reply if the command is refused.
     pub(super) fn block(
         &mut self,
         shared: &Shared,

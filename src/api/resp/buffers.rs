@@ -1,32 +1,32 @@
-//! Read and reply buffers, shared by the connections of one event loop.
+//! A pool of read and reply buffers, shared by the connections of one event loop.
 //!
-//! A connection needs a buffer only between the moment its socket has bytes and the moment its
-//! replies are written. With ten thousand connections and one thread for them that is a handful of
-//! buffers, hot in the cache, where one per connection would be hundreds of megabytes, mostly cold.
+//! A connection needs a buffer only from the moment its socket is readable until its replies are written. One thread
+//! can therefore serve 10,000 connections with a handful of cache-hot buffers. One buffer per connection would take
+//! hundreds of megabytes, mostly cold.
 //!
-//! What must stay true: a buffer that is given back may hold another client's bytes, so nobody ever
-//! looks beyond what was written into it since it was taken.
+//! Invariant: a pooled buffer may still hold another client's bytes, so a borrower must read only what it has written
+//! itself.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crate::lock::Mutex;
 
-/// Size of a buffer that the pool keeps: one read brings at most this much.
+/// The size of a pooled buffer, and therefore the most that one read into it returns.
 ///
-/// Larger reads save few system calls more (a pipeline of sixteen SETs of 100 bytes is 2.3 kB), and
-/// a batch of this size executes in well under a millisecond.
+/// Larger reads would save few system calls (a pipeline of 16 `SET`s of 100 bytes is 2.3 kB), and a batch of this size
+/// executes in well under a millisecond.
 pub const BUFFER_BYTES: usize = 32 * 1024;
 
-/// How many buffers the pool keeps: 2 MiB at most. As many as one turn of the listener serves.
+/// How many buffers the pool keeps: one for each connection that a tick of the event loop serves, 2 MiB in total.
 const BUFFERS_KEPT_MAX: usize = 64;
 
-/// How many bytes the buffers of all connections together may take beyond the usual size: 1 GiB, what
-/// Redis allows a single client. Else a few thousand connections, each within its own limits, could
-/// fill the memory, even before they authenticate.
+/// How far the buffers of all connections together may grow beyond the standard size: 1 GiB, which Redis allows a
+/// single client. Without this limit, a few thousand connections could exhaust memory while each stays within its own
+/// limits, even before they authenticate.
 pub const GROWTH_BYTES_MAX: usize = 1024 * 1024 * 1024;
 
-/// A stack of buffers that are not in use, and an account of those that had to grow.
+/// A stack of unused buffers, and the total by which borrowed buffers have grown.
 #[derive(Debug, Default)]
 pub struct Buffers {
     kept: Mutex<Vec<Vec<u8>>>,
@@ -34,22 +34,22 @@ pub struct Buffers {
 }
 
 impl Buffers {
-    /// No buffers yet.
+    /// Creates an empty pool.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// A pool for another event loop, under the same limit on growth.
+    /// Creates a pool for another event loop that shares this pool's growth limit.
     pub(super) fn sibling(&self) -> Self {
         Self { kept: Mutex::default(), grown_bytes: Arc::clone(&self.grown_bytes) }
     }
 
-    /// A buffer with arbitrary content, or an empty one if none is at hand.
+    /// Takes a buffer with arbitrary content, or an empty one if the pool has none.
     pub fn take(&self) -> Vec<u8> {
         self.kept.lock().pop().unwrap_or_default()
     }
 
-    /// Takes a buffer back; forgets it if it is small, overgrown, or one too many.
+    /// Returns a buffer to the pool. Drops it if it is too small or too large, or if the pool is full.
     pub fn give_back(&self, buffer: Vec<u8>) {
         if buffer.capacity() < BUFFER_BYTES || buffer.capacity() > 2 * BUFFER_BYTES {
             return;
@@ -60,8 +60,7 @@ impl Buffers {
         }
     }
 
-    /// Asks for `bytes` more than the usual size, to be given back with [`Buffers::shrunk`]; whether
-    /// they are granted.
+    /// Reserves `bytes` of the growth limit, and returns whether that succeeded. Release them with [`Buffers::shrunk`].
     pub fn may_grow(&self, bytes: usize) -> bool {
         let before = self.grown_bytes.fetch_add(bytes, Ordering::Relaxed);
         let granted = before.saturating_add(bytes) <= GROWTH_BYTES_MAX;
@@ -71,7 +70,7 @@ impl Buffers {
         granted
     }
 
-    /// Gives back what [`Buffers::may_grow`] granted.
+    /// Releases bytes that [`Buffers::may_grow`] reserved.
     pub fn shrunk(&self, bytes: usize) {
         self.grown_bytes.fetch_sub(bytes, Ordering::Relaxed);
     }
@@ -81,7 +80,7 @@ impl Buffers {
 mod tests {
     use super::*;
 
-    /// Story: buffers are lent again, but not the small, the overgrown, or more than a few.
+    /// The pool reuses a bounded number of buffers, and drops those of the wrong size.
     #[test]
     fn buffers_are_lent_again() {
         let buffers = Buffers::new();
@@ -96,7 +95,7 @@ mod tests {
         assert_eq!(lent.count(), BUFFERS_KEPT_MAX);
     }
 
-    /// Story: together, buffers grow to the bound and no further; what shrinks makes room.
+    /// Total growth stops at the limit, and released bytes can be reserved again.
     #[test]
     fn growth_is_bounded_together() {
         let buffers = Buffers::new();

@@ -1,6 +1,6 @@
 //! `PUBSUB`: counts and lists the subscriptions of the whole cluster.
 //!
-//! This node's share is read when the command executes. The reply then waits for the linked peers.
+//! This node's subscriptions are read when the command executes. The reply then waits for those of the linked peers.
 
 use serde_bytes::ByteBuf;
 

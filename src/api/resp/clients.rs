@@ -1,8 +1,8 @@
-//! Who is connected: the register behind `CLIENT LIST`, `CLIENT KILL` and a clean end.
+//! The registry of connected clients, used by `CLIENT LIST`, `CLIENT KILL` and graceful shutdown.
 //!
-//! Each connection has a [`Card`], shared with the register. It is updated once per batch, not per
-//! command. To close a connection from outside, its card is told to; that shuts its socket down, which
-//! shows at the listener's poll like anything else that happens to a socket.
+//! Each connection shares a handle, its [`Card`], with the registry. The handle is updated once per batch, not per
+//! command. Another thread can close a connection through its handle. That shuts the socket down, which the event
+//! loop's poll reports like any other socket event.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -24,11 +24,11 @@ use crate::net::wait;
 use crate::protocol::model::database::Database;
 use crate::protocol::operation::Answer;
 
-/// The longest name or library name that a client may give itself: more than any library sends, and
-/// ten thousand of them are still only megabytes. Redis has no limit.
+/// The maximum length of a client's name or library name. It exceeds what any library sends, yet 10,000 names take only
+/// megabytes. Redis has no limit.
 pub const NAME_BYTES_MAX: usize = 256;
 
-/// One connected client, as others see it.
+/// A thread-safe handle to one connected client: its socket, and the state that `CLIENT LIST` shows.
 #[derive(Debug)]
 pub struct Card {
     id: u64,
@@ -38,25 +38,26 @@ pub struct Card {
     stream: TcpStream,
     closing: AtomicBool,
     has_left: AtomicBool,
-    /// Told when one of those two changes.
+    /// Notified when `closing` or `has_left` is set.
     ending: Signal,
     /// Whether the client has closed its side.
     hung_up: AtomicBool,
     database: AtomicU8,
-    /// Whether it waits for peers, as with WAIT.
+    /// Whether the client is blocked, as in `WAIT` or `BLPOP`.
     blocked: AtomicBool,
-    /// How many commands it has queued between MULTI and EXEC, and one; none outside.
+    /// The number of commands queued since `MULTI`, plus 1; 0 outside a transaction.
     queued: AtomicUsize,
-    /// Whether its reads are answered by what is here in strong mode as well: `READONLY`.
+    /// Set by `READONLY`: reads are served from the local replica even in strong mode.
     reads_locally: AtomicBool,
-    /// Reaches its blocking command or `WAIT` while that runs, and until the connection is closed.
+    /// Sends `CLIENT UNBLOCK` requests to the running blocking command or `WAIT`. Cleared when that command ends or the
+    /// connection closes.
     unblocks: Mutex<Option<Sender<Unblock>>>,
-    /// To how many channels, patterns and shard channels it has subscribed.
+    /// The numbers of subscribed channels, patterns and shard channels.
     subscriptions: [AtomicUsize; 3],
     told: Mutex<Told>,
 }
 
-/// What changes about a client.
+/// The mutable details of a client that `CLIENT LIST` shows.
 #[derive(Debug, Clone)]
 struct Told {
     name: String,
@@ -68,7 +69,7 @@ struct Told {
 }
 
 impl Card {
-    /// The number of this connection; never used twice by one node.
+    /// Returns the connection's id, which the node never reuses.
     pub fn id(&self) -> u64 {
         self.id
     }
@@ -83,32 +84,31 @@ impl Card {
         self.peer
     }
 
-    /// The socket.
     pub(super) fn stream(&self) -> &TcpStream {
         &self.stream
     }
 
-    /// The name that the client gave itself; empty if none.
+    /// Returns the name that the client has set; empty if none.
     pub fn name(&self) -> String {
         self.told.lock().name.clone()
     }
 
-    /// Notes the name that the client gives itself.
+    /// Sets the client's name.
     pub fn rename(&self, name: &str) {
         name.clone_into(&mut self.told.lock().name);
     }
 
-    /// Notes the client's library.
+    /// Records the name of the client's library.
     pub fn use_library(&self, library: &str) {
         library.clone_into(&mut self.told.lock().library);
     }
 
-    /// Notes the version of the client's library.
+    /// Records the version of the client's library.
     pub fn use_library_version(&self, version: &str) {
         version.clone_into(&mut self.told.lock().library_version);
     }
 
-    /// Notes what the client did last, and when.
+    /// Records the client's last command, its time and the protocol version in use.
     pub fn active(&self, command: &'static str, protocol: Protocol, now: Instant) {
         let mut told = self.told.lock();
         told.last_command = command;
@@ -116,19 +116,19 @@ impl Card {
         told.last_active = now;
     }
 
-    /// Notes to how many channels, patterns and shard channels the client has subscribed.
+    /// Records the numbers of subscribed channels, patterns and shard channels.
     pub(super) fn subscribes(&self, counts: [usize; 3]) {
         for (stored, count) in self.subscriptions.iter().zip(counts) {
             stored.store(count, Ordering::Relaxed);
         }
     }
 
-    /// Notes whether the client's reads are answered by what is here.
+    /// Sets whether the client's reads are served from the local replica.
     pub(super) fn read_locally(&self, locally: bool) {
         self.reads_locally.store(locally, Ordering::Relaxed);
     }
 
-    /// Whether the client's reads are answered by what is here, in strong mode as well.
+    /// Whether the client's reads are served from the local replica even in strong mode.
     pub(super) fn reads_locally(&self) -> bool {
         self.reads_locally.load(Ordering::Relaxed)
     }
@@ -147,19 +147,20 @@ impl Card {
         self.hung_up.store(true, Ordering::Relaxed);
     }
 
-    /// Whether nothing more should be popped for the client. It asks the socket, because the event loop may be busy.
+    /// Whether the client has disconnected, so that nothing more should be popped for it. This also checks the socket,
+    /// because a busy event loop may not have noticed yet.
     pub(super) fn has_gone(&self) -> bool {
         self.is_closing()
             || self.hung_up.load(Ordering::Relaxed)
             || crate::system::has_hung_up(&self.stream)
     }
 
-    /// Notes whether the client waits for peers.
+    /// Records whether the client is blocked.
     pub(super) fn waits(&self, waits: bool) {
         self.blocked.store(waits, Ordering::Relaxed);
     }
 
-    /// Notes how many commands it has queued, if it is in a transaction.
+    /// Records the number of queued commands, or `None` outside a transaction.
     pub(super) fn queues(&self, queued: Option<usize>) {
         self.queued.store(queued.map_or(0, |queued| queued + 1), Ordering::Relaxed);
     }
@@ -174,12 +175,13 @@ impl Card {
         self.unblocks.lock().take();
     }
 
-    /// Passes a request to its waiting command. Returns whether it has one.
+    /// Passes a `CLIENT UNBLOCK` request to the client's waiting command. Returns `false` if no command is waiting.
     pub(super) fn unblock(&self, request: Unblock) -> bool {
         self.unblocks.lock().as_ref().is_some_and(|it| it.try_send(request).is_ok())
     }
 
-    /// A client that has hung up is kept for a moment, but does not count.
+    /// Whether the client is blocked. A client that has hung up stays registered briefly, but does not count as
+    /// blocked.
     fn is_blocked(&self) -> bool {
         self.blocked.load(Ordering::Relaxed) && !self.hung_up.load(Ordering::Relaxed)
     }
@@ -188,7 +190,7 @@ impl Card {
         self.subscriptions.each_ref().map(|count| count.load(Ordering::Relaxed))
     }
 
-    /// Whether it is of that type.
+    /// Whether the client matches a `TYPE` filter.
     fn is(&self, wanted: Type) -> bool {
         let subscribes = self.subscriptions() != [0; 3];
         match wanted {
@@ -198,34 +200,34 @@ impl Card {
         }
     }
 
-    /// Closes the connection from outside.
+    /// Closes the connection. Any thread may call this.
     pub fn close(&self) {
-        // Each shutdown is an event at the poll.
+        // Shut down only once, because each shutdown causes another poll event.
         if self.closing.swap(true, Ordering::AcqRel) {
             return;
         }
         self.unblocks.lock().take();
         self.ending.notify(usize::MAX);
-        // An error says that the client has gone already.
+        // An error means that the client has already disconnected.
         let _ = self.stream.shutdown(Shutdown::Both);
     }
 
-    /// Completes when the connection is told to close.
+    /// Completes once `close` has been called.
     pub(super) async fn closed(&self) {
         wait::until(&self.ending, || self.is_closing()).await;
     }
 
-    /// Completes when the connection has ended, and none of its requests is under way.
+    /// Completes when the connection has ended and none of its requests is in flight.
     pub(super) async fn left(&self) {
         wait::until(&self.ending, || self.has_left.load(Ordering::Acquire)).await;
     }
 
-    /// Whether the connection was told to close.
+    /// Whether `close` has been called.
     pub fn is_closing(&self) -> bool {
         self.closing.load(Ordering::Acquire)
     }
 
-    /// One line of `CLIENT LIST`.
+    /// Appends the client's line of `CLIENT LIST` to `text`.
     fn describe(&self, now: Instant, text: &mut String) {
         let told = self.told.lock().clone();
         let age = now.saturating_duration_since(self.connected).as_secs();
@@ -262,7 +264,7 @@ impl Card {
     }
 }
 
-/// Everybody who is connected.
+/// The registry of a listener's connected clients.
 #[derive(Debug, Default)]
 pub struct Clients {
     cards: Mutex<BTreeMap<u64, Arc<Card>>>,
@@ -271,7 +273,7 @@ pub struct Clients {
 }
 
 impl Clients {
-    /// Notes a new connection, unless there are `clients_max` already: then it is given back.
+    /// Registers a new connection. Returns the stream as the error if `clients_max` clients are already connected.
     pub(super) fn join(
         &self,
         stream: TcpStream,
@@ -315,7 +317,7 @@ impl Clients {
         Ok(card)
     }
 
-    /// Forgets a connection that has ended.
+    /// Unregisters a connection that has ended.
     pub fn leave(&self, card: &Card) {
         self.cards.lock().remove(&card.id);
         card.has_left.store(true, Ordering::Release);
@@ -331,12 +333,12 @@ impl Clients {
         self.cards.lock().values().filter(|card| is_wanted(card)).map(|card| card.close()).count()
     }
 
-    /// How many are connected.
+    /// Returns the number of connected clients.
     pub fn count(&self) -> usize {
         self.cards.lock().len()
     }
 
-    /// How many of them wait for peers.
+    /// Returns the number of blocked clients.
     pub fn blocked(&self) -> usize {
         self.cards.lock().values().filter(|card| card.is_blocked()).count()
     }
@@ -371,15 +373,15 @@ impl Clients {
         replies.verbatim(&text);
     }
 
-    /// Answers `CLIENT KILL`; `arguments` are what follows `KILL`. Whether the client named itself:
-    /// it is closed after its reply.
+    /// Answers `CLIENT KILL`; `arguments` are what follows `KILL`. Returns whether the calling client matched too, in
+    /// which case it must be closed after its reply.
     pub fn kill(&self, arguments: Arguments<'_>, own: &Card, replies: &mut Replies) -> bool {
         let killed = self.close_named(arguments, own);
         killed.answer.write(replies);
         killed.is_oneself
     }
 
-    /// Closes the other connections that the arguments of `CLIENT KILL` name.
+    /// Closes the connections that match the arguments of `CLIENT KILL`, except the caller's.
     pub(super) fn close_named(&self, arguments: Arguments<'_>, own: &Card) -> Killed {
         let is_address = arguments.len() == 1;
         let wanted = match is_address {
@@ -403,15 +405,15 @@ impl Clients {
     }
 }
 
-/// What `CLIENT KILL` has done.
+/// The result of `CLIENT KILL`.
 pub(super) struct Killed {
     pub(super) answer: Answer,
     pub(super) others: Vec<Arc<Card>>,
-    /// Whether the client has named itself.
+    /// Whether the calling client matched too.
     pub(super) is_oneself: bool,
 }
 
-/// Whom `CLIENT KILL` names.
+/// The filters of `CLIENT KILL`.
 #[derive(Debug, Default)]
 struct Wanted<'a> {
     id: Option<i64>,
@@ -422,7 +424,7 @@ struct Wanted<'a> {
 }
 
 impl<'a> Wanted<'a> {
-    /// Reads pairs of filter and value, or gives the error for the client.
+    /// Parses filter and value pairs, or returns the error for the client.
     fn parse(arguments: Arguments<'a>) -> Result<Self, String> {
         let mut wanted = Wanted { skip_me: true, ..Wanted::default() };
         if !arguments.len().is_multiple_of(2) {
@@ -460,16 +462,16 @@ impl<'a> Wanted<'a> {
     }
 }
 
-/// What kinds of clients Redis tells apart.
+/// The client types of Redis' `TYPE` filter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Type {
     Normal,
     Subscriber,
-    /// Or a master: none comes to this listener.
+    /// A Redis replica or master. Neither ever connects to this listener.
     Replica,
 }
 
-/// The type of clients with this name, if there is one.
+/// Parses the value of a `TYPE` filter.
 fn client_type(name: &[u8]) -> Result<Type, String> {
     match name.to_ascii_lowercase().as_slice() {
         b"normal" => Ok(Type::Normal),
@@ -479,14 +481,15 @@ fn client_type(name: &[u8]) -> Result<Type, String> {
     }
 }
 
-/// A name that a client may have: printable, without blanks, so that it fits on a line of
-/// `CLIENT LIST`.
+/// Returns `name` as text if it is a valid client name: short, printable and without spaces, so that it cannot break a
+/// line of `CLIENT LIST`.
 pub fn valid_name(name: &[u8]) -> Option<&str> {
     let fits = name.len() <= NAME_BYTES_MAX && name.iter().all(u8::is_ascii_graphic);
     fits.then(|| std::str::from_utf8(name).ok()).flatten()
 }
 
-/// The listener's addresses at which this node has named itself, each with whether it has since the last disconnect.
+/// The listener addresses at which this node has told a Sentinel client that it is the master. The flag says whether
+/// that has happened since `failover` last disconnected the clients at that address.
 #[derive(Debug, Default, Clone)]
 pub(super) struct Referrals(pub(super) Arc<Mutex<BTreeMap<SocketAddr, bool>>>);
 

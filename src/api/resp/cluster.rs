@@ -1,8 +1,8 @@
 //! `CLUSTER`: the placement of a partitioned cluster, in the replies that Redis Cluster clients parse.
 //!
-//! Redis gives each node one role; here a node is master of some ranges and replica of others. `SLOTS` and
-//! `SHARDS` can say that. `NODES` cannot, so it lists every node as a master. A client with an old map loses
-//! only a hop, because every node answers every key.
+//! Redis gives each node one role; here a node is master of some ranges and replica of others. `SLOTS` and `SHARDS` can
+//! express that. `NODES` cannot, so it lists every node as a master. An outdated slot map costs a client only one extra
+//! hop, because every node serves every key.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
@@ -97,7 +97,8 @@ fn host_and_port(endpoint: Endpoint) -> (String, u16) {
     endpoint.address.map(|it| (host_of(it), it.port())).unwrap_or_default()
 }
 
-/// The state is `ok` while any shard is up: clients refuse to connect to a cluster that says `fail`.
+/// Returns the text of `CLUSTER INFO`. The state is `ok` while any shard is up, because clients refuse to connect to a
+/// cluster that reports `fail`.
 fn info(topology: &Topology) -> String {
     let Topology { version, nodes, shards, .. } = topology;
     let up: usize = shards.iter().filter(|it| it.is_up()).map(|it| it.slots.len()).sum();

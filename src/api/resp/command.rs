@@ -1,11 +1,11 @@
-//! What the listener needs to know about a command, and the errors for those it does not serve.
+//! Command properties that the listener needs, and the errors for commands that it does not serve.
 //!
-//! The command table and [`find`] are in `protocol::command::parse`. The same table answers `COMMAND`
-//! (in `describe`), so what clients read about a command is what its execution checks.
+//! The command table and [`find`] are in `protocol::command::parse`. The same table answers `COMMAND` (in `describe`),
+//! so a command's description always matches the checks made on execution.
 //!
-//! Texts of refusals are Redis 7's (`server.c`: `commandCheckExistence`, `commandCheckArity`), except
-//! for two that Redis has no case for: a command of Redis that is not supported yet, and a command
-//! that needs an order between peers (`NEEDSSTRONG`), which says why and what to do.
+//! The error texts are Redis 7's (`server.c`: `commandCheckExistence`, `commandCheckArity`), except for two cases that
+//! Redis lacks: a Redis command that is not supported yet, and a command that needs an order between peers
+//! (`NEEDSSTRONG`), whose error gives the reason and the remedy.
 
 use std::borrow::Cow;
 
@@ -17,22 +17,22 @@ use crate::protocol::operation::Why;
 pub use crate::protocol::command::parse::{Command, Flags, Group, Refusal, Verb, find};
 pub(super) use crate::protocol::command::parse::{Variant, served};
 
-/// How much of a client's words an error repeats, as in Redis.
+/// How many bytes of a client's arguments an error quotes, as in Redis.
 const SHOWN_BYTES_MAX: usize = 128;
 
 impl Verb {
-    /// Whether a subscriber of RESP2 may call it.
+    /// Whether a RESP2 client may call this command while it is subscribed.
     pub(super) fn is_for_subscribers(self) -> bool {
         self.subscribes() || matches!(self, Self::Ping | Self::Quit | Self::Reset)
     }
 
-    /// Whether it changes what the client has subscribed to.
+    /// Whether this command changes the client's subscriptions.
     pub(super) fn subscribes(self) -> bool {
         use Verb::{Psubscribe, Punsubscribe, Subscribe, Unsubscribe};
         matches!(self, Subscribe | Psubscribe | Unsubscribe | Punsubscribe)
     }
 
-    /// Whether it is executed at once between MULTI and EXEC.
+    /// Whether this command executes immediately inside `MULTI` instead of being queued.
     pub(super) fn ends_queueing(self) -> bool {
         matches!(
             self,
@@ -42,8 +42,8 @@ impl Verb {
 }
 
 impl Command {
-    /// Whether it tells or depends on what is here now, so that what its client has asked for before must have been
-    /// done.
+    /// Whether this command reports or depends on the node's current state, so that the client's earlier commands must
+    /// complete first.
     pub(super) fn looks_at_state(&self) -> bool {
         matches!(
             self.verb,
@@ -59,9 +59,9 @@ impl Command {
         )
     }
 
-    /// The access-control categories that Redis would put it in.
+    /// Returns the ACL categories that Redis gives this command.
     pub(super) fn categories(&self) -> impl Iterator<Item = &'static str> + Clone {
-        // As in Redis, where they do not follow from the chapter of the manual.
+        // The Redis categories of these commands do not follow from their documentation group.
         let is_about_all = ["flushall", "flushdb", "swapdb"].contains(&self.name);
         let is_dangerous = is_about_all || ["info", "keys", "role"].contains(&self.name);
         let is_sort = matches!(self.name, "sort" | "sort_ro");
@@ -103,7 +103,7 @@ impl Command {
 }
 
 impl Refusal {
-    /// Whether Redis says so even to a client that has not authenticated.
+    /// Whether Redis sends this error even to a client that has not authenticated.
     pub fn precedes_authentication(self) -> bool {
         !matches!(self, Self::NotYet(_))
     }
@@ -146,11 +146,11 @@ impl Refusal {
                 text.extend_from_slice(command.name.as_bytes());
                 text.extend_from_slice(b"' command");
             }
-            // Clients that can speak to a cluster of Redis ask for one so, and understand this answer.
+            // Cluster-aware clients probe with these commands, and recognize this error.
             Self::NotYet("cluster" | "asking") => {
                 text.extend_from_slice(b"ERR This instance has cluster support disabled");
             }
-            // Begins as in a Redis that was not told to allow it, which test suites know.
+            // The text begins like that of a Redis with `DEBUG` disabled, which test suites recognize.
             Self::NotYet("debug") => text.extend_from_slice(
                 b"ERR DEBUG command not allowed: it stops or changes a server for all its \
                   clients. Use OBJECT ENCODING or MEMORY USAGE to inspect a key, and INFO or \
@@ -174,31 +174,32 @@ impl Refusal {
     }
 }
 
-/// Writes the error that says that `what` needs strong mode, why, and what to do.
+/// Writes the `NEEDSSTRONG` error for the command named `what`, with the reason and the remedy.
 pub fn needs_strong(replies: &mut Replies, what: &str, why: Why) {
     replies.error(why.refusal(&format!("'{what}'")));
 }
 
-/// The start of a client's argument, as text for an error.
+/// Returns the start of a client's argument as text, for an error message.
 pub(super) fn shown(argument: &[u8]) -> Cow<'_, str> {
     String::from_utf8_lossy(&argument[..argument.len().min(64)])
 }
 
-/// An error that ends with the start of a client's argument, in quotes.
+/// Appends the start of a client's argument, in quotes, to an error message.
 pub(super) fn quoting(error: &str, argument: &[u8]) -> Vec<u8> {
     [error.as_bytes(), b" '", &argument[..argument.len().min(SHOWN_BYTES_MAX)], b"'"].concat()
 }
 
-/// The first `count` bytes, or all there are, up to a zero byte as C prints strings.
+/// Returns at most `count` leading bytes, stopping at a NUL byte as a C string would.
 fn head(bytes: &[u8], count: usize) -> &[u8] {
     let bytes = bytes.get(..count).unwrap_or(bytes);
     memchr::memchr(0, bytes).map_or(bytes, |end| &bytes[..end])
 }
 
-/// The longest name that is remembered.
+/// The longest command name that is cached.
 const RECENT_BYTES: usize = 15;
 
-/// The command that a client has called last, by the name that it used: most call one many times in a row.
+/// Caches the lookup of a client's last command, by the name as it was sent. Most clients repeat a command many times
+/// in a row.
 #[derive(Debug, Default)]
 pub(super) struct Recent {
     name: [u8; RECENT_BYTES],
@@ -207,7 +208,7 @@ pub(super) struct Recent {
 }
 
 impl Recent {
-    /// As [`find`].
+    /// Like [`find`], but checks the cache first.
     #[inline]
     pub(super) fn find(&mut self, arguments: Arguments<'_>) -> Result<&'static Command, Refusal> {
         let name = arguments.at(0);
@@ -235,7 +236,7 @@ mod tests {
     use crate::api::resp::parse::tests::first_request;
     use crate::api::resp::reply::Protocol;
 
-    /// What a typed line is refused with, if it is.
+    /// Returns the error reply to an inline command, if it is refused.
     fn refusal(line: &str) -> Option<String> {
         let request = first_request(format!("{line}\n").as_bytes());
         let arguments = request.arguments();
@@ -245,7 +246,6 @@ mod tests {
         Some(String::from_utf8(replies.into_buffer()).unwrap())
     }
 
-    /// What a client has called last changes nothing about what it calls next.
     #[test]
     fn the_last_command_is_only_a_short_cut() {
         let mut recent = Recent::default();
@@ -269,7 +269,7 @@ mod tests {
         }
     }
 
-    /// Story: refusals read as in Redis 7 where Redis has the case.
+    /// Errors match Redis 7 wherever Redis has the same case.
     #[test]
     fn refusals_read_as_in_redis() {
         for (line, text) in [
@@ -291,7 +291,7 @@ mod tests {
         assert_eq!(refusal("PING a b"), None, "its handler knows the upper bound");
     }
 
-    /// Story: an error repeats at most 128 bytes of a client's words, as in Redis.
+    /// An error quotes at most 128 bytes of a client's arguments, as in Redis.
     #[test]
     fn errors_repeat_little() {
         let (x, y) = ("x".repeat(200), "y".repeat(100));
@@ -306,7 +306,6 @@ mod tests {
         assert_eq!(refusal(&format!("foo {x} {y} z")), Some(two));
     }
 
-    /// Story: a command of Redis that cannot work here says so, and why.
     #[test]
     fn refusals_teach() {
         assert_eq!(

@@ -1,15 +1,14 @@
-//! What has come to pass elsewhere and lets connections go on: one queue, and one way to wake the
-//! listener's thread.
+//! The queue through which other threads pass results to an event loop and wake it.
 //!
-//! Replies may wait for a sync of the journal, for an answer of the shard that comes later, or for
-//! peers. Whoever brings that about, on whatever thread, puts a [`Completion`] here and goes on. The
-//! listener's thread is woken only if it sleeps, once for everything that has gathered until it looks: a
-//! sync that lets a hundred clients go on costs one system call, and none if the thread is busy.
+//! A reply may wait for a journal sync, for a deferred outcome from the shard, or for peers. The thread that finishes
+//! such work pushes a [`Completion`] and carries on. It wakes the event loop only if the loop is parked, and only once
+//! for everything queued until the loop drains the queue. A sync that releases 100 clients therefore costs one system
+//! call, or none if the loop is busy.
 //!
-//! While a sync is under way the listener's thread may wait for that alone, however many sockets stir.
+//! While a sync is in flight, the event loop may wait for the sync alone and ignore its sockets.
 //!
-//! What must stay true: between looking for the last time and falling asleep nothing is missed. Both
-//! sides write their own flag before they read the other's, in one total order (`SeqCst`).
+//! Invariant: no wake-up is lost between the loop's last check of the queue and its parking. Each side writes its own
+//! flag before it reads the other's, in one total order (`SeqCst`).
 
 use std::io;
 use std::net::SocketAddr;
@@ -32,7 +31,8 @@ use crate::protocol::wire::outcome::{Outcome, Token};
 use crate::server::Holder;
 use crate::system::ClientFile;
 
-/// Names a connection: its event loop, its place there, and its number, which no other connection ever has.
+/// Identifies a connection by its event loop, its index in that loop, and its client id. Indexes are reused, but ids
+/// are not.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Key {
     pub(super) thread: usize,
@@ -40,22 +40,22 @@ pub(super) struct Key {
     pub(super) id: u64,
 }
 
-/// Something that a connection may be waiting for.
+/// An event that another thread sends to an event loop.
 #[derive(Debug)]
 pub(super) enum Completion {
     /// The shard has answered a request.
     Answer(Token, Outcome),
-    /// The outbox has messages that must leave before the next answer.
+    /// The outbox has pub/sub messages that must be sent before the next answer.
     Publish,
-    /// What a client waited for is found out.
+    /// A `WAIT`, `QUORUMOR.WAITFOR` or `QUORUMOR.TRACE` has finished.
     Found(Key, Learned),
     /// A blocking command has ended.
     Unblocked(Key, Outcome),
-    /// Blocked clients have had their turn, so these connections may try their held commands again.
+    /// Blocked clients have been served, so these connections may retry their held commands.
     Resumed(Vec<Key>),
-    /// A shard is free that connections have found locked.
+    /// A shard lock that connections were waiting for has been released.
     Unlocked,
-    /// The acceptor has dealt this loop a connection.
+    /// The accepting loop has assigned a new connection to this loop.
     Accepted(Box<(TcpStream, SocketAddr, ClientFile)>),
     /// Lines for the clients that run `MONITOR`.
     Monitored(Vec<Key>, Box<Replies>),
@@ -63,19 +63,19 @@ pub(super) enum Completion {
     Published(Arc<[Published]>),
     /// Messages for these subscribers only.
     Announced(Vec<Key>, Vec<Published>),
-    /// These keys have changed, under this setting.
+    /// Changed keys, with the keyspace notification setting at the time of the change.
     Changed(Arc<Changes>, Notify),
-    /// Connections were closed from outside. On Windows their sockets do not report that.
+    /// Connections were closed through their handles. On Windows their sockets do not report that.
     Killed,
-    /// The listener is to close: in order, or at once.
+    /// The listener is closing.
     Close {
-        /// Whether nothing is waited for.
+        /// Whether to close without waiting for pending replies.
         at_once: bool,
     },
 }
 
 impl Completion {
-    /// The bytes of messages for subscribers in it.
+    /// Returns the size of the subscriber or monitor messages in this completion.
     fn bytes(&self) -> usize {
         match self {
             Self::Published(messages) => messages.iter().map(Published::bytes).sum(),
@@ -86,30 +86,30 @@ impl Completion {
     }
 }
 
-/// How many bytes of messages for subscribers may wait for the listener's thread; the rest is dropped, as
-/// subscribers are promised nothing. As much as may wait for one of them.
+/// How many bytes of subscriber messages may be queued for an event loop: the same as one subscriber's output limit.
+/// Further messages are dropped, because pub/sub does not guarantee delivery.
 const OFFERED_BYTES_MAX: usize = 32 * 1024 * 1024;
 
-/// An answer up to this length is written and sent in less time than it takes to wake a thread.
+/// An answer up to this length can be encoded and sent in less time than it takes to wake a thread.
 const SHORT_BYTES_MAX: usize = 4096;
 
-/// The queue.
+/// The completion queue of one event loop.
 pub(super) struct Completions {
     queue: Mutex<Vec<Completion>>,
     /// The bytes of messages for subscribers in the queue.
     offered: AtomicUsize,
-    /// Whether the journal has changed since the listener's thread looked.
+    /// Whether the journal has synced or stopped since the event loop last drained the queue.
     synced: AtomicBool,
-    /// Told when it has.
+    /// Notified when the journal syncs or stops.
     sync: Event,
-    /// Whether it sleeps for the journal among others.
+    /// Whether a journal sync should wake the parked event loop.
     for_sync: AtomicBool,
     asleep: AtomicBool,
     waker: Waker,
 }
 
 impl Completions {
-    /// A queue that wakes a poll with an event from `source`.
+    /// Creates a queue that wakes the poll with an event from `source`.
     pub(super) fn new(registry: &Registry, source: Source) -> io::Result<Self> {
         Ok(Self {
             queue: Mutex::default(),
@@ -122,18 +122,18 @@ impl Completions {
         })
     }
 
-    /// Adds something that has come to pass.
+    /// Queues a completion and wakes the event loop.
     pub(super) fn push(&self, completion: Completion) {
         self.note(completion);
         self.rouse();
     }
 
-    /// The same for whoever has more to add, and [wakes](Self::rouse) the listener's thread at the end.
+    /// Queues a completion without waking the event loop. The caller [wakes](Self::rouse) it after the last one.
     pub(super) fn note(&self, completion: Completion) {
         self.queue.lock().push(completion);
     }
 
-    /// Adds messages for subscribers, if not too many wait already.
+    /// Queues messages for subscribers, or drops them if too many are queued already.
     pub(super) fn offer(&self, completion: Completion) {
         let bytes = completion.bytes();
         if self.offered.load(Ordering::Relaxed) + bytes > OFFERED_BYTES_MAX {
@@ -151,6 +151,7 @@ impl Completions {
         self.push(completion);
     }
 
+    /// Whether so many messages are queued that publishers should be throttled.
     pub(super) fn is_behind(&self) -> bool {
         self.offered.load(Ordering::Relaxed) > OFFERED_BYTES_MAX / 2
     }
@@ -165,7 +166,7 @@ impl Completions {
         taken
     }
 
-    /// Says that the journal is durable further than before, or has stopped.
+    /// Signals that the journal's durable position has advanced, or that the journal has stopped.
     pub(super) fn synced(&self) {
         self.synced.store(true, Ordering::SeqCst);
         self.sync.notify(1);
@@ -174,13 +175,13 @@ impl Completions {
         }
     }
 
-    /// Waits until the journal has changed, whatever else happens; whether it has in time.
+    /// Blocks until the journal syncs or stops, ignoring all other events. Returns `false` on timeout.
     pub(super) fn await_sync(&self, at_most: Duration) -> bool {
         listener!(self.sync => changed);
         self.synced.load(Ordering::SeqCst) || changed.wait_timeout(at_most).is_some()
     }
 
-    /// Takes what has come, if that is one short answer.
+    /// Takes the queue's content if it is exactly one short answer.
     pub(super) fn take_lone_answer(&self) -> Option<(Token, Outcome)> {
         let mut queue = self.queue.lock();
         let [Completion::Answer(_, Outcome { answer: Ok(answer), effects: None, .. })] = &queue[..]
@@ -199,7 +200,7 @@ impl Completions {
         }
     }
 
-    /// Wakes the listener's thread, if it sleeps.
+    /// Wakes the event loop if it is parked.
     pub(super) fn rouse(&self) {
         if self.asleep.swap(false, Ordering::SeqCst)
             && let Err(error) = self.waker.wake()
@@ -208,8 +209,8 @@ impl Completions {
         }
     }
 
-    /// Says that the listener's thread is about to sleep, and whether something there waits for the journal;
-    /// whether it may, because nothing has come.
+    /// Marks the event loop as about to park; `for_sync` says whether a journal sync should wake it. Returns `false` if
+    /// work has already arrived, in which case the loop must not park.
     pub(super) fn doze(&self, for_sync: bool) -> bool {
         self.for_sync.store(for_sync, Ordering::SeqCst);
         self.asleep.store(true, Ordering::SeqCst);
@@ -221,8 +222,8 @@ impl Completions {
         nothing
     }
 
-    /// Says that the listener's thread is awake, and takes what has come: into `taken`, and whether the
-    /// journal has changed.
+    /// Marks the event loop as awake and moves the queued completions into `taken`. Returns whether the journal has
+    /// synced or stopped.
     pub(super) fn take(&self, taken: &mut Vec<Completion>) -> bool {
         self.asleep.store(false, Ordering::SeqCst);
         let synced = self.synced.swap(false, Ordering::SeqCst);
@@ -239,18 +240,19 @@ impl Wake for Completions {
     }
 }
 
-/// What came of it.
+/// The result of `WAIT`, `QUORUMOR.WAITFOR` or `QUORUMOR.TRACE`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Found {
-    /// So many peers, or whether this one does.
+    /// For `WAIT`, the number of peers that hold the writes. For `QUORUMOR.WAITFOR`, 1 if this node holds the write,
+    /// otherwise 0.
     Count(usize),
-    /// Who holds it.
+    /// For `QUORUMOR.TRACE`, which members hold the write.
     Holders(Vec<Holder>),
-    /// Nobody knows: somebody has ended the waiting with `CLIENT UNBLOCK`.
+    /// `CLIENT UNBLOCK` ended the wait without a result.
     Unblocked,
 }
 
-/// A [`Found`] with what that released type cannot hold.
+/// A [`Found`] plus arrival times, which cannot be added to that released type.
 #[derive(Debug)]
 pub(super) struct Learned {
     pub(super) found: Found,
@@ -273,7 +275,7 @@ mod tests {
 
     use super::*;
 
-    /// Story: whatever is pushed while the other side falls asleep wakes it: nothing is lost, in order.
+    /// Completions pushed while the event loop is parking still wake it, and arrive in order.
     #[test]
     fn nothing_is_missed_between_looking_and_sleeping() {
         let mut poll = Poll::new().unwrap();
@@ -292,7 +294,7 @@ mod tests {
         let (mut events, mut taken, mut next) = (Events::with_capacity(4), Vec::new(), 0);
         while next < count {
             if completions.doze(true) {
-                // A missed wake shows as a poll that nothing ends.
+                // A lost wake-up makes this poll time out.
                 poll.poll(&mut events, Some(Duration::from_secs(20))).unwrap();
                 assert!(!events.is_empty(), "slept although {next} of {count} came");
             }
@@ -305,7 +307,7 @@ mod tests {
         thread.join().unwrap();
     }
 
-    /// Only a short answer that has come alone is handed to who stands in; all else stays for the listener's thread.
+    /// Another thread may take only a single short answer. Everything else stays queued for the event loop.
     #[test]
     fn what_is_not_lone_and_short_stays() {
         let poll = Poll::new().unwrap();
@@ -322,7 +324,7 @@ mod tests {
         }
     }
 
-    /// Story: who waits for the journal alone is woken by it and by nothing else, and not for ever.
+    /// Waiting for a sync ends on a sync or on the timeout, but not on other completions.
     #[test]
     fn the_journal_alone_ends_a_rest() {
         let poll = Poll::new().unwrap();
@@ -332,7 +334,7 @@ mod tests {
         std::thread::scope(|scope| {
             for _ in 0..10_000 {
                 let journal = scope.spawn(|| completions.synced());
-                // A missed call shows as a rest that ends by itself.
+                // A lost notification makes this wait time out.
                 assert!(completions.await_sync(Duration::from_secs(20)));
                 assert!(completions.take(&mut Vec::new()));
                 journal.join().unwrap();

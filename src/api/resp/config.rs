@@ -1,9 +1,9 @@
-//! `CONFIG GET` and `CONFIG SET`: the settings, as clients see and change them.
+//! `CONFIG GET` and `CONFIG SET`.
 //!
-//! Answered is what client libraries and tools ask before they work (`save`, `appendonly`, `databases`,
-//! `maxmemory`, ...), as far as it is true here. A few settings change while the node runs, until it ends;
-//! all else is given at the start, and changing it is refused with Redis' text for a setting that cannot
-//! change. The password is among those that can be neither read nor changed here.
+//! `CONFIG GET` reports the settings that client libraries and tools query on connecting (`save`, `appendonly`,
+//! `databases`, `maxmemory`, ...), as far as they apply here. A few settings can be changed at run time, and the change
+//! lasts until the node stops. The others are fixed at start-up, and changing them fails with Redis' error for an
+//! immutable setting. The password can be neither read nor changed.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ use crate::protocol::lifecycle::eviction::EvictionPolicy;
 use crate::protocol::model::database::DATABASES;
 use crate::server::requests::policy::ConditionalWrites;
 
-/// The settings that change.
+/// This setting and the following six can be changed at run time.
 const CLIENTS_MAX: &str = "maxclients";
 const MEMORY_MAX: &str = "maxmemory";
 const EVICTION: &str = "maxmemory-policy";
@@ -28,13 +28,13 @@ const NOTIFY: &str = "notify-keyspace-events";
 const SLOWLOG_THRESHOLD: &str = "slowlog-log-slower-than";
 const SLOWLOG_LENGTH: &str = "slowlog-max-len";
 
-/// Settings that nobody is told, unless there is no password.
+/// Settings that `CONFIG GET` hides if a password is set.
 const UNTOLD: [&str; 2] = ["masterauth", "requirepass"];
 
-/// How much may wait for a client that does not read, as Redis writes it; see `connection`.
+/// The output buffer limits that `connection` enforces, in Redis' format.
 const OUTPUT_LIMITS: &str = "normal 0 0 0 slave 0 0 0 pubsub 33554432 8388608 60";
 
-/// Every setting that clients can ask for, by the name that Redis gives it.
+/// Returns every setting that clients can read, under its Redis name.
 fn all(shared: &Shared) -> Vec<(&'static str, String)> {
     let settings = shared.settings();
     let protected = if settings.protected { "yes" } else { "no" };
@@ -85,7 +85,7 @@ pub(super) fn get(shared: &Shared, patterns: Arguments<'_>, replies: &mut Replie
     }
 }
 
-/// A change of a setting, read and found to be possible.
+/// A parsed and validated change to one setting.
 enum Change<'a> {
     ClientsMax(usize),
     MemoryMax(Option<usize>),
@@ -95,7 +95,7 @@ enum Change<'a> {
     SlowlogThreshold(i64),
     SlowlogLength(usize),
     Threshold(Threshold, i64),
-    /// It is so already, which is how tools make sure of it.
+    /// An immutable setting is set to its current value, which tools do to make sure of that value.
     Nothing,
 }
 
@@ -141,7 +141,7 @@ pub(super) fn set(shared: &Shared, pairs: Arguments<'_>, replies: &mut Replies) 
 const IMMUTABLE: &str = "can't set immutable config; settings are given when the node starts";
 
 impl<'a> Change<'a> {
-    /// Reads what a setting is to become; why it cannot, in Redis' words where it has some.
+    /// Parses a setting's new value. Errors use Redis' text where there is one.
     fn read(name: &str, now: &str, value: &'a [u8]) -> Result<Self, String> {
         if let Some(threshold) = Threshold::named(name) {
             return Ok(Self::Threshold(threshold, threshold.parse(value)?));
@@ -191,14 +191,14 @@ impl<'a> Change<'a> {
     }
 }
 
-/// After how long a silent client is asked whether it is still there; Redis' `tcp-keepalive`.
+/// How long a connection is idle before TCP keepalive probes start; Redis' `tcp-keepalive`.
 pub(super) const KEEPALIVE: Duration = Duration::from_secs(300);
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// Law: memory reads as in Redis, where a `k` is a thousand and a `kb` is 1024.
+    /// Memory sizes are parsed as in Redis, where `k` is 1000 and `kb` is 1024.
     #[test]
     fn memory_has_units() {
         for (text, bytes) in [

@@ -1,8 +1,10 @@
-//! One connection: what came from its client, what goes to it, and what happens next.
+//! The state machine of one Redis connection: its input, its pending replies and its next step.
 //!
-//! A connection never waits by itself. It is read from when its socket has something and nothing
-//! keeps it from being answered; what was read is executed in a batch with that of others; then
-//! [`Connection::go_on`] sends what may leave and says what the listener's thread has to do.
+//! A connection never blocks. In each *tick*, the event loop reads from the connections that are readable and able to
+//! reply, and executes their requests in one batch. [`Connection::go_on`] then sends the replies that are ready and
+//! returns the event loop's next action.
+//!
+//! A request is *held* if it cannot execute yet. It stays in the input buffer and is retried later.
 
 use std::io::{self, ErrorKind, Read};
 use std::net::Shutdown;
@@ -30,65 +32,66 @@ use crate::server::requests::batch::Batch;
 use crate::system::ClientFile;
 use crate::task;
 
-/// For how many bytes a connection that is closed after an error is read from, so that the error
-/// reaches the client: closing with bytes unread makes the kernel throw it away.
+/// How many bytes are drained from a connection that is closing after an error. Closing a socket with unread input
+/// makes the kernel discard the error reply.
 const LINGER_BYTES_MAX: usize = 1024 * 1024;
 
-/// How much may wait for a subscriber that does not read before it is closed: at once, or if it stays
-/// beyond the second for the time. Redis' bounds for such clients.
+/// Redis' output buffer limits for subscribers. A subscriber is disconnected as soon as it exceeds this hard limit, or
+/// when it stays above `WAITING_BYTES_SOFT` for `WAITING_SOFT_MAX`.
 const WAITING_BYTES_MAX: usize = 32 * 1024 * 1024;
 const WAITING_BYTES_SOFT: usize = 8 * 1024 * 1024;
 const WAITING_SOFT_MAX: Duration = Duration::from_secs(60);
 
-/// How many buffers for replies are kept: as many connections as one turn serves, and again as many
-/// whose replies wait. 16 MiB at the very most, a hundredth of that in practice.
+/// How many reply buffers are pooled: one for each connection that a tick serves, and as many again for connections
+/// whose replies are held back. That is 16 MiB at most, and about 1% of that in practice.
 const OUTPUTS_KEPT_MAX: usize = 128;
 
-/// What follows when all replies have left.
+/// What the connection does once its pending replies are sent.
 #[derive(Debug, PartialEq)]
 enum Next {
-    /// Read, and execute that.
+    /// Read more requests and execute them.
     Read,
-    /// Execute what is there already.
+    /// Execute the requests that are already buffered.
     Execute,
-    /// Execute it after a pause: the node is catching up, its shard is locked, or blocked clients come first.
+    /// Retry the buffered requests after a pause: the node is catching up, the shard is locked, or blocked clients come
+    /// first.
     Held,
-    /// Find out where a write is.
+    /// Start waiting for a write to replicate, as for `WAIT`.
     Ask(Wait),
     /// Run the session's blocking command.
     Block,
-    /// One of those two is under way.
+    /// A replication wait or a blocking command is running.
     Asked,
-    /// Say no more, and read on for a moment so that the last reply arrives.
+    /// Shut down the write side, then linger so that the last reply reaches the client.
     Close,
-    /// That is what happens: so many bytes are still read.
+    /// Discard up to this many more bytes of input before closing.
     Linger(usize),
-    /// The client has said all that it wanted.
+    /// The client's input has ended, so drop the connection.
     Leave,
 }
 
-/// What the listener's thread has to do for a connection.
+/// The event loop's next action for a connection.
 #[derive(Debug, PartialEq)]
 pub(super) enum Turn {
-    /// Nothing: something will happen to its socket, or a completion will come.
+    /// Do nothing until a socket event or a completion arrives.
     Rest,
-    /// Give it a turn: it has something to read or to execute.
+    /// Add the connection to the ready queue, because it has input to read or execute.
     Serve,
     /// Call [`Connection::resume`] after a pause.
     Hold,
-    /// See to it that the client takes more of its replies in time. Whether it took some just now.
+    /// The socket's send buffer is full, so enforce the write timeout. The flag says whether any bytes were just sent.
     Blocked(bool),
-    /// Ask where a write is.
+    /// Start waiting for a write to replicate.
     Ask(Wait),
-    /// Run its blocking command.
+    /// Run the session's blocking command.
     Block,
-    /// Limit how long it lingers.
+    /// Start the linger timeout.
     Linger,
-    /// Forget it.
+    /// Drop the connection.
     Drop,
 }
 
-/// One connection.
+/// One client connection, owned by an event loop.
 pub(super) struct Connection {
     pub(super) card: Arc<Card>,
     session: Session,
@@ -97,22 +100,25 @@ pub(super) struct Connection {
     next: Next,
     /// Whether the socket may have something to read.
     readable: bool,
-    /// Whether the client, or the network, has ended the connection in its direction.
+    /// Whether the client has closed its side, or the socket has failed.
     hung_up: bool,
-    /// Whether it stands in the line of those that get a turn.
+    /// Whether the connection is in the event loop's ready queue.
     pub(super) queued: bool,
-    /// When something ends that must not last: what depends on the state.
+    /// The deadline of the current state. When it passes, a held request is retried; in any other state the connection
+    /// is dropped.
     pub(super) until: Option<Instant>,
-    /// The earliest time at which the timers look at this connection.
+    /// The time of this connection's earliest entry in the timer heap.
     pub(super) timer_at: Option<Instant>,
-    /// Where the replies of this turn begin, if they wait for the batch.
+    /// Where this tick's replies begin, if they used the shard and may have to wait for the batch to be durable.
     began: Option<Place>,
+    /// The task that runs a replication wait or a blocking command.
     asking: Option<JoinHandle<()>>,
-    /// Whether it waits for a flush. That ends by itself, so the commands after it run even if the client half-closes.
+    /// Whether the blocking command is a flush. A flush always finishes, so the commands after it run even if the
+    /// client half-closes.
     is_flushing: bool,
-    /// Since when much has been waiting for its client.
+    /// Since when the output buffer has exceeded the soft limit.
     behind_since: Option<Instant>,
-    /// Whether it has published since replies were last released.
+    /// Whether the client has published since replies were last released.
     has_published: bool,
     _file: ClientFile,
     stopwatch: Stopwatch,
@@ -134,7 +140,7 @@ impl Connection {
             requests: Requests::new(shared.settings().bulk_bytes_max),
             outgoing: Outgoing::default(),
             next: Next::Read,
-            // Nothing is missed if the first requests came before the socket was registered.
+            // Start as readable, in case requests arrived before the socket was registered.
             readable: true,
             hung_up: false,
             queued: false,
@@ -155,12 +161,12 @@ impl Connection {
         self.session.key
     }
 
-    /// Whether its next command waits for a shard's lock. Says so once.
+    /// Returns and clears the flag that the next command is waiting for a shard's lock.
     pub(super) fn take_locked_out(&mut self) -> bool {
         std::mem::take(&mut self.session.is_locked_out)
     }
 
-    /// Notes what happened to the socket; whether the connection should get a turn.
+    /// Records a socket event. Returns whether the connection should join the ready queue.
     pub(super) fn stirred(&mut self, readable: bool, hung_up: bool) -> bool {
         self.readable |= readable || hung_up;
         self.hung_up |= hung_up;
@@ -170,7 +176,7 @@ impl Connection {
         self.wants_turn()
     }
 
-    /// Whether there is something to read or to execute, and nothing keeps it.
+    /// Whether the connection has input to read or execute, and no pending replies prevent that.
     fn wants_turn(&self) -> bool {
         match self.next {
             Next::Read => {
@@ -185,20 +191,20 @@ impl Connection {
         }
     }
 
-    /// Whether it was waiting for peers when its client went.
+    /// Whether the client hung up during a replication wait or a blocking command other than a flush.
     pub(super) fn is_left_asking(&self) -> bool {
         self.next == Next::Asked && self.hung_up && !self.is_flushing
     }
 
-    /// Whether one of its requests may still take effect.
+    /// Whether one of the connection's requests may still take effect.
     pub(super) fn has_requests_under_way(&self) -> bool {
         self.asking.is_some() || self.outgoing.is_awaited()
     }
 
-    /// Reads once, if it is time to read; whether there is something to execute.
+    /// Reads from the socket once, if the state allows it. Returns whether there is input to execute.
     ///
     /// # Errors
-    /// The connection is of no use any more.
+    /// The connection has failed and must be dropped.
     pub(super) fn read(&mut self, inputs: &Buffers) -> io::Result<bool> {
         match self.next {
             _ if self.card.is_closing() => return Ok(false),
@@ -230,7 +236,7 @@ impl Connection {
             }
             Ok(count) => {
                 self.requests.filled(count);
-                // What comes from now on is told of; an end that has come already is not told again.
+                // The edge-triggered poll reports new data, but does not report an earlier hang-up again.
                 let is_full = count == room || crate::system::READS_UNTIL_BLOCKED;
                 let has_more = self.tls.as_ref().map_or(is_full, |tls| !tls.is_drained());
                 self.readable = has_more || self.hung_up;
@@ -245,7 +251,7 @@ impl Connection {
         }
     }
 
-    /// Reads and forgets.
+    /// Reads and discards input. `left` is how many more bytes to accept before closing.
     fn linger(&mut self, left: usize, inputs: &Buffers) -> io::Result<()> {
         let mut buffer = inputs.take();
         buffer.resize(BUFFER_BYTES, 0);
@@ -262,12 +268,12 @@ impl Connection {
         Ok(())
     }
 
-    /// Takes the writes that its [`Wait`] is about.
+    /// Takes the writes that the pending [`Wait`] refers to.
     pub(super) fn take_awaited(&mut self) -> Awaited {
         std::mem::take(&mut self.session.awaited)
     }
 
-    /// The shard has answered a request.
+    /// Fills in a deferred reply with the shard's outcome.
     pub(super) fn answer(&mut self, shared: &Shared, token: Token, outcome: Outcome) {
         self.session.writes.note(&outcome);
         let bytes = self.outgoing.answer(token, shared.node().redis().explain(outcome));
@@ -275,8 +281,8 @@ impl Connection {
         self.session.recorder.answered(shared, &self.card, token, bytes);
     }
 
-    /// Executes what has been read, in a batch with others; hands on the tokens of answers that come
-    /// later. Returns whether it has published.
+    /// Executes the buffered requests as part of `batch`, and calls `awaited` with the token of each deferred reply.
+    /// Returns whether the client published a message.
     pub(super) fn execute(
         &mut self,
         shared: &Shared,
@@ -291,7 +297,7 @@ impl Connection {
         self.outgoing.wrote(awaited);
         let has_published = std::mem::take(&mut self.session.has_published);
         self.has_published |= has_published;
-        // Otherwise its messages would pile up at a loop that is busy.
+        // Throttle the client, or its messages would pile up at a busy event loop.
         let is_throttled =
             (has_published || shared.monitors.is_active()) && shared.threads.is_behind();
 
@@ -314,8 +320,8 @@ impl Connection {
         has_published
     }
 
-    /// The batch has ended: the replies of this turn wait for that place in the journal, if they used
-    /// the shard at all. Whether they do.
+    /// Holds back this tick's replies until the journal is durable up to `position`, if they used the shard. Call it
+    /// after the batch has ended. Returns whether replies are held back.
     pub(super) fn hold(&mut self, position: Option<Position>) -> bool {
         match (self.began.take(), position) {
             (Some(place), Some(position)) => {
@@ -326,19 +332,20 @@ impl Connection {
         }
     }
 
-    /// Starts timing what it executed in the turn that `began` then. Call it after [`Connection::hold`].
+    /// Starts timing the commands of the tick that started at `began`. Call it after [`Connection::hold`].
     pub(super) fn time(&mut self, began: Instant) {
         if let Some(class) = self.session.executed.take() {
             self.stopwatch.start(began, class, self.outgoing.waits());
         }
     }
 
-    /// The version in which its client wants what it is told.
+    /// Returns the client's protocol version.
     pub(super) fn protocol(&self) -> Protocol {
         self.session.protocol()
     }
 
-    /// Adds a message for a subscriber; whether it is to be closed, because it does not keep up.
+    /// Queues a message for a subscriber. Returns whether the subscriber has exceeded its output buffer limits and must
+    /// be disconnected.
     pub(super) fn deliver(&mut self, message: &Replies, outputs: &mut Vec<Vec<u8>>) -> bool {
         if matches!(self.next, Next::Close | Next::Linger(_) | Next::Leave)
             || self.card.is_closing()
@@ -355,7 +362,7 @@ impl Connection {
         waiting > WAITING_BYTES_MAX || since.elapsed() >= WAITING_SOFT_MAX
     }
 
-    /// Answers what its client waited for.
+    /// Writes the reply to a finished replication wait.
     pub(super) fn found(&mut self, found: &Learned, outputs: &mut Vec<Vec<u8>>) {
         if matches!(self.next, Next::Ask(_) | Next::Asked) {
             self.asking = None;
@@ -369,7 +376,7 @@ impl Connection {
         self.session.blocking.take().inspect(|blocking| self.is_flushing = blocking.is_flush())
     }
 
-    /// Answers its blocking command.
+    /// Writes the reply to a finished blocking command.
     pub(super) fn unblocked(&mut self, outcome: &Outcome, outputs: &mut Vec<Vec<u8>>) {
         if self.next == Next::Asked {
             (self.asking, self.until, self.next) = (None, None, Next::Execute);
@@ -378,7 +385,7 @@ impl Connection {
         }
     }
 
-    /// Lets a held request be tried again; whether there was one.
+    /// Allows a held request to be retried. Returns whether a request was held.
     pub(super) fn resume(&mut self) -> bool {
         let is_held = self.next == Next::Held;
         if is_held {
@@ -387,13 +394,14 @@ impl Connection {
         is_held
     }
 
-    /// Notes the task that finds out where a write is.
+    /// Stores the task that runs a replication wait or a blocking command.
     pub(super) fn asks(&mut self, asking: JoinHandle<()>) {
         self.asking = Some(asking);
         self.next = Next::Asked;
     }
 
-    /// Sends what may leave, with the journal durable up to `durable`, and says what is to be done.
+    /// Sends the replies that are ready, given that the journal is durable up to `durable`. Returns the event loop's
+    /// next action.
     pub(super) fn go_on(
         &mut self,
         durable: Position,
@@ -451,7 +459,7 @@ impl Connection {
         }
     }
 
-    /// What is left to execute of the input that was read.
+    /// Classifies the input that has been received but not executed, for the retry guard.
     fn unexecuted(&self) -> Rest {
         match self.next {
             Next::Close | Next::Linger(_) | Next::Leave => Rest::Nothing,
@@ -470,7 +478,7 @@ impl Connection {
                     || self.card.stream().peek(&mut [0]).is_ok_and(|count| count > 0))
     }
 
-    /// Sends the replies that may leave, and what TLS has buffered.
+    /// Sends the released replies, and flushes the TLS buffer.
     fn send(&mut self) -> io::Result<Sent> {
         let socket = self.card.stream();
         let Some(tls) = &mut self.tls else { return self.outgoing.send(socket) };
@@ -488,7 +496,7 @@ impl Connection {
         }
     }
 
-    /// Ends the server's direction of the connection.
+    /// Shuts down the write side of the connection.
     fn shut_down(&mut self) -> io::Result<()> {
         if let Some(mut tls) = self.tls.take() {
             tls.close(self.card.stream());
@@ -496,14 +504,15 @@ impl Connection {
         self.card.stream().shutdown(Shutdown::Write)
     }
 
-    /// Whether it has said all and waits for its client, or for peers: it can be closed now.
+    /// Whether all replies are sent and the connection only waits for its client or for peers, so that a closing
+    /// listener can drop it.
     pub(super) fn is_at_rest(&self) -> bool {
         self.tls.as_ref().is_none_or(|tls| !tls.has_unsent())
             && self.outgoing.is_empty()
             && matches!(self.next, Next::Read | Next::Asked | Next::Ask(_))
     }
 
-    /// Lets go of everything it has borrowed.
+    /// Releases the connection's subscriptions, buffer and task.
     pub(super) fn end(&mut self, shared: &Shared) {
         let inputs = &shared.inputs;
         self.session.end(shared);
@@ -513,12 +522,12 @@ impl Connection {
         }
         self.requests.release(inputs);
         if let Some(asking) = self.asking.take() {
-            // Nobody waits for its end.
+            // Cancel in the background, because the event loop must not wait.
             task::spawn(asking.cancel());
         }
     }
 
-    /// Says why a connection is given up.
+    /// Logs an I/O error, and returns the action that drops the connection.
     pub(super) fn fail(&self, error: &io::Error) -> Turn {
         log::debug!("client {}: {error}", self.card.id());
         Turn::Drop

@@ -1,8 +1,8 @@
-//! What `COMMAND` and every `HELP` answer: the lists of commands, told to clients.
+//! `COMMAND`, `ACL CAT` and the `HELP` subcommands, all generated from the command table.
 //!
-//! Shapes are those of Redis 7 (`server.c`: `commandCommand` and its relatives), because client
-//! libraries and `redis-cli` read them. Only served commands appear. Of the trees of arguments that Redis tells
-//! with `DOCS` there is only the first level, which is what people read.
+//! The replies have the shapes of Redis 7 (`server.c`: `commandCommand` and related functions), because client
+//! libraries and `redis-cli` parse them. Only supported commands appear. Redis' `COMMAND DOCS` returns a tree of
+//! arguments; this module returns only its top level, which is what people read.
 
 use std::collections::BTreeSet;
 
@@ -37,7 +37,7 @@ pub fn reply_infos(names: Arguments<'_>, replies: &mut Replies) {
     }
 }
 
-/// Answers `COMMAND DOCS [name ...]`; what is not known is left out, as in Redis.
+/// Answers `COMMAND DOCS [name ...]`. Unknown names are skipped, as in Redis.
 pub fn reply_docs(names: Arguments<'_>, replies: &mut Replies) {
     if names.is_empty() {
         return reply_docs_of(SERVED.iter(), replies);
@@ -106,7 +106,7 @@ pub(super) fn chapter(command: &Command) -> &'static str {
     })
 }
 
-/// Answers the `HELP` of a container from what the table says about its subcommands.
+/// Answers the `HELP` of a container command, such as `CLIENT`, by listing its subcommands.
 pub fn reply_help(container: &str, replies: &mut Replies) {
     let subcommands = served(container.as_bytes()).map_or(&[][..], |command| command.subcommands);
     let name = container.to_ascii_uppercase();
@@ -119,7 +119,7 @@ pub fn reply_help(container: &str, replies: &mut Replies) {
     }
 }
 
-/// Answers `ACL CAT [category]`: the categories that commands here belong to, or the commands of one.
+/// Answers `ACL CAT [category]`: the categories of the supported commands, or the commands in one category.
 pub fn reply_categories(wanted: Arguments<'_>, replies: &mut Replies) {
     let categories: BTreeSet<&str> =
         SERVED.iter().flat_map(Command::categories).map(|it| it.trim_start_matches('@')).collect();
@@ -144,7 +144,7 @@ fn reply_names(wanted: impl Fn(&Command) -> bool, replies: &mut Replies) {
     names.iter().for_each(|name| replies.bulk(name));
 }
 
-/// The ten elements with which Redis 7 describes a command.
+/// Writes the ten elements with which Redis 7 describes a command.
 fn reply_info(command: &Command, replies: &mut Replies) {
     let (first, last, step) = command.keys;
     replies.array(10);
@@ -162,14 +162,14 @@ fn reply_info(command: &Command, replies: &mut Replies) {
     command.subcommands.iter().for_each(|sub| reply_info(sub, replies));
 }
 
-/// Where the keys are, in the words of Redis 7's key specifications.
+/// Writes the key positions as Redis 7 key specifications.
 fn reply_key_specs(command: &Command, replies: &mut Replies) {
     let (first, last, step) = command.keys;
     let movable = command.flags.has(Flags::MOVABLE_KEYS);
     if first == 0 && !movable {
         return replies.array(0);
     }
-    // The most that a command could do; Redis tells more exactly.
+    // These flags are the broadest access that the command could need. Redis reports narrower ones.
     let access: &[&str] = match command.flags.has(Flags::WRITE) {
         true => &["RW", "access", "update"],
         false => &["RO", "access"],
@@ -249,7 +249,7 @@ fn reply_argument(argument: &str, replies: &mut Replies) {
     }
 }
 
-/// The words of a usage; what stands in brackets is one.
+/// Splits a usage string into arguments. A group in brackets or parentheses counts as one.
 fn arguments_of(usage: &str) -> Vec<&str> {
     let mut depth = 0;
     let split = usage.split(|letter| {
@@ -270,7 +270,7 @@ mod tests {
     use crate::api::resp::parse::tests::first_request;
     use crate::api::resp::reply::Protocol;
 
-    /// What `describe` answers to the words of a typed line.
+    /// Returns the reply of `describe` to the arguments in `line`, with spaces for line ends.
     fn told(line: &str, describe: impl Fn(Arguments<'_>, &mut Replies)) -> String {
         let request = first_request(format!("x {line}\n").as_bytes());
         let mut replies = Replies::new(Vec::new(), Protocol::Resp3);
@@ -278,7 +278,7 @@ mod tests {
         String::from_utf8(replies.into_buffer()).unwrap().replace("\r\n", " ")
     }
 
-    /// Story: keys are found where the table says, over the whole command line.
+    /// `COMMAND GETKEYS` finds the keys at the positions that the command table gives.
     #[test]
     fn keys_are_found() {
         for (line, expected) in [
@@ -298,7 +298,7 @@ mod tests {
         }
     }
 
-    /// Story: one command is described in the shape that Redis 7 uses.
+    /// `COMMAND INFO` and `COMMAND DOCS` use the reply shapes of Redis 7.
     #[test]
     fn a_command_is_described() {
         assert_eq!(
@@ -317,7 +317,7 @@ mod tests {
         assert_eq!(arguments_of(arguments), words);
     }
 
-    /// Story: names are listed by pattern, category and module.
+    /// `COMMAND LIST` filters by pattern, category and module.
     #[test]
     fn names_are_listed() {
         let list = |line: &str| told(line, reply_list);
@@ -330,7 +330,7 @@ mod tests {
         assert!(list("").contains(" $9 client|id "));
     }
 
-    /// Law: what `COMMAND` says of each command is well-formed, announced counts included.
+    /// The `COMMAND` replies for all commands are well-formed, including their element counts.
     #[test]
     fn everything_is_well_formed() {
         for (line, describe) in [
@@ -345,8 +345,8 @@ mod tests {
         }
     }
 
-    /// Reads over one reply; a string's words end where the next reply's mark begins, which is good
-    /// enough for texts that hold no such marks.
+    /// Consumes one reply from space-separated tokens, and checks its lengths. A bulk string that contains spaces spans
+    /// several tokens.
     fn skip_one<'a>(words: &mut std::iter::Peekable<impl Iterator<Item = &'a str>>) {
         let head = words.next().unwrap();
         let (kind, rest) = head.split_at(1);

@@ -1,22 +1,21 @@
-//! One of the listener's threads, which serves its connections turn after turn.
+//! The event loop that each listener thread runs to serve its connections.
 //!
-//! A turn looks at what has happened to the sockets, reads from those that have something, executes all
-//! of that in one batch, and sends all replies. So the requests of many clients enter the shard
-//! once; their pushes travel as one message, their records are appended at once, and one sync serves
-//! them all. No task, timer or channel is made for a request.
+//! Each iteration, or *tick*, handles the socket events, reads from the ready connections, executes their requests in
+//! one batch, and sends the replies. The requests of many clients thus lock the shard once. Their pushes travel as one
+//! message, their records are appended together, and one sync covers them all. No async task, timer or channel is
+//! created per request.
 //!
-//! Sockets are read before the shard is entered and written after it is left: system calls are not made
-//! with the shard locked. A turn serves a bounded number of connections and reads once from each, so
-//! a client that never stops sending does not starve the others, and a batch leaves the shard for a
-//! moment after many commands or a long time.
+//! Sockets are read before the shard is locked and written after it is unlocked, so no system call is made under the
+//! lock. A tick serves a bounded number of connections and reads once from each, so a client that never stops sending
+//! cannot starve the others. A batch releases the lock briefly after many commands or a long time.
 //!
-//! Nothing here waits but the poll, and the listener as a whole for a sync that many clients wait for: what
-//! they write meanwhile would have to wait for the next one in any case, and gathers. A connection whose
-//! replies wait is left alone until a [`Completion`] comes for it: replies that wait for the journal stand
-//! in one line by their place in it, those that the shard gives later are found by their token.
+//! The loop blocks only in the poll, or briefly on a sync that many clients are waiting for. Writes that arrive during
+//! that sync would need the next one anyway, and so form a larger batch. A connection whose replies are pending is left
+//! alone until a [`Completion`] arrives for it. Connections that wait for the journal are queued by journal position,
+//! and deferred replies are looked up by token.
 //!
-//! The poll is `mio`'s, edge-triggered: a socket costs no system call beside those that read and
-//! write it. An edge is told once, so a connection remembers that it may have more to read.
+//! The poll is `mio`'s and edge-triggered, so a socket costs no system calls other than reads and writes. Each edge is
+//! reported only once, so a connection must remember that it may have more to read.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap, VecDeque};
@@ -47,79 +46,81 @@ mod accepting;
 mod messages;
 pub(super) mod post;
 
-/// How long a client may take none of its replies before it is given up: long enough for a laptop to
-/// change networks, short enough that what it holds is not held for ever.
+/// How long a client may read none of its replies before it is disconnected: long enough for a laptop to change
+/// networks, but finite so that its buffers are freed.
 const WRITE_PATIENCE: Duration = Duration::from_secs(60);
 
-/// How long a connection that is closed after an error is read from.
+/// How long input is drained from a connection that is closing after an error.
 const LINGER: Duration = Duration::from_secs(1);
 
-/// How long a closing listener waits for replies that are under way.
+/// How long a closing listener waits for replies in flight.
 const CLOSE_PATIENCE: Duration = Duration::from_secs(5);
 
-/// How long a client that waits for peers may have closed its side before it is forgotten: it may only
-/// have said that it sends no more.
+/// How long a waiting client is kept after it has closed its side. It may have only half-closed, and still expect the
+/// reply.
 const WAIT_LOOK: Duration = Duration::from_secs(1);
 
-/// How long a client whose waiting is ended still waits for answers of peers, so that it is told what is
-/// so and not nothing: many round trips of a LAN.
+/// How long peers are still queried after `CLIENT UNBLOCK` ends a replication wait, so that the reply reflects their
+/// current state. This is many round trips on a LAN.
 const LAST_LOOK: Duration = Duration::from_millis(100);
 
-/// How many connections have to wait for a sync for the listener to wait as well.
+/// How many connections must be waiting for a sync before the whole event loop waits for it.
 const REST_FROM: usize = 8;
 
-/// How long the listener waits for a sync: who only reads is not held up by a slow disk.
+/// How long the event loop waits for a sync. The bound keeps a slow disk from delaying clients that only read.
 const REST_MAX: Duration = Duration::from_millis(1);
 
-/// How many connections one turn serves: more would not make a batch cheaper, and each has a buffer of
-/// 32 KiB in hand meanwhile.
+/// How many connections one tick serves. More would not make a batch cheaper, and each holds a 32 KiB buffer during the
+/// tick.
 const SERVED_MAX: usize = 64;
 
-/// What the poll calls the listener and the queue of completions; connections have their place.
+/// The poll tokens of the listening socket and the completion queue. A connection's token is its index.
 const LISTENER: Source = Source(usize::MAX - 1);
 pub(super) const COMPLETIONS: Source = Source(usize::MAX - 2);
 
-/// What the listener's thread owns, and leaves at its [post](post::Post) while it sleeps.
+/// The state of one listener thread. While it is parked, the thread leaves this state in a [shared cell](post::Post).
 pub(super) struct EventLoop {
     shared: Arc<Shared>,
     registry: Registry,
     listener: Option<TcpListener>,
-    /// Whether somebody may stand outside.
+    /// Whether the listening socket may have connections to accept.
     knocking: bool,
     /// When accepting is tried again after an error.
     accept_at: Option<Instant>,
-    /// Whether accepting fails now.
+    /// Whether accepting is currently failing and the error has been logged.
     accepting_fails: bool,
     connections: Vec<Option<Box<Connection>>>,
+    /// The unused indexes of `connections`.
     free: Vec<usize>,
-    /// Those that have something to read or to execute, in the order of their turns.
+    /// The indexes of the connections that have input to read or execute, in serving order.
     line: VecDeque<usize>,
-    /// Those that are served in this turn.
+    /// The connections served in the current tick.
     served: Vec<usize>,
-    /// Those whose replies wait for the journal, by the place in it.
+    /// The connections whose replies wait for a sync, ordered by journal position.
     parked: VecDeque<(Position, Key)>,
-    /// Those whose next command waits for a shard's lock.
+    /// The connections whose next command waits for a shard's lock.
     locked_out: BTreeSet<usize>,
-    /// Those that were handed messages and have not sent them.
+    /// The connections that have been given pub/sub or monitor messages and have not sent them yet.
     notified: BTreeSet<usize>,
     thread: EventThread,
-    /// Whether most of those that were served last wait for the journal.
+    /// Whether most connections of the last tick are waiting for a sync.
     mostly_writes: bool,
-    /// Those whose replies the shard gives later.
+    /// The connection that each deferred reply belongs to.
     awaited: foldhash::HashMap<Token, Key>,
+    /// Connection deadlines as (time, index, client id), earliest first.
     timers: BinaryHeap<Reverse<(Instant, usize, u64)>>,
-    /// Buffers for replies, the last used on top.
+    /// A stack of free reply buffers, with the most recently used on top.
     outputs: Vec<Vec<u8>>,
     taken: Vec<Completion>,
-    /// By when a closing listener is closed.
+    /// The deadline of a graceful shutdown, once it has begun.
     closing: Option<Instant>,
-    /// Kept, so that syncs are told.
+    /// Keeps the subscription to journal syncs alive.
     _journaled: Arc<Journaled>,
     failover: Option<JoinHandle<()>>,
 }
 
 impl EventLoop {
-    /// The loop with the `listener` accepts connections for all.
+    /// Creates an event loop. The loop that gets the `listener` accepts connections for all loops.
     pub(super) fn new(
         shared: Arc<Shared>,
         registry: Registry,
@@ -158,7 +159,7 @@ impl EventLoop {
         })
     }
 
-    /// Does what is to be done after a sleep; whether the listener is still open.
+    /// Runs one tick after the poll has returned. Returns whether the listener is still open.
     fn turn(&mut self, events: &Events) -> bool {
         if self.look_at_completions() {
             return false;
@@ -171,7 +172,7 @@ impl EventLoop {
         !self.look_at_completions() && !self.is_closed()
     }
 
-    /// Gets ready to sleep, unless something is to be done already. Returns the timeout.
+    /// Prepares to park and returns the poll's timeout, which is zero if work is pending.
     fn doze(&mut self) -> Option<Duration> {
         if self.mostly_writes && self.parked.len() >= REST_FROM {
             self.mostly_writes = self.shared.thread.completions.await_sync(REST_MAX);
@@ -188,9 +189,9 @@ impl EventLoop {
         }
     }
 
-    // --- what has happened ----------------------------------------------------------------------
+    // --- events ---------------------------------------------------------------------------------
 
-    /// Takes what has come to pass elsewhere; whether the listener is to be closed at once.
+    /// Drains the completion queue. Returns whether the listener must close immediately.
     fn look_at_completions(&mut self) -> bool {
         let mut taken = std::mem::take(&mut self.taken);
         let synced = self.shared.thread.completions.take(&mut taken);
@@ -242,7 +243,7 @@ impl EventLoop {
             }
         }
         self.taken = taken;
-        // One write to the socket for all answers of a pipeline.
+        // Deduplicate the connections, so that all answers of a pipeline go out in one socket write.
         answered.extend(std::mem::take(&mut self.notified));
         answered.sort_unstable();
         answered.dedup();
@@ -253,21 +254,21 @@ impl EventLoop {
         at_once
     }
 
-    /// Hands an answer of the shard to the connection that waits for it.
+    /// Fills in a deferred reply and sends what is ready.
     fn answer(&mut self, token: Token, outcome: Outcome) {
         if let Some(place) = self.fill_in(token, outcome) {
             self.go_on(place);
         }
     }
 
-    /// Puts an answer among its connection's replies without sending it. Returns the connection's place.
+    /// Fills in a deferred reply without sending it. Returns the connection's index.
     fn fill_in(&mut self, token: Token, outcome: Outcome) -> Option<usize> {
         let key = self.awaited.remove(&token)?;
         find(&mut self.connections, key)?.answer(&self.shared, token, outcome);
         Some(key.place)
     }
 
-    /// Lets those go on whose replies waited for the journal.
+    /// Advances the connections whose writes have become durable.
     fn look_at_journal(&mut self) {
         let durable = self.shared.node().home().durable_position();
         while let Some((position, key)) = self.parked.front().copied() {
@@ -276,7 +277,7 @@ impl EventLoop {
                     None => break,
                     Some(Ok(())) => {}
                     Some(Err(stopped)) => {
-                        // Whether it is durable is not known, so nothing is claimed.
+                        // The write may or may not be durable, so disconnect instead of replying.
                         if find(&mut self.connections, key).is_some() {
                             log::warn!("closing a client whose write may be lost: {stopped}");
                             self.drop_connection(key.place);
@@ -310,7 +311,7 @@ impl EventLoop {
         }
     }
 
-    /// Tells a connection what has happened to its socket.
+    /// Passes a socket event to its connection.
     fn stir(&mut self, place: usize, readable: bool, hung_up: bool) {
         let Some(connection) = at_place(&mut self.connections, place) else { return };
         if connection.stirred(readable, hung_up) {
@@ -320,7 +321,7 @@ impl EventLoop {
         }
     }
 
-    /// Ends what has lasted too long.
+    /// Handles expired deadlines: retries accepts and held requests, and drops connections that have timed out.
     fn look_at_timers(&mut self) {
         if self.timers.is_empty() && self.accept_at.is_none() {
             return;
@@ -356,7 +357,7 @@ impl EventLoop {
 
     // --- serving --------------------------------------------------------------------------------
 
-    /// Reads from those whose turn it is, executes all of it, and sends the replies.
+    /// Reads from the ready connections, executes their requests in one batch, and sends the replies.
     fn serve(&mut self) {
         let shared = Arc::clone(&self.shared);
         let mut served = std::mem::take(&mut self.served);
@@ -388,7 +389,8 @@ impl EventLoop {
                 }
             }
         }
-        // A message whose publisher has its reply precedes the commands that were sent after that.
+        // Deliver queued messages first: once a publisher has its reply, its message must precede the replies to any
+        // commands sent afterwards.
         shared.thread.completions.take_messages().into_iter().for_each(|it| self.deliver(it));
         let replicas = OwnReplicas::new(shared.node().requests());
         let mut batch = Batch::new(&replicas, Some(&self.thread));
@@ -433,12 +435,12 @@ impl EventLoop {
         self.served = served;
 
         if position.is_some() {
-            // It may have been synced, or have stopped, before these were in the line.
+            // The journal may have synced or stopped before these connections were queued to wait for it.
             self.look_at_journal();
         }
     }
 
-    /// Does for a connection what comes next.
+    /// Advances a connection and carries out the action that it returns.
     fn go_on(&mut self, place: usize) {
         let durable = self.shared.node().home().durable_position();
         let Some(connection) = at_place(&mut self.connections, place) else { return };
@@ -465,7 +467,7 @@ impl EventLoop {
         }
     }
 
-    /// Finds out where a client's write is.
+    /// Spawns the task that waits for a write to replicate (`WAIT`, `QUORUMOR.WAITFOR` or `QUORUMOR.TRACE`).
     fn ask(&mut self, place: usize, wait: Wait) {
         let Some(connection) = at_place(&mut self.connections, place) else { return };
         let node = self.shared.node().clone();
@@ -508,9 +510,9 @@ impl EventLoop {
         }
     }
 
-    // --- who is there ---------------------------------------------------------------------------
+    // --- connection table -----------------------------------------------------------------------
 
-    /// Puts a connection into the line, unless it stands there.
+    /// Adds a connection to the ready queue, unless it is already queued.
     fn queue(&mut self, place: usize) {
         if let Some(connection) = at_place(&mut self.connections, place)
             && !std::mem::replace(&mut connection.queued, true)
@@ -519,7 +521,7 @@ impl EventLoop {
         }
     }
 
-    /// Limits until when a connection may go on as it does.
+    /// Sets the deadline of a connection's current state, and schedules a timer if necessary.
     fn limit(&mut self, place: usize, until: Instant) {
         if let Some(connection) = at_place(&mut self.connections, place) {
             connection.until = Some(until);
@@ -530,7 +532,7 @@ impl EventLoop {
         }
     }
 
-    /// Closes a connection. It is forgotten only when its requests have ended, which `CLIENT KILL` waits for.
+    /// Closes a connection. It stays registered until its requests in flight have ended, which `CLIENT KILL` waits for.
     fn drop_connection(&mut self, place: usize) {
         match at_place(&mut self.connections, place) {
             Some(connection) if connection.has_requests_under_way() => connection.card.close(),
@@ -546,7 +548,7 @@ impl EventLoop {
             self.awaited.remove(&token);
         }
         if connection.queued {
-            // Its place may be another's by its turn.
+            // The index may be reused for another connection before it is dequeued.
             self.line.retain(|queued| *queued != place);
         }
         connection.end(&self.shared);
@@ -555,15 +557,15 @@ impl EventLoop {
         self.free.push(place);
     }
 
-    // --- the end --------------------------------------------------------------------------------
+    // --- shutdown -------------------------------------------------------------------------------
 
-    /// Accepts nobody more, and closes every connection as soon as it has said all.
+    /// Starts a graceful shutdown: stops accepting, so that each connection can be closed once its replies are sent.
     fn close(&mut self) {
         self.listener = None;
         self.closing.get_or_insert_with(|| Instant::now() + CLOSE_PATIENCE);
     }
 
-    /// Whether the listener is closed: all that was read is answered, or has taken too long.
+    /// During a shutdown, removes the idle connections. Returns whether none is left or the deadline has passed.
     fn is_closed(&mut self) -> bool {
         let Some(until) = self.closing else { return false };
         for place in 0..self.connections.len() {
@@ -578,7 +580,7 @@ impl EventLoop {
 
 impl Drop for EventLoop {
     fn drop(&mut self) {
-        // A loop that has failed would still be dealt connections.
+        // This loop has failed. Close the others too, or new connections would still be assigned to it.
         if self.closing.is_none() {
             self.shared.threads.close(true);
         }

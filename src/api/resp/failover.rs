@@ -1,10 +1,11 @@
 //! Moves Sentinel clients away from a node that can no longer serve them.
 //!
-//! Every ready node names itself, so a client that listens to several may be using any of them. A node therefore
-//! publishes `+switch-master` both when its own answer changes and when a peer fails. Clients that do not listen only
-//! ask again after a disconnect, so a node that no longer names itself closes their connections.
+//! Every ready node reports itself as the master, so a client that subscribes to several nodes may be using any of
+//! them. A node therefore publishes `+switch-master` both when the master that it reports changes and when a peer
+//! fails. Clients that do not subscribe query the master again only after a disconnect, so a node that stops reporting
+//! itself as the master closes their connections.
 //!
-//! A listener that has had no Sentinel client only learns its peers' addresses.
+//! Until a listener has had a Sentinel client, it only keeps its peers' addresses up to date.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -24,8 +25,8 @@ const CHANNEL: &[u8] = b"+switch-master";
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How long a change must last. A node that is being cut off loses its links one by one, and must not announce itself
-/// in between.
+/// How long a change must last before it is announced. A node that is being cut off loses its links one by one, and
+/// must not announce itself as the new master in between.
 const DOWN_AFTER: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -35,9 +36,9 @@ enum Health {
     Ready,
 }
 
-/// What the clients at one address of the listener have been told.
+/// The failover state last announced to the clients at one address of the listener.
 struct Watch {
-    /// The last master that was named for long enough, and since when the answer differs.
+    /// The last stable master, and since when the reported master has differed from it.
     named: (PeerListener, Option<Instant>),
     peers: BTreeMap<NodeId, Peer>,
 }
@@ -80,12 +81,13 @@ pub(super) async fn watch(shared: Arc<Shared>) {
     }
 }
 
-/// The listener's addresses that have Sentinel clients, each with its subscribers.
+/// Returns the listener's addresses that have Sentinel clients, each with its `+switch-master` subscribers.
 fn audiences(shared: &Shared) -> BTreeMap<SocketAddr, Vec<Key>> {
     let referred = shared.clients().referrals.0.lock();
     let mut all: BTreeMap<_, Vec<Key>> = referred.keys().map(|it| (*it, Vec::new())).collect();
     drop(referred);
-    // Without Sentinel clients, `PSUBSCRIBE *` is an application's.
+    // Count pattern subscribers only if there are Sentinel clients. Otherwise a `PSUBSCRIBE *` comes from an ordinary
+    // application.
     let takes_patterns = !all.is_empty();
     for (key, pattern) in shared.subscriptions.receivers(CHANNEL) {
         if let Some(card) =
@@ -105,7 +107,8 @@ fn messages(shared: &Shared, old: SocketAddr, new: SocketAddr) -> impl Iterator<
     })
 }
 
-/// Closes the connections at `local` if Sentinel clients were sent there: they cannot be told from the others.
+/// Closes the connections at `local`, except `subscribers`, if Sentinel clients were sent there. Sentinel clients
+/// cannot be distinguished from the others.
 fn disconnect(shared: &Shared, local: SocketAddr, subscribers: &[Key]) {
     if !shared.clients().referrals.0.lock().get_mut(&local).is_some_and(std::mem::take) {
         return;
@@ -135,14 +138,14 @@ impl Health {
 }
 
 impl Watch {
-    /// Starts from the peers that a client may have chosen just before.
+    /// Creates the state, tracking the `recent` peers because a client may have just chosen one of them.
     fn new(this: PeerListener, recent: Vec<(NodeId, SocketAddr)>) -> Self {
         let peer =
             |(node, address)| (node, Peer { address, health: Health::Unready, worse_since: None });
         Self { named: (this, None), peers: recent.into_iter().map(peer).collect() }
     }
 
-    /// The peers that have become worse than the master, each once.
+    /// Returns the peers whose health has dropped below the master's for long enough. Each drop is reported once.
     fn failed_peers(
         &mut self,
         now: Instant,
@@ -158,7 +161,8 @@ impl Watch {
         let (best, mut failed) =
             (view.master().as_ref().map_or(Health::Gone, Health::of), BTreeSet::new());
         for (node, peer) in &mut self.peers {
-            // A peer that is silent may be on the side that has the majority. The failure detector decides.
+            // A linked peer that did not respond may be on the majority side, so keep its health until the failure
+            // detector declares it down.
             let silent = if has_link(*node) { peer.health } else { Health::Gone };
             let health = reported.get(node).copied().unwrap_or(silent);
             if health >= peer.health || health >= best {
@@ -172,7 +176,7 @@ impl Watch {
         failed
     }
 
-    /// The address that was named before, once the node names another.
+    /// Returns the previous master's address, once this node has reported another master for long enough.
     fn replaced_master(&mut self, now: Instant, view: &View) -> Option<SocketAddr> {
         let (named, since) = &mut self.named;
         if view.master().is_some_and(|it| it.node == named.node) {
@@ -184,7 +188,7 @@ impl Watch {
         Some(std::mem::replace(&mut self.named, (new, None)).0.address)
     }
 
-    /// Whether this node has stopped naming itself.
+    /// Whether this node has stopped reporting itself as the master.
     fn is_demoted(&self, now: Instant, view: &View) -> bool {
         let (named, mut since) = self.named;
         view.master().is_none_or(|it| it.node != view.this.node)

@@ -1,9 +1,9 @@
-//! What `INFO` tells: facts and counters, in the sections and spelling that tools for Redis read.
+//! `INFO`: facts and counters, under the section and field names that Redis tools parse.
 //!
-//! `redis_version` is the version of Redis whose commands this listener follows, because clients choose
-//! by it what to send; `server_name` and `quorumor_version` say who really answers. What does not
-//! exist here is left out rather than reported as zero, except for the few lines that client
-//! libraries and redis-cli wait for, such as `loading`. The section `Gossip` is our own.
+//! `redis_version` is the Redis version that this listener emulates, because clients use it to choose commands;
+//! `server_name` and `quorumor_version` identify the actual server. Fields that do not apply are omitted rather than
+//! reported as zero, except for the few that client libraries and redis-cli require, such as `loading`. The `Gossip`
+//! section is specific to Quorumor.
 
 use std::fmt::{Display, Write};
 use std::time::Instant;
@@ -36,7 +36,7 @@ const SECTIONS: [&str; 13] = [
     "log",
 ];
 
-/// The text for `INFO [section ...]` on a connection; `wanted` are the sections' names.
+/// Returns the text for `INFO [section ...]`; `wanted` are the section names.
 pub(super) fn text(shared: &Shared, card: &Card, wanted: Arguments<'_>) -> String {
     let names = |word: &str| wanted.iter().any(|name| word.as_bytes().eq_ignore_ascii_case(name));
     let (everything, default) =
@@ -58,7 +58,7 @@ pub(super) fn text(shared: &Shared, card: &Card, wanted: Arguments<'_>) -> Strin
             "cpu" => cpu(&mut lines),
             "commandstats" => lines.extend(shared.threads.stats().command_lines()),
             "errorstats" => lines.extend(shared.threads.stats().error_lines()),
-            // Of Redis' kind, for clients that ask before they speak to one.
+            // Cluster-aware clients check this field before they use the Redis Cluster commands.
             "cluster" => lines.line("cluster_enabled", u8::from(is_partitioned)),
             "keyspace" => keyspace(&mut lines, shared),
             "gossip" => gossip(&mut lines, &node),
@@ -70,7 +70,7 @@ pub(super) fn text(shared: &Shared, card: &Card, wanted: Arguments<'_>) -> Strin
     lines.text
 }
 
-/// Whether clients may treat this node as part of a Redis Cluster.
+/// Returns `cluster` if clients may treat this node as part of a Redis Cluster, otherwise `standalone`.
 pub(super) fn redis_mode(shared: &Shared) -> &'static str {
     if is_cluster(shared) { "cluster" } else { "standalone" }
 }
@@ -80,7 +80,7 @@ fn escaped(name: &str) -> String {
     printable(name).replace(',', "%2C").replace('=', "%3D")
 }
 
-/// Bytes as Redis writes them for people.
+/// Formats a byte count as in Redis' `*_human` fields.
 fn human(bytes: u64) -> String {
     let units = [("G", 30), ("M", 20), ("K", 10)];
     match units.into_iter().find(|(_, bits)| bytes >> bits > 0) {
@@ -101,7 +101,7 @@ impl Lines {
             self.text.push_str("\r\n");
         }
         self.text.push_str("# ");
-        // All of them are words but one.
+        // Headings are capitalized, except that `CPU` is all upper case.
         let (first, rest) = name.split_at(if name == "cpu" { name.len() } else { 1 });
         self.text.push_str(&first.to_ascii_uppercase());
         self.text.push_str(rest);
@@ -205,12 +205,12 @@ fn keyspace(lines: &mut Lines, shared: &Shared) {
 
 fn mode(lines: &mut Lines, card: &Card, mode: &str) {
     lines.line("mode", mode);
-    // Those of this connection. What is here may be older than what others have been told.
+    // `reads` describes this connection. Local reads may return older data than other clients have seen.
     let is_local = card.reads_locally() || mode != "strong";
     lines.line("reads", if is_local { "local" } else { "linearizable" });
 }
 
-/// The replicated log and the mode.
+/// Writes the section on the replicated log and the mode.
 fn log(lines: &mut Lines, card: &Card, node: &Status) {
     let strong = &node.strong;
     mode(lines, card, &strong.mode);
@@ -218,7 +218,7 @@ fn log(lines: &mut Lines, card: &Card, node: &Status) {
     lines.line("posture", strong.posture);
     lines.line("switching", u8::from(strong.switching));
     lines.line("primary", strong.primary.as_deref().unwrap_or(""));
-    // Who does not vote applies no slots: it gets the cells that they have written.
+    // A non-voter applies no log slots. It receives the cells that they have written.
     if let Some(applied) = strong.applied {
         lines.line("applied", applied);
     }

@@ -1,7 +1,8 @@
 //! `CLIENT UNBLOCK` and `CLIENT KILL`: the commands that act on another connection.
 //!
-//! That connection may belong to another event loop, and its requests may be in the log or at another node. So both
-//! commands only ask, and are answered when it has complied. The client that sent them executes nothing meanwhile.
+//! The target connection may belong to another event loop, and its requests may be in the log or at another node. Both
+//! commands therefore only signal the target, and reply once it has stopped. The calling client executes nothing in the
+//! meantime.
 
 use std::sync::Arc;
 
@@ -17,17 +18,18 @@ use super::session::{Next, Session};
 use super::shared::Shared;
 use crate::protocol::operation::Answer;
 
-/// A `CLIENT UNBLOCK` on its way to a waiting command. Dropping it answers 0.
+/// A `CLIENT UNBLOCK` request sent to a waiting command. If it is dropped unconfirmed, the caller gets the reply 0.
 #[derive(Debug)]
 pub(super) struct Unblock {
     by_error: bool,
     confirmation: Sender<()>,
 }
 
-/// Tells one waiting command when to stop. Its client no longer counts as blocked once this is dropped.
+/// Receives the requests that interrupt one waiting command. Its client no longer counts as blocked once this is
+/// dropped.
 pub(super) struct Interruptions {
     card: Arc<Card>,
-    /// At most one per client, because each waits for its answer.
+    /// Holds at most one request per calling client, because each caller waits for its reply.
     requests: Receiver<Unblock>,
     taken: Option<Unblock>,
 }
@@ -45,12 +47,12 @@ impl Interruptions {
         self.taken.as_ref().is_none_or(|it| it.by_error)
     }
 
-    /// Says that the command has ended without being served.
+    /// Confirms to the caller of `CLIENT UNBLOCK` that the command has ended without being served.
     pub(super) fn confirm(mut self) {
         let taken = self.taken.take();
         drop(self);
         if let Some(Unblock { confirmation, .. }) = taken {
-            // Nobody listens if that client has gone.
+            // Sending fails only if the caller has disconnected.
             let _ = confirmation.try_send(());
         }
     }
@@ -63,7 +65,7 @@ impl Drop for Interruptions {
 }
 
 impl Session {
-    /// `CLIENT UNBLOCK clientid [TIMEOUT|ERROR]`. It answers 0 if an attempt that was under way serves the client.
+    /// `CLIENT UNBLOCK clientid [TIMEOUT|ERROR]`. Replies 0 if an attempt already in flight serves the blocked client.
     pub(super) fn unblock(
         &self,
         shared: &Shared,

@@ -1,4 +1,4 @@
-//! Reads at this node that copy from the store straight into the reply, without an answer in between.
+//! Fast paths for local reads, which copy from the store straight into the reply buffer without building an `Answer`.
 
 use super::parse::Arguments;
 use super::reply::Replies;
@@ -34,7 +34,7 @@ pub(super) fn get<'a>(
     read.inspect_err(|Busy| replies.truncate(start))
 }
 
-/// `MGET key [key ...]`; what is no string reads as nothing.
+/// `MGET key [key ...]`. A key of another type reads as null.
 pub(super) fn mget<'a>(
     batch: &mut Batch<'a>,
     own: Own<'a>,
@@ -61,8 +61,9 @@ pub(super) fn mget<'a>(
     Ok(())
 }
 
-/// `KEYS pattern`. Leaves the shard from time to time, so it is no snapshot: like `SCAN`, it tells
-/// every key that is there from beginning to end. Only for a listener's only event loop, whose other clients wait anyway.
+/// `KEYS pattern`. It releases the shard's lock between pages, so the result is not a snapshot: like `SCAN`, it returns
+/// every key that exists throughout. Use it only if the listener has a single event loop, whose other clients have to
+/// wait anyway.
 pub(super) fn keys(
     batch: &mut Batch<'_>,
     database: Database,
@@ -74,7 +75,7 @@ pub(super) fn keys(
         let now = batch.now;
         cursor = batch.lock().scan(cursor, SCANNED_MAX, now, |key, _| {
             let (of, key) = Database::split(key);
-            // A pattern that matches everything need not be tried.
+            // Skip glob matching for `*`, which matches everything.
             if of == database && (pattern == b"*" || glob::matches(pattern, key)) {
                 found.bulk(key);
                 count += 1;

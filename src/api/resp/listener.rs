@@ -1,7 +1,8 @@
-//! Opens and closes a listener.
+//! Opens and closes a Redis listener.
 //!
-//! Its threads do everything else; see `event_loop`. They are threads and not tasks because each has its own poll.
-//! The executor's costs several system calls per request, and hands every request over through a queue.
+//! The listener's threads do everything else; see `event_loop`. They are threads rather than async tasks so that each
+//! can have its own poll. The executor's poll costs several system calls per request, and passes every request through
+//! a queue.
 
 use std::io;
 use std::net::SocketAddr;
@@ -37,24 +38,24 @@ pub use super::shared::Counters;
 #[deprecated(note = "renamed to `RespListener`")]
 pub use RespListener as Door;
 
-/// An event loop's poll, the copy of it that registers sockets, and its waker.
+/// The file descriptors of an event loop: its poll, the clone that registers sockets, and its waker.
 const FILES_PER_LOOP: usize = 3;
 
-/// Says why a listener could not be opened.
+/// Why a listener could not be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// The address is taken, not ours, or not allowed; the operator's to settle.
+    /// The address is in use, not local or not permitted. The operator must fix this.
     #[error("cannot listen for Redis clients on {address}")]
     Listen {
-        /// The address.
+        /// The requested address.
         address: SocketAddr,
-        /// What the system said.
+        /// The operating system's error.
         #[source]
         source: io::Error,
     },
 }
 
-/// An open listener. Dropping it closes it at once; [`RespListener::close`] closes it cleanly.
+/// An open Redis listener. Dropping it closes it immediately; [`RespListener::close`] closes it gracefully.
 pub struct RespListener {
     shared: Arc<Shared>,
     /// Closes when the listener's threads have ended.
@@ -62,15 +63,15 @@ pub struct RespListener {
 }
 
 impl RespListener {
-    /// Listens on `address` and serves everybody who connects.
+    /// Listens on `address` and serves Redis clients.
     ///
     /// # Errors
-    /// [`OpenError::Listen`] when the system does not let it listen there; nothing was started.
+    /// [`OpenError::Listen`] when the address cannot be bound; nothing was started.
     pub fn open(node: Node, address: SocketAddr, settings: Settings) -> Result<Self, OpenError> {
         Self::open_with(node, address, settings, None, 1)
     }
 
-    /// As [`RespListener::open`], with so many event loops. With `tls`, clients must use TLS.
+    /// Like [`RespListener::open`], with `threads` event loops. With `tls`, clients must use TLS.
     pub(crate) fn open_with(
         node: Node,
         address: SocketAddr,
@@ -96,7 +97,7 @@ impl RespListener {
         let polls = (0..count + usize::from(count > 1))
             .map(|_| Poll::new())
             .collect::<io::Result<Vec<_>>>()?;
-        // The reserve covers one loop.
+        // The process's reserve of file descriptors already covers one loop.
         let files = Arc::new(ExtraFiles::take(FILES_PER_LOOP * (polls.len() - 1)));
         let queues = polls.iter().map(|poll| Completions::new(poll.registry(), COMPLETIONS));
         let threads = Arc::new(Threads::new(queues.collect::<io::Result<Vec<_>>>()?.into_iter()));
@@ -147,7 +148,7 @@ impl RespListener {
         });
         let (loops, (ending, ended)): (Vec<_>, _) = (loops.collect(), channel::bounded(1));
 
-        // If a thread cannot be started, dropping this ends the others.
+        // If a thread fails to start, dropping `this` stops the others.
         let (this, mut socket) = (Self { shared: Arc::clone(&loops[0].0), ended }, Some(socket));
         node.router().register_redis(address);
         node.redis().scripts.open();
@@ -163,22 +164,22 @@ impl RespListener {
         Ok(this)
     }
 
-    /// Where it listens, the port that the system chose included.
+    /// Returns the bound address, including the port if the system chose it.
     pub fn address(&self) -> SocketAddr {
         self.shared.address
     }
 
-    /// What was counted.
+    /// Returns the listener's statistics.
     pub fn counters(&self) -> Counters {
         self.shared.counters()
     }
 
-    /// How many clients are connected.
+    /// Returns the number of connected clients.
     pub fn clients(&self) -> usize {
         self.shared.clients.count()
     }
 
-    /// Accepts nobody more, lets what was read be answered, and closes all connections.
+    /// Stops accepting, answers the requests already read, and closes all connections.
     pub async fn close(self) {
         self.shared.threads.close(false);
         let _ = self.ended.recv().await;
@@ -191,7 +192,7 @@ impl Drop for RespListener {
     }
 }
 
-/// Passes messages and changes of keys to the event loops, if they may have a subscriber.
+/// Forwards pub/sub messages and key changes to the event loops, unless they certainly have no subscriber.
 fn listen(
     node: &Node,
     threads: &Arc<Threads>,

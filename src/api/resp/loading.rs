@@ -1,8 +1,8 @@
-//! Requests that arrive while the node catches up: held briefly, then refused with `-LOADING`. Writes that add data are also
-//! held while the disk is far behind.
+//! Holds requests that arrive while the node catches up, and refuses them with `-LOADING` if that takes too long.
+//! Writes that add data are also held while the disk is far behind.
 //!
-//! A held request stays in the connection's input buffer and is tried again, so it keeps its order
-//! and takes no further memory. `ReplicaState::admit` decides; this module tells it what a command needs.
+//! A held request stays in the connection's input buffer and is retried, so it keeps its order and takes no further
+//! memory. This module works out what a command needs, and `ReplicaState::admit` decides.
 
 use std::time::{Duration, Instant};
 
@@ -12,7 +12,7 @@ use crate::protocol::model::replica_state::Need;
 use crate::protocol::model::replica_state::{ServiceState, Wait};
 use crate::server::requests::batch::Batch;
 
-/// The error, with Redis' code, on which client libraries retry.
+/// Returns the error text. It starts with Redis' `LOADING` code, on which client libraries retry.
 pub(super) fn loading_error() -> String {
     format!("LOADING this node waits for {}", Wait::CatchUp)
 }
@@ -32,7 +32,7 @@ pub(super) enum Gate {
     Refuse,
 }
 
-/// One connection's wait for the node.
+/// Tracks how long one connection has been held while the node catches up.
 #[derive(Debug, Default)]
 pub(super) struct LoadingGate {
     held_since: Option<Instant>,
@@ -40,7 +40,7 @@ pub(super) struct LoadingGate {
 }
 
 impl LoadingGate {
-    /// Decides on a request with so many `arguments`, its name included.
+    /// Decides whether to execute, hold or refuse a request. `arguments` includes the command name.
     #[inline]
     pub(super) fn admit(
         &mut self,
@@ -69,7 +69,7 @@ impl LoadingGate {
         self.last = match state.admit(need) {
             ServiceState::Wait(Wait::UnknownMode) if need == Need::Value => Gate::Hold,
             ServiceState::Wait(Wait::CatchUp) => self.wait(),
-            // The shard holds or refuses it for all other reasons.
+            // For any other reason to wait, the shard itself holds or refuses the request.
             _ => Gate::Execute,
         };
         self.last

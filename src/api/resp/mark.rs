@@ -1,8 +1,8 @@
-//! The text that names a write to clients.
+//! Formats and parses the text by which clients identify a write, as returned by `QUORUMOR.STAMP`.
 //!
-//! A *mark* is the write's stamp and the number of its last cell at the origin: `0.17@5f3a…#12`. In a
-//! partitioned cluster the shard follows, as in `0.17@5f3a…#12/3`, because each shard numbers its own writes.
-//! The part after the `@` is enough to find the write.
+//! A *write id* is the write's stamp and the sequence number of its last cell at the origin: `0.17@5f3a…#12`. In a
+//! partitioned cluster the shard follows, as in `0.17@5f3a…#12/3`, because each shard numbers its own writes. The part
+//! after the `@` is enough to find the write.
 
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::id::{Origin, ShardId};
@@ -16,7 +16,7 @@ const INVALID: &str = "ERR invalid stamp (see QUORUMOR.STAMP): expected \
 const INVALID_PARTITIONED: &str = "ERR invalid stamp (see QUORUMOR.STAMP): expected \
     <epoch>.<counter>@<origin>#<number>/<shard>, with a shard of this cluster";
 
-/// The form that marks have in one cluster.
+/// The format of write ids, which depends on whether the cluster is partitioned.
 #[derive(Clone, Copy)]
 pub(super) struct Marks(Option<Layout>);
 
@@ -25,7 +25,7 @@ impl Marks {
         Self(node.layout())
     }
 
-    /// The mark of a write.
+    /// Formats a write's id.
     pub(super) fn format(self, Written { shard, stamp, dot }: Written) -> String {
         match self.0 {
             Some(_) => format!("{stamp}#{}/{shard}", dot.seq),
@@ -33,7 +33,7 @@ impl Marks {
         }
     }
 
-    /// The shard and dot in a mark, or the error for the client.
+    /// Parses a write id into its shard and dot, or returns the error for the client.
     pub(super) fn parse(self, text: &[u8]) -> Result<(ShardId, Dot), &'static str> {
         let text = std::str::from_utf8(text).unwrap_or_default();
         let Some(layout) = self.0 else { return Ok((ShardId(0), parse_dot(text).ok_or(INVALID)?)) };
@@ -67,7 +67,7 @@ mod tests {
     use super::*;
     use crate::protocol::stamp::{Epoch, Lamport, Stamp};
 
-    /// Law: what is written for a write is read as its dot again, and so is a dot alone.
+    /// A formatted write id parses back to its dot, and so does a bare dot.
     #[test]
     fn marks_are_read_as_written() {
         let dot = Dot { origin: Origin(0x5f3a), seq: 12 };
@@ -84,7 +84,6 @@ mod tests {
         assert_eq!(Marks(None).parse(sharded.as_bytes()), Err(INVALID));
     }
 
-    /// Story: what is no mark is refused, however close it comes.
     #[test]
     fn what_is_no_mark_is_refused() {
         for text in [

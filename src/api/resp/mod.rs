@@ -1,42 +1,42 @@
-//! The Redis protocol: any Redis client is at home here.
+//! The Redis protocol (RESP2 and RESP3), so that any Redis client can use a node.
 //!
 //! From the socket inwards:
 //!
-//! - [`listener`] starts its `threads`. Each runs an `event_loop`, which serves its connections turn by turn: read from all, execute
-//!   everything in one batch, write to all. `connection` is one of them, `outgoing` what it still has to
-//!   say, `completions` what lets it go on when it had to wait. `timing` measures its latency.
-//! - [`parse`] makes requests of bytes, within limits; `words` does so for lines typed by a person.
-//! - [`session`] is one client's state and executes its requests, judged by [`command`]'s lists, which
-//!   [`describe`] also tells to clients. `keys` has those that must be fast, `info` what `INFO` tells.
-//! - `pubsub` knows who has subscribed to what, `notify` what changes of keys are published. `watch` serves `quorumor watch`.
-//! - `own` has the commands that Redis does not have, and `mark` the text by which they name a write.
-//! - `operate` has the other commands on keys parsed (`protocol::command::parse`), submitted and answered,
-//!   and `transaction` makes one of what stands between MULTI and EXEC. `scripts` caches Lua scripts, and
-//!   `blocking` runs the commands that wait for a write, and `waiting` serves them before later commands.
-//! - `ordered` keeps a pipeline's order while outcomes come later. `cluster` tells cluster clients where the shards
-//!   are. `retry` keeps clients from repeating a pipeline that has written.
-//! - `census` answers `PUBSUB` for the whole cluster, and `sentinel` sends Sentinel clients to a ready node.
-//!   `failover` moves them when that changes.
+//! - [`listener`] starts its `threads`. Each runs an `event_loop`, which serves its connections in *ticks*: read from
+//!   all, execute everything in one batch, write to all. `connection` is the state machine of one connection,
+//!   `outgoing` holds its unsent replies, and `completions` resumes it after a wait. `timing` measures its latency.
+//! - [`parse`] decodes requests within size limits; `words` splits the inline commands that a person types.
+//! - [`session`] holds one client's state and executes its requests. [`command`] validates them against the command
+//!   table, which [`describe`] also reports to clients. `keys` has the fast paths for reads, and `info` implements
+//!   `INFO`.
+//! - `pubsub` tracks subscriptions, and `notify` selects keyspace notifications. `watch` serves `quorumor watch`.
+//! - `own` has the `QUORUMOR.*` commands, which Redis lacks, and `mark` the text by which they identify a write.
+//! - `operate` parses (`protocol::command::parse`), submits and answers the other commands on keys, and `transaction`
+//!   combines the commands between `MULTI` and `EXEC` into one task. `scripts` caches Lua scripts. `blocking` runs the
+//!   commands that wait for a write, and `waiting` serves them before later commands.
+//! - `protocol::order` keeps a pipeline's order while outcomes are pending. `cluster` tells cluster clients where the
+//!   shards are. `retry` keeps clients from repeating a pipeline that has written.
+//! - `census` answers `PUBSUB` for the whole cluster, and `sentinel` sends Sentinel clients to a ready node. `failover`
+//!   moves them when that node is no longer ready.
 //! - `recorder` reports each command to `stats`, `slowlog` and `monitor`; `redact` hides passwords there.
 //! - `tls` encrypts connections. `thresholds` holds Redis' encoding settings, and `alternatives` the advice for
-//!   commands that are left out.
-//! - [`reply`] writes replies in either version of the protocol.
+//!   unsupported commands.
+//! - [`reply`] encodes replies in either version of the protocol.
 //! - `interrupt` unblocks and kills other clients.
-//! - [`clients`] knows who is connected, [`settings`] what the operator decided, `config` what clients see
-//!   and change of it, `tools` what else those ask who look after a server. [`buffers`] lends memory for
-//!   the moment that a batch takes.
+//! - [`clients`] lists the connected clients. [`settings`] holds the operator's settings, `config` implements `CONFIG`,
+//!   and `tools` has the other administrative commands. [`buffers`] lends buffers for the duration of a batch.
 //!
-//! What must stay true:
+//! Invariants:
 //!
-//! - Between a client's bytes and the store there is no channel and no task. The batch of a turn enters
-//!   the shard once, for at most a few hundred commands, and never while anything is read or written.
-//! - Whatever a client sends or does not read, memory is bounded: by the longest request coming in,
-//!   by the longest reply going out.
+//! - There is no channel and no async task between a client's bytes and the store. A tick's batch locks the shard once,
+//!   for at most a few hundred commands, and never during socket I/O.
+//! - Memory stays bounded whatever a client sends or fails to read: by the longest request on input, and by the longest
+//!   reply on output.
 //! - Replies come in the order of the requests, and a read in a pipeline sees the writes before it.
-//! - Where Redis has a text for a case, it is Redis' text, because clients look into it.
+//! - Error texts match Redis' wherever Redis has the same case, because clients parse them.
 //! - A command whose meaning needs an order between peers is refused, unless `--conditional-writes local` is set.
 //!
-//! Left out: users other than `default`.
+//! Not supported: users other than `default`.
 
 mod ahead;
 mod alternatives;

@@ -1,7 +1,7 @@
 //! `MONITOR`: streams the commands of this listener's clients.
 //!
-//! Lines gather during a turn of the event loop, which then delivers them like messages to subscribers, under the
-//! same output limits. Without a monitor, a command pays for one relaxed load.
+//! Lines accumulate during a tick of the event loop, which then delivers them like pub/sub messages, under the same
+//! output limits. Without a monitor, the cost per command is one relaxed atomic load.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -67,7 +67,8 @@ impl Monitors {
     }
 }
 
-/// A call's arguments, each quoted and after a space; `None` for an administrative command, as in Redis.
+/// Formats a call's arguments, each quoted and preceded by a space. Returns `None` for an administrative command, as
+/// Redis hides those.
 pub(super) fn quote(command: &Command, arguments: Arguments<'_>) -> Option<String> {
     if command.flags.has(Flags::ADMIN) {
         return None;

@@ -1,10 +1,10 @@
-//! Keyspace notifications: which changes of keys are published, and as what.
+//! Keyspace notifications: selects the key changes to publish, and builds their messages.
 //!
-//! The setting `notify-keyspace-events` has Redis' letters: `K` for messages on the channel of the key
-//! (`__keyspace@0__:<key>`), `E` for those on the channel of the event (`__keyevent@0__:<event>`), and one
-//! for each class of events. What is told is what happens to the cells at this peer, so writes that
-//! arrive from other peers are told as well, each peer telling its own clients. Redis' `m` and `n`, for reads that
-//! find nothing and for keys that are new, are refused: nobody tells of those here.
+//! The setting `notify-keyspace-events` uses Redis' letters: `K` for messages on the key's channel
+//! (`__keyspace@0__:<key>`), `E` for messages on the event's channel (`__keyevent@0__:<event>`), and one letter for
+//! each class of events. Notifications report changes to this node's cells, including writes replicated from peers, so
+//! each node notifies its own clients. Redis' `m` (key miss) and `n` (new key) are refused, because those events are
+//! not generated here.
 
 use std::sync::atomic::{AtomicU16, Ordering};
 
@@ -20,12 +20,12 @@ const ALL: u16 = (1 << CLASSES.len()) - 1;
 const OF_KEY: u16 = 1 << 12;
 const OF_EVENT: u16 = 1 << 13;
 
-/// What is published of the changes of keys. Nothing, unless told.
+/// The `notify-keyspace-events` setting, as bit flags. By default nothing is published.
 #[derive(Debug, Default)]
 pub(super) struct Notify(AtomicU16);
 
 impl Notify {
-    /// Changes the setting; whether these are letters of it.
+    /// Changes the setting. Returns `false` and changes nothing if a letter is invalid.
     pub(super) fn set(&self, letters: &[u8]) -> bool {
         let mut flags = 0;
         for letter in letters {
@@ -41,7 +41,7 @@ impl Notify {
         true
     }
 
-    /// The setting as it is now, for changes that an event loop publishes later.
+    /// Copies the current setting, for changes that an event loop publishes later.
     pub(super) fn snapshot(&self) -> Self {
         Self(self.0.load(Ordering::Relaxed).into())
     }
@@ -52,7 +52,7 @@ impl Notify {
         flags & (OF_KEY | OF_EVENT) != 0 && flags & ALL != 0
     }
 
-    /// The setting as Redis shows it.
+    /// Formats the setting as Redis does.
     pub(super) fn letters(&self) -> String {
         let flags = self.0.load(Ordering::Relaxed);
         let is_set = |(at, _): &(usize, char)| flags & (1 << at) != 0;
@@ -68,7 +68,7 @@ impl Notify {
         letters
     }
 
-    /// What is published of a change.
+    /// Returns the messages to publish for a change to `key`.
     pub(super) fn messages(&self, key: &[u8], change: Change) -> impl Iterator<Item = Published> {
         let flags = self.0.load(Ordering::Relaxed);
         let wanted = class(change.class).is_some_and(|at| flags & (1 << at) != 0);
@@ -94,7 +94,7 @@ fn class(letter: char) -> Option<usize> {
 mod tests {
     use super::*;
 
-    /// Story: letters are shown as Redis 7 shows them, in its order, with `A` for all that it covers.
+    /// The letters are formatted as in Redis 7: in its order, with `A` for all classes.
     #[test]
     fn letters_are_shown_as_in_redis() {
         let notify = Notify::default();
@@ -115,7 +115,7 @@ mod tests {
         assert_eq!(notify.letters(), "AKE", "a refused setting changes nothing");
     }
 
-    /// Story: only the classes that were asked for are told, on the channels that were asked for.
+    /// Only the enabled classes are published, and only on the enabled channels.
     #[test]
     fn what_was_asked_for_is_told() {
         let notify = Notify::default();

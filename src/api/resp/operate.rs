@@ -1,4 +1,4 @@
-//! Commands on keys: from a client's arguments to a task, and from its outcome to the reply.
+//! Executes commands on keys: turns a client's arguments into a task, submits it, and encodes its outcome as the reply.
 
 use super::command::{Command, Flags, Verb};
 use super::outbox::published_by;
@@ -20,11 +20,11 @@ use crate::server::requests::Client;
 use crate::server::requests::batch::{Batch, Busy, Submitted};
 use crate::server::requests::policy::ConditionalWrites;
 
-/// A fast command with more arguments than this may still take long.
+/// A command flagged as fast may still be slow if it has more arguments than this.
 const BRIEF_ARGUMENTS_MAX: usize = 64;
 
 impl Session {
-    /// Submits an operation, `WATCH` or `EXEC`, unless it has to wait for what is under way.
+    /// Submits an operation, `WATCH` or `EXEC`, unless it has to wait for the connection's tasks in flight.
     #[inline]
     pub(super) fn submit(
         &mut self,
@@ -66,7 +66,7 @@ impl Session {
                 })
                 .unwrap_or(Ok(false)),
         };
-        // After a refusal, what follows has nothing to wait for: reads go on while writes are refused.
+        // Only a deferred task counts as in flight. A refused write therefore does not delay the reads that follow it.
         if is_later? {
             self.under_way = under_way;
             self.under_way.has_select = self.card.database() != database;
@@ -74,13 +74,14 @@ impl Session {
         Ok(Next::Go)
     }
 
-    /// What this connection adds to a task.
+    /// Returns the connection's settings that accompany each task.
     #[inline]
     pub(super) fn context(&self, batch: &Batch<'_>) -> Context {
         let is_copy = self.is_copying && batch.requests.wire_level() >= LEVEL_0_7;
         Context {
             database: self.card.database(),
-            // A copy's conditions only spare the keys that this node knows of.
+            // An import or restore evaluates its conditions locally, so they protect only the keys that this node knows
+            // of.
             decides_locally: self.is_copying
                 || batch.requests.conditional_writes() == ConditionalWrites::Local,
             is_resp3: self.protocol() == Protocol::Resp3,
@@ -90,7 +91,7 @@ impl Session {
         }
     }
 
-    /// Hands the task of a command to `run`, unless the command is refused and that has been answered.
+    /// Builds a command's task and passes it to `run`. If the command is refused, writes the error and returns `None`.
     #[inline]
     pub(super) fn with_task<'b, T>(
         &mut self,
@@ -124,7 +125,7 @@ impl Session {
     ) -> Result<bool, Busy> {
         let access = match command.verb {
             Verb::Get => Access::Lookup,
-            // Its keys may be in several shards.
+            // In a partitioned cluster, the keys of an `MGET` may be in several shards.
             Verb::Mget if batch.place() != Place::Remote => Access::Lookup,
             Verb::Set if arguments.len() == 3 => Access::of_set(arguments.at(1), arguments.at(2)),
             _ => return Ok(false),
@@ -145,7 +146,7 @@ impl Session {
         Ok(true)
     }
 
-    /// Submits a task and writes its reply, or reserves its place. Returns whether it comes later.
+    /// Submits a task, and either writes its reply or reserves its position. Returns whether the reply is deferred.
     #[inline]
     fn operate(
         &mut self,
@@ -179,8 +180,8 @@ impl Session {
     }
 }
 
-/// The step that a client asks for, unless the mode refuses it and that has been answered. What is wrong with the
-/// arguments is left to the caller: a transaction answers that when it is executed.
+/// Parses a call into a step. If the current mode refuses it, writes the error and returns `None`. Argument errors are
+/// returned instead, because a transaction reports them only when it executes.
 #[inline]
 pub(super) fn read<'a>(
     batch: &Batch<'_>,
@@ -209,7 +210,7 @@ pub(super) fn not_in_transaction(name: &str) -> String {
     format!("ERR '{name}' cannot be part of a transaction here: send it outside MULTI")
 }
 
-/// What of a command needs an order, in its own words.
+/// Names the command for a `NEEDSSTRONG` error, including the option that needs an order between peers.
 fn what(command: &Command, step: &Step<'_>) -> String {
     match step {
         Step::Operation(Operation::Text(Text::Set { when: When::Absent, .. })) => {
@@ -225,7 +226,7 @@ fn what(command: &Command, step: &Step<'_>) -> String {
     }
 }
 
-/// A command's name as people write it.
+/// Formats a command's name for messages, as in `CLIENT KILL`.
 fn spelled(command: &Command) -> String {
     command.name.to_ascii_uppercase().replace('|', " ")
 }

@@ -1,8 +1,8 @@
 //! Puts the messages that a listener's clients publish into one order, for its subscribers and for the peers.
 //!
-//! A message takes its place when its command is executed, or when the shard hands on the outcome of its script or
-//! transaction. Both happen in the shard's order, before another event loop can see the effect. The message leaves before
-//! its publisher gets the reply.
+//! A message is queued when its command executes, or when the shard delivers the outcome of its script or transaction.
+//! Both happen in the shard's order, before another event loop can see the effect. The message is sent before its
+//! publisher gets the reply.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,9 +23,10 @@ use crate::protocol::wire::outcome::{Outcome, Token};
 #[derive(Default)]
 pub(super) struct Outbox {
     messages: Mutex<Vec<Published>>,
-    /// Held while messages leave.
+    /// Held while messages are being sent, to keep them in order.
     sending: Mutex<()>,
-    /// The `PUBLISH` commands of transactions that have no outcome yet, and whether there are any.
+    /// The messages of transactions that have no outcome yet. `has_promised` says without locking whether there are
+    /// any.
     promised: Mutex<BTreeMap<Token, Vec<Published>>>,
     has_promised: AtomicBool,
 }
@@ -35,7 +36,7 @@ impl Outbox {
         self.messages.lock().append(messages);
     }
 
-    /// Keeps a transaction's messages until its outcome. Call it before the batch ends.
+    /// Stores a transaction's messages until its outcome arrives. Call it before the batch ends.
     pub(super) fn promise(&self, token: Token, messages: Vec<Published>) {
         if !messages.is_empty() {
             let mut promised = self.promised.lock();
@@ -44,7 +45,7 @@ impl Outbox {
         }
     }
 
-    /// Adds the messages of a task whose outcome has come later. Returns whether it has any.
+    /// Queues the messages of a task whose deferred outcome has arrived. Returns whether there were any.
     pub(super) fn add_outcome(&self, token: Token, outcome: &mut Outcome) -> bool {
         let mut messages = Vec::new();
         if self.has_promised.load(Ordering::Acquire) {
@@ -63,7 +64,8 @@ impl Outbox {
         has_messages
     }
 
-    /// Returns once all messages so far have left. The caller holds no shard's lock.
+    /// Sends the queued messages, and returns once all messages so far have been sent. The caller must not hold a
+    /// shard's lock.
     pub(super) fn send(&self, shared: &Shared) {
         let _sending = self.sending.lock();
         let messages = Arc::<[_]>::from(std::mem::take(&mut *self.messages.lock()));

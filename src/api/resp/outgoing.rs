@@ -1,10 +1,9 @@
-//! What a connection has to say, in order, although some of it must wait.
+//! A connection's output buffer, which keeps replies in request order while some of them wait.
 //!
-//! Replies are written as requests are executed. Two things hold them back: a write that is answered
-//! only once the journal is durable so far, and a request that the shard answers later. Each leaves a
-//! [`Mark`] among the replies; what stands before the first mark may leave, the rest waits behind it.
-//! So the order of replies is that of the requests, whatever becomes ready first, and executing goes
-//! on meanwhile.
+//! Replies are encoded as requests execute. Two things hold them back: a write that must be durable before it is
+//! acknowledged, and a *deferred* reply, whose outcome the shard delivers later. Each puts a barrier ([`Mark`]) among
+//! the replies. The bytes before the first barrier are *released* for sending, and the rest wait. Replies therefore
+//! keep their order whichever is ready first, and execution continues in the meantime.
 
 use std::collections::VecDeque;
 use std::io::{self, Write};
@@ -14,40 +13,40 @@ use super::retry::{Rest, RetryGuard};
 use crate::protocol::wire::outcome::{Outcome, Token};
 use crate::server::Position;
 
-/// While more replies than this wait, nothing more of that client is executed.
+/// With this many barriers, no more of the client's requests are executed.
 const MARKS_MAX: usize = 1_024;
 
-/// The part of the held replies that has been moved on and is worth cutting off.
+/// A buffer is compacted once this many bytes at its front have been released or sent.
 const MOVED_BYTES_MAX: usize = 16 * 1024;
 
-/// A buffer up to this size is kept for the next connection with something to say.
+/// The largest buffer that is returned to the pool for reuse.
 const BUFFER_BYTES_MAX: usize = 128 * 1024;
 
-/// Where a reply waits.
+/// A point in the output past which nothing may be sent yet.
 #[derive(Debug)]
 struct Mark {
-    /// The byte of the held replies before which it stands.
+    /// The barrier's byte offset in `held`.
     at: usize,
     waits: Waits,
 }
 
 #[derive(Debug)]
 enum Waits {
-    /// Until the journal is durable up to there.
+    /// Waits until the journal is durable up to this position.
     Durable(Position),
-    /// Until the shard has answered.
+    /// Waits for the shard's outcome.
     Answer(Later),
-    /// No longer: this is the reply.
+    /// The outcome has arrived, and this is its encoded reply.
     Answered(Vec<u8>),
 }
 
-/// The replies of one connection that have not left.
+/// The unsent replies of one connection.
 #[derive(Debug, Default)]
 pub(super) struct Outgoing {
-    /// What may leave.
+    /// The released bytes, of which the first `sent` have been sent.
     bytes: Vec<u8>,
     sent: usize,
-    /// What has been written, marks not filled in; up to `moved` it has gone on to `bytes`.
+    /// The encoded replies, except deferred ones. The first `moved` bytes have already been copied to `bytes`.
     held: Replies,
     moved: usize,
     marks: VecDeque<Mark>,
@@ -55,18 +54,18 @@ pub(super) struct Outgoing {
 }
 
 impl Outgoing {
-    /// Where replies are written. Afterwards, [`Outgoing::wrote`] is told.
+    /// Returns the buffer to write replies into. Call [`Outgoing::wrote`] afterwards.
     pub(super) fn replies(&mut self, buffers: &mut Vec<Vec<u8>>) -> &mut Replies {
         self.held.borrow_buffer(|| buffers.pop().unwrap_or_default());
         &mut self.held
     }
 
-    /// The place that the next reply will have.
+    /// Returns the position of the next reply.
     pub(super) fn place(&self) -> Place {
         Place { at: self.held.len(), mark: self.marks.len() }
     }
 
-    /// Marks the replies that the shard will give later; hands their tokens to `awaited`.
+    /// Adds a barrier for each newly deferred reply, and passes its token to `awaited`.
     pub(super) fn wrote(&mut self, mut awaited: impl FnMut(Token)) {
         for later in self.held.take_later() {
             awaited(later.token);
@@ -81,13 +80,13 @@ impl Outgoing {
         self.retry.filter(&mut self.bytes, has_effect, rest);
     }
 
-    /// Holds back what was written since `place` until the journal is durable so far.
+    /// Holds back the replies written since `place` until the journal is durable up to `position`.
     pub(super) fn hold(&mut self, place: Place, position: Position) {
         let mark = Mark { at: place.at, waits: Waits::Durable(position) };
         self.marks.insert(place.mark.min(self.marks.len()), mark);
     }
 
-    /// Fills in what the shard has answered, and returns that reply.
+    /// Fills in a deferred reply with its outcome, and returns the encoded reply.
     pub(super) fn answer(&mut self, token: Token, outcome: Outcome) -> &[u8] {
         let waits =
             |mark: &&mut Mark| matches!(&mark.waits, Waits::Answer(later) if later.token == token);
@@ -101,7 +100,8 @@ impl Outgoing {
         }
     }
 
-    /// Lets go what needs to wait no longer, with the journal durable up to `durable`.
+    /// Releases the replies before the first barrier that still waits, given that the journal is durable up to
+    /// `durable`.
     pub(super) fn release(&mut self, durable: Position) {
         while let Some(mark) = self.marks.front_mut() {
             let reply = match &mut mark.waits {
@@ -136,7 +136,7 @@ impl Outgoing {
         self.moved = to;
     }
 
-    /// Forgets the front of what is held once that is much.
+    /// Drops the released prefix of `held` once it is large.
     fn cut(&mut self) {
         if self.moved >= MOVED_BYTES_MAX {
             self.held.remove_front(self.moved);
@@ -145,10 +145,10 @@ impl Outgoing {
         }
     }
 
-    /// Sends what may leave; whether all of it has left.
+    /// Writes as many of the released bytes as the socket accepts.
     ///
     /// # Errors
-    /// The connection is of no use any more.
+    /// The connection has failed and must be dropped.
     pub(super) fn send(&mut self, mut stream: impl Write) -> io::Result<Sent> {
         let mut progress = false;
         while let Some(rest) = self.bytes.get(self.sent..).filter(|rest| !rest.is_empty()) {
@@ -171,8 +171,8 @@ impl Outgoing {
         Ok(Sent::All)
     }
 
-    /// Forgets what has left, once that is much: a client that is always a little behind, as subscribers
-    /// may be, must not keep all that it was ever told.
+    /// Drops the sent prefix once it is large. Otherwise the buffer of a client that is always slightly behind, as a
+    /// subscriber may be, would grow without bound.
     fn forget_sent(&mut self) {
         if self.sent >= MOVED_BYTES_MAX && 2 * self.sent >= self.bytes.len() {
             self.bytes.drain(..self.sent);
@@ -180,32 +180,32 @@ impl Outgoing {
         }
     }
 
-    /// How many bytes wait to be sent.
+    /// Returns the number of unsent bytes.
     pub(super) fn waiting_bytes(&self) -> usize {
         self.bytes.len() - self.sent + self.held.len() - self.moved
     }
 
-    /// Whether nothing is left to be said, now or later.
+    /// Whether no replies are unsent or deferred.
     pub(super) fn is_empty(&self) -> bool {
         self.bytes.is_empty() && self.marks.is_empty() && self.held.is_empty()
     }
 
-    /// Whether the client takes what it is sent, and not too much waits for it to execute more.
+    /// Whether more requests may execute: all released bytes are sent, and the held replies are within their limits.
     pub(super) fn has_room(&self, bytes_max: usize) -> bool {
         self.bytes.is_empty() && self.held.len() < bytes_max && self.marks.len() < MARKS_MAX
     }
 
-    /// How many waits, for the journal or for answers, hold replies back.
+    /// Returns the number of barriers, whether they wait for the journal or for outcomes.
     pub(super) fn waits(&self) -> usize {
         self.marks.len()
     }
 
-    /// Whether answers have not come.
+    /// Whether any deferred reply still lacks its outcome.
     pub(super) fn is_awaited(&self) -> bool {
         self.awaited().next().is_some()
     }
 
-    /// The tokens of answers that have not come.
+    /// Returns the tokens of the deferred replies that still lack their outcomes.
     pub(super) fn awaited(&self) -> impl Iterator<Item = Token> {
         self.marks.iter().filter_map(|mark| match &mark.waits {
             Waits::Answer(later) => Some(later.token),
@@ -213,7 +213,7 @@ impl Outgoing {
         })
     }
 
-    /// Gives back memory that is not in use.
+    /// Returns empty buffers to the pool.
     pub(super) fn rest(&mut self, buffers: &mut Vec<Vec<u8>>, kept_max: usize) {
         let mut give_back = |buffer: Vec<u8>| {
             let is_fit = (1..=BUFFER_BYTES_MAX).contains(&buffer.capacity());
@@ -233,21 +233,21 @@ impl Outgoing {
     }
 }
 
-/// A place among the replies of a connection.
+/// A position among a connection's replies: a byte offset and a barrier index.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Place {
     at: usize,
     mark: usize,
 }
 
-/// How far sending has come.
+/// The result of a send.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Sent {
-    /// Everything that may leave has left.
+    /// All released bytes were sent.
     All,
-    /// The client takes no more for now.
+    /// The socket's send buffer is full.
     Part {
-        /// Whether it took anything.
+        /// Whether any bytes were sent.
         progress: bool,
     },
 }
@@ -271,7 +271,7 @@ mod tests {
         Outcome::answered(crate::protocol::operation::Answer::count(count))
     }
 
-    /// Story: replies leave in the order of the requests, whatever becomes ready first.
+    /// Replies are sent in request order, whichever becomes ready first.
     #[test]
     fn replies_keep_their_order() {
         let (mut outgoing, mut buffers) = (Outgoing::default(), Vec::new());
@@ -301,7 +301,7 @@ mod tests {
         assert!(outgoing.is_empty());
     }
 
-    /// Story: a long line of waiting replies is cut as it goes, and stays whole.
+    /// The held buffer stays small as replies are released, and no bytes are lost.
     #[test]
     fn a_long_line_stays_whole() {
         let (mut outgoing, mut buffers) = (Outgoing::default(), Vec::new());

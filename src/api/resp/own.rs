@@ -1,8 +1,8 @@
-//! The commands that Redis does not have: what a write is called, where it is, why a key shows what it
-//! shows, and what this peer holds.
+//! The `QUORUMOR.*` commands, which Redis does not have. They identify a write, trace it across the cluster, explain a
+//! key's value and summarize this node's data.
 //!
-//! `QUORUMOR.STAMP` gives the [mark](Marks) of this connection's last write. At another peer, `QUORUMOR.WAITFOR`
-//! waits until the write is there, so that a client which goes from peer to peer reads its own writes.
+//! `QUORUMOR.STAMP` returns the [id](Marks) of this connection's last write. At another node, `QUORUMOR.WAITFOR` waits
+//! until that write has arrived, so that a client that moves between nodes reads its own writes.
 
 use super::completions::{Found, Learned};
 use super::mark::Marks;
@@ -25,7 +25,7 @@ use crate::server::{Holder, Node};
 const TRACE_PATIENCE: Duration = Duration::from_secs(1);
 
 impl Session {
-    /// `QUORUMOR.STAMP`: the mark of this connection's last write.
+    /// `QUORUMOR.STAMP`: replies with the id of this connection's last write.
     pub(super) fn stamp(&self, shared: &Shared, batch: &mut Batch<'_>, replies: &mut Replies) {
         batch.unlock();
         shared.node().home().lock().send_pushes();
@@ -34,8 +34,8 @@ impl Session {
         replies.bulk_or_null(mark.as_ref().map(String::as_bytes));
     }
 
-    /// `QUORUMOR.WAITFOR stamp milliseconds`: answers 1 once this peer holds that write and all before it
-    /// of its origin, 0 if that takes longer.
+    /// `QUORUMOR.WAITFOR stamp milliseconds`: replies 1 once this node holds that write and all earlier writes of its
+    /// origin, or 0 on timeout.
     pub(super) fn wait_for(
         &mut self,
         node: &Node,
@@ -49,7 +49,7 @@ impl Session {
         Next::Wait(Wait { until: Until::Here(dot), timeout })
     }
 
-    /// `QUORUMOR.TRACE [stamp]`: who holds a write, by asking everybody.
+    /// `QUORUMOR.TRACE [stamp]`: asks every member whether it holds a write.
     pub(super) fn trace(
         &mut self,
         node: &Node,
@@ -71,7 +71,8 @@ impl Session {
     }
 }
 
-/// A timeout in milliseconds, as `WAIT` has it: 0 is for ever.
+/// Parses a timeout in milliseconds as `WAIT` does: 0 means no timeout, `Some(None)`. If it is invalid, writes the
+/// error and returns `None`.
 pub(super) fn timeout(text: &[u8], replies: &mut Replies) -> Option<Option<Duration>> {
     let Some(milliseconds) = integer(text) else {
         replies.error("ERR timeout is not an integer or out of range");
@@ -114,7 +115,7 @@ pub(super) fn reply_holders(
     }
 }
 
-/// `QUORUMOR.WHY key [field]`.
+/// `QUORUMOR.WHY key [field]`: reports the winning write and the concurrent writes that lost.
 pub(super) fn why(
     shared: &Shared,
     batch: &mut Batch<'_>,
@@ -162,7 +163,7 @@ fn reply_why(key: &[u8], shard: ShardId, marks: Marks, why: &Why, replies: &mut 
             replies.bulk("bytes");
             match bytes {
                 Some(bytes) => replies.count(*bytes),
-                // It is a deletion.
+                // The winning write is a deletion.
                 None => replies.null(),
             }
             replies.bulk("seen-ms-ago");
@@ -190,22 +191,21 @@ fn milliseconds(ago: Duration) -> i64 {
     i64::try_from(ago.as_millis()).unwrap_or(i64::MAX)
 }
 
-/// Three pairs of a map: who wrote something.
+/// Writes the three map entries that identify a writer.
 fn reply_writer(writer: &Writer, replies: &mut Replies) {
     replies.bulk("origin");
     replies.bulk(writer.origin.to_string());
     replies.bulk("node");
     match &writer.node {
         Some((node, _)) => replies.bulk(node.to_string()),
-        // The log, or a writer whose name is not known here.
+        // The writer is the replicated log, or a node that is not known here.
         None => replies.null(),
     }
     replies.bulk("name");
     replies.bulk_or_null(writer.node.as_ref().map(|(_, name)| name.as_bytes()));
 }
 
-/// `ROLE`: every node accepts writes, and Redis' word for that is master; it has no replicas of the
-/// kind that Redis lists.
+/// `ROLE`: every node accepts writes, so it reports `master`. It has no replicas in Redis' sense.
 pub(super) fn role(replies: &mut Replies) {
     replies.array(3);
     replies.bulk("master");
@@ -232,10 +232,10 @@ pub(super) fn members(shared: &Shared, replies: &mut Replies) {
     }
 }
 
-/// `QUORUMOR.DIGEST`: what this peer holds, in short and by origin. Peers with equal digests hold the
-/// same writes, and then their fingerprints, over what they show, are equal as well.
+/// `QUORUMOR.DIGEST`: the writes that this node holds, as a digest and by origin. Nodes with equal digests hold the
+/// same writes, so their fingerprints of the visible data are equal too.
 ///
-/// A partitioned node answers with a list, one entry for each of its replicas.
+/// A partitioned node replies with a list that has one entry for each of its replicas.
 pub(super) fn digest(shared: &Shared, batch: &mut Batch<'_>, replies: &mut Replies) {
     if !is_cluster(shared) {
         replies.map(4);
@@ -253,7 +253,7 @@ pub(super) fn digest(shared: &Shared, batch: &mut Batch<'_>, replies: &mut Repli
     }
 }
 
-/// Four pairs of a map: what one replica holds.
+/// Writes the four map entries that summarize one replica's data.
 fn reply_digest(shard: &Shard, replies: &mut Replies) {
     let (digest, fingerprint) = shard.summary();
     replies.bulk("digest");
@@ -276,7 +276,7 @@ fn reply_digest(shard: &Shard, replies: &mut Replies) {
     }
 }
 
-/// What a [`Wait`] is about, beyond the one dot that it names.
+/// The details of a [`Wait`] beyond the single dot that it holds.
 #[derive(Debug, Default)]
 pub(super) struct Awaited {
     /// The shard of that dot.
@@ -286,6 +286,7 @@ pub(super) struct Awaited {
 }
 
 impl Awaited {
+    /// Waits until the condition `until` holds or the deadline passes, and returns the result.
     pub(super) async fn find_out(
         &self,
         requests: &Requests,

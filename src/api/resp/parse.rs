@@ -1,27 +1,30 @@
-//! Requests out of bytes: our own incremental decoder for what Redis clients send.
+//! An incremental decoder for the requests of Redis clients.
 //!
-//! A request is an array of bulk strings (`*2\r\n$3\r\nGET\r\n$1\r\nk\r\n`) or, for a person at a
-//! terminal, one line of words (*inline*). Nothing else may arrive, so there is nothing to recurse
-//! into: a nested array is a protocol error at its first byte.
+//! A request is an array of bulk strings (`*2\r\n$3\r\nGET\r\n$1\r\nk\r\n`) or an *inline* command: one line of
+//! arguments, as typed at a terminal. Nothing else is valid, so the decoder needs no recursion. A nested array is a
+//! protocol error at its first byte.
 //!
-//! [`Requests`] owns the bytes of one connection. The connection reads into [`Requests::space`],
-//! reports how much came with [`Requests::filled`], and calls [`Requests::next`] until it answers
-//! `None`. [`Arguments`] are ranges into those bytes; the vector of ranges is reused, so a request
-//! costs no allocation. What is half there stays, and reading goes on at the argument that was cut.
+//! [`Requests`] owns the input buffer of one connection. The connection reads into [`Requests::space`], reports the
+//! byte count with [`Requests::filled`], and calls [`Requests::next`] until it returns `None`. [`Arguments`] are ranges
+//! into the buffer. The vector of ranges is reused, so a request costs no allocation. A partial request stays buffered,
+//! and decoding resumes at the incomplete argument.
 //!
-//! What must stay true:
+//! Invariants:
 //!
-//! - Memory follows bytes that arrived, never a length that somebody claimed.
-//! - How the bytes were cut into reads changes nothing: same requests, same error, same place.
-//!   (Redis is laxer: it accepts a 100 kB line if one read happens to bring its end along.)
-//! - After an error the stream has no meaning any more; the connection answers and closes.
+//! - Memory grows with the bytes received, never with a length that a client declares.
+//! - How the bytes are split into reads does not matter: the requests, the error and its position are the same. (Redis
+//!   is laxer: it accepts a 100 kB line if one read happens to include its end.)
+//! - After an error the stream cannot be decoded further, so the connection replies and closes.
 //!
-//! Limits and error texts are those of Redis 7 (`networking.c`: `processInlineBuffer`,
-//! `processMultibulkBuffer`; quoting from `sds.c`: `sdssplitargs`), with four differences. A request
-//! has at most 1,048,576 arguments, as in Redis before 7. A bulk string is at most 64 MiB,
-//! not 512. A whole request is at most 128 MiB, where Redis lets a client's buffer grow
-//! to 1 GiB and then hangs up without a word. And the line end behind a bulk string is checked, where
-//! Redis skips two bytes unseen: a client that miscounts gets an error instead of stored garbage.
+//! Limits and error texts are those of Redis 7 (`networking.c`: `processInlineBuffer`, `processMultibulkBuffer`;
+//! quoting from `sds.c`: `sdssplitargs`), with four differences:
+//!
+//! - A request has at most 1,048,576 arguments, as in Redis before 7.
+//! - A bulk string is at most 64 MiB, not 512.
+//! - A whole request is at most 128 MiB. Redis lets a client's buffer grow to 1 GiB and then disconnects without an
+//!   error.
+//! - The CRLF after a bulk string is checked, whereas Redis skips those two bytes. A client that miscounts gets an
+//!   error instead of storing garbage.
 
 use memchr::memchr;
 
@@ -42,7 +45,7 @@ pub const ARGUMENTS_MAX: i64 = 1_048_576;
 /// Most arguments in one request of a client that has not authenticated, as in Redis.
 pub const ARGUMENTS_STRANGER_MAX: i64 = 10;
 
-/// Longest argument: as long as a value may be. Smaller than Redis' 512 MiB: it travels to every peer.
+/// Longest argument, equal to the longest value. It is below Redis' 512 MiB because a value is sent to every peer.
 pub const BULK_BYTES_MAX: usize = VALUE_BYTES_MAX;
 
 /// Longest argument of a client that has not authenticated: 16 KiB, as in Redis.
@@ -51,38 +54,39 @@ pub const BULK_BYTES_STRANGER_MAX: usize = 16 * 1024;
 /// Longest request with all its framing: two of the longest arguments, or many short ones.
 pub const REQUEST_BYTES_MAX: usize = 128 * 1024 * 1024;
 
-/// Room behind the longest request: one line that is too long must still fit to be recognised.
+/// Buffer space beyond the longest request, so that an overlong line still fits and can be detected.
 const REQUEST_BYTES_SLACK: usize = 2 * LINE_BYTES_MAX;
 
 /// Below this much free room the buffer is compacted or grown before the next read.
 const SPACE_BYTES_MIN: usize = 4 * 1024;
 
-/// A request that is half there and shorter than this moves to a buffer of its own size while the
-/// connection waits for the rest, so that ten thousand slow clients do not hold 32 KiB each.
+/// A partial request up to this size moves to an exactly sized buffer while the connection waits for the rest, so that
+/// 10,000 slow clients do not hold 32 KiB each.
 const PARKED_BYTES_MAX: usize = BUFFER_BYTES / 4;
 
-/// What an idle connection may keep of the reused vectors: 512 bytes of ranges, 512 of unquoted text.
+/// The capacity that an idle connection may keep in its reused vectors: 512 bytes of ranges and 512 bytes of unquoted
+/// text.
 const SPANS_KEPT_MAX: usize = 64;
 const SCRATCH_KEPT_BYTES_MAX: usize = 512;
 
-/// A request with more arguments is not worth reading twice.
+/// Look-ahead for prefetching stops at a request with more arguments, which is not worth parsing twice.
 const GLIMPSED_ARGUMENTS_MAX: u32 = 32;
 
-/// Says why a client's bytes are not a request; texts as Redis words them.
+/// Why a client's bytes are not a valid request. The texts match Redis'.
 ///
-/// The client's fault, but for the last, and always the end of the connection.
+/// All variants but the last are the client's fault, and all end the connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ProtocolError {
-    /// A line without an end after [`LINE_BYTES_MAX`].
+    /// An inline request has no line end within [`LINE_BYTES_MAX`].
     #[error("Protocol error: too big inline request")]
     InlineTooBig,
-    /// An inline request with a quote that never closes, or that closes in the middle of a word.
+    /// An inline request has a quote that never closes, or that closes in the middle of an argument.
     #[error("Protocol error: unbalanced quotes in request")]
     QuotesUnbalanced,
     /// The line that states the number of arguments does not end within [`LINE_BYTES_MAX`].
     #[error("Protocol error: too big mbulk count string")]
     CountTooBig,
-    /// The number of arguments is no number or above [`ARGUMENTS_MAX`].
+    /// The argument count is not a number or exceeds [`ARGUMENTS_MAX`].
     #[error("Protocol error: invalid multibulk length")]
     CountInvalid,
     /// More than [`ARGUMENTS_STRANGER_MAX`] arguments before authentication.
@@ -91,16 +95,16 @@ pub enum ProtocolError {
     /// The line that states the length of an argument does not end within [`LINE_BYTES_MAX`].
     #[error("Protocol error: too big bulk count string")]
     LengthTooBig,
-    /// Something else than a bulk string where an argument was due.
+    /// An argument is not a bulk string. Holds the byte that was found instead of `$`.
     #[error("Protocol error: expected '$', got '{}'", Shown(*.0))]
     ExpectedBulk(u8),
-    /// The length of an argument is no number, negative, or above the configured limit.
+    /// The length of an argument is not a number, is negative, or exceeds the configured limit.
     #[error("Protocol error: invalid bulk length")]
     LengthInvalid,
     /// An argument above [`BULK_BYTES_STRANGER_MAX`] before authentication.
     #[error("Protocol error: unauthenticated bulk length")]
     LengthUnauthenticated,
-    /// The two bytes behind an argument are not a line end. Redis does not look.
+    /// The two bytes after an argument are not CRLF. Redis does not check this.
     #[error("Protocol error: expected CRLF after a bulk string")]
     LineEndMissing,
     /// The arguments together are longer than a request may be.
@@ -111,8 +115,8 @@ pub enum ProtocolError {
     Crowded,
 }
 
-/// One byte of a client as text on a line: printable as it is, a line end as a blank (so does
-/// Redis), anything else escaped.
+/// Displays a client's byte in a one-line error: a printable byte as it is, CR or LF as a space (as Redis does), and
+/// anything else escaped.
 struct Shown(u8);
 
 impl std::fmt::Display for Shown {
@@ -125,7 +129,7 @@ impl std::fmt::Display for Shown {
     }
 }
 
-/// How far a client is trusted with lengths.
+/// Whether a client has authenticated, which determines its request size limits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Trust {
     /// A password is required and has not been given.
@@ -134,18 +138,18 @@ pub enum Trust {
     Authenticated,
 }
 
-/// The bytes of one connection, and the requests in them.
+/// The input buffer of one connection, and the state of its decoder.
 #[derive(Debug)]
 pub struct Requests {
     buffer: Vec<u8>,
     /// `buffer[start..end]` has arrived and is not consumed; `start` is where a request begins.
     start: usize,
     end: usize,
-    /// Where reading goes on: the first byte of a request or of an argument's length line.
+    /// Where decoding resumes: the first byte of a request or of an argument's length line.
     at: usize,
     /// How many arguments of the request are still to come; 0 between requests.
     missing: usize,
-    /// Whether the request that was answered last is still in front.
+    /// Whether the request that was returned last is still at the front of the buffer.
     complete: bool,
     /// Whether the spans point into `scratch` rather than into `buffer`.
     inline: bool,
@@ -153,12 +157,12 @@ pub struct Requests {
     scratch: Vec<u8>,
     bulk_bytes_max: usize,
     request_bytes_max: usize,
-    /// What the pool has granted beyond a buffer of the usual size.
+    /// The growth beyond the standard buffer size that is reserved from the pool.
     grown_bytes: usize,
 }
 
 impl Requests {
-    /// Nothing yet; holds no memory until the first read. An argument may have `bulk_bytes_max` bytes,
+    /// Creates a decoder, which allocates nothing until the first read. An argument may have `bulk_bytes_max` bytes,
     /// but never more than [`BULK_BYTES_MAX`].
     pub fn new(bulk_bytes_max: usize) -> Self {
         Self {
@@ -177,17 +181,17 @@ impl Requests {
         }
     }
 
-    /// Room for the next read, at least one byte, taken from `pool` if there was none.
+    /// Returns at least one byte of space for the next read, taking a buffer from `pool` if necessary.
     ///
-    /// Grows by doubling what has arrived, never towards a claimed length.
+    /// The buffer doubles when it is full of received bytes. It never grows to a declared length.
     ///
     /// # Errors
-    /// [`ProtocolError::Crowded`] when the pool grants no growth: others hold too much. Answer it and
-    /// close the connection.
+    /// [`ProtocolError::Crowded`] when the pool refuses growth because other connections hold too much. Send the error
+    /// and close the connection.
     pub fn space(&mut self, pool: &Buffers) -> Result<&mut [u8], ProtocolError> {
         self.drop_consumed();
         if self.buffer.len() < BUFFER_BYTES {
-            // Nothing, or a small parked request: go on in a buffer of the usual size.
+            // There is no buffer, or only a small one with a partial request. Move to a buffer of the standard size.
             let mut buffer = pool.take();
             buffer.resize(BUFFER_BYTES, 0);
             let kept = self.buffer.get(self.start..self.end).unwrap_or_default();
@@ -204,7 +208,7 @@ impl Requests {
         Ok(&mut self.buffer[self.end..])
     }
 
-    /// Doubles the buffer, as far as the longest request may need it.
+    /// Doubles the buffer, up to the size that the longest request needs.
     #[cold]
     fn grow(&mut self, pool: &Buffers) -> Result<(), ProtocolError> {
         let longest = self.request_bytes_max + REQUEST_BYTES_SLACK;
@@ -218,7 +222,7 @@ impl Requests {
         Ok(())
     }
 
-    /// Gives everything back; nothing can be read after it.
+    /// Returns the buffer and its reserved growth to the pool. The decoder must not be used afterwards.
     pub fn release(&mut self, pool: &Buffers) {
         pool.shrunk(std::mem::take(&mut self.grown_bytes));
         pool.give_back(std::mem::take(&mut self.buffer));
@@ -234,10 +238,10 @@ impl Requests {
         self.end += count;
     }
 
-    /// The next complete request, if it has arrived. The one before it is gone then.
+    /// Discards the previous request and returns the next one, if it has arrived completely.
     ///
     /// # Errors
-    /// [`ProtocolError`] when the bytes can become no request. Answer it and close the connection.
+    /// [`ProtocolError`] when the bytes cannot form a valid request. Send the error and close the connection.
     #[inline]
     pub fn next(&mut self, trust: Trust) -> Result<Option<Arguments<'_>>, ProtocolError> {
         self.drop_consumed();
@@ -250,7 +254,8 @@ impl Requests {
         Ok(Some(Arguments { source, spans: &self.spans }))
     }
 
-    /// A glimpse of each complete request that [`Requests::next`] has yet to answer, up to an inline one.
+    /// Previews the complete requests that [`Requests::next`] has not returned yet, for prefetching their keys. Stops
+    /// at an inline request.
     #[inline]
     pub(super) fn upcoming(&self) -> impl Iterator<Item = Glimpse<'_>> {
         let input = &self.buffer[..self.end];
@@ -274,7 +279,7 @@ impl Requests {
         })
     }
 
-    /// Has [`Requests::next`] answer the last request once more.
+    /// Makes [`Requests::next`] return the last request again.
     pub fn put_back(&mut self) {
         if std::mem::take(&mut self.complete) {
             self.at = self.start;
@@ -283,9 +288,9 @@ impl Requests {
         }
     }
 
-    /// Gives memory back while the connection waits for its client.
+    /// Releases memory while the connection waits for more input.
     ///
-    /// With nothing outstanding an idle connection holds no buffer at all.
+    /// An idle connection without a partial request holds no buffer at all.
     pub fn rest(&mut self, pool: &Buffers) {
         self.drop_consumed();
         let outstanding = self.end - self.start;
@@ -304,17 +309,17 @@ impl Requests {
         }
     }
 
-    /// How many bytes have arrived and wait for the rest of their request.
+    /// Returns the number of received bytes that have not been returned as a request yet.
     pub fn outstanding(&self) -> usize {
         self.end - if self.complete { self.at } else { self.start }
     }
 
-    /// How many bytes this connection's input holds in memory, vectors included.
+    /// Returns the memory that the decoder holds, including its vectors.
     pub fn memory_bytes(&self) -> usize {
         self.buffer.capacity() + self.spans.capacity() * size_of::<Span>() + self.scratch.capacity()
     }
 
-    /// Makes positions count from the first byte of the buffer, where the outstanding bytes now lie.
+    /// Adjusts the offsets after the unconsumed bytes have moved to the start of the buffer.
     fn rebase(&mut self) {
         self.at -= self.start;
         self.end -= self.start;
@@ -330,7 +335,7 @@ impl Requests {
         }
     }
 
-    /// Reads on until a request is complete (`true`) or the bytes end (`false`).
+    /// Decodes until a request is complete (`true`) or the input runs out (`false`).
     #[inline]
     fn advance(&mut self, trust: Trust) -> Result<bool, ProtocolError> {
         while self.missing == 0 {
@@ -346,7 +351,7 @@ impl Requests {
                     }
                     self.at = next;
                     self.inline = false;
-                    // Redis takes an array without elements, or with a negative count, for nothing.
+                    // Like Redis, ignore an array that is empty or has a negative count.
                     match usize::try_from(count) {
                         Ok(count) if count > 0 => self.missing = count,
                         _ => self.start = next,
@@ -383,7 +388,7 @@ impl Requests {
                 Some(_) => return Err(ProtocolError::LineEndMissing),
                 None => return Ok(false),
             }
-            // Both fit: a request is at most `REQUEST_BYTES_MAX`, far below 4 GiB.
+            // Both offsets fit a `u32`: a request is at most `REQUEST_BYTES_MAX`, far below 4 GiB.
             let (start, end) = ((body - self.start) as u32, (end - self.start) as u32);
             self.spans.push(Span { start, end });
             self.at = body + length + 2;
@@ -392,7 +397,7 @@ impl Requests {
         Ok(true)
     }
 
-    /// Reads one line of words: whether it had any, or nothing if it has not all arrived.
+    /// Decodes one inline request. Returns whether the line had any arguments, or `None` if it is incomplete.
     fn inline_request(&mut self) -> Result<Option<bool>, ProtocolError> {
         let input = &self.buffer[self.at..self.end];
         let window = &input[..input.len().min(LINE_BYTES_MAX + 1)];
@@ -405,7 +410,8 @@ impl Requests {
         self.scratch.clear();
         let mut rest = line;
         while let Some(after) = words::next(rest, &mut self.scratch)? {
-            // Both fit: unquoting never lengthens, and a line has at most `LINE_BYTES_MAX` bytes.
+            // Both offsets fit a `u32`: unquoting never lengthens the text, and a line has at most `LINE_BYTES_MAX`
+            // bytes.
             let start = self.spans.last().map_or(0, |span| span.end);
             self.spans.push(Span { start, end: self.scratch.len() as u32 });
             rest = after;
@@ -416,7 +422,8 @@ impl Requests {
     }
 }
 
-/// The number of arguments that the line at `at` states, and where the next line begins.
+/// Parses the `*count` line at `at`. Returns the count and the offset of the next line, or `None` if the line is
+/// incomplete.
 #[inline]
 fn count_line(input: &[u8], at: usize) -> Result<Option<(i64, usize)>, ProtocolError> {
     if let Some((count, next)) = short_number_line(input, at + 1)
@@ -432,7 +439,8 @@ fn count_line(input: &[u8], at: usize) -> Result<Option<(i64, usize)>, ProtocolE
     }
 }
 
-/// The length that the line at `at` states for an argument, and where its first byte is.
+/// Parses the `$length` line at `at`. Returns the length and the offset of the argument, or `None` if the line is
+/// incomplete.
 #[inline]
 fn length_line(input: &[u8], at: usize) -> Result<Option<(usize, usize)>, ProtocolError> {
     if input.get(at) == Some(&b'$')
@@ -443,7 +451,7 @@ fn length_line(input: &[u8], at: usize) -> Result<Option<(usize, usize)>, Protoc
     length_line_slow(input, at)
 }
 
-/// The same for the lines that are rare: cut by the end of a read, very long, or wrong.
+/// The slow path of `length_line`, for lines that are incomplete, very long or invalid.
 #[cold]
 fn length_line_slow(input: &[u8], at: usize) -> Result<Option<(usize, usize)>, ProtocolError> {
     let line = full_line(input, at, ProtocolError::LengthTooBig)?;
@@ -457,8 +465,8 @@ fn length_line_slow(input: &[u8], at: usize) -> Result<Option<(usize, usize)>, P
     length.map(|length| Some((length, next))).ok_or(ProtocolError::LengthInvalid)
 }
 
-/// A number of one to nine digits and its line end, read in one go; nothing if there is anything
-/// unusual about it. Nine digits cannot overflow.
+/// Parses a number of 1 to 9 digits, which cannot overflow, and its CRLF. Returns the number and the offset of the next
+/// line, or `None` for anything unusual, which the slow path handles.
 #[inline(always)]
 fn short_number_line(input: &[u8], at: usize) -> Option<(u32, usize)> {
     let rest = input.get(at..)?;
@@ -486,9 +494,9 @@ fn longer_number_line(rest: &[u8], at: usize) -> Option<(u32, usize)> {
     None
 }
 
-/// What stands between the first byte of the line at `at` and its end, and where the next begins.
+/// Returns the content of the line at `at`, without its type byte and CRLF, and the offset of the next line.
 ///
-/// A `\r` without its `\n` reads as an empty line, which is no number anywhere.
+/// A `\r` without `\n` yields empty content, which every caller rejects as an invalid number.
 fn full_line(
     input: &[u8],
     at: usize,

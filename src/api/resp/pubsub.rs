@@ -1,12 +1,13 @@
-//! Who has subscribed to what, and the commands for that.
+//! The pub/sub commands and a listener's table of subscriptions.
 //!
-//! A message reaches the subscribers at this listener straight away and those at other peers through the
-//! node; `PUBLISH` answers how many there are here, as a Redis cluster does. Delivery is at most once.
-//! A subscriber that does not keep up is closed by the same measure as in Redis (`connection`).
+//! A message reaches this listener's subscribers directly, and subscribers at peers through the node. `PUBLISH` replies
+//! with the number of local subscribers, as in Redis Cluster. Delivery is at most once. A slow subscriber is
+//! disconnected at the same limits as in Redis (see `connection`).
 //!
 //! Shard channels are a separate namespace. Their messages travel like all others, under a reserved prefix.
 //!
-//! The event loop changes the table, and queries from peers read it. It is bounded by the bytes of all names in it.
+//! The event loops change the table, and queries from peers read it. Its size is limited by the total bytes of its
+//! names.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,10 +32,11 @@ pub(super) const SHARD_PREFIX: &[u8] = b"\xff\0shard\0";
 /// The most bytes that all subscriptions of a listener take together; Redis has no bound.
 const TABLE_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// About how many bytes a subscription takes beside its name.
+/// The approximate memory overhead of a subscription, beyond its name.
 const SUBSCRIPTION_BYTES: usize = 200;
 
-/// What a client publishes, unless it is too long and that has been answered.
+/// Parses the message of a `PUBLISH` or `SPUBLISH`. If it is too long or its channel is reserved, writes the error and
+/// returns `None`.
 pub(super) fn published(arguments: Arguments<'_>, replies: &mut Replies) -> Option<Published> {
     let (channel, message) = (arguments.at(1), arguments.at(2).into());
     let channel = if arguments.at(0).eq_ignore_ascii_case(b"spublish") {
@@ -53,7 +55,7 @@ pub(super) fn published(arguments: Arguments<'_>, replies: &mut Replies) -> Opti
     fits.then_some(published)
 }
 
-/// `PUBLISH` or `SPUBLISH`: answers how many get it from this peer.
+/// `PUBLISH` or `SPUBLISH`: appends the message to `turn`, and replies with the number of local receivers.
 pub(super) fn publish(
     shared: &Shared,
     turn: &mut Vec<Published>,
@@ -66,19 +68,19 @@ pub(super) fn publish(
     }
 }
 
-/// What a client subscribes to.
+/// The kind of a subscription.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Topic {
-    /// Channels of that name.
+    /// One channel, by exact name.
     Channel,
-    /// Channels whose names match.
+    /// All channels whose names match a glob pattern.
     Pattern,
-    /// Shard channels of that name.
+    /// One shard channel, by exact name.
     Shard,
 }
 
 impl Topic {
-    /// The first words of the replies to subscribing and to unsubscribing.
+    /// Returns the first elements of the subscribe and unsubscribe confirmations.
     fn confirmations(self) -> (&'static str, &'static str) {
         match self {
             Self::Channel => ("subscribe", "unsubscribe"),
@@ -89,9 +91,10 @@ impl Topic {
 }
 
 type Name = Box<[u8]>;
+/// The subscribers of each channel or pattern, by client id.
 type Topics = BTreeMap<Name, BTreeMap<u64, Key>>;
 
-/// What one client has subscribed to.
+/// The subscriptions of one client.
 #[derive(Debug, Default)]
 pub(super) struct Subscribed {
     channels: BTreeSet<Name>,
@@ -100,12 +103,12 @@ pub(super) struct Subscribed {
 }
 
 impl Subscribed {
-    /// To how much.
+    /// Returns the total number of subscriptions.
     pub(super) fn count(&self) -> usize {
         self.channels.len() + self.patterns.len() + self.shard_channels.len()
     }
 
-    /// The count in a confirmation: Redis counts shard channels apart from the rest.
+    /// Returns the count for a confirmation. Redis counts shard channels separately from the rest.
     fn count_like(&self, topic: Topic) -> usize {
         match topic {
             Topic::Shard => self.shard_channels.len(),
@@ -126,7 +129,7 @@ impl Subscribed {
     }
 }
 
-/// What all clients of a listener have subscribed to.
+/// The subscriptions of all clients of a listener.
 #[derive(Debug, Default)]
 pub(super) struct Subscriptions(Mutex<Table>);
 
@@ -147,6 +150,7 @@ impl Table {
         }
     }
 
+    /// Adds a subscription. Returns `false` if the table is full.
     fn add(&mut self, topic: Topic, name: &Name, key: Key) -> bool {
         let bytes = SUBSCRIPTION_BYTES + 2 * name.len();
         if self.bytes + bytes > TABLE_BYTES_MAX {
@@ -171,7 +175,8 @@ impl Table {
 }
 
 impl Subscriptions {
-    /// False if a channel surely has no subscriber. It neither waits nor matches patterns, so any thread may ask.
+    /// Returns `false` if a channel certainly has no subscriber. It neither blocks nor matches patterns, so any thread
+    /// may call it.
     pub(super) fn may_want(&self, channel: &[u8]) -> bool {
         self.0.try_lock().is_none_or(|table| match channel.strip_prefix(SHARD_PREFIX) {
             Some(channel) => table.shard_channels.contains_key(channel),
@@ -179,8 +184,8 @@ impl Subscriptions {
         })
     }
 
-    /// Who gets what is published on a channel, in Redis' order: first who subscribed to it, then, for
-    /// each pattern that it matches, who subscribed to that.
+    /// Returns the receivers of a message on `channel`, in Redis' order: first the channel's subscribers, then the
+    /// subscribers of each matching pattern, with that pattern.
     pub(super) fn receivers(&self, channel: &[u8]) -> Vec<(Key, Option<Name>)> {
         let table = self.0.lock();
         if let Some(channel) = channel.strip_prefix(SHARD_PREFIX) {
@@ -231,7 +236,8 @@ impl Subscriptions {
         own.tell(card);
     }
 
-    /// `UNSUBSCRIBE`, `PUNSUBSCRIBE` and `SUNSUBSCRIBE`; without a name from everything.
+    /// `UNSUBSCRIBE`, `PUNSUBSCRIBE` and `SUNSUBSCRIBE`. Without names, removes all of the client's subscriptions of
+    /// that kind.
     pub(super) fn unsubscribe(
         &self,
         topic: Topic,
@@ -267,7 +273,7 @@ impl Subscriptions {
         own.tell(card);
     }
 
-    /// Forgets all that a client has subscribed to.
+    /// Removes all of a client's subscriptions.
     pub(super) fn forget(&self, key: Key, card: &Card, own: &mut Subscribed) {
         if own.count() == 0 {
             return;
@@ -304,7 +310,7 @@ impl Subscriptions {
     }
 }
 
-/// Writes a message for a subscriber, in the version that `replies` speak.
+/// Encodes a message for a subscriber, in the protocol version of `replies`.
 pub(super) fn write_message(
     pattern: Option<&[u8]>,
     channel: &[u8],
@@ -331,8 +337,7 @@ pub(super) fn write_message(
 mod tests {
     use super::*;
 
-    /// Law: whatever is added and removed, the books are those of what is left, and none is left in the
-    /// end.
+    /// After random additions and removals, the byte count and the names match a model, and end at zero.
     #[test]
     fn the_books_are_kept() {
         let mut random = fastrand::Rng::with_seed(7);

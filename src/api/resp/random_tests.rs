@@ -1,4 +1,5 @@
-//! Random commands make well-formed writes. `tests/clients/exact` compares their replies with those of Redis.
+//! Checks that random commands produce well-formed writes. `tests/clients/exact` compares their replies with those of
+//! Redis.
 
 #[path = "../../../tests/common/random_commands.rs"]
 pub(super) mod random_commands;
@@ -15,7 +16,7 @@ use crate::protocol::stamp::{Epoch, Lamport, Stamp};
 use crate::protocol::store::Store;
 use crate::protocol::time::WallTime;
 
-/// The commands that a log would apply, one after the other.
+/// A store that applies commands one at a time, as the replicated log would.
 struct Ours {
     store: Store,
     lamport: u64,
@@ -64,7 +65,7 @@ impl Ours {
             self.store.merge(stamp, seq, cell);
             self.store.forget_displaced();
         }
-        // Tombstones may go at any time, and nothing that shows depends on them.
+        // Tombstones may be collected at any time, and no visible result may depend on them.
         if self.lamport.is_multiple_of(3) {
             self.store.collect_everything();
         }

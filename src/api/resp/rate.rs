@@ -4,10 +4,10 @@ use std::time::{Duration, Instant};
 
 use crate::lock::Mutex;
 
-/// A rate is taken over this long at least.
+/// The shortest interval over which a rate is measured.
 const RATE_TIME: Duration = Duration::from_secs(1);
 
-/// How fast a counter has grown of late: since somebody last asked, if that is a second or longer ago.
+/// The recent growth rate of a counter. A query recomputes it if the last sample is at least a second old.
 #[derive(Debug)]
 pub(super) struct Rate(Mutex<Taken>);
 
@@ -23,7 +23,7 @@ impl Rate {
         Self(Mutex::new(Taken { at: now, count: 0, per_second: 0 }))
     }
 
-    /// The rate of a counter that stands at `count` now.
+    /// Returns the rate per second, given the counter's current value.
     pub(super) fn of(&self, now: Instant, count: u64) -> u64 {
         let mut taken = self.0.lock();
         let time = now.saturating_duration_since(taken.at);

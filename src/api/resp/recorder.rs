@@ -1,8 +1,9 @@
 //! Reports one connection's commands to the statistics, the slow log and the monitors.
 //!
-//! A command costs one clock read: it begins when the previous one of its turn ends. If its reply comes later,
-//! from the log or another node, it lasts until that reply arrives. A blocking command is counted when it
-//! begins, without its wait. Queued commands are reported when `EXEC` is accepted, and their time is that of `EXEC`.
+//! Timing costs one clock read per command, because a command is taken to begin when the previous command of the same
+//! event loop tick ends. If its reply is deferred to the log or another node, it lasts until that reply arrives. A
+//! blocking command is counted when it begins, without its wait. Queued commands are reported when `EXEC` is accepted,
+//! and their time is attributed to `EXEC`.
 
 use std::collections::VecDeque;
 use std::time::Instant;
@@ -19,17 +20,17 @@ use crate::protocol::wire::outcome::Token;
 /// An idle connection keeps room for this many pending or queued commands.
 const KEPT_MAX: usize = 16;
 
-/// What became of a request.
+/// How a request was handled.
 #[derive(Clone, Copy)]
 pub(super) enum Outcome {
-    /// It was refused before execution; the command, if it is known.
+    /// Refused before execution. Holds the command, if it is known.
     Rejected(Option<&'static Command>),
-    /// It was offered to an open transaction.
+    /// Passed to an open transaction, which may have refused it.
     Queued(&'static Command),
     Executed(&'static Command),
 }
 
-/// A command whose reply comes later.
+/// A command whose reply is deferred.
 #[derive(Debug)]
 struct Pending {
     token: Token,
@@ -55,7 +56,7 @@ impl Recorder {
         Self { began: Instant::now(), pending: VecDeque::new(), queued: Vec::new() }
     }
 
-    /// Starts the clock. A turn begins only when all replies of the previous one are known.
+    /// Starts the clock. A connection's tick begins only when all replies of its previous tick are known.
     pub(super) fn begin_turn(&mut self) {
         self.pending.clear();
         self.began = Instant::now();
@@ -66,7 +67,7 @@ impl Recorder {
         self.began
     }
 
-    /// Reports a request whose reply was written after the [place](Replies::place) `start`.
+    /// Reports a request whose reply was written at the [position](Replies::place) `start`.
     #[inline]
     pub(super) fn record(
         &mut self,
@@ -122,7 +123,7 @@ impl Recorder {
         }
     }
 
-    /// Reports or forgets the queued commands, if `verb` ends their transaction.
+    /// Reports or discards the queued commands, if `verb` ends their transaction.
     fn end_transaction(&mut self, shared: &Shared, client: &Card, verb: Verb, is_error: bool) {
         match verb {
             Verb::Exec if !is_error => {

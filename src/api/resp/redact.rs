@@ -5,7 +5,7 @@ use super::parse::Arguments;
 
 const REDACTED: &[u8] = b"(redacted)";
 
-/// The arguments of a call, with every credential replaced.
+/// Returns the arguments of a call, with every credential replaced.
 pub(super) fn redacted<'a>(
     command: &Command,
     arguments: Arguments<'a>,

@@ -1,12 +1,12 @@
-//! Replies as bytes, in both versions of the Redis protocol.
+//! Encodes replies in RESP2 or RESP3.
 //!
-//! [`Replies`] is a growing buffer with one verb per kind of reply. What RESP2 does not know (maps,
-//! sets, doubles, booleans, nulls of their own, verbatim text, pushes) is written there as Redis
-//! writes it, so that a command says what it means once and never asks for the version.
+//! [`Replies`] is a growing buffer with one method per reply type. Types that RESP2 lacks (maps, sets, doubles,
+//! booleans, a distinct null, verbatim text, pushes) fall back to the encoding that Redis uses, so a command never has
+//! to check the version.
 //!
-//! Aggregates are announced, then filled: `map(2)` must be followed by two keys and two values.
-//! Nothing checks that; the tests of each command do. Replies of a whole batch gather here and
-//! leave in one write. A reply that the shard gives later keeps its place by [`Replies::later`].
+//! An aggregate is written as a header followed by its elements: `map(2)` must be followed by two keys and two values.
+//! Only each command's tests check that. The replies of a whole batch accumulate here and are sent in one write. A
+//! *deferred* reply, whose outcome the shard delivers later, reserves its position with [`Replies::later`].
 //!
 //! Source: the RESP3 specification (antirez, 2018) and Redis 7's `networking.c` (`addReply…`).
 
@@ -17,7 +17,7 @@ use crate::protocol::wire::outcome::{Outcome, Token};
 /// The version of the protocol that a connection has agreed on with `HELLO`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Protocol {
-    /// What every connection starts with.
+    /// The version that every connection starts with.
     #[default]
     Resp2,
     /// After `HELLO 3`.
@@ -32,26 +32,26 @@ pub struct Replies {
     later: Vec<Later>,
 }
 
-/// Writes a reply of what the shard answered later.
+/// Encodes a deferred reply from its outcome.
 type WriteLater = Box<dyn FnOnce(Outcome, &mut Replies) + Send>;
 
-/// A reply that is not known yet.
+/// A placeholder for a reply whose outcome has not arrived.
 pub(super) struct Later {
-    /// The byte before which it stands.
+    /// The byte offset at which the reply will be inserted.
     pub(super) at: usize,
     /// The request that it answers.
     pub(super) token: Token,
     protocol: Protocol,
     write: WriteLater,
-    /// Whether the client does not want to hear it.
+    /// Whether `CLIENT REPLY` has suppressed this reply.
     is_silent: bool,
 }
 
 impl Later {
-    /// The reply as bytes.
+    /// Encodes the reply. The result is empty if the reply is suppressed.
     pub(super) fn write(self, outcome: Outcome) -> Vec<u8> {
         let mut replies = Replies::new(Vec::new(), self.protocol);
-        // It may do more than write.
+        // Run the callback even for a suppressed reply, because it may have side effects.
         (self.write)(outcome, &mut replies);
         if self.is_silent { Vec::new() } else { replies.into_buffer() }
     }
@@ -64,19 +64,19 @@ impl std::fmt::Debug for Later {
 }
 
 impl Replies {
-    /// No replies, to be gathered in `buffer`, whose content is dropped.
+    /// Creates an empty reply buffer that reuses the allocation of `buffer`.
     pub fn new(mut buffer: Vec<u8>, protocol: Protocol) -> Self {
         buffer.clear();
         Self { bytes: buffer, protocol, later: Vec::new() }
     }
 
-    /// Keeps the place of a reply that the shard gives later, to the request with this token; `write`
-    /// then makes a reply of its answer. It waits, and those behind it, but nothing else does.
+    /// Reserves the position of a deferred reply to the request with this token. `write` encodes the reply once the
+    /// shard answers. Only this reply and the ones after it wait.
     pub fn later(&mut self, token: Token, write: impl FnOnce(Reply, &mut Self) + Send + 'static) {
         self.reserve(token, |outcome, replies| write(outcome.into(), replies));
     }
 
-    /// Keeps the place of the reply to a task whose outcome comes later.
+    /// Reserves the position of the reply to a task whose outcome is deferred.
     pub(super) fn reserve(
         &mut self,
         token: Token,
@@ -87,27 +87,27 @@ impl Replies {
         self.later.push(Later { at, token, protocol, write, is_silent: false });
     }
 
-    /// The replies that are still to be given, in order.
+    /// Drains the deferred replies, in order.
     pub(super) fn take_later(&mut self) -> impl Iterator<Item = Later> + '_ {
         self.later.drain(..)
     }
 
-    /// The version in which replies are written from now on.
+    /// Returns the protocol version in which replies are encoded.
     pub fn protocol(&self) -> Protocol {
         self.protocol
     }
 
-    /// Changes the version for the replies to come.
+    /// Sets the protocol version for subsequent replies.
     pub fn speak(&mut self, protocol: Protocol) {
         self.protocol = protocol;
     }
 
-    /// Everything written so far.
+    /// Returns the bytes written so far.
     pub fn as_bytes(&self) -> &[u8] {
         &self.bytes
     }
 
-    /// How many bytes have been written.
+    /// Returns the number of bytes written.
     pub fn len(&self) -> usize {
         self.bytes.len()
     }
@@ -117,29 +117,29 @@ impl Replies {
         self.bytes.is_empty()
     }
 
-    /// Takes back everything behind the first `length` bytes.
+    /// Discards everything after the first `length` bytes.
     pub fn truncate(&mut self, length: usize) {
         self.bytes.truncate(length);
     }
 
-    /// How many replies come later.
+    /// Returns the number of deferred replies.
     pub(super) fn awaited(&self) -> usize {
         self.later.len()
     }
 
-    /// The token of the reply at this index among those that come later.
+    /// Returns the token of the deferred reply at `index`.
     #[inline]
     pub(super) fn later_token(&self, index: usize) -> Option<Token> {
         self.later.get(index).map(|later| later.token)
     }
 
-    /// Where the next reply will stand; for [`Replies::silence`].
+    /// Returns the position of the next reply as (byte offset, number of deferred replies), for [`Replies::silence`].
     pub(super) fn place(&self) -> (usize, usize) {
         (self.bytes.len(), self.later.len())
     }
 
-    /// Takes back everything written since a place was asked for. What the shard answers later is waited for all the
-    /// same, in its place: the client's next request comes after it.
+    /// Suppresses all replies written since the given position. A suppressed deferred reply is still awaited, so that
+    /// the client's next request stays ordered after it.
     pub(super) fn silence(&mut self, (length, later): (usize, usize)) {
         self.bytes.truncate(length);
         for later in self.later.iter_mut().skip(later) {
@@ -147,12 +147,12 @@ impl Replies {
         }
     }
 
-    /// Forgets the first `length` bytes.
+    /// Removes the first `length` bytes.
     pub(super) fn remove_front(&mut self, length: usize) {
         self.bytes.drain(..length.min(self.bytes.len()));
     }
 
-    /// Gathers in a buffer of `lend` from now on, if there is none.
+    /// Takes a buffer from `lend`, unless one is already allocated.
     pub(super) fn borrow_buffer(&mut self, lend: impl FnOnce() -> Vec<u8>) {
         if self.bytes.capacity() == 0 {
             self.bytes = lend();
@@ -160,12 +160,12 @@ impl Replies {
         }
     }
 
-    /// Exchanges what was written for another buffer.
+    /// Swaps the written bytes with `buffer`.
     pub(super) fn swap_buffer(&mut self, buffer: &mut Vec<u8>) {
         std::mem::swap(&mut self.bytes, buffer);
     }
 
-    /// Takes the buffer away.
+    /// Takes the buffer, leaving an unallocated one.
     pub(super) fn take_buffer(&mut self) -> Vec<u8> {
         std::mem::take(&mut self.bytes)
     }
@@ -175,59 +175,59 @@ impl Replies {
         self.bytes.extend_from_slice(&others.bytes);
     }
 
-    /// Forgets everything, keeps the memory.
+    /// Discards the written bytes, but keeps the allocation.
     pub fn clear(&mut self) {
         self.bytes.clear();
     }
 
-    /// Gives the buffer back.
+    /// Returns the buffer with the written bytes.
     pub fn into_buffer(self) -> Vec<u8> {
         self.bytes
     }
 
-    /// `+OK`.
+    /// Writes `+OK`.
     #[inline]
     pub fn ok(&mut self) {
         self.bytes.extend_from_slice(b"+OK\r\n");
     }
 
-    /// A short status text.
+    /// Writes a simple string.
     pub fn simple(&mut self, text: &str) {
         self.bytes.push(b'+');
         self.line(text.as_bytes());
     }
 
-    /// An error. The text begins with its code (`ERR …`) and may hold a client's bytes; line ends
-    /// in it become blanks, as in Redis.
+    /// Writes an error. The text begins with its code (`ERR …`) and may contain a client's bytes. CR and LF become
+    /// spaces, as in Redis.
     pub fn error(&mut self, text: impl AsRef<[u8]>) {
         self.bytes.push(b'-');
         self.line(text.as_ref());
     }
 
-    /// A whole number.
+    /// Writes an integer.
     #[inline]
     pub fn integer(&mut self, number: i64) {
         self.header(b':', number);
     }
 
-    /// How many there are of something.
+    /// Writes a count as an integer, saturating at `i64::MAX`.
     #[inline]
     pub fn count(&mut self, count: usize) {
         self.integer(i64::try_from(count).unwrap_or(i64::MAX));
     }
 
-    /// A string of any bytes.
+    /// Writes a bulk string.
     #[inline]
     pub fn bulk(&mut self, bytes: impl AsRef<[u8]>) {
         let bytes = bytes.as_ref();
-        // One growth at most, room for the length line and the line end included.
+        // Reserve space for the length line and CRLF too, so that the buffer grows at most once.
         self.bytes.reserve(bytes.len() + 24);
         self.length(b'$', bytes.len());
         self.bytes.extend_from_slice(bytes);
         self.bytes.extend_from_slice(b"\r\n");
     }
 
-    /// A string, or null if there is none.
+    /// Writes a bulk string, or null for `None`.
     #[inline]
     pub fn bulk_or_null(&mut self, bytes: Option<&[u8]>) {
         match bytes {
@@ -236,7 +236,7 @@ impl Replies {
         }
     }
 
-    /// Nothing, where a string could have been.
+    /// Writes null; in RESP2, a null bulk string.
     #[inline]
     pub fn null(&mut self) {
         self.bytes.extend_from_slice(match self.protocol {
@@ -245,7 +245,7 @@ impl Replies {
         });
     }
 
-    /// Nothing, where an array could have been.
+    /// Writes null; in RESP2, a null array.
     pub fn null_array(&mut self) {
         self.bytes.extend_from_slice(match self.protocol {
             Protocol::Resp2 => b"*-1\r\n",
@@ -253,13 +253,13 @@ impl Replies {
         });
     }
 
-    /// Announces `length` replies that belong together.
+    /// Writes the header of an array of `length` elements.
     #[inline]
     pub fn array(&mut self, length: usize) {
         self.length(b'*', length);
     }
 
-    /// Announces `pairs` keys, each with its value; in RESP2 an array of both.
+    /// Writes the header of a map of `pairs` entries; in RESP2, of a flat array of keys and values.
     pub fn map(&mut self, pairs: usize) {
         match self.protocol {
             Protocol::Resp2 => self.array(pairs * 2),
@@ -267,7 +267,7 @@ impl Replies {
         }
     }
 
-    /// Announces `length` pairs; in RESP2 an array of all that is in them.
+    /// Writes the header of an array of `length` pairs, which is flattened in RESP2.
     pub fn pairs(&mut self, length: usize) {
         match self.protocol {
             Protocol::Resp2 => self.array(length * 2),
@@ -275,14 +275,14 @@ impl Replies {
         }
     }
 
-    /// Announces one of the pairs.
+    /// Writes the header of one pair in an array begun with `pairs`.
     pub fn pair(&mut self) {
         if self.protocol == Protocol::Resp3 {
             self.array(2);
         }
     }
 
-    /// Announces `length` replies without order; in RESP2 an array.
+    /// Writes the header of a set of `length` elements; in RESP2, of an array.
     pub fn set(&mut self, length: usize) {
         match self.protocol {
             Protocol::Resp2 => self.array(length),
@@ -290,7 +290,7 @@ impl Replies {
         }
     }
 
-    /// Announces `length` replies that answer no request; in RESP2 an array.
+    /// Writes the header of an out-of-band push of `length` elements; in RESP2, of an array.
     pub fn push(&mut self, length: usize) {
         match self.protocol {
             Protocol::Resp2 => self.array(length),
@@ -298,11 +298,11 @@ impl Replies {
         }
     }
 
-    /// A floating-point number, the shortest text that reads back as the same; in RESP2 a string.
+    /// Writes a double as the shortest text that parses back to the same value; in RESP2, as a bulk string.
     ///
-    /// Powers of ten are written where and as Redis 7.0 has them (C's `%.17g`), and a zero without a sign, as Redis
-    /// tells it of all but great sorted sets. The digits are fewer than there (0.1, not 0.10000000000000001), as in
-    /// Redis from 7.2 on.
+    /// Exponents appear in the same cases and form as in Redis 7.0 (C's `%.17g`). There are fewer digits than in that
+    /// version (0.1, not 0.10000000000000001), as in Redis 7.2 and later. Negative zero keeps its sign here; Redis
+    /// reports a score of zero without a sign, except in large sorted sets.
     pub fn double(&mut self, number: f64) {
         let text = score(number);
         match self.protocol {
@@ -314,7 +314,7 @@ impl Replies {
         }
     }
 
-    /// True or false; in RESP2 1 or 0.
+    /// Writes a boolean; in RESP2, 1 or 0.
     pub fn boolean(&mut self, truth: bool) {
         match (self.protocol, truth) {
             (Protocol::Resp2, _) => self.integer(i64::from(truth)),
@@ -323,7 +323,7 @@ impl Replies {
         }
     }
 
-    /// Text for people, to be shown as it is; in RESP2 a string.
+    /// Writes a verbatim string, for display to people; in RESP2, a bulk string.
     pub fn verbatim(&mut self, text: &str) {
         match self.protocol {
             Protocol::Resp2 => self.bulk(text),
@@ -336,13 +336,13 @@ impl Replies {
         }
     }
 
-    /// An integer as a string, for the few commands whose numbers are strings.
+    /// Writes an integer as a bulk string, for the few commands that return numbers as strings.
     pub fn bulk_integer(&mut self, number: u64) {
         let mut digits = itoa::Buffer::new();
         self.bulk(digits.format(number));
     }
 
-    /// Several lines of plain text as an array of status texts: what every `HELP` answers.
+    /// Writes lines as an array of simple strings, the format of every `HELP` reply.
     pub fn help(&mut self, lines: &[&str]) {
         self.array(lines.len());
         for line in lines {
@@ -350,7 +350,7 @@ impl Replies {
         }
     }
 
-    /// Text up to a line end, with no line end of its own.
+    /// Writes `text` and a CRLF, replacing any CR or LF in the text with a space.
     fn line(&mut self, text: &[u8]) {
         let start = self.bytes.len();
         self.bytes.extend_from_slice(text);
@@ -380,7 +380,7 @@ impl Replies {
 mod tests {
     use super::*;
 
-    /// What `write` writes, in either version.
+    /// Returns the output of `write` in RESP2 and in RESP3.
     fn both(write: impl Fn(&mut Replies)) -> [String; 2] {
         [Protocol::Resp2, Protocol::Resp3].map(|protocol| {
             let mut replies = Replies::new(b"left over".to_vec(), protocol);
@@ -389,7 +389,7 @@ mod tests {
         })
     }
 
-    /// Story: what both versions know looks the same in both.
+    /// Types that both versions have are encoded identically.
     #[test]
     fn common_replies() {
         let same = |write: fn(&mut Replies), expected: &str| {
@@ -406,7 +406,7 @@ mod tests {
         same(|it| it.array(3), "*3\r\n");
     }
 
-    /// Story: what only RESP3 knows becomes in RESP2 what Redis makes of it.
+    /// RESP3 types fall back to the RESP2 encoding that Redis uses.
     #[test]
     fn replies_by_version() {
         let each = |write: fn(&mut Replies), expected: [&str; 2]| assert_eq!(both(write), expected);

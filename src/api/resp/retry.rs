@@ -1,13 +1,14 @@
 //! Keeps a client from repeating a pipeline that has written.
 //!
-//! go-redis sends a whole pipeline again if its first reply means "nothing was executed", and other clients need that
-//! code to retry at all. So such a reply waits for the rest of its pipeline, and gets the code `ERR` only if that had an
-//! effect. A pipeline ends when all input that was read has been answered.
+//! go-redis resends a whole pipeline if its first reply is a retryable error, whose code means "nothing was executed".
+//! Other clients need that code to retry at all. Such a reply is therefore withheld until the rest of its pipeline has
+//! run, and is prefixed with the code `ERR` only if the pipeline may have had an effect. A pipeline ends when all input
+//! that was read has been answered.
 
 /// The codes on which clients retry.
 const RETRIED: [&[u8]; 3] = [b"-CLUSTERDOWN ", b"-TRYAGAIN ", b"-LOADING "];
 
-/// The most replies that wait behind a refusal: about 30,000 further refusals.
+/// The most reply bytes that are withheld behind a retryable error: enough for about 30,000 further errors.
 const WITHHELD_BYTES_MAX: usize = 4 << 20;
 
 /// The part of a pipeline that has no replies yet.
@@ -15,7 +16,7 @@ const WITHHELD_BYTES_MAX: usize = 4 << 20;
 pub(super) enum Rest {
     Nothing,
     Running,
-    /// It may block indefinitely, and write afterwards.
+    /// The remainder may block indefinitely, and write afterwards.
     Blocked,
 }
 
@@ -28,8 +29,8 @@ pub(super) struct RetryGuard {
 }
 
 impl RetryGuard {
-    /// Inspects replies that are about to be sent, and takes them away until it can decide on the first.
-    /// `has_effect`: whether a command had an effect since the last call.
+    /// Inspects replies that are about to be sent. If the pipeline's first reply is retryable, withholds them all until
+    /// its error code can be decided. `has_effect` says whether a command had an effect since the last call.
     #[inline]
     pub(super) fn filter(&mut self, replies: &mut Vec<u8>, has_effect: bool, rest: Rest) {
         self.has_effect |= has_effect;

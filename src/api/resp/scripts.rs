@@ -21,23 +21,24 @@ use crate::task;
 /// The most scripts that one `SCRIPT EXISTS` asks the peers for: under 1 MB of digests.
 const LOOKUP_SHAS_MAX: usize = 16 << 10;
 
-/// How long a connection does not ask again for scripts that no peer had. A load reaches this node regardless.
+/// How long a connection caches that no peer had a script. A `SCRIPT LOAD` at a peer still reaches this node in the
+/// meantime.
 const MISS_TIME: Duration = Duration::from_secs(1);
 
 const NOSCRIPT: Misread = Misread::Text("NOSCRIPT No matching script. Please use EVAL.");
 
-/// One connection's last lookup at the peers.
+/// One connection's last attempt to fetch missing scripts from the peers.
 #[derive(Debug, Default)]
 pub(super) struct ScriptLookup {
-    /// Sorted.
+    /// The requested digests, sorted.
     shas: Vec<Sha>,
-    /// When it ended; unset while it runs.
+    /// When the lookup ended. The cell is empty while the lookup runs.
     ended: Option<Arc<OnceLock<Instant>>>,
     is_holding: bool,
 }
 
 impl ScriptLookup {
-    /// Holds a request until the peers were asked for the scripts that it names.
+    /// Holds a request until the peers have been queried for the missing scripts that it names.
     #[inline]
     pub(super) fn admit(&mut self, scripts: &Arc<Scripts>, call: Call<'_, '_>) -> Gate {
         let was_holding = std::mem::take(&mut self.is_holding);
@@ -59,6 +60,8 @@ impl ScriptLookup {
         self.is_holding
     }
 
+    /// Starts a lookup of the `missing` scripts, unless a recent one covers them. Returns whether the request must
+    /// wait.
     fn waits_for(
         &mut self,
         scripts: &Arc<Scripts>,
@@ -84,7 +87,7 @@ impl ScriptLookup {
     }
 }
 
-/// The script that a call runs, if it is `EVAL` or one of its relatives.
+/// Returns the script that a call runs, if it is `EVAL`, `EVALSHA` or a variant of them.
 #[inline]
 pub(super) fn named_by(
     shared: &Shared,
@@ -127,7 +130,8 @@ pub(super) fn answer(
     });
 }
 
-/// Changes the cache and returns the message for the peers with the reply, or else writes the reply.
+/// Executes a `SCRIPT` subcommand. If it changes the cache, returns the message for the peers and the reply. Otherwise
+/// writes the reply itself.
 fn change(
     scripts: &Scripts,
     command: &Command,

@@ -1,8 +1,8 @@
 //! `SENTINEL`: sends Sentinel clients to a node that can serve them.
 //!
-//! Every node accepts every command, so there is nothing to elect. A ready node names itself as the master and
-//! its peers as replicas and sentinels. Any other node names a ready peer. Without one it names itself, unless it
-//! is cut off: then it names nobody, and the client asks the next address in its list.
+//! Every node accepts every command, so there is nothing to elect. A ready node reports itself as the master, and its
+//! peers as replicas and sentinels. A node that is not ready reports a ready peer as the master, or itself if there is
+//! none. If it is also cut off, it reports no master, and the client tries the next address in its list.
 
 use std::net::SocketAddr;
 
@@ -23,17 +23,17 @@ const NO_QUORUM: &[u8] =
     b"NOQUORUM no reachable node is ready: see `quorumor status`, and remove members that \
     are lost for good with `quorumor retire`";
 
-/// The nodes as a client of this one finds them.
+/// The addresses and readiness of the Redis listeners, as this node reports them to a client.
 pub(super) struct View {
     pub(super) this: PeerListener,
-    /// Those that have responded.
+    /// The peers that have responded.
     pub(super) peers: Vec<PeerListener>,
     is_cut_off: bool,
 }
 
 impl View {
-    /// For a client that has connected to `local`. A ready node asks its peers only if `needs_peers`, as one of them
-    /// may just have died.
+    /// Builds the view for a client that has connected to `local`. A ready node queries its peers only if
+    /// `needs_peers`, because a peer that has just died would delay the reply.
     pub(super) async fn take(node: &Node, local: SocketAddr, needs_peers: bool) -> Self {
         let is_ready = node.redis().is_ready_for_clients().await;
         let this =
@@ -141,7 +141,7 @@ fn reply(node: &Node, subcommand: &str, names: &[String], view: &View) -> Answer
     }
 }
 
-/// The fields of one instance. As in Sentinel, all values are strings.
+/// Builds the field map of one instance. As in Sentinel, all values are strings.
 fn describe(
     name: String,
     listener: PeerListener,

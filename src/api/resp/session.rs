@@ -1,13 +1,13 @@
 //! One client's state, and the execution of its requests.
 //!
-//! `Session::run` executes everything that has been read, in order, and writes the replies into one
-//! buffer. It never waits: where a command must (`WAIT`), or where the replies should leave before
-//! more is executed, it stops and says so, and the listener's thread comes back afterwards. The way into
-//! the shard, the batch, is handed in, so that many clients share it; it is bounded in commands and in
-//! time, and what each client executes in it by the bytes of its replies.
+//! `Session::run` executes the buffered requests in order and writes the replies into one buffer. It never blocks. When
+//! a command has to wait (`WAIT`), or replies should be sent before more is executed, it returns the reason, and the
+//! event loop calls it again in a later *tick* (iteration). The session reaches the shard through a batch that all
+//! clients of the tick share. The batch is limited in commands and time, and each client's share of it by the size of
+//! its replies.
 //!
-//! The order in which a request is judged is Redis 7's (`server.c`: `processCommand`): does the
-//! command exist, has it the right number of arguments, has the client authenticated, is it served.
+//! A request is validated in the same order as in Redis 7 (`server.c`: `processCommand`): the command exists, its arity
+//! is right, the client has authenticated, and the command is supported.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -47,11 +47,11 @@ use crate::server::requests::writes::Writes;
 pub use super::completions::Found;
 use super::completions::Learned;
 
-/// After this many bytes of replies they are sent before more is executed, so that a pipeline of
-/// large reads never gathers more than this and one reply.
+/// Once the replies reach this size, they are sent before more is executed. A pipeline of large reads therefore buffers
+/// at most this much plus one reply.
 pub(super) const REPLIES_BYTES_MAX: usize = 64 * 1024;
 
-/// What Redis says to a client that must authenticate first.
+/// Redis' error for a client that must authenticate first.
 const NOAUTH: &str = "NOAUTH Authentication required.";
 const NOAUTH_HELLO: &str = "NOAUTH HELLO must be called with the client already authenticated, \
     otherwise the HELLO <proto> AUTH <user> <pass> option can be used to authenticate the client and \
@@ -65,32 +65,32 @@ const NO_PASSWORD: &str = "ERR AUTH <password> called without any password confi
 pub enum Pause {
     /// Everything that arrived has been executed.
     Drained,
-    /// The replies are many; send them, then run again.
+    /// The reply buffer is full, or the next request cannot execute yet. Send the replies, then run again.
     Full,
-    /// The client wants to know where a write is. Send the replies, find out,
+    /// The client waits for a write to replicate. Send the replies, perform the wait, pass its result to
     /// `Session::found`, then run again.
     Wait(Wait),
     /// Send the replies and close.
     Close,
 }
 
-/// What a client waits for.
+/// A client's wait for a write to replicate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Wait {
-    /// What should be so.
+    /// The condition to wait for.
     pub until: Until,
-    /// How long it waits at most; nothing: for ever.
+    /// The longest time to wait; `None` for no limit.
     pub timeout: Option<Duration>,
 }
 
-/// What should be so.
+/// The condition that ends a replication wait.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Until {
-    /// `WAIT`: so many peers hold its last write, if it made one.
+    /// `WAIT`: the given number of peers hold the client's last write, if it made one.
     Peers(Option<Dot>, usize),
-    /// `QUORUMOR.WAITFOR`: this peer holds a write.
+    /// `QUORUMOR.WAITFOR`: this node holds the write.
     Here(Dot),
-    /// `QUORUMOR.TRACE`: everybody has said whether they hold a write.
+    /// `QUORUMOR.TRACE`: every member has reported whether it holds the write.
     Everywhere(Dot),
 }
 
@@ -99,22 +99,22 @@ pub enum Until {
 enum Replying {
     On,
     Off,
-    /// Not to this command, and not to the next.
+    /// Suppress the replies to the current command and the next.
     SkipNext,
-    /// Not to this command.
+    /// Suppress the reply to the current command.
     Skip,
 }
 
-/// What follows one command.
+/// How the session continues after a command.
 pub(super) enum Next {
     Go,
     Wait(Wait),
-    /// [`Session::blocking`] is set.
+    /// Run the command stored in [`Session::blocking`].
     Block,
     /// The next command waits for this one's reply.
     Await,
     Close,
-    /// What is under way must be answered first.
+    /// The command was not executed and must be retried, for example after the tasks in flight are answered.
     NotYet,
 }
 
@@ -125,36 +125,37 @@ pub struct Session {
     authenticated: bool,
     protocol: Protocol,
     replying: Replying,
-    /// Whether it has named itself an import or a restore, by [`COPY_LIBRARY`].
+    /// Whether the client has identified itself as an import or a restore, with the library name [`COPY_LIBRARY`].
     pub(super) is_copying: bool,
     pub(super) writes: Writes,
-    /// The writes that its pending [`Wait`] is about.
+    /// The writes that the pending [`Wait`] refers to.
     pub(super) awaited: Awaited,
-    /// What was submitted in this turn and has no outcome yet.
+    /// The tasks submitted in this tick that have no outcome yet.
     pub(super) under_way: UnderWay,
-    /// What its present command has published, and whether any of this turn has.
+    /// The messages that the current command has published.
     pub(super) published: Vec<Published>,
+    /// Whether any command of this tick has published.
     pub(super) has_published: bool,
     pub(super) ahead: Ahead,
     pub(super) transaction: Transaction,
     /// The blocking command that has to end before the next request.
     pub(super) blocking: Option<Box<Blocking>>,
     pub(super) precedence: Precedence,
-    /// Where its connection is found.
+    /// Identifies the session's connection.
     pub(super) key: Key,
-    /// Whether its next request has found its shard locked.
+    /// Whether the next request is waiting for a shard's lock.
     pub(super) is_locked_out: bool,
     subscribed: Subscribed,
     recent: Recent,
     pub(super) recorder: Recorder,
     pub(super) loading: LoadingGate,
     script_lookup: ScriptLookup,
-    /// The class of the commands executed in this turn, if any.
+    /// The latency class of the commands executed in this tick, if any.
     pub(super) executed: Option<CommandClass>,
 }
 
 impl Session {
-    /// A client that has just connected.
+    /// Creates the session of a client that has just connected.
     pub(super) fn new(shared: &Shared, card: Arc<Card>, key: Key) -> Self {
         Self {
             card,
@@ -182,25 +183,24 @@ impl Session {
         }
     }
 
-    /// The client has gone.
+    /// Ends the client's subscriptions and monitoring, on a disconnect or `RESET`.
     pub(super) fn end(&mut self, shared: &Shared) {
         shared.subscriptions.forget(self.key, &self.card, &mut self.subscribed);
         shared.monitors.set(self.key, false);
     }
 
-    /// Whether its next request is held, and should be tried again after a pause.
+    /// Whether the next request is held, and should be retried after a pause.
     pub(super) fn is_holding(&self) -> bool {
         self.is_locked_out || self.loading.is_holding() || self.script_lookup.is_holding()
     }
 
-    /// The version in which this client wants its replies.
+    /// Returns the client's protocol version.
     pub fn protocol(&self) -> Protocol {
         self.protocol
     }
 
-    /// Executes what has arrived, as far as it goes without waiting, in a batch that other clients
-    /// share. If it used the shard, the replies must not be sent before the journal is durable up to
-    /// the place that the batch answers in the end, if any.
+    /// Executes the buffered requests in `batch` until one would have to wait. If they used the shard, the replies must
+    /// not be sent before the journal is durable up to the position, if any, that finishing the batch returns.
     pub(super) fn run(
         &mut self,
         shared: &Shared,
@@ -257,10 +257,11 @@ impl Session {
         pause
     }
 
-    /// Loads the keys of the next pipelined requests into the processor's cache. Returns for how many.
+    /// Prefetches the keys of the next pipelined requests into the CPU cache. Returns the number of requests covered.
     #[inline]
     fn prefetch(&self, batch: &mut Batch<'_>, requests: &Requests) -> u64 {
-        // In the other cases the keys are not read by this thread, or not under the names in the request.
+        // Prefetching is useless in these cases: this thread does not read the keys, or they are stored under other
+        // names.
         if !self.authenticated
             || batch.requests.router.mode() != Mode::Eventual
             || self.card.database() != Database::DEFAULT
@@ -274,7 +275,7 @@ impl Session {
         group.len() as u64
     }
 
-    /// Answers what the client waited for when `Session::run` stopped.
+    /// Writes the reply to the replication wait that paused `Session::run`.
     pub fn found(&mut self, found: &Found, replies: &mut Replies) {
         self.learn(&found.clone().into(), replies);
     }
@@ -303,7 +304,7 @@ impl Session {
         if self.authenticated { Trust::Authenticated } else { Trust::Stranger }
     }
 
-    /// Executes one request, and takes its reply back if the client wants none.
+    /// Executes one request, and suppresses its reply if `CLIENT REPLY` says so.
     #[inline]
     fn request(
         &mut self,
@@ -315,7 +316,7 @@ impl Session {
     ) -> Next {
         let start = replies.place();
         let found = self.recent.find(arguments);
-        // What it has subscribed to is told, whatever it wants to hear of its requests.
+        // Subscription confirmations are sent regardless of `CLIENT REPLY`.
         let is_done = self.authenticated && !self.transaction.is_open();
         let tells = is_done && found.as_ref().is_ok_and(|command| command.verb.subscribes());
         let admission = match found {
@@ -361,7 +362,7 @@ impl Session {
                 }
                 next
             }
-            // The command table is the same on every node, and only a partitioned one serves these.
+            // The command table lists these as unsupported on every node, but a partitioned node serves them.
             Err(Refusal::NotYet(name @ ("cluster" | "asking")))
                 if self.authenticated && is_cluster(shared) =>
             {
@@ -398,7 +399,7 @@ impl Session {
         next
     }
 
-    /// Moves a client that skips replies one command further.
+    /// Advances the state of `CLIENT REPLY SKIP` by one command.
     fn replied(&mut self) {
         self.replying = match self.replying {
             Replying::SkipNext => Replying::Skip,
@@ -407,7 +408,7 @@ impl Session {
         };
     }
 
-    /// Holds the request until its shard is free.
+    /// Holds the request until its shard's lock is free.
     fn park(&mut self) -> Next {
         self.is_locked_out = true;
         Next::NotYet
@@ -470,7 +471,8 @@ impl Session {
                 replies.ok();
                 return Next::Close;
             }
-            // What these ask the node or the other clients must not wait for this batch.
+            // The remaining commands query the node or other clients, which must not have to wait for this batch's
+            // lock.
             _ => {
                 batch.unlock();
                 return self.administer(shared, command, arguments, replies);
@@ -479,9 +481,9 @@ impl Session {
         Next::Go
     }
 
-    /// Whether no blocked client has to be served before this command.
+    /// Whether this command may run now, because no blocked client has to be served first.
     fn is_next(&mut self, shared: &Shared, call: Call<'_, '_>) -> bool {
-        // A blocking command takes its place among them, and a stale read must not wait for a quorum.
+        // A blocking command joins the wait queue itself, and a stale read must not wait for a quorum.
         let is_stale = self.card.reads_locally() && call.command.flags.has(Flags::READONLY);
         blocking::may_wait(call.command, call.arguments)
             || is_stale
@@ -494,7 +496,7 @@ impl Session {
             )
     }
 
-    /// The commands that are about the connection or the node rather than about keys.
+    /// Executes a command that concerns the connection or the node rather than keys.
     pub(super) fn administer(
         &mut self,
         shared: &Shared,
@@ -544,7 +546,7 @@ impl Session {
             },
             Verb::ClientId => replies.integer(i64::try_from(self.card.id()).unwrap_or(i64::MAX)),
             Verb::ClientInfo => shared.clients().reply_one(&self.card, replies),
-            // The other client's attempt may be waiting for the end of this one's writes.
+            // The target client's blocking command may be waiting for this client's writes to finish.
             Verb::ClientKill | Verb::ClientUnblock if self.precedence.is_feeding() => {
                 return Next::NotYet;
             }
@@ -593,7 +595,8 @@ impl Session {
         };
         let Some(timeout) = own::timeout(arguments.at(2), replies) else { return Next::Go };
         let dot = self.writes.last().map(|write| write.dot);
-        // Routed writes may have gone to different replicas, so the last does not stand for the others.
+        // Routed writes may have gone to different replicas, so a copy of the last write does not imply copies of the
+        // others.
         self.awaited.writes = match batch.place() {
             Place::Remote => self.writes.all(),
             Place::Local | Place::Logged => self.writes.last().into_iter().collect(),
@@ -616,7 +619,7 @@ impl Session {
         }
     }
 
-    /// Whether the client is who it says; an error is answered.
+    /// Checks the credentials and returns whether they are valid. On failure, writes the error.
     fn authenticate(
         &mut self,
         shared: &Shared,
@@ -624,7 +627,7 @@ impl Session {
         password: &[u8],
         replies: &mut Replies,
     ) -> bool {
-        // Both are looked at in any case, so that the time taken tells nothing about either.
+        // Always check both, so that the timing does not reveal which one was wrong.
         let known = user == b"default";
         let right = shared.settings().password.as_ref().is_none_or(|it| it.matches(password));
         if known && right {
@@ -719,7 +722,7 @@ impl Session {
         replies.simple("RESET");
     }
 
-    /// `PING [message]`; a subscriber of RESP2 gets its answer in the shape of a message.
+    /// `PING [message]`. A subscribed RESP2 client gets the reply in the shape of a pub/sub message.
     pub(super) fn ping(&self, arguments: Arguments<'_>, replies: &mut Replies) {
         match arguments.len() {
             3.. => replies.error("ERR wrong number of arguments for 'ping' command"),
@@ -733,7 +736,7 @@ impl Session {
         }
     }
 
-    /// `SUBSCRIBE` and its relatives.
+    /// `SUBSCRIBE`, `UNSUBSCRIBE`, and their pattern and shard variants.
     fn subscribe(
         &mut self,
         shared: &Shared,
@@ -804,6 +807,7 @@ impl Session {
         replies.ok();
     }
 
+    /// Sets the client's name. If the name is invalid, writes the error and returns `false`.
     fn rename(&mut self, name: &[u8], replies: &mut Replies) -> bool {
         match valid_name(name) {
             Some(name) => self.card.rename(name),

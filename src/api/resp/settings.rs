@@ -1,26 +1,26 @@
-//! What the operator has decided about this listener before it opened.
+//! The start-up settings of a Redis listener.
 //!
-//! The few settings that change afterwards are kept by `listener`, and `config` tells of all of them. The
-//! password is not kept: only a keyed hash of it is.
+//! The listener itself holds the few settings that can change at run time, and `config` reports all of them. The
+//! password is stored only as a keyed hash.
 
 use ring::hmac;
 
 use super::parse::BULK_BYTES_MAX;
 
-/// Most clients at a time, unless configured; as in Redis.
+/// The default limit on connected clients, as in Redis.
 pub const CLIENTS_MAX: usize = 10_000;
 
 pub use crate::protocol::command::parse::PATTERN_BYTES_MAX;
 pub(super) use crate::protocol::command::parse::{NOT_SMALL, PATTERN_TOO_LONG};
 
-/// What the operator has decided about this listener.
+/// The start-up settings of a Redis listener.
 #[derive(Debug, Clone)]
 pub struct Settings {
-    /// What clients must give with `AUTH` or `HELLO`, if anything.
+    /// The password that clients must send with `AUTH` or `HELLO`, if any.
     pub password: Option<Password>,
-    /// Whether clients from other machines are turned away as long as there is no password.
+    /// Whether clients from other machines are rejected if no password is set.
     pub protected: bool,
-    /// How many clients may be connected at a time, until somebody changes it.
+    /// The initial limit on connected clients. `CONFIG SET maxclients` can change it.
     pub clients_max: usize,
     /// The longest argument of a request, in bytes; at most [`BULK_BYTES_MAX`], the longest value that
     /// travels between peers.
@@ -46,10 +46,10 @@ pub struct Password {
 }
 
 impl Password {
-    /// The password `text`, to be checked against what clients give.
+    /// Hashes `text` for later checks.
     ///
     /// # Panics
-    /// When the operating system has no random bytes to give.
+    /// When the operating system cannot provide random bytes.
     pub fn new(text: &[u8]) -> Self {
         let mut seed = [0; 32];
         getrandom::fill(&mut seed).expect("the operating system gives random bytes");
@@ -63,7 +63,7 @@ impl Password {
         self
     }
 
-    /// Whether `given` is the password; takes equally long wherever they differ.
+    /// Whether `given` is the password. The time taken does not depend on where the two differ.
     pub fn matches(&self, given: &[u8]) -> bool {
         self.tags.iter().any(|tag| hmac::verify(&self.key, given, tag.as_ref()).is_ok())
     }

@@ -1,4 +1,4 @@
-//! What the connections of a listener share.
+//! The state that the connections of a Redis listener share.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -26,9 +26,9 @@ use crate::server::rpc::redis::{SubscriptionQuery, Tally};
 use crate::server::{Answers, Listener, Node};
 use crate::task;
 
-/// What the connections of a listener share, as one of its event loops sees it.
+/// One event loop's handle to the listener's shared state, together with the loop's own queue and buffers.
 pub struct Shared {
-    /// This loop, and its number among all.
+    /// This event loop. `number` is its index in `threads`.
     pub(super) thread: Arc<Thread>,
     pub(super) number: usize,
     /// This loop's buffers for reading.
@@ -40,7 +40,7 @@ pub struct Shared {
     pub(super) settings: Settings,
     pub(super) address: SocketAddr,
     pub(super) clients: Arc<Clients>,
-    /// Receives what is published at peers.
+    /// Receives the pub/sub messages that are published at peers.
     pub(super) listener: Arc<Listener>,
     pub(super) subscriptions: Arc<Subscriptions>,
     pub(super) outbox: Arc<Outbox>,
@@ -73,7 +73,7 @@ impl RedisListener for Shared {
 }
 
 impl Shared {
-    /// Keeps the place of a reply that a task computes, so that the event loop does not wait for it.
+    /// Reserves the position of a reply and computes it in a spawned task, so that the event loop does not wait.
     pub(super) fn reply_later(
         &self,
         replies: &mut Replies,
@@ -91,37 +91,37 @@ impl Shared {
         &self.node
     }
 
-    /// What the operator has decided.
+    /// Returns the start-up settings.
     pub fn settings(&self) -> &Settings {
         &self.settings
     }
 
-    /// Where the listener listens.
+    /// Returns the address that the listener is bound to.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// How many clients may be connected at a time, also by the limit on open files.
+    /// Returns the limit on connected clients, capped by the limit on open files.
     pub fn clients_max(&self) -> usize {
         self.clients_max.load(Ordering::Relaxed).min(crate::system::client_files())
     }
 
-    /// Lets so many clients be connected; who is connected stays.
+    /// Sets the limit on connected clients. Existing connections stay open.
     pub(super) fn limit_clients(&self, count: usize) {
         self.clients_max.store(count, Ordering::Relaxed);
     }
 
-    /// Who is connected.
+    /// Returns the registry of connected clients.
     pub fn clients(&self) -> &Clients {
         &self.clients
     }
 
-    /// Tokens for requests that the shard answers later; the answers find their connection.
+    /// Returns the source of tokens for deferred requests. Their outcomes are delivered to this event loop.
     pub fn answers(&self) -> &Answers {
         &self.answers
     }
 
-    /// What was counted.
+    /// Returns the counters, summed over all event loops.
     pub fn counters(&self) -> Counters {
         Counters {
             connections: self.threads.sum(|it| &it.counters.connections),
@@ -137,22 +137,22 @@ impl Shared {
     }
 }
 
-/// Whether clients are told that this is a Redis Cluster.
+/// Whether the node presents itself to clients as part of a Redis Cluster.
 pub(super) fn is_cluster(shared: &Shared) -> bool {
     shared.node().layout().is_some()
 }
 
-/// What was counted at this listener since it opened or since `CONFIG RESETSTAT`.
+/// A listener's statistics since it opened or since `CONFIG RESETSTAT`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Counters {
     /// Connections accepted.
     pub connections: u64,
-    /// Connections turned away: too many, or protected mode.
+    /// Connections rejected by the client limit or by protected mode.
     pub rejected: u64,
     /// Requests answered.
     pub commands: u64,
-    /// Connections closed because of bytes that are no request.
+    /// Connections closed because of malformed input.
     pub protocol_errors: u64,
-    /// Wrong users or passwords.
+    /// Attempts to authenticate with a wrong user or password.
     pub authentication_failures: u64,
 }

@@ -1,7 +1,7 @@
 //! The counters behind `INFO commandstats`, `errorstats`, `keyspace_hits` and `keyspace_misses`.
 //!
-//! Each event loop has its own, so an increment is a plain load and store. Hits and
-//! misses are read off the replies, which works the same for local, replicated and forwarded reads.
+//! Each event loop has its own counters, so an increment is a plain load and store. Hits and misses are derived from
+//! the encoded replies, which works the same for local, replicated and forwarded reads.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,10 +15,10 @@ use crate::protocol::command::parse::SERVED;
 /// How many error codes are counted separately; scripts can invent any number.
 const ERROR_CODES_MAX: usize = 128;
 
-/// A longer first word of an error is not a code.
+/// The first word of an error counts as its code only up to this length.
 const ERROR_CODE_BYTES_MAX: usize = 32;
 
-/// A counter that one thread adds to, and any may reset.
+/// A counter that only one thread increments, but that any thread may reset.
 #[derive(Debug, Default)]
 pub(super) struct Counter {
     total: AtomicU64,
@@ -44,13 +44,13 @@ impl Counter {
 /// How a command's reply shows whether its keys exist.
 #[derive(Debug, Clone, Copy)]
 enum Lookup {
-    /// It reads no key.
+    /// The command reads no key.
     None,
-    /// A null or an empty collection is a miss, and so is this reply.
+    /// The command reads one key. A null, an empty collection or the given reply counts as a miss.
     One(Option<&'static [u8]>),
-    /// An array with a string or a null for each key.
+    /// The reply is an array with a string or a null for each key.
     Each,
-    /// The number of keys that exist.
+    /// The reply is the number of keys that exist.
     Count,
 }
 
@@ -89,7 +89,7 @@ impl CommandStats {
 /// The statistics of one event loop.
 #[derive(Debug)]
 pub(super) struct Stats {
-    /// By the address of the command's row; complete from the start.
+    /// Keyed by the memory address of the command's table row. All entries exist from the start.
     commands: foldhash::HashMap<usize, CommandStats>,
     errors: Mutex<BTreeMap<String, u64>>,
     pub(super) error_replies: Counter,
@@ -130,7 +130,7 @@ impl Stats {
         self.commands.get(&address(command))
     }
 
-    /// Counts a call with so many `arguments`, its name included, once its reply is known.
+    /// Counts a call once its reply is known. `arguments` includes the command name.
     #[inline]
     pub(super) fn finish(&self, command: &Command, arguments: usize, took: Duration, reply: &[u8]) {
         let Some(stats) = self.of(command) else { return };
@@ -240,13 +240,13 @@ fn is_nothing(reply: &[u8]) -> bool {
     matches!(reply, [b'_', ..] | [b'$' | b'*', b'-', ..] | [b'*' | b'%' | b'~', b'0', ..])
 }
 
-/// The number on a reply's first line (-1 for a RESP3 null), and what follows that line.
+/// Returns the number on a reply's first line (-1 for a RESP3 null), and the bytes after that line.
 fn header(reply: &[u8]) -> Option<(i64, &[u8])> {
     let end = memchr::memchr(b'\r', reply)?;
     Some((integer(reply.get(1..end)?).unwrap_or(-1), reply.get(end + 2..)?))
 }
 
-/// How many elements of an array of strings and nulls are strings.
+/// Counts the non-null elements of an encoded array of bulk strings.
 fn count_strings(reply: &[u8]) -> u64 {
     let (mut strings, mut rest) = (0, header(reply).map_or(&[][..], |(_, rest)| rest));
     while let Some((length, after)) = header(rest) {

@@ -1,4 +1,4 @@
-//! Stories told over real sockets: what clients send, and what they get.
+//! End-to-end tests of the Redis listener over real sockets, and their helpers.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -19,7 +19,7 @@ mod pubsub_tests;
 mod tools_tests;
 mod values_tests;
 
-/// How long a story waits for something that must come.
+/// How long a test waits for an expected event.
 const PATIENCE: Duration = Duration::from_secs(20);
 
 fn node(peers: Vec<SocketAddr>) -> Node {
@@ -40,7 +40,7 @@ fn with_password() -> RespListener {
     open(Settings { password: Some(Password::new(b"secret")), ..Settings::default() })
 }
 
-/// A client that sends bytes and compares bytes.
+/// A raw TCP client that compares replies byte for byte.
 struct Client(TcpStream);
 
 impl Client {
@@ -56,7 +56,7 @@ impl Client {
         self
     }
 
-    /// Sends a line and expects exactly this, shown with its line ends.
+    /// Sends an inline command and asserts the exact reply, including its line ends.
     fn says(&mut self, line: &str, expected: &str) -> &mut Self {
         self.send(format!("{line}\r\n")).hears(expected, line)
     }
@@ -70,7 +70,7 @@ impl Client {
         self
     }
 
-    /// Sends a line and takes one bulk string or verbatim text.
+    /// Sends an inline command and returns its bulk or verbatim string reply.
     fn asks(&mut self, line: &str) -> String {
         let head = self.send(format!("{line}\r\n")).line();
         let length: usize = head[1..].parse().unwrap_or_else(|_| panic!("{line}: {head}"));
@@ -80,7 +80,7 @@ impl Client {
         String::from_utf8(body).unwrap()
     }
 
-    /// What comes up to the end of a line.
+    /// Reads one line, without its CRLF.
     fn line(&mut self) -> String {
         let mut line = Vec::new();
         while !line.ends_with(b"\r\n") {
@@ -92,7 +92,7 @@ impl Client {
         String::from_utf8(line).unwrap()
     }
 
-    /// Nothing more comes, and the connection is closed.
+    /// Asserts that the server closes the connection without sending more.
     fn is_closed(&mut self) {
         let mut rest = Vec::new();
         match self.0.read_to_end(&mut rest) {
@@ -102,7 +102,7 @@ impl Client {
     }
 }
 
-/// Waits until something is so.
+/// Polls until the condition holds, and panics on timeout.
 fn until(what: &str, mut so: impl FnMut() -> bool) {
     let deadline = Instant::now() + PATIENCE;
     while !so() {
@@ -111,7 +111,7 @@ fn until(what: &str, mut so: impl FnMut() -> bool) {
     }
 }
 
-/// Story: values are set, read, counted and deleted, also within one pipeline.
+/// Values can be set, read, counted and deleted, also within one pipeline.
 #[test]
 fn values_come_and_go() {
     let listener = open(Settings::default());
@@ -141,7 +141,7 @@ fn values_come_and_go() {
         .says("MEMORY USAGE b SAMPLES 0", ":56\r\n");
 }
 
-/// Story: options of SET are read as Redis reads them, and those that cannot be served say why.
+/// `SET` parses its options as Redis does, and explains the ones that need strong mode.
 #[test]
 fn set_has_options() {
     let listener = open(Settings::default());
@@ -175,7 +175,7 @@ fn set_has_options() {
         .says("GET k", "$1\r\nv\r\n");
 }
 
-/// Story: a scan tells every key once, filters as asked, and refuses what is no scan.
+/// `SCAN` and `KEYS` return each key once, apply their filters and reject invalid arguments.
 #[test]
 fn keys_are_scanned() {
     let listener = open(Settings::default());
@@ -206,7 +206,6 @@ fn keys_are_scanned() {
         );
 }
 
-/// Story: the small commands answer as in Redis.
 #[test]
 fn small_talk() {
     let listener = open(Settings::default());
@@ -250,7 +249,7 @@ fn small_talk() {
         .is_closed();
 }
 
-/// Story: HELLO agrees on a version, and everything after it is written in that version.
+/// `HELLO` selects the protocol version of all subsequent replies.
 #[test]
 fn versions_are_agreed_on() {
     let listener = open(Settings::default());
@@ -282,7 +281,7 @@ fn versions_are_agreed_on() {
     );
 }
 
-/// Story: without the password nothing is told; with it, everything is.
+/// Commands are refused until the client has sent the password.
 #[test]
 fn passwords_are_asked_for() {
     let listener = with_password();
@@ -318,7 +317,7 @@ fn passwords_are_asked_for() {
         .says("AUTH other x", wrong);
 }
 
-/// Story: a client that has not given the password sends little, and hears so.
+/// An unauthenticated client gets a protocol error for a large request.
 #[test]
 fn strangers_are_held_short() {
     let listener = with_password();
@@ -339,8 +338,7 @@ fn strangers_are_held_short() {
     client.hears("-ERR unknown command 'xxx", "authenticated");
 }
 
-/// Story: bytes that are no request are answered and end the connection, and only that one; what was
-/// asked before them is answered first.
+/// Malformed input gets an error and closes only its own connection. Earlier requests are answered first.
 #[test]
 fn malformed_requests_end_the_connection() {
     let listener = open(Settings::default());
@@ -365,7 +363,7 @@ fn malformed_requests_end_the_connection() {
     until("everybody else leaves", || listener.clients() == 1);
 }
 
-/// Story: the register shows who is connected and closes whom it is told to.
+/// `CLIENT LIST` shows the connected clients, and `CLIENT KILL` closes those that match.
 #[test]
 fn clients_are_listed_and_closed() {
     let listener = open(Settings::default());
@@ -419,7 +417,7 @@ fn clients_are_listed_and_closed() {
     until("both leave", || listener.clients() == 0);
 }
 
-/// Story: a client may do without replies.
+/// `CLIENT REPLY` suppresses replies.
 #[test]
 fn replies_can_be_switched_off() {
     let listener = open(Settings::default());
@@ -434,7 +432,7 @@ fn replies_can_be_switched_off() {
         .says("CLIENT REPLY x", "-ERR syntax error\r\n");
 }
 
-/// Story: INFO has the sections that were asked for, and says what this server is.
+/// `INFO` returns the requested sections and identifies the server.
 #[test]
 fn facts_are_told() {
     let listener = open(Settings::default());
@@ -465,7 +463,7 @@ fn facts_are_told() {
     assert!(client.asks("INFO stats").contains("total_commands_processed:1\r\n"));
 }
 
-/// Story: one client too many is told so.
+/// A client over the limit gets an error.
 #[test]
 fn clients_are_limited() {
     let listener = open(Settings { clients_max: 2, ..Settings::default() });
@@ -479,7 +477,7 @@ fn clients_are_limited() {
     assert_eq!(listener.counters().rejected, 1);
 }
 
-/// Story: requests that come a byte at a time, or thousands at once, are answered in order.
+/// Requests are answered in order, whether they arrive a byte at a time or thousands at once.
 #[test]
 fn any_pace_will_do() {
     let listener = open(Settings::default());
@@ -499,15 +497,15 @@ fn any_pace_will_do() {
     writing.join().unwrap();
 }
 
-/// Story: a client that never reads holds up nobody and does not fill memory: it is not read from
-/// while its replies wait.
+/// A client that never reads neither delays others nor fills memory, because the listener stops reading from it while
+/// its replies are unsent.
 #[test]
 fn a_client_that_never_reads_is_left_alone() {
     let listener = open(Settings::default());
     let value = "v".repeat(1 << 20);
     let mut deaf = Client::to(&listener);
     deaf.says(&format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${}\r\n{value}", value.len()), "+OK\r\n");
-    // More replies than two sockets' buffers hold by far; and requests until the kernel takes no more.
+    // Request far more data than both socket buffers hold, and keep sending until the kernel accepts no more.
     deaf.0.set_nonblocking(true).unwrap();
     let requests = "GET k\r\n".repeat(10_000);
     let mut sent = 0;
@@ -532,8 +530,7 @@ fn a_client_that_never_reads_is_left_alone() {
     until("it leaves", || listener.clients() <= 1);
 }
 
-/// Story: a closing listener lets what it has read be answered, then closes every connection, also one
-/// that waits, and is closed for newcomers.
+/// A closing listener answers what it has read, closes all connections including waiting ones, and accepts no new ones.
 #[test]
 fn the_door_closes_cleanly() {
     let listener = open(Settings::default());
@@ -547,7 +544,7 @@ fn the_door_closes_cleanly() {
     assert!(TcpStream::connect(address).is_err());
 }
 
-/// Story: who waits for ever is counted as one who does, and leaving ends it.
+/// A client in a `WAIT` without a timeout counts as blocked until it disconnects.
 #[test]
 fn leaving_ends_a_wait() {
     let listener = open(Settings::default());
@@ -561,14 +558,14 @@ fn leaving_ends_a_wait() {
     until("it leaves", || listener.clients() == 0);
 }
 
-/// Story: who sends a lone answer in place of the listener's thread wakes it for the requests that have waited behind that.
+/// A thread that sends a single reply inline wakes the listener thread for the requests queued behind that reply.
 #[test]
 fn requests_behind_a_lone_answer_go_on() {
     let (_nodes, listeners) = pubsub_tests::strong_pair();
     for listener in &listeners {
         let mut client = Client::to(listener);
         for _ in 0..50 {
-            // A write waits for the read before it, and nothing more stirs the socket.
+            // The write waits for the preceding read, and no further socket event would wake the event loop.
             client
                 .send("EXISTS none\r\nSET key value\r\n")
                 .hears(":0\r\n+OK\r\n", "a read, then a write");

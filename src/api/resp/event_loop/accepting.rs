@@ -1,4 +1,4 @@
-//! Accepts or refuses connections, and deals them to the event loops.
+//! Accepts or rejects new connections, and assigns them to the event loops.
 
 use std::io::{self, ErrorKind, Write};
 use std::net::{Shutdown, SocketAddr};
@@ -15,14 +15,14 @@ use crate::api::resp::config::KEEPALIVE;
 use crate::api::resp::tls::Tls;
 use crate::system::ClientFile;
 
-/// How long accepting rests after an error that will not pass at once, such as too many open files.
+/// How long accepting pauses after a persistent error, such as too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// How many connections one turn accepts. Each takes a reserved file until it is admitted or refused.
+/// How many connections one tick accepts. Each uses a reserved file descriptor until it is admitted or rejected.
 const ACCEPTED_MAX: usize = 16;
 
-/// What a client from another machine is told while there is no password. Redis' words where they
-/// fit; it reads them as one line.
+/// The error for a remote client in protected mode. It follows Redis' text where that applies, and must be a single
+/// line.
 const DENIED: &str = "-DENIED Quorumor is running in protected mode because protected mode is \
     enabled and no password is set. In this mode connections are only accepted from the loopback \
     interface. If you want to connect from other computers you may do one of the following: 1) Set a \
@@ -32,7 +32,7 @@ const DENIED: &str = "-DENIED Quorumor is running in protected mode because prot
 const TOO_MANY: &str = "-ERR max number of clients reached\r\n";
 
 impl EventLoop {
-    /// Lets in those who stand outside.
+    /// Accepts pending connections.
     pub(super) fn accept(&mut self) {
         let Some(listener) = self.listener.as_ref().filter(|_| self.knocking) else {
             self.knocking = false;
@@ -59,7 +59,7 @@ impl EventLoop {
         for (stream, peer) in arrived {
             self.deal(stream, peer);
         }
-        // Said once, not ten times a second for as long as it lasts.
+        // Log only the first failure, not ten a second for as long as the error lasts.
         if let Some(error) = failed
             && !std::mem::replace(&mut self.accepting_fails, true)
         {
@@ -69,17 +69,17 @@ impl EventLoop {
         }
     }
 
-    /// Gives a connection to the loop that has the fewest, or turns it away.
+    /// Assigns a connection to the loop with the fewest connections, or rejects it.
     fn deal(&mut self, stream: TcpStream, peer: SocketAddr) {
         let settings = self.shared.settings();
-        // An IPv4 address may arrive dressed as IPv6.
+        // The peer may have an IPv4-mapped IPv6 address.
         let local = peer.ip().to_canonical().is_loopback();
         if settings.protected && settings.password.is_none() && !local {
             log::debug!("turned away {peer}: protected mode");
             return turn_away(&self.shared, &stream, DENIED);
         }
-        // Replies leave at once, and who has gone without a word is found out. A socket that refuses this
-        // works all the same.
+        // Send replies without delay, and detect dead clients by keepalive. The socket still works if these options
+        // fail.
         let _ = stream.set_nodelay(true);
         let keepalive =
             TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE / 3).with_retries(3);
@@ -97,7 +97,7 @@ impl EventLoop {
         }
     }
 
-    /// Starts serving a connection that was dealt to this loop.
+    /// Starts serving a connection that was assigned to this loop.
     pub(super) fn welcome(&mut self, stream: TcpStream, peer: SocketAddr, file: ClientFile) {
         let place = self.free.pop().unwrap_or_else(|| {
             self.connections.push(None);
@@ -117,7 +117,7 @@ impl EventLoop {
         }
     }
 
-    /// `None` if there are too many clients.
+    /// Registers the socket and creates its connection. Returns `None` if there are too many clients.
     fn connect(
         &self,
         mut stream: TcpStream,
@@ -136,7 +136,7 @@ impl EventLoop {
             Ok(card) => Ok(Some(Box::new(Connection::new(&self.shared, card, place, file, tls)))),
             Err(mut stream) => {
                 turn_away(&self.shared, &stream, TOO_MANY);
-                // Closing ends it in any case.
+                // Ignore errors, because closing the socket deregisters it anyway.
                 let _ = self.registry.deregister(&mut stream);
                 Ok(None)
             }
@@ -144,7 +144,7 @@ impl EventLoop {
     }
 }
 
-/// Says why and closes; whoever does not read fast enough does not learn it, as with Redis.
+/// Sends an error and closes the connection. As in Redis, delivery of the error is best effort.
 fn turn_away(shared: &Shared, mut stream: &TcpStream, why: &str) {
     shared.thread.stats.counters.rejected.add(1);
     // A TLS client would report plain text as a broken handshake.

@@ -50,6 +50,8 @@ impl EventLoop {
         }
     }
 
+    /// Queues an encoded message for one client, and disconnects the client if it exceeds its output buffer limits.
+    /// `role` is for the log.
     fn hand(&mut self, key: Key, bytes: &Replies, role: &str) {
         let Some(connection) = find(&mut self.connections, key) else { return };
         if connection.deliver(bytes, &mut self.outputs) {

@@ -1,11 +1,14 @@
-//! The event loop's post: the listener's thread holds it, and while that sleeps another thread may stand in.
+//! Shares a parked event loop with other threads, so that they can send a reply inline.
 //!
-//! Waking the listener's thread takes longer than sending a reply. So whoever brings a single short answer of the shard sends it
-//! to the client by itself. More of them are left to the listener's thread: who brings them has the next slot to see to.
+//! Waking the listener thread takes longer than sending a reply. A thread that delivers a single short answer from the
+//! shard therefore sends it to the client itself. The listener thread sends multiple replies, because the thread that
+//! delivers them must process the next log slot.
 //!
-//! What must stay true:
-//! - Who stands in never waits for the post, executes no request, and does not enter the shard.
-//! - If that leaves anything which the listener's thread did not know of when it fell asleep, it is woken.
+//! Invariants:
+//! - A thread that replies inline never waits for the event loop's mutex, executes no request, and does not lock the
+//!   shard.
+//! - If replying inline creates work that the listener thread did not know of when it parked, the listener thread is
+//!   woken.
 
 use std::io::ErrorKind;
 use std::sync::Arc;
@@ -17,10 +20,11 @@ use super::EventLoop;
 use crate::api::resp::completions::Completions;
 use crate::lock::Mutex;
 
-/// How many events one look at the poll brings.
+/// The maximum number of events that one poll returns.
 const EVENTS_MAX: usize = 256;
 
-/// Where the event loop is while the listener is open. It is woken when the shard has answered.
+/// Holds an event loop while its thread is parked. It is also the waker that is called when the shard has delivered
+/// outcomes.
 pub(in crate::api::resp) struct Post {
     event_loop: Mutex<Option<EventLoop>>,
     completions: Arc<Completions>,
@@ -31,7 +35,7 @@ impl Post {
         Self { event_loop: Mutex::new(None), completions }
     }
 
-    /// Serves everybody until the listener is closed.
+    /// Runs the event loop on the current thread until the listener closes.
     pub(in crate::api::resp) fn hold(&self, mut event_loop: EventLoop, mut poll: Poll) {
         let mut events = Events::with_capacity(EVENTS_MAX);
         loop {
@@ -42,7 +46,7 @@ impl Post {
             if let Err(error) = slept
                 && error.kind() != ErrorKind::Interrupted
             {
-                // Nothing that clients do brings this about.
+                // Clients cannot cause this error.
                 return log::error!("the Redis listener is closing: {error}");
             }
             if !event_loop.turn(&events) {
@@ -51,7 +55,8 @@ impl Post {
         }
     }
 
-    /// Sends an answer in place of the listener's thread, if that is all there is to do; whether the thread may sleep on.
+    /// Sends a reply from the calling thread, if a single short answer is all that is queued. Returns whether the
+    /// listener thread may stay parked.
     fn stand_in(&self) -> bool {
         let mut post = self.event_loop.try_lock();
         let Some(Some(event_loop)) = post.as_deref_mut() else { return false };

@@ -1,4 +1,4 @@
-//! The decoder against every way in which bytes may come, and against rubbish.
+//! Tests the request decoder with arbitrarily split and malformed input.
 
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -7,7 +7,8 @@ use super::*;
 
 type Request = Vec<Vec<u8>>;
 
-/// Feeds `bytes` in pieces of the given lengths (cycled) and collects what comes out.
+/// Feeds `bytes` in chunks of the given lengths (cycled). Returns the decoded requests, the error if any, and the
+/// decoder.
 fn decode(
     bytes: &[u8],
     cuts: &[usize],
@@ -62,7 +63,7 @@ fn encode(request: &[Vec<u8>]) -> Vec<u8> {
     bytes
 }
 
-/// Bytes that look like the protocol often enough to reach its corners.
+/// Generates a mix of valid and invalid protocol fragments, to reach the decoder's edge cases.
 fn soup() -> impl Strategy<Value = Vec<u8>> {
     let piece = prop_oneof![
         vec(any::<u8>(), 0..12),
@@ -88,7 +89,7 @@ fn soup() -> impl Strategy<Value = Vec<u8>> {
 }
 
 proptest! {
-    /// Law: whatever the arguments, they come back as they were sent, however the bytes are cut.
+    /// Arbitrary arguments are decoded as they were sent, however the input is split.
     #[test]
     fn requests_round_trip(
         requests in vec(vec(vec(any::<u8>(), 0..40), 1..6), 0..8),
@@ -101,7 +102,7 @@ proptest! {
         prop_assert_eq!(rest.outstanding(), 0);
     }
 
-    /// Law: looking ahead names the keys of the requests that are complete, and consumes nothing.
+    /// Look-ahead returns the keys of the complete requests and consumes nothing.
     #[test]
     fn upcoming_requests_are_those_that_follow(
         sent in vec(vec(vec(any::<u8>(), 0..40), 2..6), 1..8),
@@ -119,7 +120,7 @@ proptest! {
         }
     }
 
-    /// Law: where reads cut the bytes changes neither the requests nor the error.
+    /// How the input is split changes neither the requests nor the error.
     #[test]
     fn cuts_change_nothing(
         bytes in soup(),
@@ -133,7 +134,7 @@ proptest! {
         prop_assert_eq!(error, error_cut);
     }
 
-    /// Law: any bytes are requests, an error, or wait for more; memory follows what arrived.
+    /// Arbitrary input never panics, and memory is proportional to the bytes received.
     #[test]
     fn any_bytes_are_harmless(
         bytes in prop_oneof![soup(), vec(any::<u8>(), 0..300)],
@@ -143,7 +144,7 @@ proptest! {
         prop_assert!(requests.memory_bytes() <= BUFFER_BYTES + 16 * bytes.len() + 256);
     }
 
-    /// Law: a number reads as Rust prints it, and in no other spelling.
+    /// An integer is accepted only in the form in which Rust prints it.
     #[test]
     fn integers_have_one_spelling(number in any::<i64>(), text in "[-+0-9 ]{0,21}") {
         prop_assert_eq!(integer(number.to_string().as_bytes()), Some(number));
@@ -152,7 +153,7 @@ proptest! {
     }
 }
 
-/// Story: each malformed request gets the text that Redis 7 gives for the same bytes.
+/// Each malformed request gets the error text that Redis 7 gives for the same bytes.
 #[test]
 fn errors_read_as_in_redis() {
     let told = |bytes: &[u8]| error_of(bytes).map(|error| error.to_string());
@@ -182,7 +183,7 @@ fn errors_read_as_in_redis() {
     }
 }
 
-/// Story: a client that has not authenticated is held to small requests, as in Redis.
+/// An unauthenticated client is limited to small requests, as in Redis.
 #[test]
 fn strangers_send_little() {
     let error = |bytes: &[u8]| decode(bytes, &[], Trust::Stranger).1;
@@ -194,8 +195,7 @@ fn strangers_send_little() {
     assert_eq!(error_of(b"*1\r\n$16385\r\n"), None);
 }
 
-/// Story: a line without an end is refused at 64 KiB, whichever kind of line it is, and however
-/// slowly it comes.
+/// Every kind of unterminated line is refused at 64 KiB, however slowly it arrives.
 #[test]
 fn endless_lines_are_refused() {
     for (head, expected) in [
@@ -216,14 +216,14 @@ fn endless_lines_are_refused() {
     assert_eq!(whole(&longest), (vec![vec![vec![b'x'; LINE_BYTES_MAX]]], None));
 }
 
-/// Story: 100,000 nested arrays are an error at the second, and cost no stack.
+/// 100,000 nested arrays fail at the second array, without recursion.
 #[test]
 fn nesting_is_an_error_at_once() {
     let bytes = b"*1\r\n".repeat(100_000);
     assert_eq!(whole(&bytes), (vec![], Some(ProtocolError::ExpectedBulk(b'*'))));
 }
 
-/// Story: a claimed length reserves nothing; only bytes that came take memory.
+/// A declared length allocates nothing; only received bytes take memory.
 #[test]
 fn claims_reserve_nothing() {
     let bytes = b"*1048576\r\n$67108864\r\nabc";
@@ -233,8 +233,8 @@ fn claims_reserve_nothing() {
     assert!(requests.memory_bytes() < 256, "parked at its own size");
 }
 
-/// Story: arguments that each are allowed are refused once they exceed a request together, at the
-/// length line, before their bytes come.
+/// Arguments that are valid individually but exceed the request limit together are refused at the length line, before
+/// their bytes arrive.
 #[test]
 fn requests_are_bounded() {
     let pool = Buffers::new();
@@ -263,8 +263,7 @@ fn requests_are_bounded() {
     assert!(requests.memory_bytes() <= requests.request_bytes_max + REQUEST_BYTES_SLACK + 256);
 }
 
-/// Story: when all clients together hold too much, the next long request is refused, and short
-/// ones are not.
+/// When all clients together hold too much memory, a request that needs a larger buffer is refused.
 #[test]
 fn long_requests_share_a_bound() {
     let pool = Buffers::new();
@@ -296,7 +295,7 @@ fn long_requests_share_a_bound() {
     assert_eq!(three.buffer.len(), 2 * BUFFER_BYTES, "the first one's share is free again");
 }
 
-/// Story: a value of 64 MiB arrives in pieces, and afterwards the connection is small again.
+/// A 64 MiB value is decoded from chunks, and its buffer is released afterwards.
 #[test]
 fn the_longest_value_passes_and_leaves_nothing() {
     let mut bytes = b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$67108864\r\n".to_vec();
@@ -309,7 +308,7 @@ fn the_longest_value_passes_and_leaves_nothing() {
     assert!(requests.memory_bytes() < 256, "{}", requests.memory_bytes());
 }
 
-/// Story: empty requests are nothing, as in Redis, however many there are.
+/// Any number of empty requests is ignored, as in Redis.
 #[test]
 fn empty_requests_are_skipped() {
     let mut bytes = b"*0\r\n*-1\r\n\r\n   \n".repeat(50_000);
@@ -317,7 +316,7 @@ fn empty_requests_are_skipped() {
     assert_eq!(whole(&bytes), (vec![vec![b"PING".to_vec()]], None));
 }
 
-/// Story: a person may type a request, with quotes, over either line end.
+/// Inline requests support quotes and escapes, and end with LF or CRLF.
 #[test]
 fn people_type_lines() {
     let words = |line: &[u8]| whole(line).0.into_iter().flatten().collect::<Vec<_>>();

@@ -1,4 +1,4 @@
-//! Requests that meet the start of a resync, or a stalled disk.
+//! Tests of requests that race with the start of a resync, or that arrive while the disk is stalled.
 
 use super::*;
 use crate::server::{StorageConfig, race_with_resync};
@@ -73,7 +73,7 @@ fn a_delta_waits_for_a_stalled_disk_and_then_goes_on() {
     let stall = stall_disk(&node);
     node.dial(source.address());
     until("a full queue", || node.is_crowded());
-    // Time for the chunks that are under way.
+    // Give the delta chunks in flight time to arrive.
     std::thread::sleep(Duration::from_millis(500));
     assert!(node.status().keys < 90, "{}", node.status().keys);
     drop(stall);

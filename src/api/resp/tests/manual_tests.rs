@@ -23,7 +23,8 @@ fn is_refused(words: &[&str]) -> Option<bool> {
     Some(step.refusal(false, String::new).is_some())
 }
 
-/// The column of a command, and the forms of it that are conditional although it is not.
+/// Returns a command's column (0 for both modes, 1 for conditional, 2 for strong only), and the conditional forms of an
+/// otherwise unconditional command.
 fn classify(command: &Command) -> (usize, Vec<String>) {
     if command.subcommands.iter().chain([command]).any(|it| it.flags.has(Flags::STRONG)) {
         return (2, Vec::new());

@@ -1,10 +1,10 @@
-//! Stories of the commands that Redis does not have.
+//! Tests of the `QUORUMOR.*` commands, which Redis does not have.
 
 use super::*;
 use crate::protocol::operation::Mode;
 use crate::server::SwitchOptions;
 
-/// Story: a write has a name, by which another peer is asked to wait for it; then it is read there.
+/// A client can take a write's id to another node, wait for the write there, and then read it.
 #[test]
 fn a_client_reads_its_writes_at_another_peer() {
     let first = node(Vec::new());
@@ -32,11 +32,11 @@ fn a_client_reads_its_writes_at_another_peer() {
         .says("QUORUMOR.WAITFOR x 1", "-ERR invalid stamp (see QUORUMOR.STAMP): expected <epoch>.<counter>@<origin>#<number>\r\n")
         .says(&format!("QUORUMOR.WAITFOR {mark} -1"), "-ERR timeout is negative\r\n")
         .says(&format!("QUORUMOR.WAITFOR {mark} x"), "-ERR timeout is not an integer or out of range\r\n");
-    // Whoever waits for ever for what never comes leaves nothing behind.
+    // A client that disconnects during an endless wait is cleaned up.
     reader.send(format!("QUORUMOR.WAITFOR {never} 0\r\n"));
     drop(reader);
     until("it leaves", || there.clients() == 0);
-    // Both hold it: the one that is asked, and the other.
+    // Both the queried node and its peer hold the write.
     let holds = |node: &Node| {
         format!(
             "*10\r\n$4\r\nnode\r\n$32\r\n{}\r\n$4\r\nname\r\n$4\r\ntest\r\n$5\r\nstate\r\n$5\r\nholds\r\n$17\r\nanswered-after-us\r\n",
@@ -48,7 +48,7 @@ fn a_client_reads_its_writes_at_another_peer() {
     writer.hears(&format!("{}:", holds(&second)), "the other holder");
 }
 
-/// Story: what this peer is, whom it knows and what it holds is told in either version of the protocol.
+/// A node reports its mode, its digest and the members.
 #[test]
 fn a_peer_describes_itself() {
     let node = node(Vec::new());
@@ -68,7 +68,7 @@ fn a_peer_describes_itself() {
         ));
 }
 
-/// Story: who asks for local reads in strong mode is told that they are, and how far everybody is.
+/// `INFO` shows whether a connection's reads are local or linearizable, and how far voters and peers lag.
 #[test]
 fn reads_say_what_they_are() {
     let (nodes, [listener, _other]) = pubsub_tests::pair();
@@ -92,7 +92,7 @@ fn reads_say_what_they_are() {
     });
 }
 
-/// Story: a key explains itself: what stands, by whom, and that nothing is there.
+/// `QUORUMOR.WHY` reports a key's winning write and its writer, or that the key does not exist.
 #[test]
 fn a_key_explains_itself() {
     let node = node(Vec::new());
@@ -120,7 +120,7 @@ fn a_key_explains_itself() {
     let first = format!("0.1@{origin}#1");
     explains(&mut client, "QUORUMOR.WHY k", "hash", &second, ":2\r\n");
     explains(&mut client, "quorumor.why k a", "hash", &first, ":1\r\n");
-    // A deadline is no part of the value.
+    // Setting a TTL does not change which write the value comes from.
     client.says("EXPIRE k 1000", ":1\r\n");
     explains(&mut client, "QUORUMOR.WHY k", "hash", &second, ":2\r\n");
     client.says("DEL k", ":1\r\n");

@@ -1,4 +1,4 @@
-//! Stories of subscribers: messages from any peer, and what changes.
+//! Tests of pub/sub across nodes, and of keyspace notifications.
 
 use super::*;
 use crate::protocol::operation::Mode;
@@ -15,7 +15,7 @@ pub(super) fn pair() -> ([Node; 2], [RespListener; 2]) {
     ([first, second], listeners)
 }
 
-/// Bulk strings as an array, or with another mark as something else.
+/// Encodes bulk strings as an aggregate of the given type: `*` for an array, `>` for a push.
 fn words(mark: char, words: &[&str]) -> String {
     let words: String = words.iter().map(|it| format!("${}\r\n{it}\r\n", it.len())).collect();
     format!("{mark}{}\r\n{words}", words.matches('$').count())
@@ -31,8 +31,8 @@ fn resp3(listener: &RespListener) -> Client {
     client
 }
 
-/// Story: what is published at one peer is heard at both, once for each subscription that it matches, in
-/// the version of each subscriber, and in the order of its publisher.
+/// A message published at one node reaches subscribers at both: once per matching subscription, in each subscriber's
+/// protocol version, and in publishing order.
 #[test]
 fn messages_reach_subscribers_at_every_peer() {
     let (_nodes, [here, there]) = pair();
@@ -57,10 +57,10 @@ fn messages_reach_subscribers_at_every_peer() {
         to_far += &words('*', &["pmessage", "n*", "news", &text]);
         to_new += &words('>', &["message", "news", &text]);
     }
-    // At this peer there is one of them.
+    // `PUBLISH` counts only the one local subscriber.
     publisher.send(sent).hears(&":1\r\n".repeat(100), "replies");
     near.hears(&to_near, "near");
-    // What nobody near has subscribed to is heard far away as well.
+    // A message without local subscribers still reaches remote ones.
     publisher.says("PUBLISH other last", ":0\r\n");
     to_far += &words('*', &["message", "other", "last"]);
     far.hears(&to_far, "far");
@@ -74,7 +74,7 @@ fn messages_reach_subscribers_at_every_peer() {
         .hears("-ERR too long: a message is limited to 1000000 bytes\r\n", "a long message");
 }
 
-/// Story: a subscriber of RESP2 may only change its subscriptions, and is as others after the last.
+/// A subscribed RESP2 client is limited to the subscription commands, until it has dropped its last subscription.
 #[test]
 fn subscribers_are_told_what_they_may() {
     let listener = open(Settings::default());
@@ -125,8 +125,8 @@ fn subscribers_are_told_what_they_may() {
     );
 }
 
-/// Story: what is published within a transaction leaves with it, and not at all if it is dropped or refused;
-/// its reply, and those of other commands that are not about keys, stand where they were asked for.
+/// A transaction's messages are published when it executes, and not if it is discarded or refused. The replies of
+/// `PUBLISH` and other keyless commands keep their positions.
 #[test]
 fn messages_leave_with_their_transaction() {
     let listener = open(Settings::default());
@@ -157,7 +157,7 @@ fn messages_leave_with_their_transaction() {
     }
 }
 
-/// Story: a subscriber that never reads is cut when too much waits for it; who reads gets everything.
+/// A subscriber that never reads is disconnected at the output buffer limit, while one that reads gets every message.
 #[test]
 fn a_subscriber_that_never_reads_is_cut() {
     let listener = open(Settings::default());
@@ -181,8 +181,7 @@ fn a_subscriber_that_never_reads_is_cut() {
     keen.hears(&words('*', &["message", "c", "end"]), "the end");
 }
 
-/// Story: changes of keys are published to clients that ask for them, at the peer where they are made
-/// and, in the same words, at the peer where they arrive.
+/// Subscribers get the same keyspace events at the node that makes a write and at the node that receives it.
 #[test]
 fn changes_of_keys_are_told() {
     let (_nodes, listeners) = pair();
@@ -190,10 +189,10 @@ fn changes_of_keys_are_told() {
     changes_are_told(&listeners, &ordered);
 }
 
-/// The same in strong mode.
+/// Like `pair`, in strong mode.
 pub(super) fn strong_pair() -> ([Node; 2], [RespListener; 2]) {
     let (nodes, listeners) = pair();
-    // They are linked, and about to exchange writes.
+    // Retry, because the nodes are linked but may not have exchanged their writes yet.
     until("strong mode", || {
         let switched =
             task::block_on(nodes[0].switch_mode(Mode::Strong, &SwitchOptions::default())).unwrap();
@@ -202,7 +201,7 @@ pub(super) fn strong_pair() -> ([Node; 2], [RespListener; 2]) {
     (nodes, listeners)
 }
 
-/// Story: in strong mode as well, where some commands write other cells.
+/// Keyspace events are also published in strong mode, where some commands write different cells.
 #[test]
 fn changes_of_keys_are_told_in_strong_mode() {
     let (_nodes, listeners) = strong_pair();
@@ -215,8 +214,8 @@ fn changes_of_keys_are_told_in_strong_mode() {
     changes_are_told(&listeners, &ordered);
 }
 
-/// Story: who wants no replies is served like all others. In strong mode an answer comes later, and more follows from it
-/// than the reply: what was watched, what is published, and that the next request comes after it.
+/// Suppressing a reply does not suppress the other effects of its deferred outcome in strong mode: keys are still
+/// watched, messages are published, and the next request is ordered after it.
 #[test]
 fn who_wants_no_replies_is_served_in_order() {
     let (_nodes, listeners) = strong_pair();
@@ -244,8 +243,8 @@ fn who_wants_no_replies_is_served_in_order() {
     }
 }
 
-/// Writes at the first listener, and hears the events of each write at both: those that are the same in both modes, and
-/// those of `others`.
+/// Writes at the first listener, and checks each write's keyspace events at both. It runs the cases common to both
+/// modes and then `others`, each as (command, reply, key, events).
 fn changes_are_told([here, there]: &[RespListener; 2], others: &[(&str, &str, &str, &[&str])]) {
     let mut writer = Client::to(here);
     let mut setup = Client::to(there);
