@@ -20,7 +20,7 @@ use crate::protocol::wire::member::MEMBERS_MAX;
 const SIZE_DEFAULT: usize = 64 << 20;
 
 /// The estimated memory of an origin that waits for a fold. It appears in every vector, stability report and expiry
-/// watermark.
+/// claim.
 const ORIGIN_BYTES: usize = 4 << 10;
 
 /// The maximum number of origins that wait for a fold, regardless of the backlog's size. Peers refuse a vector that

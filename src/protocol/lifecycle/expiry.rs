@@ -1,16 +1,16 @@
 //! Decides when an expired key may be purged. Every member purges locally, without a message per key.
 //!
 //! A key past its expiry time is invisible, by the clock of the node that serves the request. Its cells remain, because
-//! a write in flight may remove or extend the TTL. The first write to an expired key begins with an *expiry marker*.
-//! The marker supersedes the expired cells at other nodes, but not concurrent writes that also recreate the key
-//! (`store::ends`).
+//! a write in flight may remove or extend the TTL. The first write to an expired key begins with an *expiry marker*,
+//! also called an end marker. The marker supersedes the expired cells at other nodes, but not concurrent writes that
+//! also recreate the key (`store::ends`).
 //!
 //! So the cells may be purged only when no write can arrive whose writer still saw the key as live. And a node may omit
 //! the marker only when every member can distinguish its write from a write to the expired key.
 //!
-//! # Watermarks
-//! Each member publishes an expiry *watermark* (`Claim`) in one cell under a reserved key. It renews the watermark
-//! periodically while expired keys exist, never once per key. A watermark has three parts:
+//! # Claims
+//! Each member publishes an expiry *claim*, a set of watermarks, in one cell under a reserved key. It renews the claim
+//! periodically while expired keys exist, never once per key. A claim has three parts:
 //!
 //! 1. `judged` and `held`: the member evaluates client requests at this time or later, and admits no node that lacks
 //!    these dots. They are the dots that all members hold (`stability`), and become part of its horizon.
@@ -22,7 +22,7 @@
 //! they held when they published it. It takes the minimum of their times and the intersection of their vectors. Any
 //! write that arrives later was made by a member that had all these cells and considered the key expired. No clock
 //! needs to be correct for this. [`GRACE`] bounds how far a clock may go *back*, or how far the clock of a newly
-//! admitted node without a watermark may lag.
+//! admitted node without a claim may lag.
 //!
 //! A write to a purgeable key first drops the key's remaining cells (`Expiry::clear`), so it does not matter whether
 //! the writer had purged them. A member that has declared a key agreed therefore writes a blank marker, which
@@ -36,18 +36,18 @@
 //!
 //! # The fingerprint
 //! One node may have purged a key that another still has. The fingerprint therefore excludes all keys that expire by
-//! the greatest purgeable time of any member. Watermarks are cells, so nodes with equal vectors compute the same time
+//! the greatest purgeable time of any member. Claims are cells, so nodes with equal vectors compute the same time
 //! (`store`).
 //!
 //! # After a join
-//! A node adopts its peer's watermark, unless its own is further ahead. The peer does not advance its watermark while
-//! it sends a full copy.
+//! A node adopts its peer's claim, unless its own is further ahead. The peer does not advance its claim while it sends
+//! a full copy.
 //!
 //! # Strong mode
 //! All writes come from the log, which evaluates TTLs by its own clock. A strong epoch starts that clock above all
-//! watermarks. A voter declares nothing purgeable beyond the log time that it knows, and non-voters follow the voters.
-//! An operation depends only on visible data, not on unpurged cells: the first write to an absent or expired key uses
-//! the same dots at every voter (`Execution::begin`).
+//! claims. A voter declares nothing purgeable beyond the log time that it knows, and non-voters follow the voters. An
+//! operation depends only on visible data, not on unpurged cells: the first write to an absent or expired key uses the
+//! same dots at every voter (`Execution::begin`).
 //!
 //! # Limitations
 //! - Values are not dropped while a member is away. Until it is back or past the `backlog`, it may have removed a TTL,
@@ -87,11 +87,11 @@ mod retraction;
 /// only after it has expired by every member's clock.
 const GRACE_MIN: Duration = Duration::from_secs(1);
 
-/// The minimum time between a member's watermarks. Keys that expire meanwhile share the next one.
+/// The minimum time between a member's claims. Keys that expire meanwhile share the next one.
 const CLAIM_PAUSE: Duration = Duration::from_secs(4);
 
-/// The maximum size of an encoded watermark: three vectors of some ten thousand origins. A member whose watermark is
-/// larger publishes none, and nothing is purged.
+/// The maximum size of an encoded claim: three vectors of some ten thousand origins. A member whose claim is larger
+/// publishes none, and nothing is purged.
 const CLAIM_BYTES_MAX: usize = 1 << 20;
 
 /// The longest time between two checks of the wall clock while any key has a TTL, because the clock may be adjusted.
@@ -121,11 +121,11 @@ pub(crate) struct Expiry {
     was_hurried: bool,
     /// The expiry time up to which a member that is short of memory wants keys purged.
     urged: WallTime,
-    /// This node's watermark, its stamp, and when it was published.
+    /// This node's claim, its stamp, and when it was published.
     own: Claim,
     stamp: Option<Stamp>,
     claimed: Option<Time>,
-    /// Each member's latest watermark that all members hold.
+    /// Each member's latest claim that all members hold.
     known: BTreeMap<NodeId, (Stamp, Claim)>,
     slice: Option<Slice>,
     /// The first (expiry time, slot) in the TTL index for which no expiry event has been emitted.
@@ -143,7 +143,7 @@ struct Slice {
 impl Expiry {
     /// Restores the expiry state from the store when a shard starts.
     ///
-    /// A directory that was restored from a backup has only other members' watermarks. The node adopts one, as after a
+    /// A directory that was restored from a backup has only other members' claims. The node adopts one, as after a
     /// join, because those members already write keys without the marker that would remove the expired cells here.
     pub(crate) fn of(state: &Replicated) -> Self {
         let claims = state.store().claims();
@@ -162,7 +162,7 @@ impl Expiry {
         self.next = self.next.map(|_| now);
     }
 
-    /// Passes the agreed part of this node's watermark to the store again, unless the node is resyncing.
+    /// Passes the agreed part of this node's claim to the store again, unless the node is resyncing.
     pub(crate) fn go_on_claiming(&self, state: &mut Replicated) {
         if state.may(Duty::Upkeep) {
             state.store_mut().agree(self.own.agreed.clone());
@@ -205,7 +205,7 @@ impl Expiry {
         Some(left.clamp(TELL_PAUSE, LOOK_MAX))
     }
 
-    /// Returns the time at which to evaluate a client request made at `wall`. It is never before this node's watermark,
+    /// Returns the time at which to evaluate a client request made at `wall`. It is never before this node's claim,
     /// unless the clock has been set back since.
     pub(crate) fn judged_at(&self, state: &Replicated, wall: WallTime) -> WallTime {
         let claimed = self.own.judged.max(state.store().bound());
@@ -223,13 +223,13 @@ impl Expiry {
         WallTime(state.wall().0.saturating_sub(grace.as_millis() as u64))
     }
 
-    /// Whether this member, or another that waits for its watermark, needs the memory of expired keys.
+    /// Whether this member, or another that waits for its claim, needs the memory of expired keys.
     fn is_hurried(&self, state: &Replicated) -> bool {
         let is_wanted = |first| first <= self.urged || state.uses_memory(HURRY_PERCENT);
         state.store().first_deadline().is_some_and(is_wanted)
     }
 
-    /// Handles a member's new watermark, which may ask for urgent purging.
+    /// Handles a member's new claim, which may ask for urgent purging.
     pub(crate) fn hear_claim(&mut self, state: &Replicated, content: &Content) {
         if let Some(claim) = content.value().and_then(Claim::decode).filter(|claim| claim.urgent) {
             let plausible = WallTime(state.wall().0.saturating_add(GRACE.as_millis() as u64));
@@ -242,7 +242,7 @@ impl Expiry {
         state.store().first_deadline().is_some_and(|deadline| deadline <= self.well_passed(state))
     }
 
-    /// Whether this node's watermark is from an earlier incarnation, so that other members ignore it.
+    /// Whether this node's claim is from an earlier incarnation, so that other members ignore it.
     fn claim_is_old(&self, state: &Replicated) -> bool {
         self.stamp.is_some_and(|stamp| stamp.origin != state.config().origin)
     }
@@ -278,11 +278,11 @@ impl Expiry {
         self.next = next.min();
     }
 
-    /// Returns every member's watermark. Returns `None` unless each member has published one in its current
-    /// incarnation, and this node has the writes that the member held then.
+    /// Returns every member's claim. Returns `None` unless each member has published one in its current incarnation,
+    /// and this node has the writes that the member held then.
     ///
-    /// Until a member's newest watermark is stable, its previous one is used. Otherwise each new watermark would hold
-    /// up all others until every member had it.
+    /// Until a member's newest claim is stable, its previous one is used. Otherwise each new claim would hold up all
+    /// others until every member had it.
     pub(crate) fn claims(
         &mut self,
         state: &Replicated,
@@ -323,7 +323,7 @@ impl Expiry {
         Some(agreed)
     }
 
-    /// Returns the keys that this node may declare purgeable, given the members' watermarks.
+    /// Returns the keys that this node may declare purgeable, given the members' claims.
     fn becomes_purgeable(
         &self,
         state: &Replicated,
@@ -344,8 +344,8 @@ impl Expiry {
         Some(purgeable)
     }
 
-    /// Returns the watermark to publish now, if it brings the earliest expired key closer to being purged, or the
-    /// current one must be renewed.
+    /// Returns the claim to publish now, if it brings the earliest expired key closer to being purged, or the current
+    /// one must be renewed.
     fn claim(
         &mut self,
         state: &mut Replicated,
@@ -359,7 +359,7 @@ impl Expiry {
             && !self.claim_is_ahead(state);
         let others = roster.actives().filter(|(node, _)| *node != state.config().node);
         let all_here = others.map(|(node, _)| node).all(|node| gossip.peers().live(node).is_some());
-        // A peer that is receiving a full copy adopts this node's watermark, so it must not change meanwhile.
+        // A peer that is receiving a full copy adopts this node's claim, so it must not change meanwhile.
         if pause || !all_here || roster.is_leaving() || log.is_fenced || gossip.is_donor() {
             return None;
         }
@@ -393,8 +393,8 @@ impl Expiry {
         (useful || self.claim_is_old(state)).then_some(claim)
     }
 
-    /// Adopts the watermark that `donor` had when it began the copy that this node has just joined. Returns the
-    /// watermark to publish.
+    /// Adopts the claim that `donor` had when it began the copy that this node has just joined. Returns the claim to
+    /// publish.
     pub(crate) fn take_over_claim(
         &mut self,
         state: &Replicated,
@@ -402,11 +402,11 @@ impl Expiry {
         is_relied_on: bool,
     ) -> Option<Claim> {
         let claims = state.store().claims().into_iter();
-        // A watermark from an earlier incarnation of the donor may list dots that were lost with that incarnation.
+        // A claim from an earlier incarnation of the donor may list dots that were lost with that incarnation.
         let mut of_donor = claims
             .filter(|(node, .., claim)| Some(*node) == donor && state.vector().spans(&claim.held));
         let taken = of_donor.next().map(|(.., claim)| claim).unwrap_or_default();
-        // Other members may rely on this node's watermark.
+        // Other members may rely on this node's claim.
         if is_relied_on && taken.purgeable.until <= self.own.purgeable.until {
             return None;
         }
@@ -500,7 +500,7 @@ impl Expiry {
     }
 
     /// Runs the part of an expiry step that needs no other component. Returns `None` if the step is complete. Otherwise
-    /// the caller must check the members' watermarks, and the value says whether there are expired keys.
+    /// the caller must check the members' claims, and the value says whether there are expired keys.
     pub(crate) fn begin_step(
         &mut self,
         state: &mut Replicated,
@@ -525,12 +525,12 @@ impl Expiry {
         self.awaits_reports(state).then(|| self.has_ended_keys(state))
     }
 
-    /// Whether expired keys, or a watermark that must be renewed, are waiting for the members' stability reports.
+    /// Whether expired keys, or a claim that must be renewed, are waiting for the members' stability reports.
     pub(crate) fn awaits_reports(&self, state: &Replicated) -> bool {
         self.has_ended_keys(state) || self.claim_is_old(state) || self.claim_is_ahead(state)
     }
 
-    /// Purges the keys that all members have agreed on, and returns the next watermark to publish.
+    /// Purges the keys that all members have agreed on, and returns the next claim to publish.
     pub(crate) fn advance(
         &mut self,
         state: &mut Replicated,
@@ -546,7 +546,7 @@ impl Expiry {
         self.claim(state, cluster, stable, claims.as_deref(), output)
     }
 
-    /// Records that this node's watermark was written with `stamp`.
+    /// Records that this node's claim was written with `stamp`.
     pub(crate) fn note_claim(
         &mut self,
         state: &mut Replicated,
@@ -559,7 +559,7 @@ impl Expiry {
     }
 }
 
-/// Each member's watermark, with its stamp.
+/// Each member's claim, with its stamp.
 type Claims = [(NodeId, Stamp, Claim)];
 
 /// The state of the links, the members and the log that expiry reads.
@@ -584,7 +584,7 @@ pub(crate) struct LogView {
 }
 
 /// Returns a time that every future log entry treats as past. A node without the log's time `wall` derives it from the
-/// voters' watermarks.
+/// voters' claims.
 fn passed_in_the_log(claims: &Claims, wall: Option<WallTime>, voters: &[NodeId]) -> WallTime {
     let voters = claims.iter().filter(|(node, ..)| voters.contains(node));
     wall.map_or_else(
@@ -593,14 +593,13 @@ fn passed_in_the_log(claims: &Claims, wall: Option<WallTime>, voters: &[NodeId])
     )
 }
 
-/// Raises the horizon for a watermark. Returns the watermark as it is written and its cell, or `None` if it is too
-/// large.
+/// Raises the horizon for a claim. Returns the claim as it is written and its cell, or `None` if it is too large.
 pub(crate) fn claim_cell(
     state: &mut Replicated,
     claim: Claim,
     output: &mut Output,
 ) -> Option<(Claim, CellWrite)> {
-    // Some dots of a watermark from an earlier incarnation may have been lost.
+    // Some dots of a claim from an earlier incarnation may have been lost.
     let claim = Claim { held: claim.held.intersection(state.vector()), ..claim };
     let value = claim.encode();
     if value.len() > CLAIM_BYTES_MAX {

@@ -259,7 +259,7 @@ fn finished(state: &Replicated, roster: &Roster, needed: &Needed) -> VersionVect
     finished
 }
 
-/// Builds the content of a fold record. It keeps the roster entries and expiry watermarks of the members in `lasting`.
+/// Builds the content of a fold record. It keeps the roster entries and expiry claims of the members in `lasting`.
 fn terms(
     state: &Replicated,
     marker: Dot,

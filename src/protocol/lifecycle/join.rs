@@ -178,7 +178,7 @@ impl FullCopy {
         reserved.filter_map(|(.., cell)| declared_level(cell)).max().unwrap_or_default()
     }
 
-    /// Returns a member's expiry watermark, as the copy has it.
+    /// Returns a member's expiry claim, as the copy has it.
     fn claim(&self, state: &Replicated, node: NodeId) -> Option<Claim> {
         let own = state.store().cells_of(CLAIMS_KEY);
         let shared = own.iter().filter(|(_, dot, _)| self.shared.contains(*dot));

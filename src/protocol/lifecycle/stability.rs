@@ -166,7 +166,7 @@ impl Collection {
         for (node, origin) in roster.actives().filter(|(node, _)| *node != state.config().node) {
             let has_all = self.row(state, node, origin).is_some_and(|row| row == state.vector());
             let down = gossip.peers().live(node).is_none();
-            // Expired keys wait for every member's expiry watermark, which a live member publishes within seconds.
+            // Expired keys wait for every member's expiry claim, which a live member publishes within seconds.
             if (tombstones > 0 && !has_all) || (ended && down) {
                 let since = roster.away_since(node);
                 let reason = if down { Reason::Down } else { Reason::Behind };
@@ -186,7 +186,7 @@ impl Collection {
     }
 
     /// Sends this node's report to a peer and requests the peer's, each only if it may have changed. Does nothing
-    /// unless tombstones, expired keys or the renewal of an expiry watermark are waiting for reports.
+    /// unless tombstones, expired keys or the renewal of an expiry claim are waiting for reports.
     pub(crate) fn exchange_reports(
         &mut self,
         state: &mut Replicated,

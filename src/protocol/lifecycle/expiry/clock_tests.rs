@@ -62,7 +62,7 @@ fn ttls_keep_running_after_clocks_return() {
         cluster.pass(10 * SECOND);
         assert!(!shows(&mut cluster, 0, "lease"), "seed {seed}");
         assert!(!is_strong || !shows(&mut cluster, 0, "overtaken"), "seed {seed}");
-        // Set an absolute expiry time on a key that a stale expiry watermark would treat as expired.
+        // Set an absolute expiry time on a key that a stale expiry claim would treat as expired.
         cluster.hset(0, "hash", "a");
         cluster.expire(0, "hash", 600);
         cluster.pass(LONG);

@@ -1,12 +1,12 @@
-//! Retracts a member's expiry watermark after the clocks were set back. The parent module explains watermarks.
+//! Retracts a member's expiry claim after the clocks were set back. The parent module explains claims.
 //!
-//! A watermark that was published while all clocks were ahead has a time in the future. If it kept gaining dots, live
-//! keys would count as purgeable, and a write to such a key would drop its other fields and its TTL. The watermark
-//! cannot simply be dropped either, because another member may have relied on it to purge keys. So a member
+//! A claim that was published while all clocks were ahead has a time in the future. If it kept gaining dots, live keys
+//! would count as purgeable, and a write to such a key would drop its other fields and its TTL. The claim cannot simply
+//! be dropped either, because another member may have relied on it to purge keys. So a member
 //!
 //! 1. lowers `judged`, which stops every member's `purgeable` from growing;
 //! 2. waits until all members have done so, and have agreed on the keys that all of them declare purgeable;
-//! 3. purges those keys, and then lowers the rest of its watermark.
+//! 3. purges those keys, and then lowers the rest of its claim.
 
 use super::{Expiry, Slice};
 use crate::protocol::gossip::Gossip;
@@ -20,14 +20,14 @@ use crate::protocol::store::index::Slot;
 use crate::protocol::wire::boundary::Output;
 
 impl Expiry {
-    /// Whether this node's watermark has a time that its clock has not reached.
+    /// Whether this node's claim has a time that its clock has not reached.
     pub(crate) fn claim_is_ahead(&self, state: &Replicated) -> bool {
         let (own, heard) = (&self.own, state.wall_heard());
         let claimed = own.judged.max(own.purgeable.until);
         WallTime(0) < heard && heard < claimed && state.wall() < claimed
     }
 
-    /// Takes the next step of the retraction, and returns the watermark to publish.
+    /// Takes the next step of the retraction, and returns the claim to publish.
     pub(crate) fn retract(
         &mut self,
         state: &mut Replicated,

@@ -1,4 +1,4 @@
-//! Scenario tests of key expiry and purging. The parent module explains watermarks and expiry markers.
+//! Scenario tests of key expiry and purging. The parent module explains claims and expiry markers.
 
 use std::collections::BTreeSet;
 
@@ -48,7 +48,7 @@ fn what_has_ended_is_forgotten_without_a_word() {
                 let store = cluster.shard(at).store();
                 assert_eq!((store.keys_live(), store.tombstones()), (0, 0));
                 assert_eq!(cluster.shard(at).counters().keys_expired, keys as u64 + 1);
-                // With few keys, the watermarks take more memory than the keys did.
+                // With few keys, the claims take more memory than the keys did.
                 assert!(keys == 10 || store.bytes() < before);
             }
             let written = counted(&cluster) - local;
@@ -187,7 +187,7 @@ fn older_records_do_not_bring_back_what_was_forgotten() {
     assert_eq!(cluster.cells(0), 2);
 }
 
-/// A new node adopts the watermark of the peer that it syncs from. So it does not mix a purgeable key's remaining cells
+/// A new node adopts the claim of the peer that it syncs from. So it does not mix a purgeable key's remaining cells
 /// with writes from nodes that have purged the key.
 #[test]
 fn who_is_filled_knows_what_is_ripe() {
@@ -534,7 +534,7 @@ fn memory_comes_back() {
     }
 }
 
-/// A watermark round-trips through its encoding, and truncated bytes are rejected.
+/// A claim round-trips through its encoding, and truncated bytes are rejected.
 #[test]
 fn a_claim_survives_encoding() {
     let mut dots = VersionVector::default();
