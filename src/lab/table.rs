@@ -1,14 +1,16 @@
-//! Tables for people: of rows with many columns.
+//! Formats the lab's wide result tables as text.
 //!
-//! On a terminal a table has lines, and where it is too wide the rows stand side by side, as many as there is
-//! room for; anywhere else it is plain columns without colours, so that `grep` and `awk` work on it.
+//! On a terminal a table has horizontal rules. If it is too wide, it is transposed and split into parts, each with as
+//! many of the rows as fit. Any other output gets plain columns without colours, so that `grep` and `awk` work on it.
 
 use comfy_table::{Cell, CellAlignment, ContentArrangement, Table, TableComponent, presets};
 
 use crate::lab::format::wrapped;
 
-/// A table for a terminal with so many `columns`, or for a file. The first `words` of `names` stand above words,
-/// the others above numbers; a row may be shorter.
+/// Formats a table for a terminal that is `columns` characters wide, or for a file if that is `None`.
+///
+/// `names` are the headers. The first `words` columns hold text and the others numbers. A row may have fewer cells than
+/// there are headers.
 pub(in crate::lab) fn fitted(
     names: &[&str],
     rows: &[Vec<String>],
@@ -27,9 +29,9 @@ pub(in crate::lab) fn fitted(
     parts.collect::<Vec<_>>().join("\n\n")
 }
 
-/// A table without lines in so many `columns`, of rows with a name and a cell for each title.
+/// Formats a table without rules, at most `columns` characters wide. Each row is a name and one cell per title.
 ///
-/// Titles take two lines. Columns for which there is no room continue in a further table.
+/// Titles take two lines. Columns that do not fit continue in a further table.
 pub(in crate::lab) fn compact(
     titles: &[&str],
     rows: &[(String, Vec<String>)],
@@ -54,7 +56,7 @@ pub(in crate::lab) fn compact(
     lines.map(|(name, cells)| line(name, width, cells, columns)).collect()
 }
 
-/// A name, padded to `width`, and its cells. A name that has no room beside them stands above them.
+/// Formats one row: its name, padded to `width`, and its cells. A name that does not fit goes on the line above.
 pub(super) fn line(name: &str, width: usize, cells: &str, columns: usize) -> String {
     let width = width.min(columns.saturating_sub(2 + cells.chars().count()));
     match name.chars().count() > width {
@@ -67,17 +69,16 @@ fn widest(texts: &[impl AsRef<str>]) -> usize {
     texts.iter().map(|it| it.as_ref().chars().count()).max().unwrap_or(0)
 }
 
-/// How many characters the lines of a table have.
+/// Returns the length of the table's longest line, in characters.
 fn width(table: &Table) -> usize {
     table.to_string().lines().map(|line| line.chars().count()).max().unwrap_or(0)
 }
 
-/// A table with a column for each of `rows`, for a terminal that has no room for as many columns as there are
-/// `names`.
+/// Builds the transposed table, with one column for each of `rows`, for a terminal that is too narrow for all `names`.
 fn side_by_side(names: &[&str], rows: &[Vec<String>]) -> Table {
     let mut table = Table::new();
     table.load_preset(presets::UTF8_HORIZONTAL_ONLY);
-    // One below the names is enough.
+    // Keep the rule below the header, and remove those between rows.
     for line in [
         TableComponent::HorizontalLines,
         TableComponent::LeftBorderIntersections,
@@ -89,7 +90,7 @@ fn side_by_side(names: &[&str], rows: &[Vec<String>]) -> Table {
     table.set_content_arrangement(ContentArrangement::Disabled);
     let mut group = "";
     for (at, name) in names.iter().enumerate() {
-        // Percentiles are named after the first of them.
+        // Only the p50 header names the metric. Repeat that name for p90, p99 and max.
         group = name.strip_suffix(" p50").unwrap_or(group);
         let is_bare = matches!(*name, "p90" | "p99" | "max");
         let name = if is_bare { format!("{group} {name}") } else { (*name).to_owned() };
@@ -104,7 +105,8 @@ fn side_by_side(names: &[&str], rows: &[Vec<String>]) -> Table {
     table
 }
 
-/// A table without lines off a terminal; the columns after `words` are numbers, to the right.
+/// Creates an empty table, with rules only on a terminal. The columns after the first `words` hold numbers and are
+/// right-aligned, as is the second column.
 fn plain_table(terminal: bool, names: &[&str], words: usize) -> Table {
     let mut table = Table::new();
     table.load_preset(if terminal { presets::UTF8_HORIZONTAL_ONLY } else { presets::NOTHING });
@@ -117,7 +119,7 @@ fn plain_table(terminal: bool, names: &[&str], words: usize) -> Table {
     table
 }
 
-/// Adds a row, filled up with empty cells.
+/// Adds a row, padded with empty cells.
 fn add_row(table: &mut Table, mut row: Vec<String>, columns: usize) {
     row.resize(columns, String::new());
     table.add_row(row);
