@@ -46,7 +46,7 @@
 //! - `internal-docs`: also documents the modules that a node is built from. They stay public and compatible.
 
 #![cfg_attr(not(windows), forbid(unsafe_code))]
-// The lower layers have items that only the program uses. The default build finds what nobody uses.
+// The lower layers have items that only the binary uses. The default build still reports dead code.
 #![cfg_attr(
     not(feature = "cli"),
     allow(dead_code, unused_imports, reason = "the program is left out")
@@ -55,7 +55,7 @@
 // FaceTwit names the public API by the paths that another crate would use.
 extern crate self as quorumor;
 
-/// Replaces the standard macro in all modules. That one blocks on a paused terminal, and panics on a closed one.
+/// Replaces the standard `eprintln!` in all modules, which blocks on a paused terminal and panics on a closed one.
 #[cfg(all(feature = "cli", not(test)))]
 macro_rules! eprintln {
     ($($text:tt)*) => {
