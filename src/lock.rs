@@ -1,14 +1,13 @@
-//! The lock between threads, and how to wait under it: the standard library's, but a thread that has
-//! panicked does not poison it for the others.
+//! Wraps the standard library's `Mutex` and `Condvar` so that a panicking thread does not poison the lock.
 //!
-//! `parking_lot`, which the cells and lists of readers use, gives the processor away while it waits for a lock.
-//! Where more threads want to run than there are processors, the system then lets others run for some ten
-//! milliseconds, although the lock is held for ten microseconds. This one sleeps until it is free.
+//! `parking_lot`, which is used for the cells and for lists with many readers, yields the CPU while it waits for a
+//! lock. With more runnable threads than CPUs, the scheduler then runs other threads for about 10 ms, although the lock
+//! is held for 10 µs. The standard mutex instead sleeps until the lock is free.
 
 use std::sync::{self, MutexGuard, PoisonError, TryLockError};
 use std::time::Instant;
 
-/// A lock that is held for a moment, and never across an await.
+/// A mutex without poisoning. Hold it briefly, and never across an `.await`.
 #[derive(Debug, Default)]
 pub(crate) struct Mutex<T>(sync::Mutex<T>);
 
@@ -21,7 +20,7 @@ impl<T> Mutex<T> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The same, unless another thread has it.
+    /// Acquires the lock, or returns `None` if another thread holds it.
     pub(crate) fn try_lock(&self) -> Option<MutexGuard<'_, T>> {
         match self.0.try_lock() {
             Ok(guard) => Some(guard),
@@ -31,7 +30,7 @@ impl<T> Mutex<T> {
     }
 }
 
-/// Waits for what another thread changes under a [`Mutex`].
+/// A condition variable for use with [`Mutex`].
 #[derive(Debug, Default)]
 pub(crate) struct Condvar(sync::Condvar);
 
@@ -44,7 +43,7 @@ impl Condvar {
         self.0.wait(guard).unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// As [`Condvar::wait`], but no longer than until then.
+    /// Like [`Condvar::wait`], but returns at `until` at the latest.
     pub(crate) fn wait_until<'a, T>(
         &self,
         guard: MutexGuard<'a, T>,
