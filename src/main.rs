@@ -7,14 +7,15 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// How long freed memory stays resident. With mimalloc's 1 s, the buffers of a burst stay until the next one.
 const PURGE_DELAY_MILLISECONDS: std::ffi::c_long = 30;
 
-/// mimalloc acts on that delay late, and never in an idle node. Beside large values, 5 s here cost 40 MB at the peak.
+/// How often a purge is forced. mimalloc applies the purge delay late, and never in an idle node. With large values, an
+/// interval of 5 s raised peak memory by 40 MB.
 const PURGE_INTERVAL: std::time::Duration = std::time::Duration::from_millis(500);
 
 fn main() -> std::process::ExitCode {
     if std::env::var_os("MIMALLOC_PURGE_DELAY").is_none() {
         mimalloc::option_set(mimalloc::sys::mi_option_purge_delay, PURGE_DELAY_MILLISECONDS);
     }
-    // Without the thread, memory only returns later.
+    // If the thread cannot start, freed memory merely returns to the system later.
     let _ = std::thread::Builder::new().name("purge".to_owned()).spawn(keep_purging);
     quorumor::cli::main()
 }
