@@ -51,7 +51,8 @@ pub(crate) fn decode_named<'de, T: Deserialize<'de>>(bytes: &'de [u8]) -> Result
 
 /// Fails unless the first value is nested less than `depth_max` deep.
 ///
-/// The limit of `rmp_serde` leaves out enums. Read without a type, a variant is a map, and counts.
+/// The depth limit of `rmp_serde` does not count enums. This check therefore reads the value without a type, so that
+/// each variant appears as a map and is counted.
 pub(crate) fn check_depth(bytes: &[u8], depth_max: usize) -> Result<(), Error> {
     let mut reader = rmp_serde::Deserializer::from_read_ref(bytes);
     reader.set_max_depth(depth_max);

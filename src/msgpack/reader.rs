@@ -56,6 +56,7 @@ impl<'de> Reader<'de> {
         self.rest.first().copied().map(Marker::from_u8).ok_or_else(truncated)
     }
 
+    /// Consumes the next byte if it is `marker`, and returns whether it was.
     fn skip(&mut self, marker: Marker) -> bool {
         self.rest.strip_prefix(&[marker.to_u8()]).map(|rest| self.rest = rest).is_some()
     }
@@ -75,6 +76,7 @@ impl<'de> Reader<'de> {
         self.rest.split_off(..length.map_err(fail)? as usize).ok_or_else(truncated)
     }
 
+    /// Reads the bytes of a 128-bit integer, which `rmp_serde` writes as a byte string.
     fn wide(&mut self) -> Result<[u8; 16]> {
         self.bytes()?.try_into().map_err(|_| fail(Cause::OutOfRange))
     }
@@ -85,6 +87,7 @@ impl<'de> Reader<'de> {
         self.open(length)
     }
 
+    /// Enters an array or map of `length` items, after checking the depth limit and the remaining input.
     fn open(&mut self, length: u32) -> Result<Items<'_, 'de>> {
         if self.depth_left <= 1 {
             return Err(fail(Cause::DepthLimitExceeded));
