@@ -1,15 +1,16 @@
-//! Keeps a data directory out of a cluster that it does not belong to.
+//! Prevents a node from joining a cluster that its data directory does not belong to.
 //!
-//! The secret and the cluster name say which cluster a node was *told* to join. Its *home* is the
-//! discovery tag under which its data was first stored. A node is *changed* if its home is none of its
-//! current tags. A changed node links only with peers that have the same home or a member in common.
-//! The rule is permanent, so nodes that were moved together link with each other and with nobody else.
+//! The secret and the cluster name determine the discovery tag of the cluster that a node is *configured* to join. The
+//! node's *original cluster ID* (the `home` fields) is the tag under which its data was first stored. A node is
+//! *changed* if that ID matches none of its current tags. A changed node links only with peers that have the same
+//! original cluster ID or a member in common. The rule is permanent, so nodes that were reconfigured together link with
+//! each other and with no others.
 //!
-//! An *empty* node links with anybody, and takes the home of the first peer that is not empty. It can
+//! An *empty* node links with any peer, and adopts the original cluster ID of the first one that is not empty. It can
 //! therefore join a cluster whose secret has changed, but cannot connect two clusters afterwards.
 //!
-//! Both ends decide from the same two [`Claim`]s, which travel after the hellos. This guards against
-//! mistakes, not against a holder of the secret.
+//! Both ends decide from the same two [`Claim`]s, which are appended to the hellos. The check guards against mistakes,
+//! not against an attacker who holds the secret.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -20,17 +21,17 @@ use super::hello::{Claim, Farewell, FarewellCode, Hello, Home};
 use super::{Net, Secret};
 use crate::protocol::id::NodeId;
 
-/// How the refusal begins. It shares its farewell code with other cluster mismatches, so that 0.2.0
+/// The prefix of the refusal message. The refusal shares its close code with other cluster mismatches, so that 0.2.0
 /// can print it.
 pub(super) const FOREIGN: &str = "foreign data directory";
 
-/// Member ids in a claim. Both ends send their lowest, so similar rosters overlap.
+/// The maximum number of member ids in a `Claim`. Both ends send their lowest ids, so that similar rosters overlap.
 const CLAIMED_MAX: usize = 16;
 
-/// What a node's stored state says about its cluster.
+/// The cluster membership recorded in a node's data directory.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Membership {
-    /// `None` stands for the current secret and name.
+    /// The original cluster ID. `None` stands for the ID of the current secret and name.
     pub(crate) home: Option<Home>,
     pub(crate) has_data: bool,
     /// The other members, including those that were retired or have left.
@@ -44,22 +45,23 @@ impl Membership {
     }
 }
 
-/// A node's side of the rule.
+/// This node's state for the cluster ID check.
 #[derive(Debug)]
 pub(super) struct Affiliation {
     id: NodeId,
-    /// One per secret.
+    /// The configured cluster IDs, one per secret.
     current: Vec<Home>,
     home: Home,
     is_empty: bool,
     merges: bool,
     roster: BTreeSet<NodeId>,
-    /// The members that came with an adopted home. The roster learns of them later.
+    /// The members listed by the peer whose cluster ID this node adopted. The roster learns of them later.
     inherited: BTreeSet<NodeId>,
 }
 
 impl Affiliation {
-    /// A node that is empty or `merges` makes its first secret and `cluster` its home.
+    /// Creates the state from the `stored` membership. If the node is empty or `merges` is set, its original cluster ID
+    /// is derived from `secret` and `cluster` instead.
     pub(super) fn new(
         id: NodeId,
         secret: &Secret,
@@ -94,7 +96,7 @@ impl Affiliation {
         }
     }
 
-    /// Refuses a peer whose data belongs to another cluster, in words that fit both ends.
+    /// Refuses a peer whose data belongs to another cluster. The message names both nodes, so either end can log it.
     pub(super) fn check(&self, name: &str, peer: NodeId, hello: &Hello) -> Result<(), Farewell> {
         let (ours, theirs) = (self.claim(), hello.claim.clone().unwrap_or_default());
         let is_ours = |id: &NodeId| *id == self.id || ours.members.contains(id);
@@ -114,7 +116,8 @@ impl Affiliation {
         Err(Farewell::new(FarewellCode::Cluster, reason))
     }
 
-    /// Joins the cluster of an accepted peer if only this node is empty. Returns whether the home changed.
+    /// Joins the cluster of an accepted peer, if this node is empty and the peer is not. Returns whether the original
+    /// cluster ID changed.
     fn adopt(&mut self, peer: NodeId, theirs: &Claim) -> bool {
         if !self.is_empty || theirs.empty {
             return false;
@@ -140,7 +143,8 @@ impl Net {
         Membership { home: Some(ours.home), has_data, members: ours.members().collect() }
     }
 
-    /// Ends the time in which the node links with any cluster, if it `has_data`. Cheap after that.
+    /// Marks the node as no longer empty if `has_data` returns true, so that it stops linking with arbitrary clusters.
+    /// Calls after that cost one atomic load.
     #[inline]
     pub(crate) fn note_data(&self, has_data: impl FnOnce() -> bool) {
         if !self.inner.had_data.load(Ordering::Relaxed) && has_data() {
@@ -158,14 +162,14 @@ impl Net {
         self.inner.affiliation.lock().members().any(|member| member == peer)
     }
 
-    /// Applies the rule to a peer that is about to be admitted.
+    /// Runs the cluster ID check on a peer that is about to be admitted. An empty node adopts the peer's ID.
     pub(super) fn affiliate(&self, peer: NodeId, hello: &Hello) -> Result<(), Farewell> {
         let mut ours = self.inner.affiliation.lock();
         ours.check(self.name(), peer, hello)?;
         let has_moved = ours.adopt(peer, &hello.claim.clone().unwrap_or_default());
         drop(ours);
         if has_moved {
-            // The other peers are empty too, and take the new home in their next handshake.
+            // The other peers are empty too, and adopt the new cluster ID in their next handshake.
             for link in self.links() {
                 link.close(&Farewell::new(
                     FarewellCode::Replaced,

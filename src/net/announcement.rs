@@ -1,6 +1,8 @@
-//! Tells a peer of a latency that a fault is about to add, so that its timeouts grow in time.
+//! Warns a peer of the latency that an injected link fault is about to add, so that the peer raises its timeouts in
+//! time.
 //!
-//! A measurement would come too late for such a jump. The announcement is a datagram of one byte that older versions ignore.
+//! A round-trip measurement would detect such a jump too late. The announcement is a one-byte datagram, which older
+//! versions ignore.
 
 use std::time::{Duration, Instant};
 
@@ -12,10 +14,11 @@ use crate::lock::Mutex;
 /// Marks a datagram of one byte as an announcement. The other bits count [`ANNOUNCEMENT_UNIT`]s.
 const ANNOUNCEMENT_FLAG: u8 = 0x80;
 const ANNOUNCEMENT_UNIT: Duration = Duration::from_millis(40);
-/// How often an added delay is announced again, and how long the peer believes it.
+/// How often an added delay is announced again.
 pub(super) const ANNOUNCEMENT_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a received announcement stays valid.
 const ANNOUNCEMENT_LIFETIME: Duration = Duration::from_secs(10);
-/// Packets that announce a change, in case the link loses some.
+/// How many packets announce a change, in case the link loses some.
 const ANNOUNCEMENT_COPIES: usize = 3;
 /// How long a change waits for those packets to leave. That normally takes well under 1 ms.
 const ANNOUNCEMENT_WAIT_MAX: Duration = Duration::from_millis(100);
@@ -27,7 +30,7 @@ pub(super) struct Announced {
     added: Mutex<Added>,
 }
 
-/// What faults add to the round trip, each with the time of its last announcement.
+/// The delays that faults at each end add to the round trip, each with the time of its last announcement.
 #[derive(Default)]
 struct Added {
     here: Option<(Duration, Instant)>,
@@ -35,22 +38,22 @@ struct Added {
 }
 
 impl Announced {
-    /// What faults at both ends add to the round trip.
+    /// Returns the total delay that faults at both ends add to the round trip.
     pub(super) fn delay(&self, now: Instant) -> Duration {
         let Added { here, by_peer } = *self.added.lock();
         let by_peer = by_peer.filter(|(_, at)| now < *at + ANNOUNCEMENT_LIFETIME);
         here.into_iter().chain(by_peer).map(|(delay, _)| delay).sum()
     }
 
-    /// Takes in a datagram of one byte, which may be an announcement.
+    /// Handles a one-byte datagram, which may be an announcement.
     pub(super) fn receive(&self, now: Instant, byte: u8) {
         if let Some(units) = byte.checked_sub(ANNOUNCEMENT_FLAG) {
             self.added.lock().by_peer = Some((ANNOUNCEMENT_UNIT * u32::from(units), now));
         }
     }
 
-    /// Announces that a fault here is about to add `delay` to the round trip, and blocks until the
-    /// announcement has left, so that the fault does not delay it. Not for the QUIC thread.
+    /// Announces that a local fault is about to add `delay` to the round trip. Blocks until the announcement has been
+    /// sent, so that the fault does not delay it. Must not be called on the QUIC thread.
     pub(super) fn announce_change(&self, connection: &Connection, delay: Duration) {
         let deadline = Instant::now() + ANNOUNCEMENT_WAIT_MAX;
         let sent = || connection.stats().frame_tx.datagram;

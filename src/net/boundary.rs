@@ -1,8 +1,6 @@
-//! The values that cross the boundary between this room and those above: what a node brings, what it
-//! hears, and what can be asked of it.
+//! The types that `net` shares with the layers above: configuration, events, statistics and errors.
 //!
-//! What must stay true: they are plain values, and every bound in [`Limits`] has a default that suits
-//! a LAN of ordinary machines.
+//! All of them are plain values, and every bound in [`Limits`] has a default that suits a LAN of ordinary machines.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -21,49 +19,49 @@ use super::socket::DatagramCount;
 use crate::protocol::id::NodeId;
 use crate::protocol::profile::ProfileError;
 
-/// What is called with everything that happens. It is called from the tasks that serve the
-/// connections: it must be short and must not block.
+/// The callback for all network events. The tasks that serve the connections call it, so it must be short and must not
+/// block.
 pub type Handler = Arc<dyn Fn(&Net, NetEvent) + Send + Sync>;
 
-/// What a node brings to the network.
+/// A node's network configuration.
 #[derive(Debug)]
 pub struct NetConfig {
-    /// Where to listen; port 0 takes any free one.
+    /// The address to listen on. Port 0 selects a free port.
     pub listen: SocketAddr,
-    /// Who this node is.
+    /// This node's key pair and id.
     pub identity: NodeIdentity,
-    /// What its cluster shares.
+    /// The cluster's shared secret.
     pub secret: Secret,
-    /// The cluster's name: two clusters with one secret do not merge by accident. Up to 128 bytes.
+    /// The cluster's name, which keeps two clusters with the same secret from merging by accident. Up to 128 bytes.
     pub cluster: String,
-    /// The node's name, for people. Up to 128 bytes.
+    /// The node's human-readable name. Up to 128 bytes.
     pub name: String,
-    /// The version of what is said over the links; a peer that speaks another one is refused.
+    /// The version (wire level) of the protocol that runs over the links. A peer that speaks another one is refused.
     pub version: u8,
-    /// What peers are told of this node when they meet it, for the layers above. Up to 4 KiB.
+    /// Opaque data of the layers above, sent to each peer in the handshake. Up to 4 KiB.
     pub hello: Vec<u8>,
     /// A network to emulate around this node.
     pub emulation: Option<Emulation>,
-    /// Bounds.
+    /// Limits on peers, frames and queues.
     pub limits: Limits,
 }
 
-/// Bounds on what a peer may cost.
+/// Limits on the resources that peers may use.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Peers linked at once.
+    /// The maximum number of linked peers.
     pub peers_max: usize,
-    /// The longest pushed frame, in bytes. A write larger than this goes by an exchange.
+    /// The maximum size of a pushed frame, in bytes. A larger write is sent in an exchange.
     pub push_frame_bytes_max: usize,
-    /// The longest frame of an exchange: the largest value that may be written, with room to spare.
+    /// The maximum size of an exchange's frame, in bytes: the largest value that may be written, plus a margin.
     pub exchange_frame_bytes_max: usize,
-    /// What may wait to be pushed to one peer; what does not fit is repaired by the next round.
+    /// The capacity of one peer's push queue, in bytes. The next round repairs pushes that do not fit.
     pub push_queue_bytes_max: usize,
-    /// What may wait in all exchanges with one peer together.
+    /// The total capacity of all exchange queues to one peer, in bytes.
     pub exchange_queue_bytes_max: usize,
-    /// What clients publish that may wait to be sent to one peer; what does not fit is gone.
+    /// The capacity of one peer's pub/sub queue, in bytes. Messages that do not fit are lost.
     pub talk_queue_bytes_max: usize,
-    /// Incomplete frames from one peer together. A peer that exceeds it is sent away.
+    /// The maximum total size of incomplete frames from one peer, in bytes. A peer that exceeds it is disconnected.
     pub receive_bytes_max: usize,
 }
 
@@ -81,105 +79,105 @@ impl Default for Limits {
     }
 }
 
-/// Which way a frame goes.
+/// How a frame is transported within a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Lane {
-    /// One long-lived stream in each direction: in order, and dropped when its queue is full.
+    /// One long-lived stream in each direction. Frames arrive in order, and are dropped when the queue is full.
     Push,
-    /// A stream of its own for each exchange and direction: in order within the exchange.
+    /// A separate stream for each exchange (a sequence of related frames) and direction. Frames arrive in order within
+    /// their exchange.
     Exchange {
-        /// Names the exchange on this link. Whoever opens it chooses; both sides' choices must not
-        /// collide (draw it at random, or keep odd and even apart).
+        /// Identifies the exchange on this link. The side that opens it chooses the id. The two sides' ids must not
+        /// collide: draw them at random, or give one side the odd numbers and the other the even ones.
         id: u64,
-        /// The sender sends no more on this exchange after this frame.
+        /// Whether this is the sender's last frame in the exchange.
         last: bool,
     },
-    /// One stream in each direction for what clients tell each other: in order, behind everything else
-    /// on the wire, and dropped when its queue is full. It arrives as an exchange.
+    /// One stream in each direction for pub/sub messages, with the lowest priority. Frames arrive in order, and are
+    /// dropped when the queue is full. The receiver sees them as an exchange.
     Talk,
-    /// A packet of its own: at once or not at all, in no order, never repeated. From two bytes (a
-    /// single one is the link's own probe) to what the path carries, which is at least
-    /// [`DATAGRAM_BYTES_MAX`]; anything else is refused as if there were no room.
+    /// A single packet: sent at once or dropped, unordered, and never retransmitted. The minimum size is 2 bytes,
+    /// because the link uses one-byte datagrams as probes. The maximum depends on the path, and is at least
+    /// [`DATAGRAM_BYTES_MAX`]. Any other size is refused as if the queue were full.
     Datagram,
 }
 
-/// The exchange that goes before all others: for short frames for which somebody waits.
+/// The id of the exchange with the highest priority, for short frames that a request is waiting for.
 pub const URGENT_EXCHANGE: u64 = u64::MAX - 1;
 
-/// The longest frame of [`Lane::Datagram`] that every path carries, in bytes: QUIC's smallest packet
-/// of 1,200 less what QUIC itself writes into it.
+/// The largest [`Lane::Datagram`] frame that every path carries, in bytes: QUIC's minimum packet size of 1,200 minus
+/// QUIC's own overhead.
 pub const DATAGRAM_BYTES_MAX: usize = 1_100;
 
-/// What became of a frame that was to be sent.
+/// The result of sending a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[must_use = "a frame that was not queued is gone"]
 pub enum Sent {
-    /// It waits for its turn on the wire. It still is lost if the link breaks.
+    /// The frame was queued. It is still lost if the link breaks.
     Queued,
-    /// The queue of that peer is full, too many exchanges are open, or the frame has a length that
-    /// its lane does not carry.
+    /// The peer's queue is full, too many exchanges are open, or the frame's size is invalid for its lane.
     QueueFull,
     /// There is no link to that peer.
     NotConnected,
 }
 
-/// What the handler hears.
+/// An event passed to the handler.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NetEvent {
-    /// There is a link to a peer.
+    /// A link to a peer has come up.
     Up {
-        /// Who it is, by its certificate.
+        /// The peer's id, from its certificate.
         peer: NodeId,
-        /// What it calls itself.
+        /// The name that the peer reported.
         name: String,
-        /// Where it is.
+        /// The peer's address.
         address: SocketAddr,
         /// The round trip measured during the handshake.
         round_trip: Duration,
-        /// What its layers above wanted us to know ([`NetConfig::hello`]).
+        /// The peer's opaque handshake data ([`NetConfig::hello`]).
         hello: Bytes,
     },
     /// The link to a peer is gone; the addresses given to [`Net::dial`] are tried again.
     Down {
-        /// Who it was.
+        /// The peer's id.
         peer: NodeId,
-        /// Why, for people.
+        /// A human-readable reason.
         reason: String,
     },
     /// A frame arrived.
     Frame {
-        /// From whom.
+        /// The sender.
         peer: NodeId,
-        /// On which way.
+        /// The lane that the frame arrived on.
         lane: Lane,
-        /// Its contents. They may share memory with frames that came along: copy what is kept.
+        /// The contents. They may share a buffer with other frames, so copy any part that is retained.
         bytes: Bytes,
     },
-    /// Another running node has our identity and has been running longer: this one has to end.
-    /// Several peers may say so.
+    /// Another running node has this node's identity and has been running longer, so this node must shut down. Several
+    /// peers may report this.
     GivesWay {
-        /// Who has, for people.
+        /// A human-readable explanation that names the other node.
         why: String,
     },
-    /// Somebody was not let in, or did not let us in.
+    /// This node refused a connection, or a peer refused this node.
     Refused {
-        /// Where it is.
+        /// The remote address.
         address: SocketAddr,
-        /// The kind, as counted.
+        /// The category under which the refusal is counted.
         reason: RefusedReason,
-        /// Why, for people.
+        /// A human-readable explanation.
         why: String,
     },
 }
 
-/// A linked peer, as of now.
+/// A snapshot of the link to one peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerInfo {
-    /// Who it is.
+    /// The peer's id.
     pub id: NodeId,
-    /// What it calls itself.
+    /// The name that the peer reported.
     pub name: String,
-    /// Where it is.
+    /// The peer's address.
     pub address: SocketAddr,
     /// The smoothed round trip.
     pub round_trip: Duration,
@@ -189,19 +187,19 @@ pub struct PeerInfo {
     pub sent: DatagramCount,
     /// UDP packets and bytes received on this link.
     pub received: DatagramCount,
-    /// UDP packets that were sent and taken for lost.
+    /// Sent UDP packets that QUIC has declared lost.
     pub lost_datagrams: u64,
-    /// Frames queued for it so far.
+    /// Frames queued for the peer so far.
     pub frames_sent: u64,
-    /// Frames that came from it so far.
+    /// Frames received from the peer so far.
     pub frames_received: u64,
-    /// What waits to be pushed, in bytes.
+    /// Bytes in the push queue.
     pub push_queue_bytes: usize,
-    /// What waits in exchanges, in bytes.
+    /// Bytes in all exchange queues.
     pub exchange_queue_bytes: usize,
 }
 
-/// What a node has done on the network so far.
+/// A node's network counters since it started.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NetStats {
     /// UDP packets handed to the socket, handshakes and keep-alives included.
@@ -210,47 +208,47 @@ pub struct NetStats {
     pub received: DatagramCount,
     /// Frames queued for peers.
     pub frames_sent: u64,
-    /// Frames that found their queue full or were too long for their lane.
+    /// Frames dropped because their queue was full or they were too long for their lane.
     pub frames_dropped: u64,
     /// Links that came up.
     pub links_up: u64,
     /// Refusals by reason.
     pub refused: BTreeMap<RefusedReason, u64>,
-    /// What the emulated network did, if there is one.
+    /// The counters of the emulated network, if there is one.
     pub emulation: Option<EmulationCount>,
 }
 
-/// Says why a node is not on the network.
+/// An error in setting up a node's network.
 #[derive(Debug, thiserror::Error)]
 pub enum NetError {
-    /// Another program, or another node, listens there.
+    /// Another program or node is listening on the address.
     #[error("{address} is in use: another node or program listens there; choose another port")]
     PortInUse {
-        /// Where we wanted to listen.
+        /// The requested listen address.
         address: SocketAddr,
     },
     /// The socket could not be opened.
     #[error("cannot listen on {address}: {source}")]
     Listen {
-        /// Where we wanted to listen.
+        /// The requested listen address.
         address: SocketAddr,
-        /// What the operating system said.
+        /// The operating system's error.
         source: io::Error,
     },
-    /// A name or the hello is not acceptable.
+    /// A name or the handshake data is invalid.
     #[error("the {what} {value:?} cannot be used: {problem}")]
     Name {
-        /// "cluster name", "node name", "hello".
+        /// The invalid setting: "cluster name", "node name" or "hello".
         what: &'static str,
-        /// What was given.
+        /// The rejected value.
         value: String,
-        /// What is wrong with it.
+        /// Why the value is invalid.
         problem: &'static str,
     },
     /// The keys or certificates could not be set up.
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    /// There is no such profile, or it is wrong.
+    /// The profile does not exist or is invalid.
     #[error(transparent)]
     Profile(#[from] ProfileError),
     /// The profile's file could not be read.
@@ -258,7 +256,7 @@ pub enum NetError {
     ProfileFile {
         /// The file.
         path: PathBuf,
-        /// What the operating system said.
+        /// The operating system's error.
         source: io::Error,
     },
 }

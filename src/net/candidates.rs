@@ -1,21 +1,19 @@
-//! Which addresses are worth dialling, and how often: the table behind `dial`.
+//! The table of addresses that `dial` tries, with their lifetimes and rate limits.
 //!
-//! Addresses come with three degrees of trust. A *seed* was named by whoever runs this node: it is
-//! kept for ever, or while its host name resolves to it.
-//! An address that a member *told* of, and one that was *heard* on the LAN from
-//! anybody at all, are hints: they are dialled at a bounded rate and forgotten when nobody answers.
-//! Each kind has a share of the table of its own, so that hints cannot push out seeds, nor what is
-//! shouted on the LAN what members say.
+//! Addresses have three levels of trust. A *seed* is configured by the operator, and is kept for ever, or while its
+//! host name resolves to it. Addresses reported by a member, and addresses discovered on the LAN, where any host can
+//! announce them, are *hints*. Hints are dialled at a bounded rate and expire if unanswered. Each source has its own
+//! quota, so hints cannot displace seeds, and LAN announcements cannot displace members' reports.
 //!
-//! A hint that led to a link becomes *met*. A member that was met and lost is looked for a day long,
-//! and the last few of them for ever, so that isolation heals even where no seed was named. An
-//! address *remembered* from an earlier run starts as met.
+//! A hint that has led to a link is *confirmed*. After the link is lost it is redialled for a day, and the last few
+//! confirmed hints for ever, so that an isolated node reconnects even without a seed. An address *remembered* from an
+//! earlier run starts as confirmed.
 //!
-//! What must stay true: any number of hints costs a bounded table, bounded tasks (one per entry) and
-//! a bounded number of dials per second; the time comes in as a value, so that this can be shown.
+//! Invariant: however many hints arrive, the table size, the tasks (one per entry) and the dials per second are
+//! bounded. Time is passed in as a value, so that tests can show this.
 //!
-//! Left out: judging who tells the truth. A flood can crowd out honest hints while it lasts; the
-//! share per source makes that take many sources, and seeds are not touched.
+//! Hints are not authenticated. A flood can crowd out honest hints while it lasts, but the quota per sender means that
+//! this takes many senders, and seeds are unaffected.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
@@ -23,37 +21,37 @@ use std::time::{Duration, Instant};
 
 use crate::protocol::id::NodeId;
 
-/// Addresses named by whoever runs the node. Each has a task of about 2 kB.
+/// The maximum number of seeds. Each has a task of about 2 kB.
 const SEEDS_MAX: usize = 1024;
-/// Addresses that members told of: as many as one of their messages may hold.
+/// The maximum number of addresses reported by members: as many as one of their messages may hold.
 const TOLD_MAX: usize = 1024;
-/// Addresses heard on the LAN: 64 nodes with four addresses each. In a larger cluster the first
-/// links bring the rest, as members tell of each other.
+/// The maximum number of addresses discovered on the LAN: 64 nodes with 4 addresses each. In a larger cluster, the
+/// first linked members report the rest.
 const HEARD_MAX: usize = 256;
-/// Addresses heard from one source: the network cards of one machine, IPv4 and IPv6.
+/// The maximum number of discovered addresses from one sender: enough for one machine's interfaces, in IPv4 and IPv6.
 const HEARD_PER_SOURCE_MAX: usize = 16;
-/// How long a hint is dialled that never led to a link. It may come again after that.
+/// How long an unconfirmed hint is dialled. It may be added again after it has expired.
 pub(super) const HINT_LIFETIME: Duration = Duration::from_secs(120);
-/// How long a member that was met is looked for after it was lost.
+/// How long a confirmed hint is redialled after its link was lost.
 const MET_LIFETIME: Duration = Duration::from_secs(24 * 60 * 60);
-/// So many members that were met are looked for without an end.
+/// How many confirmed addresses are kept even after their lifetime.
 const MET_KEPT: usize = 8;
 /// The shortest time between two dials of a hint.
 pub(super) const HINT_DIAL_INTERVAL: Duration = Duration::from_secs(1);
-/// Dials of all hints together in one second: a packet of 1,200 bytes each, and few enough to go
-/// unnoticed by whoever is dialled by mistake.
+/// The dial rate of all unconfirmed hints together. Each dial is a packet of 1,200 bytes, and the rate is too low to
+/// disturb a host that is dialled by mistake.
 const HINT_DIALS_PER_SECOND: u32 = 64;
 
 /// Where an address comes from.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Source {
-    /// From whoever runs this node.
+    /// Configured by the operator.
     Seed,
-    /// From a member.
+    /// Reported by a member.
     Told,
-    /// From the LAN; the address that the packet came from.
+    /// Discovered on the LAN, in a packet from this sender.
     Heard(IpAddr),
-    /// From the data directory, which had this member there. Shares the room of [`Self::Told`].
+    /// Stored in the data directory as this member's address. Shares the quota of [`Self::Told`].
     Remembered(NodeId),
 }
 
@@ -66,29 +64,30 @@ impl Source {
     }
 }
 
-/// Names one stay of an address in the table, so that a task knows whether it is still its own.
+/// Identifies the dial task that owns an entry. An address that is added again gets a new ticket, which ends the old
+/// task.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Ticket(u64);
 
-/// What became of an address.
+/// The result of adding an address.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Added {
-    /// It is new: somebody has to dial it.
+    /// The caller must spawn a dial task with this ticket.
     New(Ticket),
-    /// It was there.
+    /// The address was already in the table.
     Known,
-    /// There is no room for more of its kind.
+    /// The quota of the address's source is used up.
     Full,
 }
 
-/// What to do about an address now.
+/// The next action of an address's dial task.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Turn {
-    /// Dial it.
+    /// Dial now.
     Dial,
-    /// Not before that instant.
+    /// Wait until this instant, and then check again.
     At(Instant),
-    /// It is no candidate any more.
+    /// Stop: the address has expired, or another task owns it.
     Gone,
 }
 
@@ -96,14 +95,14 @@ pub(super) enum Turn {
 struct Candidate {
     ticket: Ticket,
     source: Source,
-    /// When it came, or was last linked.
+    /// When the address was added or last linked.
     since: Instant,
     dialled: Option<Instant>,
-    /// Who answered there, once somebody did.
+    /// The peer that answered at this address, if any has.
     met: Option<NodeId>,
-    /// Who was said to be running there and has not linked since, and when that was said.
+    /// The node that was reported to be running at this address and has not linked since, and the time of the report.
     announced: Option<(NodeId, Instant)>,
-    /// How often it was added as a seed and not withdrawn: several names may share an address.
+    /// The seed's reference count, since several host names may resolve to one address.
     pins: usize,
 }
 
@@ -118,17 +117,17 @@ impl Candidate {
     }
 }
 
-/// The table.
+/// The addresses that a node dials.
 #[derive(Debug, Default)]
 pub(super) struct Candidates {
     entries: HashMap<SocketAddr, Candidate>,
     tickets: u64,
-    /// The second in which hints are counted, and how many were dialled in it.
+    /// The start of the current 1 s rate-limit window, and the number of hints dialled in it.
     window: Option<(Instant, u32)>,
 }
 
 impl Candidates {
-    /// Takes an address in. One that is there already keeps the better of its two sources.
+    /// Adds an address. An existing entry keeps the more trusted of the two sources.
     pub(super) fn add(&mut self, address: SocketAddr, source: Source, now: Instant) -> Added {
         if let Some(known) = self.entries.get(&address) {
             let better = match (known.source, source) {
@@ -143,7 +142,7 @@ impl Candidates {
                 && let Some(known) = self.entries.get_mut(&address)
                 && let Source::Remembered(_) = std::mem::replace(&mut known.source, source)
             {
-                // Its task accepts members only, so another takes over.
+                // The dial task of a remembered address accepts only members, so a new task replaces it.
                 self.tickets += 1;
                 known.ticket = Ticket(self.tickets);
                 added = Added::New(known.ticket);
@@ -189,13 +188,12 @@ impl Candidates {
         }
     }
 
-    /// Whether one more from there fits. Looks at what has expired only when it is full.
+    /// Whether another address from `source` fits. Removes expired hints, but only if the quota is used up.
     fn has_room(&mut self, source: Source, now: Instant) -> bool {
         if self.fits(source) {
             return true;
         }
-        // A full table is swept at most once for each that expires: the sweep is as long as the
-        // table, which is short.
+        // A full table is swept at most once per expired entry. The sweep is linear, and the table is small.
         let expired = |it: &Candidate| it.expires().is_some_and(|at| at <= now);
         if self.entries.values().any(|it| it.met.is_none() && expired(it)) {
             self.entries.retain(|_, it| it.met.is_some() || !expired(it));
@@ -219,7 +217,7 @@ impl Candidates {
         }
     }
 
-    /// Whether an address may be dialled now; if so, that is noted as done.
+    /// Returns the next action for an address. If that is to dial, counts the dial against the rate limits.
     pub(super) fn turn(&mut self, address: SocketAddr, ticket: Ticket, now: Instant) -> Turn {
         let Some(candidate) = self.entries.get(&address).filter(|it| it.ticket == ticket) else {
             return Turn::Gone;
@@ -254,7 +252,7 @@ impl Candidates {
             || self.entries.values().filter(|it| it.met.is_some()).count() > MET_KEPT
     }
 
-    /// A member answered there.
+    /// Confirms an address: records that `peer` answered there, and restarts its lifetime.
     pub(super) fn met(&mut self, address: SocketAddr, ticket: Ticket, peer: NodeId, now: Instant) {
         if let Some(candidate) = self.entries.get_mut(&address).filter(|it| it.ticket == ticket) {
             candidate.met = Some(peer);
@@ -262,25 +260,25 @@ impl Candidates {
         }
     }
 
-    /// Notes that `node` is said to be running at a known address.
+    /// Records that `node` is reported to be running at a known address.
     pub(super) fn announce(&mut self, address: SocketAddr, node: NodeId, now: Instant) {
         self.entries.entry(address).and_modify(|it| it.announced = Some((node, now)));
     }
 
-    /// Forgets where `node` was said to be, once it has linked.
+    /// Clears the reports about `node`, once it has linked.
     pub(super) fn withdraw_announcements(&mut self, node: NodeId) {
         for candidate in self.entries.values_mut() {
             candidate.announced.take_if(|(announced, _)| *announced == node);
         }
     }
 
-    /// The node that was lately said to be running there.
+    /// Returns the node that was recently reported to be running at `address`.
     pub(super) fn announced(&self, address: SocketAddr, now: Instant) -> Option<NodeId> {
         let (node, at) = self.entries.get(&address)?.announced?;
         (now < at + HINT_LIFETIME).then_some(node)
     }
 
-    /// The member that an earlier run had there, if nothing else speaks for the address.
+    /// Returns the member that had `address` in an earlier run, unless another source has supplied the address since.
     pub(super) fn remembered(&self, address: SocketAddr) -> Option<NodeId> {
         self.entries.get(&address)?.source.remembered()
     }
@@ -292,12 +290,12 @@ impl Candidates {
         }
     }
 
-    /// Whether the address is still the one that was given this ticket.
+    /// Whether `ticket` is still the current ticket of `address`.
     pub(super) fn holds(&self, address: SocketAddr, ticket: Ticket) -> bool {
         self.entries.get(&address).is_some_and(|it| it.ticket == ticket)
     }
 
-    /// Whether the address was named by whoever runs the node.
+    /// Whether the operator configured this address.
     pub(super) fn is_seed(&self, address: SocketAddr) -> bool {
         self.entries.get(&address).is_some_and(|it| it.source == Source::Seed)
     }
@@ -333,7 +331,8 @@ mod tests {
         }
     }
 
-    /// Plays the tasks of all entries for `seconds` of 10 ms each, and counts the dials.
+    /// Simulates the dial tasks of all entries for `seconds`, in steps of 10 ms. Returns the dial times of each
+    /// address.
     fn dial_all(
         table: &mut Candidates,
         tickets: &[(SocketAddr, Ticket)],
@@ -352,8 +351,8 @@ mod tests {
         dials
     }
 
-    /// 100,000 fake addresses from one source or from as many sources take a bounded table, at most
-    /// a dial per second each and 64 for all together, leave seeds alone, and are forgotten.
+    /// With 100,000 fake addresses, from one sender or from as many, the table stays bounded. Each hint is dialled at
+    /// most once per second, and all together 64 times. Seeds are unaffected, and the hints expire.
     #[test]
     fn a_flood_of_hints_is_bounded_in_memory_and_dials() {
         let began = Instant::now();
@@ -388,8 +387,8 @@ mod tests {
         }
     }
 
-    /// Seeds never expire; a hint that nobody answers at does, even when it is heard again and
-    /// again; one that led to a link is kept for a day, and the last few for ever.
+    /// Seeds never expire. An unanswered hint expires even if it is reported repeatedly. A confirmed hint is kept for a
+    /// day, and the last few for ever.
     #[test]
     fn hints_expire_and_seeds_do_not() {
         let began = Instant::now();
@@ -420,7 +419,7 @@ mod tests {
         assert_eq!(table.turn(address(1), seed, year), Turn::Dial);
     }
 
-    /// Hints take no place of seeds, whichever came first, and an address rises to the better source.
+    /// Hints never use the seeds' quota, whichever came first, and an address is upgraded to the more trusted source.
     #[test]
     fn each_source_has_its_own_room() {
         let now = Instant::now();
@@ -446,7 +445,7 @@ mod tests {
         assert_eq!(table.hints(), 0);
     }
 
-    /// A name that keeps moving leaves nothing behind and never withdraws another name's seed.
+    /// A host name whose address keeps changing leaves no stale entries, and never removes another name's seed.
     #[test]
     fn stale_addresses_of_a_name_are_dropped() {
         let now = Instant::now();
@@ -461,7 +460,7 @@ mod tests {
         assert_eq!((table.entries.len(), table.hints()), (3, 1));
     }
 
-    /// A task whose address was forgotten and came back does not dial beside the new task.
+    /// If an address expires and is added again, its old task does not dial alongside the new one.
     #[test]
     fn an_old_ticket_is_worth_nothing() {
         let began = Instant::now();

@@ -1,17 +1,17 @@
-//! How much may be on the way to a peer: Cubic, with patience for cuts.
+//! Congestion control: Cubic, adapted to recover quickly from a network cut.
 //!
-//! Cubic is right for a link that is narrow, and wrong for one that was cut. When a cut heals, all
-//! that was sent meanwhile is found lost at once, Cubic takes this for the worst congestion there
-//! is, and falls back to two packets. At the next cut two packets fill the window, and then not even
-//! a probe may be sent, until QUIC's own repetition comes round after seconds. So this wrapper
-//! - never lets the window fall below [`WINDOW_BYTES_MIN`], unless a queue on the path shows that loss is congestion;
-//! - takes "everything of a long time was lost" for an ordinary loss;
-//! - has a grace on top of the window, which grows by a packet or two with every probe of a silent
-//!   link (see `outage.rs`) and is taken back when the peer is heard again.
+//! Cubic suits a link with little bandwidth, but not one that was cut. When a cut heals, all packets sent during it are
+//! declared lost at once. Cubic treats this as persistent congestion and shrinks the window to 2 packets. At the next
+//! cut those 2 packets fill the window, so not even a probe can be sent until QUIC retransmits, seconds later. This
+//! wrapper therefore
+//! - keeps the window at or above [`WINDOW_BYTES_MIN`], unless queueing delay shows that the loss is due to congestion;
+//! - treats persistent congestion as an ordinary loss;
+//! - adds a *probe allowance* to the window, which grows by 2 packets with every probe of a silent link (see
+//!   `outage.rs`) and is reset when the peer responds.
 //!
-//! What must stay true: on a link that is merely narrow this is Cubic, down to the smallest window.
+//! Invariant: on a link that merely has little bandwidth this behaves as Cubic, down to the minimum window.
 //!
-//! Source: RFC 9002, section 7.6 (persistent congestion), which has the internet in mind.
+//! Source: RFC 9002, section 7.6 (persistent congestion), which is designed for the internet.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -24,19 +24,19 @@ use quinn_proto::RttEstimator;
 
 use super::outage::PULSE;
 
-/// What may be sent before the first acknowledgement: what a switch's buffer takes, instead of the
-/// internet's 14 kB.
+/// The initial window. It is sized for a switch's buffer, instead of the internet's 14 kB.
 const WINDOW_BYTES_FIRST: u64 = 128 << 10;
-/// What may always be on the way: some twenty packets of an Ethernet, a quarter of a second of a
-/// 1 Mbit/s link ...
+/// The minimum window in bytes: about 20 Ethernet packets, or 250 ms of a 1 Mbit/s link.
 const WINDOW_BYTES_MIN: u64 = 32 << 10;
-/// ... or so many packets, where they are larger: twice what a peer acknowledges at once.
+/// The minimum window in packets, which applies where packets are larger: twice the number that a peer acknowledges at
+/// once.
 const WINDOW_PACKETS_MIN: u64 = 16;
-/// The delay that shows a queue, and the least window behind one: many links may share it, as at a relay.
+/// The path counts as queueing when the round trip exceeds twice its minimum by this much.
 const QUEUE_DELAY: Duration = Duration::from_millis(20);
+/// The minimum window on a queueing path. It is small because many links may share the queue, as at a relay.
 const QUEUED_PACKETS_MIN: u64 = 4;
 
-/// What each probe of a silent link may add to what is on the way.
+/// How many packets each probe of a silent link adds to the window.
 const GRACE_PACKETS_PER_PROBE: u64 = 2;
 
 /// Makes a [`Patient`] for each connection.
@@ -56,7 +56,7 @@ impl ControllerFactory for PatientFactory {
     }
 }
 
-/// Cubic with patience.
+/// Cubic with a minimum window and a probe allowance.
 #[derive(Clone, Debug)]
 struct Patient {
     cubic: Cubic,
@@ -66,13 +66,13 @@ struct Patient {
     is_queued: bool,
 }
 
-/// What a connection shares with the tasks that watch and measure it.
+/// The state that a connection's congestion controller shares with the tasks that monitor the link.
 #[derive(Debug, Default)]
 pub(super) struct Watch {
     /// How many probes a silent link may send beyond its window.
     grace: AtomicU64,
-    /// The shortest wait for an acknowledgement since it was taken, which quinn reports to the controller only.
-    /// In microseconds and inverted, so that 0 is none.
+    /// The smallest round-trip sample since the last `take_sample`; quinn reports samples only to the controller.
+    /// Stored as the bitwise complement of the microseconds, so that 0 means no sample.
     sample: AtomicU64,
     /// Notified when the connection sends, at most once per [`PULSE`].
     pub(super) sent: Event,
@@ -90,7 +90,7 @@ impl Watch {
             .map(|it| Duration::from_micros(!it))
     }
 
-    /// Lets the next probe out, however full the window is.
+    /// Enlarges the window so that the next probe can be sent even if the window is full.
     pub(super) fn extend_grace(&self) {
         self.grace.fetch_add(1, Ordering::Relaxed);
     }

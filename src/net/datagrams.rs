@@ -14,7 +14,7 @@ use socket2::SockRef;
 
 use crate::system;
 
-/// How a socket is used.
+/// A socket's I/O mode: batched through quinn-udp, or one plain datagram per call.
 #[derive(Debug)]
 pub(super) enum Datagrams {
     Batched {
@@ -26,7 +26,7 @@ pub(super) enum Datagrams {
 }
 
 impl Datagrams {
-    /// Sets the socket's options, or does without them.
+    /// Sets the socket options for batching, or falls back to plain datagrams if the system refuses them.
     pub(super) fn of(socket: &std::net::UdpSocket) -> Self {
         let is_wildcard = socket.local_addr().is_ok_and(|it| it.ip().is_unspecified());
         let batched = |state| Self::Batched { state, is_wildcard };

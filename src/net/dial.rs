@@ -1,12 +1,12 @@
-//! Keeping addresses dialled: each candidate is tried until it is linked, and again when it is lost.
+//! Dials each candidate address until it is linked, and again whenever the link is lost.
 //!
-//! A candidate may be wrong, asleep, this node itself, or a second address of a peer that is linked
-//! already. One task per candidate tries it with growing pauses (with jitter, so that two nodes that
-//! lost each other do not collide for ever), rests unless it could replace the link (`paths`), and ends when the
-//! address turns out to be this node, or when the table of `candidates` has given it up.
+//! A candidate may be a wrong address, a node that is down, this node itself, or a second address of a linked peer. One
+//! task per candidate dials it with exponential backoff. Jitter keeps two nodes that lost their link from colliding for
+//! ever. While the peer is linked, the task is idle unless its address could replace the link (`paths`). The task ends
+//! when the address turns out to be this node, or when `candidates` has removed it.
 //!
-//! What must stay true: isolation heals by itself. A seed is never given up, and the pauses stay
-//! short enough that a healed network is noticed within seconds.
+//! Invariant: an isolated node reconnects without intervention. A seed is never abandoned, and the backoff stays short
+//! enough that a healed network is noticed within seconds.
 
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -30,19 +30,19 @@ use super::wait::{unless, until};
 use crate::protocol::id::NodeId;
 use crate::protocol::model::slack;
 
-/// From the first packet to the end of the TLS handshake. A second attempt finds a healed network
-/// sooner than QUIC's repetitions, which double.
+/// The timeout from the first packet to the end of the TLS handshake. A new attempt detects a healed network sooner
+/// than QUIC's retransmissions, whose interval doubles.
 const CONNECT_MAX: Duration = Duration::from_millis(2500);
-/// The first pause after an attempt that came to nothing; it doubles from there.
+/// The initial backoff after a failed attempt. It doubles with each further failure.
 const PAUSE_FIRST: Duration = Duration::from_millis(100);
-/// The longest pause before a peer that does not answer.
+/// The maximum backoff for a peer that does not answer.
 const PAUSE_MAX: Duration = Duration::from_secs(5);
-/// The pauses before a peer that refused us, or that we refused: somebody has to change something
-/// there before another attempt makes sense.
+/// The backoff range after either end refused the other. It is long because another attempt can succeed only after an
+/// operator has changed something.
 const REFUSED_PAUSE_FIRST: Duration = Duration::from_secs(5);
 const REFUSED_PAUSE_MAX: Duration = Duration::from_secs(60);
 
-/// Growing pauses.
+/// Exponential backoff between dial attempts.
 struct Pauses {
     next: Duration,
 }
@@ -52,13 +52,13 @@ impl Pauses {
         Self { next: PAUSE_FIRST }
     }
 
-    /// How long an attempt stays open beyond [`CONNECT_MAX`]: for the pause that would follow, and once
-    /// that is at its limit, long enough for the slowest supported link.
+    /// Returns how long an attempt stays open beyond [`CONNECT_MAX`]. That is the backoff that would follow it or, once
+    /// the backoff is at its maximum, enough time for the slowest supported link.
     fn grace(&self) -> Duration {
         if self.next < PAUSE_MAX { self.next.mul_f64(0.75) } else { 2 * PAUSE_MAX }
     }
 
-    /// The pause to make now: the growing one, give or take a quarter.
+    /// Returns the current backoff with ±25% jitter, and doubles it for the next call.
     fn next(&mut self, refused: bool) -> Duration {
         let (first, most) = match refused {
             true => (REFUSED_PAUSE_FIRST, REFUSED_PAUSE_MAX),
@@ -71,21 +71,21 @@ impl Pauses {
 }
 
 impl Net {
-    /// Keeps `address` dialled until the node closes, the table has given it up, or it turns out to
-    /// be this node.
+    /// Keeps dialling `address` until the node closes, the candidate is removed, or the address turns out to be this
+    /// node.
     pub(super) async fn keep_dialled(self, address: SocketAddr, ticket: Ticket) {
         let mut pauses = Pauses::new();
         let mut known = self.inner.candidates.lock().remembered(address);
         let (members_only, mut was_dialled) = (known.is_some(), false);
         while self.is_candidate(address, ticket) {
-            // Who came from there by itself is met as well.
+            // An incoming link from this address also confirms the candidate.
             known = known.or_else(|| self.linked_at(address));
             if self.link_for(address, known).is_some() {
                 self.met_at(address, ticket, known);
                 let (since, is_better) = (self.now(), self.rest(address, ticket, known).await);
                 self.met_at(address, ticket, known);
                 if !is_better {
-                    // A link that held deserves a quick redial; one that broke at once does not.
+                    // Reset the backoff, unless this task dialled the link and it broke right away.
                     if since.elapsed() > PAUSE_MAX || !was_dialled {
                         pauses = Pauses::new();
                     }
@@ -106,7 +106,7 @@ impl Net {
                 }
             }
             let mut healed = pin!(self.healing(address));
-            // An unanswered attempt stays open during the pause after it: the link may be slow.
+            // An unanswered attempt stays open during the backoff that follows it, because the link may just be slow.
             let (began, grace) = (self.now(), pauses.grace());
             let Some(met) = self.connect(address, members_only, grace, healed.as_mut()).await
             else {
@@ -147,8 +147,8 @@ impl Net {
         }
     }
 
-    /// Reports silence where a node is expected: at a seed that never linked, or one announced lately. A member
-    /// that is silent is merely down, unless this machine refuses to send to it.
+    /// Reports an unanswered dial if a node is expected at `address`: it is a seed that never linked, or was announced
+    /// recently. A silent member is merely down, and is reported only if this machine refuses to send to it.
     fn unanswered(&self, address: SocketAddr, known: Option<NodeId>) {
         let announced = self.inner.candidates.lock().announced(address, self.now());
         let is_expected = announced.is_some() || (known.is_none() && self.is_seed(address));
@@ -205,7 +205,8 @@ impl Net {
         false
     }
 
-    /// Makes one attempt; `None` if `healed` completes during the handshake, as a new one is faster.
+    /// Makes one connection attempt. Returns `None` if `healed` completes during the TLS handshake, because a new
+    /// attempt is then faster.
     pub(super) async fn connect(
         &self,
         address: SocketAddr,

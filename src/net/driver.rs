@@ -1,24 +1,25 @@
-//! The thread that QUIC runs on: sockets, timers and tasks of all nodes of this process.
+//! The QUIC thread: a small event loop for the sockets, timers and tasks of all nodes in this process.
 //!
-//! Its tasks used to run on the executor, above async-io. There, one packet took six waits of the
-//! reactor, each with a timer set and a notice read, and two hand-offs to async-io's own thread, which
-//! takes the sockets over whenever the executor has waited for half a millisecond. Here a turn is one
-//! wait, then all tasks that are ready, again and again until none is; a task that wakes another one
-//! on this thread costs no system call, and a wake from another thread costs one if this thread sleeps.
+//! The general executor, on async-io, is too slow for this. There one packet takes six reactor waits, each of which
+//! sets a timer and reads a notification, and two hand-offs to async-io's own thread, which takes over the sockets
+//! whenever the executor has waited for 0.5 ms. Here one iteration polls once, and then runs ready tasks until none is
+//! left. Waking a task from this thread costs no system call. Waking it from another thread costs one, and only if this
+//! thread is parked.
 //!
-//! What a client's write waits for does not wait for this thread to wake: whoever has sent it under a [`Cork`] runs
-//! the tasks that put it on the wire.
+//! The messages that a client's write waits for are not delayed by that wake-up: a thread that sends under a [`Cork`]
+//! runs the transmitting tasks inline.
 //!
-//! What must stay true:
-//! - A task is run by this thread only, unless it is *portable*, and never by two at a time. It must be short.
+//! Invariants:
+//! - Only this thread runs a task, unless the task is marked *portable*. A task never runs on two threads at once, and
+//!   each poll must be short.
 //! - Work of unknown length, such as anything under a shard's lock, is a *job*. Jobs run between tasks, so they hold no
-//!   link's lock, and the `watchdog` can give the event loop to a new thread meanwhile.
-//! - Between looking for the last time and falling asleep nothing is missed: both sides write their own
-//!   flag before they read the other's, in one total order (`SeqCst`).
-//! - A task that panics ends by itself and takes nobody along.
+//!   link's lock, and the `watchdog` can move the event loop to a new thread meanwhile.
+//! - No wake-up is lost between the last check for work and parking: both sides write their own flag before they read
+//!   the other's, in one total order (`SeqCst`).
+//! - A panic ends only the task that panicked.
 //!
-//! Left out: precision. The poll rounds up to whole milliseconds, which is fine for acknowledgements
-//! and losses; the emulated network keeps the finer timers of async-io.
+//! Timers are coarse. The poll rounds up to whole milliseconds, which is enough for acknowledgements and loss
+//! detection. The emulated network uses the finer timers of async-io.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, HashMap, VecDeque};
@@ -40,25 +41,27 @@ use super::watchdog::Watchdog;
 use crate::lock::Mutex;
 use crate::system;
 
-/// Events that one look brings: sockets are few, one per node.
+/// The maximum number of events per poll. There are few sockets: one per node.
 const EVENTS_MAX: usize = 64;
 
-/// How often the tasks that are ready are run before sockets and timers are looked at again.
+/// The maximum number of passes over the ready queue before sockets and timers are polled again.
 const ROUNDS_MAX: usize = 16;
 
-/// For how many of these rounds a wake is deferred: one for a writer, one for its connection.
+/// For how many passes a wake-up may be deferred: one for a stream's writer task and one for its connection's task.
 const DEFERRED_ROUNDS_MAX: usize = 2;
 
-/// How many tasks another thread runs in place of this one: a writer and a connection for each of eight other voters.
+/// The maximum number of tasks that another thread runs inline: a writer and a connection for each of 8 other voters.
 const STAND_IN_TASKS_MAX: usize = 16;
 
-/// How much too early an alarm may stay armed. Arming it again costs far less than a needless wake-up.
+/// A postponed timer keeps its registration only if that is early by less than this. Registering again costs far less
+/// than a needless wake-up.
 const EARLY_MAX: Duration = Duration::from_millis(1);
 
-/// Far longer than a busy machine delays a thread.
+/// The event loop counts as stalled once a timer is this overdue. That is far longer than a busy machine delays a
+/// thread.
 const STALL_TIME: Duration = Duration::from_secs(2);
 
-/// What the poll calls a wake from another thread; sockets have their number.
+/// The poll token of a wake-up from another thread. A socket's token is its number.
 const WOKEN: Token = Token(usize::MAX);
 
 static DRIVER: OnceLock<Result<Driver, ErrorKind>> = OnceLock::new();
@@ -66,19 +69,19 @@ static DRIVER: OnceLock<Result<Driver, ErrorKind>> = OnceLock::new();
 thread_local! {
     /// How many [`Cork`]s this thread has.
     static CORKS: Cell<usize> = const { Cell::new(0) };
-    /// Whether it has put tasks into the line meanwhile.
+    /// Whether this thread has enqueued work while corked.
     static HAS_ENQUEUED: Cell<bool> = const { Cell::new(false) };
-    /// Whether it runs the event loop now, and no job.
+    /// Whether this thread is running the event loop and is not inside a job.
     static IS_EVENT_LOOP: Cell<bool> = const { Cell::new(false) };
-    /// Whom it is to wake afterwards, each once.
+    /// The wakers to call when this thread uncorks, without duplicates.
     static DEFERRED: RefCell<VecDeque<Waker>> = const { RefCell::new(VecDeque::new()) };
 }
 
-/// While a thread has one, what it sends wakes nobody. When its last one is dropped, it puts what is urgent on the
-/// wire by itself, and wakes the thread of QUIC for the rest.
+/// A guard that defers wake-ups: while a thread holds one, its sends wake no other thread. When the thread drops its
+/// last cork, it transmits urgent frames inline and wakes the QUIC thread for the rest.
 ///
-/// For whoever sends under a lock, and drops this after the lock: a thread that is woken often takes the processor of
-/// the one that wakes it, and would then find the lock taken.
+/// Use it when sending under a lock, and drop it after the lock. A woken thread often preempts the thread that woke it,
+/// and would then find the lock still held.
 pub(crate) struct Cork(PhantomData<*const ()>);
 
 impl Cork {
@@ -87,7 +90,7 @@ impl Cork {
         Self(PhantomData)
     }
 
-    /// Wakes somebody once what this thread has sent is on its way; at once if it has no cork.
+    /// Calls `waker` after this thread's sends have been flushed, or at once if the thread holds no cork.
     pub(crate) fn wake_afterwards(waker: &Waker) {
         if CORKS.get() == 0 {
             return waker.wake_by_ref();
@@ -103,7 +106,7 @@ impl Cork {
 impl Drop for Cork {
     fn drop(&mut self) {
         let others = CORKS.get() - 1;
-        // Still corked: tasks wake each other.
+        // Run tasks before decrementing the count, so that they wake each other without waking the QUIC thread.
         if others == 0
             && HAS_ENQUEUED.get()
             && let Ok(driver) = driver()
@@ -119,14 +122,14 @@ impl Drop for Cork {
 }
 
 fn wake_deferred() {
-    // A thread that is ending has none.
+    // `try_with` fails on a thread that is exiting, which has no deferred wakers.
     while let Ok(Some(waker)) = DEFERRED.try_with(|deferred| deferred.borrow_mut().pop_front()) {
-        // As a task, one that panics takes nobody along.
+        // As with tasks, a waker's panic must not affect the others.
         let _ = catch_unwind(|| waker.wake());
     }
 }
 
-/// What the thread and everybody who wakes it share.
+/// The state shared between the QUIC thread and the threads that wake it.
 struct Driver {
     poll: Mutex<mio::Poll>,
     ready: Mutex<Vec<Arc<Task>>>,
@@ -141,10 +144,10 @@ struct Driver {
     next_timer: AtomicU64,
 }
 
-/// Starts the thread, unless it runs.
+/// Returns the driver, and starts its threads on the first call.
 ///
 /// # Errors
-/// When the system has no poll or no thread to give; then, and ever after.
+/// When the system cannot create the poll instance or a thread. All later calls then fail too.
 fn driver() -> io::Result<&'static Driver> {
     let started = DRIVER.get_or_init(|| {
         let start = || -> io::Result<Driver> {
@@ -185,7 +188,8 @@ pub(crate) fn is_event_loop() -> bool {
     IS_EVENT_LOOP.get()
 }
 
-/// For how long the event loop has stood still, if it is stalled. A running node always has a timer, which is then overdue.
+/// Returns how long the event loop has been stalled, if it is. A running node always has a timer, so a stall shows as
+/// an overdue timer.
 pub(crate) fn stalled_for() -> Option<Duration> {
     let (due, _) = *driver().ok()?.timers.lock().first_key_value()?.0;
     Some(due.elapsed()).filter(|it| *it >= STALL_TIME)
@@ -199,12 +203,12 @@ pub(crate) fn spawn_job(job: impl FnOnce() + Send + 'static) {
     }
 }
 
-/// Runs a task on the thread of QUIC.
+/// Spawns a task on the QUIC thread.
 pub(crate) fn spawn(future: impl Future<Output = ()> + Send + 'static) {
     start(Box::pin(future), false);
 }
 
-/// The same for one that any thread may run, as it only moves bytes and never calls a node's handler.
+/// Spawns a task that any thread may run. It must only move bytes, and never call a node's handler.
 pub(super) fn spawn_portable(future: Pin<Box<dyn Future<Output = ()> + Send>>) {
     start(future, true);
 }
@@ -215,14 +219,14 @@ fn start(future: Pin<Box<dyn Future<Output = ()> + Send>>, is_portable: bool) {
             let (future, queued) = (Mutex::new(Some(future)), AtomicBool::new(true));
             driver.enqueue(Arc::new(Task { future, queued, is_portable }));
         }
-        // A node without it has not come so far as to have tasks.
+        // Without the driver, a node fails to bind before it spawns any task.
         Err(error) => log::error!("cannot start the QUIC thread: {error}"),
     }
 }
 
 struct Task {
     future: Mutex<Option<Pin<Box<dyn Future<Output = ()> + Send>>>>,
-    /// Whether it stands in the line.
+    /// Whether the task is in the ready queue.
     queued: AtomicBool,
     /// Whether any thread may run it.
     is_portable: bool,
@@ -244,14 +248,14 @@ impl Wake for Task {
 
 impl Task {
     fn run(self: Arc<Self>) {
-        // Who wakes it from here on has it run again.
+        // Clear the flag first, so that a wake-up during the poll queues the task again.
         self.queued.store(false, Ordering::SeqCst);
         let waker = Waker::from(Arc::clone(&self));
         let mut future = self.future.lock();
         let Some(running) = future.as_mut() else { return };
         let mut context = Context::from_waker(&waker);
         let poll = || running.as_mut().poll(&mut context);
-        // It is dropped in either case, so nobody sees what a panic has left.
+        // The future is dropped after a panic, as after completion, so no broken state can be observed.
         if let Ok(Poll::Pending) = catch_unwind(AssertUnwindSafe(poll)) {
             return;
         }
@@ -272,7 +276,8 @@ impl Driver {
         }
     }
 
-    /// Runs portable tasks in place of the thread while that sleeps, and wakes it for what is left.
+    /// Runs portable tasks on the calling thread while the QUIC thread is parked, and unparks it for any remaining
+    /// work.
     fn stand_in(&self) {
         for _ in 0..STAND_IN_TASKS_MAX {
             let mut ready = self.ready.lock();
@@ -302,11 +307,11 @@ impl Driver {
         IS_EVENT_LOOP.set(true);
         let mut events = Events::with_capacity(EVENTS_MAX);
         let mut ready = Vec::new();
-        // For good: this thread looks at the line by itself.
+        // This thread stays corked, because it checks the ready queue itself.
         let _cork = Cork::new();
         loop {
             let timeout = self.doze();
-            // Who is woken here finds this thread asleep, and may stand in for it.
+            // A thread woken here sees the QUIC thread as parked, and may run its tasks inline.
             HAS_ENQUEUED.set(false);
             wake_deferred();
             if HAS_ENQUEUED.get() {
@@ -345,7 +350,7 @@ impl Driver {
         }
     }
 
-    /// Returns whether this thread still has the event loop.
+    /// Runs the queued jobs. Returns `false` if the watchdog has moved the event loop to another thread meanwhile.
     fn run_jobs(&self) -> bool {
         if self.jobs.lock().is_empty() {
             return true;
@@ -354,7 +359,7 @@ impl Driver {
         let has_loop = self.watchdog.run(|is_replaced| {
             let next = || if is_replaced() { None } else { self.jobs.lock().pop_front() };
             while let Some(job) = next() {
-                // As a task, one that panics takes nobody along.
+                // As with tasks, a job's panic must not affect the others.
                 let _ = catch_unwind(AssertUnwindSafe(job));
             }
         });
@@ -362,7 +367,7 @@ impl Driver {
         has_loop
     }
 
-    /// How long the thread may sleep; for ever if nothing limits it.
+    /// Marks the thread as parked unless work is queued, and returns the poll timeout. `None` means no timeout.
     fn doze(&self) -> Option<Duration> {
         self.asleep.store(true, Ordering::SeqCst);
         if !self.ready.lock().is_empty() || !self.jobs.lock().is_empty() {
@@ -373,7 +378,7 @@ impl Driver {
         next.map(|at| at.saturating_duration_since(Instant::now()))
     }
 
-    /// Wakes those whose time has come.
+    /// Wakes the tasks whose timers are due.
     fn fire(&self) {
         let mut due = Vec::new();
         let mut timers = self.timers.lock();
@@ -389,7 +394,7 @@ impl Driver {
     }
 }
 
-/// Whether a socket has something to be read.
+/// Tracks whether a socket is readable.
 #[derive(Debug)]
 pub(super) struct Readiness {
     number: usize,
@@ -398,21 +403,21 @@ pub(super) struct Readiness {
 }
 
 impl Readiness {
-    /// Watches a socket, for as long as the value is kept.
+    /// Registers a socket with the event loop, until the returned value is dropped.
     ///
     /// # Errors
-    /// When the system does not watch it, or there is no thread for QUIC.
+    /// When the registration fails, or the QUIC thread could not be started.
     pub(super) fn of(socket: &mut UdpSocket) -> io::Result<Arc<Self>> {
         let driver = driver()?;
         let number = driver.next_socket.fetch_add(1, Ordering::Relaxed);
         let readiness = Arc::new(Self {
             number,
-            // Something may have come before it was watched.
+            // A packet may have arrived before the registration.
             readable: AtomicBool::new(true),
             reader: Mutex::default(),
         });
         driver.sockets.lock().insert(number, Arc::downgrade(&readiness));
-        // Only for reading: with each packet sent, a socket says again that it can be written.
+        // Register for reads only. Write interest would raise an event for every packet sent.
         driver.registry.register(socket, Token(number), Interest::READABLE)?;
         Ok(readiness)
     }
@@ -425,7 +430,7 @@ impl Readiness {
         }
     }
 
-    /// Waits until the socket may have something.
+    /// Returns `Ready` if the socket may be readable, and otherwise registers the waker.
     pub(super) fn poll(&self, cx: &Context<'_>) -> Poll<()> {
         if self.readable.load(Ordering::SeqCst) {
             return Poll::Ready(());
@@ -435,16 +440,16 @@ impl Readiness {
             *reader = Some(cx.waker().clone());
         }
         drop(reader);
-        // What came in between has found no waker.
+        // Check again, because an event since the first check found no waker.
         if self.readable.load(Ordering::SeqCst) { Poll::Ready(()) } else { Poll::Pending }
     }
 
-    /// Says that everything is about to be read: what comes from now on is told of.
+    /// Clears the readable flag. Call it before draining the socket, so that any later packet sets the flag again.
     pub(super) fn reading(&self) {
         self.readable.store(false, Ordering::SeqCst);
     }
 
-    /// Says that there was more than could be read at once.
+    /// Sets the readable flag again after a read that may have left packets in the socket.
     pub(super) fn has_more(&self) {
         self.readable.store(true, Ordering::SeqCst);
     }
@@ -466,15 +471,15 @@ pub(crate) fn tick(period: Duration) -> Alarm {
     Alarm::new(now + period - Duration::from_nanos_u128(past))
 }
 
-/// A timer on the thread of QUIC. One of async-io costs about ten wake-ups of its thread.
+/// A timer on the QUIC thread. An async-io timer would cost about 10 wake-ups of async-io's thread.
 ///
-/// A connection moves its timer with almost every packet, so a move to a slightly later time is only noted: the alarm
-/// fires at the old one, sees that it is early, and is armed again.
+/// A connection resets its timer with almost every packet. A reset to a slightly later time therefore only updates the
+/// deadline: the timer wakes its task at the old time, and is registered again if that is too early.
 #[derive(Debug)]
 pub(crate) struct Alarm {
-    /// When it should fire.
+    /// The deadline.
     at: Instant,
-    /// When it will be looked at, never after `at`, and by whom.
+    /// The registration in the driver: its key (wake-up time, never after `at`, and timer id) and its waker.
     armed: Option<((Instant, u64), Waker)>,
 }
 
@@ -483,7 +488,7 @@ impl Alarm {
         Self { at, armed: None }
     }
 
-    /// Moves it to another time; it must be polled again afterwards.
+    /// Changes the deadline. The timer must be polled again afterwards.
     pub(super) fn move_to(&mut self, at: Instant) {
         self.at = at;
     }
@@ -542,7 +547,7 @@ impl Drop for Alarm {
 mod tests {
     use super::*;
 
-    /// However a timer is moved about, it fires once its last time has come, and not before.
+    /// However often a timer is reset, it fires at its last deadline and not before.
     #[test]
     fn a_timer_fires_at_the_last_time_it_was_given() {
         async_std::task::block_on(async {
@@ -559,7 +564,7 @@ mod tests {
             }
             (&mut alarm).await;
             assert!(Instant::now() >= at(30));
-            // Used again after it fired, sooner and later.
+            // The timer can be reused after it has fired.
             for millis in [35, 50] {
                 alarm.move_to(at(millis));
                 (&mut alarm).await;
@@ -590,7 +595,7 @@ mod tests {
         }
     }
 
-    /// Story: whatever is started under a cork runs, and a task that is not portable on the thread of QUIC only.
+    /// Every task spawned under a cork runs, and a non-portable one only on the QUIC thread.
     #[test]
     fn a_cork_loses_no_task() {
         let (ran, heard) = std::sync::mpsc::channel();
@@ -612,7 +617,8 @@ mod tests {
         }
     }
 
-    /// Story: who is to be woken afterwards is so once, with the last cork; also by a task on the thread of QUIC.
+    /// A deferred waker is called once, when the last cork is dropped. Deferring also works from a task on the QUIC
+    /// thread.
     #[test]
     fn the_last_cork_wakes_once() {
         struct Bell(std::sync::mpsc::Sender<()>);
@@ -635,8 +641,8 @@ mod tests {
         assert_eq!(rung.recv_timeout(Duration::from_secs(20)), Ok(()));
     }
 
-    /// Story: tasks on the thread and threads outside wake each other many times, and no wake is lost;
-    /// one task that panics takes nobody along.
+    /// Tasks on the QUIC thread and an outside thread wake each other many times without losing a wake-up. A panicking
+    /// task does not affect the others.
     #[test]
     fn no_wake_is_lost() {
         let (to_task, from_test) = async_std::channel::bounded::<u32>(1);
@@ -644,7 +650,7 @@ mod tests {
         spawn(async { panic!("on purpose") });
         spawn(async move {
             while let Ok(number) = from_test.recv().await {
-                // Through a second task, so that wakes within the thread are shown as well.
+                // Reply through a second task, to cover wake-ups within the QUIC thread as well.
                 let to_test = to_test.clone();
                 spawn(async move { to_test.send(number + 1).await.unwrap() });
             }

@@ -1,22 +1,21 @@
-//! An emulated network between our socket and the real one, as a profile describes it.
+//! Emulates the network that a profile describes, between quinn and the real UDP socket.
 //!
-//! Every UDP packet that quinn sends asks its link for a fate
-//! ([`LinkState::fate`](crate::protocol::profile::LinkState::fate), the same function as in the
-//! simulator) and is dropped, or held back and handed to the kernel when its time has come, perhaps
-//! twice. This happens on the sending side, by destination, so each node needs to know only which
-//! number it is and which number lives at which address.
+//! For each UDP packet that quinn sends, [`LinkState::fate`](crate::protocol::profile::LinkState::fate), which the
+//! simulator also uses, decides whether it is dropped, delayed or duplicated. A delayed packet is handed to the kernel
+//! when it is due. Emulation runs at the sender, per destination, so a node needs to know only its own number in the
+//! profile and the number of the node at each address.
 //!
-//! What must stay true:
-//! - One draw per UDP packet: a batch that the kernel would split (GSO) is split before drawing.
-//! - What is held back is bounded ([`HELD_BYTES_MAX`]); beyond it packets are dropped and counted,
-//!   as by a switch without memory.
-//! - Packets that are due at the same time leave in the order in which they came.
-//! - Without a profile, or with one that changes nothing, none of this is in the way.
+//! Invariants:
+//! - Each UDP packet gets its own random decision. A batch that the kernel would split (GSO) is split first.
+//! - Delayed packets use bounded memory ([`HELD_BYTES_MAX`]). Further packets are dropped and counted, as by a switch
+//!   whose buffer is full.
+//! - Packets that are due at the same time leave in the order in which they were sent.
+//! - Without a profile, or with one that has no effect, packets bypass this module.
 //!
-//! Timers wake some 50 to 100 µs late. [`LEAD`] hands packets over that much early, so that the
-//! mean is right and links of a millisecond can be emulated; [`Emulation::delays`] shows what remains.
+//! Timers fire about 50 to 100 µs late. Packets are released [`LEAD`] early to compensate, so that the mean delay is
+//! right and links of 1 ms can be emulated. [`Emulation::delays`] shows the remaining error.
 //!
-//! Left out: emulation by the receiver, and a medium shared by several processes.
+//! Not implemented: emulation at the receiver, and a medium shared by several processes.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
@@ -39,31 +38,31 @@ use crate::lock::Mutex;
 use crate::protocol::profile::{DropReason, Fate, Junction, LinkState, Profile};
 use crate::text;
 
-/// What one node's emulated links may hold back together: half a second of 1 Gbit/s.
+/// The maximum total size of one node's delayed packets: 0.5 s at 1 Gbit/s.
 const HELD_BYTES_MAX: usize = 64 << 20;
-/// Addresses with a link state of their own; strangers beyond this share one.
+/// The maximum number of addresses with their own link state. Further addresses share one.
 const LINKS_MAX: usize = 4096;
 /// Enough for a generated profile with the maximum number of tables and addresses.
 const PROFILE_BYTES_MAX: u64 = 4 << 20;
-/// How early packets are handed over, against timers that wake late.
+/// How early packets are released, to compensate for timers that fire late.
 const LEAD: Duration = Duration::from_micros(60);
 /// How many packets are timed: enough for a steady median.
 const DELAYS_MAX: usize = 1_000;
 
-/// The network around one node. Clones are handles to the same network.
+/// One node's emulated network. Clones share the same state.
 #[derive(Clone)]
 pub struct Emulation(Arc<Shared>);
 
-/// What the emulated links of one node have done, in UDP packets.
+/// The counters of one node's emulated links, in UDP packets.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct EmulationCount {
-    /// Handed to a link.
+    /// All packets submitted to a link.
     pub offered: u64,
-    /// Lost by chance.
+    /// Dropped by random loss.
     pub lost: u64,
-    /// Swallowed by a cut.
+    /// Dropped by a partition.
     pub cut: u64,
-    /// Dropped because the queue in front of a narrow link was full, or the emulation's memory was.
+    /// Dropped because a bandwidth-limited link's queue or the emulation's buffer was full.
     pub queue_full: u64,
     /// Delivered a second time.
     pub duplicated: u64,
@@ -71,12 +70,12 @@ pub struct EmulationCount {
 
 struct Shared {
     profile: Profile,
-    /// The zero of time for the port.
+    /// The time origin of the emulated network port.
     created: Instant,
     state: Mutex<State>,
 }
 
-/// The wires that several nodes share, with their own zero of time.
+/// The bandwidth that several nodes share, with its own time origin.
 struct Medium {
     start: Instant,
     junction: Mutex<Junction>,
@@ -85,30 +84,30 @@ struct Medium {
 struct State {
     port: Option<LinkState>,
     medium: Arc<Medium>,
-    /// The zero of the profile's timetable.
+    /// The time origin of the profile's partition schedule.
     start: Instant,
-    /// Which number of the profile this node has.
+    /// This node's number in the profile.
     me: usize,
     rng: fastrand::Rng,
     places: HashMap<SocketAddr, usize>,
     links: HashMap<SocketAddr, LinkState>,
-    /// The link of strangers beyond [`LINKS_MAX`].
+    /// The link state shared by all addresses beyond [`LINKS_MAX`].
     strangers: LinkState,
-    /// Packets on their way, by due time and then by arrival, each with when it was sent.
+    /// Delayed packets, keyed by due time and sequence number, each with the time at which it was sent.
     held: BTreeMap<(Instant, u64), (Instant, Packet)>,
     held_bytes: usize,
-    /// Counts packets, so that equal times keep their order.
+    /// The last sequence number. It keeps packets with equal due times in order.
     next: u64,
-    /// Wakes the task that delivers.
+    /// The waker of the delivery task.
     deliverer: Option<Waker>,
     count: EmulationCount,
     delays: Vec<(Duration, Duration)>,
 }
 
 impl Emulation {
-    /// The network that `profile` describes around node number `me`, seeded with `seed`. Its
-    /// timetable starts now, unless [`begin`](Self::begin) says otherwise. Who lives where the profile
-    /// says need not be [placed](Self::place).
+    /// Creates the network that `profile` describes for node number `me`, with the random seed `seed`. The partition
+    /// schedule starts now, unless [`begin`](Self::begin) sets another time. Nodes whose addresses are listed in the
+    /// profile need not be [placed](Self::place).
     pub fn new(profile: Profile, me: usize, seed: u64) -> Self {
         let places = profile.addresses().iter().map(|(address, node)| (canonical(*address), *node));
         let state = State {
@@ -146,7 +145,7 @@ impl Emulation {
         &self.0.profile
     }
 
-    /// Says that node number `node` lives at `address`. Unknown addresses have the default link.
+    /// Maps `address` to the profile's node number `node`. Unknown addresses use the default link.
     pub fn place(&self, address: SocketAddr, node: usize) {
         let address = canonical(address);
         let mut state = self.0.state.lock();
@@ -156,24 +155,24 @@ impl Emulation {
         }
     }
 
-    /// This node has another number of the profile from now on; tell where the others are as well.
+    /// Changes this node's number in the profile. The caller should also update the other nodes' numbers with `place`.
     pub fn renumber(&self, me: usize) {
         let mut state = self.0.state.lock();
         (state.me, state.port) = (me, self.0.profile.port(me));
         state.links.clear();
     }
 
-    /// Sets the zero of the profile's timetable, by which its partitions begin and end.
+    /// Sets the time origin of the schedule by which the profile's partitions begin and end.
     pub fn begin(&self, at: Instant) {
         let mut state = self.0.state.lock();
         state.start = at;
         state.delays.clear();
-        // Link states remember times by the old zero.
+        // Link states hold times relative to the old origin.
         state.links.clear();
         state.strangers = LinkState::new(self.0.profile.default_link());
     }
 
-    /// What has been done so far.
+    /// Returns the packet counters.
     pub fn count(&self) -> EmulationCount {
         self.0.state.lock().count
     }
@@ -194,8 +193,8 @@ impl Emulation {
         }
     }
 
-    /// Decides about the packets in `transmit`: those due at once go to `send`, others are held. What
-    /// `send` refuses is dropped and counted: its die is cast and cannot be thrown again.
+    /// Applies the profile to the packets in `transmit`. Packets that are due now go to `send`, and the others are
+    /// delayed. If `send` fails, the packet is dropped and counted, because a retry would repeat its random decision.
     pub(super) fn send(
         &self,
         transmit: &Transmit<'_>,
@@ -224,7 +223,7 @@ impl Emulation {
         }
     }
 
-    /// Runs as long as the socket lives, and hands it every packet when its time has come.
+    /// Returns the delivery task, which sends each delayed packet when it is due, until the socket is dropped.
     pub(super) fn deliver_for(&self, socket: Weak<Socket>) -> impl Future<Output = ()> + use<> {
         let emulation = self.clone();
         async move {
@@ -243,7 +242,7 @@ impl Emulation {
         }
     }
 
-    /// Wakes the task that delivers, so that it sees whether its socket is gone.
+    /// Wakes the delivery task, so that it notices if its socket has been dropped.
     pub(super) fn wake(&self) {
         let waker = self.0.state.lock().deliverer.take();
         if let Some(waker) = waker {
@@ -276,7 +275,7 @@ impl Emulation {
 }
 
 impl State {
-    /// Asks the link for the fate of one packet and holds back what arrives.
+    /// Lets the link decide whether one packet is dropped, and queues it for delivery if not.
     fn offer(&mut self, shared: &Shared, now: Instant, transmit: &Transmit<'_>, contents: &[u8]) {
         let since = now.saturating_duration_since(self.start);
         let address = canonical(transmit.destination);
@@ -323,7 +322,7 @@ impl State {
         self.held.insert((now + delay, self.next), (now, Packet::outgoing(transmit, contents)));
     }
 
-    /// Takes out what is due by `now`, in order.
+    /// Removes and returns the packets that are due by `now`, in order.
     fn take_due(&mut self, now: Instant) -> Vec<Packet> {
         let mut due = Vec::new();
         while let Some(first) = self.held.first_entry()
@@ -349,7 +348,7 @@ impl fmt::Debug for Emulation {
 /// Reads a profile: a built-in one by its name, or a file if the name ends in `.toml`.
 ///
 /// # Errors
-/// When there is no such name or file, or the file is no profile; the error says what would be.
+/// When there is no such name or file, or the file is not a valid profile. The error says what is expected.
 pub fn load_profile(name_or_path: &str) -> Result<Profile, NetError> {
     if !name_or_path.to_ascii_lowercase().ends_with(".toml") {
         return Ok(Profile::builtin(name_or_path)?);
@@ -362,7 +361,7 @@ pub fn load_profile(name_or_path: &str) -> Result<Profile, NetError> {
     Ok(Profile::parse(name_or_path, &text)?)
 }
 
-/// An IPv4 address inside an IPv6 one, as a dual-stack socket shows it, is the IPv4 address.
+/// Converts an IPv4-mapped IPv6 address, as a dual-stack socket reports it, to the plain IPv4 address.
 pub(super) fn canonical(address: SocketAddr) -> SocketAddr {
     SocketAddr::new(address.ip().to_canonical(), address.port())
 }

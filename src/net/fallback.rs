@@ -1,7 +1,9 @@
-//! Notices that a direct link's sideband does not carry relayed packets, so that `relay` uses the link's stream instead.
+//! Detects that a direct link's *sideband* (plain UDP packets sent beside QUIC) is blocked, so that `relay` sends
+//! relayed packets on a QUIC stream instead.
 //!
-//! QUIC may pass where the sideband does not: an MTU can be too small for its extra bytes, and a firewall can admit only
-//! QUIC. So while a link relays, it sends probes, of full size if those packets are. Other links send none.
+//! QUIC may pass where the sideband does not: an MTU can be too small for the sideband's overhead, and a firewall can
+//! admit only QUIC. A link therefore sends probes while it relays, of full size if the relayed packets are. Other links
+//! send none.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -14,14 +16,15 @@ use super::socket::pause;
 use super::wait::unless;
 use crate::lock::Mutex;
 
-/// The packet that QUIC requires of every path (RFC 9000, section 14). It finds out by itself whether larger ones pass.
+/// The packet size that QUIC requires of every path (RFC 9000, section 14). QUIC's own MTU discovery covers larger
+/// sizes.
 const FULL_PACKET_BYTES: usize = 1200;
-/// How long a result holds: short enough for the stream to take over before a relayed link times out.
+/// How long a check's result is valid: short enough for the stream to take over before a relayed link times out.
 const CHECK_LIFETIME: Duration = Duration::from_secs(3);
 /// How many probes in a row must be lost, so that a full queue is not taken for a blocked path.
 const PROBES_LOST_MAX: usize = 10;
 
-/// What is known of one link's sideband.
+/// Tracks whether one link's sideband is blocked.
 #[derive(Default)]
 pub(super) struct Fallback(Mutex<State>);
 
@@ -50,6 +53,7 @@ pub(super) fn sideband_carries(link: &Arc<Link>, bytes: usize) -> bool {
     !is_blocked
 }
 
+/// Probes the sideband with packets of this size, and stores whether it is blocked.
 async fn check(link: Arc<Link>, bytes: usize, was_blocked: bool) {
     let probe = link.probes.open(bytes);
     let copies = if was_blocked { 1 } else { PROBES_LOST_MAX };
@@ -57,7 +61,7 @@ async fn check(link: Arc<Link>, bytes: usize, was_blocked: bool) {
     let mut received_before = 0;
     let lost = async {
         for copy in 0..copies {
-            // Loss counts only if QUIC passes meanwhile, and an idle link would not show that.
+            // Lost probes count only if QUIC packets arrive meanwhile. An idle link has none, so elicit one.
             if copy == PROBES_LOST_MAX / 2 {
                 received_before = received();
                 ping(&link);

@@ -1,9 +1,8 @@
 //! Link faults set at run time: cuts, latency and loss on the UDP packets under QUIC.
 //!
-//! The node that has a fault applies it to the packets that it sends and to those that it receives,
-//! so the peer needs no setting and this node can always heal the link. Outgoing packets pass the
-//! emulated network of a profile afterwards. Faults belong to node ids; handshakes tell which
-//! addresses an id has.
+//! The node on which a fault is set applies it to both sent and received packets, so the peer needs no setting and this
+//! node can always heal the link. Outgoing packets then pass through the profile's emulated network. Faults are keyed
+//! by node id, and each id's addresses are learned from handshakes.
 
 pub(super) mod delay;
 
@@ -24,10 +23,11 @@ use crate::lock::Mutex;
 use crate::protocol::id::NodeId;
 use delay::{DelayQueue, Packet};
 
-/// Peer addresses that are remembered; when full, those of peers without a fault are dropped.
+/// The maximum number of peer addresses in the table. When it is full, the addresses of peers without a fault are
+/// dropped.
 const ADDRESSES_MAX: usize = 4096;
 
-/// What is wrong with the link between two nodes, in both directions. The default is a healthy link.
+/// A fault injected into the link between two nodes, in both directions. The default is a healthy link.
 #[derive(Clone, Copy, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
@@ -65,7 +65,7 @@ struct State {
     incoming: DelayQueue,
 }
 
-/// Which peer has which fault, and which addresses.
+/// Maps peers to their faults, and addresses to peers.
 #[derive(Default)]
 struct Table {
     faults: BTreeMap<NodeId, LinkFault>,
@@ -254,8 +254,8 @@ impl Net {
         self.inner.faults.as_ref().is_some_and(|faults| faults.is_offline())
     }
 
-    /// Dials the wanted peers even if so far they have dialled this node: they do not know of the
-    /// change and may be in a long backoff.
+    /// Dials the selected peers, even those that normally dial this node. They do not know that the fault has changed,
+    /// and may be in a long backoff.
     fn redial(&self, faults: &Faults, wanted: impl Fn(NodeId) -> bool) {
         for address in faults.addresses(wanted) {
             self.hint(address);

@@ -1,27 +1,27 @@
-//! Frames: how messages are laid out on a stream.
+//! Encodes and decodes the length-prefixed frames on a QUIC stream.
 //!
-//! A stream begins with what it is for (one byte, and for an exchange its id), then come frames: four
-//! bytes, most significant first, of which the top bit says "the last frame of this exchange" and
-//! the rest is the length, then that many bytes.
+//! A stream begins with one byte for its type and, for an exchange, the exchange's id. Frames follow. Each has a 4-byte
+//! big-endian header and then its payload. The header's top bit marks the last frame of an exchange, and the other bits
+//! are the payload's length.
 //!
-//! What must stay true:
-//! - A length is checked before anything is allocated, and memory grows as bytes arrive, never by
-//!   what a length claims.
-//! - A frame that lies within one chunk as it came from the network is handed on without copying.
-//! - Many small frames are written in one go, and large ones without being copied.
+//! Invariants:
+//! - A length is checked before anything is allocated. Memory grows with the bytes received, never with the declared
+//!   length.
+//! - A frame that lies within one received chunk is returned without copying.
+//! - Small frames are coalesced into one write, and large ones are written without copying.
 
 use bytes::{Buf, Bytes, BytesMut};
 
-/// Bytes before each frame.
+/// The size of a frame's header.
 pub(super) const FRAME_HEAD_BYTES: usize = 4;
-/// The bit of the head that marks the last frame of an exchange.
+/// The header bit that marks the last frame of an exchange.
 const LAST: u32 = 1 << 31;
-/// Frames up to this size are copied together; a chunk of its own costs more than copying so few.
+/// Frames up to this size are copied into a shared buffer, because a separate chunk would cost more than the copy.
 const COPY_BYTES_MAX: usize = 4096;
 
-/// What a unidirectional stream is for, in its first byte.
+/// The first byte of the push stream.
 pub(super) const STREAM_PUSH: u8 = 1;
-/// An exchange; its id follows in eight bytes.
+/// The first byte of an exchange's stream. The exchange's id follows in 8 bytes.
 pub(super) const STREAM_EXCHANGE: u8 = 2;
 
 /// A frame, and whether it is the last of its exchange.
@@ -31,7 +31,7 @@ pub(super) struct Frame {
     pub(super) last: bool,
 }
 
-/// A frame claims to be longer than is allowed.
+/// A frame's declared length exceeds the limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("a frame of {claimed} bytes was announced, at most {allowed} are allowed")]
 pub(super) struct FrameTooLong {
@@ -39,13 +39,13 @@ pub(super) struct FrameTooLong {
     allowed: usize,
 }
 
-/// Cuts a stream of chunks into frames.
+/// Splits a stream of chunks into frames.
 #[derive(Debug)]
 pub(super) struct FrameReader {
     frame_bytes_max: usize,
-    /// What came last and is not cut yet.
+    /// The unparsed rest of the latest chunk.
     chunk: Bytes,
-    /// The beginning of a frame, head included, whose end has not come yet.
+    /// The received part of an incomplete frame, including its header.
     partial: BytesMut,
 }
 
@@ -55,26 +55,26 @@ impl FrameReader {
         Self { frame_bytes_max, chunk: Bytes::new(), partial: BytesMut::new() }
     }
 
-    /// Changes how long a frame may be, from the next one on.
+    /// Changes the maximum frame size, starting with the next frame.
     pub(super) fn allow(&mut self, frame_bytes_max: usize) {
         self.frame_bytes_max = frame_bytes_max;
     }
 
-    /// Takes the next chunk of the stream. All frames of the one before must have been taken out.
+    /// Supplies the next chunk of the stream. All frames of the previous chunk must have been read.
     pub(super) fn feed(&mut self, chunk: Bytes) {
         debug_assert!(self.chunk.is_empty(), "frames are taken out before more is fed");
         self.chunk = chunk;
     }
 
-    /// Bytes kept of a frame that is not complete.
+    /// Returns the number of bytes buffered for an incomplete frame.
     pub(super) fn partial_bytes(&self) -> usize {
         self.partial.len()
     }
 
-    /// The next complete frame, or `None` if more must be fed first.
+    /// Returns the next complete frame, or `None` if more input is needed.
     ///
     /// # Errors
-    /// When a frame claims to be too long; the stream cannot be read any further.
+    /// When a frame's declared length exceeds the limit. The stream cannot be read any further.
     pub(super) fn next(&mut self) -> Result<Option<Frame>, FrameTooLong> {
         if self.partial.is_empty() {
             if let Some((length, last)) = self.head(&self.chunk)?
@@ -86,7 +86,7 @@ impl FrameReader {
             self.keep(self.chunk.len());
             return Ok(None);
         }
-        // First the rest of the head, so that the length is known and checked, then the body.
+        // Complete the header first, so that the length is checked before the payload is buffered.
         self.keep(FRAME_HEAD_BYTES.saturating_sub(self.partial.len()));
         let Some((length, last)) = self.head(&self.partial)? else { return Ok(None) };
         self.keep(FRAME_HEAD_BYTES + length - self.partial.len());
@@ -104,7 +104,7 @@ impl FrameReader {
         self.partial.extend_from_slice(&self.chunk.split_to(count));
     }
 
-    /// The length and the mark in the head of a frame, once it is there.
+    /// Parses a frame's header into (length, is last). Returns `None` if the header is incomplete.
     fn head(&self, bytes: &[u8]) -> Result<Option<(usize, bool)>, FrameTooLong> {
         let Some(head) = bytes.first_chunk::<FRAME_HEAD_BYTES>() else { return Ok(None) };
         let head = u32::from_be_bytes(*head);
@@ -116,7 +116,7 @@ impl FrameReader {
     }
 }
 
-/// Lays frames out for writing: `chunks` in this order are what goes onto the stream after `start`.
+/// Encodes `start` followed by `frames`, which it drains, and appends the result to `chunks` in write order.
 pub(super) fn lay_out(start: &[u8], frames: &mut Vec<Frame>, chunks: &mut Vec<Bytes>) {
     let copied = |frame: &Frame| match frame.bytes.len() {
         length if length <= COPY_BYTES_MAX => FRAME_HEAD_BYTES + length,
@@ -152,7 +152,7 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever is laid out comes back, however the stream is cut into chunks.
+        /// Encoded frames decode unchanged, however the stream is split into chunks.
         #[test]
         fn frames_survive_any_cutting(
             contents in proptest::collection::vec((proptest::collection::vec(any::<u8>(), 0..6000), any::<bool>()), 0..12),
@@ -178,7 +178,7 @@ mod tests {
             prop_assert_eq!(reader.partial_bytes(), 0);
         }
 
-        /// Noise ends in frames within the limit or in an error, and never keeps more than it was fed.
+        /// Random input yields frames within the limit or an error, and the reader never buffers more than it was fed.
         #[test]
         fn noise_is_bounded(chunks in proptest::collection::vec(proptest::collection::vec(any::<u8>(), 0..50), 0..20)) {
             let mut reader = FrameReader::new(64);

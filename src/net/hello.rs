@@ -1,23 +1,21 @@
-//! The first words on a link: who speaks, of which cluster, in which version; and why a link ends.
+//! The *hello*, which is the first message on a link, and the reasons for closing a link.
 //!
-//! The certificate has said which node it is; the hello says the rest: the wire levels, the
-//! cluster's name, the node's name, which run of the node it is, whether it already has a link to
-//! us, and some bytes that the layers above want to tell each other. It is the first frame of the
-//! push stream, after four bytes of magic, the version of the hello and the lowest wire level that the
-//! speaker accepts. Those six bytes never move, so any two releases can say why they do not link. A
-//! later release may append values after the hello, which older ones ignore. The first is the
-//! speaker's claim (`affiliation.rs`).
+//! The TLS certificate identifies the node. The hello adds its wire levels, cluster name, node name and run id, whether
+//! it already has a link to the receiver, and opaque data of the layers above. It is the first frame of the push
+//! stream, and begins with 4 magic bytes, the hello's version and the lowest wire level that the sender accepts. Those
+//! 6 bytes never move, so any two releases can report why they do not link. A later release may append values after the
+//! hello, which older ones ignore. The first such value is the sender's cluster information (`affiliation.rs`).
 //!
-//! **One link per pair.** Of two nodes, the one with the larger id speaks first; the other looks
-//! whether it already has a link to it and answers only on the connection that it keeps, so there
-//! is one decider and no flapping. A connection without an answer is no link. The decider keeps what
-//! it has, unless the other has started again (another `run`), or says that it has no link while
-//! ours is older than a handshake takes: then ours is dead and is replaced. `paths.rs` has the other reasons.
+//! **One link per pair.** The node with the larger id sends its hello first. The other node checks for an existing
+//! link, and answers only on the connection that it keeps. One side thus decides, and links do not flap. A connection
+//! becomes a link only with that answer. The deciding node keeps its existing link, unless the peer has restarted
+//! (another `run`), or reports no link although the existing one is older than a handshake takes. In both cases the
+//! existing link is dead and is replaced. `paths.rs` has the other reasons for a replacement.
 //!
-//! **One run per node.** Two nodes with one key are settled in `twins.rs`; for that the hello says for
-//! how long its speaker has been running.
+//! **One process per identity.** `twins.rs` decides between two nodes with the same key. For that, the hello carries
+//! the sender's uptime.
 //!
-//! A link that ends says why in QUIC's close frame, in words that both sides can print.
+//! A node that closes a link puts the reason in QUIC's close frame, as text that both sides can print.
 
 use std::fmt;
 use std::time::Duration;
@@ -31,9 +29,9 @@ use crate::protocol::cluster::layout::Layout;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::wire::level::Levels;
 
-/// The version of hellos and links spoken by this program; what is said over the links has its own.
+/// The version of the hello and link format. The messages sent over a link are versioned separately, by wire level.
 const VERSION: u8 = 1;
-/// The wire level of 0.1.0, which links only with its own.
+/// The wire level of 0.1.0, which links only with peers of exactly that level.
 const LEVEL_0_1_0: u8 = 20;
 /// What to do when a peer runs 0.1.0.
 const RESTART_ALL: &str =
@@ -41,104 +39,104 @@ const RESTART_ALL: &str =
 /// What to do when two later releases have no level in common.
 const UPGRADE_OLDER: &str =
     "upgrade the older node, one release at a time, or start it without --wire-level";
-/// What a hello begins with.
+/// The first bytes of every hello.
 const MAGIC: [u8; 4] = *b"qrmr";
-/// A whole hello: names, numbers, and what the layers above add.
+/// The maximum size of a whole hello, including the data of the layers above.
 pub(super) const HELLO_BYTES_MAX: usize = 8 << 10;
-/// What the layers above may add to a hello.
+/// The maximum size of the data that the layers above add to a hello.
 pub(super) const HELLO_EXTRA_BYTES_MAX: usize = 4 << 10;
-/// Names of clusters and nodes, in bytes: a line of text.
+/// The maximum length of a cluster or node name, in bytes: about one line of text.
 pub(super) const NAME_BYTES_MAX: usize = 128;
-/// A hello and a claim nest two levels deep.
+/// The nesting limit for decoding. A `Hello` and a `Claim` nest two levels deep.
 const DEPTH_MAX: usize = 4;
 /// How much of a peer's reason is shown.
 const REASON_CHARS_MAX: usize = 300;
 
-/// What a node tells a peer first. Sent once by each side; without it a connection is no link.
+/// The first message on a connection. Each side sends one, and only then does the connection become a link.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Hello {
-    /// The cluster's name; nodes of different clusters part at once.
+    /// The cluster's name. Nodes of different clusters disconnect at once.
     pub(super) cluster: String,
-    /// The node's name, for people.
+    /// The node's human-readable name.
     pub(super) name: String,
-    /// A number drawn at every start, so that a restart is seen.
+    /// A random number drawn at every start, by which peers detect a restart.
     pub(super) run: u64,
-    /// Whether the speaker has a link to the listener that has not stalled.
+    /// Whether the sender already has a link to the receiver that has not stalled.
     pub(super) linked: bool,
-    /// What the layers above tell each other.
+    /// Opaque data of the layers above.
     #[serde(with = "serde_bytes")]
     pub(super) extra: Vec<u8>,
-    /// For how long the speaker has been running.
+    /// The sender's uptime.
     pub(super) age_ms: u64,
-    /// The highest wire level that the speaker supports; 0.1.0 sends none.
+    /// The highest wire level that the sender supports; 0.1.0 sends none.
     #[serde(default)]
     pub(super) level_max: Option<u8>,
-    /// How the speaker's cluster is partitioned, if it is.
+    /// How the sender's cluster is partitioned, if it is.
     #[serde(default)]
     pub(super) layout: Option<Layout>,
-    /// Follows the hello as a value of its own, because the array cannot grow; 0.2.0 sends none.
+    /// Encoded as a separate value after the hello, because the hello's array cannot grow; 0.2.0 sends none.
     #[serde(skip)]
     pub(super) claim: Option<Claim>,
 }
 
-/// Why a peer was refused, or refused us: the kinds that are counted.
+/// Why this node refused a peer, or was refused. Refusals are counted by these categories.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum RefusedReason {
-    /// Its certificate is not of our cluster's secret, or ours not of its.
+    /// The two nodes' certificates derive from different cluster secrets.
     WrongSecret,
-    /// It showed no certificate.
+    /// The peer presented no certificate.
     NoCertificate,
-    /// It speaks another version of the protocol, or another protocol.
+    /// The peer speaks another version of the protocol, or another protocol.
     Version,
-    /// It belongs to a cluster of another name.
+    /// The peer belongs to another cluster: its cluster name, shard layout or data directory does not match.
     Cluster,
-    /// Its first words or a later frame were not of our protocol.
+    /// The peer's hello or a later frame violated the protocol.
     Malformed,
-    /// It connected and then said nothing in time.
+    /// The peer connected, but the handshake timed out.
     Silent,
-    /// It was sent away a while ago and may not come back yet.
+    /// The peer was disconnected earlier, and its quarantine has not expired.
     Quarantined,
-    /// It has the identity of another running node: a copied data directory.
+    /// The peer has the identity of another running node, because a data directory was copied.
     Clone,
-    /// There are too many peers, or too many at the listener at once.
+    /// There are too many linked peers, or too many handshakes in progress.
     Busy,
 }
 
-/// Why a connection did not become a link, or a link ended: a code on the wire, and words.
+/// Why a node closes a connection or link: the code and text of QUIC's close frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Farewell {
     pub(super) code: FarewellCode,
     pub(super) reason: String,
 }
 
-/// The kinds of farewell, with their numbers on the wire.
+/// The application error codes of QUIC's close frame. The discriminants are the wire values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum FarewellCode {
     /// The node shuts down.
     ShuttingDown = 1,
     /// There is a link already.
     Duplicate = 2,
-    /// The node has reached itself.
+    /// The node has dialled itself.
     Myself = 3,
-    /// Another node has our identity.
+    /// Another node has the sender's identity.
     Clone = 4,
     /// No common wire level.
     Version = 5,
-    /// Another cluster's name.
+    /// The peer belongs to another cluster.
     Cluster = 6,
-    /// Not our protocol, or a frame that breaks it.
+    /// The peer speaks another protocol, or sent an invalid frame.
     Malformed = 7,
-    /// No hello in time.
+    /// The peer's hello did not arrive in time.
     Silent = 8,
-    /// Sent away for a while.
+    /// The peer is temporarily banned.
     Quarantined = 9,
     /// Too many peers.
     Busy = 10,
-    /// The peer has started again, and this link is of its former run.
+    /// A newer link replaces this one, as after the peer has restarted.
     Replaced = 11,
-    /// The peer did not answer for a while and is taken for dead; it may come back.
+    /// The peer has not answered for a while and is presumed dead. It may reconnect.
     Unanswered = 12,
-    /// Another node has the same identity and has been running longer: the peer gives way.
+    /// Another node has the receiver's identity and has been running longer, so the receiver must shut down.
     Twin = 13,
 }
 
@@ -168,7 +166,7 @@ impl FarewellCode {
         Self::ALL.into_iter().find(|code| code.number() == number)
     }
 
-    /// What is counted when a peer is refused with this code; `None` if it is no refusal.
+    /// Returns the refusal category of this code, or `None` if it is not a refusal.
     pub(super) fn refused(self) -> Option<RefusedReason> {
         match self {
             Self::ShuttingDown
@@ -192,26 +190,26 @@ impl Farewell {
         Self { code, reason: reason.into() }
     }
 
-    /// Gives up on a peer that sends no hello.
+    /// Returns the reason for closing a connection whose hello timed out.
     pub(super) fn no_hello() -> Self {
         Self::new(FarewellCode::Silent, "timed out waiting for the peer's hello")
     }
 
-    /// Refuses a link that reaches only level `reached` where `needed` is in use.
+    /// Returns the reason for refusing a link that supports only level `reached` while `needed` is in use.
     pub(super) fn level_too_low(needed: u8, reached: u8) -> Self {
         let advice = if reached == LEVEL_0_1_0 { RESTART_ALL } else { UPGRADE_OLDER };
         let facts = format!("wire level {needed} is in use, but one end speaks at most {reached}");
         Self::new(FarewellCode::Version, format!("{facts}; {advice}"))
     }
 
-    /// Whether 0.1.0 sent this to refuse our level. It gives no advice itself.
+    /// Whether this is a 0.1.0 peer's refusal of our wire level. That release's message has no upgrade advice.
     fn is_from_0_1_0(&self) -> bool {
         self.code == FarewellCode::Version && self.reason.starts_with("wire version is 1.20 here")
     }
 }
 
 impl Hello {
-    /// The hello as a frame, with the lowest wire level that the speaker accepts.
+    /// Encodes the hello as a frame, with the lowest wire level that the sender accepts.
     pub(super) fn to_bytes(&self, level_min: u8) -> Bytes {
         let mut bytes = BytesMut::with_capacity(HELLO_BYTES_MAX).writer();
         bytes.get_mut().put_slice(&MAGIC);
@@ -224,10 +222,10 @@ impl Hello {
         bytes.into_inner().freeze()
     }
 
-    /// Reads a hello as it came from a peer, and agrees on the highest common wire level.
+    /// Decodes a peer's hello, and returns it with the highest common wire level.
     ///
     /// # Errors
-    /// A farewell to send: no common level, or bytes that are no hello.
+    /// Returns the close reason to send if there is no common level or the hello is malformed.
     pub(super) fn from_bytes(bytes: &[u8], ours: Levels) -> Result<(Self, u8), Farewell> {
         let malformed =
             |what: &str| Farewell::new(FarewellCode::Malformed, format!("invalid hello: {what}"));
@@ -264,12 +262,12 @@ impl Hello {
         }
     }
 
-    /// For how long its speaker has been running, and in which run.
+    /// Returns the sender's uptime and run id.
     pub(super) fn seniority(&self) -> Seniority {
         Seniority { age: Duration::from_millis(self.age_ms), run: self.run }
     }
 
-    /// Refuses a peer of another cluster or layout than that of the node `name`.
+    /// Refuses a peer whose cluster name or layout differs from that of the local node, which is called `name`.
     pub(super) fn check_fits(
         &self,
         cluster: &str,
@@ -296,7 +294,7 @@ impl Hello {
         Err(Farewell::new(FarewellCode::Cluster, reason))
     }
 
-    /// Refuses a peer of another cluster, in words that make sense on both sides.
+    /// Refuses a peer with another cluster name. The message has both names, so either end can log it.
     fn check_cluster(&self, ours: &str) -> Result<(), Farewell> {
         if self.cluster == ours {
             return Ok(());
@@ -308,7 +306,7 @@ impl Hello {
     }
 }
 
-/// Whether this may be the name of a cluster or a node: short, and nothing that garbles a terminal.
+/// Checks that a cluster or node name is short and has no control characters, which could garble a terminal.
 pub(crate) fn check_name(name: &str) -> Result<(), &'static str> {
     if name.len() > NAME_BYTES_MAX {
         return Err("it is longer than 128 bytes");
@@ -319,7 +317,7 @@ pub(crate) fn check_name(name: &str) -> Result<(), &'static str> {
     Ok(())
 }
 
-/// Words from the network, fit for a terminal: bounded, and without control characters.
+/// Makes untrusted text safe for a terminal: truncates it and replaces control characters.
 fn printable(text: &str) -> String {
     text.chars()
         .take(REASON_CHARS_MAX)
@@ -332,16 +330,16 @@ fn printable(text: &str) -> String {
 pub(super) enum Ending {
     /// We closed it.
     Ours,
-    /// The peer said farewell.
+    /// The peer closed it with this reason.
     Theirs(Farewell),
     /// One side refused the other's certificate or protocol.
     Refused(RefusedReason, String),
-    /// Nothing was heard for too long, or the peer lost its memory of the connection.
+    /// The connection was lost, as by an idle timeout or because the peer no longer knows it.
     Lost(&'static str),
 }
 
 impl Ending {
-    /// What QUIC's error means to us.
+    /// Classifies a QUIC connection error.
     pub(super) fn of(error: &ConnectionError) -> Self {
         match error {
             ConnectionError::LocallyClosed => Self::Ours,
@@ -356,7 +354,7 @@ impl Ending {
                 let reason = printable(&String::from_utf8_lossy(&close.reason));
                 match FarewellCode::from_number(close.error_code) {
                     Some(code) => Self::Theirs(Farewell::new(code, reason)),
-                    // A connection that is just dropped closes with 0 and no words.
+                    // A connection that is just dropped closes with code 0 and an empty reason.
                     None => Self::Lost("closed by the peer without a reason"),
                 }
             }
@@ -371,7 +369,7 @@ impl Ending {
         }
     }
 
-    /// What a TLS alert means: raised by us about the peer, or by the peer about us.
+    /// Classifies a TLS alert or transport error code. `by_us` says whether this node raised it, rather than the peer.
     fn of_code(code: TransportErrorCode, by_us: bool) -> Option<Self> {
         // RFC 8446, section 6: bad_certificate, unsupported_certificate, certificate_unknown,
         // unknown_ca, access_denied, decrypt_error; certificate_required; no_application_protocol.
@@ -392,7 +390,7 @@ impl Ending {
         } else if code == TransportErrorCode::APPLICATION_ERROR {
             return Some(Self::Lost("the handshake was abandoned"));
         } else if code == TransportErrorCode::CONNECTION_REFUSED {
-            // A node that shuts down says this too.
+            // A node that is shutting down also sends this code.
             return Some(Self::Lost("the peer is not accepting connections"));
         } else {
             return None;
@@ -400,7 +398,7 @@ impl Ending {
         Some(Self::Refused(reason, if by_us { ours } else { theirs }.to_owned()))
     }
 
-    /// What is counted, if this is a refusal.
+    /// Returns the refusal category, if this is a refusal.
     pub(super) fn refused(&self) -> Option<RefusedReason> {
         match self {
             Self::Ours | Self::Lost(_) => None,
@@ -440,29 +438,32 @@ impl fmt::Display for RefusedReason {
     }
 }
 
-/// What a node says about its cluster in a handshake. Encoded with field names, so that it can grow.
+/// A node's input to the cluster ID check, sent in the handshake. Encoded with field names, so that it can grow.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Claim {
+    /// The node's original cluster ID.
     pub(super) home: Option<Home>,
+    /// Whether the node now runs with another secret or cluster name than its data was first stored under.
     pub(super) changed: bool,
+    /// Whether the node has no data and has not joined a cluster yet.
     pub(super) empty: bool,
     /// The node runs with `--merge`.
     pub(super) merges: bool,
     pub(super) members: Vec<NodeId>,
 }
 
-/// What decides between two nodes with one key.
+/// The values that decide which of two nodes with the same key keeps running.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Seniority {
-    /// For how long it has been running.
+    /// How long the node has been running.
     pub(super) age: Duration,
-    /// The number of its run.
+    /// The node's random run id, which breaks ties.
     pub(super) run: u64,
 }
 
 impl Seniority {
-    /// Whether this node gives way to the other.
+    /// Whether this node must shut down in favour of `other`.
     pub(super) fn gives_way_to(self, other: Self) -> bool {
         match self.age.abs_diff(other.age) < CLOSE_CALL {
             true => self.run > other.run,
@@ -480,7 +481,8 @@ pub(super) struct PeerHello {
     pub(super) level: u8,
 }
 
-/// The secret and cluster name under which a node's data was first stored.
+/// A cluster ID: the discovery tag of a secret and a cluster name. A node keeps the one under which its data was first
+/// stored.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Home {
     #[serde(with = "serde_bytes")]
@@ -489,7 +491,7 @@ pub(crate) struct Home {
     pub(crate) is_public: bool,
 }
 
-/// Ages that differ by less are taken for equal: far more than the packets of two links differ.
+/// Uptimes that differ by less than this count as equal. It is far more than the latencies of two links differ.
 pub(super) const CLOSE_CALL: Duration = Duration::from_secs(1);
 
 #[cfg(test)]
@@ -539,7 +541,7 @@ mod tests {
         assert_eq!(agreed(24, 25), Err(Farewell::level_too_low(24, 23)));
     }
 
-    /// The advice is logged whichever end speaks first.
+    /// The advice is logged whichever end sends its hello first.
     #[test]
     fn a_peer_of_0_1_0_calls_for_a_restart_of_all_nodes() {
         let theirs = b"qrmr\x01\x14\x96\xa4blue\xa5alpha\x07\xc2\xc4\x00\x00";
@@ -568,7 +570,7 @@ mod tests {
     }
 
     proptest! {
-        /// A hello with any byte changed is read or refused, never a panic.
+        /// A hello with any byte changed is decoded or refused, and never causes a panic.
         #[test]
         fn changed_hellos_are_survived(at in 0usize..40, byte in any::<u8>()) {
             let mut bytes = hello().to_bytes(7).to_vec();

@@ -1,28 +1,27 @@
-//! Who belongs to the cluster, and who is who: one shared secret, one key pair per node.
+//! Cluster authentication and node identity: one shared secret, and one key pair per node.
 //!
-//! Every node of a cluster holds the same 32-byte [`Secret`]. From it each derives the same
-//! certificate authority (HKDF, then Ed25519), and with that authority signs a small certificate
-//! for its own key. Links are mutual TLS 1.3 with this authority as the only root, so a peer that
-//! completes a handshake holds the secret. A node's id is the hash of its public key, read from the
-//! certificate of the connection and never from a message: holding the secret makes one a member,
-//! but does not let one pass for another member.
+//! Every node of a cluster holds the same 32-byte [`Secret`]. From it each derives the same certificate authority
+//! (HKDF, then Ed25519), and with that authority signs a small certificate for its own key. Links are mutual TLS 1.3
+//! with this authority as the only root, so a peer that completes a handshake holds the secret. A node's id is the hash
+//! of its public key, read from the connection's certificate and never from a message. The secret therefore lets a node
+//! join, but not impersonate another member.
 //!
-//! During a rotation a node holds two secrets. It trusts both authorities, and issues its certificate
-//! from a random intermediate key that both have signed, so two nodes link if they share any secret.
-//! One authority must never sign the other: holders of the old secret could reuse that certificate.
+//! During a rotation a node holds two secrets. It trusts both authorities, and issues its certificate from a random
+//! intermediate key that both have signed, so two nodes link if they share any secret. One authority must never sign
+//! the other: holders of the old secret could reuse that certificate.
 //!
-//! What must stay true:
-//! - A secret shows up in its own file and nowhere else: no `Debug`, no log line, no error text.
-//! - A secret file that others may read is refused rather than repaired: whoever could read it may
-//!   have done so already, and the owner should know.
-//! - Certificates are valid from 1970 for ever. A small computer without a clock battery starts in
-//!   1970, and an expiry would protect nobody: whoever holds the secret can sign a new one. The way
-//!   to shut somebody out is a new secret.
-//! - No session is resumed and nothing is sent before the handshake is done (no 0-RTT): every
-//!   connection shows its certificate, and nothing can be replayed.
+//! Invariants:
+//! - A secret appears only in its own file, and never in `Debug` output, logs or errors.
+//! - A secret file that others can read is refused rather than repaired, because the secret may already have leaked and
+//!   the owner should know.
+//! - Certificates are valid from 1970 and never expire. A small computer without a clock battery starts in 1970, and an
+//!   expiry would add no protection, since any holder of the secret can sign a new certificate. To revoke access,
+//!   rotate the secret.
+//! - Session resumption and 0-RTT are disabled, so every connection presents its certificate and nothing can be
+//!   replayed.
 //!
-//! Left out: wiping secrets from memory (it takes `unsafe` or one more dependency, and the process
-//! holds derived keys as long as it runs anyway), and secrets for single nodes.
+//! Not implemented: wiping secrets from memory (it takes `unsafe` or one more dependency, and the process holds derived
+//! keys as long as it runs anyway), and per-node secrets.
 //!
 //! Sources: RFC 5869 (HKDF), RFC 8410 (Ed25519 in PKCS#8), RFC 8446 (TLS 1.3), RFC 9001 (QUIC-TLS).
 
@@ -42,43 +41,43 @@ use crate::protocol::id::NodeId;
 use crate::system::{self, advice};
 use crate::text::{self, SMALL_FILE_BYTES_MAX};
 
-/// The name that every certificate carries and every dialler asks for. Who the peer is follows from
-/// its key; the name only has to match, because TLS insists on one.
+/// The TLS server name of every node. Peers are identified by their keys; the name exists only because TLS requires
+/// one.
 pub(super) const SERVER_NAME: &str = "peer.quorumor";
-/// What TLS calls the protocol spoken here; the handshake fails if the other side speaks another.
+/// The ALPN protocol id. The handshake fails if the peer offers a different one.
 const ALPN: &[u8] = b"quorumor/1";
-/// What a secret in text begins with: says what it is, and in which version.
+/// The prefix of a secret's text form, which names the format and its version.
 const SECRET_PREFIX: &str = "quorumor-secret-1:";
-/// What a node's own key pair is derived for.
+/// The HKDF label for a node's key pair.
 const NODE_KEY: &[u8] = b"quorumor node key, version 1";
-/// Bytes of checksum behind a secret in text: a typing error passes once in 4 billion.
+/// The length of the checksum in a secret's text form. It misses one typing error in 4 billion.
 const CHECKSUM_BYTES: usize = 4;
 
 /// The secret that the nodes of one cluster share.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret([u8; 32]);
 
-/// A node's own key pair, kept as the 32-byte seed that it follows from.
+/// A node's key pair, stored as the 32-byte seed from which it is derived.
 #[derive(Clone)]
 pub struct NodeIdentity {
     seed: [u8; 32],
     node_id: NodeId,
 }
 
-/// Says why there is no secret, or why TLS could not be set up.
+/// An error in loading or creating a secret, or in setting up TLS.
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
-    /// The operating system could not be read from or written to.
+    /// The secret file could not be read or written.
     #[error("{action} the secret file {}: {source}", path.display())]
     File {
-        /// "cannot read", "cannot write".
+        /// Either "cannot read" or "cannot write".
         action: &'static str,
         /// The file.
         path: PathBuf,
-        /// What the operating system said.
+        /// The operating system's error.
         source: std::io::Error,
     },
-    /// Somebody else than the owner may read or write the file.
+    /// Users other than the owner may read or write the file.
     #[error(
         "the secret file {} is {}; run {}, and if anybody else may have read it, make a new secret",
         path.display(), advice::exposure(*mode), advice::make_private(path)
@@ -112,23 +111,23 @@ pub enum IdentityError {
 }
 
 impl Secret {
-    /// A new secret from the operating system's randomness.
+    /// Generates a secret from the operating system's random source.
     ///
     /// # Errors
-    /// [`IdentityError::Random`] when the operating system has none.
+    /// [`IdentityError::Random`] when that source fails.
     pub fn generate() -> Result<Self, IdentityError> {
         Ok(Self(random()?))
     }
 
-    /// A secret for one run of one process, never written anywhere: nobody else can join.
+    /// Generates a secret for one run of one process. It is never stored, so no other process can join.
     ///
     /// # Errors
-    /// [`IdentityError::Random`] when the operating system has no randomness.
+    /// [`IdentityError::Random`] when the operating system's random source fails.
     pub fn ephemeral() -> Result<Self, IdentityError> {
         Self::generate()
     }
 
-    /// The secret that everybody knows: for nodes that only their own machine can reach.
+    /// Returns the well-known secret, for nodes that are reachable only from their own machine.
     pub fn public() -> Self {
         Self(sha256(b"quorumor without a secret: this machine only"))
     }
@@ -189,20 +188,20 @@ impl Secret {
         format!("# A Quorumor cluster secret: whoever holds it is a member.\n{}\n", self.to_text())
     }
 
-    /// What tells the nodes of one cluster from others where everybody listens. It follows from the
-    /// secret and the cluster's name, and neither follows from it.
+    /// Returns the tag that identifies the cluster in LAN announcements. It is derived from the secret and the
+    /// cluster's name, and reveals neither.
     pub(crate) fn discovery_tag(&self, cluster: &str) -> [u8; 8] {
         let purpose = format!("quorumor discovery tag, version 1: {cluster}");
         let [a, b, c, d, e, f, g, h, ..] = derive(&self.0, purpose.as_bytes());
         [a, b, c, d, e, f, g, h]
     }
 
-    /// The certificate authority that every holder of the secret derives alike.
+    /// Derives the certificate authority, which is the same for every holder of the secret.
     fn authority(&self) -> Result<Authority, IdentityError> {
         let key = ed25519_key(&derive(&self.0, b"quorumor cluster authority, version 1"))?;
         let mut params = rcgen::CertificateParams::new(Vec::<String>::new())?;
-        // The name tells authorities apart, so that a certificate of another cluster is refused as
-        // of an unknown issuer and not as one with a broken signature.
+        // Each authority has a distinct name, so that another cluster's certificate fails with "unknown issuer" rather
+        // than "bad signature".
         let fingerprint = HEX.encode(&sha256(rcgen::PublicKeyData::der_bytes(&key))[..8]);
         params.distinguished_name = rcgen::DistinguishedName::new();
         params
@@ -231,26 +230,25 @@ impl fmt::Debug for Secret {
 }
 
 impl NodeIdentity {
-    /// A new identity from the operating system's randomness.
+    /// Generates an identity from the operating system's random source.
     ///
     /// # Errors
-    /// [`IdentityError::Random`] when the operating system has none.
+    /// [`IdentityError::Random`] when that source fails.
     pub fn fresh() -> Result<Self, IdentityError> {
         Self::from_seed(random()?)
     }
 
-    /// The identity that follows from `seed`: always the same. Whoever knows the seed can pass for
-    /// this node.
+    /// Derives an identity deterministically from `seed`. Anyone who knows the seed can impersonate the node.
     ///
     /// # Errors
-    /// [`IdentityError::Certificate`] if the key cannot be made; with 32 bytes it always can.
+    /// [`IdentityError::Certificate`] if the key cannot be created, which does not happen with 32 bytes.
     pub fn from_seed(seed: [u8; 32]) -> Result<Self, IdentityError> {
         let key = ed25519_key(&derive(&seed, NODE_KEY))?;
         let node_id = node_id_of_key(&rcgen::PublicKeyData::subject_public_key_info(&key));
         Ok(Self { seed, node_id })
     }
 
-    /// The seed, for whoever keeps the identity on disk. It is as secret as the private key.
+    /// Returns the seed, for storing the identity on disk. It is as sensitive as the private key.
     pub fn seed(&self) -> &[u8; 32] {
         &self.seed
     }
@@ -260,7 +258,7 @@ impl NodeIdentity {
         self.node_id
     }
 
-    /// A key for something of this node that must survive a restart, by its purpose.
+    /// Derives a node-specific key for `purpose`, which stays the same across restarts.
     pub(super) fn derived(&self, purpose: &[u8]) -> [u8; 32] {
         derive(&self.seed, purpose)
     }
@@ -272,10 +270,10 @@ impl fmt::Debug for NodeIdentity {
     }
 }
 
-/// The cluster's certificate authority: its key, and the root certificate to believe.
+/// The cluster's certificate authority: its key and the trusted root certificate.
 type Authority = rcgen::CertifiedIssuer<'static, rcgen::KeyPair>;
 
-/// Both ends of TLS for a node: what it presents, and whom it believes.
+/// A node's TLS client and server configurations, with its certificate and trusted roots.
 pub(super) struct TlsConfigs {
     /// For connections that the node dials.
     pub(super) client: rustls::ClientConfig,
@@ -318,7 +316,7 @@ pub(super) fn tls_configs(
         .with_single_cert(chain.clone(), private_key())
         .map_err(|error| tls(&error))?;
     server.alpn_protocols = vec![ALPN.to_vec()];
-    // So the side without AES instructions decides, whichever of the two dials.
+    // This lets the side without AES instructions choose the cipher, whichever of the two dials.
     server.ignore_client_order = !has_aes;
     server.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
     server.send_tls13_tickets = 0;
@@ -336,7 +334,7 @@ pub(super) fn tls_configs(
     Ok(TlsConfigs { client, server })
 }
 
-/// What a stranger dials with who knows the cluster's root but has no certificate of it.
+/// Returns a client configuration that trusts the cluster's root but presents no certificate.
 #[cfg(test)]
 pub(super) fn tls_of_a_stranger(secret: &Secret) -> rustls::ClientConfig {
     let mut roots = rustls::RootCertStore::empty();
@@ -350,10 +348,10 @@ pub(super) fn tls_of_a_stranger(secret: &Secret) -> rustls::ClientConfig {
     client
 }
 
-/// The id of the node whose certificate this is.
+/// Returns the id of the node that a certificate belongs to.
 ///
 /// # Errors
-/// When the bytes are no certificate; after a handshake they always are.
+/// When the bytes are not a certificate, which cannot happen after a successful handshake.
 pub(super) fn node_id_of_certificate(der: &CertificateDer<'_>) -> Result<NodeId, webpki::Error> {
     let certificate = webpki::EndEntityCert::try_from(der)?;
     Ok(node_id_of_key(&certificate.subject_public_key_info()))
@@ -418,7 +416,7 @@ fn leaf(
     Ok(params.signed_by(key, authority)?.der().clone())
 }
 
-/// From the first second of 1970 to the end of 9999, which RFC 5280 (4.1.2.5) reads as "no end".
+/// Sets the validity from the start of 1970 to the end of 9999, which RFC 5280 (4.1.2.5) defines as "no expiry".
 fn for_ever(params: &mut rcgen::CertificateParams) {
     params.not_before = rcgen::date_time_ymd(1970, 1, 1);
     params.not_after = rcgen::date_time_ymd(9999, 12, 31);
@@ -461,7 +459,7 @@ fn sha256(bytes: &[u8]) -> [u8; 32] {
 }
 
 fn checksum(secret: &[u8; 32]) -> [u8; CHECKSUM_BYTES] {
-    // Of a derived value, so that the checksum says nothing about the secret itself.
+    // Hash a derived value, so that the checksum reveals nothing about the secret itself.
     let hash = sha256(&derive(secret, b"quorumor secret checksum, version 1"));
     [hash[0], hash[1], hash[2], hash[3]]
 }
@@ -541,7 +539,7 @@ mod tests {
         Secret::read(&path).unwrap();
     }
 
-    /// Whatever is wrong with the text, the error says so and never shows what was there.
+    /// Each error names the problem, and never quotes the input.
     #[test]
     fn malformed_secrets_are_refused_without_being_shown() {
         let good = Secret([7; 32]).to_text();

@@ -1,18 +1,17 @@
 //! A link: one connection to one peer, its queues, and the tasks that write and read it.
 //!
-//! Each link has one push stream in each direction, which lives as long as the link, and a stream of
-//! its own for each exchange and direction, so that a bulk transfer never stands in the way of a
-//! pushed write. Whoever sends only puts a frame into a bounded queue and never waits; a task per
-//! stream takes what has gathered and writes it in one go. Frames that arrive are handed to the
-//! handler by the task that reads them, without a hop.
+//! Each link has one *push* stream in each direction, which lives as long as the link. Each *exchange* (a sequence of
+//! related frames) has its own stream per direction, so that a bulk transfer never blocks a pushed write. A sender only
+//! puts a frame into a bounded queue and never waits. One task per stream writes the queued frames in batches. The task
+//! that reads a stream calls the handler directly with each frame.
 //!
-//! What must stay true:
-//! - For each link the handler hears `Up` once, then frames, then `Down` once, in this order and
-//!   never two at a time ([`Gate`]).
-//! - A full queue refuses the newest frame. Nothing waits for a slow peer but its own writer.
-//! - A datagram of one byte belongs to `outage.rs` or `announcement.rs`; longer ones are frames, or the counts of `loss.rs`.
-//! - What a peer sends is bounded before it is kept: frames by their size, all frames under way
-//!   together by [`Limits::receive_bytes_max`](super::Limits).
+//! Invariants:
+//! - For each link the handler receives `Up` once, then frames, then `Down` once, in this order and never concurrently
+//!   ([`Gate`]).
+//! - A full queue refuses the newest frame. A slow peer blocks only its own writer tasks.
+//! - One-byte datagrams belong to `outage.rs` or `announcement.rs`. Longer ones are frames, or the counts of `loss.rs`.
+//! - A peer's input is bounded before it is buffered: each frame by its size limit, and all incomplete frames together
+//!   by [`Limits::receive_bytes_max`](super::Limits).
 
 use std::collections::{HashMap, VecDeque};
 use std::future::poll_fn;
@@ -47,33 +46,33 @@ use crate::protocol::model::estimate::Reading;
 use crate::protocol::model::level::{LEVEL_0_4, LEVEL_0_5, LEVEL_0_10};
 use crate::protocol::transfer::PIECES;
 
-/// Exchanges of a link that may be written, or wait for a stream, at once: a few times what a peer
-/// that keeps up ever has, so that one that takes nothing costs no more tasks than this.
+/// The maximum number of a link's exchanges that are being written or are waiting for a stream. It is a few times what
+/// a healthy peer needs, and bounds the tasks for a peer that never reads.
 const WRITERS_MAX: usize = 4 * EXCHANGES_MAX;
 
-/// Frames written in one go: beyond this, writing more at once gains nothing and only delays the
-/// first of them.
+/// The size limit of one batch of frames. A larger batch gains nothing, and only delays its first frame.
 const BATCH_BYTES_MAX: usize = 256 << 10;
 /// Chunks read from a stream at a time.
 const CHUNKS_PER_READ: usize = 32;
 /// After reading this much without a pause, a reader lets other tasks run.
 const READ_BYTES_PER_TURN: usize = 1 << 20;
-/// An exchange on which nothing is sent for this long has been forgotten: its stream is ended.
+/// An exchange that sends nothing for this long counts as abandoned, and its stream is finished.
 const EXCHANGE_IDLE_MAX: Duration = Duration::from_secs(30);
 /// The shortest datagram that is a frame.
 const DATAGRAM_BYTES_MIN: usize = 2;
-/// Live writes go before anything else on the wire.
+/// Live writes have priority over ordinary exchanges.
 const PUSH_PRIORITY: i32 = 1;
-/// But for what a client's write waits for.
+/// The frames that a client's write waits for have the highest priority.
 const URGENT_PRIORITY: i32 = 2;
-/// What clients tell each other goes behind everything else.
+/// Pub/sub messages have the lowest priority.
 const TALK_PRIORITY: i32 = -1;
-/// Names the exchange that [`Lane::Talk`] is. Others are named at random: none ever has this name.
+/// The id of the exchange that carries [`Lane::Talk`]. Other ids are random, and never have this value.
 const TALK: u64 = u64::MAX;
 
-/// Names the exchange of `relay`, from wire level 23.
+/// The id of the exchange that `relay` uses, from wire level 23.
 const RELAY: u64 = URGENT_EXCHANGE - 3;
-/// What may wait in it: 80 ms at 50 Mbit/s. Relayed connections take a dropped packet as congestion.
+/// The queue capacity of the relay exchange: 80 ms at 50 Mbit/s. Relayed connections treat a dropped packet as
+/// congestion.
 const RELAY_BYTES_MAX: usize = 512 << 10;
 
 /// The exchanges whose streams open with the link and never idle out. Opening one later could wait until bulk transfers
@@ -84,20 +83,20 @@ const STANDING: [u64; STANDING_EXCHANGES] = [URGENT_EXCHANGE, RELAY, PIECES.0];
 pub(super) struct Link {
     pub(super) peer: NodeId,
     pub(super) name: String,
-    /// Which run of the peer this is a link to.
+    /// The peer's run id, which changes when it restarts.
     pub(super) run: u64,
     /// The wire level agreed in the handshake.
     pub(super) level: u8,
     pub(super) since: Instant,
-    /// For how long the peer had been running when it greeted us.
+    /// The peer's uptime at the handshake.
     age: Duration,
     pub(super) connection: Connection,
     pub(super) address: SocketAddr,
     /// `None` for a direct link.
     pub(super) route: Option<Route>,
-    /// The connection's addresses, as the socket names them.
+    /// The connection's addresses, as the socket reports them.
     pub(super) addresses: Addresses,
-    /// `None` below wire level 24.
+    /// The keys that authenticate sideband packets; `None` below wire level 24.
     sideband: Option<Keys>,
     pub(super) probes: Probes,
     pub(super) fallback: Fallback,
@@ -110,10 +109,10 @@ pub(super) struct Link {
     exchange_bytes: AtomicUsize,
     /// Bytes of incomplete frames on all streams together.
     partial_bytes: AtomicUsize,
-    /// What we said when we closed it.
+    /// The reason that this node gave, if it closed the link.
     closed_because: OnceLock<String>,
     frames_sent: AtomicU64,
-    /// Exchanges that are being written, those of a single frame included.
+    /// The number of running exchange writers, including those of single-frame exchanges.
     writers: AtomicUsize,
     frames_received: AtomicU64,
     /// When something was last read from the peer, in nanoseconds since the link came up.
@@ -121,14 +120,14 @@ pub(super) struct Link {
     pub(super) outage: Outage,
     pub(super) announced: Announced,
     watch: Arc<Watch>,
-    /// The connection's counters at the last reading.
+    /// The connection's counters at the last `take_reading`: packets sent, packets lost, bytes sent, bytes received.
     counted: Mutex<[u64; 4]>,
     suspects: Mutex<Suspects>,
-    /// The round trip of the link's estimate, once the server has given it.
+    /// The server's estimate of the link's round trip, once it has supplied one.
     pub(super) estimate: Mutex<Option<Duration>>,
 }
 
-/// What the handler has heard of a link.
+/// The link's state as reported to the handler. Its mutex is held during handler calls, which serializes them.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Gate {
     New,
@@ -136,15 +135,15 @@ enum Gate {
     Shut,
 }
 
-/// How reading a stream ended, if nothing was wrong with it.
+/// How reading a stream ended, if there was no protocol error.
 enum Read {
-    /// The peer had no more to say.
+    /// The peer finished the stream.
     ToTheEnd,
-    /// The link or the peer's interest in the stream ended first.
+    /// The link closed, or the peer reset the stream.
     Interrupted,
 }
 
-/// Frames that wait to be written to one stream, and who writes them.
+/// The frames waiting to be written to one stream, and the waker of its writer task.
 #[derive(Default)]
 struct Queue {
     state: Mutex<QueueState>,
@@ -154,7 +153,7 @@ struct Queue {
 struct QueueState {
     frames: VecDeque<Frame>,
     bytes: usize,
-    /// Nothing comes any more; the stream ends when all is written.
+    /// Whether the queue is closed to new frames. The stream is finished once the queue has drained.
     ended: bool,
     writer: Option<Waker>,
 }
@@ -164,7 +163,7 @@ impl Queue {
         self.state.lock().bytes
     }
 
-    /// Adds a frame, if what waits stays within `bytes_max` or nothing waits.
+    /// Queues a frame if the queue is open, and is empty or stays within `bytes_max`. Returns whether it did.
     fn put(&self, frame: Frame, bytes_max: usize) -> bool {
         let mut state = self.state.lock();
         let after = state.bytes + frame.bytes.len();
@@ -182,7 +181,7 @@ impl Queue {
         true
     }
 
-    /// Says that nothing comes any more.
+    /// Closes the queue to new frames.
     fn end(&self) {
         let mut state = self.state.lock();
         state.ended = true;
@@ -193,8 +192,8 @@ impl Queue {
         }
     }
 
-    /// Waits for frames and moves a batch of them to `batch`; with none left and none to come, it
-    /// leaves `batch` empty. Returns their bytes.
+    /// Waits for frames, moves a batch of them to `batch`, and returns their size in bytes. Leaves `batch` empty if the
+    /// queue is closed and drained.
     async fn take(&self, batch: &mut Vec<Frame>) -> usize {
         poll_fn(|cx| {
             let mut state = self.state.lock();
@@ -216,7 +215,8 @@ impl Queue {
 }
 
 impl Link {
-    /// A link over `connection`, not yet told to anybody. The peer has said its hello and was found acceptable.
+    /// Creates a link over `connection`, after the peer's hello was accepted. The handler is not notified until
+    /// `start`.
     pub(super) fn new(
         net: &Net,
         handler: Handler,
@@ -264,7 +264,7 @@ impl Link {
         })
     }
 
-    /// The direct links that it runs over.
+    /// Returns the number of direct links on the path to the peer.
     pub(super) fn hops(&self) -> u8 {
         self.route.as_ref().map_or(1, |route| route.to.hops)
     }
@@ -276,7 +276,7 @@ impl Link {
 
     pub(super) fn path(&self) -> Path {
         let estimate = *self.estimate.lock();
-        // An estimate begins with the round trip of the handshake.
+        // Until there is an estimate, use QUIC's minimum round trip, which the handshake has measured.
         Path {
             hops: self.hops(),
             round_trip: estimate.unwrap_or_else(|| self.connection.min_rtt()),
@@ -300,17 +300,18 @@ impl Link {
         }
     }
 
-    /// Whether a sideband packet comes from the peer.
+    /// Whether a sideband packet has the peer's authentication tag.
     pub(super) fn has_sealed(&self, bytes: &[u8]) -> bool {
         self.sideband.as_ref().is_some_and(|keys| keys.verify(bytes))
     }
 
-    /// QUIC's own round trip, or an announced one, for the timeouts of this layer.
+    /// Returns the round trip for this layer's timeouts: the larger of QUIC's estimate and the delay announced for
+    /// faults.
     pub(super) fn round_trip(&self) -> Duration {
         self.connection.rtt().max(self.announced.delay(Instant::now()))
     }
 
-    /// What has happened since the last call.
+    /// Returns the traffic, loss and round-trip measurements since the last call.
     pub(super) fn take_reading(&self) -> Reading {
         let stats = self.connection.stats();
         let now = [
@@ -332,7 +333,7 @@ impl Link {
         let lost_share = suspects.settle();
         suspects.add(lost_packets);
         if !suspects.is_empty() {
-            // A probe for a larger packet size may be lost on a healthy link.
+            // Exclude lost MTU probes, which occur on a healthy link too.
             let sent = stats.udp_tx.datagrams.saturating_sub(stats.path.lost_plpmtud_probes);
             self.send_datagram(Count::Sent(sent.cast_signed()).encode());
         }
@@ -350,13 +351,13 @@ impl Link {
         }
     }
 
-    /// For how long the peer has been running, and in which run.
+    /// Returns the peer's current uptime and its run id.
     pub(super) fn seniority(&self) -> Seniority {
         Seniority { age: self.age.saturating_add(self.since.elapsed()), run: self.run }
     }
 
-    /// Tells the handler that the link is up, and starts the tasks that serve it. `to_peer` and
-    /// `from_peer` are the push streams, on which the hellos were exchanged.
+    /// Emits `Up` and spawns the link's tasks. `to_peer` and `stream` are the push streams, on which the hellos were
+    /// exchanged.
     pub(super) fn start(
         self: &Arc<Self>,
         net: &Net,
@@ -392,8 +393,8 @@ impl Link {
         reader.allow(net.limits().push_frame_bytes_max);
         let (link, net_too) = (Arc::clone(self), net.unguarded());
         driver::spawn(async move {
-            // The push stream lives as long as the link: when the peer ends it, the peer leaves, and
-            // waits for us to have read all and to close.
+            // The push stream lives as long as the link. A peer that finishes it is shutting down, and waits for this
+            // node to read the rest and close the connection.
             match link.read(&net_too, &mut stream, &mut reader, None).await {
                 Ok(Read::ToTheEnd) => link
                     .close(&Farewell::new(FarewellCode::ShuttingDown, "the peer is shutting down")),
@@ -421,18 +422,18 @@ impl Link {
         }
     }
 
-    /// Closes the connection with words for the peer. The task that accepts streams notices and
-    /// tells the handler.
+    /// Closes the connection and sends the reason to the peer. The task in `accept_exchanges` then notifies the
+    /// handler.
     pub(super) fn close(&self, farewell: &Farewell) {
         if farewell.code == FarewellCode::Malformed {
             log::warn!("link to {} at {} broken: {}", self.name, self.address, farewell.reason);
         }
-        // The first reason is the one that counts.
+        // Only the first reason is kept.
         self.closed_because.set(farewell.reason.clone()).ok();
         self.connection.close(farewell.code.number(), farewell.reason.as_bytes());
     }
 
-    /// Tells the handler that the link is down, if it was ever up.
+    /// Emits `Down` if the link was ever up, and closes its queues.
     pub(super) fn shut(&self, net: &Net, ending: &Ending) {
         let reason = match self.closed_because.get() {
             Some(reason) if *ending == Ending::Ours => reason.clone(),
@@ -440,7 +441,7 @@ impl Link {
         };
         let mut gate = self.gate.lock();
         if std::mem::replace(&mut *gate, Gate::Shut) == Gate::Open {
-            // Whoever is sent away by a peer has to hear why: the peer alone may have seen it.
+            // Log a refusal as a warning, because only the peer may have seen its cause.
             let level = match ending.refused() {
                 Some(_) => log::Level::Warn,
                 None => log::Level::Info,
@@ -496,7 +497,7 @@ impl Link {
         self.put_exchange(usize::MAX, RELAY, Frame { bytes, last: false }, RELAY_BYTES_MAX)
     }
 
-    /// Hands a datagram to QUIC, unless the path cannot carry it or others wait already.
+    /// Passes a datagram to QUIC. Returns `false` if its size does not suit the path or the send buffer is full.
     fn send_datagram(&self, bytes: Bytes) -> bool {
         let longest = self.connection.max_datagram_size().unwrap_or(0);
         (DATAGRAM_BYTES_MIN..=longest).contains(&bytes.len())
@@ -504,6 +505,8 @@ impl Link {
             && self.connection.send_datagram(bytes).is_ok()
     }
 
+    /// Queues a frame within two limits: `all_bytes_max` for all exchanges together, and `bytes_max` for this one.
+    /// Returns whether the frame was queued.
     fn put_exchange(
         self: &Arc<Self>,
         all_bytes_max: usize,
@@ -512,7 +515,7 @@ impl Link {
         bytes_max: usize,
     ) -> bool {
         let length = frame.bytes.len();
-        // Counted before it is queued: its writer may have taken it off again a moment later.
+        // Count the bytes before queueing, because the writer may subtract them immediately afterwards.
         let waiting = self.exchange_bytes.fetch_add(length, Ordering::Relaxed);
         let fits = waiting == 0 || waiting + length <= all_bytes_max;
         let queued = fits && self.queue_exchange(id, frame, bytes_max);
@@ -522,7 +525,8 @@ impl Link {
         queued
     }
 
-    /// Adds a frame to its exchange, which it may open or end, unless more than `bytes_max` wait there.
+    /// Adds a frame to its exchange, which this may open or end. Returns `false` if the queue would exceed `bytes_max`
+    /// or too many exchanges are open.
     fn queue_exchange(self: &Arc<Self>, id: u64, frame: Frame, bytes_max: usize) -> bool {
         let last = frame.last;
         let mut exchanges = self.exchanges.lock();
@@ -578,7 +582,7 @@ impl Link {
             }
             chunks.clear();
         }
-        // The peer reads to this end and then closes the link, so that our last writes arrive.
+        // The peer reads to the end of the stream before it closes the link, so our last writes arrive.
         stream.finish().ok();
     }
 
@@ -625,7 +629,7 @@ impl Link {
         stream.finish().ok();
     }
 
-    /// Takes an exchange off the books that its writer has ended, with what it never wrote.
+    /// Removes an exchange whose writer has stopped, and subtracts its unwritten bytes from the link's total.
     fn forget_exchange(&self, id: u64, queue: &Arc<Queue>) {
         queue.end();
         let mut exchanges = self.exchanges.lock();
@@ -635,7 +639,7 @@ impl Link {
         self.exchange_bytes.fetch_sub(queue.bytes(), Ordering::Relaxed);
     }
 
-    /// Reads every exchange that the peer opens, until the connection ends; then tells that.
+    /// Spawns a reader for each exchange that the peer opens. When the connection ends, reports the link as lost.
     async fn accept_exchanges(self: Arc<Self>, net: &Net) {
         let error = loop {
             match self.connection.accept_uni().await {
@@ -702,7 +706,7 @@ impl Link {
     /// Reads frames and hands them to the handler until the stream or the connection ends.
     ///
     /// # Errors
-    /// When the peer broke the protocol: what to tell it.
+    /// Returns the close reason to send if the peer violated the protocol.
     async fn read(
         &self,
         net: &Net,
@@ -743,7 +747,7 @@ impl Link {
         }
     }
 
-    /// Hands every complete frame to the handler; `false` says that the link is no longer open.
+    /// Hands every complete frame to the handler. Returns `false` if the link is no longer open.
     fn take_frames(
         &self,
         net: &Net,
@@ -772,7 +776,7 @@ impl Link {
         }
     }
 
-    /// Lets the push queue run empty and then ends the connection.
+    /// Starts a graceful close: the push queue drains, and the peer then closes the connection.
     pub(super) fn finish(&self) {
         self.push.end();
     }
@@ -791,7 +795,7 @@ impl Link {
         }
     }
 
-    /// What there is to say about the link.
+    /// Returns a snapshot of the link's statistics.
     pub(super) fn info(&self) -> PeerInfo {
         let stats = self.connection.stats();
         PeerInfo {
@@ -817,7 +821,7 @@ impl Link {
     }
 }
 
-/// What one stream keeps of an incomplete frame, counted towards its link's bound while it lives.
+/// Counts one stream's incomplete frame towards the link's total, until it is dropped.
 struct Partial<'a> {
     of: &'a AtomicUsize,
     bytes: usize,

@@ -1,8 +1,9 @@
-//! Which peers are linked: admitting links, replacing them, and taking them off the books.
+//! Maintains the table of linked peers: admits, replaces and removes links.
 //!
-//! There is one table, by node id, under one lock that is never held while anybody is told anything.
-//! What must stay true: at most one link per peer; the handler hears of the end of a link before it
-//! hears of the beginning of the one that replaces it.
+//! The table is keyed by node id, and its lock is never held during a handler call.
+//!
+//! Invariants: there is at most one link per peer, and the handler receives `Down` for a link before `Up` for its
+//! replacement.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -30,13 +31,13 @@ impl Net {
         }
     }
 
-    /// Takes a link that the peer has decided to keep, in place of any other to the same peer.
+    /// Admits a link that the peer has decided to keep, replacing any other link to that peer.
     pub(super) fn admit(&self, link: &Arc<Link>) -> Result<(), Farewell> {
         self.insert(self.inner.links.write(), link)
     }
 
-    /// Decides, as the node with the smaller id, whether to keep a link: `false` if there is one to
-    /// that peer which is as good. The peer says whether it is `linked` to us as it sees it.
+    /// Decides, on the node with the smaller id, whether to admit a link. Returns `false` if the existing link to that
+    /// peer is as good. `linked` is the peer's own report of whether it has a link to this node.
     pub(super) fn admit_unless_linked(
         &self,
         link: &Arc<Link>,
@@ -45,6 +46,7 @@ impl Net {
         let links = self.inner.links.write();
         if let Some(old) = links.get(&link.peer) {
             let alive = old.connection.close_reason().is_none() && old.run == link.run;
+            // The peer may not have received our hello on the old link yet, and would then report no link.
             let on_its_way = old.since.elapsed() < hellos_max(old.round_trip());
             let works = alive && (linked || on_its_way) && !old.outage.is_stalled();
             let is_other_path = old.address != link.address || old.relay() != link.relay();
@@ -93,7 +95,7 @@ impl Net {
         }
     }
 
-    /// Checked again on admission, since the level may rise during a handshake.
+    /// Checks the link's wire level. Admission repeats this check, since the minimum may rise during a handshake.
     fn check_level(&self, link: &Link) -> Result<(), Farewell> {
         let needed = self.levels().min;
         if link.level < needed {
@@ -121,7 +123,7 @@ impl Net {
         Ok(())
     }
 
-    /// Takes a link off the books that was admitted but whose handshake came to nothing.
+    /// Removes a link that was admitted but whose handshake then failed.
     pub(super) fn forget(&self, connection: &Connection) {
         let mut links = self.links().into_iter();
         let of_this = |link: &Arc<Link>| link.connection.stable_id() == connection.stable_id();
@@ -130,7 +132,7 @@ impl Net {
         }
     }
 
-    /// Takes a link off the books whose connection has ended, and tells it.
+    /// Removes a link whose connection has ended, and notifies the handler.
     pub(super) fn lost(&self, link: &Arc<Link>, ending: &Ending) {
         let mut links = self.inner.links.write();
         if links.get(&link.peer).is_some_and(|known| Arc::ptr_eq(known, link)) {

@@ -1,11 +1,11 @@
-//! Who gets in: accepting connections, exchanging hellos, and deciding which become links.
+//! Accepts connections, exchanges hellos, and decides which connections become links.
 //!
-//! Both ends of every connection pass through [`Net::handshake`], whoever dialled. The rule for "one link
-//! per pair" is explained in `hello.rs`; here it is carried out under one lock.
+//! Both ends of every connection run [`Net::handshake`], whichever dialled. `hello.rs` explains the rule "one link per
+//! pair", which is applied here under one lock.
 //!
-//! What must stay true: strangers cost little. Attempts at the listener are bounded in number, in bytes
-//! and in time; when many wait, a newcomer must first show that its address is real (QUIC retry).
-//! Every refusal is counted and told; the log hears of the same address once a minute.
+//! Invariant: unauthenticated hosts cost little. Incoming handshakes are bounded in number, bytes and time. When many
+//! are pending, a new client must first validate its address (QUIC retry). Every refusal is counted and reported to the
+//! handler, but an address is logged only once a minute.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -33,19 +33,20 @@ use crate::protocol::id::NodeId;
 use crate::protocol::model::slack;
 use crate::protocol::wire::level::Levels;
 
-/// Attempts that may be in their handshake at once. Beyond it newcomers are turned away.
+/// The maximum number of concurrent incoming handshakes. Further connections are refused.
 const HANDSHAKES_MAX: usize = 256;
-/// With this many in their handshake, newcomers have to show that their address is real.
+/// With this many handshakes pending, new clients must validate their address with a QUIC retry.
 const HANDSHAKES_BEFORE_RETRY: usize = 128;
-/// What an incoming TLS handshake may take: two round trips on the slowest supported link, whose latency
-/// this end may not know of, and a retransmission. QUIC's idle timeout ends a silent one sooner.
+/// The timeout of an incoming TLS handshake. It covers a retransmission and two round trips on the slowest supported
+/// link, whose latency this end may not know. QUIC's idle timeout ends a silent handshake sooner.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(15);
-/// What the hellos may take after the handshake; also how long a hello may be on its way,
-/// which the rule for "one link per pair" needs to know.
+/// The timeout for exchanging hellos after the TLS handshake. The rule "one link per pair" also uses it, as the longest
+/// time that a hello can be in flight.
 const HELLOS_MAX: Duration = Duration::from_secs(5);
-/// How often the log hears about refusals of one address.
+/// The minimum interval between warnings about refusals of one address.
 const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(60);
-/// Addresses remembered for that; beyond it every refusal is told at debug level only.
+/// The maximum number of addresses tracked for that interval. Refusals of further addresses are logged at debug level
+/// only.
 const REFUSAL_LOG_ADDRESSES_MAX: usize = 256;
 
 /// [`HELLOS_MAX`] for a link with this round trip.
@@ -53,26 +54,26 @@ pub(super) fn hellos_max(round_trip: Duration) -> Duration {
     HELLOS_MAX + 2 * slack::of(round_trip)
 }
 
-/// What became of a connection.
+/// The outcome of a connection attempt, dialled or accepted.
 #[derive(Debug)]
 pub(super) enum Met {
     /// A link is up.
     Linked(NodeId),
-    /// There is a link already, or is about to be.
+    /// Another link to this peer exists, or is about to come up.
     Known(NodeId),
-    /// It is this node.
+    /// The node connected to itself.
     Myself,
-    /// One side refused the other; it was counted and told.
+    /// One side refused the other. The refusal has been counted and reported.
     Refused,
     /// The address did not answer.
     Unanswered,
-    /// A node that is no member has taken over a member's former address.
+    /// A node that is not a member has taken over a member's former address.
     Stranger,
-    /// Nothing came of it: lost half way.
+    /// The connection was lost during the handshake, for this reason.
     Lost(String),
 }
 
-/// Why there is no hello.
+/// Why the exchange of hellos failed.
 pub(super) enum NoHello {
     Ended(ConnectionError),
     Bad(Farewell),
@@ -113,7 +114,7 @@ impl Net {
                     "too many connections awaiting a handshake",
                 );
             } else if waiting >= HANDSHAKES_BEFORE_RETRY && incoming.may_retry() {
-                // Checked just before, so it may be asked to retry.
+                // This cannot fail, because `may_retry` returned true.
                 incoming.retry().ok();
             } else {
                 let (net, handshakes) = (self.unguarded(), Arc::clone(&handshakes));
@@ -151,7 +152,7 @@ impl Net {
         }
     }
 
-    /// Exchanges hellos over a connection whose handshake is done, and makes it a link or closes it.
+    /// Exchanges hellos over a connection whose TLS handshake is done, and makes it a link or closes it.
     pub(super) async fn handshake(&self, connection: Connection, dialled: bool) -> Met {
         let address = canonical(connection.remote_address());
         let result = future::or(self.exchange_hellos(&connection, dialled), async {
@@ -191,7 +192,7 @@ impl Net {
     ) -> Result<Met, NoHello> {
         let peer = peer_of(connection)?;
         self.check_quarantine(peer)?;
-        // A fault is one of the direct path.
+        // Faults apply only to the direct path, not to relayed connections.
         let faults =
             self.inner.faults.as_ref().filter(|_| alias_of(connection.remote_address()).is_none());
         if faults.is_some_and(|faults| faults.learn(connection.remote_address(), peer).cut) {
@@ -213,7 +214,7 @@ impl Net {
             self.part_twins(&link).await?;
             let is_peer_empty = peer_hello.hello.claim.as_ref().is_some_and(|claim| claim.empty);
             if is_peer_empty && was_empty && !self.is_empty() {
-                // The peer has to see the home that this node took since its hello.
+                // This node has adopted a cluster ID since it sent its hello. Reconnect, so that the peer sees that ID.
                 let reason = "joined a cluster; reconnecting";
                 connection.close(FarewellCode::Replaced.number(), reason.as_bytes());
                 return Ok(Met::Lost(reason.to_owned()));
@@ -257,7 +258,7 @@ impl Net {
         Ok(Link::new(self, handler, connection.clone(), peer, peer_hello))
     }
 
-    /// Reads the peer's hello and checks that it fits.
+    /// Reads the peer's hello, and checks its cluster name and layout.
     async fn read_hello(&self, connection: &Connection) -> Result<PeerHello, NoHello> {
         let peer_hello = read_hello(connection, self.levels()).await?;
         peer_hello.hello.check_fits(self.cluster(), self.name(), self.inner.layout)?;
@@ -279,7 +280,7 @@ impl Net {
         .to_bytes(self.levels().min)
     }
 
-    /// Makes what a QUIC error says about an attempt known.
+    /// Converts the QUIC error of a failed attempt to its outcome, and reports it if it is a refusal.
     pub(super) fn ended(
         &self,
         address: SocketAddr,
@@ -298,7 +299,7 @@ impl Net {
         }
     }
 
-    /// Counts, tells and logs a refusal.
+    /// Counts and logs a refusal, and notifies the handler.
     pub(super) fn refused(
         &self,
         address: SocketAddr,
@@ -307,9 +308,9 @@ impl Net {
         why: &str,
     ) {
         let (address, obstacle) = (self.real_address(address), Obstacle::refusal(reason, why));
-        // A queue of handshakes passes.
+        // A full handshake queue is transient, so it gets no entry in the table of unlinked peers.
         let is_lasting = reason != RefusedReason::Busy || peer.is_some();
-        // A copy has the id of a node that may well be linked.
+        // Omit a duplicate's id, because the original node with that id may well be linked.
         let peer = peer.filter(|_| reason != RefusedReason::Clone);
         let is_news =
             is_lasting && self.inner.unlinked.record(address, peer, &obstacle, self.now());
@@ -323,7 +324,7 @@ impl Net {
         }
     }
 
-    /// Counts a refusal and says whether the log should hear of it.
+    /// Counts a refusal, and returns whether it should be logged as a warning.
     fn count_refusal(&self, address: IpAddr, reason: RefusedReason) -> bool {
         let now = self.now();
         let mut refusals = self.inner.refusals.lock();
@@ -380,7 +381,7 @@ pub(super) fn peer_of(connection: &Connection) -> Result<NodeId, Farewell> {
         .ok_or_else(|| Farewell::new(FarewellCode::Malformed, "no readable certificate"))
 }
 
-/// Peers that break the rules: each is dealt with, and the node and its other peers do not notice.
+/// Tests with misbehaving peers. None of them may affect the node or its other peers.
 #[cfg(test)]
 mod tests {
     use std::net::UdpSocket;
@@ -459,7 +460,7 @@ mod tests {
             })
         }
 
-        /// Shows that an honest peer can join, talk and stay, whatever a rogue has done.
+        /// Asserts that a well-behaved peer can still link, receive a frame and stay linked.
         fn serves_the_honest(&self, secret: &Secret, rogue: Option<NodeId>) {
             let honest = Node::start(secret, 99, Limits::default());
             honest.net.dial(self.net.local_address());
@@ -479,7 +480,7 @@ mod tests {
         (secret, node)
     }
 
-    /// A QUIC client that knows the secret and may do with it as it likes.
+    /// A raw QUIC client that holds the secret but need not follow the protocol.
     struct Rogue {
         connection: Connection,
         _endpoint: quinn::Endpoint,
@@ -518,7 +519,7 @@ mod tests {
             Ok(Self { connection: connecting.unwrap().await?, _endpoint: endpoint })
         }
 
-        /// Says a proper hello and goes on on the same stream with whatever comes to mind.
+        /// Sends a valid hello, followed by the bytes of `then` on the same stream.
         async fn handshake(&self, then: &[u8]) -> SendStream {
             let hello = Hello {
                 cluster: "test".into(),
@@ -545,7 +546,7 @@ mod tests {
             let identity = NodeIdentity::from_seed([7; 32]).unwrap();
             let config = quic_configs(&secret, None, &identity, false).unwrap().endpoint;
             let client = quinn::ClientConfig::new(Arc::new(crypto));
-            // In TLS 1.3 a client is done before the server has looked at its certificate.
+            // In TLS 1.3 a client finishes its handshake before the server has verified the client's certificate.
             if let Ok(rogue) = Rogue::dial_with(client, config, &node).await {
                 rogue.connection.closed().await;
             }
@@ -612,7 +613,7 @@ mod tests {
         drop(rogue);
     }
 
-    /// Frames that are begun on many streams and never ended are bounded together.
+    /// Incomplete frames on many streams count against one limit.
     #[test]
     fn hoarding_half_frames_ends_the_link() {
         let secret = Secret::generate().unwrap();
@@ -622,7 +623,7 @@ mod tests {
             let rogue = Rogue::dial(&secret, &node).await;
             let mut streams = vec![rogue.handshake(&[]).await];
             for id in 0..10u8 {
-                // The node may have closed the link before the last of them.
+                // The node may close the link before all streams are open.
                 let Ok(mut stream) = rogue.connection.open_uni().await else { break };
                 let mut bytes = vec![STREAM_EXCHANGE, 0, 0, 0, 0, 0, 0, 0, id];
                 bytes.extend_from_slice(&1_000_000u32.to_be_bytes());
@@ -638,8 +639,7 @@ mod tests {
         node.serves_the_honest(&secret, None);
     }
 
-    /// A peer that never reads fills its own queue; then frames for it are refused, and nobody else
-    /// waits.
+    /// A peer that never reads fills its own queue. Further frames for it are refused, and other peers are not blocked.
     #[test]
     fn a_peer_that_never_reads_fills_only_its_own_queue() {
         let (secret, node) = first_node();
@@ -670,7 +670,7 @@ mod tests {
         node.serves_the_honest(&secret, None);
     }
 
-    /// The same node in another version is told so in words.
+    /// A peer with an incompatible wire level is refused with a readable reason.
     #[test]
     fn another_version_is_refused_in_words() {
         let (secret, node) = first_node();

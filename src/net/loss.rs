@@ -1,27 +1,29 @@
-//! Tells lost packets from late ones, from wire level 29.
+//! Distinguishes lost packets from reordered ones, from wire level 29.
 //!
-//! QUIC declares a packet lost once later ones are acknowledged (RFC 9002, section 6.1), and quinn does not take that back
-//! when the packet arrives after all. So such a packet is only a *suspect*. While a link has suspects, it sends the peer its
-//! count of sent packets with each reading, and the peer answers how many of them are missing. Suspects are lost as far
-//! as that number has grown. A link without suspects sends nothing.
+//! QUIC declares a packet lost once later ones are acknowledged (RFC 9002, section 6.1), and quinn does not correct its
+//! count if the packet arrives after all. Such a packet is therefore only a *suspect*. While a link has suspects, it
+//! sends the peer its count of sent packets at each *reading* (a periodic sample of the link's counters), and the peer
+//! answers how many of them are missing. The growth of that number is the number of suspects that were really lost. A
+//! link without suspects sends nothing.
 //!
-//! Left out: the peer counts duplicates too, so each hides one lost packet.
+//! Limitation: the peer counts duplicates too, so each duplicate hides one lost packet.
 
 use bytes::Bytes;
 
-/// Begins a datagram that is a [`Count`]. None of the failure detector begins with this byte.
+/// The prefix of a [`Count`] datagram. No datagram of the failure detector has the same first byte.
 const MARK: [u8; 4] = *b"\xc1CNT";
 
-/// How many packets a difference between the suspects and the missing ones may carry over. Packets that pass a question, or
-/// are passed by it, cause a difference that the next answer cancels. Duplicates cause one that only grows.
+/// The largest difference between suspects and missing packets that is carried over to the next answer. Packets that
+/// are reordered around a query cause a difference that the next answer cancels. Duplicates cause one that only grows,
+/// hence the limit.
 const CARRY_PACKETS_MAX: i64 = 32;
 
 /// A datagram about the packets of one direction. If it is lost, the next reading asks again.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Count {
-    /// The packets that the sender has sent on this link.
+    /// The query: how many packets the sender has sent on this link.
     Sent(i64),
-    /// The answer: how many fewer had arrived.
+    /// The answer: that count minus the packets received.
     Missing(i64),
 }
 

@@ -1,45 +1,42 @@
-//! QUIC links between peers: who they are, how they find each other again, and how frames travel.
+//! QUIC links between peers: authentication, dialling and reconnecting, and the transport of frames.
 //!
-//! A [`Net`] is one node on the network: one UDP socket, one QUIC connection to each peer, dialled
-//! or accepted, under mutual TLS from one cluster secret. The layers above say which addresses to
-//! try ([`Net::dial`]) and which frames to send to whom ([`Net::send`]); they hear of peers that come
-//! and go and of frames that arrive through one handler. What is inside a frame is none of this
-//! module's business.
+//! A [`Net`] is one node's network endpoint. It has one UDP socket and one QUIC connection (a *link*) to each peer,
+//! dialled or accepted, under mutual TLS derived from the cluster secret. The layers above supply addresses
+//! ([`Net::dial`]) and send frames ([`Net::send`]). One handler receives their link events and incoming frames. Frames
+//! are opaque bytes to this module.
 //!
-//! The handler is called by the task that has just read from the connection: no channel, no other
-//! thread. So it must be short and must not wait. In return a frame is a few microseconds from the
-//! socket. For each link it hears [`NetEvent::Up`], then frames, then [`NetEvent::Down`], never two
-//! at a time; several links may call it at once if the executor has several threads.
+//! The task that reads from a connection calls the handler directly, without a channel or another thread. The handler
+//! must therefore be short and must not block. In return, it gets a frame a few microseconds after the socket does. For
+//! each link it receives [`NetEvent::Up`], then frames, then [`NetEvent::Down`], never concurrently. Calls for
+//! different links may overlap if the executor has several threads.
 //!
-//! Sending never waits either. A frame goes into a bounded queue or is refused ([`Sent`]): a slow
-//! peer costs its own queue and nothing else. There are three lanes. *Push* is one stream per
-//! direction for live writes, in order. An *exchange* has a stream of its own, so that a bulk
-//! transfer and a live write never wait for each other. A *datagram* is a packet of its own that is
-//! sent once: for what is worthless when late.
+//! Sending never blocks either. A frame goes into a bounded queue or is refused ([`Sent`]), so a slow peer fills only
+//! its own queue. Frames travel on three kinds of *lane*. *Push* is one ordered stream per direction for live writes.
+//! Each *exchange* has its own stream, so that a bulk transfer and a live write never block each other. A *datagram* is
+//! a single packet that is never retransmitted, for data that is useless when late.
 //!
-//! What each file is about:
-//! - `identity`: the secret, keys, certificates, ids; `tuning`: QUIC's settings and their reasons.
-//! - `driver`, `watchdog`: the thread that QUIC runs on; `socket`: UDP under quinn; `emulation`: a profile's network in between.
+//! The files:
+//! - `identity`: the secret, keys, certificates and ids; `tuning`: QUIC's settings and their reasons.
+//! - `driver`, `watchdog`: the QUIC thread; `socket`: UDP under quinn; `emulation`: the emulated network of a profile.
 //! - `faults`: cuts, latency and loss set at run time.
-//! - `announcement`: latencies that faults add; `loss`: which packets were lost, and which only late.
-//! - `hello`: the first words on a connection, and the words at its end; `listener`: who gets in;
-//!   `twins`: two nodes with one key; `affiliation`: data directories of other clusters.
-//! - `obstacle`: why a peer is not linked; `unlinked`: the table of such peers; `trial`: a handshake
-//!   that does not link.
-//! - `candidates`: which addresses are worth dialling; `dial`: keeping them dialled; `discovery`:
-//!   finding them on the LAN; `outage` and `congestion`: a cut is survived, and that it has healed is
-//!   noticed at once.
-//! - `relay`, `tunnels`: links through a third node; `paths`, `probes`: which path a link takes; `sideband`: their
-//!   packets; `fallback`: noticing that those do not pass.
+//! - `announcement`: warns peers of latency that faults add; `loss`: distinguishes lost packets from late ones.
+//! - `hello`: the handshake message and close reasons; `listener`: accepts connections and runs the handshake; `twins`:
+//!   two nodes with the same key; `affiliation`: rejects data directories of other clusters.
+//! - `obstacle`: why a peer is not linked; `unlinked`: the table of such peers; `trial`: a handshake that does not
+//!   link.
+//! - `candidates`: the table of addresses to dial; `dial`: dials and redials them; `discovery`: finds them on the LAN;
+//!   `outage` and `congestion`: let a link survive a network cut and resume as soon as it heals.
+//! - `relay`, `tunnels`: links through a third node; `paths`, `probes`: which path a link takes; `sideband`: the
+//!   non-QUIC packets for relaying and probing; `fallback`: detects that those packets are blocked.
 //! - `resolve`: peers given by host name.
-//! - `boundary`: the values that cross to the layers above; `links`: which peers are linked.
+//! - `boundary`: the types shared with the layers above; `links`: the table of linked peers.
 //! - `frame`: frames on a stream; `link`: one connection with its queues and tasks.
 //! - `wait`: waiting for a condition, or until an interruption.
 //!
-//! What must stay true: nothing that a peer or a stranger sends can panic, block or fill a node;
-//! ids come from certificates; secrets never leave `identity`.
+//! Invariants: no input from a peer or an unauthenticated host can panic or block a node, or exhaust its memory. Node
+//! ids come from certificates. Secrets never leave `identity`.
 //!
-//! Left out: hole punching, several sockets. This is for a LAN.
+//! Hole punching and multiple sockets are not supported, because the module targets a LAN.
 
 use std::collections::{BTreeMap, HashMap};
 use std::io;
@@ -123,22 +120,22 @@ use link::Link;
 use socket::{OwnThread, Socket, Traffic, pause};
 use unlinked::Unlinked;
 
-/// How long [`Net::close`] lets queued pushes drain, and then connections say farewell.
+/// The timeout for each phase of [`Net::close`], such as draining queued pushes or delivering close frames.
 const CLOSE_MAX: Duration = Duration::from_secs(1);
-/// The shortest time that farewells are given to arrive.
+/// The minimum time that close frames are given to arrive.
 const FAREWELL_MIN: Duration = Duration::from_millis(20);
-/// How often [`Net::close`] looks whether the port is free.
+/// How often [`Net::close`] checks whether the port is free.
 const CLOSE_POLL: Duration = Duration::from_millis(1);
-/// Peers that may be in quarantine at once; the one that would be let in first makes room.
+/// The maximum number of quarantined peers. At the limit, the entry that expires first is evicted.
 const QUARANTINED_MAX: usize = 1024;
 
-/// One node on the network. Clones are handles to the same node; when the last handle that was
-/// cloned from the one [`Net::bind`] returned is dropped, the node leaves the network.
+/// One node's network endpoint. Clones are handles to the same node. The node leaves the network when the handle that
+/// [`Net::bind`] returned and all of its clones have been dropped.
 #[derive(Clone)]
 pub struct Net {
     inner: Arc<Inner>,
-    /// Closes the node when the last of the owner's handles goes. The node's own tasks, and the
-    /// handler, have handles without it.
+    /// Closes the node when the owner's last handle is dropped. `None` in the handles of the node's own tasks and of
+    /// the handler, so that they do not keep the node open.
     _guard: Option<Arc<Guard>>,
 }
 
@@ -149,22 +146,22 @@ struct Inner {
     /// The lowest wire level that a link may have. It only rises.
     level_min: AtomicU8,
     level_max: u8,
-    /// What a peer must have in common with this node, beside the cluster's name.
+    /// The shard layout, if the cluster is partitioned. Like the cluster name, a peer's must match.
     layout: Option<Layout>,
     extra: Vec<u8>,
-    /// Drawn at every start; tells this run from the last.
+    /// A random number drawn at every start, by which peers detect a restart.
     run: u64,
     since: Instant,
     limits: Limits,
     local_address: SocketAddr,
     ends: tuning::Ends,
     endpoint: Mutex<Option<quinn::Endpoint>>,
-    /// Tells when the port is free again.
+    /// Lets `close` detect that the socket has been dropped and the port is free.
     socket: Weak<Socket>,
-    /// Taken away when the node closes, so that a handler that holds the node is let go.
+    /// Cleared when the node closes, which breaks the reference cycle if the handler holds a `Net`.
     handler: RwLock<Option<Handler>>,
     links: RwLock<HashMap<NodeId, Arc<Link>>>,
-    /// Told whenever a link comes, goes, stalls or recovers, and when the node closes.
+    /// Notified whenever a link goes up or down, stalls or recovers, and when the node closes.
     links_changed: Event,
     candidates: Mutex<Candidates>,
     discovery: Discovery,
@@ -185,11 +182,11 @@ struct Inner {
     had_data: AtomicBool,
 }
 
-/// Refusals so far.
+/// Counts refused connections and rate-limits their log messages.
 #[derive(Default)]
 struct Refusals {
     counts: BTreeMap<RefusedReason, u64>,
-    /// When the log last heard of an address.
+    /// When a refusal was last logged, by address and reason.
     logged: HashMap<(IpAddr, RefusedReason), Instant>,
 }
 
@@ -210,16 +207,16 @@ pub(crate) struct PeerPolicy<'a> {
     pub(crate) layout: Option<Layout>,
     pub(crate) second_secret: Option<&'a Secret>,
     pub(crate) membership: Membership,
-    /// Accepts peers whatever `membership` says.
+    /// Whether to accept peers regardless of `membership` (`--merge`).
     pub(crate) merges: bool,
 }
 
 impl Net {
-    /// Opens the socket and starts to accept peers. `handler` hears everything from then on.
+    /// Opens the socket and starts to accept peers. `handler` receives all events from then on.
     ///
     /// # Errors
-    /// When the address is taken or cannot be listened on, when a name is not acceptable, or when
-    /// no keys can be made. Nothing runs then.
+    /// When the address is in use or cannot be bound, when a name is invalid, or when the keys cannot be created. No
+    /// task is left running in that case.
     pub async fn bind(config: NetConfig, handler: Handler) -> Result<Self, NetError> {
         Self::bind_with(config, None, handler).await
     }
@@ -255,7 +252,7 @@ impl Net {
             io::ErrorKind::AddrInUse => NetError::PortInUse { address },
             _ => NetError::Listen { address, source },
         };
-        // A network that changes nothing is left out altogether.
+        // Skip emulation entirely if the profile has no effect.
         let emulation = config.emulation.filter(|it| !it.profile().is_transparent());
         let emulated = emulation.is_some();
         let quic = tuning::quic_configs(&config.secret, second_secret, &config.identity, emulated)?;
@@ -267,7 +264,8 @@ impl Net {
             .map_err(listen_error)?;
         let (socket_left, tunnels) = (Arc::downgrade(&socket), Arc::clone(&socket.tunnels));
         let sideband = socket.sideband.receiver.clone();
-        // For what strangers may cost; how one is accepted depends on where it comes from.
+        // This default only sets the limits on pending connections. Each connection is accepted with the configuration
+        // for its remote address.
         let server = quinn::ServerConfig::clone(&quic.ends.with(address, 0).server);
         let endpoint = quinn::Endpoint::new_with_abstract_socket(
             quic.endpoint,
@@ -328,31 +326,31 @@ impl Net {
         Ok(net)
     }
 
-    /// Where this node listens.
+    /// Returns the address that this node listens on.
     pub fn local_address(&self) -> SocketAddr {
         self.inner.local_address
     }
 
-    /// Who this node is.
+    /// Returns this node's id.
     pub fn node_id(&self) -> NodeId {
         self.inner.node_id
     }
 
-    /// Keeps `address` dialled from now on, for ever: it is tried until it is linked, and again when
-    /// it is lost. Its being this node, or a second address of a peer, is noticed and does no harm.
-    /// Returns `false` if there are too many addresses already; nothing changes then.
+    /// Adds `address` as a permanent seed. It is dialled until a link is up, and again whenever the link is lost. An
+    /// address of this node itself, or a second address of a peer, is detected and does no harm. Returns `false`, and
+    /// changes nothing, if there are too many seeds already.
     pub fn dial(&self, address: SocketAddr) -> bool {
         self.consider(address, Source::Seed)
     }
 
-    /// Dials an address that a member told of. It is forgotten when nobody answers there for a
-    /// while; bounded in number and in dials per second, and never in the way of [`Net::dial`].
-    /// Returns `false` if there are too many hints already; nothing changes then.
+    /// Dials an address learned from a member. The address is forgotten if it stays unanswered for a while. Such hints
+    /// are limited in number and in dials per second, and never displace or delay the seeds of [`Net::dial`]. Returns
+    /// `false`, and changes nothing, if there are too many hints already.
     pub fn hint(&self, address: SocketAddr) -> bool {
         self.consider(address, Source::Told)
     }
 
-    /// Like [`Net::hint`], for a node that is said to be running there.
+    /// Like [`Net::hint`], and also records that `node` is reported to be running at `address`.
     pub(crate) fn hint_at(&self, node: NodeId, address: SocketAddr) {
         self.consider_node(node, address, Source::Told);
     }
@@ -368,6 +366,8 @@ impl Net {
         }
     }
 
+    /// Adds a candidate address, and spawns its dial task if it is new. Returns `false` if the table is full or the
+    /// node is closing.
     fn consider(&self, address: SocketAddr, source: Source) -> bool {
         let address = dialable(address);
         if self.is_closing() {
@@ -397,7 +397,7 @@ impl Net {
         sent
     }
 
-    /// Every linked peer, by id.
+    /// Returns all linked peers, sorted by id.
     pub fn peers(&self) -> Vec<PeerInfo> {
         let mut peers: Vec<PeerInfo> = self.links().iter().map(|link| link.info()).collect();
         peers.sort_by_key(|peer| peer.id);
@@ -418,30 +418,30 @@ impl Net {
         self.links().iter().map(|link| (link.peer, address(link))).collect()
     }
 
-    /// What has happened on each link since the last call.
+    /// Returns each link's traffic, loss and round-trip measurements since the last call.
     pub(crate) fn take_readings(&self) -> Vec<(NodeId, Reading)> {
         self.links().iter().map(|link| (link.peer, link.take_reading())).collect()
     }
 
-    /// What faults add to the round trip of a link; `None` without one.
+    /// Returns the delay that faults add to the round trip to `peer`, or `None` if it is not linked.
     pub(crate) fn announced_delay(&self, peer: NodeId) -> Option<Duration> {
         Some(self.inner.links.read().get(&peer)?.announced.delay(self.now()))
     }
 
-    /// When something was last read from each linked peer.
+    /// Returns, for each linked peer, when data was last received from it.
     pub fn heard(&self) -> Vec<(NodeId, Instant)> {
         self.inner.links.read().values().map(|link| (link.peer, link.heard_at())).collect()
     }
 
-    /// Ends the link to a peer that does not answer, telling it why in case it hears after all. It
-    /// is dialled as before, and may come back at once.
+    /// Closes the link to an unresponsive peer, and sends it `reason` in case it still receives. The peer is dialled as
+    /// before, and may reconnect at once.
     pub fn give_up(&self, peer: NodeId, reason: &str) {
         if let Some(link) = self.link(peer) {
             link.close(&Farewell::new(FarewellCode::Unanswered, reason));
         }
     }
 
-    /// Ends the link to a peer, telling it why, and does not let it back in for `quarantine`.
+    /// Closes the link to a peer with `reason`, and refuses the peer for the duration of `quarantine`.
     pub fn disconnect(&self, peer: NodeId, reason: &str, quarantine: Duration) {
         let mut quarantined = self.inner.quarantine.lock();
         quarantined.retain(|_, until| !until.has_passed());
@@ -457,7 +457,7 @@ impl Net {
         }
     }
 
-    /// What has happened so far.
+    /// Returns the network counters since the node started.
     pub fn stats(&self) -> NetStats {
         NetStats {
             sent: self.inner.traffic.sent(),
@@ -470,12 +470,13 @@ impl Net {
         }
     }
 
-    /// Leaves the network: lets queued pushes drain for up to a second, tells every peer, and frees
-    /// the port. The handler hears `Down` for each peer and then nothing more.
+    /// Leaves the network: lets queued pushes drain for up to 1 s, notifies every peer, and frees the port. The handler
+    /// receives `Down` for each peer and no events after that.
     pub async fn close(&self) {
         self.say_goodbye();
         let links = self.links();
-        // Each peer reads to the end of what we pushed and then closes the link. A relayed link needs its carrier for that.
+        // Each peer reads our push stream to its end and then closes the link. A relayed link needs the link to its
+        // relay for that, so the links with the most hops go first.
         for hops in (1..=links.iter().map(|link| link.hops()).max().unwrap_or(0)).rev() {
             let these = || links.iter().filter(|link| link.hops() == hops);
             these().for_each(|link| link.finish());
@@ -491,7 +492,7 @@ impl Net {
         let endpoint = self.inner.endpoint.lock().clone();
         self.inner.leave();
         if let Some(endpoint) = endpoint {
-            // A farewell that is lost is repeated when the peer sends something in this time.
+            // A lost close frame is sent again if a packet from the peer arrives during this time.
             let farewell = (round_trip * 3).clamp(FAREWELL_MIN, CLOSE_MAX);
             future::or(endpoint.wait_idle(), pause(farewell)).await;
         }
@@ -499,7 +500,7 @@ impl Net {
             self.lost(&link, &Ending::Ours);
         }
         self.inner.handler.write().take();
-        // quinn's tasks let go of the socket when they next run.
+        // quinn's tasks drop the socket when they next run.
         let freed = async {
             while self.inner.socket.strong_count() > 0 {
                 pause(CLOSE_POLL).await;
@@ -509,8 +510,9 @@ impl Net {
     }
 }
 
-/// What the other files of this module need of a node.
+/// Helpers for the other files of this module.
 impl Net {
+    /// Returns a handle that does not keep the node open, for its own tasks.
     fn unguarded(&self) -> Self {
         Self { inner: Arc::clone(&self.inner), _guard: None }
     }
@@ -549,7 +551,7 @@ impl Net {
         self.inner.endpoint.lock().clone()
     }
 
-    /// How connections with this address are made.
+    /// Returns the QUIC configuration for a new connection with `address`.
     fn end(&self, address: SocketAddr) -> &tuning::End {
         self.inner.ends.with(address, self.inner.links.read().len())
     }
@@ -600,7 +602,7 @@ impl Net {
         self.inner.tunnels.route(address).map_or(emulation::canonical(address), |it| it.to.address)
     }
 
-    /// The peer that is linked at that address.
+    /// Returns the peer that is linked at `address`.
     fn linked_at(&self, address: SocketAddr) -> Option<NodeId> {
         let links = self.inner.links.read();
         links.values().find(|link| link.address == address).map(|link| link.peer)
@@ -611,7 +613,7 @@ impl Net {
         self.inner.links_changed.notify(usize::MAX);
     }
 
-    /// Waits for so long, or until the node closes.
+    /// Sleeps for `length`, or until the node closes.
     async fn pause(&self, length: Duration) {
         let closing = wait::until(&self.inner.links_changed, || self.is_closing());
         future::or(Alarm::new(Instant::now() + length), closing).await;

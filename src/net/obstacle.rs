@@ -1,4 +1,4 @@
-//! Why a peer is not linked, and what to do about it.
+//! Diagnoses why a peer is not linked, and suggests a remedy.
 //!
 //! The log, `/status`, the dashboard and `quorumor doctor` all take their texts from here.
 
@@ -18,10 +18,11 @@ use crate::system::advice::{DENIED, PERMIT, is_denial};
 
 /// How long a diagnosis waits for an ICMP error. Linux gives up on ARP after 3 seconds.
 const DIAGNOSIS_MAX: Duration = Duration::from_secs(5);
-/// How long only the UDP probes may decide, because a firewall's rejection looks like a missing host to TCP.
+/// How long the TCP probe's result is held back in favour of the UDP probes, because to TCP a firewall's rejection
+/// looks like a missing host.
 const UDP_FIRST: Duration = Duration::from_secs(2);
 
-/// A cause with its remedy. The cause may quote a peer, without control characters.
+/// Why a peer is not linked, and the remedy. The cause may quote the peer, without control characters.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub(crate) struct Obstacle {
     /// A stable name for the cause, such as `wrong_secret`.
@@ -81,7 +82,8 @@ impl Obstacle {
         )
     }
 
-    /// The obstacle if this machine refuses to send from `local` to `address`. Sends a datagram, which a node ignores.
+    /// Returns a failure if this machine refuses to send from `local` to `address`. Sends a test datagram, which nodes
+    /// ignore.
     pub(super) fn denial(local: IpAddr, address: SocketAddr) -> Option<Self> {
         // A new socket has seen no ICMP error yet.
         let error = bind_towards(local, address).ok()?.send_to(&[0], address).err()?;

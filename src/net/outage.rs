@@ -1,17 +1,15 @@
-//! Noticing that a link has gone silent, and noticing at once when it comes back.
+//! Detects that a link has gone silent, and probes it so that it recovers as soon as the network does.
 //!
-//! QUIC repeats what was not acknowledged at intervals that double each time. After a cut of a few
-//! seconds the next repetition is seconds away, and so the link would stay silent although the
-//! cable is back. So while something that wants an answer has been sent and nothing was heard, a
-//! datagram of one byte goes out at every pulse. The first one that gets through is acknowledged,
-//! and from this QUIC learns what was lost and sends it again at once.
+//! QUIC retransmits with exponential backoff. After a cut of a few seconds the next retransmission is seconds away, so
+//! the link would stay silent although the network is back. Therefore, while ack-eliciting frames get no response, the
+//! link sends a one-byte datagram every `PULSE`. The first one that gets through is acknowledged, from which QUIC
+//! learns what was lost and retransmits it at once.
 //!
-//! What must stay true: a healthy link is not probed. A packet that only acknowledges is never
-//! answered, so silence after one means nothing; only frames that want an answer count. And an
-//! answer takes a round trip, so silence begins to count after two of them.
+//! Invariant: a healthy link is not probed. ACK-only packets are never answered, so only silence after ack-eliciting
+//! frames counts. An answer takes a round trip, so probing starts only after two round trips.
 //!
-//! A link that stays silent has *stalled*, and `paths` may replace it. A healthy link has no timer: it is looked at when
-//! it sends, which includes QUIC's repetitions.
+//! A link that stays silent has *stalled*, and `paths` may replace it. A healthy link has no timer: it is checked when
+//! it sends, which includes QUIC's retransmissions.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -25,24 +23,25 @@ use super::congestion::Watch;
 use super::link::Link;
 use super::{Net, driver};
 
-/// How often a link is looked at while it sends, and probed while it is silent.
+/// How often a link is checked while it sends, and probed while it is silent.
 pub(super) const PULSE: Duration = Duration::from_millis(100);
 
-/// The silence, beyond two round trips, after which a link has stalled: ten probes, so that mere loss does not move it.
+/// A link has stalled after this much silence plus two round trips. That spans 10 probes, so random loss alone does not
+/// cause a change of path.
 const STALL_AFTER: Duration = Duration::from_secs(1);
 
 /// Whether a link has stalled.
 #[derive(Debug, Default)]
 pub(super) struct Outage(AtomicBool);
 
-/// What a link's silence is measured by.
+/// Measures how long a link has been waiting for a response.
 #[derive(Debug, Default)]
 struct Silence {
-    /// Packets received, when last looked.
+    /// The count of received packets at the last poll.
     received: u64,
-    /// Frames sent that want an answer, when something was last received.
+    /// The count of ack-eliciting frames sent, as of the last poll that saw a packet arrive.
     asked: u64,
-    /// The looks since then. Time in which this node did not run does not count.
+    /// The number of polls without a response. Counting polls excludes any time in which this node did not run.
     looks: u32,
 }
 
@@ -53,7 +52,8 @@ impl Outage {
 }
 
 impl Silence {
-    /// For how long an answer has been due at least. The first look may come with the question itself.
+    /// Takes the current counters, and returns a lower bound on how long a response has been outstanding. The first
+    /// poll may coincide with the send, so it does not count.
     fn look(&mut self, received: u64, asked: u64) -> Duration {
         if received != self.received || asked == self.asked {
             *self = Self { received, asked, looks: 0 };
@@ -91,11 +91,11 @@ impl Net {
 
 /// Makes the peer send an acknowledgement.
 pub(super) fn ping(link: &Link) {
-    // Nothing is lost with a probe that cannot be sent: it is a reminder, not a message.
+    // A probe carries no data, so a failure to send it does no harm.
     link.connection.send_datagram(Bytes::from_static(b"?")).ok();
 }
 
-/// How many frames were sent that a peer has to acknowledge.
+/// Returns the number of ack-eliciting frames sent.
 fn asked(stats: &ConnectionStats) -> u64 {
     let sent = &stats.frame_tx;
     sent.stream + sent.datagram + sent.ping

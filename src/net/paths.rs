@@ -17,7 +17,7 @@ use super::sideband::{Addresses, Kind, Packet};
 use super::wait::unless;
 use crate::protocol::id::NodeId;
 
-/// A gain that does not justify a new link, which fails the requests in flight.
+/// Round-trip gains up to this margin do not justify a new link, because replacing a link fails the requests in flight.
 const MARGIN: Duration = Duration::from_millis(5);
 /// How many probes in a row must win, so that an unsteady path is left alone, and the time between them.
 const PROBES: usize = 3;
@@ -25,16 +25,16 @@ const PROBE_GAP: Duration = Duration::from_millis(300);
 /// The time between two series of probes. It is also the longest wait for an echo.
 pub(super) const PROBE_INTERVAL: Duration = Duration::from_millis(4500);
 
-/// What paths are compared by. The better one sorts first.
+/// The cost of a path to a peer. The better path sorts first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct Path {
     pub(super) hops: u8,
-    /// A link's recent estimate, which leaves out queues, or the time of a probe.
+    /// A link's recent estimate, which excludes queueing delay, or the round trip of a probe.
     pub(super) round_trip: Duration,
 }
 
 impl Path {
-    /// Whether it has fewer hops, or as many and clearly less than half the round trip.
+    /// Whether this path has fewer hops than `other`, or as many and clearly less than half its round trip.
     pub(super) fn beats(self, other: Self) -> bool {
         (self.hops, 2 * self.round_trip + MARGIN) < (other.hops, other.round_trip)
     }
@@ -45,9 +45,9 @@ impl Path {
 }
 
 impl Net {
-    /// Takes the estimated round trip of each link, by which paths are compared.
+    /// Stores each link's estimated round trip, by which paths are compared.
     pub(crate) fn note_round_trips(&self, estimate: impl Fn(NodeId) -> Option<Duration>) {
-        // The latency of a fault belongs to the peer, so no other path escapes it.
+        // Skip links with injected latency. A fault is set per peer, so no other path would avoid it.
         for link in self.links().iter().filter(|it| it.announced.delay(self.now()).is_zero()) {
             let (could_be_beaten, round_trip) = (link.path().can_be_beaten(), estimate(link.peer));
             *link.estimate.lock() = round_trip;
@@ -62,7 +62,7 @@ impl Net {
         self.link(peer).is_some_and(|link| !link.outage.is_stalled())
     }
 
-    /// Lets a stalled link answer before it is replaced: the peer may have just come back on all paths.
+    /// Gives a stalled link time to recover before it is replaced, since the peer may have just come back on all paths.
     pub(super) async fn await_recovery(&self, peer: NodeId) {
         if let Some(link) = self.link(peer).filter(|link| link.outage.is_stalled()) {
             let pause = self.pause(3 * PULSE + link.path().round_trip);
@@ -79,12 +79,13 @@ impl Net {
         self.is_better(link, 1, |probe| link.send_sideband(to, probe)).await
     }
 
-    /// Whether the link to a peer needs no relay; `None` without one.
+    /// Whether the link to `peer` is direct rather than relayed; `None` if there is no link.
     pub(crate) fn is_direct(&self, peer: NodeId) -> Option<bool> {
         Some(self.link(peer)?.route.is_none())
     }
 
-    /// Sends one packet over a direct link, and waits for its echo, for ever if that is lost. Gives the round trip.
+    /// Returns a future that sends one probe and yields its round trip, or `None` without a direct link. The future
+    /// never completes if the probe or its echo is lost.
     pub(crate) fn ping(&self, peer: NodeId) -> Option<impl Future<Output = Duration> + use<>> {
         let link = self.link(peer).filter(|it| it.route.is_none())?;
         Some(async move {
@@ -95,7 +96,8 @@ impl Net {
         })
     }
 
-    /// Whether `link` should be replaced by the path of `hops` on which `send` puts a probe.
+    /// Probes another path, and returns whether it should replace `link`. The path has `hops` hops, and `send` sends a
+    /// probe on it.
     pub(super) async fn is_better(&self, link: &Link, hops: u8, send: impl Fn(Packet<'_>)) -> bool {
         for _ in 0..PROBES {
             let (probe, sent) = (link.probes.open(0), Instant::now());

@@ -1,6 +1,7 @@
-//! Asks a linked peer for an echo beside QUIC, which shows whether a path carries packets of some size, and how fast.
+//! Echo probes, sent to a linked peer outside QUIC. They show whether a path carries packets of a given size, and its
+//! round trip.
 //!
-//! A probe's body is a nonce and any padding. The peer returns all of it the way that it came.
+//! A probe's body is a nonce and optional padding. The peer echoes the whole body back along the same path.
 
 use std::collections::HashMap;
 
@@ -15,11 +16,11 @@ const NONCE_BYTES: usize = 8;
 /// The probes of one link.
 pub(super) struct Probes {
     me: NodeId,
-    /// Those that await their echo, by nonce.
+    /// The probes that await their echo, by nonce.
     pending: Mutex<HashMap<[u8; NONCE_BYTES], Sender<()>>>,
 }
 
-/// A probe, which may be sent several times. Dropping it withdraws it.
+/// A probe, which may be sent several times. Dropping it removes it from the pending probes.
 pub(super) struct Probe<'a> {
     probes: &'a Probes,
     body: Vec<u8>,
@@ -40,7 +41,7 @@ impl Probes {
         Probe { probes: self, body, echo }
     }
 
-    /// Takes in a packet that the peer has sealed, and returns the echo if it is a probe.
+    /// Handles an authenticated packet from the peer. If it is a probe, returns the echo to send.
     pub(super) fn receive<'a>(&self, packet: Packet<'a>) -> Option<Packet<'a>> {
         if packet.kind == Kind::Echo {
             self.close(packet.body);
@@ -48,7 +49,7 @@ impl Probes {
         (packet.kind == Kind::Probe).then_some(Packet { kind: Kind::Echo, node: self.me, ..packet })
     }
 
-    /// Closing the channel wakes the prober.
+    /// Removes the pending probe with this body. That closes its channel, which wakes the task waiting in `echoed`.
     fn close(&self, body: &[u8]) {
         if let Some(nonce) = body.first_chunk::<NONCE_BYTES>() {
             self.pending.lock().remove(nonce);

@@ -1,11 +1,12 @@
 //! Links members that reach each other only through others, as on Wi-Fi with client isolation.
 //!
-//! After its links have changed, a node asks its peers, one by one, whom they are linked with. It dials each node that
-//! it lacks directly, and then through that peer (`tunnels`). The layers above therefore see a full mesh on any connected
-//! network. A stalled link counts as missing.
+//! After its links have changed, a node queries its peers, one by one, for their peer lists. It dials each listed node
+//! to which it has no link, first directly and then through that peer (`tunnels`). The layers above therefore see a
+//! full mesh on any connected network. A stalled link counts as missing.
 //!
-//! A relayed link is replaced by the rule of `paths`. From wire level 25, a node probes the way through each peer that is
-//! near enough to win, so nothing is sent for this where there is one relay, or all are about as far.
+//! A relayed link is replaced by the rule in `paths`. From wire level 25, a node probes the route through each peer
+//! that is close enough to offer a better path. No probes are sent if there is only one relay, or all relays are about
+//! equally far.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
@@ -31,30 +32,32 @@ use crate::msgpack;
 use crate::protocol::id::NodeId;
 use crate::protocol::model::level::{LEVEL_0_4, LEVEL_0_6};
 
-/// The time between two questions.
+/// The interval between two peer list queries.
 const ASK_INTERVAL: Duration = Duration::from_millis(500);
-/// The wait before an attempt, for each relay on its way, so that shorter ways come first.
+/// The delay before an attempt, per relay on its route, so that shorter routes are tried first.
 const HOP_PAUSE: Duration = Duration::from_secs(1);
 /// The pause after an attempt that failed, and after one that was refused.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 const REFUSED_PAUSE: Duration = Duration::from_secs(30);
-/// Each relay adds a layer of QUIC.
+/// The maximum length of a route. Each relay adds a layer of QUIC.
 const HOPS_MAX: u8 = 8;
-/// Attempts at once, and comparisons at once: a classroom's.
+/// The limit on concurrent dial attempts, and separately on concurrent route comparisons: enough for a classroom.
 const ATTEMPTS_MAX: usize = 64;
-/// How often a route is probed before its relay is asked again, which takes a turn among all peers.
+/// How many series of probes a route gets before its relay is queried again. That query has to queue behind all other
+/// peers.
 const SERIES_PER_ANSWER: usize = 3;
-/// A sum of ids that no node has, so that the question is answered.
+/// A sum of ids that matches no node's, which forces an answer to the query.
 const NO_SUM: u128 = 0;
 
-/// What travels in a link's relay exchange, from wire level 23.
+/// A message in a link's relay exchange, from wire level 23.
 #[derive(Serialize, Deserialize)]
 enum Frame<'a> {
-    /// The sum of the ids of the sender and its peers. A receiver with another sum answers with its peers.
+    /// A peer list query, with the sum of the ids of the sender and its peers. The receiver answers with `Peers` only
+    /// if its own sum differs.
     Ask(u128),
     Peers(Vec<Remote>),
-    /// A packet on its way to the relay, and from there. QUIC repeats it if it is lost. Between ends at wire level 25,
-    /// it may be a probe or an echo.
+    /// A relayed packet: `To` goes from the sender to the relay, and `From` from the relay to the destination. QUIC
+    /// retransmits it if it is lost. Between ends at wire level 25, it may be a probe or an echo.
     To(NodeId, #[serde(with = "serde_bytes")] &'a [u8]),
     From(Remote, #[serde(with = "serde_bytes")] &'a [u8]),
 }
@@ -64,11 +67,11 @@ enum Frame<'a> {
 pub(super) struct Relays {
     is_on: AtomicBool,
     to_ask: Mutex<VecDeque<NodeId>>,
-    /// The nodes that are being dialled, each with the hops of the way.
+    /// The nodes that are being dialled, each with its route's hop count.
     attempts: Mutex<BTreeSet<(NodeId, u8)>>,
-    /// The linked nodes that are being probed, each with the relay. They hold up no attempt.
+    /// The routes that are being probed, as (linked node, relay). They do not count against the limit on attempts.
     comparisons: Mutex<BTreeSet<(NodeId, NodeId)>>,
-    /// The peers whose link has just ended with that to their relay.
+    /// The peers whose link recently closed because the link to their relay did, and when.
     cut_off: Mutex<BTreeMap<NodeId, Instant>>,
 }
 
@@ -151,7 +154,7 @@ impl Net {
         }
     }
 
-    /// Takes in a packet of an open tunnel.
+    /// Delivers a packet that `relay` forwarded from `sender`, if their tunnel is open.
     pub(super) fn deliver(&self, relay: &Arc<Link>, sender: NodeId, packet: &[u8]) {
         let (tunnels, carrier) = (&self.inner.tunnels, Arc::<Link>::downgrade(relay) as _);
         if let Some(route) = tunnels.route_by(&carrier, sender) {
@@ -159,7 +162,7 @@ impl Net {
         }
     }
 
-    /// Closes the links that ran through one that has ended.
+    /// Closes the relayed links that ran over the link `ended`.
     pub(super) fn close_carried_by(&self, ended: &Arc<Link>) {
         let is_carried = |it: &Route| std::ptr::addr_eq(it.carrier.as_ptr(), Arc::as_ptr(ended));
         for link in self.links().iter().filter(|link| link.route.as_ref().is_some_and(is_carried)) {
@@ -168,7 +171,7 @@ impl Net {
         }
     }
 
-    /// Takes in a packet from the relay exchange. A probe opens no tunnel.
+    /// Handles a packet from the relay exchange. A probe is echoed without opening a tunnel.
     fn receive_by(&self, route: Route, bytes: &[u8]) {
         let Some(packet) = Packet::parse(bytes) else {
             return self.inner.tunnels.deliver(route, bytes);
@@ -180,6 +183,7 @@ impl Net {
         }
     }
 
+    /// Queries one queued peer per interval for its peer list, until the node closes.
     async fn keep_asking(self) {
         let mut near = BTreeSet::new();
         let (relays, mut seen) = (&self.inner.relays, (0, 0));
@@ -218,7 +222,8 @@ impl Net {
             .collect()
     }
 
-    /// Probes `route` if it could beat `link`, and dials it if it does. Its relay is asked again for as long as it could.
+    /// Probes `route` if it could beat `link`, and dials it if it does. As long as the route could win, its relay is
+    /// queried again, which repeats the comparison.
     fn compare(&self, link: Arc<Link>, relay: &Arc<Link>, route: Route) {
         let (key, hops) = ((link.peer, relay.peer), route.to.hops);
         let is_other = can_change_relay(&link) && link.relay() != Some(relay.peer);
@@ -249,7 +254,7 @@ impl Net {
     /// Whether `route` beats `link` in one of a few series of probes.
     async fn wins(&self, route: &Route, link: &Link) -> bool {
         if route.to.hops == link.hops() {
-            // Until then, `admit_unless_linked` does not compare round trips.
+            // `admit_unless_linked` compares round trips only once the link is older than the hello timeout.
             self.pause(hellos_max(link.round_trip()).saturating_sub(link.since.elapsed())).await;
         }
         // If all links moved at once, their handshakes would slow down each other's probes.
@@ -263,7 +268,8 @@ impl Net {
         false
     }
 
-    /// Begins an attempt to reach a node. Its relay is asked again until it is reached.
+    /// Spawns an attempt to link to a node over `route`. The relay is queried again after each attempt, until the node
+    /// is reached.
     fn seek(&self, route: Route) {
         let Remote { node, hops, .. } = route.to;
         if node == self.node_id() || hops > HOPS_MAX {
@@ -275,7 +281,7 @@ impl Net {
         }
         let net = self.unguarded();
         driver::spawn(async move {
-            // Only a new member needs time for its direct links.
+            // Wait one hop less for a known peer. Only a new member needs time to set up its direct links.
             let is_new =
                 !net.is_linked(node) && !net.inner.relays.cut_off.lock().contains_key(&node);
             net.pause(HOP_PAUSE * u32::from(hops - 1).saturating_sub((!is_new).into())).await;
@@ -285,7 +291,8 @@ impl Net {
         });
     }
 
-    /// Dials a node through its relay, but a new one first directly. Returns the pause before the next attempt.
+    /// Dials a node through its relay, after trying its direct address if it `is_new`. Returns the pause before the
+    /// next attempt.
     async fn attempt(&self, route: &Route, is_new: bool) -> Duration {
         let alias = self.alias(route);
         let direct = is_new.then_some(route.to.address);
@@ -294,7 +301,8 @@ impl Net {
                 break;
             }
             match self.connect(address, false, Duration::ZERO, future::pending()).await {
-                // On this side of the relay, the direct address may be another node's.
+                // Only a refusal through the relay counts: on this side of it, the direct address may be another
+                // node's.
                 Some(Met::Refused) if Some(address) == alias => return REFUSED_PAUSE,
                 Some(Met::Known(node)) if node == route.to.node => break,
                 _ => {}
@@ -326,7 +334,7 @@ fn can_change_relay(link: &Link) -> bool {
     link.hops() > 1 && link.level >= LEVEL_0_6
 }
 
-/// The best that a path of `hops` through `relay` can be.
+/// Returns a lower bound on the cost of a path with `hops` hops through `relay`.
 fn at_best(relay: &Link, hops: u8) -> Path {
     Path { hops, ..relay.path() }
 }
@@ -335,8 +343,8 @@ fn send(link: &Arc<Link>, frame: &Frame<'_>) -> bool {
     link.send_relayed(msgpack::encode(frame).into())
 }
 
-/// Sends a relayed packet in the link's sideband if that carries it, and else in the relay exchange. The exchange also takes
-/// handshakes and probes (both have long headers), as only its frames describe the sender.
+/// Sends a relayed packet in the link's sideband if possible, and otherwise in the relay exchange. Handshakes and
+/// probes (both have long headers) always use the exchange, because only its frames describe the sender.
 fn pass(link: &Arc<Link>, packet: Packet<'_>, frame: &Frame<'_>) {
     if sideband_carries(link, packet.body.len()) && packet.body.first().is_some_and(|it| *it < 0x80)
     {
@@ -350,7 +358,7 @@ fn remote(link: &Link) -> Remote {
     Remote { node: link.peer, address: link.address, hops: link.hops() }
 }
 
-/// The way through `relay` to a node that it has described.
+/// Builds the route through `relay` to a node that the relay has described.
 fn route(relay: &Arc<Link>, mut to: Remote) -> Route {
     to.hops = to.hops.saturating_add(relay.hops());
     if to.address.ip().is_loopback() && !relay.address.ip().is_loopback() {

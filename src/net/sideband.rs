@@ -1,8 +1,10 @@
-//! UDP packets that linked nodes exchange beside QUIC, from wire level 24: relayed packets and path probes.
+//! The *sideband*: UDP packets that linked nodes exchange outside QUIC, from wire level 24. It carries relayed packets
+//! and path probes.
 //!
-//! They pass no queue or congestion control of the link, and are never acknowledged. A packet is a byte for its kind,
-//! [`VERSION`], a node id, a body, and a tag under a key from the link's TLS session. These 29 bytes and QUIC's smallest
-//! full packet fit an IPv6 MTU of 1280. A replay does no harm: QUIC drops duplicates, and a probe's nonce counts once.
+//! These packets bypass the link's queues and congestion control, and are never acknowledged. A packet consists of a
+//! byte for its kind, [`VERSION`], a node id, a body, and an HMAC tag under a key from the link's TLS session. These 29
+//! bytes of overhead and QUIC's smallest full packet fit an IPv6 MTU of 1280. A replay does no harm: QUIC drops
+//! duplicates, and a probe's nonce is accepted only once.
 
 use std::io::IoSliceMut;
 use std::net::{IpAddr, SocketAddr};
@@ -15,15 +17,16 @@ use ring::hmac;
 use super::tuning::LOOPBACK_PACKET_BYTES;
 use crate::protocol::id::NodeId;
 
-/// Stands where a QUIC long header has its version, so that no QUIC packet is taken for one of these.
+/// Occupies the version field of a QUIC long header, so that no QUIC packet is mistaken for a sideband packet.
 const VERSION: [u8; 4] = *b"QRMR";
 const TAG_BYTES: usize = 8;
-/// What a packet adds to its body.
+/// The size of a packet without its body.
 pub(super) const OVERHEAD_BYTES: usize = 1 + VERSION.len() + size_of::<u128>() + TAG_BYTES;
 /// Packets that wait to be handled; further ones are dropped, as by a socket.
 const INBOX_MAX: usize = 1024;
 
-/// What a packet is for, and so which node it names. The values have the bits of a QUIC long header.
+/// A packet's type, which also determines the meaning of its `node` field. The values have the bits of a QUIC long
+/// header.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Kind {
     /// Asks a relay to pass the body to the node.
@@ -43,7 +46,7 @@ pub(super) struct Packet<'a> {
     pub(super) body: &'a [u8],
 }
 
-/// The peer's address on a path, and ours if the system may not choose it.
+/// The peer's address on a path, and the local source address if the system must not choose it.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Addresses {
     pub(super) remote: SocketAddr,
@@ -90,7 +93,7 @@ impl Keys {
         bytes
     }
 
-    /// Whether the peer has sealed these bytes. The tags are compared as one word, so in constant time.
+    /// Whether the packet has the peer's valid tag. The tags are compared as one `u64`, and thus in constant time.
     pub(super) fn verify(&self, bytes: &[u8]) -> bool {
         let parts = bytes.split_last_chunk();
         parts.is_some_and(|(text, its)| tag(&self.theirs, text) == u64::from_be_bytes(*its))
@@ -107,7 +110,8 @@ impl Inbox {
         Self { sender, receiver }
     }
 
-    /// Takes the sideband packets out of received buffers, in which the kernel may have joined them with QUIC's.
+    /// Moves sideband packets from the receive buffers to the inbox. The kernel may have coalesced them with QUIC
+    /// packets (GRO), which stay in the buffers.
     pub(super) fn extract(&self, buffers: &mut [IoSliceMut<'_>], metas: &mut [RecvMeta]) {
         for (buffer, meta) in buffers.iter_mut().zip(metas) {
             let (end, stride) = (std::mem::take(&mut meta.len), meta.stride.max(1));

@@ -1,17 +1,16 @@
 //! The UDP socket and the runtime that quinn runs on.
 //!
-//! quinn brings a socket for async-std of its own. This one replaces it for two reasons: it can put
-//! an emulated network in between ([`Emulation`]), and it is faster when it does not:
-//! - it sends at once, and only waits a moment after the kernel has refused a packet;
-//! - it waits for something to read only after a read came back short of full;
-//! - it, its timers and all tasks of QUIC are served by a thread of their own, `driver`, which
-//!   costs far fewer system calls than the executor.
+//! This socket replaces quinn's own socket for async-std. It can insert an emulated network ([`Emulation`]), and
+//! without one it is faster:
+//! - it sends at once, and pauses briefly only after the kernel has refused a packet;
+//! - it waits for readability only after a read that did not fill all buffers;
+//! - the socket, the timers and all QUIC tasks run on a dedicated thread, `driver`, which needs far fewer system calls
+//!   than the executor.
 //!
-//! What must stay true: segmentation (GSO), its counterpart on receipt (GRO) and the congestion
-//! marks (ECN) are left as quinn-udp offers them; an error of the socket never ends the endpoint,
-//! since UDP may lose anything anyway.
+//! Invariants: segmentation offload (GSO), receive offload (GRO) and congestion marks (ECN) work as quinn-udp provides
+//! them. A socket error never closes the endpoint, since UDP may lose any packet anyway.
 //!
-//! Left out: more than one socket per node.
+//! A node has only one socket.
 
 use std::fmt;
 use std::future::{Future, poll_fn};
@@ -35,18 +34,19 @@ use super::tuning::LOOPBACK_PACKET_BYTES;
 use super::tunnels::{Tunnels, alias_of};
 use crate::task;
 
-/// What the kernel is asked to buffer in each direction, in bytes; it may grant less. A burst to
-/// many peers at once should not be lost in our own machine: this is 2 ms of 10 Gbit/s.
+/// The requested size of the kernel's send and receive buffers; the kernel may grant less. It is 2 ms at 10 Gbit/s, so
+/// that a burst to many peers is not dropped on this machine.
 const KERNEL_BUFFER_BYTES: usize = 2 << 20;
 
-/// The most bytes of packets that the kernel joins to one. quinn keeps room for many of them, each for as many
-/// packets of the longest kind as are told: without this 13 MB, which a node came to use bit by bit.
+/// The most bytes that the kernel coalesces into one buffer (GRO). quinn allocates many such buffers, each for
+/// `max_receive_segments` packets of the maximum size. Without this cap they total 13 MB, which gradually becomes
+/// resident.
 const JOINED_BYTES_MAX: usize = 64 << 10;
 
-/// How long sending rests after the kernel has refused a packet.
+/// How long sending pauses after the kernel has refused a packet.
 pub(super) const FULL_PAUSE: Duration = Duration::from_millis(1);
 
-/// What a socket has carried, in UDP payload: add 28 bytes per datagram for IP and UDP.
+/// A socket's traffic counters. Bytes are UDP payload: add 28 bytes per datagram for IP and UDP.
 #[derive(Debug, Default)]
 pub(super) struct Traffic {
     sent_datagrams: AtomicU64,
@@ -65,7 +65,7 @@ pub struct DatagramCount {
 }
 
 impl Traffic {
-    /// Everything handed to the socket so far, what an emulated network then dropped included.
+    /// Returns the totals sent, including packets that an emulated network then dropped.
     pub(super) fn sent(&self) -> DatagramCount {
         DatagramCount {
             datagrams: self.sent_datagrams.load(Ordering::Relaxed),
@@ -73,7 +73,7 @@ impl Traffic {
         }
     }
 
-    /// Everything received so far.
+    /// Returns the totals received.
     pub(super) fn received(&self) -> DatagramCount {
         DatagramCount {
             datagrams: self.received_datagrams.load(Ordering::Relaxed),
@@ -108,15 +108,15 @@ pub(super) struct Socket {
     pub(super) tunnels: Arc<Tunnels>,
     pub(super) sideband: Inbox,
     is_ipv6: bool,
-    /// The kernel refused the last packet: wait a moment before the next one.
+    /// Whether the kernel refused the last packet, so that sending must pause.
     full: AtomicBool,
 }
 
 impl Socket {
-    /// Wraps a bound socket. With an emulation, a task that delivers what it holds back is started.
+    /// Wraps a bound socket. With an emulation or faults, also spawns the tasks that send delayed packets.
     ///
     /// # Errors
-    /// When the operating system cannot watch the socket.
+    /// When the socket cannot be registered with the event loop.
     pub(super) fn new(
         socket: UdpSocket,
         emulation: Option<Emulation>,
@@ -166,7 +166,7 @@ impl Socket {
         }
     }
 
-    /// Sends a packet that is not quinn's. It may be lost.
+    /// Sends a sideband packet, bypassing quinn. It may be lost.
     pub(super) fn send_to(&self, to: Addresses, contents: &[u8]) {
         let destination = match to.remote {
             SocketAddr::V4(it) if self.is_ipv6 => (it.ip().to_ipv6_mapped(), it.port()).into(),
@@ -289,10 +289,10 @@ impl AsyncUdpSocket for Socket {
     }
 }
 
-/// Waits for one connection until the kernel may take packets again.
+/// Makes one connection wait after the kernel has refused a packet.
 ///
-/// That is a moment, and not an event: a UDP socket that is watched for it wakes its poll with every
-/// packet that has left, and in a millisecond the kernel sends far less than it buffers.
+/// It waits for a fixed time rather than for a writability event, because a UDP socket with write interest wakes the
+/// poll for every packet sent. In 1 ms the kernel sends far less than it buffers.
 #[derive(Debug)]
 struct Poller {
     socket: Arc<Socket>,
@@ -312,7 +312,7 @@ impl UdpPoller for Poller {
     }
 }
 
-/// quinn's view of the thread that it runs on.
+/// Implements quinn's `Runtime` on the QUIC thread of `driver`.
 #[derive(Debug)]
 pub(super) struct OwnThread;
 
@@ -340,7 +340,7 @@ impl AsyncTimer for Alarm {
     }
 }
 
-/// A pause, for code that is not on a hot path.
+/// Sleeps for `length`. Not meant for hot paths.
 pub(super) async fn pause(length: Duration) {
     Alarm::new(Instant::now() + length).await;
 }

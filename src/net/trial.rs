@@ -23,13 +23,14 @@ use crate::protocol::cluster::layout::Layout;
 use crate::protocol::id::NodeId;
 use crate::protocol::wire::level::Levels;
 
-/// Identities drawn to find one below a peer's id. One peer in this many has a lower id than all.
+/// How many random identities are generated to find an id below the peer's. The search fails for about one peer in this
+/// many.
 const DRAWS_MAX: usize = 1 << 16;
 
 /// The time between the probes of a diagnosis. They compete for ICMP errors with the handshake and with a running node.
 const PROBE_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The node on whose behalf peers are tried.
+/// The settings of the node on whose behalf trial handshakes are made.
 pub(crate) struct Trial {
     pub(crate) listen: SocketAddr,
     /// `None` if it has no identity yet.
@@ -55,7 +56,7 @@ impl Trial {
         Ok(found.into_iter().filter(|at| !discovery::is_own(*at, self.listen, &cards)).collect())
     }
 
-    /// Asks the LAN for other nodes. Those of other clusters come with that obstacle.
+    /// Discovers other nodes on the LAN. A node of another cluster is returned with the failure `other_cluster`.
     pub(crate) async fn browse(&self) -> Vec<(SocketAddr, Option<Obstacle>)> {
         let secrets = self.second_secret.iter().chain([&self.secret]);
         let tags: Vec<_> = secrets.map(|secret| secret.discovery_tag(&self.cluster)).collect();
@@ -109,6 +110,7 @@ impl Trial {
         Ok(Dialled(endpoint, connection))
     }
 
+    /// Reads and checks the peer's hello. Returns the peer's name.
     async fn judge(&self, connection: &Connection, peer: NodeId) -> Result<String, Obstacle> {
         let silence = async {
             pause(hellos_max(connection.rtt())).await;

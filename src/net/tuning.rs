@@ -1,8 +1,8 @@
-//! How QUIC is set up for a LAN, and why.
+//! QUIC's settings for a LAN, and the reasons for them.
 //!
-//! quinn's defaults suit a server on the internet. Here a handful of trusted peers keep one
-//! connection each for days, most messages are small and want to arrive at once, and a daemon must
-//! not hold a hundred megabytes for strangers at the listener.
+//! quinn's defaults suit a server on the internet. Here a handful of trusted peers keep one connection each for days,
+//! and most messages are small and latency-sensitive. A daemon also must not buffer 100 MB for unauthenticated
+//! connections.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -20,74 +20,74 @@ use super::emulation::canonical;
 use super::identity::{IdentityError, NodeIdentity, Secret, tls_configs};
 use crate::protocol::model::estimate::ACK_DELAY_MAX;
 
-/// A peer that did not answer for this long is gone. It counts from the first unanswered packet, so
-/// with the pings below a dead peer is noticed after 7 to 9.5 seconds: long enough for a cable to be
-/// replugged or a laptop to change its access point, short enough to be noticed by who watches.
+/// A connection closes after this long without an answer, counted from the first unanswered packet. With the keep-alive
+/// pings, a dead peer is detected after 7 to 9.5 s. That is long enough to replug a cable or change access points, and
+/// short enough for a watching operator.
 pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(7);
-/// An otherwise silent link is pinged this often. A ping and its answer are some 130 bytes, so a
-/// silent link costs 50 bytes per second, headers included.
+/// The ping interval of an idle link. A ping and its answer are about 130 bytes, so an idle link costs 50 bytes per
+/// second, headers included.
 const KEEP_ALIVE: Duration = Duration::from_millis(2500);
-/// How many links of a node use those two times. Pings grow with the square of the cluster's size.
+/// How many of a node's links use `IDLE_TIMEOUT` and `KEEP_ALIVE` unscaled. Ping traffic grows with the square of the
+/// cluster's size.
 const LINKS_PINGED_OFTEN: usize = 16;
-/// Further links use times this much longer. The failure detector notices a dead peer as soon as ever.
+/// Further links multiply both times by this factor. That does not slow down the failure detector.
 const FURTHER_LINKS_FACTOR: u32 = 4;
-/// What a round trip is taken to be before one was measured. Loss in a handshake is noticed after
-/// three times this; the slowest profile (200 ms) must not be mistaken for loss.
+/// The round trip assumed before the first measurement. Handshake packets count as lost after three times this, which
+/// must exceed the round trip of the slowest profile (200 ms).
 const INITIAL_RTT: Duration = Duration::from_millis(100);
-/// What a peer may have sent on one stream without our having read it: at 200 ms round trip still
-/// 5 MB/s for each stream.
+/// The receive window of one stream. At a round trip of 200 ms it still allows 5 MB/s per stream.
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 /// Exchanges that may be open at once in each direction of a link.
 pub(super) const EXCHANGES_MAX: usize = 30;
-/// The exchanges whose streams stay open as long as the link. They are not counted among the others.
+/// The number of exchanges whose streams stay open as long as the link. They do not count against `EXCHANGES_MAX`.
 pub(super) const STANDING_EXCHANGES: usize = 3;
-/// The streams in each direction of a link, with that of pushes.
+/// The maximum number of streams in each direction of a link, including the push stream.
 const STREAMS_MAX: u32 = (EXCHANGES_MAX + STANDING_EXCHANGES + 1) as u32;
-/// What may be in flight on all streams of a link. It is more than they can fill, so no stream waits for another's bytes.
+/// The flow control window of a whole link. It exceeds the sum of the stream windows, so no stream can block another.
 const LINK_WINDOW_BYTES: u32 = (STREAMS_MAX + 1) * STREAM_WINDOW_BYTES;
-/// Peers acknowledge after so many packets, or after [`ACK_DELAY_MAX`]. That saves a quarter of the work of QUIC's
-/// "every second packet", and the loss of a burst's last packet shows sooner than with its 25 ms.
+/// Peers acknowledge after this many packets, or after [`ACK_DELAY_MAX`]. Compared with QUIC's default of every second
+/// packet or 25 ms, this saves a quarter of the work, and detects the loss of a burst's last packet sooner.
 const ACK_EVERY_PACKETS: u32 = 8;
-/// Datagrams that wait to be sent, or to be read, on one link: a dozen of the largest, or some
-/// hundred of the failure detector's questions, which a peer that keeps up never gathers. One that
-/// is not read in time is worth nothing, so the oldest make room for the newest.
+/// The size of a link's datagram buffer in each direction. It holds a dozen of the largest datagrams, or a few hundred
+/// failure detector probes, which a healthy peer never accumulates. A late datagram is useless, so the oldest are
+/// dropped first.
 const DATAGRAM_BUFFER_BYTES: usize = 16 << 10;
-/// Connection attempts that wait to be looked at; beyond it, strangers are turned away.
+/// The maximum number of connection attempts waiting to be accepted. Further ones are refused.
 const INCOMING_MAX: usize = 256;
-/// What an attempt may send before it was looked at, each and all together.
+/// The bytes buffered for connection attempts before they are accepted: per attempt, and in total.
 const INCOMING_BYTES_MAX: u64 = 16 << 10;
 const INCOMING_TOTAL_BYTES_MAX: u64 = 1 << 20;
 
-/// The packet for loopback: ten of them fill the 64 KiB that the kernel takes in one call, which
-/// quarters the cost of a busy link. Nothing is searched there, since the search for the largest
-/// packet that arrives is made of packets as large as those: it was seven eighths of all that a node
-/// which had missed a hundred keys sent and received. If loopback was made narrower than usual, the
-/// packets that do not arrive are noticed, and it goes on with the least.
+/// The packet size on loopback. Ten packets fill the 64 KiB that the kernel takes in one call, which cuts the cost of a
+/// busy link to a quarter.
+///
+/// MTU discovery is off on loopback, because its probes are just as large: they made up seven eighths of the traffic of
+/// a node that caught up on 100 keys. If the loopback MTU is unusually small, QUIC detects the lost packets and falls
+/// back to the minimum size.
 pub(super) const LOOPBACK_PACKET_BYTES: u16 = 6_500;
 
-/// The largest packet that is tried on a network: what an Ethernet carries. To look for jumbo frames
-/// as well would cost every other link three packets of that size, at each start and ever again.
+/// The upper bound of MTU discovery on a network, which is Ethernet's limit. Probing for jumbo frames would cost each
+/// link without them three packets of that size, at its start and periodically afterwards.
 const NETWORK_PACKET_BYTES_MAX: u16 = 1_452;
-/// The search tries the middle and the end, and no more: either is a gain, what is between is not.
+/// Makes MTU discovery try only the midpoint and the upper bound. The sizes in between gain too little.
 const PACKET_SEARCH_STEP_BYTES: u16 = (NETWORK_PACKET_BYTES_MAX - 1_200) / 2;
 
-/// How long the name of a connection is.
 const CONNECTION_ID_BYTES: usize = 8;
 
-/// Everything that quinn wants to be told.
+/// All of a node's quinn configuration.
 pub(super) struct QuicConfigs {
     pub(super) endpoint: EndpointConfig,
     pub(super) ends: Ends,
 }
 
-/// How a connection is made, which depends on where the other end is.
+/// The connection configurations for network peers and for loopback peers.
 pub(super) struct Ends {
-    /// For the first links, and for further ones.
+    /// Index 0 is for the first `LINKS_PINGED_OFTEN` links, and index 1 for further ones.
     network: [End; 2],
     loopback: [End; 2],
 }
 
-/// How a connection is made: as the one who dials, and as the one who accepts.
+/// The configurations for dialling and for accepting a connection.
 #[derive(Clone)]
 pub(super) struct End {
     pub(super) client: ClientConfig,
@@ -95,7 +95,7 @@ pub(super) struct End {
 }
 
 impl Ends {
-    /// What goes for connections with this address, at a node that has so many links.
+    /// Returns the configuration for a connection with `address`, on a node that already has `links` links.
     pub(super) fn with(&self, address: SocketAddr, links: usize) -> &End {
         let [first, further] =
             if canonical(address).ip().is_loopback() { &self.loopback } else { &self.network };
@@ -105,8 +105,8 @@ impl Ends {
 
 /// Sets up QUIC for `identity` in the cluster of `secret`.
 ///
-/// On emulated links packets are no larger than on an Ethernet, so that what a profile says of a
-/// packet holds for as many bytes as it would there.
+/// Emulated links use Ethernet-sized packets even on loopback, so that a profile's per-packet rates affect as many
+/// bytes as on a real network.
 pub(super) fn quic_configs(
     secret: &Secret,
     second: Option<&Secret>,
@@ -132,9 +132,9 @@ pub(super) fn quic_configs(
     };
     let ends = Ends { network: both(false), loopback: both(!emulated) };
 
-    // A node that comes back after a crash can tell its peers that it knows nothing of the old
-    // connections, so that they need not wait for the idle timeout: this takes a key that survives,
-    // and ids of connections that the new run does not take for noise (quinn's own would).
+    // After a crash, a restarted node answers its old connections with stateless resets, so that peers need not wait
+    // for the idle timeout. That needs a reset key that survives restarts, and connection ids that the new process
+    // accepts as valid. quinn's default generator would reject the old ids.
     let reset_key = hmac::Key::new(hmac::HMAC_SHA256, &identity.derived(b"quic stateless reset"));
     let mut endpoint = EndpointConfig::new(Arc::new(reset_key));
     endpoint.cid_generator(|| Box::new(RandomIds));
@@ -151,8 +151,8 @@ fn end(client: Arc<QuicClientConfig>, server: Arc<QuicServerConfig>, how: Transp
     let mut server = ServerConfig::with_crypto(server);
     server
         .transport_config(how)
-        // A peer that moves to another address is redialled; following it would let anybody who
-        // copies a packet move a connection about for a moment.
+        // A peer that changes its address is redialled. With migration, an attacker who replays a packet could briefly
+        // redirect a connection.
         .migration(false)
         .max_incoming(INCOMING_MAX)
         .incoming_buffer_size(INCOMING_BYTES_MAX)
@@ -163,14 +163,14 @@ fn end(client: Arc<QuicClientConfig>, server: Arc<QuicServerConfig>, how: Transp
     End { client, server: Arc::new(server) }
 }
 
-/// Names connections by eight random bytes.
+/// Generates connection ids of 8 random bytes.
 struct RandomIds;
 
 impl ConnectionIdGenerator for RandomIds {
     fn generate_cid(&mut self) -> ConnectionId {
         let mut bytes = [0; CONNECTION_ID_BYTES];
         if getrandom::fill(&mut bytes).is_err() {
-            // Guessable ids would only help to forge noise for a connection, not to read it.
+            // A guessable id would only help an attacker to send junk to a connection, not to read it.
             fastrand::fill(&mut bytes);
         }
         ConnectionId::new(&bytes)

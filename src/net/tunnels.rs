@@ -19,7 +19,7 @@ use super::emulation::canonical;
 use crate::lock::Mutex;
 use crate::protocol::id::NodeId;
 
-/// A few for each peer that a node can have.
+/// The maximum number of tunnels: a few for each peer that a node can have.
 const TUNNELS_MAX: usize = 1024;
 /// Packets that wait for quinn; further ones are dropped, as by a socket.
 const INBOX_MAX: usize = 2048;
@@ -31,7 +31,7 @@ const IDLE_MAX: Duration = Duration::from_secs(60);
 pub(super) struct Remote {
     pub(super) node: NodeId,
     pub(super) address: SocketAddr,
-    /// The direct links on the way to it.
+    /// The number of direct links on the path to the node.
     pub(super) hops: u8,
 }
 
@@ -41,7 +41,7 @@ pub(super) trait Carrier: Send + Sync {
     fn carry(self: Arc<Self>, to: NodeId, packet: &[u8]);
 }
 
-/// The way to a node through a relay.
+/// The route to a node through a relay.
 #[derive(Clone, Debug)]
 pub(super) struct Route {
     pub(super) relay: NodeId,
@@ -59,12 +59,12 @@ pub(super) struct Tunnels {
 
 #[derive(Default)]
 struct Table {
-    /// By alias, each with its last use.
+    /// The routes by alias, each with the time of its last use.
     routes: BTreeMap<Ipv4Addr, (Route, Instant)>,
     last_alias: u32,
 }
 
-/// The alias that `address` is, if any.
+/// Returns the IP of `address` if it is a tunnel alias.
 pub(super) fn alias_of(address: SocketAddr) -> Option<Ipv4Addr> {
     match canonical(address).ip() {
         IpAddr::V4(ip) if ip.octets()[0] == 0 => Some(ip),
@@ -76,7 +76,8 @@ impl Tunnels {
     /// The port of every alias.
     pub(super) const PORT: u16 = 1;
 
-    /// The alias for a route; `None` if there are too many.
+    /// Returns the alias of a route, and opens a tunnel for it if necessary. Returns `None` if there are too many
+    /// tunnels.
     pub(super) fn open(&self, route: Route) -> Option<Ipv4Addr> {
         let (Table { routes, last_alias }, now) = (&mut *self.table.lock(), Instant::now());
         let is_same = |it: &Route| it.to.node == route.to.node && it.carrier.ptr_eq(&route.carrier);

@@ -1,20 +1,21 @@
-//! Two running nodes with one key, as when a data directory was copied and both are started: the one
-//! that has been running longer stays, the younger one gives way.
+//! Resolves duplicate identities: two running nodes with the same key, as after a data directory was copied. The node
+//! with the longer uptime stays, and the younger one shuts down.
 //!
-//! Whoever sees both settles it: a peer that has a link to one when the other connects, or the two
-//! themselves when they meet. The younger one is told so with a farewell of its own and ends; the
-//! layers above hear of it by [`NetEvent::GivesWay`](super::NetEvent). Every node of a cluster wants a
-//! link to every other, so it takes one common peer, and a moment.
+//! Any node that sees both decides: a peer that is linked to one when the other connects, or the two themselves when
+//! they connect. The younger node receives a dedicated close code, and reports it to the layers above as
+//! [`NetEvent::GivesWay`](super::NetEvent). Every node tries to link to every other, so one common peer is enough to
+//! detect a duplicate quickly.
 //!
-//! What must stay true: a node that has crashed and started again is nobody's twin, although the link
-//! of its former run may still be on the books of a peer. So nothing is settled before both ends have
-//! answered, twice: what a dead node sent before it died may arrive late, but does not answer a
-//! question that was asked after that. Whoever does not answer is replaced, as ever.
+//! Invariant: a node that has crashed and restarted is never treated as a duplicate, although a peer may still hold the
+//! link to its previous run. Both connections must therefore answer two probes before a decision. A dead node's last
+//! packets may arrive late and pass for the first answer, but not for the answer to a later probe. A link that does not
+//! answer is replaced as usual.
 //!
-//! Two that were started within [`CLOSE_CALL`] of each other are told apart by the number of their
-//! run instead, since every peer measures ages a little differently, and all must come to the same
-//! verdict. Left out: two that never have a peer in common. Each writes as an origin of its own
-//! (`protocol/shard/recovery.rs`), so nothing is lost or mixed up until they meet.
+//! If the two started within [`CLOSE_CALL`] of each other, their run ids decide instead, because each peer measures
+//! uptimes slightly differently and all must reach the same decision.
+//!
+//! Duplicates that never have a peer in common are not detected. Each writes under its own origin
+//! (`protocol/shard/recovery.rs`), so no data is lost or mixed up in the meantime.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,21 +29,22 @@ use super::link::Link;
 use super::socket::pause;
 use super::{Net, NetEvent};
 
-/// How long an answer may take: many times what a busy machine needs, and short beside what a node
-/// that comes back after a crash takes to be missed.
+/// The minimum timeout for a probe's answer. It is many times what a busy machine needs, yet short compared with the
+/// time in which a crashed node is detected as down.
 const ANSWER_MIN: Duration = Duration::from_millis(500);
-/// The same on a slow link, in round trips; and together with that, still less than a handshake takes.
+/// The timeout on a slow link, in round trips.
 const ANSWER_ROUND_TRIPS: u32 = 5;
+/// The maximum timeout, which keeps the whole check shorter than the handshake's timeout.
 const ANSWER_MAX: Duration = Duration::from_millis(1500);
-/// How often it is looked whether an answer has come.
+/// How often the connection is polled for an answer.
 const LOOK_INTERVAL: Duration = Duration::from_millis(5);
-/// A question may be lost: it is asked again after so many looks.
+/// A probe may be lost, so it is sent again after this many polls.
 const LOOKS_PER_QUESTION: u32 = 20;
-/// How many answers show that somebody lives.
+/// How many answers prove that a node is alive.
 const ANSWERS: u32 = 2;
 
 impl Net {
-    /// How long this node has been on the network, and in which run.
+    /// Returns this node's uptime and run id.
     pub(super) fn seniority(&self) -> Seniority {
         Seniority {
             age: self.now().saturating_duration_since(self.inner.since),
@@ -50,11 +52,11 @@ impl Net {
         }
     }
 
-    /// Settles which of two nodes stays, if there is a link to another node with the same key as the
-    /// one that has just greeted us, and both are alive.
+    /// Decides which node stays, if an existing link leads to another process with the same key as `new` and both are
+    /// alive. If the existing link's node is the younger, closes that link.
     ///
     /// # Errors
-    /// What to tell the newcomer if it has to give way. If the other has to, that is told here.
+    /// Returns the close reason for `new` if its node is the younger and must shut down.
     pub(super) async fn part_twins(&self, new: &Arc<Link>) -> Result<(), Farewell> {
         let old = self.inner.links.read().get(&new.peer).cloned();
         let Some(old) = old.filter(|old| old.run != new.run) else { return Ok(()) };
@@ -86,8 +88,11 @@ impl Net {
         Ok(())
     }
 
-    /// What to tell a node that has dialled us with our own key; if we have to give way, we do. Both
-    /// are alive: this one started after whoever had its directory before, and has just been dialled.
+    /// Returns the close reason for a connection that was dialled with this node's own key, either by itself or by a
+    /// duplicate. If this node is the younger duplicate, it also requests its own shutdown.
+    ///
+    /// No liveness check is needed: this process started after the previous owner of its directory ended, and has just
+    /// been dialled.
     pub(super) fn myself_or_twin(&self, hello: &Hello, connection: &Connection) -> Farewell {
         if hello.run == self.inner.run {
             return Farewell::new(FarewellCode::Myself, "this is the node itself");
@@ -110,14 +115,14 @@ impl Net {
         Farewell::new(code, words)
     }
 
-    /// Gives way if a peer has said so when it ended a connection.
+    /// Requests a shutdown if the peer closed the connection because this node is the younger duplicate.
     pub(super) fn heed(&self, ending: &Ending) {
         if let Ending::Theirs(Farewell { code: FarewellCode::Twin, reason }) = ending {
             self.give_way(reason.clone());
         }
     }
 
-    /// Tells the layers above that this node has to end.
+    /// Notifies the layers above that this node must shut down.
     fn give_way(&self, why: String) {
         if let Some(handler) = self.handler() {
             handler(self, NetEvent::GivesWay { why });
@@ -125,14 +130,14 @@ impl Net {
     }
 }
 
-/// Whether somebody still is at the other end.
+/// Probes a connection, and returns whether the node at its other end is alive.
 async fn answers(connection: &Connection) -> bool {
     let round_trip = connection.rtt();
     let patience = (round_trip * ANSWER_ROUND_TRIPS).clamp(ANSWER_MIN, ANSWER_MAX);
     let looks = patience.as_millis() / LOOK_INTERVAL.as_millis();
     for answer in 0..ANSWERS {
         if answer > 0 {
-            // What was on its way together with the first answer is no second one.
+            // Packets that were in flight with the first answer must not count as the second.
             pause(round_trip * 2).await;
         }
         let before = connection.stats().udp_rx.datagrams;
@@ -171,8 +176,8 @@ mod tests {
     }
 
     proptest! {
-        /// Of two runs always exactly one gives way, and who measures both a little later or with
-        /// packets that took longer comes to the same verdict, but for a hair's breadth.
+        /// Of two runs exactly one yields. A peer that measures both uptimes later, or over slower links, reaches the
+        /// same decision, except at the very edge of the tolerance.
         #[test]
         fn exactly_one_gives_way(
             ages in (0u64..10_000, 0u64..10_000),

@@ -1,8 +1,8 @@
-//! The table of peers that were seen and are not linked, each with its [`Obstacle`].
+//! The table of peers that were seen but are not linked, each with its [`Obstacle`].
 //!
-//! An entry ends when the peer links, or expires once the obstacle is no longer observed. A member that
-//! merely went down gets none; failure detection reports it. When the table is full, new peers are left
-//! out, which also bounds what is logged.
+//! An entry is removed when the peer links, and expires once the failure is no longer observed. A member that merely
+//! went down gets no entry, because failure detection reports it. A full table accepts no new peers, which also bounds
+//! the log output.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -19,7 +19,7 @@ use crate::lock::Mutex;
 use crate::protocol::id::NodeId;
 use crate::task;
 
-/// Entries in the table: more than anybody reads.
+/// The maximum number of entries, which is more than an operator would read.
 const ENTRIES_MAX: usize = 64;
 /// How many of them may be nodes of other clusters, so that those cannot hide a refusal.
 pub(super) const OTHER_CLUSTERS_MAX: usize = 16;
@@ -43,7 +43,7 @@ pub(crate) struct UnlinkedPeer {
     node: Option<String>,
     #[serde(flatten)]
     pub(crate) obstacle: Obstacle,
-    /// The time since the obstacle was last observed.
+    /// The time since the failure was last observed.
     age_seconds: f64,
 }
 
@@ -64,7 +64,7 @@ impl Unlinked {
         Self { entries: Mutex::default(), diagnoses: Arc::new(Semaphore::new(DIAGNOSES_MAX)) }
     }
 
-    /// Records an obstacle, and returns whether it is news for the log.
+    /// Records a failure, and returns whether it should be logged.
     pub(super) fn record(
         &self,
         address: impl Display,
@@ -82,7 +82,7 @@ impl Unlinked {
         let logged = match entries.get(&address) {
             None if is_full => return false,
             None => None,
-            // A handshake says more than an announcement.
+            // Keep the old entry: a handshake's failure is more informative than an mDNS announcement.
             Some(old) if is_other(obstacle) && !is_other(&old.obstacle) => return false,
             Some(old) => Some(old.logged).filter(|logged| {
                 old.obstacle.kind == obstacle.kind || now.duration_since(*logged) < LOG_INTERVAL
@@ -122,7 +122,7 @@ impl Net {
         peers.collect()
     }
 
-    /// Records an obstacle, and logs it if it is new.
+    /// Records a failure, and logs it if it is new.
     pub(super) fn report(
         &self,
         level: log::Level,
@@ -136,7 +136,8 @@ impl Net {
         }
     }
 
-    /// Finds out in the background why `address` did not answer, unless that is known or a fault.
+    /// Diagnoses in the background why `address` did not answer. Reports nothing if the address has a recent entry, or
+    /// an injected fault explains the silence.
     pub(super) fn report_silence(&self, address: SocketAddr, node: Option<NodeId>) {
         let seen = self.inner.unlinked.entries.lock().get(&address.to_string()).map(|it| it.seen);
         if seen.is_some_and(|seen| self.now().duration_since(seen) < DIAGNOSIS_INTERVAL) {

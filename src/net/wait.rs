@@ -1,9 +1,9 @@
-//! Waits for a condition, and waits that something else cuts short.
+//! Async helpers that wait for a condition, or run a future until it is interrupted.
 
 use event_listener::Event;
 use futures_lite::future;
 
-/// Waits until `is_so`. Whoever brings that about must notify `changed` afterwards.
+/// Waits until `is_so` returns true. Code that makes it true must notify `changed` afterwards.
 pub(crate) async fn until(changed: &Event, is_so: impl Fn() -> bool) {
     loop {
         let listener = changed.listen();

@@ -9,12 +9,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{self, Thread};
 use std::time::Duration;
 
-/// The interval of the watchdog's checks. Work that spans two of them loses the event loop.
+/// The interval of the watchdog's checks. If the same work is running at two checks in a row, its thread is replaced.
 pub(crate) const WATCH_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Default)]
 pub(super) struct Watchdog {
-    /// Counts the starts and ends of work, so it is odd while some runs.
+    /// Counts the starts and ends of work, so it is odd while work is running.
     steps: AtomicU64,
     is_parked: AtomicBool,
     thread: OnceLock<Thread>,
@@ -31,7 +31,8 @@ impl Watchdog {
         self.end(begun)
     }
 
-    /// Watches on this thread for good. `replace` starts a thread for the event loop, and returns whether it could.
+    /// Runs the watchdog on this thread, and never returns. `replace` starts a new event loop thread, and returns
+    /// whether it succeeded.
     pub(super) fn watch(&self, replace: impl Fn() -> bool) {
         self.thread.get_or_init(thread::current);
         loop {
@@ -47,12 +48,13 @@ impl Watchdog {
         }
     }
 
-    /// The worker and the watchdog race to end a step. The winner decides who runs the event loop.
+    /// Tries to end the step `begun`, and returns whether this call did. The worker and the watchdog race here: the
+    /// worker keeps the event loop if it wins, and is replaced otherwise.
     fn end(&self, begun: u64) -> bool {
         self.steps.compare_exchange(begun, begun + 1, Ordering::SeqCst, Ordering::SeqCst).is_ok()
     }
 
-    /// Sleeps until work begins, unless some has since `step`.
+    /// Parks the watchdog until work begins, unless some has begun since `step`.
     fn park_at(&self, step: u64) {
         self.is_parked.store(true, Ordering::SeqCst);
         if self.steps.load(Ordering::SeqCst) == step {

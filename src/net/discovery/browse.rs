@@ -1,4 +1,4 @@
-//! Asks the LAN once which nodes there are, without announcing anything.
+//! A one-off mDNS search for nodes on the LAN, which announces nothing.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -13,12 +13,13 @@ use super::{FOUND_MAX, address_of, interfaces, is_own};
 use crate::net::socket::pause;
 use crate::task;
 
-/// The time to answer a question. Together they outlast the second for which a node stays silent
-/// after an answer.
+/// How long to wait for answers after each query. The queries together span more than the 1 s for which a node stays
+/// silent after an answer.
 const QUESTION_INTERVAL: Duration = Duration::from_millis(600);
 const QUESTIONS: usize = 3;
 
-/// The other nodes that one listening at `listen` would hear, and whether each has one of `tags`.
+/// Returns the addresses that a node listening at `listen` would discover, each with whether it announces one of
+/// `tags`.
 pub(in crate::net) async fn browse(listen: SocketAddr, tags: &[Tag]) -> BTreeMap<SocketAddr, bool> {
     let mut cards = interfaces().unwrap_or_default();
     cards.retain(|card| listen.ip().is_unspecified() || card.addresses.contains(&listen.ip()));
@@ -34,7 +35,7 @@ pub(in crate::net) async fn browse(listen: SocketAddr, tags: &[Tag]) -> BTreeMap
     found
 }
 
-/// Asks on one interface. One that cannot multicast finds nothing; `Interface::probe` says why.
+/// Queries on one interface. An interface that cannot multicast yields nothing; `Interface::probe` reports why.
 async fn ask(
     index: u32,
     via: Via,
@@ -63,7 +64,7 @@ async fn ask(
                     }
                 }
             }
-            // A flood must not keep the questions from ending.
+            // Yield, so that a packet flood cannot starve the future that ends the search.
             future::yield_now().await;
         }
     };

@@ -1,15 +1,13 @@
-//! What nodes say to each other over multicast DNS: one question, and one answer with everything.
+//! Encodes and parses discovery's multicast DNS packets: one query, and one response with all of a node's records.
 //!
-//! A small part of RFC 6762 and RFC 6763, written so that other tools (`avahi-browse`,
-//! `dns-sd -B _quorumor._udp`) show the nodes, and read with the suspicion that packets from anybody
-//! deserve: lengths are checked, a packet may hold so many records and no more, and a pointer inside
-//! a name must lead backward, so that reading ends.
+//! This is a small subset of RFC 6762 and RFC 6763, enough for other tools (`avahi-browse`, `dns-sd -B _quorumor._udp`)
+//! to list the nodes. Packets are untrusted input: the parser checks lengths, limits the number of records, and
+//! requires compression pointers to point backward, so that parsing terminates.
 //!
-//! The instance is named by the node's id and the cluster's tag, and its text record says the same;
-//! neither the secret nor the cluster's name follows from the tag.
+//! The service instance name consists of the node's id and the cluster's tag, and the TXT record repeats both. The tag
+//! reveals neither the secret nor the cluster's name.
 //!
-//! Left out: everything that a node does not need from DNS, and answers that are spread over several
-//! packets, which ours never are.
+//! The rest of DNS is not implemented. That includes responses that span several packets, which nodes never send.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -17,19 +15,19 @@ use data_encoding::HEXLOWER_PERMISSIVE as HEX;
 
 use crate::protocol::id::NodeId;
 
-/// The service, as labels of DNS.
+/// The service name, as DNS labels.
 const SERVICE: [&str; 3] = ["_quorumor", "_udp", "local"];
-/// Addresses in one answer, ours or another's: a machine with more network cards names the first.
+/// The maximum number of addresses in a sent or received response. A machine with more lists only the first ones.
 pub(super) const ADDRESSES_MAX: usize = 16;
-/// Records that are looked at in a packet; ours has 19 at most, a busy printer's fewer than 40.
+/// The maximum number of records parsed per packet. A node sends at most 19, and a busy printer fewer than 40.
 const RECORDS_MAX: usize = 64;
-/// Nodes that are taken from one packet; ours names one.
+/// The maximum number of nodes accepted from one packet. A node's own response lists one.
 const NODES_MAX: usize = 4;
-/// The longest name of DNS (RFC 1035, section 3.1).
+/// The maximum length of a DNS name (RFC 1035, section 3.1).
 const NAME_BYTES_MAX: usize = 255;
-/// The longest packet that is read. What nodes send is below 1,000 bytes.
+/// The largest packet that is read. Nodes send less than 1,000 bytes.
 pub(super) const PACKET_BYTES_MAX: usize = 1500;
-/// How long others may remember an answer, in seconds (RFC 6762, section 10).
+/// The TTL of a response's records, in seconds (RFC 6762, section 10).
 const LIFETIME_SECONDS: u32 = 120;
 
 const TYPE_A: u16 = 1;
@@ -39,16 +37,17 @@ const TYPE_AAAA: u16 = 28;
 const TYPE_SRV: u16 = 33;
 const TYPE_ANY: u16 = 255;
 const CLASS: u16 = 1;
-/// The record is this node's alone: forget what was known under its name (section 10.2).
+/// Class IN with the cache-flush bit: the record is unique to this node and replaces cached ones (RFC 6762, section
+/// 10.2).
 const CLASS_FLUSH: u16 = 0x8001;
 const FLAG_ANSWER: u16 = 0x8000;
-/// An answer by the authority, which on this link everybody is for their own names.
+/// The flags of an authoritative response. In mDNS, every host is the authority for its own names.
 const FLAGS_ANSWER: u16 = 0x8400;
 
-/// What tells the nodes of one cluster from others.
+/// Identifies a cluster in announcements. It is derived from the secret and the cluster name.
 pub(super) type Tag = [u8; 8];
 
-/// A node that says where it is.
+/// A node's id, cluster tag, port and addresses, as announced in a response.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Announcement {
     pub(super) node: NodeId,
@@ -57,20 +56,20 @@ pub(super) struct Announcement {
     pub(super) addresses: Vec<IpAddr>,
 }
 
-/// What a packet says, as far as a node cares.
+/// The parts of a received packet that matter to a node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Heard {
-    /// Somebody looks for nodes.
+    /// A query for all nodes.
     Question,
-    /// Somebody asks for the SRV, TXT or address records of these nodes.
+    /// A query for the SRV, TXT or address records of these nodes.
     Lookup(Vec<NodeId>),
-    /// Nodes say where they are.
+    /// A response that announces these nodes.
     Nodes(Vec<Announcement>),
-    /// Nothing for us.
+    /// An unrelated packet.
     Other,
 }
 
-/// The question: who is there?
+/// Encodes the PTR query for all nodes.
 pub(super) fn question() -> Vec<u8> {
     let mut packet = header(0, 1, 0, 0);
     packet.extend(name(&SERVICE));
@@ -80,7 +79,7 @@ pub(super) fn question() -> Vec<u8> {
 }
 
 impl Announcement {
-    /// The answer: this node is here, or was (`leaving`).
+    /// Encodes the response. With `leaving` it is a goodbye packet, whose TTLs are 0.
     pub(super) fn to_bytes(&self, leaving: bool) -> Vec<u8> {
         let lifetime = if leaving { 0 } else { LIFETIME_SECONDS };
         let id = HEX.encode(&self.node.0.to_be_bytes());
@@ -95,11 +94,11 @@ impl Announcement {
         let records = u16::try_from(3 + addresses.len()).expect("at most 19 records");
         let mut packet = header(FLAGS_ANSWER, 0, records, 0);
         put_record(&mut packet, &everybody, TYPE_PTR, CLASS, lifetime, &instance);
-        // Priority and weight say nothing here.
+        // The SRV priority and weight are unused.
         let [high, low] = self.port.to_be_bytes();
         let place = [&[0, 0, 0, 0, high, low], host.as_slice()].concat();
         put_record(&mut packet, &instance, TYPE_SRV, CLASS_FLUSH, lifetime, &place);
-        // The host's name ends that record; from here on a pointer to it stands for it.
+        // The SRV record ends with the host name. Later records use a compression pointer to it.
         let host_at = u16::try_from(packet.len() - host.len()).expect("within a packet");
         let host = (0xc000 | host_at).to_be_bytes();
         let words = [b"\x03v=1".to_vec(), text(&format!("node={id}")), text(&format!("tag={tag}"))];
@@ -127,7 +126,7 @@ fn put_u16(packet: &mut Vec<u8>, number: u16) {
     packet.extend(number.to_be_bytes());
 }
 
-/// A length and the text; ours are all shorter than 64 bytes.
+/// Encodes a string with a length prefix. All of ours are shorter than 64 bytes.
 fn text(text: &str) -> Vec<u8> {
     let length = u8::try_from(text.len()).expect("short");
     [&[length], text.as_bytes()].concat()
@@ -155,7 +154,7 @@ fn put_record(
     packet.extend(data);
 }
 
-/// Reads a packet from anybody; nothing in it is believed. `None`: it makes no sense.
+/// Parses an untrusted packet. Returns `None` if it is malformed.
 pub(super) fn read(packet: &[u8]) -> Option<Heard> {
     let mut reader = Reader { packet, at: 0 };
     let [_, flags, questions, answers, authorities, additional] = reader.numbers()?;
@@ -188,7 +187,7 @@ pub(super) fn read(packet: &[u8]) -> Option<Heard> {
         let [kind, _class, high, low, length] = reader.numbers()?;
         let mut data = Reader { packet, at: reader.at };
         let bytes = reader.take(usize::from(length))?;
-        // A goodbye is no news: whoever is gone does not answer.
+        // Skip goodbye records (TTL 0). A node that has left simply stops answering.
         if (high, low) == (0, 0) {
             continue;
         }
@@ -216,12 +215,12 @@ pub(super) fn read(packet: &[u8]) -> Option<Heard> {
     Some(Heard::Nodes(nodes.collect()))
 }
 
-/// Names are compared as on the wire (lengths and labels) in small letters.
+/// Whether a name, in lowercase wire format (length-prefixed labels), is the service name.
 fn is_service(wanted: &[u8]) -> bool {
     wanted == name(&SERVICE)
 }
 
-/// The node and the tag that an instance of the service is named by.
+/// Parses the node id and the tag from a service instance name.
 fn instance(name: &[u8]) -> Option<(NodeId, Tag)> {
     let (length, rest) = name.split_first()?;
     let (label, service) = rest.split_at_checked(usize::from(*length))?;
@@ -261,10 +260,10 @@ impl<'a> Reader<'a> {
         Some(numbers)
     }
 
-    /// A name, unfolded and in small letters.
+    /// Reads a name, follows its compression pointers, and converts it to lowercase.
     fn name(&mut self) -> Option<Vec<u8>> {
         let mut name = Vec::new();
-        // Where to go on after the name, once a pointer has led elsewhere.
+        // The offset at which parsing resumes after the name. The first pointer sets it.
         let mut after = None;
         let mut before = self.at;
         loop {
@@ -281,7 +280,7 @@ impl<'a> Reader<'a> {
                 0b1100_0000.. => {
                     let low = *self.take(1)?.first()?;
                     let target = usize::from(length & 0b0011_1111) << 8 | usize::from(low);
-                    // Each jump lands before the piece that it left.
+                    // A pointer must lead to before the current part of the name, which rules out loops.
                     if target >= before {
                         return None;
                     }
@@ -348,7 +347,7 @@ mod tests {
         }
     }
 
-    /// Other programs write names with pointers, in big letters, and ask several things at once.
+    /// Other programs use compression pointers and uppercase names, and put several questions in one packet.
     #[test]
     fn pointers_and_big_letters_are_understood() {
         let mut packet = header(0, 2, 0, 0);
@@ -362,8 +361,8 @@ mod tests {
         assert_eq!(read(&packet), Some(Heard::Question), "the other question matters not");
     }
 
-    /// Cut at every byte and with every bit flipped, a packet is read without a panic, and yields at
-    /// most what it could say; a pointer to itself, forward, or in a circle ends.
+    /// Truncating a packet at any byte or flipping any bit causes no panic, and the result stays within the limits.
+    /// Self-referencing, forward and circular pointers are rejected.
     #[test]
     fn no_packet_does_harm() {
         let good = announcement().to_bytes(false);

@@ -1,25 +1,24 @@
-//! Finding members on the LAN without being told an address: multicast DNS, as hints.
+//! Discovers members on the LAN through multicast DNS (mDNS), so that no address has to be configured.
 //!
-//! Every node says on every network card where it is, and asks who else is there. What it hears is
-//! worth an attempt to dial and nothing more: whether somebody belongs to the cluster is decided by
-//! the handshake. A tag that follows from the secret and the cluster's name keeps the clusters of
-//! one LAN from dialling each other, without saying which cluster it is.
+//! Every node announces its addresses on each network interface and queries for other nodes. A discovered address is
+//! only a hint to dial: the handshake decides whether the node belongs to the cluster. Announcements carry a *tag*
+//! derived from the secret and the cluster name. It keeps the clusters on one LAN from dialling each other, without
+//! revealing which cluster it stands for.
 //!
-//! It is in this module, and not with the server, because it is about addresses and sockets only
-//! and needs the secret, which does not leave `net`.
+//! Discovery is part of `net` rather than of the server because it deals only with addresses and sockets, and needs the
+//! secret, which does not leave `net`.
 //!
-//! What must stay true:
-//! - Nothing here can stop a node: a card that fails is tried again, and the others go on.
-//! - Whatever is shouted on the LAN costs a bounded share: so many packets per second are read from a
-//!   card (the rest is dropped by the kernel, which costs this process nothing), so many nodes are
-//!   remembered, and hints are bounded and rate-limited by `candidates`.
-//! - What is said is bounded too: one answer per second and card, questions ever more rarely.
+//! Invariants:
+//! - No failure here stops a node. A failing interface is retried, and the others keep working.
+//! - Incoming traffic has a bounded cost. The packets read per second and interface are limited (the kernel drops the
+//!   rest, at no cost to this process), as are the nodes remembered. `candidates` bounds and rate-limits the hints.
+//! - Outgoing traffic is bounded too: one answer per second and interface, and queries with exponential backoff.
 //!
-//! Why not a library: mdns-sd 0.21, the one that is well kept, remembers every answer without a
-//! bound, looks through all of them for each new one, and empties a socket before it hears that it
-//! should stop; one machine could take a node's memory and a core for good.
+//! Why not a library: mdns-sd 0.21, the well-maintained one, caches answers without a bound, scans all of them for each
+//! new answer, and drains a socket before it checks for shutdown. One machine could permanently consume a node's memory
+//! and a core.
 //!
-//! Left out: probing for conflicts (the names contain the node's id), known answers, unicast answers.
+//! Not implemented: probing for conflicts (the names contain the node's id), known-answer suppression, unicast answers.
 //!
 //! Sources: RFC 6762 (multicast DNS), RFC 6763 (DNS service discovery).
 
@@ -52,62 +51,62 @@ use sockets::Via;
 pub use sockets::{Interface, interfaces};
 pub(crate) use sockets::{comes_back, is_lan_denied, lan_indexes};
 
-/// How often the network cards are looked at.
+/// How often the list of network interfaces is refreshed.
 const LOOK_INTERVAL: Duration = Duration::from_secs(5);
-/// The time from the first question to the second; it doubles from there.
+/// The interval between the first two queries. It doubles after each query.
 const QUESTION_INTERVAL_FIRST: Duration = Duration::from_secs(1);
-/// The longest time between questions of a node that has no peer.
+/// The maximum interval between queries while the node has no peer.
 const QUESTION_INTERVAL_ALONE: Duration = Duration::from_secs(10);
-/// The same with a peer: members tell of each other, so this only joins what was split for long. In
-/// a cluster of 100 nodes it makes 83 answers per second at the very most.
+/// The maximum interval while the node has a peer. Members report each other's addresses, so these queries only heal
+/// long partitions. In a cluster of 100 nodes they cause at most 83 answers per second.
 const QUESTION_INTERVAL_MAX: Duration = Duration::from_secs(120);
-/// So many questions are accompanied by an answer nobody asked for, in case the first is lost.
+/// How many of the first queries are accompanied by an unsolicited announcement, in case one is lost.
 const ANNOUNCEMENTS: u32 = 3;
-/// An answer waits a random part of this, so that not everybody speaks at once (RFC 6762, section 6).
+/// The range of an answer's random delay, so that not all nodes answer at once (RFC 6762, section 6).
 const ANSWER_DELAY_MS: std::ops::Range<u64> = 20..120;
-/// The shortest time between two answers on a card (section 6).
+/// The minimum interval between two answers on an interface (RFC 6762, section 6).
 const ANSWER_INTERVAL: Duration = Duration::from_secs(1);
-/// Packets read from a card in a second; a busy LAN has some tens.
+/// The maximum number of packets read per second and interface. A busy LAN has a few dozen.
 const PACKETS_PER_SECOND: u32 = 256;
-/// Nodes remembered as found, to be counted.
+/// The maximum number of discovered nodes that are remembered for the status count.
 const FOUND_MAX: usize = 256;
-/// How long a node counts as found after it was last heard: a few times the longest interval.
+/// How long a node counts as found after its last announcement: a few times the maximum query interval.
 const FOUND_LIFETIME: Duration = Duration::from_secs(600);
 
 /// A node with two secrets announces both of its tags within this time.
 const TAGS_APART_MAX: Duration = Duration::from_secs(1);
 
-/// Whether a node looks for others on the LAN.
+/// Whether LAN discovery is running.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum DiscoveryState {
-    /// It does not.
+    /// Discovery is disabled.
     #[default]
     Off,
-    /// It does.
+    /// Discovery is running.
     On,
-    /// It tries to, but can speak on no network card.
+    /// Discovery is enabled, but cannot send on any LAN interface.
     Failing,
 }
 
-/// What discovery on the LAN has come to.
+/// The state and counters of LAN discovery.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize)]
 pub struct DiscoveryStatus {
-    /// Whether it is on.
+    /// Whether discovery is running.
     pub state: DiscoveryState,
-    /// Network cards that are spoken on, counted once per IP version.
+    /// The network interfaces in use, counted once per IP version.
     pub channels: usize,
-    /// Addresses that are dialled because somebody said so, on the LAN or as a member.
+    /// The addresses being dialled that were discovered on the LAN or reported by a member.
     pub candidates: usize,
-    /// Nodes with this cluster's tag heard in the last ten minutes.
+    /// The nodes that announced this cluster's tag in the last 10 minutes.
     pub found: usize,
-    /// Times that nodes of other clusters were heard; they are left alone.
+    /// The announcements received from nodes of other clusters. Those nodes are not dialled.
     pub strangers: u64,
-    /// Why it fails.
+    /// The error message, if discovery is failing.
     pub trouble: Option<String>,
 }
 
-/// What a node keeps for it.
+/// A node's discovery state.
 pub(super) struct Discovery(Mutex<State>);
 
 impl Discovery {
@@ -127,24 +126,24 @@ struct State {
     interfaces: Vec<Interface>,
     found: HashMap<NodeId, Instant>,
     strangers: u64,
-    /// Nodes heard with another tag and not reported yet, since one of ours may follow.
+    /// Nodes that announced another cluster's tag. They are not reported yet, since they may also announce one of ours.
     unreported: HashMap<NodeId, (SocketAddr, Instant)>,
     trouble: Option<String>,
 }
 
-/// One card, one IP version.
+/// The mDNS socket for one interface and IP version.
 struct Channel {
     index: u32,
     name: String,
     via: Via,
     socket: Async<UdpSocket>,
-    /// When something was last said here.
+    /// When this node last sent an announcement on this socket.
     said: Mutex<Option<Instant>>,
     /// How many sends in a row have failed, and the last error.
     failures: Mutex<Option<(u32, io::Error)>>,
 }
 
-/// When to ask.
+/// Schedules queries with exponential backoff.
 struct Questions {
     due: Instant,
     interval: Duration,
@@ -157,14 +156,15 @@ impl Questions {
         Self { due: now, interval: QUESTION_INTERVAL_FIRST, asked: 0, alone: true }
     }
 
-    /// How many were asked before, if one is due.
+    /// If a query is due, schedules the next one and returns the number of earlier queries. `alone` means that the node
+    /// has no peer.
     fn next(&mut self, now: Instant, alone: bool) -> Option<u32> {
         if alone && !self.alone {
             *self = Self::new(now);
         }
         self.alone = alone;
         let longest = if alone { QUESTION_INTERVAL_ALONE } else { QUESTION_INTERVAL_MAX };
-        // Whoever has just lost its last peer does not wait out the long interval.
+        // A node that has just lost its last peer must not wait out the long interval.
         self.due = self.due.min(now + longest.mul_f64(1.25));
         if self.due > now {
             return None;
@@ -177,7 +177,7 @@ impl Questions {
     }
 }
 
-/// Counts what is read in a second.
+/// Limits the number of packets read per second.
 struct Meter {
     began: Instant,
     packets: u32,
@@ -188,7 +188,7 @@ impl Meter {
         Self { began: now, packets: 0 }
     }
 
-    /// How long to look away before the next packet.
+    /// Counts a packet, and returns how long to wait before reading the next.
     fn count(&mut self, now: Instant) -> Duration {
         let second = Duration::from_secs(1);
         if now >= self.began + second {
@@ -203,8 +203,8 @@ impl Meter {
 }
 
 impl Net {
-    /// Looks for other members on the LAN from now on, and lets itself be found, until the node
-    /// closes. `secret` is the one that the node was given. A second call changes nothing.
+    /// Starts to discover other members on the LAN and to announce this node, until the node closes. `secret` must be
+    /// the one that the node was configured with. A second call has no effect.
     pub fn discover(&self, secret: &Secret) {
         let mut state = self.inner.discovery.0.lock();
         if state.state != DiscoveryState::Off || state.left {
@@ -216,7 +216,7 @@ impl Net {
         task::spawn(self.unguarded().look_around());
     }
 
-    /// What discovery on the LAN has come to.
+    /// Returns the state and counters of LAN discovery.
     pub fn discovery(&self) -> DiscoveryStatus {
         let now = self.now();
         let mut state = self.inner.discovery.0.lock();
@@ -231,7 +231,7 @@ impl Net {
         }
     }
 
-    /// Tells the LAN that this node is gone.
+    /// Sends mDNS goodbye packets and stops announcing this node.
     pub(super) fn say_goodbye(&self) {
         let channels = {
             let mut state = self.inner.discovery.0.lock();
@@ -243,6 +243,7 @@ impl Net {
         }
     }
 
+    /// Tracks the network interfaces and sends queries, until the node closes.
     async fn look_around(self) {
         let mut ears: Vec<(Arc<Channel>, JoinHandle<()>)> = Vec::new();
         let mut questions = Questions::new(self.now());
@@ -270,7 +271,8 @@ impl Net {
         }
     }
 
-    /// Opens what is new and lets go of what is gone; says whether there is anything new.
+    /// Opens a socket with a receive task for each new interface, and closes those of removed interfaces. Returns
+    /// whether a socket was opened or an address has changed.
     async fn follow(
         &self,
         seen: io::Result<Vec<Interface>>,
@@ -332,7 +334,8 @@ impl Net {
         self.note(ears, seen, trouble) || new
     }
 
-    /// Keeps what was found out; says whether the addresses are others now.
+    /// Stores the current sockets and interfaces, and updates whether discovery is failing. Returns whether the
+    /// interfaces or their addresses have changed.
     fn note(
         &self,
         ears: &[(Arc<Channel>, JoinHandle<()>)],
@@ -397,7 +400,7 @@ impl Net {
                 },
                 Err(error) => log::debug!("{}: {error}", channel.name),
             }
-            // Also after errors, so that one that lasts does not make a busy loop.
+            // Errors count too, so that a persistent error does not cause a busy loop.
             let rest = meter.count(self.now());
             if !rest.is_zero() {
                 pause(rest).await;
@@ -430,13 +433,14 @@ impl Net {
         }
     }
 
+    /// Handles an announcement with one of our tags: adds the node's addresses as dial candidates.
     fn take_in(&self, node: &Announcement, from: SocketAddr, index: u32) {
         if node.port == 0 {
             return;
         }
         let mut state = self.inner.discovery.0.lock();
         if node.node == self.node_id() {
-            // Our id at another address is a copy of our data directory. The handshake settles it.
+            // Our id at another address means a copy of our data directory. The handshake decides which node stays.
             let local = self.local_address();
             let address = address_of(node, from, index, local);
             let copy = address.filter(|it| !is_own(*it, local, &state.interfaces));
@@ -499,7 +503,7 @@ impl Net {
 }
 
 impl Channel {
-    /// Sends without waiting; what cannot be sent now is said again later.
+    /// Sends without blocking, and records any failure. A later query or announcement makes up for an unsent packet.
     fn say(&self, packet: &[u8]) {
         let sent = self.socket.get_ref().send_to(packet, sockets::group(self.index, self.via));
         if let Err(error) = &sent {
@@ -510,7 +514,7 @@ impl Channel {
         *failures = sent.err().map(|error| (before.saturating_add(1), error));
     }
 
-    /// Why nothing can be sent here, once that has lasted.
+    /// Returns an error message if sending has failed several times in a row.
     fn trouble(&self) -> Option<String> {
         /// An address that has just been assigned may be unusable for a moment.
         const FAILURES_MIN: u32 = 6;
@@ -546,8 +550,8 @@ fn address_of(
     Some(scoped(usable.min_by_key(|ip| *ip != from.ip())?, node.port, index))
 }
 
-/// Whether an address can be one of a LAN, so that nobody can make this node dial addresses on the
-/// internet. A LAN with public addresses is served by the sender's own.
+/// Whether an address is in a private, shared or link-local range. Only those are taken from records, so that a forged
+/// record cannot make this node dial the internet. On a LAN with public addresses, the packet's source address is used.
 fn is_of_a_lan(address: IpAddr) -> bool {
     match address {
         IpAddr::V4(ip) => {
@@ -558,7 +562,7 @@ fn is_of_a_lan(address: IpAddr) -> bool {
     }
 }
 
-/// An address of one link needs to be told which.
+/// Builds a socket address. A link-local IPv6 address gets the interface `index` as its scope id.
 fn scoped(address: IpAddr, port: u16, index: u32) -> SocketAddr {
     match address {
         IpAddr::V6(ip) if ip.is_unicast_link_local() => {
@@ -598,8 +602,8 @@ mod tests {
         assert_ne!(one.discovery_tag("a"), other.discovery_tag("a"));
     }
 
-    /// 100,000 fake nodes heard leave a bounded number of candidates and found nodes, and dial in
-    /// moderation; addresses of the internet are not dialled whoever names them.
+    /// After 100,000 fake announcements, the numbers of candidates and found nodes are bounded, which also bounds the
+    /// dials. Public addresses in the records are never dialled.
     #[test]
     fn a_flood_of_fake_nodes_is_bounded() {
         let net = net(&Secret::generate().unwrap(), "quorumor");
@@ -625,7 +629,7 @@ mod tests {
         async_std::task::block_on(net.close());
     }
 
-    /// Questions come ever more rarely, and at once again when the last peer is lost.
+    /// Queries back off, and restart at once when the last peer is lost.
     #[test]
     fn questions_grow_rare() {
         let mut now = Instant::now();

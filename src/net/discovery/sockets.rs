@@ -1,8 +1,8 @@
-//! Network cards and the multicast sockets on them.
+//! Lists network interfaces and opens multicast DNS sockets on them.
 //!
-//! One socket per network card and IP version, all on the port of multicast DNS, which other programs
-//! of the machine (Avahi, systemd-resolved, a second node) use at the same time. A socket joins
-//! the group on its own card only, so what comes in tells on which link the sender is.
+//! There is one socket per interface and IP version. All are bound to the mDNS port, which they share with other
+//! programs on the machine (Avahi, systemd-resolved, a second node). A socket joins the multicast group only on its own
+//! interface, so the receiving socket identifies the sender's network.
 
 use std::io;
 use std::io::ErrorKind::{TimedOut, WouldBlock};
@@ -16,43 +16,43 @@ use crate::system::advice::is_denial;
 
 /// The port of multicast DNS (RFC 6762).
 const PORT: u16 = 5353;
-/// Its groups.
+/// The mDNS multicast groups.
 const GROUP_V4: Ipv4Addr = Ipv4Addr::new(224, 0, 0, 251);
 const GROUP_V6: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 0xfb);
-/// Packets must not have passed a router (section 11).
+/// The IP TTL, which lets a receiver check that a packet has passed no router (RFC 6762, section 11).
 const HOPS: u32 = 255;
-/// Network cards that are listened on; a machine with more (virtual ones of containers) uses the
-/// first, by index. Each takes up to two sockets.
+/// The maximum number of interfaces in use. A machine with more, such as containers' virtual ones, uses those with the
+/// lowest indexes. Each takes up to two sockets.
 const INTERFACES_MAX: usize = 64;
-/// How long a question of ours may take to come back to us.
+/// How long a probe waits for its own packet to loop back.
 const PROBE_MAX: Duration = Duration::from_secs(1);
 
-/// How the names of tunnels, and of the bridges of containers and virtual machines, begin.
+/// The name prefixes of tunnels, and of the bridges of containers and virtual machines.
 const VIRTUAL_NAMES: &str = "utun tun tap wg ppp ipsec tailscale zt awdl llw anpi bridge1 docker br- veth cni cali \
     flannel podman lxc lxd incus virbr vmnet vboxnet vEthernet VMware VirtualBox";
 
-/// A network card that is up, with its addresses.
+/// A network interface that is up, with its addresses.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Interface {
     /// Its name, like `eth0`.
     pub name: String,
-    /// Its number.
+    /// The operating system's interface index.
     pub index: u32,
     /// Its addresses.
     pub addresses: Vec<IpAddr>,
 }
 
-/// The IP version that a socket listens with, and for the older one the card's address.
+/// A socket's IP version. IPv4 also needs the interface's address.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Via {
     V4(Ipv4Addr),
     V6,
 }
 
-/// The network cards that are up and lead to other machines.
+/// Returns the network interfaces that are up and lead to other machines.
 ///
 /// # Errors
-/// When the operating system does not say.
+/// When the operating system fails to list them.
 pub fn interfaces() -> io::Result<Vec<Interface>> {
     let mut found: Vec<Interface> = Vec::new();
     let mut cards = if_addrs::get_if_addrs()?;
@@ -74,9 +74,9 @@ pub fn interfaces() -> io::Result<Vec<Interface>> {
     Ok(found)
 }
 
-/// The indexes of the `cards` that most likely lead to the LAN. Only on those does multicast have to work.
+/// Returns the indexes of the interfaces that most likely lead to the LAN. Multicast has to work only on those.
 ///
-/// Real cards come before virtual ones, and then those with more than a link-local address.
+/// Physical interfaces are preferred to virtual ones, and among equals those that have more than a link-local address.
 pub(crate) fn lan_indexes(cards: &[Interface]) -> Vec<u32> {
     let all = if_addrs::get_if_addrs().unwrap_or_default();
     let rank = |card: &Interface| {
@@ -90,8 +90,9 @@ pub(crate) fn lan_indexes(cards: &[Interface]) -> Vec<u32> {
     cards.iter().filter(|card| Some(rank(card)) == best).map(|card| card.index).collect()
 }
 
-/// Whether the system denies this program the LAN of a node at `listen`: it refuses an mDNS question on a real interface,
-/// and sends one on none. Virtual ones say nothing, since every Mac has some that refuse multicast.
+/// Whether the operating system denies LAN access to a node at `listen`: an mDNS query fails on every physical
+/// interface, and on at least one with a denial. Virtual interfaces are ignored, since every Mac has some that refuse
+/// multicast.
 pub(crate) fn is_lan_denied(listen: SocketAddr) -> bool {
     let (all, mut cards) =
         (if_addrs::get_if_addrs().unwrap_or_default(), interfaces().unwrap_or_default());
@@ -114,7 +115,7 @@ impl Interface {
                 .any(|it| it.index == Some(self.index) && (it.is_p2p() || it.is_loopback()))
     }
 
-    /// The ways to talk on it.
+    /// Returns the IP versions for which the interface has an address.
     pub(super) fn ways(&self) -> Vec<Via> {
         let v4 = self.addresses.iter().find_map(|address| match address {
             IpAddr::V4(ip) => Some(Via::V4(*ip)),
@@ -124,8 +125,8 @@ impl Interface {
         v4.into_iter().chain(v6).collect()
     }
 
-    /// Whether multicast works on this card: a question is sent and has to come back. One answer per
-    /// IP version, `Ok(false)` if nothing came back within a second.
+    /// Tests multicast on this interface by sending a query and waiting for it to loop back. Returns one result per IP
+    /// version, which is `Ok(false)` if nothing came back within 1 s.
     pub fn probe(&self) -> Vec<(&'static str, io::Result<bool>)> {
         let name = |via| if matches!(via, Via::V6) { "IPv6" } else { "IPv4" };
         self.ways().into_iter().map(|via| (name(via), self.probe_via(via))).collect()
@@ -134,7 +135,7 @@ impl Interface {
     fn probe_via(&self, via: Via) -> io::Result<bool> {
         let socket = open(self.index, via)?;
         let mut question = message::question();
-        // A number of its own (those of nodes have none), so that it is known again.
+        // A random nonzero query id makes the packet recognizable, since nodes always send id 0.
         question.splice(..2, fastrand::u16(1..).to_be_bytes());
         socket.set_nonblocking(false)?;
         socket.send_to(&question, group(self.index, via))?;
@@ -162,7 +163,7 @@ pub(crate) fn comes_back(socket: &UdpSocket, sent: &[u8]) -> io::Result<bool> {
     }
 }
 
-/// Where everybody on the link hears it.
+/// Returns the address of the mDNS multicast group on an interface.
 pub(super) fn group(index: u32, via: Via) -> SocketAddr {
     match via {
         Via::V4(_) => (GROUP_V4, PORT).into(),
@@ -170,7 +171,7 @@ pub(super) fn group(index: u32, via: Via) -> SocketAddr {
     }
 }
 
-/// Opens a socket that hears and speaks on one card; it does not block.
+/// Opens a non-blocking mDNS socket that sends and receives on one interface.
 pub(super) fn open(index: u32, via: Via) -> io::Result<UdpSocket> {
     let domain = if matches!(via, Via::V6) { Domain::IPV6 } else { Domain::IPV4 };
     let socket = Socket::new(domain, Type::DGRAM, Some(Protocol::UDP))?;

@@ -17,12 +17,12 @@ impl Code {
         Ok(Self::checked(getrandom::u64()? % 10_000_000_000))
     }
 
-    /// Appends the check digits.
+    /// Creates a code from its first 10 digits by appending the check digits.
     pub(super) fn checked(digits: u64) -> Self {
         Self(digits * 100 + 98 - digits * 100 % 97)
     }
 
-    /// The public part.
+    /// Returns the public part: the first 4 digits.
     pub(super) fn name(self) -> [u8; 2] {
         ((self.0 / 100_000_000) as u16).to_be_bytes()
     }

@@ -1,4 +1,5 @@
-//! What a guest has observed at the addresses where it found no invitation, and what that most likely means.
+//! Classifies why a joining machine found no invitation at each address that it tried, and explains the likeliest
+//! cause.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,14 +10,14 @@ use super::CONNECT_TIME;
 use crate::net::Obstacle;
 use crate::system::advice::{DENIED, PERMIT, is_denial};
 
-/// What happened at one address, from the most telling to the least.
+/// The failure at one address. Variants are ordered from the most informative to the least.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Miss {
     OtherCode,
     Interrupted,
     /// This machine refuses to send there.
     Denied,
-    /// An inviter of 0.8.0 or earlier also does this if it has another code.
+    /// The remote end closed the connection. An inviter of 0.8.0 or earlier also does this if it has another code.
     HungUp,
     OtherProgram,
     Closed,
@@ -58,8 +59,8 @@ impl Miss {
 }
 
 impl Misses {
-    /// The likeliest cause with one action, and then a line for each kind of result. The texts call the ways to `invite` and
-    /// to name a `peer` as given.
+    /// Formats the likeliest cause with one suggested action, and then a line for each kind of failure. `invite` and
+    /// `peer` are the caller's names for the command that invites and for the option that sets a peer's address.
     pub(crate) fn explain(&self, invite: &str, peer: &str) -> String {
         let mut groups = BTreeMap::<_, Vec<_>>::new();
         for (address, miss) in &self.0 {
@@ -83,7 +84,7 @@ impl Misses {
                     "a firewall or a wrong address is in the way. Open TCP port {port} on the member that invites"
                 )
             }
-            // The member that refuses may not be the one that invites.
+            // The member that refused the connection may not be the inviter.
             (Some(Miss::Closed), Some(port)) => {
                 format!("{ended}; if one still shows this code, open TCP port {port} there")
             }
@@ -119,7 +120,8 @@ impl fmt::Display for Miss {
     }
 }
 
-/// TCP reports a missing host with the same error as a denial, so a datagram decides.
+/// Whether this machine refuses to send to `address`. TCP reports a missing host with the same error, so a test
+/// datagram decides.
 fn is_denied(error: &io::Error, address: SocketAddr) -> bool {
     is_denial(error) && Obstacle::denial(Ipv4Addr::UNSPECIFIED.into(), address).is_some()
 }

@@ -1,16 +1,18 @@
 //! Hands a cluster's secret to a machine that knows a short [`Code`].
 //!
-//! The inviter listens on TCP, at the address where its member listens on UDP, so that mDNS and `--peer` lead to both.
+//! The *inviter* has the secret, and the *guest* wants to join. The inviter listens on TCP, at the address where its
+//! member listens on UDP, so that mDNS and `--peer` lead to both.
 //!
 //! | | From | Message |
 //! |---|---|---|
 //! | 1 | Guest | [`MAGIC`], the code's public part, its SPAKE2 message |
-//! | 2 | Inviter | A random id and its SPAKE2 message; an empty message if the public part is not its own |
-//! | 3 | Guest | Its name, sealed with the SPAKE2 key |
-//! | 4 | Inviter | The terms, sealed; an empty message if 3 does not open |
+//! | 2 | Inviter | A random id and its SPAKE2 message; an empty message if the public part does not match |
+//! | 3 | Guest | Its name, encrypted with the SPAKE2 key |
+//! | 4 | Inviter | The encrypted payload (the secret and cluster settings); an empty message if 3 fails to decrypt |
 //!
-//! A recording allows no guess at the code. Taking part allows one per connection: the inviter judges message 3 of
-//! one guest at a time and counts the failures, and a guest sends it to a few inviters at most.
+//! An eavesdropper cannot test guesses of the code. An active attacker gets one guess per connection: the inviter
+//! verifies message 3 of one guest at a time and counts the failures, and a guest sends that message to a few inviters
+//! at most.
 //!
 //! Source: Abdalla and Pointcheval, "Simple Password-Based Encrypted Key Exchange Protocols" (2005).
 
@@ -43,28 +45,28 @@ use crate::task;
 /// Names the protocol and its version.
 const MAGIC: &[u8] = b"quorumor join 1";
 
-/// The wrong guesses that end an invitation. Together they succeed once in 200,000 times.
+/// The number of wrong guesses that ends an invitation. That many guesses succeed with a chance of 1 in 200,000.
 pub(crate) const GUESSES_MAX: usize = 5;
 
 /// How many inviters a guest proves its code to. Two invitations on a LAN rarely share their public part.
 const INVITERS_MAX: usize = 2;
 
-/// The connections that an inviter serves at once: a class that presses Enter together.
+/// The maximum number of concurrent connections to an inviter: enough for a whole class to join at once.
 const CONNECTIONS_MAX: usize = 64;
 
-/// The longest message. The terms are a few hundred bytes.
+/// The maximum message size. The payload is a few hundred bytes.
 const MESSAGE_BYTES_MAX: usize = 4096;
 
 /// How long a guest waits for a connection, and then for message 2.
 const CONNECT_TIME: Duration = Duration::from_secs(3);
 
-/// How long an exchange may take, while its guest waits for other addresses too.
+/// The timeout of an exchange. It includes the time in which the guest waits for its other addresses.
 const EXCHANGE_TIME: Duration = Duration::from_secs(10);
 
 /// The pause after a failed `accept`, such as with too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// The sender of a sealed message. Each seals one per key, so this is the nonce.
+/// The sender of an encrypted message. Each side encrypts only one message per key, so the side serves as the nonce.
 #[derive(Clone, Copy)]
 enum Side {
     Guest,
@@ -94,10 +96,10 @@ pub(crate) enum End {
     Expired,
 }
 
-/// A guest whose code was judged: its name if that was right, and its address.
+/// A verified join attempt: the guest's name (`None` if its code was wrong) and its address.
 pub(crate) type Visit = (Option<String>, SocketAddr);
 
-/// Why a guest has got no terms.
+/// Why a guest failed to redeem its code.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Refused {
     /// No address has an invitation with the code's public part.
@@ -115,7 +117,8 @@ impl Invitation {
         Ok(Self { listener, code, deadline: Deadline::after(lifetime) })
     }
 
-    /// Gives `terms` to so many `machines`, unless the invitation ends first.
+    /// Sends `terms` to each guest with the right code, until `machines` guests are admitted or the invitation ends
+    /// otherwise. Calls `report` for each verified attempt.
     pub(crate) async fn serve(
         self,
         terms: &[u8],
@@ -136,7 +139,7 @@ impl Invitation {
                 let reply =
                     if name.is_some() { session.seal(Side::Inviter, terms) } else { Vec::new() };
                 *(if name.is_some() { &mut admitted } else { &mut wrong }) += 1;
-                // It counts even if this fails: the guest may have read it.
+                // The attempt counts even if sending fails, because the guest may have read the reply.
                 let _ = timeout(EXCHANGE_TIME, send(&mut session.stream, &reply)).await;
                 report((
                     name.map(|name| String::from_utf8_lossy(&name).into_owned()),
@@ -152,7 +155,7 @@ impl Invitation {
         future::or(judge, expiry).await
     }
 
-    /// Passes on the third message of each guest. Never completes.
+    /// Accepts guests, and forwards each one's message 3 to `proofs`. Never completes.
     async fn accept(&self, proofs: Sender<(Session, Vec<u8>)>) {
         let (id, places) = (fastrand::u64(..), Arc::new(Semaphore::new(CONNECTIONS_MAX)));
         loop {
@@ -173,14 +176,14 @@ impl Invitation {
     }
 }
 
-/// Finds the inviter among `addresses`. Returns its address and its terms.
+/// Finds the inviter among `addresses` and proves the code to it. Returns its address and the payload.
 pub(crate) async fn redeem(
     code: Code,
     name: &str,
     addresses: &[SocketAddr],
 ) -> Result<(SocketAddr, Vec<u8>), Refused> {
     let spawn = |address: &SocketAddr| (*address, task::spawn(handshake(*address, code)));
-    // By id, since an inviter may have several addresses.
+    // Keyed by id, since an inviter may have several addresses.
     let (mut inviters, mut misses) = (BTreeMap::new(), Misses::default());
     for (address, handshake) in addresses.iter().map(spawn).collect::<Vec<_>>() {
         match handshake.await {
@@ -205,7 +208,7 @@ pub(crate) async fn redeem(
     Err(if is_wrong { Refused::WrongCode } else { Refused::NoInviter(misses) })
 }
 
-/// Asks the LAN for the addresses of all nodes, of any cluster, that one at `listen` would hear.
+/// Returns the addresses of all nodes, of any cluster, that a node at `listen` would discover on the LAN.
 pub(crate) async fn browse(mut listen: SocketAddr) -> Vec<SocketAddr> {
     // The inviter may run on this machine.
     listen.set_port(0);

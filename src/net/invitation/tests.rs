@@ -1,4 +1,4 @@
-//! Invitations on loopback: who is admitted, what ends them, and what an eavesdropper sees.
+//! Tests invitations on loopback: admission, the limits that end an invitation, and resistance to eavesdropping.
 
 use std::io::{Read, Write};
 
@@ -17,7 +17,7 @@ fn guess(number: u64) -> Code {
 
 type Ending = (End, Vec<Option<String>>);
 
-/// An invitation's address, and how it ends.
+/// Opens an invitation. Returns its address, and a task that yields why it ended and the guest name of each attempt.
 fn invite(code: Code, machines: usize) -> (SocketAddr, task::JoinHandle<Ending>) {
     let opening = Invitation::open(([127, 0, 0, 1], 0).into(), code, Duration::from_secs(600));
     let invitation = task::block_on(opening).unwrap();
@@ -33,7 +33,7 @@ fn join(code: Code, addresses: &[SocketAddr]) -> Result<Vec<u8>, Refused> {
     task::block_on(redeem(code, "bob", addresses)).map(|(_, terms)| terms)
 }
 
-/// Has so many guests try at once. Returns what each was told.
+/// Joins with all `codes` concurrently, and returns each guest's result.
 fn rush(codes: impl Iterator<Item = Code>, address: SocketAddr) -> Vec<Result<Vec<u8>, Refused>> {
     let guests: Vec<_> =
         codes.map(|code| std::thread::spawn(move || join(code, &[address]))).collect();
