@@ -1,8 +1,8 @@
 //! One node's edits of the placement table.
 //!
 //! A *pass* reads the table ([`NodeAgent::begin`]), lets every replica edit a [`Draft`]
-//! ([`follow_table`](super::host::follow_table)), and ends with [`NodeAgent::propose`]. A proposal that loses is
-//! not repeated as such: the next pass derives it again from the newer table.
+//! ([`follow_table`](super::host::follow_table)), and ends with [`NodeAgent::propose`]. A proposal that loses its
+//! compare-and-set is not retried: the next pass derives a new one from the newer table.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -21,10 +21,10 @@ use crate::protocol::shard::Shard;
 use crate::protocol::strong::mode::LEAVE_OUT_AFTER;
 use crate::protocol::wire::member::State;
 
-/// The shortest time between two passes, and the longest while a request waits for a replica.
+/// The minimum interval between passes. It applies while a request waits for a replica.
 pub(crate) const PASS_INTERVAL_MIN: Duration = Duration::from_millis(5);
 
-/// The time between passes while something is under way, and otherwise.
+/// The intervals between passes while a move or switch is in progress, and while none is.
 const BUSY_INTERVAL: Duration = Duration::from_millis(20);
 const IDLE_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -32,22 +32,23 @@ const IDLE_INTERVAL: Duration = Duration::from_millis(100);
 /// planned together.
 const SETTLE_TIME: Duration = Duration::from_millis(500);
 
-/// How long a node that stopped in order keeps its replicas: long enough for a reboot.
+/// How long a node that shut down cleanly keeps its replicas: long enough for a reboot.
 const RELIEVE_AFTER: Duration = Duration::from_secs(60);
 
-/// How long a node that joins a formed cluster counts as a newcomer: longer than a visit.
+/// How long a node that joins a formed cluster counts as a newcomer, which may be only temporary and so gets no shard's
+/// majority.
 const NEWCOMER_TIME: Duration = Duration::from_secs(24 * 3600);
 
 /// How long a committed proposal proves that the table is current.
 const CURRENT_TIME: Duration = Duration::from_secs(1);
 
-/// The longest random pause after a proposal has lost.
+/// The maximum random backoff after a proposal has lost its compare-and-set.
 const BACKOFF_MILLISECONDS_MAX: u64 = 60;
 
 /// A pass that has read the table.
 #[derive(Debug)]
 pub(crate) struct Pass {
-    /// The replicas that the node creates, empty, unless it holds them.
+    /// The shards for which the node must create an empty replica, unless it already holds one.
     pub(super) wanted: BTreeSet<ShardId>,
     /// The table, if it is new.
     pub(super) changed: Option<Arc<Stored>>,
@@ -60,20 +61,20 @@ pub(crate) struct Draft {
     pub(super) table: Table,
     /// The cluster's wire level.
     pub(super) level: u8,
-    /// That of the node's control replica.
+    /// The incarnation of the node's control replica.
     pub(super) incarnation: u64,
-    /// How many nodes a shard can ask to vote: those that are up, but at least a majority of its replicas,
-    /// unless the cluster has fewer.
+    /// How many nodes a shard may require as voters: the number that are up, but at least a majority of its replicas,
+    /// and at most the cluster's size.
     pub(super) nodes: usize,
-    /// The shards that lack a copy which a node that is up could take.
+    /// The shards that lack a replica and have a live node that could take it.
     pub(super) repairable: BTreeSet<ShardId>,
-    /// What the replica that was tended last tells its route.
+    /// The state of the replica that was reconciled last, for that shard's route.
     pub(super) own: Option<OwnReplica>,
     is_current: bool,
     wants_proof: bool,
 }
 
-/// See the module's documentation.
+/// Tracks the placement table and the members for one node, and proposes that node's edits.
 #[derive(Debug)]
 pub(crate) struct NodeAgent {
     me: NodeId,
@@ -86,11 +87,13 @@ pub(crate) struct NodeAgent {
     /// Where this node's Redis listener is bound.
     pub(crate) redis: Option<SocketAddr>,
     stored: Arc<Stored>,
-    /// This node and its peers; and the members that have left or were retired.
+    /// This node and its linked peers.
     up: BTreeSet<NodeId>,
+    /// The members that have left or were retired.
     gone: BTreeSet<NodeId>,
-    /// Since when the table's other nodes are away, and which of them stopped in order.
+    /// The table's unreachable nodes, each with the time since which it has been unreachable.
     away: BTreeMap<NodeId, Time>,
+    /// The unreachable members that shut down cleanly.
     resting: BTreeSet<NodeId>,
     nodes_changed_at: Time,
     is_proposing: bool,
@@ -111,8 +114,8 @@ impl Draft {
         &mut self.table.shards[usize::from(shard.config().shard.0)]
     }
 
-    /// Whether the table was just proved to be the latest; if not, the pass asks for that proof. Needed
-    /// before acting on a shard in a way that a later table would not want.
+    /// Whether a recent commit has proved that the table is the latest. If not, makes this pass propose even an
+    /// unchanged table, to obtain that proof. Call it before any action on a shard that a newer table might contradict.
     pub(super) fn is_current(&mut self) -> bool {
         self.wants_proof |= !self.is_current;
         self.is_current
@@ -173,8 +176,8 @@ impl NodeAgent {
         let away = self.stored.table.nodes.keys().filter(|node| !self.up.contains(node));
         self.away = away.map(|node| (*node, self.away.get(node).copied().unwrap_or(now))).collect();
         if control.is_superseded() {
-            // The cluster was recovered without this node. No shard is open to it, so its replicas keep their
-            // data and serve nobody.
+            // The cluster was recovered without this node. Use a table in which no shard is open, so that its replicas
+            // keep their data but serve no requests.
             let mut closed = Stored::default();
             closed.table.shards.resize(self.layout.shards(), Placement::default());
             let before = std::mem::replace(&mut self.stored, Arc::new(closed));
@@ -203,7 +206,8 @@ impl NodeAgent {
 
     fn draft(&self, now: Time) -> Draft {
         let table = self.stored.table.clone();
-        // A later table was the latest even more recently. Otherwise the proofs of two nodes would undo each other.
+        // The proof also covers any later version, which was the latest even more recently. Otherwise two nodes would
+        // keep invalidating each other's proofs.
         let is_current = self
             .committed
             .is_some_and(|(version, at)| version <= table.version && now.since(at) < CURRENT_TIME);
@@ -224,7 +228,8 @@ impl NodeAgent {
         }
     }
 
-    /// Adds this node's own edits. Report the outcome of the proposal with [`Self::proposed`].
+    /// Adds this node's own edits to the draft, and returns a proposal if one is due. The caller reports its outcome
+    /// with [`Self::proposed`].
     pub(crate) fn propose(
         &mut self,
         now: Time,
@@ -283,7 +288,7 @@ impl NodeAgent {
         away.map(|(node, _)| *node).collect()
     }
 
-    /// Registers this node, and corrects what the table says of replicas that it does not hold.
+    /// Registers this node in the table, and corrects the roles of replicas that it is assigned but does not hold.
     fn report(&self, table: &mut Table, held: &BTreeSet<ShardId>) {
         planner::note_flag(table, self.me, self.flag, &self.resting);
         let is_late = !table.shards.is_empty() && self.level >= LEVEL_0_4;
@@ -296,7 +301,7 @@ impl NodeAgent {
         for (shard, placement) in (0..).map(ShardId).zip(&mut table.shards) {
             match placement.role(self.me).filter(|_| !held.contains(&shard)) {
                 Some(Role::Leaving) => placement.remove(self.me),
-                // Its records are lost. An empty replica must catch up before it serves.
+                // The replica's data is lost. An empty replica must catch up before it serves.
                 Some(Role::Serving) if placement.is_open => {
                     placement.set_role(self.me, Role::Joining { replaces: None });
                 }
@@ -305,7 +310,8 @@ impl NodeAgent {
         }
     }
 
-    /// The reachable node with the lowest id plans. If two believe that, the log takes one proposal at a time.
+    /// Whether this node runs the planner, as the reachable node with the lowest id. Two planners at once are safe,
+    /// because the log accepts one proposal at a time.
     fn is_planner(&self, table: &Table) -> bool {
         let is_able = |node: &&NodeId| self.up.contains(node) && !self.gone.contains(node);
         table.nodes.keys().find(is_able) == Some(&self.me)

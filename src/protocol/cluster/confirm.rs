@@ -1,4 +1,5 @@
-//! Asks replicas to confirm that they durably hold everything that this one held at some instant.
+//! Asks other replicas to confirm that they durably hold all writes that this replica held when the *check* began.
+//! Moves use it before a replica starts to serve or is deleted.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,13 +13,14 @@ use crate::protocol::model::time::Time;
 use crate::protocol::model::version::VersionVector;
 use crate::protocol::shard::Shard;
 
-/// How long a check lasts. A new one forgets writes that a resync or a switch has discarded meanwhile.
+/// How long a check runs before it restarts. The new check no longer waits for writes that a resync or a mode switch
+/// has discarded meanwhile.
 const CHECK_TIME: Duration = Duration::from_secs(5);
 
-/// How often it is asked again.
+/// How often an unconfirmed check is sent again.
 const ASK_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The one check that a replica has under way.
+/// Tracks a replica's check. At most one is in flight.
 #[derive(Debug)]
 pub(super) struct Confirmation {
     last_id: u64,
@@ -27,7 +29,7 @@ pub(super) struct Confirmation {
 
 #[derive(Debug)]
 struct Check {
-    /// The version of the placement that it is about, and who is asked.
+    /// The placement version that the check applies to, and the nodes that must confirm.
     subject: (u64, BTreeSet<NodeId>),
     epoch: Epoch,
     vector: VersionVector,
@@ -42,8 +44,8 @@ impl Confirmation {
         Self { last_id: seed >> 1, check: None }
     }
 
-    /// Whether all `nodes`, and at least one, have confirmed. The first call about a version of the placement
-    /// fixes the writes; further calls repeat the question.
+    /// Returns whether `nodes` is not empty and all of them have confirmed. The first call for a placement version
+    /// captures the version vector to confirm. Later calls resend the request.
     pub(super) fn poll(
         &mut self,
         step: &Step<'_>,

@@ -1,7 +1,10 @@
-//! The decisions of a node that leaves a partitioned cluster, or stops.
+//! Decides how a node hands over its replicas when it leaves a partitioned cluster or stops.
 //!
-//! The node marks itself as draining in the table, and the planner moves its replicas away. Once it holds
-//! nothing, it leaves the control shard. The mark is the only state, so a restart resumes the drain.
+//! The node marks itself as draining in the table, and the planner moves its replicas away. Once it holds none, it
+//! leaves the control shard. The mark is the only state, so a restart resumes the drain.
+//!
+//! An in-memory node that stops *evacuates*: it waits only until it has handed over the last copies and the votes that
+//! its shards need.
 
 use super::overview::Overview;
 use super::table::{Placement, Role, Table};
@@ -32,7 +35,7 @@ pub(crate) fn mark(table: &mut Table, node: NodeId) {
     table.nodes.entry(node).or_default().is_draining = true;
 }
 
-/// Removes the mark. Returns whether the node had it.
+/// Cancels a drain. Returns whether the node was draining.
 pub(crate) fn cancel(table: &mut Table, node: NodeId) -> bool {
     table.nodes.get_mut(&node).is_some_and(|entry| std::mem::take(&mut entry.is_draining))
 }
@@ -43,14 +46,14 @@ pub(crate) fn is_drained(table: &Table, node: NodeId) -> bool {
         && table.shards.iter().all(|placement| placement.role(node).is_none())
 }
 
-/// Whether an in-memory node that stops has something to hand over, and a cluster that can take it. `voting` are
-/// the shards that have no quorum without this node.
+/// Whether a stopping in-memory node holds a last copy or a needed vote, and the cluster is able to take it over.
+/// `voting` lists the shards that have no quorum without this node.
 pub(crate) fn must_evacuate(overview: &Overview, voting: &[ShardId]) -> bool {
     let has_last_copy = overview.table().shards.iter().any(|it| is_last_copy(overview, it));
     (!voting.is_empty() || has_last_copy) && overview.has_quorum && overview.up.len() > 1
 }
 
-/// Begins that hand-over. Returns false, and changes nothing, if no other node takes replicas.
+/// Begins an evacuation. Returns false, and changes nothing, if no other node can take replicas.
 pub(crate) fn evacuate(table: &mut Table, overview: &Overview, voting: &[ShardId]) -> bool {
     let me = overview.me;
     if overview.takers(table).all(|node| node == me) {
@@ -69,13 +72,13 @@ pub(crate) fn evacuate(table: &mut Table, overview: &Overview, voting: &[ShardId
     true
 }
 
-/// Whether that hand-over, begun with `overview`, still waits for a shard.
+/// Whether the evacuation that was begun with `overview` still waits for this shard.
 pub(crate) fn is_evacuating(overview: &Overview, placement: &Placement) -> bool {
     is_last_copy(overview, placement) || placement.role(overview.me) == Some(Role::Leaving)
 }
 
-/// Whether a shard serves only thanks to this node, and will be able to do without it. `is_voting` tells
-/// [`holds_up_voters`] of this node's replica.
+/// Whether a shard needs this node to serve now, but will stop needing it once a new replica or voter is in place.
+/// `is_voting` returns [`holds_up_voters`] for this node's replica.
 pub(crate) fn will_be_spared(
     overview: &Overview,
     placement: &Placement,

@@ -1,7 +1,8 @@
-//! What a node of a partitioned cluster does with the table, with its links and with routed messages.
+//! Applies placement table changes, link changes and routed messages to the replicas and routes of one node.
 //!
-//! The server and the simulator each implement [`Host`], which only reaches replicas, routes and links. The
-//! functions here decide what happens to them, and in which order.
+//! The server and the simulator each implement [`Host`], which only gives access to replicas, routes and links. The
+//! functions here decide what happens to them, and in which order. A *pass* is one periodic reconciliation with the
+//! table (see `agent`).
 
 use super::outbound::Asker;
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,7 +33,7 @@ pub(crate) trait Host {
 
     fn delete(&mut self, shard: ShardId);
 
-    /// Passes an event to a replica. Returns it if the node has no such replica.
+    /// Passes an event to a replica. Returns the event if the node has no such replica.
     fn tell(&mut self, shard: ShardId, event: Event) -> Option<Event>;
 
     /// Makes a new table the one that routes follow, and calls [`update_routes`].
@@ -41,7 +42,7 @@ pub(crate) trait Host {
     /// The shards to which the node has a route.
     fn routed(&self) -> Vec<ShardId>;
 
-    /// Changes a route, and then does what it asks for.
+    /// Calls `change` on a shard's route, and then carries out the route's output.
     fn with_route(
         &mut self,
         shard: ShardId,
@@ -55,7 +56,7 @@ pub(crate) trait Host {
     fn hurry(&mut self);
 }
 
-/// Creates, tends and deletes replicas as the table says. Returns the table as they have edited it.
+/// Creates, reconciles and deletes replicas according to the table. Returns the draft with the replicas' edits.
 pub(crate) fn follow_table(host: &mut impl Host, pass: Pass) -> Draft {
     let Pass { wanted, changed, mut draft } = pass;
     for shard in &wanted - &host.held() {
@@ -74,14 +75,15 @@ pub(crate) fn follow_table(host: &mut impl Host, pass: Pass) -> Draft {
             host.with_route(shard, |route, _| route.use_tickets(incarnation, level));
         }
     }
-    // After the replicas, so that a route to a local one is not declined.
+    // Publish only after the replicas are reconciled, so that a local replica does not decline a request routed by the
+    // new table.
     if let Some(stored) = changed {
         host.publish(stored);
     }
     draft
 }
 
-/// Tells replicas and routes that the link to `peer` has begun or ended. `links` already shows that.
+/// Notifies replicas and routes that the link to `peer` has gone up or down. `links` must already reflect the change.
 pub(crate) fn follow_link(
     host: &mut impl Host,
     table: &Table,
@@ -100,7 +102,7 @@ pub(crate) fn follow_link(
     }
 }
 
-/// Has all routes follow a change of the table or of the links.
+/// Updates all routes after a change of the table or of the links.
 pub(crate) fn update_routes(
     host: &mut impl Host,
     table: &Table,
@@ -114,7 +116,7 @@ pub(crate) fn update_routes(
     }
 }
 
-/// Retries and times out requests. Returns whether any still looks for a replica.
+/// Retries and times out requests. Returns whether any request is still waiting for a replica.
 pub(crate) fn tick_routes(host: &mut impl Host) -> bool {
     let (now, mut is_searching) = (host.now(), false);
     for shard in host.routed() {

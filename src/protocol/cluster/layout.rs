@@ -38,16 +38,16 @@ pub enum LayoutError {
 }
 
 impl Layout {
-    /// The most shards: one for each node of the largest mesh.
+    /// The maximum number of shards: one for each node of the largest cluster.
     pub const SHARDS_MAX: usize = 256;
 
-    /// The most copies of a shard: a write is pushed straight to all of them.
+    /// The maximum number of replicas of a shard. A write is pushed directly to all of them.
     pub const REPLICAS_MAX: usize = 16;
 
     /// The number of copies unless another is chosen: the fewest whose majority survives a failure.
     pub const REPLICAS_DEFAULT: usize = 3;
 
-    /// How an unpartitioned cluster maps keys to shards. Its number of copies means nothing.
+    /// The layout with which an unpartitioned cluster maps keys to its one shard. The replica count is unused.
     pub(crate) const ONE: Self = Self { shards: 1, replicas: 1 };
 
     /// `shards` shards with `replicas` copies each.
@@ -99,7 +99,7 @@ impl TryFrom<Unchecked> for Layout {
     }
 }
 
-/// The flags that ask for this layout.
+/// Formats the layout as the command-line flags that select it.
 impl fmt::Display for Layout {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "--shards {} --replicas {}", self.shards, self.replicas)

@@ -1,4 +1,5 @@
-//! What nodes of a partitioned cluster say to each other beside replication.
+//! The messages that nodes of a partitioned cluster exchange besides replication: routed requests, their replies, and
+//! the confirmations of a move.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,11 +17,11 @@ use crate::protocol::wire::cutoff::Term;
 use crate::protocol::wire::outcome::Refusal;
 use crate::protocol::wire::ticket::Ticket;
 
-/// Begins a frame. A replication message has four bytes of checksum and then MessagePack, which never
-/// uses the fifth byte.
+/// The prefix that distinguishes these frames from replication messages. Those have a 4-byte checksum and then
+/// MessagePack, in which no value starts with `0xc1`.
 const FRAME_MARK: [u8; 5] = [0, 0, 0, 0, 0xc1];
 
-/// A message about one shard. It is never repeated by the link, and may be lost with it.
+/// A message about one shard. It may be lost when a link breaks, and the network layer never resends it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Message {
     /// Requests for a replica. If no answer comes, the sender reports their outcome as unknown.
@@ -31,7 +32,7 @@ pub(crate) enum Message {
     Declined { batch: u64, why: Decline },
     /// Asks whether the receiver holds these writes. Repeated until it is confirmed.
     Check { id: u64, epoch: Epoch, vector: VersionVector },
-    /// The sender holds them durably.
+    /// Answers a `Check`: the sender holds those writes durably.
     Confirmed { id: u64 },
 }
 
@@ -44,10 +45,10 @@ pub(crate) struct Batch {
     /// The latest epoch of those writes.
     pub(crate) epoch: Epoch,
     pub(crate) calls: Arc<Vec<Call>>,
-    /// The sender's term. Level 28.
+    /// The sender's term. From wire level 28.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) term: Option<Term>,
-    /// How long ago the calls reached the sender, unless this is their first attempt. Level 29.
+    /// How long ago the calls reached the sender, unless this is their first attempt. From wire level 29.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) age: Option<Duration>,
 }
@@ -58,10 +59,10 @@ pub(crate) struct Call {
     #[serde(with = "serde_bytes")]
     pub(crate) operation: Vec<u8>,
     pub(crate) kind: CallKind,
-    /// In strong mode, lets the call go to a second replica. Level 24.
+    /// In strong mode, an id that makes it safe to retry the call at another replica. From wire level 24.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) ticket: Option<Box<Ticket>>,
-    /// Tells one client's calls from the others, at the sender.
+    /// Groups the calls of one client. Used only at the sender.
     #[serde(skip)]
     pub(crate) run: u32,
 }
@@ -71,7 +72,7 @@ pub(crate) struct Call {
 pub(crate) enum CallKind {
     Write,
     Read,
-    /// A read among writes of the same client, which keeps its place through the log.
+    /// A read pipelined among writes of the same client. It goes through the log to keep its order.
     OrderedRead,
     /// A read that accepts the replica's own data.
     StaleRead,
@@ -105,7 +106,8 @@ impl Message {
         bytes
     }
 
-    /// Chooses the parts of `frame`, this message's encoding. Returns `None` if it is sent as it is.
+    /// Splits `frame`, this message's encoding, into parts for a large-value transfer. Returns `None` if it is sent
+    /// whole.
     pub(crate) fn cut<'a>(&self, shard: ShardId, frame: &'a Bytes) -> Option<Cutter<'a>> {
         let (kind, id, choose): (_, _, fn(&mut Cutter<'a>, &[u8])) = match self {
             Self::Batch(batch) => (Kind::Request, batch.id, Cutter::requests),
@@ -117,14 +119,14 @@ impl Message {
         Some(cutter.end()?.about(Subject::Requests([id].into_iter().collect())))
     }
 
-    /// `None` if the frame is of another kind.
+    /// Decodes a frame. Returns `None` if it is of another kind, such as a replication message.
     pub(crate) fn decode(
         frame: &[u8],
     ) -> Option<Result<(ShardId, Self), rmp_serde::decode::Error>> {
         Some(msgpack::decode(frame.strip_prefix(&FRAME_MARK)?))
     }
 
-    /// About how many bytes it takes.
+    /// Returns the approximate encoded size.
     pub(crate) fn bytes(&self) -> usize {
         64 + match self {
             Self::Batch(batch) => batch.calls.iter().map(Call::bytes).sum(),
@@ -133,13 +135,13 @@ impl Message {
         }
     }
 
-    /// Whether it may be sent only once all that the replica holds is durable. Other messages wait
-    /// as long as the replies of the same output do.
+    /// Whether the message may be sent only once all of the replica's data is durable. Other messages wait as long as
+    /// the replies of the same output do.
     pub(crate) fn needs_sync(&self) -> bool {
         matches!(self, Self::Confirmed { .. })
     }
 
-    /// What to send instead if the journal failed while this message waited for it.
+    /// Returns the message to send instead, if any, when the journal sync that this one waited for has failed.
     pub(crate) fn unsynced(self) -> Option<Self> {
         match self {
             Self::Replies { batch, mut replies } => {

@@ -1,26 +1,28 @@
 //! Partitioning: which nodes hold a shard, how replicas move, and how a request reaches one.
 //!
-//! A key belongs to one shard for the life of the cluster. Replicas move; keys never do. So a move is an
-//! ordinary join, catch-up and leave within one shard, and its stamps, tombstones and counters stay valid.
+//! A key belongs to one shard for the life of the cluster. Replicas move; keys never do. So a move is an ordinary join,
+//! catch-up and leave within one shard, and its stamps, tombstones and counters stay valid.
 //!
-//! The placement table is one key of the *control shard*, which every node holds and which is always in
-//! strong mode. Each change is a compare-and-set on the whole table, so a node with an old copy changes
-//! nothing. The table states intent. A shard's own roster and log decide what is safe.
+//! The placement table is one key of the *control shard*, which every node holds and which is always in strong mode.
+//! Each change is a compare-and-set on the whole table, so a node with an old copy changes nothing. The table states
+//! intent. A shard's own roster and log decide what is safe.
 //!
 //! - `layout`: slots and shards. `table`: the placement. `planner`: which moves to begin.
-//! - `host`: what a node does with the table, its links and routed messages. `template`: how it starts replicas.
+//! - `host`: applies table changes, link changes and routed messages to a node. `template`: how a node starts replicas.
 //! - `agent`: one node's edits of the table. `replica`: one replica's links and inputs.
 //! - `mover`: the steps of a move and of a mode switch. `confirm`: proof that peers hold writes durably.
 //! - `split`: commands on several shards. `outbound`: batches. `route`: sending them. `service`: executing them.
-//! - `overview`, `report`: what a node knows and tells. `trouble`: what is wrong with shards, judged from both.
+//! - `overview`: a node's local view of the cluster. `report`: its status report to others. `trouble`: shard problems,
+//!   derived from both.
 //! - `readiness`, `departure`, `switching`: whether a node is ready, may leave, or may switch the mode.
-//! - `recovery`: what becomes of each shard after nodes are lost for good.
-//! - `message`: what nodes say to each other about all this.
+//! - `recovery`: the plan for each shard after nodes are permanently lost.
+//! - `message`: the messages between nodes for routing and moves.
 //!
-//! # What must stay true
+//! # Invariants
 //! - A replica is deleted only after every serving replica has confirmed a durable copy of its writes.
 //! - A replica serves only after it has caught up, or if its shard never had data.
-//! - A request is sent again only if it was declined, cannot change anything, or has a ticket.
+//! - A request is sent again only if it was declined, cannot change anything, or has a *ticket*: an id with which the
+//!   log applies it at most once.
 
 pub(crate) mod agent;
 mod confirm;

@@ -1,8 +1,8 @@
 //! One replica's part in moves and mode switches.
 //!
-//! The first serving replica that can be reached is the shard's *driver*. It opens a new shard, promotes a
-//! joining replica, retires former members from the roster and switches the mode. A leaving replica drives
-//! its own hand-over. Nothing here is stored: after a crash the table tells where to go on.
+//! The first reachable serving replica is the shard's *driver*. It opens a new shard, promotes a joining replica,
+//! retires former members from the roster and switches the mode. A leaving replica drives its own hand-over. No state
+//! here is persisted: after a crash, the next step is derived from the placement table.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -19,23 +19,23 @@ use crate::protocol::wire::boundary::Request;
 use crate::protocol::wire::member::State;
 use crate::protocol::wire::switch::SwitchOrder;
 
-/// How long a replica that has left the roster waits for confirmations before it rejoins and starts over.
-/// Peers take no more writes from it, so one that they have lost meanwhile would never arrive.
+/// How long a replica that has left the roster waits for confirmations before it rejoins and starts over. Peers accept
+/// no more writes from it, so a write that they have lost meanwhile would otherwise never arrive.
 const LEFT_TIME: Duration = Duration::from_secs(10);
 
-/// The pause between attempts to switch: each may hold the shard's clients.
+/// The pause between attempts to switch the mode, since each attempt may block the shard's clients.
 const SWITCH_INTERVAL: Duration = Duration::from_secs(2);
 
-/// How far a replica's hand-over is.
+/// The stage of a leaving replica's hand-over.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Stage {
-    /// It is a member of the roster, and hands over its vote.
+    /// The replica is still in the roster, and hands over its vote.
     Member,
-    /// Its writes are safe, and it has written that it leaves.
+    /// The serving replicas have confirmed its writes, and it has recorded its departure in the roster.
     Left {
         since: Time,
     },
-    /// The others know that. A vote that it was given meanwhile is taken back.
+    /// The departure is confirmed too. The replica waits to lose any vote that it was given meanwhile.
     Voting,
     Done,
 }
@@ -58,7 +58,7 @@ impl Mover {
         self.stage == Stage::Done
     }
 
-    /// Takes back a hand-over.
+    /// Cancels the hand-over, and rejoins the roster if the replica had left it.
     pub(super) fn stay(&mut self, step: &mut Step<'_>) {
         if std::mem::replace(&mut self.stage, Stage::Member) != Stage::Member {
             step.request(Request::Stay);
@@ -66,21 +66,21 @@ impl Mover {
         }
     }
 
-    /// Takes the next step of a hand-over. The replica must have no request under way.
+    /// Takes the next step of a hand-over. The replica must have no request in flight.
     pub(super) fn leave(
         &mut self,
         step: &mut Step<'_>,
         placement: &Placement,
         outbox: &mut Vec<Outgoing>,
     ) {
-        // A resync may still set writes aside, which then exist only here.
+        // A pending resync may still create orphans, which would exist only on this replica.
         let mut is_copied = |step: &Step<'_>| {
             !step.shard.is_resync_pending()
                 && self.confirmation.poll(step, placement.changed_in, placement.serving(), outbox)
         };
         self.stage = match self.stage {
-            // A handshake comes first, as it may start a resync that changes what this replica holds.
-            // The vote goes first too: peers take no writes from a former member, so a successor could not catch up.
+            // Wait for the handshakes, because one may start a resync that changes this replica's data. Hand over the
+            // vote first too: peers accept no writes from a former member, so a successor could not catch up.
             Stage::Member
                 if !step.shard.has_vote()
                     && placement.serving().all(|node| step.shard.is_open_to(node))
@@ -97,7 +97,8 @@ impl Mover {
         };
     }
 
-    /// Does the driver's work.
+    /// Runs the driver's steps: retires former members, follows the table's mode, and opens the shard or promotes a
+    /// joining replica.
     pub(super) fn drive(
         &mut self,
         step: &mut Step<'_>,
@@ -139,7 +140,7 @@ impl Mover {
             }
             return;
         }
-        // Strong mode begins only with all members, and a move changes who they are.
+        // A switch to strong mode needs all of the shard's members, and a move would change that set.
         let is_possible = mode == Mode::Eventual
             || !awaits_copy
                 && !placement.is_moving()
@@ -151,7 +152,8 @@ impl Mover {
     }
 }
 
-/// The replicas that should not vote: those that leave, and all but the preferred primary if there is only one vote.
+/// Returns the replicas that should not vote: leaving ones, and all but the preferred primary if the shard has only one
+/// voter.
 pub(super) fn abstaining(placement: &Placement, voters: usize) -> BTreeSet<NodeId> {
     let preferred = placement.serving().next();
     let abstains = |(node, role): &&(NodeId, Role)| {
@@ -160,7 +162,8 @@ pub(super) fn abstaining(placement: &Placement, voters: usize) -> BTreeSet<NodeI
     placement.members.iter().filter(abstains).map(|(node, _)| *node).collect()
 }
 
-/// Retires replicas that were dropped without a hand-over, which would block collection and keep their vote.
+/// Retires replicas that were dropped from the table without a hand-over. They would otherwise block tombstone
+/// collection and keep their votes.
 fn retire_former_members(step: &mut Step<'_>, draft: &mut Draft) {
     let placement = draft.placement(step.shard);
     let active = step.shard.members().filter(|(_, member)| member.state == State::Active);

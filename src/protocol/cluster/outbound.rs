@@ -17,17 +17,17 @@ pub(crate) struct Outbound {
     full: Vec<(ShardId, Calls<Asker>)>,
 }
 
-/// Who waits for the outcome of one call.
+/// Identifies the request that waits for one call's outcome.
 #[derive(Debug)]
 pub(crate) struct Asker {
     token: Token,
-    /// If the call is one part of a task: its number, and where the parts meet.
+    /// If the call is one part of a multi-shard task: its index, and the collector of all parts' outcomes.
     part: Option<(usize, Arc<Mutex<Gather>>)>,
 }
 
 impl Outbound {
-    /// Adds a client's task. Its outcome goes to whoever waits for `token`, unless it is returned at once.
-    /// `execute` may answer a part of it without a route.
+    /// Adds a client's task. Its outcome is returned at once, or delivered later under `token`. `execute` may answer
+    /// parts of a multi-shard task locally, without a route.
     #[inline]
     pub(crate) fn add(
         &mut self,
@@ -80,7 +80,7 @@ impl Outbound {
 }
 
 impl Asker {
-    /// Takes a shard's outcome. Returns that of the whole task after its last part.
+    /// Records one shard's outcome. Returns the outcome of the whole task once its last part has completed.
     pub(crate) fn complete(self, outcome: Outcome) -> Option<(Token, Outcome)> {
         let Some((part, gather)) = self.part else { return Some((self.token, outcome)) };
         Some((self.token, gather.lock().ok()?.add(part, outcome)?))

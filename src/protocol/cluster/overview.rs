@@ -1,4 +1,4 @@
-//! What one node knows about a partitioned cluster without asking: the table, the members and its links.
+//! One node's local view of a partitioned cluster: the placement table, the members and its links.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use crate::protocol::model::majority::majority_of;
 use crate::protocol::shard::Shard;
 use crate::protocol::wire::member::State;
 
-/// A copy of that knowledge, taken at one instant.
+/// A snapshot of a node's view. Taking it needs no request to another node.
 pub(crate) struct Overview {
     pub(crate) me: NodeId,
     pub(crate) layout: Layout,
@@ -26,7 +26,7 @@ pub(crate) struct Overview {
     pub(crate) has_quorum: bool,
     /// How many more nodes must start before the cluster forms.
     pub(crate) missing: usize,
-    /// The absent members that stopped in order.
+    /// The absent members that shut down cleanly.
     pub(crate) resting: BTreeSet<NodeId>,
     /// The cluster's wire level.
     pub(crate) level: u8,
@@ -45,7 +45,8 @@ impl Overview {
             true => layout.replicas().saturating_sub(up.len()).max(strong.missing_to_start),
             false => 0,
         };
-        // While this node becomes a voter, it has no working majority although the others do.
+        // A node that is becoming a voter reports no working majority although the others have one. So links to a
+        // majority of the voters also count as a quorum.
         let voters = strong.voters;
         let links_most =
             voters.iter().filter(|voter| voter.up).count() >= majority_of(voters.len());
@@ -123,7 +124,7 @@ impl Overview {
         placement.nodes().all(|node| self.up.contains(&node))
     }
 
-    /// The table after the planner's next step, if these nodes were `up`.
+    /// Returns the table as it would be after the planner's next step, if exactly the nodes in `up` were up.
     pub(crate) fn planned(&self, up: &BTreeSet<NodeId>) -> Table {
         let mut table = self.table().clone();
         planner::forget(&mut table, &self.gone, self.level);

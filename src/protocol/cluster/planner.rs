@@ -1,8 +1,13 @@
-//! Decides which moves begin: first missing copies, then draining nodes, then balance.
+//! Decides which replica moves to begin. It first restores missing replicas, then empties draining nodes, and then
+//! balances the load.
 //!
-//! A balancing move goes from a fullest node to an emptiest one that holds at least two replicas fewer.
-//! So no node both gives and takes, and a join moves no more replicas than it must. A node that is merely
-//! down keeps its replicas, unless it holds up a switch ([`leave_out`]) or has stopped in order ([`relieve`]).
+//! A balancing move goes from a most loaded node to a least loaded one that holds at least two replicas fewer. So no
+//! node both gives and takes, and a join moves no more replicas than it must. A node that is merely down keeps its
+//! replicas, unless it blocks a mode switch ([`leave_out`]) or is *resting*, which means that it shut down cleanly
+//! ([`relieve`]).
+//!
+//! A *visitor* is a node that joined recently and may be temporary. The planner avoids giving visitors a shard's
+//! majority.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -39,7 +44,7 @@ pub(crate) fn forget(table: &mut Table, gone: &BTreeSet<NodeId>, level: u8) {
     table.nodes.retain(|node, _| !gone.contains(node));
 }
 
-/// Takes `absent` nodes out of the shards that wait for them to begin strong mode.
+/// Removes `absent` nodes from the shards whose switch to strong mode is waiting for them.
 pub(crate) fn leave_out(table: &mut Table, absent: &BTreeSet<NodeId>, up: &BTreeSet<NodeId>) {
     for placement in table.shards.iter_mut().filter(|it| it.is_open && !it.is_settled) {
         if table.mode == Mode::Strong && placement.serving().any(|node| up.contains(&node)) {
@@ -48,8 +53,8 @@ pub(crate) fn leave_out(table: &mut Table, absent: &BTreeSet<NodeId>, up: &BTree
     }
 }
 
-/// Takes `resting` nodes out of the shards that can copy a new replica to a node that is `up`. With
-/// `stopping`, only out of those that cannot serve without that node, which therefore gets no new replica.
+/// Removes `resting` nodes from the shards that can create a replacement replica on a node that is `up`. If `stopping`
+/// is given, this applies only to shards that cannot serve without that node, so that it gets no new replica itself.
 pub(crate) fn relieve(
     table: &mut Table,
     layout: Layout,
@@ -71,7 +76,8 @@ pub(crate) fn relieve(
     }
 }
 
-/// Takes back the moves that would delete a replica from a shard that has lost another meanwhile.
+/// Revises the moves that would delete a replica from a shard that has meanwhile lost another, so that the replica
+/// stays.
 pub(crate) fn keep_copies(table: &mut Table, layout: Layout) {
     let staying: BTreeSet<_> =
         table.nodes.keys().copied().filter(|it| table.takes_replicas(*it)).collect();
@@ -91,8 +97,8 @@ pub(crate) fn keep_copies(table: &mut Table, layout: Layout) {
     }
 }
 
-/// Follows `--consistency` once a majority of the nodes run with a flag other than the last one followed.
-/// Before the cluster has formed, one node's `strong` is enough. `resting` nodes need not be counted.
+/// Switches the table's mode once a majority of the nodes run with a `--consistency` flag other than the last one
+/// applied. Before the cluster has formed, one node's `strong` is enough. `resting` nodes need not be counted.
 pub(crate) fn follow_flags(table: &mut Table, resting: &BTreeSet<NodeId>) {
     for mode in [Mode::Eventual, Mode::Strong] {
         let asks = |node: &NodeId| table.nodes[node].flag == Some(mode);
@@ -108,8 +114,8 @@ pub(crate) fn follow_flags(table: &mut Table, resting: &BTreeSet<NodeId>) {
     }
 }
 
-/// Notes the flag with which a registered node runs. A restart can bring back the flag that the cluster followed last:
-/// if most nodes have run without it since, it counts as changed again.
+/// Records a registered node's `--consistency` flag. A restart can bring back the flag that the cluster applied last.
+/// If most nodes have run without that flag since, it counts as a new request.
 pub(crate) fn note_flag(
     table: &mut Table,
     node: NodeId,
@@ -201,7 +207,7 @@ impl<'a> Planner<'a> {
         self.count_join(node, replaces);
     }
 
-    /// Whether a shard would depend on visitors if `node` got a replica, in place of the one that it `replaces`.
+    /// Whether a shard would depend on visitors if `node` got a replica, in place of the one on `replaces`.
     fn is_risky(&self, placement: &Placement, node: NodeId, replaces: Option<NodeId>) -> bool {
         let others =
             placement.nodes().filter(|it| Some(*it) != replaces && self.visitors.contains(it));
@@ -209,8 +215,8 @@ impl<'a> Planner<'a> {
         self.visitors.contains(&node) && others.count() >= ((self.replicas - 1) / 2).max(1)
     }
 
-    /// The emptiest node without a replica of the shard, a risky one last. Ties are scattered, so that the replicas of a lost
-    /// node are copied from many others.
+    /// Returns the least loaded node without a replica of the shard, avoiding any that would make it depend on
+    /// visitors. A hash breaks ties, so that the replicas of a lost node are copied from many others.
     fn emptiest(
         &self,
         shard: usize,
@@ -234,7 +240,8 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// Restores the number of copies, or relieves a draining node. Returns false if that has to wait its turn.
+    /// Restores a shard's replica count, or moves its replica off a draining node. Returns false if the move must wait
+    /// because the target node has too many joins.
     fn repair(&mut self, shard: usize, placement: &mut Placement) -> bool {
         let draining = placement.serving().find(|node| self.draining.contains(node));
         let copies = placement.members.len();
@@ -296,8 +303,8 @@ impl<'a> Planner<'a> {
     }
 }
 
-/// Shifts one primary from a node to one that has at least two fewer, along a chain of shards that they share.
-/// Returns whether there was such a chain.
+/// Moves one primary role from a node to another that has at least two fewer, along a chain of shared shards found by
+/// breadth-first search. Returns whether there was such a chain.
 fn spread_primaries(shards: &mut [Placement]) -> bool {
     let mut led: BTreeMap<NodeId, Vec<usize>> = BTreeMap::new();
     for (at, placement) in shards.iter().enumerate() {

@@ -1,12 +1,12 @@
-//! Whether a [`replica`] is ready, and a node of a partitioned cluster.
+//! Readiness checks for a [`replica`], and for a node of a partitioned cluster.
 //!
-//! Start-up ends when the cluster can lose the next node. It never begins again, so a rebalance or a failure
-//! elsewhere does not take healthy nodes out of a load balancer.
+//! A node's start-up ends once the cluster can tolerate losing the next node. It never begins again, so a rebalance or
+//! a failure elsewhere does not take healthy nodes out of a load balancer.
 //!
-//! The caller asks [`node`] first. Until start-up has ended once with a quorum, it then asks
-//! [`replica_starting`] for each serving replica, and [`cluster_starting`] and [`voters_starting`] if
-//! [`expects_quorum`]. Last it asks [`replica`] for each serving replica. The steps are separate because each
-//! needs another lock, or the answers of other nodes.
+//! The caller first calls [`node`]. Until start-up has ended once with a quorum, it then calls [`replica_starting`] for
+//! each serving replica, and [`cluster_starting`] and [`voters_starting`] if [`expects_quorum`]. Last it calls
+//! [`replica`] for each serving replica. The steps are separate because each needs a different lock, or the answers of
+//! other nodes.
 
 use super::overview::Overview;
 use super::report::Reports;
@@ -28,7 +28,7 @@ pub(crate) enum Readiness {
     Undecided,
 }
 
-/// Judges a node by its control shard. A node that only waits for more nodes to start is ready.
+/// Checks a node's readiness by its control shard. A node that only waits for more nodes to start is ready.
 pub(crate) fn node(overview: &Overview, control: &Shard, now: Time) -> Readiness {
     let counts = |why: &Unready| expects_quorum(overview) || *why != Unready::NotVoting;
     if overview.is_draining(overview.me) {
@@ -44,12 +44,13 @@ pub(crate) fn node(overview: &Overview, control: &Shard, now: Time) -> Readiness
     }
 }
 
-/// Traffic does not need the control shard, and its quorum may wait for the next node to start.
+/// Whether readiness should depend on the control shard's quorum: it has one, or all members are up. Otherwise the
+/// quorum may be waiting for the next node to start, and client traffic does not need the control shard.
 pub(crate) fn expects_quorum(overview: &Overview) -> bool {
     overview.has_quorum || overview.members().is_subset(&overview.up)
 }
 
-/// What is left of a serving replica's own start-up.
+/// Returns why a serving replica has not finished its own start-up, if it has not.
 pub(crate) fn replica_starting(overview: &Overview, replica: &Shard, now: Time) -> Option<String> {
     let shard = replica.config().shard;
     overview.table().placement(shard).filter(|it| it.members.len() > 1)?;
@@ -57,7 +58,7 @@ pub(crate) fn replica_starting(overview: &Overview, replica: &Shard, now: Time) 
     Some(format!("shard {}: {}", shard.0, why.trim_start_matches("starting: ")))
 }
 
-/// The vote or the change of the table that a starting node waits for.
+/// Describes the control shard vote or the table change that a starting node is waiting for, if any.
 pub(crate) fn cluster_starting(overview: &Overview, control: &Shard) -> Option<String> {
     // The control shard's own start-up may have ended before it had a log.
     if owes_control_vote(control, overview) {
@@ -66,7 +67,8 @@ pub(crate) fn cluster_starting(overview: &Overview, control: &Shard) -> Option<S
     awaited_change(overview)
 }
 
-/// A copy that replaces one of this node's predecessor may be on another node, and has to vote too.
+/// Names a shard with a replica that does not vote yet, if any. Replicas on other nodes count too, because those that
+/// this node's predecessor held may have been replaced there.
 pub(crate) fn voters_starting(overview: &Overview, reports: &Reports) -> Option<String> {
     let waiting = reports.awaiting_voters(overview);
     waiting.first().map(|shard| format!("a replica of shard {} does not vote yet", shard.0))
@@ -87,7 +89,7 @@ pub(crate) fn replica(replica: &Shard) -> Readiness {
 
 /// Whether the control shard needs this node's vote to survive a failure, and lacks it.
 ///
-/// After its start-up, a non-voter is not told that a change of the voters is complete, so it only counts them.
+/// After its start-up, a non-voter is not notified that a voter change is complete, so it goes by the number of voters.
 fn owes_control_vote(control: &Shard, overview: &Overview) -> bool {
     let is_short = overview.up.len().min(control.config().voters) >= VOTERS_TOLERANT_MIN
         && control.strong_status().voters.len() < VOTERS_TOLERANT_MIN;

@@ -10,7 +10,7 @@ use crate::protocol::model::time::WallTime;
 use crate::protocol::shard::Shard;
 use crate::protocol::strong::RecoveryRefused;
 
-/// What a surviving replica says of itself.
+/// A surviving replica's report: its key count, and whether its shard still has a majority.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct ReplicaState {
     keys: usize,
@@ -80,7 +80,8 @@ impl Action {
 }
 
 impl Survey {
-    /// The shards that need something done. Those in `known` count as having lost their majority.
+    /// Returns a plan for each shard that needs recovery. The shards in `known` are treated as having lost their
+    /// majority.
     pub(crate) fn plan(
         &self,
         table: &Table,
@@ -131,14 +132,14 @@ impl Survey {
             Some(_) if any_says(Majority::Intact) => return Ok(None),
             Some(Majority::Unknown(why)) if !any_says(Majority::Lost) => return Err(why.clone()),
             Some(_) => return plan(Action::Recover, serving),
-            // It has no data, and the planner assigns it again.
+            // The shard was never opened and has no data. The planner assigns it again.
             None if !placement.is_open => return Ok(None),
             None if placement.changed_in > self.version => {
                 return Err("its replicas are moving; try again shortly".to_owned());
             }
             None => {}
         }
-        // A replica without a role is that of a node with a new identity, or is kept for its orphans.
+        // A replica has no role if its node has a new identity, or if it is kept only for its orphans.
         let choices = [
             (Action::Promote, holders(|role| role == Some(Role::Leaving))),
             (Action::Promote, holders(|role| role.is_none())),

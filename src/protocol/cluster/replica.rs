@@ -1,4 +1,5 @@
-//! What surrounds one replica's shard in a partitioned cluster: its links, its requests and its moves.
+//! Connects one replica's `Shard` to a partitioned cluster: selects its peers, executes routed requests, and carries
+//! out moves.
 //!
 //! The caller keeps a [`ReplicaAgent`] beside the shard. It passes links and messages to the agent, calls
 //! [`ReplicaAgent::tend`] regularly, and ends each output with [`ReplicaAgent::finish`].
@@ -26,7 +27,7 @@ use crate::protocol::wire::boundary::{Input, Output, Reply, Request};
 use crate::protocol::wire::notice::Notice;
 use crate::protocol::wire::outcome::Token;
 
-/// A shard with what one input to it needs.
+/// A shard together with the context for handling one input.
 pub(crate) struct Step<'a> {
     pub(crate) shard: &'a mut Shard,
     pub(crate) output: &'a mut Output,
@@ -34,13 +35,13 @@ pub(crate) struct Step<'a> {
     pub(crate) wall: WallTime,
     /// Why the node cannot store writes now.
     pub(crate) unwritable: Option<&'a str>,
-    /// Whether the reason is that the node stops.
+    /// Whether `unwritable` is set because the node is shutting down.
     pub(crate) is_stopping: bool,
     /// Why the node refuses writes that add data.
     pub(crate) shortage: Option<&'a str>,
 }
 
-/// What reaches a replica from outside.
+/// An input to a replica's agent.
 #[derive(Debug)]
 pub(crate) enum Event {
     /// The node has a link to another, with this round trip.
@@ -49,7 +50,7 @@ pub(crate) enum Event {
     Message(NodeId, Message),
 }
 
-/// What becomes of a replica.
+/// Whether the node should keep or delete a replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Fate {
     Keep,
@@ -57,10 +58,10 @@ pub(crate) enum Fate {
     Delete,
 }
 
-/// See the module's documentation.
+/// The partitioning state of one replica: its peers, its routed requests and the progress of its move.
 #[derive(Debug)]
 pub(crate) struct ReplicaAgent {
-    /// All links of the node. The shard is told only of those to its other `members`.
+    /// All of the node's links, with their round trips. Only the links to `members` become peers of the shard.
     links: BTreeMap<NodeId, Duration>,
     members: BTreeSet<NodeId>,
     service: Service,
@@ -73,10 +74,11 @@ pub(crate) struct ReplicaAgent {
 /// Adapts a node's configuration to one shard of a partitioned cluster.
 pub(crate) fn configure(config: &mut Config, layout: Layout, shard: ShardId) {
     config.shard = shard;
-    // The driver switches a data shard. An empty replica must never begin a log by itself.
+    // A data shard enters strong mode only through its driver (see `mover`). An empty replica must never begin a log by
+    // itself.
     config.starts_strong = shard == CONTROL;
     if shard != CONTROL {
-        // Odd, or a move could leave two voters, of which neither may fail.
+        // Keep the voter count odd. Otherwise a move could leave two voters, which tolerate no failure.
         config.voters = config.voters.min((layout.replicas() - 1) | 1);
         config.alone_after = None;
         config.hesitates = (layout.replicas() > 1).then_some(HESITATION);
@@ -85,7 +87,7 @@ pub(crate) fn configure(config: &mut Config, layout: Layout, shard: ShardId) {
 }
 
 impl Step<'_> {
-    /// Makes a request whose reply matters only if it comes at once.
+    /// Submits a request to the shard, and returns its reply if that is immediate. A later reply is ignored.
     pub(super) fn request(&mut self, request: Request<'_>) -> Option<Reply> {
         self.shard.handle(self.now, Input::Request(Token::default(), request), self.output);
         self.output.reply.pop_if(|(token, _)| *token == Token::default()).map(|(_, reply)| reply)
@@ -154,11 +156,11 @@ impl ReplicaAgent {
         }
     }
 
-    /// Follows the table, and notes in `draft` what this replica has achieved.
+    /// Reconciles the replica with the table, and records its progress in `draft`.
     pub(crate) fn tend(&mut self, step: &mut Step<'_>, draft: &mut Draft) -> Fate {
         let me = step.shard.config().node;
         step.shard.raise_level(draft.level);
-        // With one voter less than all, a majority is still as large.
+        // Require one voter fewer than configured. The count is odd, so a majority still has the same size.
         let voters = step.shard.config().voters.saturating_sub(1).min(draft.nodes);
         step.shard.feed(step.now, StrongInput::RequireVoters(voters), step.output);
         let placement = draft.table.placement(step.shard.config().shard);
@@ -166,7 +168,8 @@ impl ReplicaAgent {
             placement.and_then(|it| own_replica(step.shard, it)).filter(|_| !self.mover.is_done());
         let Some(placement) = placement else { return Fate::Keep };
         let (role, is_volatile) = (placement.role(me), !step.shard.state().keeps_records());
-        // Only an in-memory node that was retired by mistake finds this. Two logs cannot be merged.
+        // The shard restarted empty after this replica was created, which only happens to an in-memory node that was
+        // retired by mistake. The two logs cannot be merged.
         if placement.emptied_in > Some(*self.created_in.get_or_insert(draft.table.version))
             && is_volatile
             && step.shard.state().epoch() > Epoch(0)
@@ -177,7 +180,8 @@ impl ReplicaAgent {
         }
         self.service.is_serving = placement.is_open && role == Some(Role::Serving);
         let driver = placement.serving().find(|node| *node == me || self.links.contains_key(node));
-        // The outcomes of accepted requests come over these links, also if the table has dropped this replica.
+        // If the table has dropped this replica, keep its peers until the outcomes of its accepted requests have
+        // arrived.
         if role.is_some() || self.service.is_idle() {
             self.link(step, peers(step.shard, placement, driver));
         }
@@ -193,15 +197,16 @@ impl ReplicaAgent {
                 }
                 draft.placement(step.shard).remove(me);
             }
-            // Its node was retired and has returned. It may hold writes that no other replica has.
+            // The node was retired and has returned. Hand the replica over, since it may hold writes that no other has.
             None if placement.is_open => draft.placement(step.shard).set_role(me, Role::Leaving),
             Some(Role::Leaving) if self.service.is_idle() => {
                 self.mover.leave(step, placement, &mut self.outbox)
             }
             None | Some(Role::Leaving) => {}
-            // A recovery has missed it. It has only copies, and an empty one can join the new generation.
+            // The shard was recovered without this replica. It holds only copied data, and an empty replacement can
+            // join the new generation.
             Some(Role::Joining { .. }) if step.shard.is_superseded() => return Fate::Delete,
-            // Its source is lost, and the shard starts empty.
+            // No serving replica is left to copy from, so the shard starts empty.
             Some(Role::Joining { .. }) if is_volatile && placement.serving().next().is_none() => {
                 draft.placement(step.shard).remove(me);
                 return Fate::Delete;
@@ -238,9 +243,9 @@ impl ReplicaAgent {
     }
 }
 
-/// What the node's route must know of a replica that may hold writes.
+/// Returns the state that the node's route needs about its local replica, or `None` if that holds no usable writes.
 fn own_replica(shard: &mut Shard, placement: &Placement) -> Option<OwnReplica> {
-    // The table may be old too, so only a handshake shows that no switch was missed.
+    // The table may be stale too, so only a handshake proves that the replica has missed no mode switch.
     let has_met =
         |node| shard.gossip().peers().live(node).is_some_and(|link| link.takes || link.gives);
     let is_returning = placement.role(shard.config().node) != Some(Role::Serving)
@@ -264,7 +269,8 @@ fn peers(shard: &Shard, placement: &Placement, driver: Option<NodeId>) -> BTreeS
     let others = placement.members.iter().filter(|(node, _)| *node != me);
     match placement.role(me) {
         None => BTreeSet::new(),
-        // One source until the copy has begun, or each would send its first chunk. A voter needs its majority.
+        // Link only to the driver until the copy has begun, or every peer would send its first chunk. A voter is
+        // exempt, because it needs its majority.
         Some(Role::Joining { .. })
             if !has_source && !shard.votes(me) && !is_damaged && driver.is_some() =>
         {

@@ -1,4 +1,6 @@
-//! Laws of the planner, with moves that complete at once.
+//! Property and example tests of the planner, in which every move completes at once.
+//!
+//! A *resting* node has shut down cleanly. A *visitor* has joined recently and may be temporary.
 
 use proptest::prelude::*;
 
