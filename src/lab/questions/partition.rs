@@ -1,4 +1,5 @@
-//! The network is cut in two: who can write meanwhile, and what is lost afterwards.
+//! `compare partition`: which nodes accept writes while the network is split in two, and how many writes are lost
+//! afterwards.
 
 use super::view::{Plot, Topic};
 use super::{Attach, Question, Study, Subject, by_mode};

@@ -1,4 +1,5 @@
-//! The time of one large value by the number of peers, beside two times that follow from the rate of a port.
+//! `compare pictures`: how long one large value (a "picture") takes to reach all peers, by cluster size. The result is
+//! shown beside two times calculated from the writer's port rate: for one copy, and for one copy per receiver.
 
 use super::view::{Plot, Topic};
 use super::{Attach, Question, Study, Subject};
@@ -9,7 +10,7 @@ use crate::lab::summary::lists::{List, SIZE};
 use crate::lab::summary::row::Row;
 use crate::text::counted;
 
-/// The writes are so far apart that each has the ports to itself.
+/// The writes are spaced so far apart that they do not compete for bandwidth.
 pub(super) const QUESTION: Question = Question {
     name: "pictures",
     defaults: "--simulate --profiles=narrow --nodes=2,4,8,12,20 --values=1mb --consistency=eventual \
@@ -21,7 +22,7 @@ pub(super) const QUESTION: Question = Question {
     subject: Subject::Load(Study { topic: TOPIC, lists: &[SIZE], answer }),
 };
 
-/// The time of a smaller value is mostly latency.
+/// The smallest value that counts as a picture. A smaller one's time is mostly latency.
 const PICTURE_BYTES_MIN: usize = 10_000;
 
 const TOPIC: Topic = Topic {
@@ -45,7 +46,7 @@ const TOPIC: Topic = Topic {
         each receiver. On a switch, Quorumor's receivers pass the pieces of a large value on to each other.",
 };
 
-/// A running cluster has one size, and no known ports.
+/// The variant for `--attach`. A running cluster has one size, and its port rates are unknown.
 pub(super) const ATTACHED: Study = Study {
     topic: Topic {
         plot: Plot::Bars,
@@ -73,6 +74,7 @@ fn receivers(row: &Row) -> usize {
     row.summary.nodes.saturating_sub(row.totals.conditions.down).saturating_sub(1)
 }
 
+/// Returns the time in ms to send this many copies of the value through the writer's port.
 fn sending(row: &Row, copies: usize) -> Spread {
     let bits = 8.0 * row.runs[0].result.value_bytes as f64 * copies as f64;
     // On a shared medium, the ports are not the limit.

@@ -1,4 +1,4 @@
-//! What a read costs at each kind of node, or in each mode, and whether it can be stale.
+//! `compare reads`: the cost of a read at each kind of node or in each mode, and whether it can be stale.
 
 use super::view::{Plot, Topic};
 use super::{Attach, Question, Study, Subject};

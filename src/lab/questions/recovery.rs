@@ -1,4 +1,5 @@
-//! A node that returns with its data, against a new one that has to fetch everything.
+//! `compare recovery`: the catch-up time of a node that returns with its data, compared with a new node that must fetch
+//! everything.
 
 use super::view::{Plot, Topic};
 use super::{Attach, Question, Study, Subject};
@@ -11,7 +12,7 @@ use crate::lab::summary::row::Row;
 use crate::lab::summary::sweep::Swept;
 use crate::text::counted;
 
-/// On slow ports the bytes decide the time. On `lan`, CPU time would.
+/// Uses a slow network, so that the bytes sent determine the time. On `lan`, CPU time would dominate.
 pub(super) const QUESTION: Question = Question {
     name: "recovery",
     defaults: "--missed=100,1000 --consistency=strong --profiles=narrow --keys=4000 --rate=1500",

@@ -1,4 +1,4 @@
-//! More nodes: what replicas do for reads, and what shards do for writes.
+//! `compare scale-out`: how adding nodes changes peak throughput, with replicas for reads and with shards for writes.
 
 use super::throughput::{Scaling, speed};
 use super::{Attach, Question, Subject};
@@ -31,7 +31,7 @@ fn answer(rows: &[&Row], cores: usize) -> Option<Vec<String>> {
     };
     let sentence = |workload: Mix, schemes: &[(Scheme, &str)]| {
         let each = Vec::from_iter(schemes.iter().filter_map(|(scheme, name)| {
-            // One node has no use for shards.
+            // Sharding a single node gains nothing, so its baseline is the unsharded layout.
             let base = rate(workload, if few == 1 { Scheme::Replicated } else { *scheme }, few)?;
             Some(format!("{} with {name}", speed(rate(workload, *scheme, many)?, base)?))
         }));

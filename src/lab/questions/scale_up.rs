@@ -1,4 +1,4 @@
-//! More threads in a node.
+//! `compare scale-up`: how adding threads to a node changes its peak throughput.
 
 use super::throughput::{Scaling, speed};
 use super::{Attach, Question, Subject};

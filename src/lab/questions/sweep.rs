@@ -1,4 +1,5 @@
-//! The answer to a sweep of one list: one ratio, between its extremes.
+//! The generic answer for a comparison in which one parameter (a `List`) varies: the ratio between its best and worst
+//! rows.
 
 use crate::lab::format::times;
 use crate::lab::summary::criteria::{
@@ -10,7 +11,7 @@ use crate::lab::summary::row::Row;
 use crate::lab::summary::sweep::Swept;
 use crate::text::counted;
 
-/// A row that left work undone could look fast, so it is only named.
+/// Returns the answer's sentences. An incomplete row could look fast, so it is mentioned but not ranked.
 pub(super) fn answer(list: List, rows: &[&Row]) -> Vec<String> {
     let mut undone = rows.iter().filter(|it| !it.totals.complete).filter_map(|it| name(list, it));
     let undone = undone.next().map(|first| match undone.count() {
@@ -47,6 +48,7 @@ fn extremes(list: List, all: &[&Row]) -> Option<String> {
     })
 }
 
+/// Chooses the metric to compare, and its name in a sentence.
 fn measure(list: List, rows: &[&Row]) -> (Metric, &'static str) {
     let all = || rows.iter().map(|it| &it.totals.conditions);
     match list {

@@ -1,4 +1,5 @@
-//! Ties each answer to rows whose figures are computed by hand, with the lecture and against it.
+//! Tests each question's answer on synthetic rows with known figures, both where they agree with the textbook result
+//! and where they contradict it.
 
 use serde_json::{Value, json};
 
@@ -41,7 +42,8 @@ fn assert_short_and_equal(text: &str, expected: &str) {
     assert!(words.len() <= 3 && words.iter().all(|it| *it <= 30), "{words:?}");
 }
 
-/// Unless it says otherwise, a row has 200 writes that reach 3 nodes in 10 `ms`, with 4 messages each.
+/// Checks the answer to the question `name`. By default a row has 200 writes that reach 3 nodes in 10 `ms`, with 4
+/// messages each.
 #[track_caller]
 fn check_named(name: Option<&str>, rows: &[Value], expected: &str) {
     let calm = json!({"ms": 10, "available_percent": 100, "conflicts": 0});
@@ -325,7 +327,6 @@ fn each_typed_list_is_compared() {
     check(&rows, "Too much varies, so nothing is ranked.");
 }
 
-/// A projection of 0 is none.
 /// Each run's median is 100 ms times its factor.
 #[test]
 fn overlapping_runs_have_no_winner() {
@@ -363,6 +364,7 @@ fn peak_run() -> Value {
     json!({"consistency": "eventual", "reads": 1, "writes": 1, "seconds": 1, "convergence_ms": {}, "replicas_equal": true})
 }
 
+/// Builds a `--peak` row. A `projected` rate of 0 means that there is no projection.
 fn rates(workload: &str, layout: &str, [nodes, threads, measured, projected]: [u32; 4]) -> Value {
     json!({
         "workload": workload, "layout": {"name": layout, "shards": 1, "replicas": 1}, "nodes": nodes, "threads": threads,

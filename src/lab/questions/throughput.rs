@@ -1,4 +1,4 @@
-//! Finds the question of a `--peak` report, and compares two of its rates in words.
+//! Chooses the question that a `--peak` report answers, and describes the ratio of two throughputs.
 
 use super::{LECTURE, Question, Subject, paragraph};
 use crate::lab::format::{grouped, times};
@@ -10,11 +10,11 @@ use crate::text::{counted, printable};
 /// A question about the highest throughput.
 pub(in crate::lab) struct Scaling {
     pub(in crate::lab) title: &'static str,
-    /// The chart's axis, and where a row stands on it.
+    /// The label of the chart's x axis, and a row's value on it.
     pub(in crate::lab) axis: (&'static str, fn(&Setup) -> usize),
-    /// A row's values in the lists that the answer does not compare, as they would begin a sentence.
+    /// Describes a row's parameters that the answer does not compare, as a phrase that can begin a sentence.
     pub(super) scope: fn(&Setup) -> String,
-    /// Takes at least one row, and the machine's cores.
+    /// Builds the answer's sentences from at least one row and the machine's core count.
     pub(super) answer: fn(&[&Row], usize) -> Option<Vec<String>>,
 }
 
@@ -25,7 +25,7 @@ const ANY: Scaling = Scaling {
     answer: extremes,
 };
 
-/// The question, and its answer.
+/// Returns the question that fits the report, and its answer.
 pub(in crate::lab) fn ask(report: &Report, rows: &[Row]) -> (&'static Scaling, String) {
     let answered = |scaling: &'static Scaling, may_hold: bool| {
         let scope = (scaling.scope)(&rows.first()?.setup);
@@ -62,7 +62,8 @@ pub(super) fn speed(own: Spread, base: Spread) -> Option<String> {
     })
 }
 
-/// The measured rate of one row, or one ratio for one list.
+/// The fallback answer: the rate of a single row, or the ratio of the fastest to the slowest row if exactly one
+/// parameter varies.
 fn extremes(rows: &[&Row], cores: usize) -> Option<Vec<String>> {
     let lists: [fn(&Setup) -> String; 5] = [
         |it| format!("{} mode", it.consistency),

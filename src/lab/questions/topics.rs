@@ -10,10 +10,10 @@ use crate::lab::summary::lists::{List, SIZE};
 use crate::lab::summary::row::Row;
 use crate::lab::summary::sweep::Swept;
 
-/// From this many sizes on, they are a sweep.
+/// The fewest cluster sizes that are plotted as a sweep.
 const SIZES_MIN: usize = 3;
 
-/// For rows that no other topic takes.
+/// The fallback for rows that no other topic selects.
 pub(super) const ANY: Topic = Topic { selects: |_, _| true, ..modes::TOPIC };
 
 const STORES: Topic = Topic {
@@ -77,7 +77,7 @@ const CLASSIC: Topic = Topic {
         log2 ln n with push-pull, each without a small constant. The theory of times is a Monte Carlo model.",
 };
 
-/// The topics that may have some of `rows`, the most specific first.
+/// Returns the topics that may select some of `rows`, the most specific first.
 pub(super) fn all(rows: &[&Row]) -> Vec<Topic> {
     let conditions = || rows.iter().map(|it| &it.totals.conditions);
     let is_classic = conditions().any(|it| it.classic);
@@ -92,6 +92,7 @@ pub(super) fn all(rows: &[&Row]) -> Vec<Topic> {
     all
 }
 
+/// Returns the topic for a sweep along `axis`.
 fn along(axis: Swept, is_classic: bool) -> Topic {
     let usual = Topic {
         title: axis.titles().2,

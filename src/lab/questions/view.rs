@@ -1,4 +1,5 @@
-//! A topic's table and chart, for the rows of one profile and size.
+//! Selects the rows and columns of a `compare` report's tables and charts. A `Topic` defines one table with its chart,
+//! and a `View` applies it to the rows of one profile and cluster size.
 
 use crate::lab::summary::criteria::{CONFLICTS, Metric};
 use crate::lab::summary::lists::{DOWN, List, SIZE};
@@ -11,7 +12,7 @@ const CONFLICTS_NOTE: &str = "Conflicts are writes that were discarded for a con
 #[derive(Clone, Copy)]
 pub(in crate::lab) struct Topic {
     pub(super) title: &'static str,
-    /// Whether a row belongs to it, given all rows.
+    /// Whether a row belongs to the topic. The second argument is all rows.
     pub(super) selects: fn(&Row, &[&Row]) -> bool,
     pub(super) columns: fn(&[&Row]) -> &'static [Metric],
     pub(in crate::lab) plot: Plot,
@@ -27,13 +28,13 @@ pub(in crate::lab) enum Plot {
     Waits,
     /// A figure for each metric, along an axis.
     Curves(Swept, &'static [Metric]),
-    /// A time by the size of the cluster, beside calculated times.
+    /// A measured time by cluster size, beside calculated bounds.
     Bounded(Metric, &'static [Metric]),
 }
 
 pub(in crate::lab) struct View<'a> {
     pub(in crate::lab) topic: Topic,
-    /// At least one.
+    /// Never empty.
     pub(in crate::lab) rows: Vec<&'a Row>,
 }
 
@@ -41,7 +42,7 @@ pub(in crate::lab) struct View<'a> {
 pub(in crate::lab) type Curve<'a> = Vec<(f64, &'a Row)>;
 
 impl Topic {
-    /// Whether both would show the same.
+    /// Whether both topics would show the same data.
     pub(super) fn overlaps(&self, other: &Self) -> bool {
         self.title == other.title || self.axis().is_some_and(|it| other.axis() == Some(it))
     }
@@ -56,7 +57,8 @@ impl Topic {
 }
 
 impl<'a> View<'a> {
-    /// One for each default profile and size, the usual ones first.
+    /// Splits the rows into views by whether they have the default profile and cluster size. The view with the defaults
+    /// comes first.
     pub(super) fn all(topic: Topic, rows: &[&'a Row]) -> Vec<Self> {
         let shows_sizes = topic.axis() == Some(Swept::Nodes)
             || rows.iter().any(|row| row.totals.conditions.voters_wanted.is_some());
@@ -100,7 +102,8 @@ impl<'a> View<'a> {
         all
     }
 
-    /// The profile and the size, where they differ and neither the `axis` nor the voters tell them.
+    /// Returns a label suffix with the profile and the cluster size, where they vary. The size is omitted if `axis` or
+    /// the number of voters already shows it.
     fn suffix(&self, row: &Row, axis: Option<Swept>) -> String {
         let is_size_told = axis == Some(Swept::Nodes)
             || row.totals.conditions.voters_wanted == Some(row.summary.nodes);
@@ -109,7 +112,7 @@ impl<'a> View<'a> {
         values.fold(String::new(), |all, value| format!("{all}, {value}"))
     }
 
-    /// What tells a row from the others here.
+    /// Returns a label that distinguishes a row from the others in this view.
     pub(in crate::lab) fn name(&self, row: &Row) -> String {
         row.variant() + &self.suffix(row, None) + &row.voters_suffix() + row.mark()
     }

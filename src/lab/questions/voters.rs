@@ -1,4 +1,4 @@
-//! More and more voters fail, until the rest refuse writes.
+//! `compare voters`: crashes a growing number of voters, until the rest refuse writes.
 
 use std::collections::BTreeMap;
 
@@ -35,7 +35,7 @@ const TOPIC: Topic = Topic {
 };
 
 fn answer(rows: &[&Row]) -> Option<Vec<String>> {
-    // Whether all rows survived, by voters and failures.
+    // For each number of voters and of failures: whether the cluster survived in all such rows.
     let mut sets = BTreeMap::<usize, BTreeMap<usize, bool>>::new();
     for row @ Row { totals, .. } in
         rows.iter().copied().filter(|it| it.totals.conditions.faults.is_none())
@@ -68,7 +68,8 @@ fn answer(rows: &[&Row]) -> Option<Vec<String>> {
     Some(all.into_iter().flatten().collect())
 }
 
-/// On slow links, some writes time out during a failover. A log without a majority acknowledges none.
+/// Whether every run still acknowledged and replicated some writes. On slow links a few time out during a failover,
+/// whereas a log without a majority acknowledges none.
 fn goes_on(row: &Row) -> bool {
     row.runs.iter().all(|it| {
         it.detail.layout.is_none() && it.result.acked > 0 && it.result.converged == it.result.acked

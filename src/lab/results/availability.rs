@@ -33,7 +33,8 @@ pub(in crate::lab) struct Quorum<'a> {
     pub(in crate::lab) keys: usize,
 }
 
-/// `None` if there are no keys, or fewer `nodes` than `failures`.
+/// Computes the availability after `failures` nodes fail. Returns `None` if there are no keys, or fewer `nodes` than
+/// `failures`.
 pub(in crate::lab) fn after_failures(
     shards: &[Quorum<'_>],
     nodes: usize,
@@ -101,7 +102,8 @@ fn worst_of_all(
     candidates.min().expect("at least `more` nodes are left")
 }
 
-/// Fails one node at a time, always of the shard that loses the most keys per failure still needed.
+/// Greedily fails one node at a time, each from the shard that would lose the most keys per failure still needed to
+/// stop it.
 fn worst_by_greed(shards: &[Quorum<'_>], nodes: usize, failures: usize) -> Vec<bool> {
     let mut failed = vec![false; nodes];
     for left in (1..=failures).rev() {
@@ -109,7 +111,7 @@ fn worst_by_greed(shards: &[Quorum<'_>], nodes: usize, failures: usize) -> Vec<b
         for shard in shards.iter().filter(|shard| (1..=left).contains(&shard.margin(&failed))) {
             shard.members.iter().for_each(|node| stakes[*node] += shard.keys);
         }
-        // The stakes sum all shards of a node, which makes the choice exact with one copy of each.
+        // `stakes` sums over all shards of a node, which makes the choice exact if each shard has one copy.
         let gain = |shard: &Quorum<'_>| {
             let margin = Some(shard.margin(&failed)).filter(|it| (1..=left).contains(it))?;
             let up = shard.members.iter().filter(|node| !failed[**node]);

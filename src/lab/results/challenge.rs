@@ -1,8 +1,8 @@
-//! Grades a program's run of a challenge by Maelstrom's definitions.
+//! Grades a program's run of a Gossip Glomers broadcast challenge by Maelstrom's definitions.
 //!
 //! Its latency is that of Jepsen's `set-full` checker: from a value's acknowledgement, or the first read that returns
-//! it if that ends earlier, to the start of the last read that lacks it. Reads are rare, so this is well below the
-//! time until the last node has the value.
+//! it if that ends earlier, to the start of the last read that lacks it. Reads are rare, so this is well below the time
+//! until the last node has the value.
 //!
 //! Two rules are stricter than Maelstrom's: a value is lost if any node's final read lacks it, where Maelstrom takes
 //! the last read only, and a value that nobody broadcast fails the program.
@@ -18,10 +18,10 @@ use crate::text::counted;
 /// A read of a node's own values takes this long only if it waits behind other work.
 const SLOW_READ: Duration = Duration::from_millis(100);
 
-/// More than one slow read in so many makes an overload.
+/// A run counts as overloaded if more than one in this many reads is slow.
 const SLOW_READS_ONE_IN: usize = 100;
 
-/// What the clients saw. The value of a broadcast is its number.
+/// The clients' observations. Each broadcast's value is its index in `values`.
 #[derive(Default)]
 pub(crate) struct History {
     values: Vec<Sightings>,
@@ -29,7 +29,7 @@ pub(crate) struct History {
     prompt_reads: usize,
     /// The first value that a read returned and nobody had broadcast, with its node.
     invented: Option<(String, usize)>,
-    /// Between nodes, until the final reads end.
+    /// The number of messages between nodes, up to the end of the final reads.
     pub(in crate::lab) messages: u64,
     pub(in crate::lab) warnings: Vec<String>,
     /// Malformed replies, which fail the run.
@@ -50,14 +50,15 @@ struct Sightings {
 pub(crate) struct Grade {
     pub(in crate::lab) program: String,
     pub(in crate::lab) verdict: Verdict,
-    /// Of the first run; absent if that did not end.
+    /// The figures of the first run, unless it failed to finish.
     #[serde(flatten)]
     pub(in crate::lab) figures: Option<Figures>,
     /// Why it did not pass.
     pub(in crate::lab) reasons: Vec<String>,
-    /// The values lost in the second run; `None` unless there was one, and it ended.
+    /// The number of values lost in the second run, which has partitions. `None` unless that run took place and
+    /// finished.
     pub(in crate::lab) lost_with_partitions: Option<usize>,
-    /// What Maelstrom would reject. It does not change the verdict.
+    /// Behaviour that Maelstrom would reject. It does not change the verdict.
     pub(in crate::lab) warnings: Vec<String>,
 }
 
@@ -73,7 +74,7 @@ pub(crate) enum Verdict {
 #[derive(Debug, Clone, Copy, PartialEq, Serialize)]
 pub(in crate::lab) struct Figures {
     pub(in crate::lab) messages_per_operation: f64,
-    /// Over the values that are not lost; `None` if there are none.
+    /// The median latency of the values that were not lost, or `None` if there are none.
     pub(in crate::lab) median_ms: Option<u64>,
     pub(in crate::lab) max_ms: Option<u64>,
     pub(in crate::lab) lost: usize,
@@ -102,7 +103,7 @@ impl History {
         self.reads += 1;
     }
 
-    /// Takes the reply to a read. An `Err` among the `values` is the text of one that is no number.
+    /// Records the reply to a read. An `Err` among the `values` holds the text of a value that is not a number.
     pub(in crate::lab) fn returned(
         &mut self,
         node: usize,
@@ -214,7 +215,8 @@ impl Grade {
         }
     }
 
-    /// Adds the run with partitions, in which only lost values count, and mistakes of a program that had passed.
+    /// Adds the result of the run with partitions. Only lost values count there, and malformed replies if the program
+    /// had passed so far.
     pub(in crate::lab) fn add_partitions(&mut self, run: Result<History, String>) {
         self.lost_with_partitions = run.as_ref().ok().map(|it| it.lost().count());
         let failure = match run {
@@ -255,7 +257,7 @@ mod tests {
         Grade::of(&challenge.parse().unwrap(), "node", Ok(history))
     }
 
-    /// Three values and three reads more, so 6 messages are one per operation.
+    /// Builds a history of 3 broadcasts and 3 reads, so 6 messages are one per operation.
     fn with_latencies([least, median, max]: [u32; 3], messages: u64) -> History {
         let mut history = History { messages, ..History::default() };
         for latency in [max, median, least] {
@@ -272,7 +274,7 @@ mod tests {
         let mut history = History { messages: 30, ..History::default() };
         let values = [(); 5].map(|()| history.broadcast());
         history.acknowledged(values[0], MS * 10);
-        // This read makes 1 known at 22 ms, before its acknowledgement.
+        // This read makes value 1 known at 22 ms, before its acknowledgement.
         read(&mut history, 0, 20, &[0, 1], false);
         history.acknowledged(values[1], MS * 50);
         history.acknowledged(values[2], MS * 60);
@@ -280,11 +282,12 @@ mod tests {
         read(&mut history, 1, 122, &[2], false);
         read(&mut history, 0, 900, &[0, 1, 2], true);
         history.acknowledged(values[3], MS * 901);
-        // Nobody has acknowledged or seen 4, so it is not lost. But n0 lacks 3.
+        // Value 4 was neither acknowledged nor read, so it is not lost. But n0 lacks value 3.
         read(&mut history, 1, 902, &[0, 1, 2, 3], true);
         let grade = grade("3b", history);
         let figures = grade.figures.unwrap();
-        // 0: 310 - 10. 1: 122 - 22. 2: no stale read after its acknowledgement.
+        // Latencies: value 0 has 310 - 10, value 1 has 122 - 22, and value 2 has no stale read after its
+        // acknowledgement.
         assert_eq!((figures.median_ms, figures.max_ms), (Some(100), Some(300)));
         assert_eq!((figures.messages_per_operation, figures.lost), (3.0, 1));
         assert_eq!(grade.reasons, ["1 value did not reach every node; for example, n0 lacks 3"]);

@@ -12,7 +12,8 @@ use crate::lab::results::record::{Measured, Trace};
 use crate::lab::results::result::Percentiles;
 use crate::lab::results::statistics::{Samples, Summary, milliseconds};
 
-/// So many of a run's slowest times are all kept. Beyond them, a rank is off by at most this fraction of itself.
+/// This many of a run's slowest times are kept exactly. Beyond them the times are sampled, with a relative rank error
+/// of at most `1 / EXACT_RANKS`.
 const EXACT_RANKS: usize = 64;
 
 /// The times of all writes of one run.
@@ -20,12 +21,13 @@ const EXACT_RANKS: usize = 64;
 pub(in crate::lab) struct Convergence {
     #[serde(flatten)]
     pub(in crate::lab) times: Summary,
-    /// The finished writes at [`ranks`], as far as the p99 of all runs can depend on them.
+    /// The times of the finished writes at [`ranks`], up to the highest rank that can affect the p99 of all runs
+    /// together.
     slowest: Vec<f64>,
 }
 
 impl Convergence {
-    /// For one of so many `runs`.
+    /// Summarizes one run of a row that has `runs` runs.
     pub(in crate::lab) fn new(measured: &Measured, runs: usize) -> Self {
         let samples = measured.converge_from_issue.among(measured.writes);
         let needed = ranks().take_while(|rank| *rank <= samples.len() * runs / 100);
@@ -43,7 +45,7 @@ pub(in crate::lab) struct ByStamp {
 }
 
 impl ByStamp {
-    /// For one of so many `runs`, with its judged `writes`.
+    /// Summarizes one run of a row that has `runs` runs. `writes` must have been evaluated by `Recorder::finish`.
     pub(in crate::lab) fn new(measured: &Measured, writes: &[Trace], runs: usize) -> Self {
         let since = |start: fn(&Trace) -> Option<Duration>| {
             let time = |it: &Trace| Some(it.everywhere_by_stamp?.saturating_sub(start(it)?));
@@ -61,7 +63,8 @@ impl ByStamp {
     }
 }
 
-/// The percentiles of a run. An earlier report with refused writes has them only in its plot data.
+/// Returns the percentiles of a run. In a report of an earlier version with refused writes, they can only be derived
+/// from the plot data.
 pub(in crate::lab) fn of_run(run: &Run) -> Summary {
     let (writes, acked) = (run.result.writes, run.result.acked);
     let at = |percent: usize| {
@@ -100,7 +103,7 @@ fn pooled_p99(runs: &[&Convergence]) -> Option<f64> {
     })
 }
 
-/// Counted from the slowest write, which has rank 0.
+/// Returns the ranks at which times are kept. The slowest write has rank 0.
 fn ranks() -> impl Iterator<Item = usize> {
     std::iter::successors(Some(0), |rank: &usize| rank.checked_add(step(*rank)))
 }

@@ -1,4 +1,4 @@
-//! The numbers that only some experiments have.
+//! Optional measurements of a `compare` run, which only some experiments produce.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,46 +12,49 @@ use crate::lab::results::statistics::{Samples, Spread, milliseconds};
 use crate::lab::results::theory;
 use crate::protocol::overlay::Carrier;
 
-/// How many writes of a run count: replicas keep a limited number of arrivals.
+/// The most writes of a run whose rumors are evaluated, because replicas record a limited number of arrivals.
 const RUMORS_MAX: usize = 5_000;
 
-/// `None` means not measured, or not reached.
+/// A run's optional measurements. `None` means not measured, or that the percentile falls on an operation that never
+/// finished.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(in crate::lab) struct Measures {
     /// A reader's wait. For a client that reads its own write, it begins at the acknowledgement.
     pub(in crate::lab) read_p50_ms: Option<f64>,
     pub(in crate::lab) read_p99_ms: Option<f64>,
-    /// The clients whose write and read each took at most a second.
+    /// The percentage of clients whose write and read each took at most a second.
     pub(in crate::lab) pairs_available_percent: Option<f64>,
     /// The share of nodes to which no rumor brought a write.
     pub(in crate::lab) rumor_missed_percent: Option<f64>,
     pub(in crate::lab) rumor_theory_percent: Option<f64>,
-    /// From issue to all, for the writes whose rumor missed a node.
+    /// The time from issue to arrival at all nodes, for the writes whose rumor missed a node.
     pub(in crate::lab) repair_p50_ms: Option<f64>,
     /// The latency of the hops to the farthest node, for the median write and for the worst.
     pub(in crate::lab) hops_p50_ms: Option<f64>,
     pub(in crate::lab) hops_max_ms: Option<f64>,
-    /// From the joiner's first dial until it agrees, and what all nodes sent meanwhile.
+    /// The time from the joining node's first dial until it has caught up, and the bytes that all nodes sent meanwhile.
     pub(in crate::lab) catch_up_ms: Option<f64>,
     pub(in crate::lab) catch_up_bytes: Option<f64>,
-    /// Seen from outside, by how much an arrival may be timed late: at the median and at p99.
+    /// For a store that is polled from outside: the most by which an arrival may be timed late, at the median and at
+    /// p99.
     pub(in crate::lab) resolution_p50_ms: Option<f64>,
     pub(in crate::lab) resolution_p99_ms: Option<f64>,
     /// See [`crate::lab::results::saturation::Load`].
     pub(in crate::lab) queued_percent: Option<f64>,
     /// The latency of every link, as theory assumes it.
     pub(in crate::lab) latency_ms: Option<f64>,
-    /// The bytes of all messages, as a share of what a shared medium carries during the load, or in a second.
+    /// The bytes of all messages, as a share of a shared medium's capacity over the load's duration, or over a second
+    /// if that is longer.
     pub(in crate::lab) medium_percent: Option<f64>,
     /// The rate of the writer's port for the median write, in Mbit/s. If that has no limit, the profile's lowest rate.
     pub(in crate::lab) port_mbit: Option<f64>,
     /// Whether `port_mbit` is the rate of another node's port.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(in crate::lab) writer_port_unlimited: bool,
-    /// The ranks that a YCSB workload hashed onto its keys.
+    /// The number of Zipf ranks that a YCSB workload hashed onto its keys.
     pub(in crate::lab) zipf_ranks: Option<f64>,
-    /// The median delay of packets on emulated links: as the profile asked, and as this machine kept it.
+    /// The median delay of packets on emulated links: as the profile specifies it, and as this machine achieved it.
     pub(in crate::lab) delay_planned_ms: Option<f64>,
     pub(in crate::lab) delay_measured_ms: Option<f64>,
     /// In an attached run, the mean time of a disk sync at the median peer.
@@ -80,7 +83,7 @@ pub(super) fn cut_writers(point: &Point, history: &History) -> Option<[usize; 2]
 }
 
 impl Measures {
-    /// What follows from the topology and from the routes of a rumor.
+    /// Computes the measurements that follow from the network profile, the topology and the routes of rumors.
     pub(in crate::lab) fn of_spreading(
         point: &Point,
         history: &History,
@@ -100,7 +103,7 @@ impl Measures {
         measures.medium_percent =
             budget.map(|it| (100.0 * observed.costs.bytes as f64 / it).round());
         measures.zipf_ranks = point.zipf_ranks;
-        // Profiles count from the first primary, and so do the names.
+        // Profiles and node names both number the nodes starting at the first primary.
         let first = observed.peers.iter().position(|it| it == "n1").unwrap_or(0);
         let number = |node| {
             if node == 0 {
@@ -140,13 +143,13 @@ impl Measures {
         measures
     }
 
-    /// Takes, for each polled arrival, by how much it may be timed late.
+    /// Records the polling resolution. `gaps` holds, for each arrival, the most by which it may be timed late.
     pub(in crate::lab) fn note_resolution(&mut self, gaps: Vec<Duration>) {
         let gaps = Samples::new(gaps, 0).summary();
         (self.resolution_p50_ms, self.resolution_p99_ms) = (gaps.p50, gaps.p99);
     }
 
-    /// Takes the planned and the actual delay of packets on emulated links.
+    /// Records the planned and the actual delay of packets on emulated links.
     pub(in crate::lab) fn note_delays(
         &mut self,
         delays: impl Iterator<Item = (Duration, Duration)>,
@@ -183,7 +186,8 @@ impl Measures {
         self.repair_p50_ms = Spread::of(&missed.map(repair).collect::<Vec<_>>()).median;
     }
 
-    /// Over runs of equal size: pooled shares, summed reads, the most hops and voters down, and the median of the rest.
+    /// Combines runs of equal size. Shares are pooled and reads are summed. The worst hop time and the voters down take
+    /// the maximum, and the rest the median.
     pub(in crate::lab) fn over(runs: &[Self]) -> Self {
         let pooled = |share: fn(&Self) -> Option<f64>| {
             Spread::pooled(runs.iter().map(|it| (share(it), 1))).median

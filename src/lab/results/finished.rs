@@ -1,6 +1,6 @@
-//! A finished run: its [`RunResult`], whose fields are fixed, and everything measured beyond it.
+//! A finished run: its [`RunResult`], whose fields are a stable format, and everything measured beyond it.
 //!
-//! Runs of every kind end in [`Run::new`], so they share every definition.
+//! Runs of every kind are evaluated by [`Run::new`], so all metrics have one definition.
 
 use serde::{Deserialize, Serialize};
 
@@ -28,11 +28,11 @@ pub(crate) struct Measurements {
     /// Sentences to show with the results.
     #[serde(default)]
     pub(crate) notes: Vec<String>,
-    /// The command that repeats the comparison; `None`: that of the `CompareConfig`.
+    /// The command that repeats the comparison. If `None`, it is derived from the `CompareConfig`.
     pub(crate) command: Option<String>,
     /// The name of the question that was asked.
     pub(crate) question: Option<String>,
-    /// Whether the question, and not the user, has added the rows of rounds alone, as a contrast.
+    /// Whether the rows without eager push were added by the question, for contrast, rather than by the user.
     #[serde(skip)]
     pub(crate) has_contrast: bool,
 }
@@ -44,7 +44,7 @@ pub(crate) struct Run {
     pub(crate) result: RunResult,
     #[serde(flatten)]
     pub(crate) detail: Detail,
-    /// What became of each write, until that is exported or dropped.
+    /// The trace of each write, until the traces are exported or dropped.
     #[serde(skip)]
     pub(in crate::lab) traces: Vec<Trace>,
 }
@@ -62,31 +62,34 @@ pub(crate) struct Detail {
     pub(in crate::lab) inversions: Option<Inversions>,
     pub(in crate::lab) plots: Option<Plots>,
     pub(in crate::lab) issue_to_all_ms: Option<Convergence>,
-    /// What the times and the computed stale reads go by. Reports before version 7 have no such field.
+    /// The definition of arrival behind the times and the computed stale reads. Reports before version 7 have no such
+    /// field.
     #[serde(default = "before_version_7")]
     pub(in crate::lab) reached_by: ReachedBy,
-    /// Present if they go by dots.
+    /// The times by the older definition. Present only if `reached_by` is `Dot`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(in crate::lab) by_stamp: Option<ByStamp>,
     /// Present only if layouts are compared.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(in crate::lab) layout: Option<Footprint>,
-    /// Caveats that only the run itself can know, such as what a program got wrong.
+    /// Caveats found during the run, such as a tested program's errors.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(in crate::lab) findings: Vec<String>,
     /// The profile's description. Reports before 0.9.0 have none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(in crate::lab) network: Option<String>,
-    /// Tells two versions of a profile apart.
+    /// A hash that distinguishes two versions of a profile.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(in crate::lab) network_hash: Option<String>,
-    /// Whether attached nodes were so old that all writes had one value.
+    /// Whether the attached nodes ran an old release, in which all writes have the same value.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(in crate::lab) equal_values: bool,
-    /// If a failing node kept its clients: the acknowledged writes that only it has. No other number includes them.
+    /// If clients kept writing to a failing node: the acknowledged writes that only that node has. No other number
+    /// includes them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(in crate::lab) stranded: Option<usize>,
-    /// Of the nodes that got writes during the first partition: how many acknowledged most of them in it, and all.
+    /// Two counts for the first partition: the nodes that acknowledged most of their writes during it, and all nodes
+    /// that got writes during it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(in crate::lab) cut_writers: Option<[usize; 2]>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -97,7 +100,7 @@ pub(crate) struct Detail {
     pub(in crate::lab) measures: Measures,
 }
 
-/// A peer that the attached member lost during a run.
+/// A peer to which the attached member lost its link during a run.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(in crate::lab) struct Dropout {
     pub(in crate::lab) name: String,
@@ -105,7 +108,8 @@ pub(in crate::lab) struct Dropout {
     pub(in crate::lab) returned: bool,
     /// How long its link was seen to be down. A link outlasts about 2 s of silence.
     pub(in crate::lab) unlinked_ms: f64,
-    /// From the last look without its link to the first at which it had what the others held at its return.
+    /// The time from the last poll that found it unlinked to the first at which it had all that the others held when it
+    /// returned.
     pub(in crate::lab) catch_up_ms: Option<f64>,
 }
 
@@ -119,7 +123,7 @@ impl Detail {
         self.layout.as_ref().map(|layout| layout.shape)
     }
 
-    /// Whether both were asked to do the same, beyond what their results say.
+    /// Whether both runs had the same settings, among those that `RunResult` does not hold.
     pub(in crate::lab) fn is_like(&self, other: &Self) -> bool {
         (self.clock, self.shape(), &self.conditions)
             == (other.clock, other.shape(), &other.conditions)
@@ -207,7 +211,7 @@ impl Run {
         Some(run)
     }
 
-    /// The epidemic model, if rounds alone carry the writes and every node meets every other over like links.
+    /// Returns the epidemic model, if only rounds carry the writes and the nodes form a full mesh of equal links.
     pub(in crate::lab) fn model(&self) -> Option<Model> {
         let Self { result, detail, .. } = self;
         // Reports of earlier formats have a model without latency.
@@ -215,7 +219,7 @@ impl Run {
         let (hop, classic) =
             (latency / result.interval_ms, detail.conditions.classic.then_some(result.fanout));
         let applies = result.relies_on_rounds() && detail.conditions.topology == Topology::Mesh;
-        // Playing it takes time for each round that a message is under way, and for each partner.
+        // The Monte Carlo cost grows with the number of rounds that a message is in flight, and with the fan-out.
         let is_cheap =
             (0.0..=10.0).contains(&hop) && classic < Some(100) && result.nodes <= NODES_MAX;
         (applies && is_cheap).then_some(Model {
@@ -241,7 +245,7 @@ impl Run {
         self.detail.clock_error_ms.is_some()
     }
 
-    /// Whether its values were equal, and so large that they travelled only once.
+    /// Whether the run's values were all equal, and large enough to be transferred only once.
     pub(in crate::lab) fn has_repeated_values(&self) -> bool {
         let (detail, is_old) = (&self.detail, self.detail.network.is_none());
         self.result.value_bytes >= crate::protocol::transfer::VALUE_BYTES_MIN

@@ -1,4 +1,4 @@
-//! What a layout costs and what it survives, as the JSON and CSV reports hold it.
+//! The costs and fault tolerance of a layout (a number of shards and replicas), as stored in the JSON and CSV reports.
 
 use serde::{Deserialize, Serialize};
 
@@ -15,10 +15,10 @@ use crate::lab::results::statistics::Spread;
 pub(in crate::lab) struct Footprint {
     #[serde(flatten)]
     pub(in crate::lab) shape: Shape,
-    /// Of a configuration: the median of each number over its runs.
+    /// For a whole configuration, the median of each cost over its runs.
     #[serde(flatten)]
     costs: Costs,
-    /// Of a configuration: the means, whose messages add up to the total.
+    /// Only for a whole configuration: the mean costs. Unlike the medians, the message counts add up to the total.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     mean: Option<Costs>,
     /// For 1, 2, … failures, up to all nodes. Empty if no key was written.
@@ -51,7 +51,7 @@ pub(in crate::lab) struct ShardResult {
 }
 
 impl Footprint {
-    /// From the `memory` of each node, and what was `judged` in each shard.
+    /// Builds the footprint of one run. `memory` has an entry per node, and `judged` one per shard.
     pub(in crate::lab) fn of_run(
         shape: Shape,
         placement: &Placement,

@@ -8,7 +8,7 @@ use crate::protocol::shard::Shard;
 use crate::protocol::time::Time;
 use crate::server::Node;
 
-/// Nodes to look into, by number. Each method gives `None` for a node that does not run.
+/// Access to a testbed's nodes by number. Each method returns `None` for a node that is not running.
 pub(in crate::lab) trait Hosts {
     /// How many nodes there are, running or not.
     fn size(&self) -> usize;

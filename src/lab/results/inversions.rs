@@ -11,12 +11,12 @@ use crate::lab::results::record::Trace;
 pub(in crate::lab) struct Inversions {
     /// Acknowledged writes issued after another write to their key had been acknowledged.
     pub(in crate::lab) overwrites: u64,
-    /// Those for which such an earlier write has the higher stamp.
+    /// The overwrites for which such an earlier write has the higher stamp.
     pub(in crate::lab) older_won: u64,
 }
 
 impl Inversions {
-    /// Writes that overlap, or are at most `margin` apart, have no known order and do not count.
+    /// Counts the inversions. Writes that overlap, or are at most `margin` apart, have no known order and do not count.
     pub(in crate::lab) fn count(writes: &[Trace], margin: Duration) -> Self {
         let mut events = Vec::new();
         for write in writes {

@@ -1,22 +1,22 @@
-//! What `link test` has measured, and which members and pairs are alike.
+//! The results of `link test`, and the grouping of members and pairs with similar links.
 
 use serde::{Deserialize, Serialize};
 
 use super::statistics::Spread;
 
-/// Round trips differ if one is this much longer, in ms and as a factor.
+/// Two round trips differ if one exceeds the other times `DIFFERENCE_FACTOR` by more than this.
 const DIFFERENCE_MS: f64 = 1.0;
 const DIFFERENCE_FACTOR: f64 = 1.25;
 
-/// Losses differ from so many percentage points on, and twice the lower one.
+/// Two loss rates differ if the higher exceeds twice the lower by more than this many percentage points.
 pub(in crate::lab) const LOSS_DIFFERENCE: f64 = 3.0;
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Network {
-    /// The primary first, as in a profile, and then the nearest.
+    /// The primary comes first, as in a profile, followed by the others from nearest to farthest.
     pub(crate) members: Vec<Member>,
     pub(in crate::lab) pairs: Vec<Pair>,
-    /// What the wireless members share, if there are any. Inferred.
+    /// The inferred bandwidth that the wireless members share, if there are any.
     pub(in crate::lab) medium_mbit: Option<f64>,
     /// A sentence for each member or pair that could not be measured.
     pub(crate) unmeasured: Vec<String>,
@@ -25,10 +25,11 @@ pub(crate) struct Network {
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Member {
     pub(in crate::lab) name: String,
-    /// To the nearer half of the others, so that a slow member does not count against them.
+    /// The round trip to the nearer half of the other members, so that one slow member does not inflate everyone's
+    /// figure.
     pub(in crate::lab) round_trip_ms: f64,
     pub(in crate::lab) loss_percent: f64,
-    /// Without headers.
+    /// The send rate, excluding headers.
     pub(in crate::lab) sends_mbit: Option<f64>,
     pub(in crate::lab) receives_mbit: Option<f64>,
     /// Whether its transfers slow those of other members. Inferred.
@@ -44,10 +45,10 @@ pub(in crate::lab) struct Pair {
 
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(in crate::lab) struct Path {
-    /// The median.
+    /// The median round trip.
     pub(in crate::lab) round_trip_ms: f64,
     pub(in crate::lab) shortest_ms: f64,
-    /// In each direction, if both lose the same.
+    /// The loss per direction, assuming that it is equal in both.
     pub(in crate::lab) loss_percent: f64,
     pub(in crate::lab) packets: u16,
 }
@@ -60,6 +61,7 @@ pub(in crate::lab) fn is_longer(one_ms: f64, other_ms: f64) -> bool {
     one_ms > other_ms * DIFFERENCE_FACTOR + DIFFERENCE_MS
 }
 
+/// Whether two (round trip in ms, loss in percent) pairs differ significantly.
 fn differ([one, other]: [(f64, f64); 2], loss_difference: f64) -> bool {
     is_longer(one.0, other.0)
         || is_longer(other.0, one.0)
@@ -79,7 +81,7 @@ impl Path {
 }
 
 impl Network {
-    /// The numbers of the members, by like round trip and loss.
+    /// Groups the members' numbers by similar round trip and loss.
     pub(in crate::lab) fn groups(&self) -> Vec<Vec<usize>> {
         let mut groups: Vec<Vec<usize>> = Vec::new();
         for (number, member) in self.members.iter().enumerate() {
@@ -117,7 +119,7 @@ impl Network {
         let (groups, mut odd) = (self.groups(), Vec::new());
         for (at, one) in groups.iter().enumerate() {
             for (pairs, usual) in groups[at..].iter().filter_map(|it| self.between(one, it)) {
-                // A few lost packets are chance.
+                // A few lost packets may be chance.
                 let margin = LOSS_DIFFERENCE.max(300.0 / f64::from(usual.packets));
                 odd.extend(pairs.into_iter().filter(|pair| {
                     differ([pair.path, usual].map(|it| (it.round_trip_ms, it.loss_percent)), margin)

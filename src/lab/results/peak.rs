@@ -1,4 +1,4 @@
-//! One run of `--peak`, as JSON holds it.
+//! The result of one `compare --peak` run, as stored in the JSON report.
 
 use serde::{Deserialize, Serialize};
 
@@ -15,7 +15,7 @@ pub(crate) struct Run {
     pub(in crate::lab) ops_per_second: f64,
     pub(in crate::lab) busiest_thread_seconds: Option<f64>,
     pub(in crate::lab) projected_ops_per_second: Option<f64>,
-    /// It has no samples if each key has one copy.
+    /// The convergence times of sampled writes. There are no samples if each key has one copy.
     pub(in crate::lab) convergence_ms: Summary,
     pub(in crate::lab) replicas_equal: bool,
     /// The share of the machine's cores that other processes took.

@@ -88,7 +88,7 @@ impl Placement {
         }
     }
 
-    /// What the stores of each node count.
+    /// Returns the memory use of each node, as counted by its stores.
     pub(in crate::lab) fn memory_bytes(&self, hosts: &impl Hosts) -> Vec<usize> {
         let bytes = |node, shard: &Holders| hosts.look(node, shard.id, |it, _| it.memory_bytes());
         (0..self.nodes)
@@ -98,7 +98,7 @@ impl Placement {
 }
 
 impl Holders {
-    /// The node that is primary by its own account.
+    /// Returns the node that considers itself the primary.
     pub(in crate::lab) fn primary(&self, hosts: &impl Hosts) -> Option<usize> {
         let is_primary = |it: &Shard, _| it.strong_status().primary == Some(it.config().node);
         self.replicas

@@ -34,8 +34,8 @@ pub(in crate::lab) struct Plots {
     pub(in crate::lab) timeline: Option<Timeline>,
     pub(in crate::lab) median_write: Option<Propagation>,
     pub(in crate::lab) worst_write: Option<Propagation>,
-    /// With chosen faults: for each time slot, its second and the longest wait in ms of a writer who began then.
-    /// `None` if one got no acknowledgement.
+    /// Only with scheduled faults: for each time slot, its time in seconds and the longest wait in ms of a write issued
+    /// in it. The wait is `None` if such a write was never acknowledged.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(in crate::lab) waits: Vec<(f64, Option<f64>)>,
     /// The edges of the topology, unless it is the mesh or too large to draw.
@@ -47,7 +47,7 @@ pub(in crate::lab) struct Plots {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(in crate::lab) struct Timeline {
     pub(in crate::lab) seconds: f64,
-    /// Start and end of each partition and chosen fault, in seconds.
+    /// Start and end of each partition and scheduled fault, in seconds.
     pub(in crate::lab) partitions: Vec<(f64, f64)>,
     pub(in crate::lab) peers: Vec<Lane>,
 }
@@ -68,7 +68,8 @@ pub(in crate::lab) struct Propagation {
     pub(in crate::lab) ack_ms: f64,
     /// Peer names and arrival times: the writer, then the others in order of arrival.
     pub(in crate::lab) arrivals: Vec<(String, Option<f64>)>,
-    /// For each of `arrivals`: the nearest listed peer on the write's route there, and what made the last hop.
+    /// For each of `arrivals`: the index of the closest preceding listed peer on the write's route, and whether a push
+    /// or a round made the last hop.
     #[serde(default)]
     pub(in crate::lab) routes: Vec<Option<(usize, Carrier)>>,
 }
@@ -244,7 +245,7 @@ fn partitions(profile: &Profile, nodes: usize, seconds: f64) -> Vec<(f64, f64)> 
     periods
 }
 
-/// The periods of the chosen faults, in a run of so many seconds.
+/// Returns the start and end of each scheduled fault, in a run that lasts `seconds`.
 pub(in crate::lab) fn outages(
     conditions: &Conditions,
     seconds: f64,

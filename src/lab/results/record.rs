@@ -1,4 +1,4 @@
-//! What happened in a run, write by write, and what follows from it.
+//! Records each write of a `compare` run, and computes the run's results.
 //!
 //! A write has *reached* a node when the node's version vector contains its dot. Its *convergence time* runs from its
 //! acknowledgement (and, separately, from its issue) until it has reached the last live node. An acknowledged write
@@ -11,18 +11,17 @@
 //! Nodes report what they apply without knowing which write it is, because other nodes may have a write before its
 //! issuer learns its dot. Matching happens after the run.
 //!
-//! A run is judged at its end by what the nodes hold then, not by what they once held:
+//! A run is evaluated on the nodes' final state, not on what they once held:
 //! - *lost* is an acknowledged write of which no live node holds its stamp or a greater one;
-//! - *diverged* counts nodes whose fingerprint differs from that of others which hold the very same
-//!   writes (equal version vectors): they will never notice by digests alone;
-//! - *unfinished* is an acknowledged write that is not lost and that some live node never saw or
-//!   no longer holds.
+//! - *diverged* counts nodes whose fingerprint differs from that of others which hold the very same writes (equal
+//!   version vectors): they will never notice by digests alone;
+//! - *unfinished* is an acknowledged write that is not lost and that some live node never saw or no longer holds.
 //!
-//! The recorder is fed from many threads while the run is measured, so it does as little as possible
-//! then: one short lock without contention and one append per event, into memory reserved before.
+//! The recorder is fed from many threads while the run is measured, so it does as little as possible then: one short
+//! lock without contention and one append per event, into memory reserved before.
 //!
-//! What must stay true: all instants are on one clock, counted from the start of the run; every
-//! issued write ends up in exactly one of converged, unfinished, lost or unacknowledged.
+//! Invariants: all instants are on one clock, counted from the start of the run; every issued write ends up in exactly
+//! one of converged, unfinished, lost or unacknowledged.
 
 use std::time::Duration;
 
@@ -41,7 +40,7 @@ use crate::protocol::stamp::{Dot, Stamp};
 use crate::protocol::store::Fingerprint;
 use crate::protocol::version::VersionVector;
 
-/// What shows that a write has reached a node.
+/// The criterion by which a write has reached a node.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum ReachedBy {
@@ -52,7 +51,7 @@ pub(crate) enum ReachedBy {
     Dot,
 }
 
-/// Takes down what happens while a run is measured.
+/// Records the events of a run while it is measured.
 #[derive(Debug)]
 pub struct Recorder {
     writes: Box<[Mutex<Trace>]>,
@@ -61,16 +60,16 @@ pub struct Recorder {
     pub(in crate::lab) reached_by: ReachedBy,
 }
 
-/// One write's story, as far as its issuer knows it.
+/// The timeline of one write.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(in crate::lab) struct Trace {
     pub(in crate::lab) planned: PlannedWrite,
     pub(in crate::lab) issued: Option<Duration>,
     pub(in crate::lab) acked: Option<(Duration, Stamp)>,
     pub(in crate::lab) dot: Option<(ShardId, Dot)>,
-    /// When the last live replica had it; known once the run is judged.
+    /// When the write reached the last live replica. It is set when the run is evaluated.
     pub(in crate::lab) everywhere: Option<Duration>,
-    /// The same by [`ReachedBy::Stamp`].
+    /// Like `everywhere`, but by [`ReachedBy::Stamp`].
     pub(in crate::lab) everywhere_by_stamp: Option<Duration>,
     /// How long its client then waited for a read at another peer.
     pub(in crate::lab) read: Option<Duration>,
@@ -108,14 +107,14 @@ struct Sighting {
     at: Duration,
 }
 
-/// What a live node holds when the run is over.
+/// The final state of a live node at the end of a run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeEnd {
     /// The stamp of each key of the load, by number; `None` where it holds nothing.
     pub stamps: Vec<Option<Stamp>>,
-    /// Says which writes it has: equal for equal version vectors.
+    /// The hash of the node's version vector, which identifies the writes that it has.
     pub digest_hash: DigestHash,
-    /// Says what it holds: equal for equal states.
+    /// The hash of the node's data.
     pub fingerprint: Fingerprint,
 }
 
@@ -126,11 +125,11 @@ impl NodeEnd {
     }
 }
 
-/// A write that is acknowledged later than this after its issue was not available to its client: longer
-/// than people or other programs like to wait.
+/// A write counts as available if it is acknowledged within this time of its issue. People and programs rarely wait
+/// longer.
 pub const AVAILABLE_WITHIN: Duration = Duration::from_secs(1);
 
-/// What a run showed.
+/// The counts and times measured in one run.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Measured {
     /// Writes issued.
@@ -186,29 +185,29 @@ impl Recorder {
         Self {
             writes: plan.iter().map(trace).collect(),
             sightings: (0..nodes).map(|_| Mutex::new(Vec::with_capacity(plan.len()))).collect(),
-            // The plan bounds them.
+            // No limit is needed, because the plan bounds the number of writes.
             receipts: (0..nodes).map(|_| Mutex::new(Receipts::new(usize::MAX))).collect(),
             reached_by,
         }
     }
 
-    /// Write `write` was issued.
+    /// Records that write number `write` was issued.
     pub fn issued(&self, write: usize, at: Duration) {
         self.writes[write].lock().issued = Some(at);
     }
 
-    /// Write `write` was acknowledged with the stamp `stamp`. A write of which nothing is heard is
-    /// one that was not acknowledged.
+    /// Records that write number `write` was acknowledged with `stamp`. A write without this call counts as
+    /// unacknowledged.
     pub fn acked(&self, write: usize, stamp: Stamp, at: Duration) {
         self.writes[write].lock().acked = Some((at, stamp));
     }
 
-    /// Node `node` holds the stamp `stamp` for key number `key` from now on.
+    /// Records that `node` holds `stamp` for key number `key` from `at` on.
     pub fn seen(&self, node: usize, key: usize, stamp: Stamp, at: Duration) {
         self.sightings[node].lock().push(Sighting { key, stamp, at });
     }
 
-    /// Node `node` has this version vector of a shard from now on.
+    /// Records that `node` has this version vector for a shard from `at` on.
     pub(in crate::lab) fn holds(
         &self,
         node: usize,
@@ -219,7 +218,7 @@ impl Recorder {
         self.receipts[node].lock().note(shard, vector, at);
     }
 
-    /// Node `node` has the dot of write `write` from now on.
+    /// Records that `node` has the dot of write number `write` from `at` on.
     pub(in crate::lab) fn received(&self, node: usize, write: usize, at: Duration) {
         let dot = self.writes.get(write).and_then(|trace| trace.lock().dot);
         if let Some((shard, dot)) = dot {
@@ -236,12 +235,12 @@ impl Recorder {
         Some(self.writes.get(write)?.lock().acked?.1)
     }
 
-    /// Judges the run by what each node holds at its end, `None` for one that is not alive.
+    /// Evaluates the run, given each node's final state, or `None` for a node that is down.
     pub fn finish(&self, ends: &[Option<NodeEnd>]) -> Measured {
         self.finish_keys(ends, |_| true)
     }
 
-    /// Judges the writes to the keys of one shard. Only the shard's replicas have an end.
+    /// Evaluates the writes to the keys of one shard. Only the shard's replicas have an entry in `ends`.
     pub(in crate::lab) fn finish_keys(
         &self,
         ends: &[Option<NodeEnd>],
@@ -359,7 +358,7 @@ impl Recorder {
     }
 }
 
-/// Sorts every write into its class and collects the times.
+/// Classifies every write as converged, unfinished, lost or unacknowledged, and collects the times.
 fn judge(traces: &[Trace], visible_everywhere: &[Option<Duration>], ends: &[&NodeEnd]) -> Measured {
     let (gap, span) = gap_and_span(traces);
     let mut measured = Measured { diverged: diverged(ends), gap, span, ..Measured::default() };
@@ -392,7 +391,7 @@ fn judge(traces: &[Trace], visible_everywhere: &[Option<Duration>], ends: &[&Nod
     measured
 }
 
-/// The longest time without any acknowledgement and the whole, from the first issue to the last
+/// Returns the longest time without an acknowledgement, and the total time from the first issue to the last
 /// acknowledgement.
 fn gap_and_span(traces: &[Trace]) -> (Duration, Duration) {
     let mut instants: Vec<_> = traces.iter().filter_map(|it| Some(it.acked?.0)).collect();
@@ -443,7 +442,7 @@ pub(in crate::lab) mod tests {
         Stamp { epoch: Epoch(0), lamport: Lamport(counter), origin: Origin(1) }
     }
 
-    /// A hash or fingerprint of this number, of whatever type it is.
+    /// Builds a digest hash or a fingerprint from a number.
     fn numbered<T: serde::de::DeserializeOwned>(number: u8) -> T {
         serde_json::from_str(&number.to_string()).unwrap()
     }
@@ -482,8 +481,8 @@ pub(in crate::lab) mod tests {
         assert_eq!(all.converge_from_issue, Samples::new(vec![ms(7)], 1));
     }
 
-    /// Issued at 2 (planned at 0), acknowledged at 3, seen at the other two at 7 and 9: acknowledged
-    /// after 1 ms, everywhere 6 ms after that and 7 ms after its issue, 2 ms late.
+    /// The write is planned at 0 ms, issued at 2, acknowledged at 3, and seen at the other nodes at 7 and 9. So it is
+    /// issued 2 ms late, acknowledged after 1 ms, and everywhere 6 ms later, 7 ms after its issue.
     #[test]
     fn the_last_node_counts() {
         let recorder = Recorder::new(3, &plan(&[0]));
@@ -539,7 +538,7 @@ pub(in crate::lab) mod tests {
         assert_eq!((measured.converged, measured.unfinished, measured.lost), (0, 1, 0));
     }
 
-    /// An earlier write does not stand for a later one, nor does a write to another key.
+    /// Neither an earlier write nor a write to another key counts as the arrival of a write.
     #[test]
     fn a_lower_stamp_or_another_key_stands_for_nothing() {
         let recorder = Recorder::new(2, &plan(&[0, 0, 1]));
@@ -557,8 +556,8 @@ pub(in crate::lab) mod tests {
         assert_eq!(measured.converge, Samples::new(vec![ms(4), ms(5)], 1));
     }
 
-    /// Seen once but gone at the end is not converged; gone everywhere is lost; never acknowledged
-    /// is neither, but its acknowledgement time is censored.
+    /// A write that a node once held but lacks at the end has not converged. One that no node holds is lost. One that
+    /// was never acknowledged is neither, but its acknowledgement time is censored.
     #[test]
     fn a_run_is_judged_by_its_end() {
         let recorder = Recorder::new(2, &plan(&[0, 1, 2]));
@@ -577,8 +576,8 @@ pub(in crate::lab) mod tests {
         assert_eq!(measured.converge, Samples::new(vec![], 2));
     }
 
-    /// Issued at 0, 100, 200 and 300 ms: acknowledged at 10 ms, never, at 1,200 ms (exactly in time) and
-    /// at 1,301 ms (one too late): two of four in time, and 1,190 ms without an acknowledgement.
+    /// Issued at 0, 100, 200 and 300 ms: acknowledged at 10 ms, never, at 1,200 ms (exactly in time) and at 1,301 ms
+    /// (1 ms too late): two of four in time, and 1,190 ms without an acknowledgement.
     #[test]
     fn what_is_late_was_not_available() {
         let recorder = Recorder::new(1, &plan(&[0, 1, 2, 3]));
@@ -593,7 +592,6 @@ pub(in crate::lab) mod tests {
         assert_eq!((measured.gap, measured.span), (ms(1_190), ms(1_301)));
     }
 
-    /// A node that is not alive is waited for by nobody.
     #[test]
     fn dead_nodes_do_not_count() {
         let recorder = Recorder::new(2, &plan(&[0]));
@@ -605,8 +603,8 @@ pub(in crate::lab) mod tests {
         assert_eq!(measured.converge, Samples::new(vec![ms(0)], 0));
     }
 
-    /// Of five nodes three hold the same writes, of which one another state: that one diverged. The
-    /// two others hold other writes each and may differ.
+    /// Three of five nodes hold the same writes, and one of the three has different data, so it has diverged. The other
+    /// two hold different writes, so their data may differ.
     #[test]
     fn divergence_is_different_states_from_the_same_writes() {
         let node = |digest_hash, fingerprint| NodeEnd {
@@ -676,7 +674,7 @@ pub(in crate::lab) mod tests {
     }
 }
 
-/// Puts each item into the first group whose first item it is `alike`, or else into a new one.
+/// Adds each item to the first group whose first item is `alike` to it, or else to a new group.
 pub(in crate::lab) fn groups_of<T>(
     items: impl IntoIterator<Item = T>,
     alike: impl Fn(&T, &T) -> bool,
@@ -706,8 +704,8 @@ pub(crate) struct Observed {
     pub(crate) clock_error: Option<Duration>,
     /// The reads that were issued.
     pub(crate) reads: Vec<Read>,
-    /// The judgement of a run that was judged shard by shard. It has no plots per peer, since a peer may hold
-    /// only some of the writes, and its stale reads come from real reads in both modes.
+    /// The combined result of a run that was evaluated shard by shard. Such a run has no plots per peer, since a peer
+    /// may hold only some of the writes, and its stale reads come from real reads in both modes.
     pub(crate) by_shard: Option<Measured>,
 }
 

@@ -1,12 +1,11 @@
 //! The numbers of a comparison, as they are written to JSON and read back as a baseline.
 //!
-//! One [`RunResult`] per run is the raw truth; a [`Summarised`] per configuration puts the repeated
-//! runs side by side and is what tables, thresholds and baselines look at. The first fields of both
-//! JSON objects, up to `seconds`, are a stable format: they keep their names and order, and their meaning within a version.
-//! More may follow them, and a reader must accept that. A time that was not reached is `null`.
+//! A [`RunResult`] holds the raw results of one run. A [`Summarised`] aggregates the repeated runs of one
+//! configuration, for tables, thresholds and baselines. The first fields of both JSON objects, up to `seconds`, are a
+//! stable format: they keep their names and order, and their meaning within a version. More may follow them, and a
+//! reader must accept that. A percentile that falls on an unfinished write is `null`.
 //!
-//! What must stay true: everything in a [`Summarised`] follows from the runs, so a baseline needs
-//! nothing but them.
+//! Invariant: everything in a [`Summarised`] follows from the runs, so a baseline needs only the runs.
 
 use serde::{Deserialize, Serialize};
 
@@ -26,7 +25,7 @@ pub enum Verdict {
     /// Every write was acknowledged and reached every live node, and all nodes are the same.
     #[default]
     Ok,
-    /// All is well but for a threshold that was crossed; of a whole comparison only.
+    /// The runs succeeded, but a threshold was crossed. This applies only to a whole comparison.
     Threshold,
     /// Some writes were never acknowledged.
     Unacknowledged,
@@ -34,7 +33,7 @@ pub enum Verdict {
     Unfinished,
     /// Nodes that hold the same writes differ.
     Diverged,
-    /// An acknowledged write is nowhere.
+    /// No live node holds some acknowledged write.
     Lost,
 }
 
@@ -47,13 +46,13 @@ pub struct RunResult {
     pub strategy: Strategy,
     /// Whether writes were also pushed at once.
     pub eager: bool,
-    /// The links.
+    /// The name of the network profile.
     pub profile: String,
     /// The cluster's size.
     pub nodes: usize,
     /// The period of each node's rounds.
     pub interval_ms: f64,
-    /// To how many peers a write was pushed eagerly at the most.
+    /// The most peers to which a write was pushed directly.
     pub fanout: usize,
     /// Writes issued.
     pub writes: usize,
@@ -93,7 +92,7 @@ pub struct RunResult {
     /// Whether it took place in virtual time.
     #[serde(default)]
     pub simulated: bool,
-    /// Writes per second that were asked for, over all nodes.
+    /// The requested writes per second, over all nodes.
     #[serde(default)]
     pub rate: f64,
     /// Distinct keys.
@@ -111,8 +110,8 @@ pub struct RunResult {
     /// The rounds that theory expects, where rounds alone carry the writes.
     #[serde(default)]
     pub rounds_expected: Option<RoundsExpected>,
-    /// Of the writes that were issued those acknowledged within
-    /// [`AVAILABLE_WITHIN`](crate::lab::results::record::AVAILABLE_WITHIN), in per cent.
+    /// The percentage of issued writes that were acknowledged within
+    /// [`AVAILABLE_WITHIN`](crate::lab::results::record::AVAILABLE_WITHIN).
     #[serde(default)]
     pub available_percent: f64,
     /// The longest time without any acknowledgement, from the first issue on.
@@ -124,7 +123,7 @@ pub struct RunResult {
     pub acked_per_second: f64,
 }
 
-/// What a run cost, beside what its record shows.
+/// The traffic, conflicts and duration of a run, which the `Recorder` does not track.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub struct Costs {
     /// Messages that all nodes sent.
@@ -138,7 +137,7 @@ pub struct Costs {
     pub seconds: f64,
 }
 
-/// The repeated runs of one configuration side by side.
+/// The aggregated results of the repeated runs of one configuration.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Summarised {
     /// The mode.
@@ -147,7 +146,7 @@ pub struct Summarised {
     pub strategy: Strategy,
     /// Whether writes were also pushed at once.
     pub eager: bool,
-    /// The links.
+    /// The name of the network profile.
     pub profile: String,
     /// The cluster's size.
     pub nodes: usize,
@@ -157,7 +156,7 @@ pub struct Summarised {
     pub verdict: Verdict,
     /// Writes per run.
     pub writes: usize,
-    /// Acknowledged writes over all runs: what the convergence times are samples of.
+    /// Acknowledged writes over all runs, which is the sample size of the convergence times.
     pub samples: usize,
     /// Lost writes in the worst run.
     pub lost: usize,
@@ -177,7 +176,7 @@ pub struct Summarised {
     pub messages_per_write: Spread,
     /// Bytes sent by all nodes, per write.
     pub bytes_per_write: Spread,
-    /// Of the writes those acknowledged within a second, in per cent.
+    /// The percentage of writes that were acknowledged within a second.
     #[serde(default)]
     pub available_percent: Spread,
     /// The longest time without any acknowledgement.
@@ -188,26 +187,26 @@ pub struct Summarised {
     pub acked_per_second: Spread,
     /// The slowest run's 99th percentile of how late writes were issued.
     pub issue_lag_p99_ms: Option<f64>,
-    /// What theory expects, in milliseconds, where rounds alone carry the writes.
+    /// The convergence time that theory predicts, in milliseconds, if only rounds carry the writes.
     pub theory_ms: Option<RoundsExpected>,
 }
 
 /// How each percentile differs over runs.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 pub struct Percentiles {
-    /// Of the medians.
+    /// The spread of the runs' medians.
     pub p50: Spread,
-    /// Of the 90th percentiles.
+    /// The spread of the runs' 90th percentiles.
     pub p90: Spread,
-    /// Of the 99th percentiles.
+    /// The spread of the runs' 99th percentiles.
     pub p99: Spread,
-    /// Of the slowest.
+    /// The spread of the runs' maximums.
     pub max: Spread,
 }
 
 impl Verdict {
-    /// The verdict on what was measured. Nodes that `may_refuse` were cut off in strong mode: they take no writes
-    /// then, as they should.
+    /// Returns the verdict on a run. With `may_refuse`, unacknowledged writes are expected, because nodes that are cut
+    /// off in strong mode must refuse them.
     pub fn of(measured: &Measured, may_refuse: bool) -> Self {
         if measured.lost > 0 {
             Verdict::Lost
@@ -222,7 +221,7 @@ impl Verdict {
         }
     }
 
-    /// The word for it, as in JSON.
+    /// Returns the verdict's name, as in JSON.
     pub fn word(self) -> &'static str {
         match self {
             Verdict::Ok => "ok",
@@ -236,8 +235,8 @@ impl Verdict {
 }
 
 impl RunResult {
-    /// What run number `run` of `configuration` showed; the parameters that all configurations
-    /// share come from `config`, and `fanout` is what the nodes made of it.
+    /// Builds the result of run number `run` of `configuration`. `config` has the parameters that all configurations
+    /// share, and `fanout` is the fan-out that the nodes actually used.
     pub fn new(
         config: &crate::lab::plan::config::CompareConfig,
         configuration: &Configuration,
@@ -312,10 +311,9 @@ impl RunResult {
         }
     }
 
-    /// Whether another run was asked to do the same thing, but for its seed and number of writes.
+    /// Whether another run had the same parameters, apart from its seed and number of writes.
     ///
-    /// A parameter that one of them does not tell (0, as in a file that has only the stable fields)
-    /// agrees with every value.
+    /// A missing parameter (0, as in a file with only the stable fields) matches every value.
     pub fn same_configuration(&self, other: &Self) -> bool {
         let agree = |mine: f64, theirs: f64| mine == theirs || mine == 0.0 || theirs == 0.0;
         self.consistency == other.consistency
@@ -332,7 +330,7 @@ impl RunResult {
 }
 
 impl Summarised {
-    /// The runs of one configuration; at least one.
+    /// Summarizes the runs of one configuration. There must be at least one.
     pub(in crate::lab) fn of(runs: &[&RunResult]) -> Self {
         let first = runs[0];
         let spread =
@@ -408,7 +406,7 @@ fn nan_if_null<'de, D: serde::Deserializer<'de>>(source: D) -> Result<f64, D::Er
     Ok(Option::deserialize(source)?.unwrap_or(f64::NAN))
 }
 
-/// To three places after the point: enough for counts per write and seconds.
+/// Rounds to three decimal places, which is enough for counts per write and for seconds.
 pub(in crate::lab) fn rounded(number: f64) -> f64 {
     (number * 1_000.0).round() / 1_000.0
 }
@@ -450,7 +448,7 @@ pub(crate) mod tests {
         assert!(json.starts_with(stable), "{json}");
     }
 
-    /// What is written is read back the same; unknown fields and missing extras are accepted.
+    /// Results round-trip through JSON. Unknown fields and missing optional fields are accepted.
     #[test]
     fn results_are_read_back() {
         let result = sample_run(1, 2);
@@ -479,7 +477,7 @@ pub(crate) mod tests {
         assert_eq!(summaries[0].theory_ms, None, "eager push is not what the theory is about");
     }
 
-    /// Another size is another configuration; a missing write is the group's verdict.
+    /// Runs with different cluster sizes are summarized separately. One unfinished run determines its group's verdict.
     #[test]
     fn configurations_are_told_apart_and_the_worst_verdict_counts() {
         let larger = RunResult { nodes: 5, ..sample_run(0, 1) };
@@ -490,7 +488,7 @@ pub(crate) mod tests {
         assert_eq!(found, [(3, Verdict::Unfinished, 7), (5, Verdict::Ok, 0)]);
     }
 
-    /// The gravest finding names the verdict.
+    /// The most severe finding determines the verdict.
     #[test]
     fn verdicts_are_ordered_by_gravity() {
         let judged = |may_refuse, lost, diverged, unfinished, acked| {

@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use crate::system::runnable_nanos;
 
-/// Five times the timer overshoot of a machine that is merely busy, at p99.
+/// The highest acceptable p99 of the issue lag: five times the timer overshoot of a machine that is merely busy.
 pub(in crate::lab) const ISSUE_LAG_MS_MAX: f64 = 10.0;
 
 /// Above this utilisation, queueing takes several times as long as the work.
@@ -24,9 +24,10 @@ pub(in crate::lab) struct Load {
     pub(in crate::lab) queued_percent: f64,
 }
 
-/// Measures the load of this process from its creation on.
+/// Measures the load of this process since the meter was started.
 pub(in crate::lab) struct LoadMeter {
     start: Instant,
+    /// For each thread, the nanoseconds that it had run and had waited for a core at the start.
     runnable: BTreeMap<u64, [u64; 2]>,
 }
 

@@ -30,7 +30,7 @@ pub(in crate::lab) struct StaleReads {
 
 /// The stale reads of one run.
 pub(in crate::lab) struct Staleness {
-    /// Replicas at t = 0, or all issued reads.
+    /// The count at t = 0 if staleness is computed from the replicas, or else over all issued reads.
     pub(in crate::lab) total: StaleReads,
     /// Pairs of t in ms and the percentage of stale reads, by ascending t.
     pub(in crate::lab) curve: Vec<(f64, f64)>,
@@ -50,7 +50,7 @@ impl StaleReads {
 }
 
 impl Staleness {
-    /// Whether a local read would miss the write, for every acknowledged write at every other live peer.
+    /// Computes, for every acknowledged write at every other live peer, whether a local read would miss it.
     pub(in crate::lab) fn of_replicas(history: &History) -> Self {
         let lags = history.delays(|write| Some(write.acked?.0));
         let at = |t| StaleReads { reads: lags.len() as u64, stale: lags.above(t) as u64 };
@@ -66,7 +66,8 @@ impl Staleness {
         Self { total: at(Duration::ZERO), curve }
     }
 
-    /// Like [`Self::of_reads`], with the total of [`Self::of_replicas`]: only reads at the acknowledgement.
+    /// Like [`Self::of_reads`], but the total counts only reads issued right at the acknowledgement, as
+    /// [`Self::of_replicas`] does.
     pub(in crate::lab) fn of_reads_at_once(reads: &[Read]) -> Self {
         let at_once: Vec<_> =
             reads.iter().copied().filter(|it| it.after < Duration::from_millis(1)).collect();

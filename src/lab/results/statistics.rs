@@ -1,40 +1,38 @@
-//! Percentiles of censored samples, and how far repeated runs lie apart.
+//! Percentiles of censored samples, and the spread over repeated runs.
 //!
-//! Two kinds of number come out of an experiment. Within one run there are many *samples*, one per
-//! write; among repeated runs there are a few *observations*, one per run. They are summarised
-//! differently, and every table says which it shows:
+//! Two kinds of number come out of an experiment. Within one run there are many *samples*, one per write; among
+//! repeated runs there are a few *observations*, one per run. They are summarised differently, and every table says
+//! which it shows:
 //!
-//! - A **percentile** of samples is by *nearest rank*: the p-th percentile of n samples is the one
-//!   at rank ⌈p·n/100⌉ of the sorted samples (Hyndman and Fan 1996, their definition 1). It is
-//!   always a sample that really occurred, never an interpolation between two.
-//! - A write that never finished is **censored**: we know that it took longer than we waited, and
-//!   nothing more. It is not dropped, which would make a system that loses its slowest writes look
-//!   fast. It sorts above every finished sample, so a percentile whose rank falls among the censored
-//!   ones is *not reached*: `None` here, `null` in JSON, a dash in tables. With nothing censored,
-//!   and only then, the maximum is reached.
-//! - The **median over runs** is the usual one (the mean of the middle two if their number is even),
-//!   since with two or three runs a rank would favour the lower half. Around it stand the range and
-//!   the quartiles, the latter by nearest rank.
+//! - A **percentile** of samples is by *nearest rank*: the p-th percentile of n samples is the one at rank ⌈p·n/100⌉ of
+//!   the sorted samples (Hyndman and Fan 1996, their definition 1). It is always a sample that really occurred, never
+//!   an interpolation between two.
+//! - A write that never finished is **censored**: we know that it took longer than we waited, and nothing more. It is
+//!   not dropped, which would make a system that loses its slowest writes look fast. It sorts above every finished
+//!   sample, so a percentile whose rank falls among the censored ones is *not reached*: `None` here, `null` in JSON, a
+//!   dash in tables. With nothing censored, and only then, the maximum is reached.
+//! - The **median over runs** is the usual one (the mean of the middle two if their number is even), since with two or
+//!   three runs a rank would favour the lower half. It is shown with the range and the quartiles, the latter by nearest
+//!   rank.
 //!
-//! What must stay true: ranks are computed in whole numbers, so that 99 % of 100 samples is rank 99
-//! on every machine. A value that was not reached is greater than every number, everywhere.
+//! Invariants: ranks are computed in whole numbers, so that 99 % of 100 samples is rank 99 on every machine. A value
+//! that was not reached is greater than every number, everywhere.
 //!
-//! Left out: confidence intervals. Writes of one run are not independent (they share timers and
-//! queues), so an interval computed from their number would promise too much; the spread over runs
-//! is the honest one.
+//! There are no confidence intervals. Writes of one run are not independent (they share timers and queues), so an
+//! interval computed from their number would be too narrow. The spread over runs is reported instead.
 
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// Durations of the same thing, some of which were never seen to end.
+/// Measured durations, some of which may be censored because the operation never finished.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Samples {
     finished: Vec<Duration>,
     censored: usize,
 }
 
-/// What the tables show of some samples: milliseconds, `None` where a percentile was not reached.
+/// The percentiles of some samples in milliseconds. A percentile that was not reached is `None`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 pub struct Summary {
     /// The median.
@@ -56,7 +54,7 @@ pub struct Summary {
 /// How the same number differs over repeated runs; `None` is "not reached", above every number.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 pub struct Spread {
-    /// The usual median; not reached if a run that counts for it did not reach it.
+    /// The median. It is not reached if a middle run did not reach the value.
     pub median: Option<f64>,
     /// The smallest.
     pub min: Option<f64>,
@@ -117,7 +115,7 @@ impl Samples {
         }
     }
 
-    /// The finished ones as part of `total` samples, of which all others are censored.
+    /// Returns a copy that is padded with censored samples up to `total`.
     pub(in crate::lab) fn among(&self, total: usize) -> Self {
         Self {
             finished: self.finished.clone(),
@@ -136,7 +134,7 @@ impl Samples {
         Self::new(finished, parts.map(|part| part.censored).sum())
     }
 
-    /// Puts the samples of another run among these.
+    /// Adds the samples of another run.
     pub fn merge(&mut self, other: &Samples) {
         self.finished.extend_from_slice(&other.finished);
         self.finished.sort_unstable();
@@ -163,8 +161,8 @@ impl Spread {
         }
     }
 
-    /// The range of a share or rate over runs, represented by its value for all their writes together.
-    /// Takes each run's value and writes.
+    /// Returns the spread of a share or rate over runs, given each run's value and number of writes. `median` holds the
+    /// mean weighted by writes.
     pub(in crate::lab) fn pooled(runs: impl Iterator<Item = (Option<f64>, usize)>) -> Self {
         let runs: Vec<_> =
             runs.filter_map(|(value, writes)| Some((value?, writes as f64))).collect();
@@ -176,7 +174,7 @@ impl Spread {
         }
     }
 
-    /// The same range, represented by its worst run.
+    /// Returns the same spread with the maximum in place of the median.
     pub(in crate::lab) fn worst(self) -> Self {
         Self { median: self.max, ..self }
     }
@@ -264,7 +262,7 @@ mod tests {
         assert_eq!((summary.n, summary.censored), (10, 2));
     }
 
-    /// No samples reach nothing, one sample is every percentile.
+    /// Without samples no percentile is reached. A single sample is every percentile.
     #[test]
     fn the_smallest_cases_are_defined() {
         assert_eq!(Samples::default().summary(), Summary::default());
@@ -283,8 +281,8 @@ mod tests {
         assert_eq!(spread.n, 4);
     }
 
-    /// Of 5, 1 and a run that did not get there the median is 5 and the maximum is not reached; of
-    /// 5 and such a run, the median is not reached either.
+    /// For 5, 1 and "not reached", the median is 5 and the maximum is not reached. For 5 and "not reached", the median
+    /// is not reached either.
     #[test]
     fn a_run_that_did_not_get_there_counts_as_the_slowest() {
         let three = Spread::of(&[Some(5.0), None, Some(1.0)]);
@@ -293,7 +291,7 @@ mod tests {
         assert_eq!(Spread::of(&[]), Spread::default());
     }
 
-    /// 3 to 2 is 1.5; nothing is a multiple of nothing.
+    /// The ratio of 3 to 2 is 1.5. There is no ratio with a missing value, or to zero.
     #[test]
     fn ratios_of_medians_need_both() {
         assert_eq!(ratio(Some(3.0), Some(2.0)), Some(1.5));

@@ -1,50 +1,48 @@
-//! How many rounds a write should take to reach everybody, when rounds alone carry it.
+//! Predicts how many rounds a write takes to reach all nodes without eager push.
 //!
-//! The report prints these numbers beside the measured ones whenever eager push is off, so that a
-//! reader sees whether the protocol does what epidemics are known to do.
+//! The report prints these numbers beside the measured ones whenever eager push is off, so that a reader sees whether
+//! the protocol does what epidemics are known to do.
 //!
 //! **Closed forms**, for n nodes that all act at the same instants and choose partners uniformly:
 //!
-//! - push: log₂ n + ln n + O(1) rounds until all know (Pittel 1987, "On spreading a rumor",
-//!   Theorem 1): doubling at first, then each straggler must be hit by chance;
-//! - pull: doubling at first as well, then the share q of those who do not know obeys q' = q², since
-//!   a node stays ignorant only by asking an ignorant one (Demers et al. 1987, "Epidemic algorithms
-//!   for replicated database maintenance", section 1.3): log₂ n + log₂ ln n + O(1);
-//! - push-pull: log₃ n + log₂ ln n + O(1), as everybody who knows both calls and is called, which
-//!   triples their number (Karp, Schindelhauer, Shenker, Vöcking 2000, "Randomized rumor
-//!   spreading", Theorem 2.1, log₃ n + O(log log n)).
+//! - push: log₂ n + ln n + O(1) rounds until all nodes are informed (Pittel 1987, "On spreading a rumor", Theorem 1):
+//!   doubling at first, then each straggler must be hit by chance;
+//! - pull: doubling at first as well, then the share q of uninformed nodes obeys q' = q², since a node stays uninformed
+//!   only by calling an uninformed one (Demers et al. 1987, "Epidemic algorithms for replicated database maintenance",
+//!   section 1.3): log₂ n + log₂ ln n + O(1);
+//! - push-pull: log₃ n + log₂ ln n + O(1), as every informed node both calls and is called, which triples their number
+//!   (Karp, Schindelhauer, Shenker, Vöcking 2000, "Randomized rumor spreading", Theorem 2.1, log₃ n + O(log log n)).
 //!
-//! They are asymptotic, and Quorumor's nodes do not act in step. So what is compared with the
-//! measurement is the **reference**: this protocol's own schedule, played many times from a seed.
-//! Every node has a timer with the same period and a phase of its own; when it fires, the node turns
-//! to the next partner of a random permutation of all others (a fresh one when it is used up); the
-//! write is issued at a random instant at a random node. Time is counted in periods, so 2.3 rounds
-//! of 100 ms are 230 ms. For two nodes this is solved by hand: with push only the writer's timer
-//! matters, whose next firing is uniform over one period, hence a median of 0.5; with push-pull the
-//! earlier of two counts, P(T > t) = (1 − t)², hence a median of 1 − √½ ≈ 0.293.
+//! They are asymptotic, and Quorumor's nodes do not act in step. So what is compared with the measurement is the
+//! **reference**: a seeded Monte Carlo simulation of this protocol's own schedule. Every node has a timer with the same
+//! period and a phase of its own; when it fires, the node turns to the next partner of a random permutation of all
+//! others (a fresh one when it is used up); the write is issued at a random instant at a random node. Time is counted
+//! in periods, so 2.3 rounds of 100 ms are 230 ms. For two nodes this is solved by hand: with push only the writer's
+//! timer matters, whose next firing is uniform over one period, hence a median of 0.5; with push-pull the earlier of
+//! two counts, P(T > t) = (1 − t)², hence a median of 1 − √½ ≈ 0.293.
 //!
-//! Phases stay as they are for a whole run, so one run of many writes at one small cluster is not a
-//! sample of all phases. The reference therefore also says between which bounds the median of a
-//! single run falls nine times out of ten; with three nodes that is a wide range.
+//! Phases stay as they are for a whole run, so one run of many writes at one small cluster is not a sample of all
+//! phases. The reference therefore also says between which bounds the median of a single run falls nine times out of
+//! ten; with three nodes that is a wide range.
 //!
-//! The same player, told to act in step and to choose uniformly ([`Schedule::InStep`]), is tested
-//! against the closed forms, and that is why its answers for our schedule can be believed.
+//! The same simulation, with synchronous rounds and uniform partners ([`Schedule::InStep`]), is tested against the
+//! closed forms, which validates its results for our schedule.
 //!
 //! An exchange takes the two to four messages of `protocol::gossip::round`, each with the links' latency.
 //!
-//! Left out: lost messages, and the preference that rounds give to partners of unknown origin.
+//! Not modelled: lost messages, and the preference that rounds give to partners of unknown origin.
 
 use serde::{Deserialize, Serialize};
 
 use crate::protocol::config::Strategy;
 use crate::protocol::gossip::INLINE_RANGES_MAX;
 
-/// When nodes act and whom they choose.
+/// When nodes start their rounds, and how they choose partners.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Schedule {
-    /// Ours: own phases, partners from random permutations.
+    /// Quorumor's schedule: each node has its own phase, and takes partners from random permutations.
     OwnPhases,
-    /// The literature's: all at once, partners chosen uniformly and independently.
+    /// The schedule in the literature: synchronous rounds, with partners chosen uniformly and independently.
     InStep,
 }
 
@@ -57,14 +55,14 @@ pub struct RoundsExpected {
     pub p99: f64,
     /// The median of a single run, whose phases are fixed, is below this once in twenty runs.
     pub run_p50_low: f64,
-    /// ... and above this once in twenty.
+    /// The median of a single run is above this once in twenty runs.
     pub run_p50_high: f64,
     /// The asymptotic closed form, without its constant; see the top of this file.
     pub closed_form: f64,
 }
 
 impl RoundsExpected {
-    /// All of it multiplied, to turn rounds into time.
+    /// Multiplies all values by `factor`, to convert rounds into time.
     pub fn times(self, factor: f64) -> Self {
         Self {
             p50: self.p50 * factor,
@@ -76,16 +74,16 @@ impl RoundsExpected {
     }
 }
 
-/// How many clusters (sets of phases) are played; the fifth and ninety-fifth percentile of the
-/// runs' medians are then ranks 10 and 190.
+/// How many clusters (sets of phases) are simulated; the fifth and ninety-fifth percentile of the runs' medians are
+/// then ranks 10 and 190.
 const CLUSTERS: usize = 200;
-/// How many writes are played in each cluster of up to [`NODES_SMALL`] nodes.
+/// How many writes are simulated in each cluster of up to [`NODES_SMALL`] nodes.
 const WRITES_SMALL: usize = 250;
-/// Above this, the work per write grows and its variation shrinks, so fewer writes do.
+/// Above this cluster size, a write costs more to simulate and varies less, so fewer writes are enough.
 const NODES_SMALL: usize = 32;
-/// How many writes are played in each larger cluster.
+/// How many writes are simulated in each larger cluster.
 const WRITES_LARGE: usize = 8;
-/// Large clusters vary little, so fewer are played: about this many nodes in all.
+/// Large clusters vary little, so fewer are simulated: about this many nodes in all.
 const SAMPLES: usize = 20_000;
 
 /// The rounds expected of this protocol's schedule among `nodes` nodes, from `seed`.
@@ -95,14 +93,14 @@ pub fn rounds_expected(strategy: Strategy, nodes: usize, seed: u64) -> RoundsExp
     Model { strategy, nodes, hop: 0.0, classic: None }.expected(seed)
 }
 
-/// Rounds among so many nodes. Times are in periods.
+/// A Monte Carlo model of gossip rounds. Times are in round periods.
 #[derive(Clone, Copy, PartialEq)]
 pub(in crate::lab) struct Model {
     pub(in crate::lab) strategy: Strategy,
     pub(in crate::lab) nodes: usize,
     /// The latency of a link.
     pub(in crate::lab) hop: f64,
-    /// The fan-out, if nodes act in step.
+    /// The fan-out, if rounds are synchronous as in the classic model.
     pub(in crate::lab) classic: Option<usize>,
 }
 
@@ -162,7 +160,7 @@ impl Model {
         leading.max(1.0)
     }
 
-    /// How long after the opening of a round the opener sends its delta, and how long the partner.
+    /// Returns the delays from the start of a round until the initiator sends its delta, and until the partner does.
     fn sends(self) -> (f64, f64) {
         (2.0 * self.hop, if self.nodes <= INLINE_RANGES_MAX { self.hop } else { 3.0 * self.hop })
     }
@@ -180,7 +178,7 @@ impl Model {
         let mut has_at = vec![f64::INFINITY; nodes];
         has_at[random.usize(..nodes)] = 0.0;
         let (push, pull) = self.sends();
-        // Rounds that are under way at the issue can carry the write too.
+        // Rounds that are already in progress when the write is issued can carry it too.
         let mut round = -push.max(pull).ceil();
         while round < latest(&has_at) {
             for &(wait, node) in &order {
@@ -210,7 +208,7 @@ fn latest(times: &[f64]) -> f64 {
     times.iter().copied().fold(0.0, f64::max)
 }
 
-/// The rounds that one write takes under `schedule`, with fresh phases.
+/// Simulates one write under `schedule`, with fresh phases, and returns the number of rounds that it takes.
 pub fn play(
     strategy: Strategy,
     schedule: Schedule,
@@ -223,17 +221,17 @@ pub fn play(
     model.classic.map_or(time, |_| time.ceil())
 }
 
-/// The leading terms of the closed form for `nodes` nodes (see the top of this file); 0 for one
-/// node, and 1 at least for more, as one round there must be.
+/// Returns the leading terms of the closed form (see the module documentation). It is 0 for one node, and at least 1
+/// for more.
 pub fn closed_form(strategy: Strategy, nodes: usize) -> f64 {
     Model { strategy, nodes, hop: 0.0, classic: None }.closed_form()
 }
 
-/// The share of nodes that do not know yet, after one more round in which a share `ignorant` did
-/// not: the mean-field recursions of Demers et al. 1987, section 1.3, for nodes acting in step.
+/// Returns the share of uninformed nodes after one more synchronous round, given their share q = `ignorant` before it.
+/// These are the mean-field recursions of Demers et al. 1987, section 1.3.
 ///
-/// Push: stay ignorant if none of the knowing calls, e^−(1−q) of the ignorant do. Pull: if the one
-/// that is asked is ignorant, q. Push-pull: if both.
+/// With push, a node stays uninformed if no informed node calls it, which has probability e^−(1−q). With pull, it stays
+/// uninformed if its partner is, which has probability q. With push-pull, both must hold.
 pub fn ignorant_after_round(strategy: Strategy, ignorant: f64) -> f64 {
     let not_called = (ignorant - 1.0).exp();
     match strategy {
@@ -249,11 +247,11 @@ pub(in crate::lab) fn rumor_residue(k: u8) -> f64 {
     (0..100).fold(0.0, |share: f64, _| (-(f64::from(k) + 1.0) * (1.0 - share)).exp())
 }
 
-/// A node's place in a random permutation of the others, drawn only as far as it is used.
+/// A node's position in a random permutation of its partners. The permutation is generated lazily.
 struct Cycle {
     /// How many partners the permutation still holds.
     left: usize,
-    /// Whom it named since the play began, as they may not come again before it is used up.
+    /// The partners drawn since the simulation began, which must not repeat until the permutation is used up.
     named: Vec<usize>,
 }
 
@@ -286,7 +284,7 @@ fn other_than(node: usize, nodes: usize, random: &mut fastrand::Rng) -> usize {
     partner + usize::from(partner >= node)
 }
 
-/// The percentile by nearest rank (see [`crate::lab::results::statistics`]) of numbers, of which there are some.
+/// Returns the percentile of a non-empty slice, by nearest rank (see [`crate::lab::results::statistics`]).
 fn percentile(numbers: &mut [f64], percent: usize) -> f64 {
     numbers.sort_unstable_by(f64::total_cmp);
     numbers[(numbers.len() * percent).div_ceil(100).max(1) - 1]
@@ -331,10 +329,10 @@ mod tests {
         }
     }
 
-    /// Two nodes, push-pull: the earlier of two timers, P(T > t) = (1 − t)², so 1 − √½ at the
-    /// median and 0.9 at p99. One run has a gap g between the timers; its median is min(g, 1 − g)
-    /// if that is above a quarter (half the writes fall into the gaps' first parts), else between
-    /// 0.25 and 0.5: nine runs in ten lie within [0.25, 0.48].
+    /// Two nodes, push-pull: the earlier of two timers, P(T > t) = (1 − t)², so 1 − √½ at the median and 0.9 at p99.
+    /// One run has a gap g between the timers; its median is 0.25 if min(g, 1 − g) is above a quarter (half the writes
+    /// then fall within 0.25 before a timer), and otherwise between 0.25 and 0.5. Nine runs in ten lie within [0.25,
+    /// 0.48].
     #[test]
     fn two_nodes_with_push_pull_wait_for_the_earlier_timer() {
         let expected = rounds_expected(Strategy::PushPull, 2, 1);
@@ -356,7 +354,6 @@ mod tests {
         assert!(slowest > 1.5, "{slowest}");
     }
 
-    /// One node has it at once.
     #[test]
     fn one_node_needs_no_round() {
         let expected = rounds_expected(Strategy::PushPull, 1, 1);
@@ -401,8 +398,8 @@ mod tests {
         near(ignorant_after_round(Strategy::PushPull, 0.5), 0.151_633, 1e-6);
     }
 
-    /// One played round in step moves the share of the ignorant as the recursion says, for 20,000
-    /// nodes within one in a hundred: the player and the mean field agree.
+    /// With 20,000 nodes, one simulated synchronous round changes the uninformed share as the mean-field recursion
+    /// predicts, within 0.01.
     #[test]
     fn one_round_of_exchanges_follows_the_recursion() {
         let nodes = 20_000;
@@ -418,8 +415,8 @@ mod tests {
         }
     }
 
-    /// With phases of their own nodes act on what they learnt within the same period, so a write is
-    /// never slower than in step; push-pull is the fastest and push the slowest at many nodes.
+    /// With independent phases, nodes pass on a write within the period in which they received it, so it is never
+    /// slower than with synchronous rounds. In a large cluster, push-pull is the fastest and push the slowest.
     #[test]
     fn our_schedule_is_faster_than_acting_in_step() {
         let own = |strategy| mean(strategy, Schedule::OwnPhases, 200, 60);

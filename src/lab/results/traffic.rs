@@ -10,7 +10,7 @@ pub(in crate::lab) struct Traffic {
 }
 
 impl Traffic {
-    /// From the number and the bytes of each kind.
+    /// Sums up (message kind, count, bytes) entries by purpose.
     pub(in crate::lab) fn of(kinds: Vec<(&'static str, u64, u64)>, is_strong: bool) -> Self {
         let mut sum = Self::default();
         for (kind, messages, bytes) in kinds {

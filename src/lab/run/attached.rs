@@ -1,7 +1,7 @@
-//! Measures a running cluster through one of its members, the coordinator.
+//! `compare --attach`: measures a running cluster through one of its members, the coordinator.
 //!
-//! The coordinator only relays commands and provides the reference clock; `server::measure` is the nodes'
-//! side. All runs in the cluster's current mode come first, so the mode changes at most once and back.
+//! The coordinator only relays commands and provides the reference clock; `server::measure` is the nodes' side. All
+//! runs in the cluster's current mode come first, so the mode changes at most once and back.
 
 mod clock;
 mod disks;
@@ -44,7 +44,7 @@ const NOT_UPGRADED: &str = "The cluster is below wire level 26, so clients can s
 const EQUAL_VALUES: &str = "The cluster is below wire level 28. Nodes before 0.9.0 write one value again and again, which \
     travels only once, so these times and bytes may be far too low.";
 
-/// Reaches `Node::call_all` of the coordinator.
+/// Sends requests to the members through the coordinator's `Node::call_all`.
 pub(crate) trait Relay {
     async fn call_all(&self, requests: Vec<(NodeId, Request)>) -> Result<Responses, AttachError>;
 
@@ -104,7 +104,7 @@ pub(crate) struct Attached<'a> {
     pub(crate) coordinator: NodeId,
     /// The workload; its links, interval and fanout are replaced with the cluster's.
     pub(crate) config: &'a CompareConfig,
-    /// An empty list measures the cluster as it is.
+    /// The parameters to vary. For an empty list, the cluster keeps its own setting.
     pub(crate) axes: &'a Axes,
     pub(crate) report: &'a (dyn Fn(Update<'_>) + Sync),
 }
@@ -228,7 +228,7 @@ impl Attached<'_> {
         Ok((session, cluster))
     }
 
-    /// Names the members that are left out. Refuses to switch modes unless they are a minority.
+    /// Reports the unreachable members. Refuses a comparison that switches modes, unless they are a minority.
     fn announce_absent<R: Relay>(
         &self,
         session: &Session<'_, R>,
@@ -268,7 +268,8 @@ impl Attached<'_> {
         let keys = self.config.keys + READ_KEYS;
         let absent = session.absent().iter().filter(|_| restore.is_some()).map(|it| it.0).collect();
         let terms = Terms { coordinator: self.coordinator, keys, restore, absent };
-        // The coordinator goes first: it refuses terms that a peer of an older release cannot decode.
+        // The coordinator goes first, because it refuses session settings that a peer of an older release cannot
+        // decode.
         let open = match session.is_current() {
             true => Command::OpenHidden(terms),
             false => Command::Open(terms),
@@ -331,7 +332,7 @@ impl Attached<'_> {
                 .await?;
                 run.detail.dropouts = watch.dropouts();
                 if 2 * session.losses().len() > session.ids().len() + session.absent().len() {
-                    // They may have taken the comparison for dead, and deleted its keys.
+                    // Their leases may have expired, in which case they have deleted the probe keys.
                     return Err(AttachError::Unreachable(
                         "most peers dropped out, so the run was discarded".to_owned(),
                     ));
@@ -361,7 +362,7 @@ impl Attached<'_> {
     fn points(&self, cluster: &Description, nodes: usize) -> Vec<Point> {
         let mut points = self.axes.points(&self.config_for(cluster, nodes));
         for point in &mut points {
-            // A message from the writer to a reader is no faster than the write itself.
+            // Disable read-back: a signal from the writer to a reader would be no faster than the write itself.
             (point.clock, point.conditions.reads_back) = (cluster.clock, false);
             if self.axes.topologies.is_empty() && !point.is_strong() {
                 point.conditions.topology = cluster.structure.unwrap_or_default().topology;
@@ -410,12 +411,13 @@ impl Attached<'_> {
         self.axes.levels.iter().any(|it| it.mode != consistency(cluster.mode))
     }
 
+    /// Shows a message now, and also saves it in the report.
     fn announce(&self, sentence: String, into: &mut Measurements) {
         self.notify(&sentence);
         into.notes.push(sentence);
     }
 
-    /// Tells of a step that does not belong in the report.
+    /// Shows a progress message that is not saved in the report.
     fn notify(&self, sentence: &str) {
         (self.report)(Update::Notice(sentence));
     }

@@ -52,8 +52,8 @@ pub(in crate::lab) struct Clients<'a, B> {
 }
 
 impl<B: Testbed> Clients<'_, B> {
-    /// Issues the planned operations, and waits for their clients until the deadline.
-    /// A node that is going to fail has no clients, unless the point says so.
+    /// Issues the planned operations, and waits for their clients until the deadline. Clients of a node that is
+    /// scheduled to fail use another node, unless the point has `keeps_clients`.
     pub(in crate::lab) async fn load(&self, outages: &Outages) -> Vec<ReadBack> {
         let moved = |write: PlannedWrite| {
             if (self.point.keeps_clients || outages.spares(write.node))
@@ -194,7 +194,8 @@ impl<B: Testbed> Clients<'_, B> {
         Some(ReadBack { expected, took, is_in_time: took <= AVAILABLE_WITHIN, found })
     }
 
-    /// The write of the load that a read finds, if it is answered.
+    /// Reads a key. Returns `None` without an answer, and otherwise the number of the load's write that it found, if
+    /// any.
     async fn read(&self, node: usize, key: &[u8]) -> Option<Option<usize>> {
         let value = match self.point.conditions.read_at {
             Some(ReadAt::Local) => self.bed.get_locally(node, key).await?,
@@ -221,8 +222,8 @@ impl<B: Testbed> Clients<'_, B> {
     }
 }
 
-/// Starts each client at its time, whatever became of the others. Returns the results that have come
-/// `patience` after the last start.
+/// Starts each client at its scheduled time, whether or not earlier ones have finished. Returns the results that arrive
+/// within `patience` of the last start.
 async fn open_loop<A, T, F: Future<Output = Option<T>>>(
     bed: &impl Testbed,
     clients: Vec<(Duration, A)>,

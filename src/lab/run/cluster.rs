@@ -1,10 +1,9 @@
-//! Real nodes for a run: a whole cluster in this process, over real QUIC links on the loopback
-//! interface, shaped by a profile.
+//! Real nodes for a run: a whole cluster in this process, over real QUIC links on the loopback interface, shaped by a
+//! profile.
 //!
-//! All nodes share one clock, so instants at different nodes can be compared. They also share the
-//! machine's cores and one executor thread: what is measured at small scale is the protocol and the
-//! stack under it, and at large scale also the wait for a turn. The report shows how late the writes
-//! were issued, which tells when the machine was the limit.
+//! All nodes share one clock, so instants at different nodes can be compared. They also share the machine's cores and
+//! one executor thread: what is measured at small scale is the protocol and the stack under it, and at large scale also
+//! the wait for CPU time. The report shows how late the writes were issued, which tells when the machine was the limit.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -44,8 +43,8 @@ use crate::server::{Node, NodeConfig, StartOptions, StorageConfig};
 
 pub use crate::lab::error::MeasureError;
 
-/// Handshakes started at once, times the number of links: 2 at 100 nodes, 33 at 25. All nodes share one
-/// network thread, and a burst that delays it makes them suspect each other.
+/// This budget, divided by the number of links, limits concurrent handshakes: to 2 at 100 nodes, and 33 at 25. All
+/// nodes share one network thread, and a burst that delays it makes them suspect each other.
 const HANDSHAKE_BUDGET: usize = 20_000;
 
 /// How long the failure detector gossips after linking, per member.
@@ -54,10 +53,10 @@ const SETTLING_TIME_PER_NODE: Duration = Duration::from_millis(40);
 /// How long linked nodes may take to agree on the roster before the load begins anyway.
 const SETTLING_TIME_MAX: Duration = Duration::from_secs(3);
 
-/// How often the cluster is looked at while something is awaited.
+/// The poll interval while the nodes are linking.
 const LOOK_INTERVAL: Duration = Duration::from_millis(2);
 
-/// Makes run number `run` of one configuration.
+/// Performs run number `run` of one configuration.
 ///
 /// # Errors
 /// When the cluster cannot be set up; nothing was measured then.
@@ -69,7 +68,7 @@ pub async fn measure(
     match measure_point(&Point::new(config, configuration), run, future::pending()).await {
         Ok(run) => Ok(run.result),
         Err(RunError::Cluster(error)) => Err(error),
-        // None arises without shards, workloads, data directories and a way to stop.
+        // These errors need shards, a workload, data directories or a stop signal, none of which is used here.
         Err(
             RunError::Interrupted
             | RunError::NotFormed
@@ -79,7 +78,7 @@ pub async fn measure(
     }
 }
 
-/// If `stop` comes first, it still closes the nodes and removes their files.
+/// Performs one run of `point`. If `stop` completes first, it still closes the nodes and removes their files.
 pub(crate) async fn measure_point(
     point: &Point,
     run: usize,
@@ -105,7 +104,7 @@ pub(crate) async fn measure_point(
     measured
 }
 
-/// Passes on what happens at one node.
+/// Forwards one node's events to the run's recorder.
 struct Observer {
     number: usize,
     notes: Arc<Notes>,
@@ -129,13 +128,13 @@ struct Real<'a> {
     identities: Vec<NodeIdentity>,
     overlay: Overlay,
     nodes: Vec<Mutex<Option<Node>>>,
-    /// Each with what it had sent when it fell silent.
+    /// The silenced nodes, each with its traffic counters at the time that it was silenced.
     silent: Mutex<BTreeMap<usize, (Node, Sent)>>,
     /// The node that is number 0 in the profile.
     first: Mutex<usize>,
     /// Holds the data directories, if a node will be started later.
     folder: Option<TempDir>,
-    /// Held while a node starts or stops: it may write files, and is not in `nodes`.
+    /// Held while a node starts or stops, because it may then write files although it is not in `nodes`.
     changing: async_lock::Mutex<()>,
 }
 
@@ -212,7 +211,7 @@ impl<'a> Real<'a> {
         Ok(node)
     }
 
-    /// Tells every node's emulation which number of the profile is where.
+    /// Gives every node's link emulation the profile number of each peer's address.
     fn place(&self) {
         let mut parts: Vec<usize> = (0..self.size()).collect();
         parts.swap(0, *self.first.lock());
@@ -228,7 +227,7 @@ impl<'a> Real<'a> {
         }
     }
 
-    /// Stops all nodes side by side: each gives its peers a moment to hear of it.
+    /// Stops all nodes concurrently, because each waits briefly to notify its peers.
     async fn close(&self) {
         let mut nodes = self.all();
         nodes.extend(self.silent.lock().values().map(|(node, _)| node.clone()));
@@ -273,7 +272,7 @@ impl Testbed for Real<'_> {
         if at > self.now() {
             Timer::at(self.epoch + at.since(Time::START)).await;
         } else {
-            // Others take their turn even when the load is late.
+            // Let other tasks run even when the load is behind schedule.
             future::yield_now().await;
         }
     }
@@ -288,7 +287,7 @@ impl Testbed for Real<'_> {
             peer.ok_or(RunError::NotFormed)?;
         }
         link_all(&nodes).await?;
-        // The roster and the failure detector's news of each member must not be measured with the load.
+        // Wait for the roster's and the failure detector's initial gossip, so that it is not measured with the load.
         Timer::after(SETTLING_TIME_PER_NODE * nodes.len() as u32).await;
         let summary = |node: &Node| node.enter().shard().summary();
         let agree = || nodes.iter().all(|node| summary(node) == summary(&nodes[0])).then_some(());
@@ -366,6 +365,7 @@ impl Testbed for Real<'_> {
     }
 }
 
+/// Traffic counters: (message kind, count, bytes).
 type Sent = Vec<(&'static str, u64, u64)>;
 
 fn sent_by(node: &Node) -> Sent {
@@ -394,7 +394,7 @@ async fn link_all(nodes: &[Node]) -> Result<(), MeasureError> {
             nodes[at].dial(nodes[peer].address());
             dialled += 1;
         }
-        // Counting the links takes time too.
+        // Poll less often in a large cluster, because counting the links costs CPU time too.
         Timer::after(LOOK_INTERVAL * (1 + nodes.len() as u32 / 8)).await;
     }
 }
@@ -404,7 +404,7 @@ mod tests {
     use super::*;
     use crate::lab::plan::config::tests::small_config;
 
-    /// Programs spawn it on a multi-threaded executor.
+    /// The future must be `Send`, because programs spawn it on a multi-threaded executor.
     #[test]
     fn a_measurement_can_run_on_another_thread() {
         let config = CompareConfig { writes: 5, ..small_config() };

@@ -1,7 +1,8 @@
-//! One run of one point on a [`Testbed`]: form the cluster, apply the load, wait for agreement, judge.
+//! Drives one `compare` run on a [`Testbed`]: forms the cluster, applies the load, waits for convergence and evaluates
+//! the result.
 //!
-//! Stamps and version vectors mean something only within a shard, so each shard is judged against its own
-//! replicas. A cluster without a layout has one shard.
+//! Stamps and version vectors mean something only within a shard, so each shard is evaluated on its own replicas. A
+//! cluster without a layout has one shard.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -31,7 +32,7 @@ use crate::protocol::shard::Shard;
 /// How long the preferred primaries may take to take over before the load begins anyway.
 const HANDOVER_TIME_MAX: Duration = Duration::from_secs(2);
 
-/// The pause between two looks at the cluster is this share of the time waited so far, within these bounds.
+/// The pause between two polls is the time waited so far divided by this, within the bounds below.
 const LOOK_SHARE: u32 = 50;
 const LOOK_PAUSE_MIN: Duration = Duration::from_micros(250);
 const LOOK_PAUSE_MAX: Duration = Duration::from_millis(20);
@@ -63,7 +64,7 @@ pub(in crate::lab) async fn measure(
     }
 
     let first = placement.shards[0].primary(bed).unwrap_or(placement.shards[0].replicas[0]);
-    // Profiles, charts and exports count from the first primary.
+    // Profiles, charts and exports number the nodes starting at the first primary.
     let mut numbers: Vec<_> = (0..bed.size()).collect();
     numbers.swap(0, first);
     let mut down = notes.failure_order.clone();
@@ -161,6 +162,7 @@ async fn form(bed: &impl Testbed, point: &Point) -> Result<Placement, RunError> 
     Ok(placement)
 }
 
+/// Polls until the closure returns a value, or `within` has passed.
 pub(in crate::lab) async fn until<T>(
     bed: &impl Testbed,
     within: Duration,
@@ -177,7 +179,7 @@ pub(in crate::lab) async fn until<T>(
     }
 }
 
-/// Whether the running replicas of each shard hold the same.
+/// Whether the running replicas of each shard have converged.
 fn agree(hosts: &impl Hosts, placement: &Placement) -> bool {
     placement.shards.iter().all(|shard| {
         let summary = |it: &Shard, _| (!it.is_filling()).then(|| it.summary());
@@ -186,8 +188,8 @@ fn agree(hosts: &impl Hosts, placement: &Placement) -> bool {
     })
 }
 
-/// Takes the writes out of the run that a failed node took with it. Returns how many of them it had acknowledged.
-/// Strong mode promises to keep those, so there they stay, and count as lost.
+/// Removes from the run the writes that only a failed node holds. Returns how many of them were acknowledged. Strong
+/// mode promises to keep acknowledged writes, so there they stay in the run and count as lost.
 fn drop_stranded(
     hosts: &impl Hosts,
     point: &Point,
@@ -215,7 +217,7 @@ fn drop_stranded(
     stranded
 }
 
-/// Judges each shard if layouts are compared. Without shards, leaves the nodes' final states in `observed`.
+/// Evaluates each shard, if layouts are compared. Without shards, it stores the nodes' final states in `observed`.
 fn judge(
     hosts: &impl Hosts,
     point: &Point,
@@ -279,7 +281,7 @@ fn note_reads(reads: &[ReadBack], point: &Point, notes: &Notes, costs: Costs, ru
     let is_in_time = |it: &&Trace| {
         it.issued.zip(it.acked).is_some_and(|(issued, acked)| acked.0 <= issued + AVAILABLE_WITHIN)
     };
-    // A writer that reads back is served only by its read.
+    // A client that reads back its write counts as served through its read, so its write is not counted separately.
     let (issued, writers_served) = match point.conditions.reads_back {
         true => (result.acked, 0),
         false => (notes.reads.len(), run.traces.iter().filter(is_in_time).count()),

@@ -1,4 +1,4 @@
-//! Measures the network of a running cluster through one member.
+//! `link test`: measures the network of a running cluster through one member.
 //!
 //! 1. All pairs exchange single packets, for round trip and loss.
 //! 2. The nearest members find the fastest among them, the *hub*. Each member's rate is measured against it, both ways.
@@ -24,27 +24,28 @@ use crate::server::rpc::probe::{Command, Echoes, Outcome};
 use crate::server::rpc::{Request, Response};
 use crate::text::{distinguish, printable};
 
-/// The packets of all pairs together, and the most of one pair.
+/// The ping budget for all pairs together. `PAIR_PINGS_MAX` limits a single pair.
 const PINGS: usize = 15_000;
 const PAIR_PINGS_MAX: usize = 200;
 
 /// The time between two packets in the whole cluster: under 1 Mbit/s with their echoes.
 const PING_PAUSE: Duration = Duration::from_millis(2);
 
-/// The time of one transfer is this, divided by the members, within the bounds.
+/// One transfer lasts this time divided by the number of members, within the bounds below.
 const TRANSFERS_TIME: Duration = Duration::from_secs(16);
 const TRANSFER_TIME_MIN: Duration = Duration::from_millis(300);
 const TRANSFER_TIME_MAX: Duration = Duration::from_millis(700);
 
 const HUB_CANDIDATES: usize = 5;
 
-/// Two transfers keep 2.0 of their rates on a switch, and 1.0 on one medium.
+/// Two concurrent transfers share a medium if the fractions of their solo rates sum to less than this. The sum is 2.0
+/// on a switch, and 1.0 on one medium.
 const SHARED_BELOW: f64 = 1.4;
 
-/// Faster transfers may slow each other in the hub's processor.
+/// The highest rate that is tested for a shared medium. Faster transfers may slow each other in the hub's CPU.
 const MEDIUM_MBIT_MAX: f64 = 300.0;
 
-/// How long the members refuse other measurements after a renewal, and the time between two.
+/// How long the members refuse other measurements after each renewal of the reservation.
 const RESERVATION: Duration = Duration::from_secs(3);
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -58,7 +59,7 @@ struct Test<'a, R> {
     caller: &'a Caller<'a, R>,
     progress: &'a (dyn Fn(&str) + Sync),
     names: BTreeMap<NodeId, String>,
-    /// Both ways.
+    /// Each pair's path, stored under both orders of the pair.
     paths: BTreeMap<(NodeId, NodeId), Path>,
     network: Network,
 }
@@ -101,7 +102,7 @@ impl<R: Relay> Caller<'_, R> {
         self.ask(nodes.iter().map(|it| (*it, Command::Reserve(time))).collect()).await.map(drop)
     }
 
-    /// Returns only an error. A silent member does not delay the next renewal.
+    /// Renews the reservation until an error occurs. A silent member does not delay the next renewal.
     async fn keep_reserved<T>(&self, nodes: &[NodeId]) -> Result<T, AttachError> {
         Timer::after(RENEWAL_INTERVAL).await;
         loop {
@@ -151,7 +152,7 @@ impl<R: Relay> Test<'_, R> {
         Ok(Network { members, medium_mbit, ..self.network })
     }
 
-    /// The members that can take part, by name.
+    /// Returns the members that can take part, sorted by name.
     async fn find_members(&mut self, coordinator: NodeId) -> Result<Vec<NodeId>, AttachError> {
         let answers = self
             .caller
@@ -185,7 +186,7 @@ impl<R: Relay> Test<'_, R> {
         (self.progress)("round trips and loss");
         let size = nodes.len();
         let count = (2 * PINGS / (size * size)).clamp(3, PAIR_PINGS_MAX) as u16;
-        // Each pair once, and about as many for each member.
+        // Assign each pair to one of its members, so that all members ping about equally many peers.
         let peers = |at: usize| {
             Vec::from_iter(
                 (0..size)
@@ -223,7 +224,7 @@ impl<R: Relay> Test<'_, R> {
         Ok(())
     }
 
-    /// `None` without a direct link.
+    /// Summarizes a member's paths. Returns `None` if it has no direct link.
     fn member(&self, node: NodeId) -> Option<Member> {
         let paths = || self.paths.iter().filter(|it| it.0.0 == node).map(|it| it.1);
         let better_half = |of: fn(&Path) -> f64| {
@@ -248,7 +249,7 @@ impl<R: Relay> Test<'_, R> {
         let mut commands = Vec::new();
         for flow @ (from, to) in flows {
             let Some(path) = self.paths.get(flow) else { continue };
-            // A window needs some round trips to grow, but the whole test has its time.
+            // The congestion window needs some round trips to grow, but the test's total time is limited.
             let growing = Duration::from_secs_f64(20.0 * path.round_trip_ms / 1e3);
             let time = time.max(growing.min(TRANSFERS_TIME / self.names.len() as u32));
             commands.push((*to, Command::Fetch(*from, time)));
@@ -263,7 +264,8 @@ impl<R: Relay> Test<'_, R> {
         })))
     }
 
-    /// Leaves out the transfers that fail, so that one partner's failure is not held against the hub.
+    /// Returns the summed rate of concurrent transfers. Failed ones are omitted, so that one partner's failure does not
+    /// count against the hub.
     async fn total(&self, flows: &[(NodeId, NodeId)]) -> Result<Option<f64>, AttachError> {
         let rates = self.rates(flows, self.transfer_time()).await?;
         Ok(rates.into_iter().reduce(|sum, it| sum + it).map(rounded))
@@ -291,7 +293,8 @@ impl<R: Relay> Test<'_, R> {
             .unwrap_or(0)])
     }
 
-    /// The hub is measured against several members at once, since it may be faster than each.
+    /// Measures each member's rates against the hub. The hub is measured against several members at once, since it may
+    /// be faster than each.
     async fn measure_rates(
         &self,
         hub: NodeId,
@@ -317,7 +320,7 @@ impl<R: Relay> Test<'_, R> {
         Ok(())
     }
 
-    /// Without the hub, every transfer would fail.
+    /// Fails if the hub has dropped out, because every transfer would then fail.
     async fn check_hub(&self, hub: NodeId) -> Result<(), AttachError> {
         let answer = self.caller.ask(vec![(hub, Command::Levels)]).await?.pop().flatten();
         answer.map(drop).ok_or_else(|| {
@@ -328,7 +331,8 @@ impl<R: Relay> Test<'_, R> {
         })
     }
 
-    /// Marks the members that share a medium with the slowest sender, or else with a middling one. Returns its rate.
+    /// Marks the members that share a medium with the slowest sender, or else with the median one. Returns the medium's
+    /// rate.
     async fn find_medium(
         &self,
         hub: NodeId,
@@ -353,7 +357,8 @@ impl<R: Relay> Test<'_, R> {
                 ));
                 let both =
                     self.rates(&[(*anchor, hub), (hub, *node)], self.transfer_time()).await?;
-                // On a medium both lose. If only one does, its acknowledgements have queued behind the other.
+                // On a shared medium both transfers slow down. If only one does, its acknowledgements have queued
+                // behind the other.
                 let kept =
                     <[f64; 2]>::try_from(both).ok().map(|it| [it[0] / sends, it[1] / receives]);
                 if kept
@@ -376,7 +381,8 @@ impl<R: Relay> Test<'_, R> {
         self.find_lossy_medium(hub, members).await
     }
 
-    /// Loss can keep two transfers from filling a medium. So the hub sends to several members while they send to it.
+    /// Detects a lossy medium, which two transfers may fail to saturate. The hub sends to several members while they
+    /// send to it.
     async fn find_lossy_medium(
         &self,
         hub: NodeId,

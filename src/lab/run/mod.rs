@@ -1,7 +1,7 @@
-//! Carries out one point, and records what happens to each write.
+//! Runs one `Point` (one combination of a comparison's parameters), and records what happens to each write.
 //!
-//! `driver` and `clients` use a `testbed` of real or simulated nodes. `attached` measures peers that already run, `outside`
-//! other stores, and `program` nodes that the user wrote.
+//! `driver` and `clients` use a `testbed` of real or simulated nodes. `attached` measures peers that already run,
+//! `outside` other stores, and `program` nodes that the user wrote.
 
 pub(crate) mod attached;
 pub(super) mod clients;

@@ -13,14 +13,15 @@ use crate::protocol::stamp::Stamp;
 use crate::protocol::time::Time;
 use crate::protocol::version::VersionVector;
 
+/// The state of one run, shared by the driver, the clients and the nodes' observers.
 pub(in crate::lab) struct Notes {
     pub(in crate::lab) run: usize,
     pub(in crate::lab) workload: Workload,
-    /// Spares the first nodes of `failure_order`.
+    /// The planned writes. None is issued at a node that `--down` stops.
     pub(in crate::lab) plan: Vec<PlannedWrite>,
-    /// When, where and what the clients of a mix read.
+    /// The planned reads of a mixed workload.
     pub(in crate::lab) reads: Vec<PlannedWrite>,
-    /// The nodes in the order in which `--down` takes them.
+    /// The nodes in the order in which `--down` stops them.
     pub(in crate::lab) failure_order: Vec<usize>,
     pub(in crate::lab) recorder: Recorder,
     /// The writes that lost to a concurrent one, by key number and stamp: stamps repeat across shards.

@@ -1,4 +1,4 @@
-//! Carries out the chosen faults of a run.
+//! Injects the scheduled node failures of a `compare` run.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use crate::protocol::profile::Fault;
 /// Each fault with the node that it hits, by the testbed's numbers.
 pub(in crate::lab) struct Outages(Mutex<Vec<(usize, Fault)>>);
 
-/// The node of each fault, if the primary is always the first of `replicas` that is up.
+/// Predicts the node that each fault hits, assuming that the primary is always the first of `replicas` that is up.
 pub(crate) fn victims(mut faults: Vec<Fault>, replicas: &[usize]) -> Vec<(usize, Fault)> {
     faults.sort_by_key(|it| (it.start, it.node.is_none()));
     let mut hit = Vec::new();
@@ -29,7 +29,8 @@ fn is_down(faults: &[(usize, Fault)], node: usize, at: Duration) -> bool {
 }
 
 impl Outages {
-    /// `nodes` has the node for each number of the profile. Those that are `down` throughout stay so.
+    /// Resolves the point's faults. `nodes` maps profile numbers to testbed numbers. The nodes in `down` stay down for
+    /// the whole run.
     pub(in crate::lab) fn new(
         point: &Point,
         nodes: &[usize],
@@ -51,7 +52,8 @@ impl Outages {
         self.0.lock().iter().all(|(victim, _)| *victim != node)
     }
 
-    /// Ends after the last failure or return. Returns the most voters of one shard that were down at once.
+    /// Applies the faults on schedule, until the last failure or recovery. Returns the most voters of one shard that
+    /// were down at once.
     pub(in crate::lab) async fn apply(&self, bed: &impl Testbed, placement: &Placement) -> usize {
         let changes = |(_, it): &(usize, Fault)| [it.start, it.end().unwrap_or(it.start)];
         let times: BTreeSet<_> = self.0.lock().iter().flat_map(changes).collect();

@@ -26,7 +26,8 @@ use crate::protocol::stamp::{Epoch, Lamport, Stamp};
 use crate::server::rpc::probe::{key_name, key_prefix};
 use crate::text::printable;
 
-/// Connections to the first server: more for a distant one. With more writes in flight, the report shows issue lag.
+/// The fewest connections to the first server. A distant server gets more. If more writes are due than there are
+/// connections, the report shows issue lag.
 pub(in crate::lab) const WRITERS_MIN: usize = 16;
 const WRITERS_MAX: usize = 512;
 
@@ -72,7 +73,7 @@ impl FromStr for Store {
             let mut url =
                 url.filter(|it| matches!(it.scheme(), "redis" | "rediss")).ok_or_else(expected)?;
             servers.push(Client::open(url.clone()).map_err(|_| expected())?);
-            // Connecting reports a name that does not resolve.
+            // A name that does not resolve is reported later, when connecting.
             let own = url.socket_addrs(|| Some(6379)).unwrap_or_default();
             if let Some(twice) = own.iter().find(|it| addresses.contains(*it)) {
                 return Err(format!(
@@ -80,7 +81,7 @@ impl FromStr for Store {
                 ));
             }
             addresses.extend(own);
-            // `redis-cli` takes a user name without a password for the password.
+            // `redis-cli` treats a user name without a password as the password, so hide that too.
             let hidden = match url.password() {
                 Some(_) => url.set_password(Some("PASSWORD")),
                 None => url.set_username(""),
@@ -110,7 +111,7 @@ impl Store {
         point
     }
 
-    /// Makes run number `run`. Blocks.
+    /// Performs run number `run`. Blocks.
     pub(crate) fn measure(&self, point: &Point, run: usize) -> Result<Run, String> {
         let workload = point.config.workload(1, run);
         let plan: Vec<_> =
@@ -140,7 +141,7 @@ impl Store {
     /// Opens enough connections for bursts of twice the `rate`.
     fn connect_writers(&self, rate: f64) -> Result<Vec<Connection>, String> {
         let (mut first, began) = (self.connect(0)?, Instant::now());
-        // A refusal takes a round trip too, and the first write reports it.
+        // Measure the round trip. An error reply does that too, and the first write will report the error.
         let _ = cmd("PING").exec(&mut first);
         let in_flight = (2.0 * rate * began.elapsed().as_secs_f64()) as usize;
         let each = (WRITERS_MIN + in_flight).min(WRITERS_MAX) / WRITERS_MIN;
@@ -171,12 +172,12 @@ impl Store {
     }
 }
 
-/// What one server showed of one write.
+/// The results of polling one server for one write.
 #[derive(Clone, Copy, Default)]
 struct Sighting {
-    /// When the last poll began that missed it.
+    /// The start of the last poll that missed the write.
     missed: Option<Duration>,
-    /// When a poll returned it, and how much earlier it may have arrived.
+    /// When a poll returned the write, and how much earlier it may have arrived.
     seen: Option<(Duration, Duration)>,
 }
 
@@ -196,7 +197,7 @@ struct Trial<'a> {
 }
 
 impl Trial<'_> {
-    /// Returns what each server but the first showed of each write.
+    /// Issues the writes and polls for them. Returns the sightings of each write, for each server but the first.
     fn run(
         &self,
         writers: Vec<Connection>,
@@ -240,7 +241,7 @@ impl Trial<'_> {
             thread::sleep(write.at.saturating_sub(self.start.elapsed()));
             let issued = self.start.elapsed();
             self.recorder.issued(write.index, issued);
-            // A reader that has failed says so itself.
+            // Ignore a closed channel: a failed reader returns its own error.
             readers
                 .iter()
                 .for_each(|reader| reader.send((write.index, issued)).unwrap_or_default());

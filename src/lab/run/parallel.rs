@@ -1,4 +1,4 @@
-//! Independent runs on all processors at once, their results in the order of their numbers.
+//! Runs independent jobs on all cores, and delivers their results in job order.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -6,13 +6,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc;
 use std::thread;
 
-/// How many results of each thread may wait to be taken.
+/// The capacity of the result queue, per thread.
 const WAITING_MAX: usize = 64;
 
-/// Does the jobs `0..count` and hands what comes of each to `each`, in their order, until that breaks off.
+/// Runs the jobs `0..count` in parallel, and passes each result to `each` in job order, until `each` returns `Break`.
 ///
 /// # Panics
-/// When a job does.
+/// If a job panics.
 pub fn in_order<T: Send>(
     count: u64,
     job: impl Fn(u64) -> T + Sync,
@@ -23,7 +23,7 @@ pub fn in_order<T: Send>(
     let (done, results) = mpsc::sync_channel(threads * WAITING_MAX);
     let work = |done: mpsc::SyncSender<(u64, T)>| loop {
         let number = next.fetch_add(1, Ordering::Relaxed);
-        // Nobody takes results any more once `each` has broken off.
+        // Sending fails once `each` has returned `Break`.
         if number >= count || done.send((number, job(number))).is_err() {
             return;
         }

@@ -1,8 +1,8 @@
-//! Simulated nodes for a run: the same clients, protocol and judgement as on real nodes, in virtual time.
-//! Time advances only while every client waits.
+//! Simulated nodes for a run: the same clients, protocol and evaluation as on real nodes, in virtual time. Time
+//! advances only while every client waits.
 //!
-//! Handling takes no time here, so in eventual mode an acknowledgement is immediate, and what is
-//! measured is the protocol over the links. The same seed gives the same numbers on every machine.
+//! Processing takes no time here, so in eventual mode an acknowledgement is immediate, and what is measured is the
+//! protocol over the links. The same seed gives the same numbers on every machine.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -37,7 +37,7 @@ use crate::sim::experiment::Experiment;
 use crate::sim::plan::{Settings, StrongSettings};
 use crate::sim::rig::{Extras, Heard, Rig};
 
-/// Makes run number `run` of one configuration.
+/// Performs run number `run` of one configuration.
 pub fn measure(config: &CompareConfig, configuration: &Configuration, run: usize) -> RunResult {
     measure_point(&Point::new(config, configuration), run)
         .expect("only shards can fail to form")
@@ -143,7 +143,7 @@ impl State {
         }
     }
 
-    /// Takes in what has just happened at a node.
+    /// Processes the events and replies from a node's last step, and wakes the clients that wait for them.
     fn hear(&mut self, notes: &Notes, node: usize) {
         let now = self.rig.now();
         for id in self.layout.ids() {
@@ -198,7 +198,7 @@ impl Simulated<'_> {
         poll_fn(poll).await
     }
 
-    /// Does something at a node.
+    /// Applies an action to the simulation, then processes the node's output.
     fn act(&self, node: usize, act: impl FnOnce(&mut Rig)) {
         let mut state = self.state.borrow_mut();
         act(&mut state.rig);
@@ -277,7 +277,7 @@ impl Testbed for Simulated<'_> {
         self.write(node, b"APPEND", key, value).await
     }
 
-    /// Asks the peers as a server does. A node that lacks the shard pays a round trip to a replica.
+    /// Queries the peers as a server does. At a node that lacks the shard, a round trip to a replica is added.
     async fn wait_copies(&self, node: usize, written: Written, count: usize, replicas: &[usize]) {
         let is_holder = |it: &&usize| {
             self.look(**it, written.shard, |shard, _| shard.holds(written.dot)) == Some(true)

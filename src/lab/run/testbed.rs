@@ -44,10 +44,10 @@ pub(in crate::lab) trait Testbed: Hosts {
 
     async fn sleep_until(&self, at: Time);
 
-    /// Waits until the initiators are linked with each other.
+    /// Waits until the initial nodes are linked with each other.
     async fn link(&self) -> Result<(), RunError>;
 
-    /// Starts the profile's timetable. In its numbers, `first` is node 0.
+    /// Starts the profile's schedule. Node `first` becomes the profile's node 0.
     fn begin(&self, first: usize);
 
     async fn set(&self, node: usize, key: &[u8], value: &[u8]) -> Option<Written>;
@@ -66,10 +66,10 @@ pub(in crate::lab) trait Testbed: Hosts {
     /// `QUORUMOR.WAITFOR` at a replica.
     async fn wait_visible(&self, node: usize, written: Written);
 
-    /// Silences a node without notice, or lets it go on. A silent node does not count as running.
+    /// Cuts a node off without warning, or reconnects it. A silenced node does not count as running.
     fn silence(&self, node: usize, is_silent: bool);
 
-    /// Ends a node in order. It keeps its data.
+    /// Shuts a node down cleanly. It keeps its data.
     async fn stop(&self, node: usize);
 
     /// Starts a node, and returns as it dials the others.

@@ -1,14 +1,12 @@
-//! Holding a comparison against an earlier one.
+//! `--baseline`: compares the results with those of an earlier report.
 //!
-//! Configurations are matched when they were asked to do the same thing (see
-//! [`RunResult::same_configuration`]); seeds and numbers of writes may differ. What is shown is the
-//! ratio of medians over runs, now to then: 2.00 is twice as much. Timings from two invocations on a
-//! busy machine differ by 15 to 25 % without any cause, so a ratio is called *clear* only if both
-//! sides have at least [`RUNS_CLEAR`] runs whose ranges do not touch.
+//! Configurations are matched when they have the same parameters (see [`RunResult::same_configuration`]); seeds and
+//! numbers of writes may differ. The report shows the ratio of the medians over runs, current to baseline: 2.00 is
+//! twice as much. Timings from two invocations on a busy machine differ by 15 to 25 % without any cause, so a ratio is
+//! called *clear* only if both sides have at least [`RUNS_CLEAR`] runs whose ranges do not overlap.
 //!
-//! Too few samples give no verdict: a p99 of fewer than [`SAMPLES_MIN`] writes is only their
-//! maximum. Then, or if nothing matches, the comparison says so (exit code 8) and shows what it
-//! has.
+//! Too few samples give no verdict: a p99 of fewer than [`SAMPLES_MIN`] writes is only their maximum. Then, or if
+//! nothing matches, the comparison says so (exit code 8) and shows what it has.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -23,12 +21,12 @@ use crate::lab::results::statistics::{Spread, ratio};
 use crate::protocol::profile::{Ports, Profile};
 use crate::text;
 
-/// Fewer writes than this, over all runs of a configuration, are too few: below it nearest rank
-/// makes p99 the maximum.
+/// The fewest writes, over all runs of a configuration, for a verdict. With fewer, the p99 by nearest rank is the
+/// maximum.
 pub const SAMPLES_MIN: usize = 100;
 
-/// With fewer runs than this on either side no difference is clear: two ranges of two runs each
-/// fail to touch by chance once in three times, of three each once in ten.
+/// The fewest runs on each side for a difference to be clear. By chance alone, the ranges are disjoint one time in
+/// three with two runs each, and one time in ten with three.
 pub const RUNS_CLEAR: usize = 3;
 
 /// The largest baseline file that is read: a run takes about 2 kB, or up to 40 kB with plot data.
@@ -40,25 +38,25 @@ pub struct Baseline {
     runs: Vec<Run>,
 }
 
-/// One configuration, now and then.
+/// One configuration's current and baseline results.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Match {
-    /// Now.
+    /// The current results.
     pub now: Summarised,
-    /// Then.
+    /// The baseline's results.
     pub before: Summarised,
 }
 
-/// A number now and then.
+/// The change of one metric relative to the baseline.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Change {
-    /// How many times greater it is; `None` where one of the two was not reached, or only the earlier one is zero.
+    /// The current value divided by the baseline's. `None` if either was not reached, or only the baseline's is zero.
     pub ratio: Option<f64>,
-    /// Whether the runs of the two do not overlap at all.
+    /// Whether both sides have enough runs, and their ranges do not overlap.
     pub clear: bool,
 }
 
-/// Says why a baseline cannot be read.
+/// Why a baseline cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub enum BaselineError {
     /// The file cannot be read.
@@ -66,7 +64,7 @@ pub enum BaselineError {
     Read {
         /// The file.
         path: PathBuf,
-        /// What the system said.
+        /// The I/O error.
         #[source]
         source: std::io::Error,
     },
@@ -107,7 +105,7 @@ impl Baseline {
         Ok(Self { runs })
     }
 
-    /// A baseline of runs that are at hand.
+    /// Creates a baseline from runs in memory.
     pub fn of(runs: Vec<RunResult>) -> Self {
         Self { runs: runs.into_iter().map(Run::from).collect() }
     }
@@ -124,8 +122,8 @@ impl Baseline {
         grouped(runs).into_iter().zip(summarised(runs)).map(pair).collect()
     }
 
-    /// Makes run number `run` of `point` the experiment that the baseline measured, where the same flags once meant
-    /// another. Returns a note for each change.
+    /// Adjusts run number `run` of `point` to match the baseline's experiment, where an earlier release gave the same
+    /// flags another meaning. Returns a note for each adjustment.
     pub(crate) fn align(&self, point: &mut Point, run: usize) -> Vec<&'static str> {
         let (config, profile, mut notes) =
             (&mut point.config, &mut point.configuration.profile, Vec::new());
@@ -182,7 +180,7 @@ impl Baseline {
         &self.runs
     }
 
-    /// The earlier runs that were asked to do the same.
+    /// Returns the baseline's runs with the same parameters.
     pub(in crate::lab) fn like(&self, run: &RunResult, detail: &Detail) -> Vec<Run> {
         let same = self.with(run, detail);
         if !same.is_empty() {
@@ -210,8 +208,8 @@ impl Baseline {
     }
 }
 
-/// Takes each number of the load from the baseline's runs of the same kind, unless it is typed or one of them has it
-/// already. Returns the flags that changed, with their values.
+/// Copies each load parameter from the baseline's runs of the same kind, unless the user has set it or one of those
+/// runs already has the current value. Returns the flags that changed, with their values.
 pub(crate) fn adopt_load(
     config: &mut CompareConfig,
     axes: &Axes,
@@ -303,7 +301,7 @@ mod tests {
         assert_eq!(change(runs([3, 5, 6])), Change { ratio: Some(2.5), clear: false });
     }
 
-    /// One run against one run has a ratio but nothing is clear.
+    /// Two single runs have a ratio, but it is never marked as clear.
     #[test]
     fn single_runs_are_never_clearly_different() {
         let found = Baseline::of(vec![sample_run(0, 1)]).matches(&[sample_run(0, 3)]);
@@ -325,7 +323,7 @@ mod tests {
         }
     }
 
-    /// A missing file, and one that is something else, are told apart.
+    /// A missing file and a malformed one give different errors.
     #[test]
     fn unreadable_baselines_are_named() {
         let directory = tempfile::tempdir().unwrap();

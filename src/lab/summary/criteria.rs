@@ -1,4 +1,4 @@
-//! The numbers by which rows are compared.
+//! The metrics by which a report's rows are compared, and their formatting.
 
 use crate::lab::format::{bytes, number, share, short};
 use crate::lab::results::convergence;
@@ -7,7 +7,7 @@ use crate::lab::results::statistics::Spread;
 use crate::lab::summary::row::{Row, pooled};
 use crate::text::counted;
 
-/// A p99 is a finding if it is this many times the median, and long enough for a person to notice.
+/// A p99 gets its own column if it is this many times the median, and long enough for a person to notice.
 const TAIL_FACTOR: f64 = 5.0;
 const TAIL_MS_MIN: f64 = 100.0;
 
@@ -17,7 +17,7 @@ pub(in crate::lab) struct Metric {
     pub(in crate::lab) unit: &'static str,
     pub(in crate::lab) of: fn(&Row) -> Spread,
     pub(in crate::lab) theory: fn(&Row) -> Option<f64>,
-    /// The p99 of a median.
+    /// The matching p99 metric, if this one is a median.
     tail: Option<&'static Metric>,
 }
 
@@ -39,7 +39,8 @@ pub(in crate::lab) const READER: Metric = Metric {
     tail: Some(&metric("Reader's p99", "ms", |row| row.spread(|it| it.read_p99_ms))),
     ..metric("Reader's wait", "ms", |row| row.spread(|it| it.read_p50_ms))
 };
-/// A write waits less than one interval for its first round, so this counts the rounds that it takes part in.
+/// The convergence time in round intervals, rounded up. A write waits less than one interval for its first round, so
+/// this counts the rounds that it takes part in.
 pub(in crate::lab) const ROUNDS: Metric = Metric {
     theory: |row| {
         // The formulas assume that an exchange, of up to four messages, ends within its round.
@@ -127,7 +128,7 @@ pub(in crate::lab) fn range(spread: Spread) -> String {
 }
 
 impl Metric {
-    /// Infinite if it was not reached; `None` if it was not measured.
+    /// Returns the row's value. It is infinite if the percentile was not reached, and `None` if it was not measured.
     pub(in crate::lab) fn value(&self, row: &Row) -> Option<f64> {
         let has_unserved = !row.totals.complete
             || row.totals.measures.pairs_available_percent.is_some_and(|it| it < 100.0);
@@ -137,7 +138,7 @@ impl Metric {
             .or((self.unit == "ms" && has_unserved && applies).then_some(f64::INFINITY))
     }
 
-    /// The p99, if the median would hide it in any of `rows`.
+    /// Returns the p99 metric, if the median would hide a long tail in any of `rows`.
     pub(in crate::lab) fn notable_tail(&self, rows: &[&Row]) -> Option<Self> {
         let tail = *self.tail?;
         let is_notable = |row: &&Row| {
@@ -163,7 +164,7 @@ impl Metric {
         }
     }
 
-    /// The figure, and what theory expects.
+    /// Formats the row's value, followed by the theoretical value if there is one.
     pub(in crate::lab) fn text(&self, row: &Row) -> String {
         let theory = (self.theory)(row).filter(|it| *it > 0.0);
         self.figure(row) + &theory.map_or(String::new(), |it| format!(" (theory {})", short(it)))

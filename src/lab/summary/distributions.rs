@@ -1,4 +1,5 @@
-//! The curves of a row over all its plotted runs, each run with the same weight. A point is a time in ms and a percentage.
+//! Computes a row's distribution curves for charts, weighting all its plotted runs equally. Each point is a time in ms
+//! and a percentage.
 
 use crate::lab::results::finished::Run;
 use crate::lab::results::plots::Plots;
@@ -9,7 +10,8 @@ pub(in crate::lab) fn acknowledged(row: &Row) -> Vec<(f64, f64)> {
     or_known(pooled(row, |it| &it.ack_ms, |_| 1.0), row.summary.ack_ms)
 }
 
-/// Plot data covers the acknowledged writes, so the curve ends at their share.
+/// Returns the cumulative distribution of the convergence time. Plot data covers only acknowledged writes, so the curve
+/// ends at their share.
 pub(in crate::lab) fn converged(row: &Row) -> Vec<(f64, f64)> {
     let acked = |run: &Run| run.result.acked as f64 / run.result.writes.max(1) as f64;
     or_known(pooled(row, |it| &it.issue_to_all_ms, acked), row.totals.issue_to_all_ms)
@@ -54,7 +56,7 @@ fn pooled(row: &Row, pick: fn(&Plots) -> &Vec<f64>, share: fn(&Run) -> f64) -> V
     start.into_iter().chain(steps).map(add).collect()
 }
 
-/// Without plot data, four percentiles are known.
+/// Falls back to the summary's four percentiles if there is no plot data.
 fn or_known(curve: Vec<(f64, f64)>, times: Percentiles) -> Vec<(f64, f64)> {
     if !curve.is_empty() {
         return curve;

@@ -38,7 +38,7 @@ impl Lecture {
         }
     }
 
-    /// Takes what `compare NAME --json` writes.
+    /// Adds one question's report, as written by `compare NAME --json`.
     pub(crate) fn add(&mut self, json: String) {
         self.questions.push(RawValue::from_string(json).expect("a report's own JSON"));
     }

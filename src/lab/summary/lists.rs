@@ -1,4 +1,5 @@
-//! The lists that a comparison ran through, found from its rows, so that a saved report has them too.
+//! Finds which parameters a comparison varied. Each is called a *list*, because its flag takes a list of values, as in
+//! `--nodes 3,5`. They are derived from the rows, so this also works for a saved report.
 
 use crate::lab::summary::row::{Row, split_by};
 use crate::lab::summary::sweep::Swept;
@@ -7,7 +8,7 @@ use crate::text::{counted, printable};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::lab) enum List {
     Voters,
-    /// Also the programs and stores.
+    /// The consistency mode, or the name of a user's program or an external store.
     Mode,
     Strategy,
     Profile,
@@ -44,7 +45,8 @@ const LISTS: [List; 17] = [
 ];
 
 impl List {
-    /// Those with more than one value. Sizes that follow from the voters are no list.
+    /// Returns the lists with more than one value in `rows`. The cluster size is left out if it just follows the number
+    /// of voters.
     pub(in crate::lab) fn among(rows: &[&Row]) -> Vec<Self> {
         let all_vote =
             rows.iter().all(|it| it.totals.conditions.voters_wanted == Some(it.summary.nodes));
@@ -52,7 +54,7 @@ impl List {
         lists.filter(|list| list.values(rows).len() > 1).collect()
     }
 
-    /// `None` if the row does not depend on this list.
+    /// Returns the row's value as text, or `None` if the row does not depend on this list.
     pub(in crate::lab) fn value(self, row: &Row) -> Option<String> {
         let conditions = &row.totals.conditions;
         match self {
@@ -84,7 +86,7 @@ impl List {
         split_by(values, String::clone).into_iter().map(|it| it.0).collect()
     }
 
-    /// The value that an answer speaks of, if the list has those that `compare` takes by default.
+    /// If the list has exactly `compare`'s two default values, returns the one that an answer reports on.
     pub(in crate::lab) fn usual(self, rows: &[&Row]) -> Option<&'static str> {
         let [usual, other] = match self {
             Self::Mode => ["eventual", "strong"],

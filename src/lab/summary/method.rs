@@ -107,7 +107,7 @@ pub(in crate::lab) fn method(rows: &[Row]) -> Option<String> {
     ))
 }
 
-/// What decides the figures of rows that rely on rounds, if there are any.
+/// Returns a note on the flags that determine the figures of rows without eager push, if there are such rows.
 pub(in crate::lab) fn batching(rows: &[Row]) -> &'static str {
     if !rows.iter().any(|it| it.runs[0].result.relies_on_rounds()) {
         return "";

@@ -1,4 +1,4 @@
-//! Groups runs into rows, and judges them: caveats, thresholds and baselines.
+//! Groups runs into rows, and evaluates them: caveats, thresholds and baselines.
 
 pub mod baseline;
 pub(super) mod criteria;

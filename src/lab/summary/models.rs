@@ -1,4 +1,5 @@
-//! What two runs of one configuration may differ in, so that their ratio is not the program's doing.
+//! Detects differences in set-up between two reports' runs of one configuration. With such a difference, their ratio
+//! does not reflect a change in the software.
 
 use crate::lab::format::listed;
 use crate::lab::results::finished::Run;
@@ -6,13 +7,13 @@ use crate::lab::results::finished::Run;
 const REPEATED: &str = "all large values were equal and travelled only once, as before 0.9.0, so its times and bytes \
     are too low. Measure it again.";
 
-/// The warning about a report of an earlier release. A current one has its own note.
+/// Returns a warning if a report from before 0.9.0 repeated one large value. A current report stores its own note.
 pub(super) fn repeated_values(runs: &[Run]) -> Option<String> {
     let is_affected = |run: &Run| run.has_repeated_values() && !run.detail.equal_values;
     runs.iter().any(is_affected).then(|| format!("In this report {REPEATED}"))
 }
 
-/// Sentences on the differences. A number that an old report lacks is no difference.
+/// Describes the differences in sentences. A parameter that an old report lacks does not count as one.
 pub(super) fn differences(one: &Run, other: &Run) -> Vec<String> {
     let differ = |of: fn(&Run) -> f64| of(one) != of(other) && of(one) > 0.0 && of(other) > 0.0;
     let one_has = |has: fn(&Run) -> bool| has(one) != has(other);

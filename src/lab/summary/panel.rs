@@ -16,7 +16,7 @@ const FAILURES_SHOWN_MAX: usize = 5;
 /// The rows that differ only in their layout.
 pub(in crate::lab) struct Panel<'a> {
     pub(in crate::lab) title: String,
-    /// At least one.
+    /// Never empty.
     pub(in crate::lab) columns: Vec<(&'a Row, &'a Footprint)>,
 }
 
@@ -24,7 +24,7 @@ pub(in crate::lab) struct Panel<'a> {
 pub(in crate::lab) struct Line {
     pub(in crate::lab) label: String,
     pub(in crate::lab) cells: Vec<String>,
-    /// Whether it belongs to the last line that is not a part.
+    /// Whether this is a sub-item of the preceding top-level line.
     pub(in crate::lab) is_part: bool,
 }
 
@@ -65,7 +65,8 @@ impl<'a> Panel<'a> {
             self.line("Acknowledged within 1 s (%)", |row, _| row.available()),
             self.line("Stale reads (%)", |row, _| row.stale()),
         ];
-        // The kinds of messages are counted per write, which would charge the reads to the writes.
+        // Omit the breakdown of messages if there are reads: it is per write, so it would charge the reads to the
+        // writes.
         lines.retain(|line| !(has_reads && line.is_part));
         if self.columns.iter().any(|(row, _)| row.has_conflicts()) {
             lines.push(self.line("Conflicts (% of writes)", |row, _| row.conflicts_share()));
@@ -115,7 +116,7 @@ fn worst(availability: &Availability) -> String {
     format!("{bound}{}", percent(availability.worst_percent))
 }
 
-/// One decimal place. Only all keys show as 100, and only none as 0.
+/// Formats a percentage with one decimal place, without ever rounding to 0 or 100.
 fn percent(share: f64) -> String {
     match share {
         ..=0.0 => "0".to_owned(),

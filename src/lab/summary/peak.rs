@@ -11,7 +11,7 @@ use crate::lab::run::peak::cores;
 use crate::protocol::transfer::VALUE_BYTES_MIN;
 use crate::text::counted;
 
-/// Tells this report from the others of `compare --json`.
+/// The `kind` that distinguishes this report from the others of `compare --json`.
 pub(super) const KIND: &str = "peak";
 
 /// The load fills the cores by itself, so only the share of other processes shows a busy machine.
@@ -74,7 +74,8 @@ impl Report {
         self.notes.iter().cloned().chain(busy).chain(repeated).collect()
     }
 
-    /// Whether a release that repeated its values wrote large ones. Only the command records their size.
+    /// Whether the report comes from a release that repeated its values, and used large ones. Only the command line
+    /// records their size.
     fn has_repeated_values(&self) -> bool {
         let size = self.command.split(' ').skip_while(|it| *it != "--values").nth(1);
         matches!(self.version.as_str(), "0.7.0" | "0.8.0")

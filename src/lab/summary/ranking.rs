@@ -13,7 +13,7 @@ pub(in crate::lab) fn beats(metric: Metric, one: &Row, other: &Row) -> bool {
         && ranges.is_some_and(|(one, other)| one[1] < other[0])
 }
 
-/// The row that beats the other, and then that other.
+/// Returns the winner and the loser, if one row clearly beats the other.
 pub(in crate::lab) fn winner<'a>(
     metric: Metric,
     one: &'a Row,
@@ -29,7 +29,7 @@ pub(in crate::lab) fn against(metric: Metric, one: &Row, other: &Row) -> String 
     format!("{} against {other}", bare.unwrap_or(&one))
 }
 
-/// `one` divided by `other`, unless either is 0 or left work undone.
+/// Returns `one` divided by `other`, unless either is 0 or incomplete.
 pub(in crate::lab) fn ratio(metric: Metric, one: &Row, other: &Row) -> Option<f64> {
     let ratio = metric.value(one)? / metric.value(other)?;
     (ratio.is_normal() && one.totals.complete && other.totals.complete).then_some(ratio)

@@ -10,7 +10,7 @@ use crate::lab::summary::criteria::{
 use crate::lab::summary::row::Row;
 use crate::lab::table;
 
-/// The note on ratios of which only one side is timed by dots.
+/// The note for a pair of reports of which only one times arrivals by dots; see `ReachedBy`.
 const BY_STAMP: &str = "The ratios use the definition of reports before version 7 on both sides: a \
     write counts as present wherever its key has a higher stamp. Save a new report to compare the corrected times.";
 
@@ -19,7 +19,7 @@ const BY_STAMP: &str = "The ratios use the definition of reports before version 
 pub(in crate::lab) struct Pair {
     pub(in crate::lab) now: Row,
     pub(in crate::lab) before: Row,
-    /// Whether one of them has fallen back to its times by stamps.
+    /// Whether one row uses its stamp-based times, to match the other's definition.
     is_by_stamp: bool,
 }
 
@@ -35,13 +35,13 @@ impl Pair {
         }
     }
 
-    /// What a reader of the ratios must know.
+    /// Returns the caveats on this pair's ratios.
     pub(in crate::lab) fn notes(&self) -> impl Iterator<Item = String> {
         let models = super::models::differences(&self.now.runs[0], &self.before.runs[0]);
         models.into_iter().chain(self.is_by_stamp.then(|| BY_STAMP.to_owned()))
     }
 
-    /// A row that left work undone would look faster and cheaper, so it has no ratio.
+    /// Formats the ratio of one metric. An incomplete row would look faster and cheaper, so it has no ratio.
     pub(in crate::lab) fn cell(&self, metric: &Metric) -> String {
         match self.is_complete() {
             true => change(Change::between((metric.of)(&self.now), (metric.of)(&self.before))),
@@ -70,7 +70,7 @@ impl Ratios {
         };
         let axes: Vec<_> =
             a.first().into_iter().chain(b.first()).flat_map(|row| &row.swept).collect();
-        // A file's only program is taken for a version of the other's, whatever its command.
+        // If each file has exactly one program, treat them as two versions of it, whatever their commands.
         let programs = |rows: &[Row]| {
             BTreeSet::from_iter(rows.iter().flat_map(|it| &it.totals.conditions.program)).len()
         };

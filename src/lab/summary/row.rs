@@ -28,16 +28,17 @@ use crate::text::printable;
 pub(crate) struct Row {
     pub(in crate::lab) summary: Summarised,
     pub(in crate::lab) totals: Totals,
-    /// At least one.
+    /// Never empty.
     pub(in crate::lab) runs: Vec<Run>,
-    /// Whether the clock distinguishes this row from others, or from the default.
+    /// Whether labels include the clock, because it differs between rows or from the default.
     pub(in crate::lab) names_clock: bool,
-    /// The same for the topology, and for the numeric axes.
+    /// Whether labels include the topology, for the same reasons. `swept` lists the numeric axes that they include.
     pub(in crate::lab) names_topology: bool,
     pub(in crate::lab) swept: Vec<Swept>,
 }
 
-/// The fields that later formats add to a configuration: over runs, counts are summed and bounds maximised.
+/// The fields that later report formats add to a configuration's summary. Counts are summed over the runs, and bounds
+/// take the maximum.
 #[derive(Debug, Clone, Serialize)]
 pub(in crate::lab) struct Totals {
     pub(in crate::lab) clock: Clock,
@@ -48,7 +49,7 @@ pub(in crate::lab) struct Totals {
     pub(in crate::lab) complete: bool,
     /// The share of the writes of all runs that was acknowledged within a second.
     pub(in crate::lab) served_percent: Option<f64>,
-    /// What a reader must know beside the numbers.
+    /// Warnings to show beside the numbers.
     pub(in crate::lab) caveats: Vec<String>,
     pub(in crate::lab) stale_reads: Option<StaleReads>,
     pub(in crate::lab) inversions: Option<Inversions>,
@@ -125,7 +126,7 @@ impl Row {
         Self { summary, totals, runs, names_clock, names_topology, swept: swept.to_vec() }
     }
 
-    /// The row with its times by stamps, if it has both kinds.
+    /// Returns the row with its stamp-based times, if it has both those and dot-based ones.
     pub(in crate::lab) fn by_stamp(&self) -> Option<Self> {
         let runs = self.runs.iter().map(Run::by_stamp).collect::<Option<_>>()?;
         Some(Self::new(runs, self.names_clock, self.names_topology, &self.swept))
@@ -160,7 +161,8 @@ impl Row {
         Spread::of(&self.runs.iter().map(|run| number(&run.detail.measures)).collect::<Vec<_>>())
     }
 
-    /// Messages and bytes per write, which cannot be counted from outside, and mean nothing if no write succeeded.
+    /// Returns the messages and bytes per write. Both are empty for an external store, where they cannot be counted,
+    /// and if no write succeeded.
     pub(in crate::lab) fn costs(&self) -> [Spread; 2] {
         let costs = [
             pooled(&self.runs, |it| Some(it.result.messages_per_write)),
@@ -173,7 +175,7 @@ impl Row {
         }
     }
 
-    /// Whether mode, strategy, clock and layout say all about it.
+    /// Whether mode, strategy, clock and layout fully describe the row.
     pub(in crate::lab) fn is_plain(&self) -> bool {
         self.swept.is_empty()
             && self.totals.conditions == Conditions::default()
@@ -191,7 +193,7 @@ impl Row {
         self.runs[0].detail.shape()
     }
 
-    /// What differs within a setting.
+    /// Returns the label that distinguishes this row from others with the same `setting`.
     pub(in crate::lab) fn variant(&self) -> String {
         self.label(None) + &self.layout_suffix()
     }
@@ -245,7 +247,7 @@ impl Row {
         self.totals.served_percent.map_or("-".to_owned(), share)
     }
 
-    /// The percentage of writes that lost a conflict, which cannot be counted from outside.
+    /// The percentage of writes that lost a conflict, which cannot be counted for an external store or program.
     pub(in crate::lab) fn conflicts(&self) -> Spread {
         let percent = |Run { result, .. }: &Run| {
             Some(100.0 * result.conflicts as f64 / result.writes.max(1) as f64)
@@ -256,7 +258,7 @@ impl Row {
         }
     }
 
-    /// The same as a table cell.
+    /// Formats `conflicts` as a table cell.
     pub(in crate::lab) fn conflicts_share(&self) -> String {
         self.conflicts().median.map_or("-".to_owned(), share)
     }
@@ -279,7 +281,7 @@ impl Row {
         pooled(&self.runs, |it| Some(it.result.acked_per_second))
     }
 
-    /// Follows the name of a strong row: its voters, and how many of them failed.
+    /// Returns the suffix for a strong-mode row's name: its number of voters, and how many of them failed.
     pub(in crate::lab) fn voters_suffix(&self) -> String {
         let Some(voters) = self.totals.measures.voters.map(|it| counted(it, "voter")) else {
             return String::new();
@@ -306,7 +308,8 @@ impl Row {
         self.totals.inversions.map_or("-".to_owned(), cell)
     }
 
-    /// The verdict, which is not "ok" for a reader if writes were refused by right.
+    /// Returns the verdict to display. It is "incomplete" instead of "ok" if writes were refused, even where that was
+    /// correct behaviour.
     pub(in crate::lab) fn outcome(&self) -> &'static str {
         match self.summary.verdict {
             Verdict::Ok if !self.totals.complete => "incomplete",
@@ -314,7 +317,7 @@ impl Row {
         }
     }
 
-    /// Follows the name of a row that did not do all the work.
+    /// Returns the suffix that marks an incomplete row's name.
     pub(in crate::lab) fn mark(&self) -> &'static str {
         if self.totals.complete { "" } else { " (incomplete)" }
     }
@@ -337,7 +340,8 @@ pub(in crate::lab) fn split_by<T>(
     groups.into_iter().map(|group| (key(&group[0]), group)).collect()
 }
 
-/// Each caveat once, with the rows that it applies to. Saturated rows share the evidence of the busiest.
+/// Lists each caveat once, with the rows that it applies to. All saturation caveats are merged into that of the busiest
+/// row.
 pub(in crate::lab) fn all_caveats(rows: &[Row]) -> Vec<String> {
     let has_settings = rows.iter().any(|row| row.setting() != rows[0].setting());
     let name = |row: &Row| match has_settings {

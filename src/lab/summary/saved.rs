@@ -53,7 +53,7 @@ pub(crate) enum ReadError {
     Empty,
 }
 
-/// Read first, so that a newer format is reported as such.
+/// The fields that are parsed first, so that a newer format is reported as such.
 #[derive(Default, Deserialize)]
 #[serde(default, expecting = "a JSON object")]
 struct Header {
@@ -118,7 +118,7 @@ pub(super) fn check_version(json: &str) -> Result<(), serde_json::Error> {
     }
 }
 
-/// The note on a crossed condition.
+/// Returns the note for a `--fail-if` condition that was met.
 pub(in crate::lab) fn failure(condition: &str, configuration: &str) -> String {
     format!("Failed --fail-if {condition}: {configuration}.")
 }

@@ -4,6 +4,7 @@ use crate::lab::format::plain;
 use crate::lab::plan::config::Consistency;
 use crate::lab::results::finished::Run;
 
+/// A numeric parameter that a comparison can sweep.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::lab) enum Swept {
     Missed,
@@ -12,7 +13,7 @@ pub(in crate::lab) enum Swept {
     Loss,
     Down,
     Rate,
-    /// Part of the setting, and so never among the axes of a row.
+    /// The cluster size. It is part of `Row::setting`, so it never appears in `Row::swept`.
     Nodes,
 }
 
@@ -39,7 +40,7 @@ impl Swept {
         all.into_iter().filter(is_named).collect()
     }
 
-    /// `None` if the run does not depend on this axis.
+    /// Returns the run's value, or `None` if the run does not depend on this axis.
     pub(in crate::lab) fn value(self, run: &Run) -> Option<f64> {
         let (result, conditions) = (&run.result, &run.detail.conditions);
         let gossips = result.consistency == Consistency::Eventual && conditions.program.is_none();
@@ -55,7 +56,7 @@ impl Swept {
         }
     }
 
-    /// A value within a row's name.
+    /// Formats a value for a row's name.
     pub(in crate::lab) fn label(self, value: f64) -> String {
         let value = plain(value);
         match self {

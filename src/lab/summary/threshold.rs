@@ -7,16 +7,15 @@
 //! unit       = "us" | "ms" | "s" | "x"
 //! ```
 //!
-//! Metrics are named as in the JSON: `p50`, `p90`, `p99`, `max` are convergence times from the
-//! acknowledgement, `ack.p50` and so on the acknowledgement's, `issue.p50` and so on convergence
-//! times from the issue; then `lost`, `diverged`, `unfinished`, `conflicts`, `messages_per_write`,
-//! `bytes_per_write` and `acked_per_second`. A time without unit is in milliseconds, as in the JSON; other metrics have no
-//! unit. `x` is "times the baseline's", for any metric, and needs `--baseline`.
+//! Metrics are named as in the JSON: `p50`, `p90`, `p99`, `max` are convergence times from the acknowledgement,
+//! `ack.p50` and so on the acknowledgement's, `issue.p50` and so on convergence times from the issue; then `lost`,
+//! `diverged`, `unfinished`, `conflicts`, `messages_per_write`, `bytes_per_write` and `acked_per_second`. A time
+//! without unit is in milliseconds, as in the JSON; other metrics have no unit. `x` is "times the baseline's", for any
+//! metric, and needs `--baseline`.
 //!
-//! A condition is held against every configuration: for times and costs against the median over its
-//! runs (one noisy run must not fail a build), for counts against the worst run (one lost write
-//! must). A time that was not reached is greater than every number, so `p99>500ms` fails if p99 was
-//! not reached.
+//! A condition is checked for every configuration: for times and costs against the median over its runs (one noisy run
+//! must not fail a build), for counts against the worst run (one lost write must). A time that was not reached is
+//! greater than every number, so `p99>500ms` fails if p99 was not reached.
 
 use std::fmt;
 use std::str::FromStr;
@@ -28,22 +27,22 @@ use crate::lab::summary::row::Row;
 /// A condition under which a comparison fails.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Threshold {
-    /// What is looked at.
+    /// The metric that is checked.
     pub metric: Metric,
     operator: Operator,
     bound: Bound,
-    /// As it was written, for messages.
+    /// The condition as the user wrote it, for messages.
     text: String,
 }
 
-/// What a condition looks at.
+/// A metric that a condition can check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Metric {
-    /// A percentile of the time from acknowledgement to all.
+    /// A percentile of the time from acknowledgement to arrival at all nodes.
     Converge(Percentile),
     /// A percentile of the time from issue to acknowledgement.
     Ack(Percentile),
-    /// A percentile of the time from issue to all.
+    /// A percentile of the time from issue to arrival at all nodes.
     Issue(Percentile),
     /// Lost writes.
     Lost,
@@ -83,7 +82,7 @@ enum Operator {
     Equal,
 }
 
-/// What the metric is held against.
+/// The value that the metric is compared with.
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Bound {
     /// A number in the metric's own unit.
@@ -92,21 +91,21 @@ enum Bound {
     TimesBaseline(f64),
 }
 
-/// What a condition says about one configuration.
+/// The result of checking a condition for one configuration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Finding {
-    /// It does not apply.
+    /// The condition is false, so the configuration passes.
     Kept,
-    /// It applies: the comparison failed.
+    /// The condition is true, so the comparison fails.
     Crossed,
-    /// It speaks of a baseline that has nothing to compare with.
+    /// The condition cannot be evaluated, because the metric or the baseline's value is missing.
     Unknown,
 }
 
-/// Says what is wrong with a condition.
+/// Why a condition cannot be parsed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ThresholdError {
-    /// No operator in it.
+    /// The condition has no operator.
     #[error(
         "{0:?} has no operator: expected a condition such as p99>500ms, with >, >=, <, <= or =="
     )]
@@ -126,9 +125,9 @@ pub enum ThresholdError {
     Unit {
         /// The metric.
         metric: String,
-        /// What it was held against.
+        /// The bound as written.
         bound: String,
-        /// What it could be held against.
+        /// The units that the metric accepts.
         expected: &'static str,
     },
 }
@@ -147,7 +146,7 @@ impl Threshold {
         matches!(self.bound, Bound::TimesBaseline(_))
     }
 
-    /// What it says about `now`, given what the baseline measured for the same configuration.
+    /// Checks the condition for `now`, given the baseline's results for the same configuration.
     pub fn check(&self, now: &Summarised, baseline: Option<&Summarised>) -> Finding {
         let found = self.metric.of(now);
         if found.is_none() && !self.metric.is_time() || self.metric.lacks_writes(now) {
@@ -167,8 +166,8 @@ impl Threshold {
         if self.operator.applies(found, bound) { Finding::Crossed } else { Finding::Kept }
     }
 
-    /// The rows to which it applies, with their positions. Beside programs, Quorumor's rows are only a reference, except
-    /// for the metrics that depend on keys and values, which a program does not get.
+    /// Returns the rows to check, with their indexes. If there are user programs, Quorumor's rows are only a reference
+    /// and are skipped, except for metrics that depend on keys and values, which a program does not get.
     pub(in crate::lab) fn judged<'a>(
         &self,
         rows: &'a [Row],
@@ -235,7 +234,7 @@ impl Operator {
     }
 }
 
-/// The operators, the longer ones before those that they begin with.
+/// The operators, each listed before any that is its prefix.
 const OPERATORS: [(&str, Operator); 5] = [
     (">=", Operator::GreaterOrEqual),
     ("<=", Operator::LessOrEqual),
@@ -373,8 +372,7 @@ mod tests {
         );
     }
 
-    /// Twice as slow as the baseline crosses 1.9x and keeps 2.1x; without a baseline nothing is
-    /// known.
+    /// A run twice as slow as the baseline exceeds 1.9x but not 2.1x. Without a baseline the result is unknown.
     #[test]
     fn multiples_refer_to_the_baseline() {
         let before = &summarised(&[sample_run(0, 1)])[0];
@@ -395,7 +393,7 @@ mod tests {
         assert_eq!(texts, ["p99>500ms", "lost>0", "ack.p99 >= 2 ms"]);
     }
 
-    /// Every mistake is told for what it is.
+    /// Each kind of mistake gives its own error.
     #[test]
     fn mistakes_are_named() {
         let error = |text: &str| text.parse::<Threshold>().unwrap_err();

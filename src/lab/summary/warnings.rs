@@ -1,6 +1,6 @@
-//! What a reader must know beside a row's numbers: work left undone, and results that the method has decided.
+//! The caveats shown beside a row's numbers: incomplete work, and results that are artefacts of the measurement.
 //!
-//! The table, the page and the JSON all show these sentences.
+//! The table, the HTML page and the JSON all show these sentences.
 
 use crate::lab::format::short;
 use crate::lab::plan::config::CompareConfig;
@@ -27,7 +27,7 @@ const MEDIUM_PERCENT_MAX: f64 = 60.0;
 /// A program that answers this late has a long queue of messages.
 const RESOLUTION_MS_MAX: f64 = 250.0;
 
-/// The work that the runs of a row left undone, if any.
+/// Describes the unacknowledged, unfinished and lost writes of a row, if there are any.
 pub(in crate::lab) fn shortfall(runs: &[Run]) -> Option<String> {
     let sum = |count: fn(&RunResult) -> usize| {
         runs.iter().map(|it| count(&it.result)).fold(0, usize::saturating_add)
@@ -75,7 +75,7 @@ pub(in crate::lab) fn saturation(
         lag(summary).filter(|_| !lacks_connections(run, summary)),
     ];
     let signs = signs.into_iter().flatten().reduce(|all, next| format!("{all}, {next}"))?;
-    // A node catches up after the load.
+    // Catch-up is measured after the load, so saturation during the load does not affect it.
     run.detail
         .conditions
         .joiner
@@ -83,6 +83,7 @@ pub(in crate::lab) fn saturation(
         .then(|| format!("{SATURATED}: {signs}; the times are too high"))
 }
 
+/// Returns the caveats that follow from how a row was measured.
 pub(in crate::lab) fn of_method(
     run: &Run,
     summary: &Summarised,
@@ -158,7 +159,7 @@ fn replicas(run: &Run) -> usize {
     run.detail.shape().map_or(run.result.nodes, |shape| shape.replicas)
 }
 
-/// Notes on what the profiles describe and the runs did not meet.
+/// Returns notes on the parts of the profiles that had no effect or were emulated inaccurately.
 pub(in crate::lab) fn of_profiles(config: &CompareConfig, runs: &[Run]) -> Vec<String> {
     missed_partitions(config, runs)
         .chain(absent_nodes(config))

@@ -60,7 +60,7 @@ mod tests {
         Duration::from_secs(count)
     }
 
-    /// A call at `at` to a peer that is `ahead` and takes 7 s to respond.
+    /// Simulates a call at time `at` to a peer whose clock is `ahead`, and which takes 7 s to respond.
     fn call(at: u64, ahead: u64, there: u64, back: u64) -> Offset {
         let arrived = at + there + ahead;
         let caller = (seconds(at), seconds(at + there + 7 + back));

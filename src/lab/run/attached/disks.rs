@@ -1,6 +1,7 @@
-//! Times the peers' disk syncs during a run, and says when they decide the writer's wait.
+//! Times the peers' disk syncs during a run, and warns if they dominate write latency.
 //!
-//! The journals time their own syncs, so measuring adds none. A majority decides a strong write, so the median peer counts.
+//! The journals time their own syncs, so measuring adds none. A majority decides a strong write, so the median peer
+//! counts.
 
 use super::session::{ByPeer, Session};
 use super::{AttachError, Relay};
@@ -12,7 +13,7 @@ use crate::server::rpc::probe::{Command, Outcome, Syncs};
 
 const SLOW_DISK: &str = "the disk decides the times";
 
-/// A faster sync takes no longer than the rest of a write does.
+/// The shortest sync time that causes a warning. A faster sync takes no longer than the rest of a write.
 const SLOW_SYNC_MS: f64 = 1.0;
 
 /// A strong write waits for the syncs of its own slot and of those before it: 2 to 5 were measured under load.
@@ -26,7 +27,7 @@ const SYNCS_PER_EVENTUAL_WRITE: f64 = 2.0;
 pub(super) struct Disks(ByPeer<Syncs>);
 
 impl Disks {
-    /// Counts from the start of each node.
+    /// Reads each node's totals since its start.
     pub(super) async fn read<R: Relay>(session: &Session<'_, R>) -> Result<Self, AttachError> {
         let mut all = Self::default();
         if session.is_current() {
@@ -79,7 +80,8 @@ impl Disks {
         means.get(means.len() / 2).map(|it| it.0).filter(|it| *it > 0.0)
     }
 
-    /// Each peer's mean, in rising order. It is 0 if the peer has not synced, or its syncs do not count.
+    /// Returns (mean sync time, peer) in ascending order. The mean is 0 if the peer has not synced, or `counts`
+    /// excludes it.
     fn means_ms(&self, counts: fn(&Syncs) -> bool) -> Vec<(f64, usize)> {
         let mean = |it: &Syncs| match u32::try_from(it.count) {
             Ok(count @ 1..) if counts(it) => milliseconds(it.time / count),

@@ -1,4 +1,5 @@
-//! One attached run: a phase of writes for convergence and cost, then a phase for stale reads.
+//! One run of `compare --attach`: a phase of writes measures convergence and cost, then a second phase measures stale
+//! reads.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -212,7 +213,7 @@ impl<R: Relay> Runner<'_, R> {
         states.iter().filter(suits).map(|it| *it.0).collect()
     }
 
-    /// Judges each shard against the peers that serve it.
+    /// Evaluates each shard on the peers that serve it.
     fn judge_shards(&self, layout: Layout, recorder: &Recorder, load: &Phase) -> Measured {
         let owners: Vec<_> = (0..self.point.config.keys)
             .map(|key| layout.shard_of(&self.session.key(key)))
@@ -255,7 +256,7 @@ impl<R: Relay> Runner<'_, R> {
             if others.len() > 1 {
                 others.retain(|peer| peer != writer);
             }
-            // With a place, one read comes as soon as the write is likely to be acknowledged.
+            // With `--read-at`, there is one read, as soon as the write is likely to be acknowledged.
             let (count, horizon) =
                 place.map_or((READS_PER_WRITE, horizon), |_| (1, acked.saturating_sub(*issued)));
             for _ in 0..count {
@@ -330,7 +331,8 @@ impl<R: Relay> Runner<'_, R> {
         Ok(Phase { records, arrivals, costs, clock_error: errors.iter().rev().take(2).sum() })
     }
 
-    /// Waits until the peers agree on the probe keys or the deadline passes; returns their traffic.
+    /// Waits until the peers agree on the probe keys or the deadline passes. Returns the messages and bytes that they
+    /// sent.
     async fn converge(&self, deadline: Instant) -> Result<(u64, u64), AttachError> {
         loop {
             let (mut pending, mut states, mut sent) = (0, BTreeSet::new(), (0, 0));
@@ -377,7 +379,7 @@ impl<R: Relay> Runner<'_, R> {
         Ok(Arrivals { writes, received, conflicts: Some(losers.len()) })
     }
 
-    /// What all peers know of the phase's writes.
+    /// Collects the dots and conflict losers of the phase's writes from all peers.
     async fn writes(&self) -> Result<Writes, AttachError> {
         let (mut all, peers) = (Writes::default(), self.session.live());
         let outcomes =
@@ -391,7 +393,7 @@ impl<R: Relay> Runner<'_, R> {
         Ok(all)
     }
 
-    /// Asks as many peers at a time as fit one request and response, with so many `items` for each.
+    /// Sends a command to the peers in batches that fit one request and response, given `items` entries per peer.
     async fn ask_in_batches(
         &self,
         peers: &[usize],
@@ -407,7 +409,7 @@ impl<R: Relay> Runner<'_, R> {
     }
 
     async fn collect(&self, steps: usize) -> Result<ByPeer<Records>, AttachError> {
-        // Routes double a peer's records.
+        // With a variation, peers also record each write's route, which doubles their records.
         let weight = 1 + usize::from(self.variation.is_some());
         let (peers, items) =
             (self.session.live(), weight * steps.max(self.point.config.keys + READ_KEYS));

@@ -1,4 +1,4 @@
-//! The driver's side of a session: sends commands to the peers and tracks which still respond.
+//! The client side of a `compare --attach` session: sends commands to the peers and tracks which still respond.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -23,10 +23,11 @@ const CLOCK_SAMPLES: usize = 10;
 /// How long the peers may take to become ready, or to clean up.
 const SETTLE_TIME: Duration = Duration::from_secs(20);
 
-/// How long a switch waits for a member that no peer reaches. A Wi-Fi that naps for 2 s is back by then.
+/// How long a mode switch waits for a member that no peer reaches. This outlasts a Wi-Fi stall of 2 s.
 const ABSENT_PATIENCE: Duration = Duration::from_secs(3);
 
-/// How long it waits for one that only the coordinator cannot reach: two of the longest pauses between dials.
+/// How long a mode switch waits for a member that only the coordinator cannot reach: twice the longest pause between
+/// dials.
 const RELINK_PATIENCE: Duration = Duration::from_secs(10);
 
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -45,7 +46,7 @@ pub(super) struct Session<'a, R> {
     absent: Vec<(NodeId, String)>,
     /// Peers that no longer take part, and why.
     lost: Mutex<ByPeer<String>>,
-    /// The cluster's wire level; 0 if it is too old to tell.
+    /// The cluster's wire level, or 0 if the coordinator is too old to report it.
     pub(super) level: u8,
     /// The coordinator's clock at its last response.
     now: Mutex<Duration>,
@@ -73,8 +74,8 @@ impl<'a, R: Relay> Session<'a, R> {
         Ok(session)
     }
 
-    /// Finds the members again until the absent ones are back or seem to be off, so that a switch may leave them out.
-    /// Fails if another peer is linked with one of them, and the coordinator still is not.
+    /// Repeats discovery until the absent members return or appear to be down, so that a switch may leave them out.
+    /// Fails if one of them has a link to another peer, but still none to the coordinator.
     pub(super) async fn await_absent(mut self) -> Result<Self, AttachError> {
         let began = self.now();
         while !self.absent.is_empty() {
@@ -105,7 +106,7 @@ impl<'a, R: Relay> Session<'a, R> {
         }))
     }
 
-    /// Whether nodes hide the probe keys, and tell when dots arrive.
+    /// Whether the nodes are recent enough to hide the probe keys and to report when dots arrive.
     pub(super) fn is_current(&self) -> bool {
         self.level >= LEVEL_0_7
     }
@@ -246,7 +247,7 @@ impl<'a, R: Relay> Session<'a, R> {
         }
     }
 
-    /// Ends the session and waits until the peers that respond have undone it.
+    /// Ends the session, and waits until the responding peers have undone its changes.
     pub(super) async fn close(&self) -> Result<(), AttachError> {
         let deadline = Instant::now() + SETTLE_TIME;
         let mut open: Vec<_> = (0..self.peers.len()).collect();
@@ -274,7 +275,7 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
-    /// Members 0 to 2. Member 2 gets its links to the other two at these times.
+    /// A mock cluster of members 0 to 2. Member 2 gets its links to the other two at the times in `linked_at`.
     struct Lan {
         linked_at: [Duration; 2],
         now: Mutex<Duration>,

@@ -9,7 +9,7 @@ use crate::lab::results::record::History;
 /// Enough for a steady median.
 const SAMPLES_PER_LINK_MAX: usize = 1_000;
 
-/// The slowest must exceed the next by this factor, and by this time.
+/// A median is clearly the slowest if it exceeds the next one times this factor by more than `CLEAR_TIME`.
 const CLEAR_FACTOR: f64 = 1.5;
 const CLEAR_TIME: Duration = Duration::from_millis(1);
 
@@ -31,7 +31,7 @@ impl Delays {
         }
     }
 
-    /// `None` if no peer is clearly the slowest.
+    /// Names the slowest peer and link. Returns `None` if no peer is clearly the slowest.
     pub(super) fn describe(self, names: &[String]) -> Option<String> {
         let mut by_peer: ByPeer<Vec<Duration>> = ByPeer::new();
         for ((_, peer), samples) in &self.0 {

@@ -13,7 +13,7 @@ use crate::protocol::operation::Mode;
 use crate::protocol::version::VersionVector;
 use crate::server::rpc::member::Snapshot;
 
-/// The time between two looks while all peers are there. A silent peer loses its link only after about 2 s.
+/// The poll interval while no peer is absent. A silent peer loses its link only after about 2 s.
 const CALM_INTERVAL: Duration = Duration::from_millis(250);
 
 pub(super) struct Watch<'a, R> {
@@ -25,10 +25,10 @@ pub(super) struct Watch<'a, R> {
 }
 
 struct Absence {
-    /// The last look at which it had no link.
+    /// The time of the last poll at which the peer had no link.
     missed: Instant,
     began: Instant,
-    /// What the others held at its return.
+    /// The other peers' states when it returned, which it must catch up with.
     targets: Option<Vec<Snapshot>>,
     catch_up: Option<Duration>,
 }
@@ -45,7 +45,7 @@ impl<'a, R: Relay> Watch<'a, R> {
         Ok(Self { session, peers, primaries, absences: ByPeer::new() })
     }
 
-    /// What the user is to do in a run of this length.
+    /// Returns the instructions for the user to cause a failure, in a run of this length.
     pub(super) fn instruction(&self, length: Duration) -> String {
         let names = self.session.names();
         let which = match self.primaries[..] {
@@ -66,7 +66,7 @@ impl<'a, R: Relay> Watch<'a, R> {
         )
     }
 
-    /// Returns only an error. With `leaves_out`, a peer that drops out takes no further part.
+    /// Polls until an error occurs. With `leaves_out`, a peer that drops out takes no further part in the run.
     pub(super) async fn run<T>(
         &mut self,
         leaves_out: bool,
@@ -136,7 +136,8 @@ fn is_primary(node: NodeId, snapshot: &Snapshot) -> bool {
     shards.chain([(snapshot.mode, snapshot.primary)]).any(|it| it == (Mode::Strong, Some(node)))
 }
 
-/// Whether a member holds what another does, in the shards that both have. One that has no replica yet does not.
+/// Whether `held` has all of `target`'s dots in the shards that both have. It is false for a member that has no replica
+/// yet.
 fn covers(held: &Snapshot, target: &Snapshot) -> bool {
     let has = |held: &VersionVector, target: &VersionVector| target.without(held).dots() == 0;
     has(&held.vector, &target.vector)

@@ -1,4 +1,4 @@
-//! A link test of modelled networks, whose true delays, losses and rates are known.
+//! Tests `link test` on modelled networks, whose true delays, losses and rates are known.
 
 use super::*;
 use crate::lock::Mutex;
@@ -11,7 +11,7 @@ struct Machine {
     delay_ms: f64,
     loss: f64,
     is_wireless: bool,
-    /// It is silent after this time.
+    /// The machine stops responding after this time.
     lifetime: Duration,
 }
 
@@ -43,7 +43,7 @@ impl Lan {
         *self.elapsed.lock() <= self.machines[node.0 as usize].lifetime
     }
 
-    /// Each transfer gets an equal share of its narrowest part.
+    /// Returns a transfer's rate: an equal share of its bottleneck.
     fn rate(&self, (from, to): (usize, usize), flows: &[(usize, usize)]) -> f64 {
         let crossings = |it: &(usize, usize)| {
             [it.0, it.1].iter().filter(|at| self.machines[**at].is_wireless).count()
@@ -144,7 +144,7 @@ fn each_kind_of_weak_part_is_named_among_few_and_many_members() {
 #[test]
 fn a_member_that_drops_out_is_named_and_no_other() {
     let leaving = |mbit, seconds| Machine { mbit, lifetime: Duration::from_secs(seconds), ..WIRED };
-    // It leaves while the rates are measured, and during the search for a medium.
+    // The member leaves while the rates are measured (9 s), or during the search for a medium (16 s).
     for seconds in [9, 16] {
         let said = Lan::new(5, &[leaving(10.0, seconds)]).test().unwrap();
         assert!(said.contains("Not measured: m4 dropped out."), "{said}");

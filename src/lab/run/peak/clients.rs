@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use crate::lab::plan::peak::Pipeline;
 
-/// A node that is silent for this long has failed: it refuses a request after 5 s.
+/// A node that does not reply for this long has failed, because a running node refuses a held request after 5 s.
 pub(super) const SILENCE_MAX: Duration = Duration::from_secs(15);
 
 /// Connections to each node, in the order of their next use.
@@ -53,7 +53,7 @@ impl Connection {
         Ok(Self { stream: BufReader::new(connect(address)?), unanswered: 0, line: String::new() })
     }
 
-    /// Writes `key`, and returns the time until so many `peers` had confirmed it, unless `deadline` came first.
+    /// Writes `key`, and returns the time until `peers` replicas had confirmed it, unless `deadline` came first.
     pub(super) fn probe(
         &mut self,
         key: &str,
@@ -63,7 +63,7 @@ impl Connection {
         let issued = Instant::now();
         let limit = deadline.saturating_duration_since(issued);
         self.stream.get_ref().set_read_timeout(Some(limit + SILENCE_MAX))?;
-        // A limit of 0 would mean none.
+        // A `WAIT` timeout of 0 would mean no timeout.
         let requests = format!("SET {key} 1\r\nWAIT {peers} {}\r\n", limit.as_millis().max(1));
         self.send(requests.as_bytes(), 2)?;
         self.await_replies()?;
@@ -76,7 +76,7 @@ impl Connection {
         self.stream.get_mut().write_all(bytes)
     }
 
-    /// Every key exists, so a nil reply is an error too.
+    /// Reads all outstanding replies, and fails on an error reply. Every key exists, so a nil reply is an error too.
     fn await_replies(&mut self) -> io::Result<()> {
         for _ in 0..std::mem::take(&mut self.unanswered) {
             self.line.clear();

@@ -1,4 +1,5 @@
-//! The CPU time of a run: that of the nodes' busiest thread, and that of other processes. Only Linux reports it.
+//! Measures the CPU time of the nodes' busiest thread, and of other processes, during a `--peak` run. Only Linux
+//! reports it.
 
 use std::collections::BTreeMap;
 
@@ -6,9 +7,9 @@ use crate::system;
 
 /// CPU times since the processes and the machine started, in ns.
 pub(super) struct Reading {
-    /// For each node: its own time, and that of each living thread.
+    /// For each node: the process's CPU time, and each live thread's running and waiting time.
     nodes: Vec<(u64, BTreeMap<u64, [u64; 2]>)>,
-    /// That of this process.
+    /// The CPU time of this process, which runs the clients.
     clients: u64,
     /// The busy time of all cores, and all their time.
     machine: [u64; 2],
@@ -24,7 +25,8 @@ impl Reading {
         })
     }
 
-    /// The threads of a node that began or ended meanwhile count as one, since the watchdog replaces one with the next.
+    /// Returns the CPU time of the busiest thread since `before`. A node's threads that started or ended meanwhile
+    /// count as one, because its watchdog replaces one with the next.
     pub(super) fn busiest_seconds(&self, before: &Self) -> Option<f64> {
         let mut busiest = 0;
         for ((total, threads), (earlier, then)) in self.nodes.iter().zip(&before.nodes) {

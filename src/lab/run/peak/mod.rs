@@ -20,13 +20,13 @@ use crate::lab::plan::peak::{Load, Routes, Setup};
 use crate::lab::results::peak::Run;
 use crate::lab::results::statistics::{Samples, Summary};
 
-/// Connections to each node. The usual numbers of threads divide it, and so get equal shares.
+/// The number of connections to each node. It is divisible by the usual thread counts, so all threads get equal shares.
 const CONNECTIONS: usize = 48;
 
 /// Clients get up to half of the cores, and a number of threads that divides the connections.
 const CLIENT_THREADS: [usize; 6] = [8, 6, 4, 3, 2, 1];
 
-/// The writes whose convergence is timed. Each has its own thread, so that a slow one delays no other.
+/// The number of writes whose convergence is timed. Each has its own thread, so that a slow one delays no other.
 const PROBES: u32 = 40;
 
 /// What the clients saw.
@@ -42,7 +42,7 @@ pub(in crate::lab) fn cores() -> usize {
     thread::available_parallelism().map_or(1, usize::from)
 }
 
-/// Makes one run, with an empty `folder` for the nodes. Blocks.
+/// Performs one run, with an empty `folder` for the nodes. Blocks.
 pub(crate) fn measure(setup: Setup, load: &Load, folder: &Path) -> Result<Run, String> {
     let mut nodes = Nodes::new(folder).map_err(|error| format!("cannot start nodes: {error}"))?;
     let run = nodes.start(&setup).and_then(|routes| measure_on(&nodes, &routes, setup, load));

@@ -38,7 +38,7 @@ struct Addresses {
 }
 
 impl Nodes {
-    /// No nodes yet. They will keep their ready files and error output in `folder`.
+    /// Creates an empty cluster. Its nodes will keep their ready files and error output in `folder`.
     pub(super) fn new(folder: &Path) -> io::Result<Self> {
         let (group, folder) = (ProcessGroup::with_folder(folder)?, folder.to_owned());
         Ok(Self { group, folder, processes: Vec::new(), addresses: Vec::new() })
@@ -75,7 +75,7 @@ impl Nodes {
         self.addresses.iter().map(|it| it.resp).collect()
     }
 
-    /// Whether each node comes to hold the same as all other replicas of its shards.
+    /// Waits until each node agrees with all other replicas of its shards. Returns `false` if `deadline` passes first.
     pub(super) fn agree_by(&self, deadline: Instant) -> Result<bool, String> {
         // A node without peers never reports agreement.
         if self.addresses.len() == 1 {
@@ -121,7 +121,7 @@ impl Nodes {
             flags += &format!(" --voters {}", nodes.min(VOTERS_DEFAULT));
         }
         let mut command = self.group.command(env::current_exe()?);
-        // The user's settings could make it join a real cluster.
+        // The user's environment could make the node join a real cluster.
         for (variable, _) in env::vars_os() {
             if variable.to_string_lossy().to_uppercase().starts_with("QUORUMOR_") {
                 command.env_remove(variable);
@@ -180,7 +180,7 @@ impl Drop for Nodes {
     }
 }
 
-/// `converged` alone covers only the peers that are up.
+/// Whether all peers are reachable and agree. `converged` alone covers only the peers that are up.
 fn is_unanimous(agreement: &Value) -> bool {
     agreement["converged"] == true && agreement["unreachable"].as_array().is_some_and(Vec::is_empty)
 }

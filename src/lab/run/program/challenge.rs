@@ -1,6 +1,7 @@
-//! The clients of a challenge, which act as Maelstrom's do.
+//! The clients of `--challenge`, which act as Maelstrom's do.
 //!
-//! Each node has one client, which makes one operation at a time. Nobody polls: the reads are part of the load.
+//! Each node has one client, which makes one operation at a time. There is no extra polling: the reads are part of the
+//! load.
 
 use std::time::Duration;
 
@@ -13,10 +14,10 @@ use crate::lab::plan::challenge::Challenge;
 use crate::lab::results::challenge::History;
 use crate::protocol::profile::topology::Topology;
 
-/// After this, the outcome of an operation is unknown, and its client goes on.
+/// The timeout of an operation. Its outcome is then unknown, and its client continues.
 const OPERATION_TIME_MAX: Duration = Duration::from_secs(5);
 
-/// All nodes start at once, which takes some runtimes long.
+/// The timeout for setting up. All nodes start at once, which is slow with some language runtimes.
 const SET_UP_TIME_MAX: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Copy)]
@@ -98,7 +99,7 @@ impl Clients<'_> {
         Ok(())
     }
 
-    /// Takes the next reply if it comes by `until`. Only a final read has to succeed.
+    /// Handles the next reply if it arrives by `until`. Only a final read has to succeed.
     async fn step(&mut self, until: Duration) -> Result<(), Failure> {
         let Some((request, reply)) = self.requests.next(until).await? else { return Ok(()) };
         let (now, is_final) =

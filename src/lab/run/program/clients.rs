@@ -1,4 +1,4 @@
-//! The clients of a comparison: they broadcast the planned writes, and poll.
+//! The clients of `compare --program`: they broadcast the planned writes, and poll each node for their arrival.
 //!
 //! The load pauses while a node is overloaded, and resumes slowly. Otherwise a program that resends after a timeout
 //! adds to its own backlog, and never recovers.
@@ -17,26 +17,29 @@ use crate::lab::results::finished::Run;
 use crate::lab::results::result::Costs;
 use crate::lab::results::saturation::LoadMeter;
 
-/// The pause between two polls of a node, for each node of the cluster. It grows with the values that a read returns.
+/// The pause between two polls of a node is this times the cluster size. It also grows with the number of values that a
+/// read returns.
 const POLL_PAUSE: Duration = Duration::from_micros(400);
 const POLL_PAUSE_PER_VALUE: Duration = Duration::from_nanos(600);
 
 /// About how many writes of a run are read at another node as soon as they are acknowledged.
 const PROBES: usize = 200;
 
-/// How long a node may take to answer if `--deadline` is shorter.
+/// The shortest reply timeout. It applies if `--deadline` is shorter.
 const PATIENCE_MIN: Duration = Duration::from_secs(5);
 
-/// A node is overloaded if it keeps a read waiting this long, unless it has been silent for so long that it blocks.
+/// A node is overloaded if it keeps a read waiting this long. If it has printed nothing for `SILENCE_MAX`, it counts as
+/// blocked instead.
 const BACKLOG_MAX: Duration = Duration::from_millis(100);
 const SILENCE_MAX: Duration = Duration::from_secs(1);
 
-/// The least time between two writes doubles with each pause, within these bounds, and shrinks with each other write.
+/// The minimum gap between two writes doubles after each overload pause, within these bounds, and shrinks with each
+/// write that needed no pause.
 const SPACING_MIN: Duration = Duration::from_millis(20);
 const SPACING_MAX: Duration = Duration::from_millis(500);
 const SPACING_DECAY: f64 = 0.95;
 
-/// A node rests between two polls for at least so many times as long as it took to answer.
+/// The pause between two polls of a node is at least this many times its last response time.
 const POLL_PAUSE_FACTOR: u32 = 3;
 
 const REMEDY: &str = "lower --rate or --nodes, or raise --deadline";
@@ -55,7 +58,7 @@ struct Polling {
     next: Duration,
     /// When the last successful poll was sent.
     succeeded: Duration,
-    /// Since when its polls have got errors only.
+    /// The time since which all polls have returned errors.
     refused: Option<Duration>,
 }
 
@@ -143,7 +146,8 @@ impl<'a> Clients<'a> {
         Ok(())
     }
 
-    /// Later reads do not count, so every pause ends.
+    /// Whether a read that was already overdue at `time` is still unanswered. Later reads do not count, so every pause
+    /// ends.
     fn is_overloaded_since(&self, time: Duration) -> bool {
         let mut old = self.requests.open().take_while(|it| it.sent + BACKLOG_MAX < time);
         old.any(|it| it.kind == "read" && self.requests.network.silence(it.node) < SILENCE_MAX)
@@ -153,7 +157,7 @@ impl<'a> Clients<'a> {
         self.requests.open().any(|it| matches!(it.purpose, Purpose::Broadcast(_)))
     }
 
-    /// Polls the nodes that are due, and takes the next reply if it comes by `until`.
+    /// Polls the nodes that are due, and handles the next reply if it arrives by `until`.
     async fn step(
         &mut self,
         until: Duration,
@@ -172,7 +176,7 @@ impl<'a> Clients<'a> {
         }
         match self.requests.next(wake).await? {
             Some((request, Some(reply))) => return self.take(&request, &reply),
-            // A node may hold a broadcast for ever, as in a partition, but no read.
+            // A node may leave a broadcast unanswered, as in a partition, but must answer every read.
             Some((Request { purpose: Purpose::Broadcast(write), .. }, None)) => {
                 self.readings.failed(write, "no reply");
             }

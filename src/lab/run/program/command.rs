@@ -7,7 +7,7 @@ use std::path::Path;
 
 use crate::system::advice::{PYTHON, quoted};
 
-/// By a file's extension. The first name that is on the `PATH` is used.
+/// The interpreters for each file extension. The first that is on the `PATH` is used.
 const INTERPRETERS: [(&str, &[&str]); 4] =
     [("py", PYTHON), ("js", &["node"]), ("rb", &["ruby"]), ("sh", &["sh"])];
 
@@ -35,7 +35,7 @@ fn is_on_path(name: &str) -> bool {
     env::split_paths(&env::var_os("PATH").unwrap_or_default()).any(|it| it.join(&file).is_file())
 }
 
-/// What follows `#!`, if this machine has it.
+/// Returns the interpreter command from the file's `#!` line, if it is installed on this machine.
 fn named_interpreter(path: &Path) -> Option<String> {
     let file = BufReader::new(File::open(path).ok()?.take(FIRST_LINE_BYTES_MAX));
     let line = file.lines().next()?.ok()?;

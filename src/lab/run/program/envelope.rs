@@ -1,7 +1,8 @@
-//! Checks a node's line as Maelstrom does, which stops reading a node's output at the first one that it rejects.
+//! Validates a line of a node's output as Maelstrom does. Maelstrom stops reading a node at the first line that it
+//! rejects.
 //!
 //! The rules are those of `parse-msg` in its `process.clj`, and of `Message` and `validate-msg` in its `net.clj`.
-//! `compare --program` forgives these flaws, and a challenge does not.
+//! `compare --program` tolerates these flaws, but a challenge does not.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +10,7 @@ use serde_json::value::RawValue;
 
 use super::processes::excerpt;
 
-/// What is wrong with a line in a cluster of so many `nodes`, and how to fix it.
+/// Returns what is wrong with a line and how to fix it, or `None` if it is valid. `nodes` is the cluster size.
 pub(super) fn flaw(line: &[u8], nodes: usize) -> Option<String> {
     if line.trim_ascii().is_empty() {
         return Some("it is an empty line. End each message with one newline".to_owned());
@@ -39,7 +40,7 @@ pub(super) fn flaw(line: &[u8], nodes: usize) -> Option<String> {
     })
 }
 
-/// Names are compared as text, so `n01` is nobody.
+/// Whether a JSON value names a node or client. Names are compared as text, so `n01` is invalid.
 fn is_address(json: &str, nodes: usize) -> bool {
     let name: String = serde_json::from_str(json).unwrap_or_default();
     let number = |prefix: char| {

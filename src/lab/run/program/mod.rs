@@ -2,7 +2,8 @@
 //!
 //! `clients` makes the requests, `network` carries them and the nodes' messages to the `processes`, and `readings`
 //! turns the replies into the per-write records that every other run has. `challenge` has the clients of `--challenge`.
-//! Both kinds of client keep their open `requests` alike. `envelope` finds the lines that Maelstrom would reject.
+//! Both kinds of client track their open requests with `requests`. `envelope` finds the lines that Maelstrom would
+//! reject.
 
 mod challenge;
 mod clients;
@@ -22,11 +23,11 @@ use clients::Clients;
 use network::Network;
 use processes::Processes;
 
-/// The longest line of a node. It grows with the writes, since a read returns all of them.
+/// The longest output line accepted from a node. The limit grows with the writes, since a read returns all of them.
 const LINE_BYTES: usize = 1 << 20;
 const LINE_BYTES_PER_WRITE: usize = 32;
 
-/// Makes run number `run`. Dropping the future kills the processes.
+/// Performs run number `run`. Dropping the future kills the processes.
 pub(crate) async fn measure(program: &str, point: &Point, run: usize) -> Result<Run, String> {
     let (nodes, config) = (point.configuration.nodes, &point.config);
     let mut processes = start(program, nodes, config.writes)?;
@@ -37,7 +38,7 @@ pub(crate) async fn measure(program: &str, point: &Point, run: usize) -> Result<
     }
 }
 
-/// Makes the runs of a challenge, each with new processes. Dropping the future kills them.
+/// Performs and grades the runs of a challenge, each with new processes. Dropping the future kills them.
 pub(crate) async fn grade(
     program: &str,
     challenge: &Challenge,

@@ -1,4 +1,5 @@
-//! Carries the messages between a program's nodes over a profile's links, and between them and their clients at once.
+//! Routes the messages of a user's program. Messages between nodes cross the profile's emulated links, and those to and
+//! from clients arrive at once.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,13 +18,13 @@ use crate::lab::results::result::Costs;
 use crate::protocol::profile::topology::Graph;
 use crate::protocol::profile::{Fate, Junction, LinkState, Profile};
 
-/// The most bytes of messages on links and in front of nodes.
+/// The most bytes of messages that are in flight or queued for a node's input.
 const HELD_BYTES_MAX: usize = 32 << 20;
 
-/// How many more replies than requests make a flood.
+/// The nodes count as flooding once their replies exceed the requests by this many.
 const STRAY_REPLIES_MAX: u64 = 200_000;
 
-/// After so many lines, other tasks and Ctrl-C get a turn.
+/// The loop yields after this many lines, so that other tasks and Ctrl-C are handled.
 const LINES_PER_TURN: u64 = 64;
 
 #[derive(Deserialize)]
@@ -37,7 +38,7 @@ struct Envelope<'a> {
     body: &'a RawValue,
 }
 
-/// A message to a client. Client `c1` asks node `n0`.
+/// A message to a client. Client `c1` belongs to node `n0`, and so on.
 pub(super) struct Reply {
     pub(super) client: usize,
     pub(super) has_src: bool,
@@ -53,7 +54,7 @@ pub(super) struct Network<'a> {
     ports: Vec<Option<LinkState>>,
     junction: Junction,
     random: fastrand::Rng,
-    /// Receivers and lines, by their time of arrival and their id.
+    /// The messages in flight as (receiver, line), keyed by arrival time and id.
     held: BTreeMap<(Duration, u64), (usize, String)>,
     held_bytes: usize,
     last_id: u64,
@@ -65,7 +66,7 @@ pub(super) struct Network<'a> {
     pairs: BTreeSet<(usize, usize)>,
     /// Whether lines are also checked as Maelstrom does.
     pub(super) is_strict: bool,
-    /// What was wrong with the first line that it would reject.
+    /// The error in the first line that Maelstrom would reject.
     pub(super) mistake: Option<String>,
 }
 
@@ -91,7 +92,7 @@ impl<'a> Network<'a> {
         }
     }
 
-    /// Starts the profile's timetable, the clock and the counts. Until then, messages arrive at once.
+    /// Starts the profile's schedule, the clock and the counters. Until then, messages arrive at once.
     pub(super) fn begin(&mut self, profile: &Profile) {
         self.deliver();
         let link = |at: usize| LinkState::new(profile.link(at / self.nodes, at % self.nodes));
@@ -127,7 +128,7 @@ impl<'a> Network<'a> {
         self.last_id
     }
 
-    /// Carries messages until one is for a client, and returns it. `None` once it is `until`.
+    /// Routes messages until one is for a client, and returns it. Returns `None` at time `until`.
     pub(super) async fn next_reply(&mut self, until: Duration) -> Result<Option<Reply>, Failure> {
         loop {
             self.deliver();
@@ -168,7 +169,7 @@ impl<'a> Network<'a> {
         Err(Failure { node: self.processes.loudest(), what })
     }
 
-    /// Puts a message for a node on its link. Returns one for a client.
+    /// Puts a message for a node on its link. A message for a client is returned instead.
     fn route(&mut self, from: usize, line: &[u8]) -> Result<Option<Reply>, String> {
         if self.is_strict && self.mistake.is_none() {
             let flaw = envelope::flaw(line, self.nodes);
@@ -225,7 +226,7 @@ impl<'a> Network<'a> {
         Ok(None)
     }
 
-    /// Maelstrom numbers its envelopes, and some programs require that.
+    /// Formats a message as a line with a new `id`. Maelstrom numbers its envelopes, and some programs require that.
     fn line(&mut self, src: impl Display, to: usize, body: impl Display) -> String {
         self.last_id += 1;
         format!("{{\"id\":{},\"src\":{src},\"dest\":\"n{to}\",\"body\":{body}}}\n", self.last_id)

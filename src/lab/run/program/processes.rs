@@ -1,4 +1,5 @@
-//! One process for each node, with lines in and out and the end of its standard error.
+//! Runs one process per node of a user's program. Exchanges lines over its standard input and output, and keeps the
+//! tail of its standard error.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -37,7 +38,7 @@ type Unfinished = std::sync::Arc<crate::lock::Mutex<Vec<u8>>>;
 type Chunks = SelectAll<stream::Boxed<(usize, Vec<u8>)>>;
 
 pub(super) struct Processes {
-    // First, so that the processes are killed before they see their pipes close.
+    // Declared first and so dropped first: the processes are killed before they see their pipes close.
     _group: ProcessGroup,
     all: Vec<Process>,
     /// An empty line stands for the end of an output.
@@ -136,7 +137,7 @@ impl Processes {
         Ok((node, line))
     }
 
-    /// Takes one chunk, so that a node that logs without end holds up nothing else.
+    /// Reads at most one chunk of standard error, so that a node that logs endlessly blocks nothing else.
     fn read_log(&mut self, context: &mut Context<'_>) {
         if let Poll::Ready(Some((node, chunk))) = self.logs.poll_next(context) {
             let log = &mut self.all[node].log;
@@ -146,7 +147,7 @@ impl Processes {
         }
     }
 
-    /// The message for the user.
+    /// Builds the error message for a failure, with the node's exit status, last line and standard error.
     pub(super) async fn explain(&mut self, Failure { node, what }: Failure) -> String {
         let listen = poll_fn(|context| {
             self.read_log(context);
@@ -185,7 +186,7 @@ impl Process {
             match Pin::new(&mut self.input).poll_write(context, self.unwritten.as_slices().0) {
                 Poll::Pending => return,
                 Poll::Ready(Ok(written @ 1..)) => drop(self.unwritten.drain(..written)),
-                // The end of its output, or its silence, is reported.
+                // Ignore a write error. It is reported later, as the end of the node's output or as a timeout.
                 Poll::Ready(_) => self.unwritten.clear(),
             }
         }

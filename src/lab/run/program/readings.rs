@@ -1,4 +1,5 @@
-//! What a program's replies show about each write: when it arrived where, and what was lost or invented.
+//! Derives a run's results from a program's replies: when each write arrived at each node, and which values were lost
+//! or returned without having been broadcast ("invented").
 
 use std::time::Duration;
 
@@ -18,7 +19,7 @@ use crate::text::counted;
 /// The most nodes that a finding names.
 const NAMED_MAX: usize = 15;
 
-/// The value of a write is its number.
+/// The observations of one run. Each write's value is its number.
 pub(super) struct Readings {
     recorder: Recorder,
     /// When and where each write so far was issued.
@@ -65,14 +66,14 @@ impl Readings {
         self.recorder.acked(write, STAMP, now);
     }
 
-    /// A broadcast got this in place of its acknowledgement.
+    /// Records that a broadcast got `reply` instead of an acknowledgement.
     pub(super) fn failed(&mut self, write: usize, reply: &str) {
         let node = self.issued[write].1;
         self.first_failure
             .get_or_insert_with(|| format!("the broadcast of {write} at n{node} got {reply}"));
     }
 
-    /// Takes the reply to a read that was sent when `write` was acknowledged.
+    /// Records the reply to a read that was sent when `write` was acknowledged.
     pub(super) fn probed(&mut self, write: usize, values: &[Value]) {
         let stale = !values.iter().any(|it| write_number(it) == Some(write));
         self.probes.push(Read { after: Duration::ZERO, stale });

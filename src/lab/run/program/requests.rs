@@ -9,7 +9,7 @@ use super::network::{Network, Reply};
 use super::processes::{Failure, excerpt};
 use crate::protocol::profile::topology::Graph;
 
-/// `T` is what the client remembers of it.
+/// An open request. `T` is the client's own context for it.
 #[derive(Clone, Copy)]
 pub(super) struct Request<T> {
     pub(super) purpose: T,
@@ -24,7 +24,7 @@ pub(super) struct Requests<'a, T> {
     pub(super) patience: Duration,
     /// What the user can do about nodes that are too slow.
     remedy: &'static str,
-    /// By `msg_id`, and so the oldest first.
+    /// The unanswered requests by `msg_id`, and therefore oldest first.
     open: BTreeMap<u64, Request<T>>,
     /// The kinds of request that some node has answered.
     answered: BTreeSet<&'static str>,
@@ -72,12 +72,12 @@ impl<'a, T> Requests<'a, T> {
         self.open.insert(id, Request { purpose, kind, node, sent: self.network.now() });
     }
 
-    /// The oldest first.
+    /// Returns the unanswered requests, oldest first.
     pub(super) fn open(&self) -> impl Iterator<Item = &Request<T>> {
         self.open.values()
     }
 
-    /// The next request that ends by `until`, with its reply unless that took too long.
+    /// Returns the next request that is answered or times out by `until`, with its reply if there is one.
     pub(super) async fn next(
         &mut self,
         until: Duration,
@@ -92,7 +92,7 @@ impl<'a, T> Requests<'a, T> {
         else {
             return Ok(None);
         };
-        // Like Maelstrom's clients, these ignore what answers no open request.
+        // Like Maelstrom's clients, ignore a reply that matches no open request.
         let request = reply["in_reply_to"].as_f64().and_then(|id| self.open.remove(&(id as u64)));
         if let Some(Request { kind, node, .. }) = request {
             if !has_src {
@@ -108,7 +108,8 @@ impl<'a, T> Requests<'a, T> {
         Ok(request.map(|it| (it, Some(reply))))
     }
 
-    /// Tells a program that never answers from one that has fallen behind, and from one that has stopped.
+    /// Explains a timeout. It distinguishes a program that never answers this kind of request, one that is overloaded,
+    /// and one that hangs.
     pub(super) fn unanswered(&self, &Request { kind, node, .. }: &Request<T>) -> Failure {
         let Self { network, patience, remedy, .. } = self;
         let late = format!("did not answer {kind} within {patience:?}");
@@ -148,7 +149,7 @@ impl Requests<'_, ()> {
 }
 
 impl<T> Request<T> {
-    /// Requires the reply of success.
+    /// Checks that the reply has the request's `_ok` type.
     pub(super) fn check(&self, reply: &Value) -> Result<(), Failure> {
         let expected = format!("{}_ok", self.kind);
         if reply["type"] == expected {
@@ -179,7 +180,8 @@ impl<T> Request<T> {
     }
 }
 
-/// Maelstrom checks every reply against a closed schema, except errors and the reply to `init`.
+/// Returns a warning if the reply has unknown fields. Maelstrom checks every reply against a closed schema, except
+/// errors and the reply to `init`.
 fn unknown_fields(kind: &str, reply: &Value) -> Option<String> {
     let fields = reply.as_object().filter(|_| kind != "init" && !is_error(reply))?.keys();
     let is_known = |field: &str| {
@@ -192,13 +194,14 @@ fn unknown_fields(kind: &str, reply: &Value) -> Option<String> {
     })
 }
 
-/// Go leaves an empty list out, if the field has `omitempty`.
+/// Returns a warning if a `read_ok` has no `messages`. Go omits an empty list if the field has `omitempty`.
 fn missing_values(reply: &Value) -> Option<String> {
     (reply["type"] == "read_ok" && reply.get("messages").is_none())
         .then(|| "Maelstrom rejects a read_ok without messages: print an empty list".to_owned())
 }
 
-/// In Maelstrom 1.0 differs from 1, and the schemas take no null for a `msg_id`.
+/// Returns an error if an id or value is not an integer. In Maelstrom 1.0 differs from 1, and a `msg_id` must not be
+/// null.
 fn wrong_number(kind: &str, reply: &Value) -> Option<String> {
     let ids = ["in_reply_to", "msg_id"].into_iter().filter_map(|it| Some((it, reply.get(it)?)));
     let checked = ids.filter(|it| it.0 != "msg_id" || kind != "init" && !is_error(reply));
