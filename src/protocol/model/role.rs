@@ -7,7 +7,7 @@
 //! |---|---|---|
 //! | (empty) | bytes | the string |
 //! | `d` | milliseconds since 1970, 8 bytes | the key's deadline (expiry time) |
-//! | `e` milliseconds since 1970 | none | an *expiry marker*: the key expired at that deadline |
+//! | `e` milliseconds since 1970 | none | an *end marker*: the key expired at that deadline |
 //! | `c` origin | sum, 8 bytes; start stamp, 20 bytes or none | a *count*: one origin's increments to a counter |
 //! | `h` name | bytes | a field of a hash |
 //! | `s` length (2 bytes) member origin | empty | a member of a set, as added by an origin |
@@ -25,8 +25,8 @@
 //!   that knows the origin's later add wins. Ties go to the removal, then to the greater stamp. So an add that the
 //!   remover had not seen survives, whatever the stamps. The [`crate::protocol::model::cell::Seen`] that every removal
 //!   carries says which adds it had seen.
-//! - An expiry marker covers older cells whose writers did not know of an expiry at this deadline or a later one. So
-//!   nodes that recreate an expired key concurrently keep each other's writes (see `expiry`).
+//! - An end marker covers older cells whose writers did not know of an expiry at this deadline or a later one. So nodes
+//!   that recreate an expired key concurrently keep each other's writes (see `expiry`).
 //!
 //! The fields of reserved keys have their own formats, and no roles.
 //!
@@ -182,7 +182,7 @@ pub(crate) fn deadline_field() -> Field {
     Field::new(&DEADLINE_NAME)
 }
 
-/// The deadline of a *blank* expiry marker, which covers nothing. It only records when its key was recreated.
+/// The deadline of a *blank* end marker, which covers nothing. It only records when its key was recreated.
 pub(crate) const BLANK_END: WallTime = WallTime(0);
 
 /// Whether a write to this field of a client's key removes all the key's cells that its writer held.
@@ -195,12 +195,12 @@ pub(crate) fn begins(field: &Field) -> bool {
     field.is_whole_key() || empties(field) && end(field) != BLANK_END
 }
 
-/// Returns the field of the expiry marker for this deadline.
+/// Returns the field of the end marker for this deadline.
 pub(crate) fn end_field(at: WallTime) -> Field {
     joined(END, [&at.0.to_be_bytes()])
 }
 
-/// Returns the deadline in an expiry marker's field.
+/// Returns the deadline in an end marker's field.
 pub(crate) fn end(field: &[u8]) -> WallTime {
     let at = field.get(1..).and_then(|at| at.try_into().ok());
     WallTime(at.map_or(0, u64::from_be_bytes))
@@ -223,8 +223,7 @@ pub(crate) fn count_name(origin: Origin) -> [u8; 1 + ORIGIN_BYTES] {
 /// The name of a *filler*: a cell that uses up a dot and is never stored. No writer has the origin 0.
 const FILLER: [u8; 1 + ORIGIN_BYTES] = [COUNT, 0, 0, 0, 0, 0, 0, 0, 0];
 
-/// Returns the field of a filler. It is as long as an expiry marker's, so both count the same towards a log slot's
-/// size.
+/// Returns the field of a filler. It is as long as an end marker's, so both count the same towards a log slot's size.
 pub(crate) fn filler_field() -> Field {
     Field::new(&FILLER)
 }
