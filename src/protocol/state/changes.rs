@@ -22,7 +22,7 @@ impl Replicated {
         self.touched = tracks.then(|| self.take_touched());
     }
 
-    /// Records that a key's value may change. Not every change has an event: an expiry marker has none.
+    /// Records that a key's value may change. Not every change has an event: the end marker of an expired key has none.
     #[inline]
     pub(crate) fn touch(&mut self, key: &Key) {
         if let Some(touched) = self.touched.as_mut().filter(|it| it.last() != Some(key)) {
