@@ -1,6 +1,6 @@
 //! The switch between eventual and strong mode.
 //!
-//! The mode itself is in the ledger, which is durable. [`Switch`] keeps what is under way.
+//! The mode itself is in the ledger, which is durable. [`Switch`] holds the state of switches in progress.
 //!
 //! - `requests`: requests for a switch, and their answers.
 //! - `switch`: the protocol that fences, drains and opens a strong epoch.
@@ -28,7 +28,7 @@ pub(crate) use flag::{
 pub(crate) use requests::conclude;
 pub(crate) use switch::receive_fence;
 
-/// What one member keeps in memory about switches.
+/// One member's in-memory state of mode switches.
 #[derive(Debug, Default)]
 pub(crate) struct Switch {
     drive: Option<Drive>,
@@ -79,7 +79,7 @@ impl Switch {
         if let Knowledge::UnknownUntil(at) = self.knowledge { Some(at) } else { None }
     }
 
-    /// Whether anything here needs polling.
+    /// Whether a switch or a request for one needs the poll timer.
     pub(crate) fn waits(&self, view: View<'_>) -> bool {
         self.drive.is_some()
             || self.requests.waits()

@@ -36,9 +36,9 @@ const DOT_MAX: Dot = Dot { origin: Origin(u64::MAX), seq: u64::MAX };
 #[derive(Debug, Default)]
 pub(crate) struct Orphans {
     kept: BTreeMap<Dot, Orphan>,
-    /// The size of their journal records.
+    /// The size of the orphans' journal records.
     bytes: usize,
-    /// Those that were not applied, by key.
+    /// An index by key of the orphans that have not been applied.
     aside: BTreeSet<(Key, Dot)>,
 }
 
@@ -82,7 +82,7 @@ impl Orphans {
         self.kept.len()
     }
 
-    /// How many are set aside and have not been applied.
+    /// Returns the number of orphans that have not been applied.
     pub(crate) fn unapplied(&self) -> usize {
         self.aside.len()
     }
@@ -112,7 +112,7 @@ impl Orphans {
         self.bytes
     }
 
-    /// About how much memory they take.
+    /// Estimates the memory that the orphans take.
     pub(crate) fn memory_bytes(&self) -> usize {
         self.bytes + ORPHAN_MEMORY_EXTRA * self.kept.len()
     }
@@ -145,7 +145,7 @@ impl Orphans {
         state.charge_orphans(self.memory_bytes());
     }
 
-    /// Records that an operator has applied one.
+    /// Records that an operator has applied the orphan at `dot`.
     pub(crate) fn mark_adopted(&mut self, state: &mut Replicated, dot: Dot, output: &mut Output) {
         if let Some(orphan) = self.kept.get(&dot).filter(|it| !it.adopted) {
             self.record(state, Orphan { adopted: true, ..orphan.clone() }, output);

@@ -1,8 +1,8 @@
-//! Gets a voter the replies to its own entries when it will not apply them. Wire level 26.
+//! Lets a voter fetch the replies to its own entries when it will not apply them itself. Wire level 26.
 //!
 //! A slow voter stops following once the others have truncated the slots that it lacks, and its open entries may be
-//! among them. Every voter computes the same outcomes, so each keeps those of the others' latest entries, and the slow
-//! voter asks for them. An outcome that is no longer kept, or whose message is lost, stays unknown.
+//! among them. Every voter computes the same outcomes, so each caches the outcomes of the others' latest entries, and
+//! the slow voter requests them. An outcome that is no longer cached, or whose message is lost, stays unknown.
 
 use std::collections::VecDeque;
 
@@ -34,7 +34,7 @@ const PROPOSERS_MAX: usize = 8;
 pub(super) enum Recall {
     /// Sent to all voters at each poll of a voter that does not follow.
     Ask { by: u64, numbers: Vec<u64> },
-    /// The outcomes of those that the sender has applied. It sends each once.
+    /// The outcomes of the requested entries that the sender has applied. It sends each only once.
     Answer { by: u64, entries: Vec<(u64, Vec<Relayed>)> },
 }
 
@@ -43,7 +43,7 @@ pub(crate) fn is_consensus(message: &Message) -> bool {
     matches!(message, Message::Strong(it) if matches!(&**it, StrongMessage::Core { bytes, .. } if !bytes.starts_with(PREFIX)))
 }
 
-/// The outcomes of other voters' entries, by proposer. The one that was applied last comes last.
+/// The outcomes of other voters' entries, by proposer, with the most recently active proposer last.
 #[derive(Debug, Default)]
 pub(crate) struct Outcomes(Vec<Proposer>);
 
@@ -144,7 +144,7 @@ impl Recall {
     }
 }
 
-/// About the memory that outcomes take.
+/// Estimates the memory that the outcomes take.
 fn size(outcomes: &[Outcome]) -> usize {
     let one = |it: &Outcome| {
         let published = it.effects.iter().flat_map(|effects| &effects.published);

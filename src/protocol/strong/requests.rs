@@ -83,13 +83,13 @@ pub(crate) const WAITING_MAX: usize = 262_144;
 /// The most bytes of requests that wait at one member.
 const WAITING_BYTES_MAX: usize = 256 << 20;
 
-/// The gaps that are remembered in a member's request numbers. Older ones count as duplicates.
+/// The most gaps that are tracked in a member's request numbers. Numbers in older gaps count as duplicates.
 const GAPS_MAX: usize = 1_024;
 
 /// The recipient of a request's outcome.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Asker {
-    /// A client here or at a router, and when the request reached that node.
+    /// A client of this node or of a router, and when the request reached that node.
     Client(Token, Time),
     /// This member's late writes: see [`Requests::take_late`].
     Late,
@@ -109,7 +109,7 @@ impl Asker {
         }
     }
 
-    /// When a client's write that is in doubt since `sent` is to be answered.
+    /// Returns when to reply `UNKNOWN` to a client whose write has been in doubt since `sent`.
     fn doubt_deadline(self, sent: Time) -> Option<Time> {
         let Self::Client(_, asked) = self else { return None };
         doubt::deadline(asked, sent)
@@ -126,7 +126,7 @@ pub(crate) struct RequestContext<'a> {
     pub(crate) output: &'a mut Output,
 }
 
-/// Requests that wait for the same thing.
+/// A batch of waiting requests, each with the recipient of its outcome.
 pub(crate) type Waiting = Vec<(Asker, Call)>;
 
 /// The pending requests at one member.
@@ -138,15 +138,17 @@ pub(crate) struct Requests {
     /// The number of the run that is being submitted, and whether its reads go through the log.
     run: u64,
     logs_run: bool,
+    /// Requests that wait to be forwarded to a voter.
     passing: Queue,
     held: VecDeque<(Time, Asker, Call)>,
-    /// When bytes last moved that the held requests wait for.
+    /// When the transfer that the held requests wait for last made progress, which extends their deadline.
     held_excused: Option<Time>,
     /// Entries of this voter that are not decided.
     proposed: BTreeMap<u64, Proposed>,
-    /// Those of them that are on their way to the voters.
+    /// The large entries among `proposed` that are still being transferred to the voters.
     staged: BTreeMap<u64, (Staging, Draft)>,
     stragglers: Stragglers,
+    /// The read query that is in flight to a majority.
     question: Option<Question>,
     pub(super) terms: terms::Terms,
     /// Whether a queued write may use a relative TTL, and since when the queue has waited for the voters' clocks.
@@ -158,7 +160,7 @@ pub(crate) struct Requests {
     pub(super) replies: replies::Replies,
     /// Requests that voters returned unexecuted, and when each was sent.
     returned: BTreeMap<u64, (Time, (Asker, Call))>,
-    /// The voters that return all requests until they get `anew`.
+    /// The voters that return all requests unexecuted until they get a message with the `anew` flag.
     returned_by: BTreeSet<NodeId>,
     /// Since when voters have returned every request.
     returned_since: Option<Time>,
@@ -191,7 +193,7 @@ struct Taken {
 }
 
 impl Taken {
-    /// Whether a number is new.
+    /// Records a request number, and returns whether it is new.
     fn take(&mut self, number: u64) -> bool {
         if let [_, (second, _), rest @ ..] = self.numbers.ranges()
             && rest.len() >= GAPS_MAX
@@ -216,7 +218,7 @@ impl Requests {
         self.writes.len()
     }
 
-    /// Later requests may pass those that were queued so far.
+    /// Ends the current run, so that later requests may overtake those queued so far.
     pub(crate) fn end_run(&mut self) {
         (self.run, self.logs_run) = (self.run + 1, false);
         self.writes.end_run();
@@ -235,7 +237,7 @@ impl Requests {
             || !self.returned.is_empty()
     }
 
-    /// Notes a forwarded request. Returns false for a duplicate.
+    /// Records a forwarded request. Returns false for a duplicate.
     pub(crate) fn takes(&mut self, peer: NodeId, incarnation: Origin, number: u64) -> bool {
         let (of, taken) = self.taken.entry(peer).or_insert((incarnation, Taken::default()));
         if *of != incarnation {
@@ -254,7 +256,8 @@ impl Requests {
         self.reads.extend(self.question.take().into_iter().flat_map(|it| it.reads));
     }
 
-    /// Forwarded writes that the disk does not take are returned, so that another voter takes them.
+    /// Sets the disk's state. Forwarded writes that the disk cannot accept are returned, so that another voter handles
+    /// them.
     pub(crate) fn set_disk(&mut self, disk: Disk) {
         self.disk = disk;
     }
@@ -299,7 +302,7 @@ impl Requests {
         call: Call,
     ) -> Option<Call> {
         match service {
-            // Only the log of its own epoch knows whether another copy was applied.
+            // Only the log of the ticket's epoch knows whether another copy of the call was applied.
             ServiceState::Local | ServiceState::Propose
                 if call.ticket.is_some_and(|it| it.epoch != cx.state.epoch()) =>
             {
@@ -468,7 +471,7 @@ impl Requests {
         self.report_pending(cx);
     }
 
-    /// The writes that are queued from now on come before all others. Pass the result to [`Self::end_requeue`].
+    /// Makes the writes that are queued from now on come before all others. Pass the result to [`Self::end_requeue`].
     pub(crate) fn begin_requeue(&mut self) -> Waiting {
         self.writes.swap_run(Vec::new())
     }

@@ -35,7 +35,7 @@ const CELL_BYTES_EXTRA: usize = 32;
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Batch {
     cells: Vec<(Dot, CellWrite)>,
-    /// Whether they belong to the key that the previous batch created.
+    /// Whether the cells belong to the key that the previous batch created.
     pub(crate) continues: bool,
 }
 
@@ -85,24 +85,24 @@ impl Batch {
         Ok((parts, taken))
     }
 
-    /// Its first key.
+    /// Returns the batch's first key.
     pub(crate) fn key(&self) -> Key {
         self.cells.first().map_or_else(|| "".into(), |(_, cell)| cell.key.clone())
     }
 
-    /// The call that submits it to the log.
+    /// Returns the call that submits the batch to the log.
     pub(crate) fn call(&self, moment: Moment) -> Call {
         let mut operation = vec![TAG];
         msgpack::append(&mut operation, self);
         Call { in_order: true, ..Call::new(operation, moment) }
     }
 
-    /// Its cells, grouped by key.
+    /// Iterates over the batch's cells, grouped by key.
     pub(crate) fn keys(&self) -> impl Iterator<Item = &[(Dot, CellWrite)]> {
         self.cells.chunk_by(|(_, a), (_, b)| a.key == b.key)
     }
 
-    /// What to write for one of its keys, if anything. The cells are counted in `counts`.
+    /// Returns the cells to write for one of the batch's keys, if any, and updates `counts`.
     pub(crate) fn restore(
         &self,
         cells: &[(Dot, CellWrite)],
@@ -121,7 +121,7 @@ impl Batch {
             return None;
         }
         counts.restored += missing.len() as u64;
-        // Covers what is left of an expired key, which only some voters may still store.
+        // This tombstone supersedes the remains of an expired key, which only some voters may still store.
         let reset = (!self.continues && !first.field.is_whole_key())
             .then(|| CellWrite::whole_key(first.key.clone(), Content::Tombstone));
         Some(reset.into_iter().chain(missing).collect())

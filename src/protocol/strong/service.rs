@@ -9,13 +9,13 @@ use crate::protocol::wire::ledger::Phase;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub enum Posture {
-    /// From the local copy.
+    /// Requests run on the local copy.
     Direct,
-    /// Held or refused.
+    /// Requests are held or refused.
     Held,
-    /// Through the log.
+    /// Requests go through this voter's log.
     Log,
-    /// By a voter.
+    /// Requests are forwarded to a voter.
     Forward,
 }
 
@@ -80,7 +80,7 @@ fn in_eventual_mode(view: View<'_>, switch: &Switch) -> ServiceState {
         // The lost part of the journal may have recorded a switch.
         ServiceState::Wait(Wait::Repair)
     } else if log.is_in_past_epoch(view.gossip.peers(), standing) {
-        // The log leads through this epoch, but the cluster may be in strong mode again.
+        // This voter is replaying a past eventual epoch, and the cluster may be in strong mode again.
         ServiceState::Wait(Wait::Switch)
     } else if switch.awaits_strong(view) {
         ServiceState::Wait(Wait::StrongStart)

@@ -1,4 +1,4 @@
-//! Stories of the replicated log and the switch, with shards in memory.
+//! Scenario tests of the replicated log and the mode switch, on in-memory shards. `cluster_tests` has the harness.
 
 mod absence_tests;
 mod backlog_tests;
@@ -57,7 +57,7 @@ use crate::protocol::wire::message::Message;
 use crate::protocol::wire::outcome::Token;
 use cluster_tests::{Cluster, Passing, by_rounds, plain, strong, strong_with};
 
-/// A cluster that is to start strong does, and what one member writes every other one reads.
+/// A cluster can start in strong mode, and every member then reads every other member's writes.
 #[test]
 fn a_cluster_starts_strong() {
     let mut cluster = Cluster::new(3, strong);
@@ -70,7 +70,7 @@ fn a_cluster_starts_strong() {
     cluster.converge();
 }
 
-/// A member that does not vote passes what its clients want to a voter, and holds the same in the end.
+/// A non-voter forwards its clients' requests to a voter, and converges to the same data.
 #[test]
 fn a_member_that_does_not_vote_answers_too() {
     let mut cluster = Cluster::new(5, |config| {
@@ -89,7 +89,7 @@ fn a_member_that_does_not_vote_answers_too() {
     cluster.converge();
     let written = cluster.status()[0].written;
     assert!(written > 0 && cluster.status().iter().all(|it| it.held == written));
-    // Who is to vote no longer has forgotten nothing.
+    // A voter that is removed from the voter set must not report lost records.
     let order = SwitchOrder { voters: Some(1), ..SwitchOrder::to(Mode::Strong) };
     cluster.ask(0, Request::Switch(&order));
     cluster.until("one voter", |cluster| {
@@ -99,7 +99,7 @@ fn a_member_that_does_not_vote_answers_too() {
     assert!(cluster.events.iter().all(|(_, it)| *it != StrongEvent::Forgot));
 }
 
-/// There and back, again and again, and nothing is lost.
+/// Repeated switches in both directions lose no write.
 #[test]
 fn a_cluster_switches_both_ways() {
     let mut cluster = Cluster::new(3, plain);
@@ -117,7 +117,7 @@ fn a_cluster_switches_both_ways() {
     }
 }
 
-/// Any one of three voters may die and come back; a majority that is lost is said to be.
+/// Any one of three voters may crash and return. Without a majority, writes are refused with `NoQuorum`.
 #[test]
 fn a_minority_may_fail() {
     let mut cluster = Cluster::new(3, strong);
@@ -160,7 +160,7 @@ fn what_was_left_out_merges_late() {
     assert_eq!(cluster.value(0, "new").as_deref(), Some("orphan"));
 }
 
-/// A voter whose disk is gone votes under a new number, and holds all of it again.
+/// A voter that has lost its disk rejoins under a new voter id, and recovers all data.
 #[test]
 fn a_voter_without_its_disk_is_a_new_one() {
     let mut cluster = Cluster::new(3, strong);
@@ -178,7 +178,7 @@ fn a_voter_without_its_disk_is_a_new_one() {
     cluster.write(1, "a", "3");
 }
 
-// What the lecture claims of strong consistency, one by one.
+// The following tests each check one quoted claim about strong consistency from the course lecture.
 
 /// "When a client has its reply, every replica that a client can read answers with that value."
 #[test]
@@ -191,8 +191,8 @@ fn a_reply_means_that_every_replica_shows_it() {
     }
 }
 
-/// "Actions are deterministic: replicas that execute the same log come to the same state", whatever the
-/// operations are, and whoever asks.
+/// "Actions are deterministic: replicas that execute the same log come to the same state", for any operations and
+/// through any member.
 #[test]
 fn the_same_log_gives_the_same_state() {
     let mut cluster = Cluster::new(3, strong);
@@ -205,10 +205,10 @@ fn the_same_log_gives_the_same_state() {
             0 => Operation::Text(Text::Append { key, value }),
             1 => Operation::Text(Text::Add { key, by: 3 }),
             2 => Operation::Keys(Keys::Delete(vec![key])),
-            // By random seed.
+            // This operation depends on the random seed.
             3 => Operation::Sets(Sets::Pop(Argument(b"set"), Some(1))),
             4 => Operation::Sets(Sets::Add(Argument(b"set"), vec![key, value])),
-            // By the clock.
+            // This operation depends on the clock.
             5 => {
                 let (ends, only) = (Ends::After(i64::from(random.u8(..))), Only::Always);
                 Operation::Keys(Keys::Expire { key, ends, only })
@@ -224,13 +224,13 @@ fn the_same_log_gives_the_same_state() {
     cluster.assert_same_log_point();
 }
 
-/// "The log lets a replica that is out of date recover", also when the others have dropped what it lacks.
+/// "The log lets a replica that is out of date recover", even if the others have truncated the entries that it lacks.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn the_log_brings_a_replica_back_that_was_away() {
     let mut cluster = Cluster::new(3, strong);
     cluster.write(0, "note", "before");
-    // Few bytes, which the log still has, and many, which it has dropped.
+    // Small values stay in the log, and large ones force a truncation.
     for (round, bytes) in [10, 60_000].into_iter().enumerate() {
         cluster.stop(2);
         for number in 0..500 {
@@ -245,7 +245,7 @@ fn the_log_brings_a_replica_back_that_was_away() {
     assert!(cluster.has_caught_up(2), "the second time from another's state");
 }
 
-/// "2f+1 replicas survive f failures", in any order, one after the other as well: f = 2.
+/// "2f+1 replicas survive f failures", with f = 2, for every ordered pair of nodes in turn.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn five_survive_any_two() {

@@ -41,7 +41,7 @@ const PENDING_BYTES_MAX: usize = 64 << 20;
 /// value, so one entry could otherwise exhaust memory or outlast the clients' timeout.
 const SLOT_WRITES_BYTES_MAX: usize = 64 << 20;
 
-/// What a voter holds of the base when a strong epoch opens.
+/// Whether a voter holds the *base*, the fenced members' writes, when a strong epoch opens.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Base {
     Held,
@@ -78,7 +78,7 @@ pub(super) struct Applier {
     /// How many bytes the slot that is being applied has written so far.
     pub(super) slot_bytes: usize,
 
-    /// Whether the standing has changed and is to be recorded.
+    /// Whether the hard state has changed and must be recorded.
     pub(super) changed: bool,
 }
 
@@ -116,7 +116,7 @@ impl Log {
         Some(entries)
     }
 
-    /// Takes the queued slot that is to be applied next. A gap ends following.
+    /// Takes the buffered slot that is to be applied next. If there is a gap, this voter stops following the log.
     pub(crate) fn next_pending(
         &mut self,
         state: &Replicated,
@@ -238,7 +238,8 @@ impl Log {
         Some((held, without))
     }
 
-    /// The eventual epoch that begins if the switch to `epoch` is under way and is given up.
+    /// Returns the eventual epoch that begins if the switch to `epoch` is aborted, or `None` if that switch is not in
+    /// progress.
     pub(crate) fn epoch_after_abort(standing: &Standing, epoch: Epoch) -> Option<Epoch> {
         let ledger = &standing.ledger;
         let follows = ledger.epoch.0.checked_add(1) == Some(epoch.0);
@@ -254,7 +255,7 @@ impl Log {
         ledger.mode() == Mode::Strong && ledger.epoch.0.checked_add(1) == Some(epoch.0)
     }
 
-    /// Whether the orphan of an [`Entry::Adopt`] is written. Outside a strong epoch none is.
+    /// Whether the orphan of an [`Entry::Adopt`] is to be written. Outside a strong epoch it never is.
     pub(crate) fn adopts(
         state: &Replicated,
         standing: &Standing,

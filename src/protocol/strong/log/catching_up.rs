@@ -55,9 +55,9 @@ pub(crate) enum Installed {
 /// The timers of a voter that waits for a state transfer.
 #[derive(Debug, Default)]
 pub(super) struct CatchUp {
-    /// When this voter last asked for another's state.
+    /// When this voter last requested a state transfer.
     pub(super) asked_state: Option<Time>,
-    /// Since when this voter needs another's state.
+    /// Since when this voter has needed a state transfer.
     pub(super) lags_since: Option<Time>,
 }
 
@@ -82,8 +82,9 @@ impl Log {
         output.tell_strong(StrongEvent::Lagging);
     }
 
-    /// Removes the writes that this replica must not take by gossip, and returns their dots. A voter takes the log's
-    /// writes and late writes only from the log. Below level 24, nobody takes late writes in strong mode.
+    /// Removes the writes that this replica must not accept by gossip, and returns their dots. A voter accepts the
+    /// log's writes and late writes only from the log. Below wire level 24, no member accepts late writes in strong
+    /// mode.
     pub(crate) fn sift(standing: &Standing, writes: &mut Vec<Write>) -> VersionVector {
         let (ledger, mut refused) = (&standing.ledger, VersionVector::default());
         let log = Self::origin(standing).filter(|_| Self::is_bound(standing));
@@ -166,7 +167,7 @@ impl Log {
         if !gossip.is_receiving_from(donor) {
             gossip.open_round(state, now, donor, output);
         }
-        // The answer would repeat what rounds are bringing.
+        // Delay the request while gossip rounds are fetching the same cells.
         let is_fetching = gossip.progress().is_some() || now.since(since) < patience / 2;
         if !is_fetching || gossip.missing_dots(state) == 0 {
             let held = Digest(state.vector().to_send());
@@ -185,7 +186,8 @@ impl Log {
             let is_known = *slot > 0;
             is_known && held == (opened.count, opened.count) && state.vector().spans(&opened.base.0)
         });
-        // A joining voter has its ledger from a handshake. Its log may know none of today's voters, and would ignore them.
+        // A joining voter has its ledger from a handshake. Its log may know none of the current voters, and would
+        // ignore them.
         let has_log = self.group().is_some_and(|it| it.is_needed() || it.decided() >= *slot);
         is_exact && has_log && self.can_go_on_at(*slot)
     }
@@ -197,7 +199,7 @@ impl Log {
         decided.is_some_and(|decided| decided <= slot) || next == Some(slot)
     }
 
-    /// Follows from now on, from the slot that the ledger names.
+    /// Resumes following the log at the ledger's slot.
     fn follow_again(&mut self, state: &Replicated, standing: &mut Standing, output: &mut Output) {
         standing.follow();
 
@@ -206,6 +208,7 @@ impl Log {
         output.tell_strong(StrongEvent::CaughtUp { slot });
     }
 
+    /// Answers a request for a state transfer, if this voter is up to date and the missing cells fit into one message.
     pub(crate) fn receive_catch(
         &mut self,
         state: &mut Replicated,
@@ -256,7 +259,7 @@ impl Log {
         self.say(state, peer, StrongMessage::Install(Box::new(install)), output);
     }
 
-    /// Whether this voter can go on from the state that `ledger` describes.
+    /// Whether this voter can resume from the state that `ledger` describes.
     pub(crate) fn accepts_install(
         &self,
         state: &Replicated,

@@ -17,7 +17,7 @@ use crate::protocol::wire::standing::Standing;
 /// The smallest difference that counts as a clock being set, rather than as delay.
 pub(crate) const STEP_MILLISECONDS_MIN: u64 = 1_000;
 
-/// What a clock shows at `now`, given an earlier reading.
+/// Estimates a clock's time at `now` from an earlier reading.
 pub(super) fn extrapolate((wall, at): (WallTime, Time), now: Time) -> WallTime {
     let since = u64::try_from(now.since(at).as_millis()).unwrap_or(u64::MAX);
     WallTime(wall.0.saturating_add(since))
@@ -49,7 +49,7 @@ impl Clocks {
 }
 
 impl Log {
-    /// A member reports its wall clock.
+    /// Handles a member's report of its wall clock.
     pub(crate) fn hear_clock(
         &mut self,
         state: &Replicated,
@@ -102,7 +102,8 @@ impl Log {
         (most < limit).then_some(most.max(own))
     }
 
-    /// Reports this node's clock to the voters soon and reads theirs, even if the log is idle.
+    /// Handles a step of this node's clock: schedules a report to the voters and a reading of their clocks, even if the
+    /// log is idle.
     pub(crate) fn note_clock_set(&mut self, now: Time) {
         self.progress.told = (u64::MAX, None);
         if self.group().is_some() {

@@ -69,7 +69,7 @@ impl Log {
         self.role.group_mut().is_some_and(|group| group.start_wave(now))
     }
 
-    /// Has the next poll sync the log's writes that came by gossip, as it does a voter's decisions.
+    /// Makes the next poll sync the log's writes that arrived by gossip, just as it syncs a voter's decisions.
     pub(crate) fn note_gossiped(&mut self, standing: &Standing, output: &Output) {
         let is_unsynced = !output.append.records.is_empty() && !output.append.urgent;
         self.syncs.unhurried |= is_unsynced && standing.has_log() && !standing.following;
@@ -130,7 +130,8 @@ impl Log {
         if state.is_careless(Careless::SyncsLate) {
             return self.persisted(now, number);
         }
-        // A decision shares the next sync, which the next poll requests at the latest: `recover` keeps only synced ones.
+        // A decision does not force a sync. The next poll requests one at the latest, because `recover` keeps only
+        // synced decisions.
         output.append.urgent |= awaited;
         self.syncs.unhurried = !output.append.urgent;
         let token = state.be_told(output);
@@ -151,7 +152,7 @@ impl Log {
         self.syncs.gated.pop_front().map(|(_, to, message)| (to, message))
     }
 
-    /// Notes that the records up to `token` are durable. Returns the actions that waited for them.
+    /// Handles the sync of the records up to `token`, and returns the actions that waited for them.
     pub(crate) fn note_durable(&mut self, now: Time, token: u64) -> Vec<Done> {
         let mut last = None;
         while self.syncs.persisting.front().is_some_and(|(waits, _)| *waits <= token) {

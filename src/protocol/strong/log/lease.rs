@@ -1,13 +1,14 @@
-//! The time from which a relative TTL counts. Wire level 28.
+//! Chooses the time from which a relative TTL counts. Wire level 28.
 //!
-//! Keys expire by lower bounds of the voters' clocks (`clock`). That time lags when a reading was delayed, or a slow clock
-//! is needed for a majority, and later jumps forward. A TTL that counted from it would end early.
+//! Keys expire by lower bounds of the voters' clocks (`clock`). That time lags when a reading was delayed, or a slow
+//! clock is needed for a majority, and later jumps forward. A TTL that counted from it would end early.
 //!
-//! So a TTL counts from the earliest time that a majority's *upper* bounds do not exceed. Any majority includes a right
-//! clock. A reading is an upper bound if it is dated by its request (`readings`).
+//! So a TTL counts from the earliest time that a majority's *upper* bounds do not exceed. Any majority includes a
+//! correct clock. A reading is an upper bound if it is dated by its request (`readings`). For a voter without a current
+//! reading, an *estimate* from its last known offset may be used.
 //!
 //! The proposer extrapolates earlier readings, which makes them too low if its virtual machine was paused since. From
-//! level 29, it therefore checks the start against readings from after the command arrived, before it replies.
+//! level 29, before it replies, it therefore checks the start against readings from after the command arrived.
 
 use std::time::Duration;
 
@@ -33,10 +34,11 @@ const STRAGGLER_TIME: Duration = Duration::from_millis(250);
 /// How far the start may lie ahead of the log's time. With a voter down, one fast clock could otherwise keep keys for years.
 const LEAD_MILLISECONDS_MAX: u64 = 60_000;
 
-/// What a majority of the voters' clocks show now.
+/// The current time according to a majority of the voters' clocks.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct MajorityTime {
-    /// The earliest time that a majority does not exceed, with the stand-ins for missing readings and without.
+    /// The earliest time that a majority does not exceed, counting the estimates for missing readings.
+    /// `without_stand_ins` counts only real readings.
     wall: WallTime,
     without_stand_ins: WallTime,
     earliest: WallTime,
@@ -45,14 +47,15 @@ pub(crate) struct MajorityTime {
 }
 
 impl MajorityTime {
-    /// Whether a TTL that counts from `start` is whole for a request that was sent `age` ago.
+    /// Whether a TTL that counts from `start` lasts its full length for a request that was sent `age` ago.
     pub(crate) fn confirms(&self, start: WallTime, age: Duration) -> bool {
         self.wall.0.saturating_sub(start.0) <= age.as_millis() as u64 + SKEW_MILLISECONDS_MAX
     }
 }
 
 impl Log {
-    /// Requests readings if that is due. Returns whether there are enough for [`Self::ttl_start`], after a wait since `since`.
+    /// Requests readings if that is due, and returns whether there are enough for [`Self::ttl_start`]. `since` is when
+    /// the caller began to wait for them.
     pub(crate) fn read_clocks(
         &mut self,
         state: &mut Replicated,
@@ -71,7 +74,7 @@ impl Log {
         is_known
     }
 
-    /// The time from which the TTLs of an entry count that is proposed now.
+    /// Returns the start of the relative TTLs in an entry that is proposed now.
     pub(crate) fn ttl_start(
         &mut self,
         state: &mut Replicated,
@@ -84,7 +87,8 @@ impl Log {
         }
         let bound = |_, it: &Reading| it.upper_bound(state, peers);
         let time = self.majority_time(state, peers, standing, state.now(), bound)?;
-        // A stand-in may have drifted by the skew, so it only outvotes a clock that is further ahead.
+        // An estimate may have drifted by the allowed skew, so it outvotes only a clock that is further ahead than
+        // that.
         let is_outvoted = time.without_stand_ins.0 - time.wall.0 > SKEW_MILLISECONDS_MAX;
         let latest = if is_outvoted { time.wall } else { time.without_stand_ins };
         let limit = self.start_max(state, standing)?;
@@ -97,7 +101,8 @@ impl Log {
         Some(latest.min(limit))
     }
 
-    /// The time by the lower bounds of the readings that were requested since an entry was `proposed`.
+    /// Returns the majority's time, using the lower bounds of the readings that were requested since an entry was
+    /// `proposed`.
     pub(crate) fn time_after(
         &self,
         state: &Replicated,
@@ -108,7 +113,7 @@ impl Log {
         let (now, delay) = (state.now(), state.transfers().delay(state.now()));
         let bound = |node, reading: &Reading| {
             let round_trip = peers.live(node).map(|it| it.round_trip).unwrap_or_default();
-            // A reply that took unusually long could hide a pause, so it takes a second one.
+            // A reply that took unusually long could hide a pause, so a second reading is required then.
             let counts = reading.asked_at >= applied
                 || reading.asked_at >= proposed && reading.keeps_offset(round_trip + delay);
             counts.then(|| reading.lower_bound(now))
@@ -118,7 +123,7 @@ impl Log {
         Some(MajorityTime { wall: time.wall.min(limit), ..time })
     }
 
-    /// Asks all voters, because the readings beside an entry were not enough when it was `applied`.
+    /// Requests readings from all voters, because those requested with an entry were not enough when it was `applied`.
     pub(crate) fn read_clocks_again(
         &mut self,
         state: &mut Replicated,
@@ -137,8 +142,8 @@ impl Log {
         Some(WallTime(expiry.0.saturating_add(LEAD_MILLISECONDS_MAX)))
     }
 
-    /// Combines this node's clock and the readings that give a `bound`. `None` if they are no majority, after a wait
-    /// since `since`.
+    /// Combines this node's clock with the readings for which `bound` returns a time. Returns `None` if they are not a
+    /// majority. `since` is when the wait for the readings began.
     fn majority_time(
         &self,
         state: &Replicated,

@@ -57,7 +57,8 @@ impl Log {
         })
     }
 
-    /// Sends a voter a message of ours in the envelope of the library's, behind a prefix that tells them apart.
+    /// Sends a voter one of this crate's own messages inside a consensus envelope. `prefix` distinguishes it from the
+    /// library's messages.
     pub(crate) fn say_aside(
         &mut self,
         state: &mut Replicated,
@@ -92,7 +93,8 @@ impl Log {
         self.syncs.gated.push_back((token, to, word));
     }
 
-    /// Notes the progress of a consensus message's sender. Returns false if it is not who it claims to be.
+    /// Records the progress of a consensus message's sender. Returns false if the sender's voter id does not match the
+    /// message or the link.
     pub(crate) fn hear_sender(
         &mut self,
         state: &mut Replicated,
@@ -172,7 +174,7 @@ impl Log {
         let Some(node) = standing.node_of(to) else { return };
         let Some(from) = self.signature(node) else { return };
         let purpose = Purpose::of(&bytes);
-        // Slots that are arriving would come a second time.
+        // Drop the request if the slots are already arriving, or they would be sent twice.
         if purpose == Purpose::CatchUp
             && (state.transfers().is_receiving(&[Kind::Log], now)
                 || !self.admits_catch_up(standing, now, node, &bytes))
@@ -214,7 +216,7 @@ impl Log {
         }
     }
 
-    /// Replies to a read query with this voter's mark.
+    /// Replies to a read query with this voter's *mark*: one past the highest slot that it has recorded.
     pub(crate) fn tell_mark(
         &mut self,
         state: &mut Replicated,
@@ -238,7 +240,8 @@ fn aside(prefix: &[u8], message: &impl serde::Serialize) -> Bytes {
     bytes.into()
 }
 
-/// Adds a consensus message to the one before it in `output`, if that is one too and both are short.
+/// Appends a consensus message to the last message for `peer` in `output`, if that is also a consensus message and both
+/// are short. Returns `Some` if it did.
 fn bundle(
     state: &Replicated,
     peer: NodeId,

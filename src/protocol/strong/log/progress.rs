@@ -37,7 +37,8 @@ pub(super) struct Progress {
     latest: Option<(Epoch, NodeId)>,
     /// Each voter's last record number and count of applied slots.
     pub(super) heard: BTreeMap<Voter, (u64, u64)>,
-    /// The voters that followed the log at their last report, and when a round first skipped each since.
+    /// The voters that followed the log at their last report. Each maps to the time at which a gossip round first
+    /// skipped it after that report.
     pub(super) followers: BTreeMap<Voter, Option<Time>>,
     /// The count of applied slots that this voter last reported, and when.
     pub(super) told: (u64, Option<Time>),
@@ -49,7 +50,7 @@ pub(super) struct Progress {
 }
 
 impl Log {
-    /// The number of a voter's last record and how many slots it has applied, as last heard.
+    /// Returns a voter's last record number and its count of applied slots, as last reported.
     pub(crate) fn heard(&self, voter: Voter) -> Option<(u64, u64)> {
         self.progress.heard.get(&voter).copied()
     }
@@ -65,19 +66,19 @@ impl Log {
         self.progress.primary
     }
 
-    /// Whether others have come further in the log than this voter.
+    /// Whether other voters have applied more slots than this one.
     pub(crate) fn is_behind(&self, standing: &Standing) -> bool {
         self.progress.ahead > standing.ledger.slot
     }
 
-    /// Notes the primary that a voter reports. A non-voter has no other source.
+    /// Records the primary that a voter reports. A non-voter has no other source.
     pub(crate) fn hear_of_primary(&mut self, primary: Option<Voter>) {
         if self.group().is_none() {
             self.progress.primary = primary.or(self.progress.primary);
         }
     }
 
-    /// Notes the epoch in which a peer has sent a message.
+    /// Records the epoch in which a peer has sent a message.
     pub(crate) fn hear_of_epoch(&mut self, peer: NodeId, epoch: Epoch) {
         self.progress.latest.take_if(|(latest, _)| *latest <= epoch);
         self.progress.latest.get_or_insert((epoch, peer));
@@ -89,14 +90,14 @@ impl Log {
         standing.following && self.progress.latest.is_some_and(is_later)
     }
 
-    /// Notes that another voter has reached `slots`.
+    /// Records that another voter has applied `slots` slots.
     pub(crate) fn hear_of_slots(&mut self, standing: &Standing, slots: u64) {
         if self.follows(standing) {
             self.progress.ahead = self.progress.ahead.max(slots);
         }
     }
 
-    /// Notes another voter's progress.
+    /// Records another voter's last record number and its count of applied slots.
     pub(crate) fn hear_of(
         &mut self,
         standing: &Standing,
@@ -125,7 +126,8 @@ impl Log {
         self.hear_of_slots(standing, applied);
     }
 
-    /// Whether the log brings `peer` all that its vector lacks, so that it would discard a delta (see [`Self::sift`]).
+    /// Whether `peer` will get all its missing writes from the log, so that it would discard a delta (see
+    /// [`Self::sift`]).
     pub(crate) fn supplies(
         &self,
         state: &Replicated,
@@ -175,8 +177,8 @@ impl Log {
         self.say(state, node, report, output);
     }
 
-    /// Returns true, once, if this voter lags and has made no progress for a while. `is_answered`: it has no proposal
-    /// in flight.
+    /// Returns true, once, if this voter lags and has made no progress for a while. `is_answered` must be true if it
+    /// has no proposal in flight.
     pub(crate) fn is_stuck(
         &mut self,
         peers: &Peers,

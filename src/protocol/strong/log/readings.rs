@@ -1,10 +1,11 @@
-//! Reads the other voters' clocks by request and reply, which bounds each from both sides. Wire level 28.
+//! Reads the other voters' clocks by request and reply, which gives a lower and an upper bound for each. Wire level 28.
 //!
-//! A voter asks while it has commands that need readings (`lease`), and when a clock seems to have been set. From level
-//! 29, a request and its reply can also wait for the next consensus message, and then cost no message of their own.
+//! A voter requests readings while it has commands that need them (`lease`), and when a clock seems to have been set.
+//! From level 29, a request and its reply can also be piggybacked on the next consensus message, and then cost no
+//! message of their own.
 //!
-//! The last reading of a voter that is down *stands in* for it, as long as the other clocks have kept their offsets
-//! since before that reading was requested. So a clock that a majority has outvoted stays outvoted.
+//! The clock of a voter that is down is *estimated* from its last reading, as long as the other clocks have kept their
+//! offsets since before that reading was requested. So a clock that a majority has outvoted stays outvoted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -25,7 +26,7 @@ use crate::protocol::wire::standing::Standing;
 
 pub(super) const PREFIX: &[u8] = b"QT\x01";
 
-/// How long a reading counts. Two clocks drift apart by about 1 ms in that time.
+/// How long a reading stays valid. Two clocks drift apart by about 1 ms in that time.
 const READING_TIME: Duration = Duration::from_secs(10);
 
 /// The time between two requests while replies are missing.
@@ -37,7 +38,8 @@ pub(super) const SKEW_MILLISECONDS_MAX: u64 = 50;
 /// A request for a voter's clock, which the reply repeats. It is sent again if either is lost.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct ClockProbe {
-    /// The asking voter's incarnation, and its monotonic and wall clocks when it asked.
+    /// The requesting voter's incarnation. The next two fields are its monotonic and wall clocks at the time of the
+    /// request.
     by: u64,
     asked_at: Duration,
     asker_wall: WallTime,
@@ -67,9 +69,10 @@ pub(super) struct Readings {
     steady_since: Option<Time>,
     /// When all voters were last asked.
     pub(super) asked_at: Option<Time>,
-    /// Since when all clocks are to be read again, with or without commands.
+    /// Since when all clocks need a new reading, even if no command needs one.
     doubted_at: Option<Time>,
-    /// The requests, and the replies with the time of their reading, that wait for a consensus message.
+    /// The requests that wait to be piggybacked on a consensus message. `waiting_replies` has the replies, each with
+    /// the time of its reading.
     waiting_requests: BTreeSet<NodeId>,
     waiting_replies: BTreeMap<NodeId, (ClockProbe, Time)>,
 }
@@ -86,7 +89,8 @@ impl ClockProbe {
 }
 
 impl Reading {
-    /// The latest that the voter's clock can show now. `None` if the reading is old, or this node's clock was set since.
+    /// Returns the latest time that the voter's clock can show now. Returns `None` if the reading is old, or if this
+    /// node's clock was set since.
     pub(super) fn upper_bound(&self, state: &Replicated, peers: &Peers) -> Option<WallTime> {
         let (now, own) = (state.now(), state.wall());
         let run_on = |wall| extrapolate((wall, self.asked_at), now);
@@ -96,7 +100,7 @@ impl Reading {
         is_valid.then(|| if self.agrees() { own } else { run_on(self.wall) })
     }
 
-    /// The earliest that it can show now.
+    /// Returns the earliest time that the voter's clock can show now.
     pub(super) fn lower_bound(&self, now: Time) -> WallTime {
         extrapolate((self.wall, self.asked_at + self.round_trip), now)
     }
@@ -107,7 +111,8 @@ impl Reading {
         growth <= SKEW_MILLISECONDS_MAX as i64 + delay.as_millis() as i64
     }
 
-    /// Healthy voters thus all start a TTL by their own clocks, and none reports more than was set.
+    /// Whether the two clocks are equal within the measurement's resolution. Healthy voters thus all start a TTL by
+    /// their own clocks, and none reports a longer TTL than was set.
     fn agrees(&self) -> bool {
         let resolution = (self.round_trip.as_millis() as u64 + 2).min(SKEW_MILLISECONDS_MAX);
         self.wall.0.abs_diff(self.asker_wall.0) <= resolution
@@ -119,14 +124,16 @@ impl Readings {
         self.by_voter.get(&node)
     }
 
-    /// The latest that a voter's clock can show if it has kept its offset, as the clocks that still answer have.
+    /// Estimates the latest time that a voter's clock can show, assuming that it has kept its offset as the reachable
+    /// clocks have.
     pub(super) fn stand_in(&self, node: NodeId, own: WallTime) -> Option<WallTime> {
         let reading = self.of(node).filter(|it| Some(it.asked_at) >= self.steady_since)?;
         let offset = difference(reading.wall, reading.asker_wall);
         Some(if reading.agrees() { own } else { WallTime(own.0.saturating_add_signed(offset)) })
     }
 
-    /// Notes a time that a voter has sent unasked. It may have been delayed, so it only leads to a request.
+    /// Checks a time that a voter has sent without a request. It may have been delayed, so a mismatch only triggers new
+    /// readings.
     pub(super) fn compare(&mut self, state: &Replicated, node: NodeId, wall: WallTime) {
         let reading = self.of(node);
         let (offset, delay) = reading.map(|it| (it.offset, it.round_trip)).unwrap_or_default();
@@ -138,7 +145,7 @@ impl Readings {
         }
     }
 
-    /// Has all clocks read again.
+    /// Schedules a new reading of all clocks.
     pub(super) fn doubt(&mut self, now: Time) {
         self.doubted_at.get_or_insert(now);
     }
@@ -199,7 +206,8 @@ impl Log {
         }
     }
 
-    /// Asks for readings beside the entry that is being proposed, so that a majority's arrive no later than its decision.
+    /// Requests readings together with the entry that is being proposed, so that a majority of them arrives no later
+    /// than its decision.
     pub(crate) fn request_readings_beside(
         &mut self,
         state: &mut Replicated,
@@ -212,7 +220,8 @@ impl Log {
         if lacking == 0 || self.is_primary(standing) {
             return;
         }
-        // A backup exchanges consensus messages only with the primary. It also asks those that answered best.
+        // A backup exchanges consensus messages only with the primary, so it also queries the voters with the most
+        // recent and fastest replies.
         let primary = self.primary().and_then(|it| standing.node_of(it));
         let mut others: SmallVec<[NodeId; 8]> =
             linked_voters(peers, standing).filter(|it| Some(*it) != primary).collect();
@@ -223,7 +232,7 @@ impl Log {
         }
     }
 
-    /// Reads all clocks while one seems to have been set, so that a majority has judged it before a voter goes down.
+    /// Reads all clocks while one seems to have been set, so that a majority has checked it before a voter goes down.
     pub(crate) fn poll_readings(
         &mut self,
         state: &mut Replicated,
@@ -280,7 +289,8 @@ impl Log {
         }
     }
 
-    /// A link has ended, perhaps because all of this machine's clocks stood still.
+    /// Invalidates the reading of a peer whose link has ended. The cause may be that this machine was paused, with all
+    /// its clocks.
     pub(crate) fn end_readings(&mut self, standing: &Standing, peer: NodeId) {
         let Readings { by_voter, waiting_requests, waiting_replies, .. } = &mut self.readings;
         by_voter.entry(peer).and_modify(|it| it.is_current = false);

@@ -1,6 +1,6 @@
 //! Writes the log's and the mode's state to the journal.
 //!
-//! The whole *standing* is recorded when it changes, which is rare. Other slots record only an applied marker. A slot's
+//! The whole hard state is recorded when it changes, which is rare. Other slots record only an applied marker. A slot's
 //! cells and its marker are durable atomically, or a restart would apply an operation twice.
 
 use bytes::Bytes;
@@ -22,7 +22,7 @@ pub struct LogRecords {
 }
 
 impl LogRecords {
-    /// Adds them to a snapshot.
+    /// Appends the records to a snapshot.
     pub fn export(&self, append: &mut Append) {
         let Self { number, records } = self;
         if *number == 0 {
@@ -42,7 +42,8 @@ impl LogRecords {
     }
 }
 
-/// Records of the log in parts of about [`PART_BYTES`], in order; at least one, which may be empty.
+/// Splits consensus records into parts of about [`PART_BYTES`], in order. Returns at least one part, which may be
+/// empty.
 pub(crate) fn parts(records: &[Bytes]) -> Vec<&[Bytes]> {
     let mut parts = Vec::new();
     let (mut first, mut bytes) = (0, 0);
@@ -78,7 +79,7 @@ impl Log {
         output.append.release();
     }
 
-    /// Writes the standing to a snapshot, without orphans. Returns the current consensus records, to be added later.
+    /// Writes the hard state to a snapshot, without orphans. Returns the current consensus records, to be added later.
     pub(crate) fn export(&self, standing: &Standing, append: &mut Append) -> LogRecords {
         append.standing(standing);
         let (number, records) = self.role.records();

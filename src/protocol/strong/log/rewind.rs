@@ -34,14 +34,14 @@ const CONFIRMATION: Duration = Duration::from_secs(2);
 /// brief step back would expire live keys when the clocks are corrected.
 const CONFIRMATION_MAX: Duration = Duration::from_secs(600);
 
-/// What one voter has seen of the log's time.
+/// One voter's observations of the log's time.
 #[derive(Debug, Default)]
 pub(super) struct LogTime {
     /// A recent time of the log, and when it was seen.
     anchor: Option<(WallTime, Time)>,
     /// The log's counter when its time last jumped forward, or was first seen.
     steady_since: Lamport,
-    /// When that was; `None` once a rewind has been proposed.
+    /// When `steady_since` was set, or `None` once a rewind has been proposed.
     steady_at: Option<Time>,
     /// Since when the log is ahead of the clocks, or when a rewind was last proposed.
     ahead_since: Option<Time>,
@@ -100,7 +100,7 @@ impl Log {
         let time = &self.log_time;
         let (Some(ahead_since), Some(from)) = (time.ahead_since, time.running(now)) else {
             self.log_time.ahead_since = Some(now);
-            // The voters report their clocks again when they have applied it.
+            // The voters report their clocks again when they have applied the no-op entry.
             return Some(to);
         };
         let steady_for = time.steady_at.map_or(Duration::ZERO, |at| ahead_since.since(at));

@@ -8,13 +8,13 @@ use crate::protocol::model::time::Time;
 use crate::protocol::strong::group::Group;
 use crate::protocol::wire::ledger::Voter;
 
-/// Each variant has the consensus records, with the number of the last one.
+/// A member's role in the log. Each variant has the consensus records, with the number of the last one.
 #[derive(Debug)]
 pub(super) enum Role {
-    /// It does not vote, or waits for handshakes before it votes again.
+    /// The member does not vote, or waits for handshakes before it votes again.
     Idle((u64, Vec<Bytes>)),
     Voting(Box<Voting>),
-    /// It has stopped for this reason; see `halt`.
+    /// The member has stopped for this reason; see `halt`.
     Halted((u64, Vec<Bytes>), String),
 }
 
@@ -22,11 +22,12 @@ pub(super) enum Role {
 #[derive(Debug)]
 pub(super) struct Voting {
     pub(super) group: Group,
-    /// A random number that marks this run's entries, so that it recognises those for which its clients wait.
+    /// A random number that marks the entries proposed since this start, so that the voter recognises those that its
+    /// clients wait for.
     pub(super) incarnation: u64,
     pub(super) catch_up: CatchUp,
     pub(super) takeover: Option<Takeover>,
-    /// The primary, and since which time and slot it has sent nothing after a request of this voter.
+    /// The primary, with the time and slot of this voter's first request since which the primary has sent nothing.
     pub(super) unanswered: Option<(Voter, Time, u64)>,
 }
 

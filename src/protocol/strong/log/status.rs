@@ -20,11 +20,11 @@ pub struct VoterStatus {
     pub voter: Voter,
     /// The voter's node.
     pub node: NodeId,
-    /// Whether it can be reached.
+    /// Whether the voter is reachable.
     pub up: bool,
     /// Whether the voter is still joining the configuration. Only voters know this.
     pub joins: bool,
-    /// How many slots it had applied when it was last heard of.
+    /// How many slots the voter had applied at its last report.
     pub applied: Option<u64>,
 }
 
@@ -35,9 +35,9 @@ pub struct StrongStatus {
     pub mode: Mode,
     /// The epoch.
     pub epoch: u32,
-    /// How requests are answered here.
+    /// How this member handles requests.
     pub posture: Posture,
-    /// Whether a switch is under way.
+    /// Whether a mode switch is in progress.
     pub switching: bool,
     /// The members that this one waits for in a switch, a bootstrap or a voter recovery.
     pub waiting_for: Vec<NodeId>,
@@ -53,15 +53,15 @@ pub struct StrongStatus {
     pub voter: Option<Voter>,
     /// Whether this voter follows the log.
     pub following: bool,
-    /// How many slots it has applied, if it follows the log: others get the writes, not the slots.
+    /// How many slots this member has applied, if it follows the log. Other members receive writes, not slots.
     pub applied: Option<u64>,
-    /// How many slots it knows to be decided.
+    /// How many slots this member knows to be decided.
     pub committed: u64,
     /// How many cells the log of the last strong epoch has written, as far as known here.
     pub written: u64,
-    /// How many of these it holds, up to the first that is missing.
+    /// How many of the `written` cells this member holds, up to the first that is missing.
     pub held: u64,
-    /// How many orphans it keeps.
+    /// How many orphans this member keeps.
     pub orphans: usize,
 }
 
@@ -84,8 +84,9 @@ impl Log {
         (standing.has_log() && self.follows(standing)).then_some(standing.ledger.wall)
     }
 
-    /// Whether `count` voters with different cells prove that this member is the damaged one. A majority does. If this
-    /// voter awaits a state transfer, so do all other voters, or all reachable ones once its log is full.
+    /// Whether `count` voters with different cells prove that this member is the damaged one. A majority always
+    /// suffices. If this voter awaits a state transfer, all other voters suffice too, or all reachable ones once its
+    /// log is full.
     pub(crate) fn are_against(
         &self,
         state: &Replicated,

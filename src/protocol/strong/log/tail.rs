@@ -1,7 +1,8 @@
 //! Bounds the log's *tail*: the consensus records since the last truncation, which a voter keeps in memory.
 //!
-//! A tail is *long* when it is worth truncating, which waits for the live voters that lack its slots. It is *full* when
-//! they are awaited no longer, and need a state transfer. Under a memory limit, all tails of a node count together.
+//! A *long* tail is worth truncating, but the truncation waits for live voters that still lack its slots. A *full* tail
+//! is truncated anyway, and those voters then need a state transfer. Under a memory limit, all tails of a node count
+//! together.
 
 use std::time::Duration;
 
@@ -21,7 +22,7 @@ const CUT_SLOTS: u64 = 4_096;
 /// The bytes of records of a long tail.
 pub(crate) const CUT_BYTES: usize = 16 << 20;
 
-/// The same for a full tail.
+/// The slots and the bytes of a full tail.
 const KEPT_SLOTS_MAX: u64 = 2 * CUT_SLOTS;
 const KEPT_BYTES_MAX: usize = 4 * CUT_BYTES;
 
@@ -44,7 +45,8 @@ const KEPT_RECORDS_MIN: usize = 8;
 const AGE_MAX: Duration = Duration::from_secs(10);
 const AGED_BYTES_MIN: usize = 256 << 10;
 
-/// The same size while a voter is down. It replays a shorter tail faster than it gets a state transfer.
+/// Replaces `AGED_BYTES_MIN` while a voter is down, because replaying a tail below this size is faster than a state
+/// transfer.
 const AGED_BYTES_MIN_FOR_ABSENT: usize = 2 << 20;
 
 impl Log {
@@ -80,7 +82,7 @@ impl Log {
                 && self.progress.heard.get(voter).is_some_and(|(_, applied)| *applied < end)
         };
         let is_full = group.is_long(KEPT_SLOTS_MAX, KEPT_BYTES_MAX) || shares(state, group) >= 1;
-        // A truncation journals the slots that it keeps again, which would add to a slow disk's queue.
+        // A truncation writes the remaining slots to the journal again, which would add to a slow disk's queue.
         let disk_lags = || group.unsynced_bytes() >= CUT_SHARE.of(state.config().memory_bytes_max);
         if !is_full && (voter_set.iter().any(lacks) || disk_lags()) {
             return false;
@@ -103,7 +105,7 @@ impl Log {
     }
 }
 
-/// The bytes from which this replica's tail is long.
+/// Returns the size in bytes at which this replica's tail counts as long.
 fn long_bytes(state: &Replicated) -> usize {
     let Some(limit) = state.config().memory_bytes_max else { return CUT_BYTES };
     (CUT_SHARE.of(Some(limit)) / (1 + state.other_logs().count)).clamp(CUT_BYTES_MIN, CUT_BYTES)

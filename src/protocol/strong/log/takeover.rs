@@ -46,7 +46,8 @@ impl Log {
         due <= now
     }
 
-    /// An earlier voter is proposing without the primary, so it will take over. Two would contest every slot.
+    /// Postpones this voter's takeover, because a voter with a lower id is already proposing without the primary. Two
+    /// of them would contest every slot.
     pub(super) fn defer_takeover(&mut self, now: Time) {
         if let Some((_, since, _)) = self.role.voting_mut().and_then(|it| it.unanswered.as_mut()) {
             *since = now;

@@ -1,4 +1,4 @@
-//! The log of a single voter, without a shard.
+//! Tests of the log of a single voter, without a shard.
 
 use super::*;
 use crate::protocol::model::config::Config;

@@ -27,11 +27,11 @@ use crate::text::counted;
 /// How long a switch to strong mode waits for a member before it leaves it out: long enough for a restart.
 pub(crate) const LEAVE_OUT_AFTER: Duration = Duration::from_secs(7);
 
-/// What a requested switch waits for.
+/// The condition that blocks a requested switch.
 #[derive(Debug)]
 pub(crate) enum Obstacle {
     Contact,
-    /// So many members have a changed flag, and so many of the others need one.
+    /// `asking` members have a changed flag, and `missing` of the `others` must also restart with one.
     Restarts {
         asking: usize,
         missing: usize,
@@ -62,7 +62,7 @@ impl Switch {
         }
     }
 
-    /// The same as the text of `strong.waits` in `/status`.
+    /// Describes the result of `flag_obstacle` as the text of `strong.waits` in `/status`.
     pub(crate) fn flag_waits_for(&self, view: View<'_>) -> Option<String> {
         let (mode, (to, obstacle)) = (view.standing.ledger.mode(), self.flag_obstacle(view)?);
         let (what, remedy) = match obstacle {
@@ -126,7 +126,7 @@ impl Switch {
         record_flag(cx, stored);
     }
 
-    /// Whether a switch is under way, or the flags request one and nothing blocks it.
+    /// Whether a switch is in progress, or the flags request one and nothing blocks it.
     pub(crate) fn is_switch_due(&self, view: View<'_>, voters: &Voters) -> bool {
         is_switching(view, voters)
             || self.obstacle(view).is_none()
@@ -251,11 +251,10 @@ impl Switch {
     }
 }
 
-/// Whether the reachable members may begin strong mode without the `absent` ones. At most one side of a partition
-/// may.
+/// Whether the reachable members may begin strong mode without the `absent` ones. At most one side of a partition may.
 ///
-/// Resting members do not count for the other side, which could thus see a majority too. So a majority that depends
-/// on them suffices only if the absent members are too few to switch.
+/// The other side does not count members that have announced a clean stop, so it could see a majority too. A majority
+/// that depends on such members therefore suffices only if the absent members are too few to switch.
 fn may_leave_out(view: View<'_>, absent: &[NodeId]) -> bool {
     let here = view.members_without(absent).len();
     match view.roster.is_with_most(view.state, view.gossip, &[]) {
@@ -264,13 +263,14 @@ fn may_leave_out(view: View<'_>, absent: &[NodeId]) -> bool {
     }
 }
 
-/// A warning if this side can be made to begin strong mode without the absent members, although they might do so too.
-/// A log that runs needs its majority, so strong mode and the control shard cannot split this way.
+/// Returns a warning if an operator could begin strong mode on this side while the absent members do the same on
+/// theirs. A running log needs its majority, so strong mode and the control shard cannot split this way.
 pub(crate) fn split_caution(view: View<'_>) -> Option<&'static str> {
     let (here, absent): (Vec<_>, Vec<_>) = (view.members_without(&[]).into_iter())
         .partition(|node| view.gossip.is_linked(view.state, *node));
     let is_minority = match absent.is_empty() {
-        // A few nodes may have retired the rest of their cluster. More are taken to have outlived visitors.
+        // A few nodes may be a minority that has retired the rest of its cluster. A larger group is assumed to have
+        // retired only short-lived members.
         true => here.len() < STAYING_MIN && view.roster.backlogged().len() > here.len(),
         false => !may_leave_out(view, &absent),
     };
@@ -296,7 +296,7 @@ pub(crate) fn inherit_flag(cx: &mut Context<'_>, predecessor: Option<NodeId>) {
     });
 }
 
-/// The flag's part of this node's declaration.
+/// Returns the flag's part of the declaration in this node's roster entry.
 pub(crate) fn flag_declaration(view: View<'_>) -> Declaration {
     let Some(stored) = &view.standing.flag else { return Declaration::default() };
     let (flag, cancelled) = (stored.mode, stored.cancelled.clone());
@@ -383,7 +383,7 @@ fn record_flag(cx: &mut Context<'_>, stored: StoredFlag) {
     }
 }
 
-/// Whether a switch is under way.
+/// Whether a switch is in progress.
 pub(crate) fn is_switching(view: View<'_>, voters: &Voters) -> bool {
     let ledger = &view.standing.ledger;
     ledger.phase != Phase::Settled

@@ -161,8 +161,8 @@ impl Switch {
         answer_requester(cx, request.by, outcome);
     }
 
-    /// Answers the requests that the new epoch completes. The others are considered again. If the switch was
-    /// aborted, `in_the_way` names the members that blocked it.
+    /// Answers the requests that the new epoch completes, and leaves the others to be evaluated again. If the switch
+    /// was aborted, `in_the_way` names the members that blocked it.
     pub(super) fn requests_end(&mut self, cx: &mut Context<'_>, in_the_way: &[NodeId]) {
         let (epoch, mode) = (cx.standing.ledger.epoch, cx.standing.ledger.mode());
         let is_over = |request: &mut SwitchRequest| match &request.heard {
@@ -349,8 +349,8 @@ impl Switch {
         self.requests.waiting = requests;
     }
 
-    /// The log has decided an `Entry::Voters`. Resumes the requests that waited for this number of voters, or that
-    /// used the entry as their [`Claim`].
+    /// Handles a decided `Entry::Voters`. Resumes the requests that waited for this number of voters, or that used the
+    /// entry as their [`Claim`].
     pub(crate) fn voters_decided(&mut self, wanted: u32) {
         for request in &mut self.requests.waiting {
             request.begun &= request.order.voters != Some(wanted);

@@ -56,7 +56,7 @@ pub(super) struct Starting {
 }
 
 impl Starting {
-    /// The pause counts from the end of an attempt.
+    /// Moves the last attempt's time to `now`, so that the retry pause counts from its end.
     fn extend_attempt(&mut self, now: Time) {
         self.tried.iter_mut().for_each(|(at, _)| *at = now);
     }

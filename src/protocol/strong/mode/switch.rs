@@ -82,7 +82,7 @@ pub(super) struct Fencing {
     rounds: Option<Time>,
 }
 
-/// How far a switch has come.
+/// The stage that a switch has reached.
 #[derive(Debug)]
 enum Stage {
     /// Not all members have answered their fence.
@@ -340,7 +340,7 @@ impl Switch {
         }
     }
 
-    /// The log has prepared a switch. Returns whether there is one to drive.
+    /// Starts driving or watching the switch that the log has prepared. Returns false if there is none.
     pub(crate) fn prepare_begins(&mut self, standing: &Standing, peers: &Peers, now: Time) -> bool {
         let ledger = &standing.ledger;
         let Phase::Preparing { by, .. } = &ledger.phase else { return false };
@@ -377,7 +377,7 @@ impl Switch {
         }
     }
 
-    /// An epoch has begun, which ends the switch that was under way.
+    /// Ends the switch in progress, because a new epoch has begun.
     pub(crate) fn end_epoch(&mut self, cx: &mut Context<'_>) {
         let in_the_way = self.drive.take().and_then(|drive| drive.in_the_way).unwrap_or_default();
         self.fencing = Fencing::default();
@@ -414,7 +414,7 @@ pub(crate) fn receive_fence(
     if next != Some(epoch) || !takes_part || !cx.state.may(Duty::Consensus) {
         return;
     }
-    // Voters that were replaced, or a rival replacement, must not open the same epoch.
+    // Replaced voters, or a competing replacement group, must not open the same epoch.
     if !cx.standing.ledger.replaced.is_empty() && !cx.view().votes(peer) {
         return cx.emit(Effect::RequestHandshake(peer));
     }

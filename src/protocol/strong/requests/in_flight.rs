@@ -27,7 +27,7 @@ use crate::protocol::wire::ticket::{Issuer, Ticket};
 
 #[derive(Debug, Default)]
 pub(super) struct InFlight {
-    /// By the number under which they were sent.
+    /// The requests, by the number under which they were sent.
     requests: BTreeMap<u64, Forwarded>,
     bytes: usize,
     last_number: u64,
@@ -41,7 +41,7 @@ pub(super) struct InFlight {
 pub(super) struct Forwarded {
     pub(super) asker: Asker,
     call: Call,
-    /// Whether a router is its author, and not this replica.
+    /// Whether the request's author is a router rather than this replica.
     pub(super) is_routed: bool,
     writes: bool,
     /// The number of the first request in its message. Requests keep their order only within one message.
@@ -105,7 +105,7 @@ impl Forwarded {
             && self.attempts.iter().all(|(it, _)| *it != voter)
     }
 
-    /// The same, except for a large request that is still on its way.
+    /// Like `is_new_to`, but false for a large request that is still being transferred.
     fn may_go_to(&self, cx: &RequestContext<'_>, voter: NodeId) -> bool {
         self.is_new_to(voter)
             && !(self.is_large
@@ -186,7 +186,7 @@ impl InFlight {
                 has_tickets && (writes || call.in_order) && !matches!(asker, Asker::Late);
             call.ticket = needs_ticket.then(&mut ticket);
             let is_routed = call.author.is_some();
-            // Late writes are meant to arrive, however late.
+            // Late writes get no author, because they must apply even after this node's term has ended.
             call.author = call.author.or(author.filter(|_| !matches!(asker, Asker::Late)));
             self.last_number = number;
             self.bytes += call.operation.len();
@@ -246,7 +246,8 @@ impl InFlight {
             .filter(|(_, it)| due.contains(&it.message) && it.is_new_to(voter))
         {
             request.attempts.push((voter, Attempt::Open));
-            // The voter may recall a reply, and must know how old a TTL in it may be when this arrives.
+            // The voter may answer from its reply cache, and must know how old a TTL in that reply may be when this
+            // request arrives.
             let asked = request.asker.asked_at().filter(|_| has_ages && request.writes);
             let age = asked.map(|at| cx.now.since(at) + round_trip);
             let call = Call { age, ..request.call.clone() };
@@ -289,7 +290,7 @@ impl InFlight {
         let is_settled = match reply {
             Relayed::Executed { .. } if request.is_query() => was_open,
             Relayed::Executed { .. } => request.attempts.iter().any(|(it, _)| *it == voter),
-            // A voter takes off a ticket that no copy can use any more.
+            // A voter removes the ticket from a returned call if no copy can use it any more.
             Relayed::Returned(call) if call.ticket != request.call.ticket => was_open,
             _ => was_open && !may_apply,
         };
@@ -311,7 +312,8 @@ impl InFlight {
         Some(request)
     }
 
-    /// Leaves the rest of a run to the voter that has answered its read `number`. Both loops stop at what is already done.
+    /// Pins the rest of a run to the voter that has answered its read `number`. Both loops stop at requests that an
+    /// earlier reply has already pinned.
     fn keep_order(&mut self, voter: NodeId, number: u64, read: &Forwarded) {
         let is_of_run = |it: &Forwarded| (it.message, it.call.run) == (read.message, read.call.run);
         let earlier = self.requests.range_mut(..number).rev().map(|(_, it)| it);
@@ -327,8 +329,9 @@ impl InFlight {
         }
     }
 
-    /// Ends the attempts at a voter. A small request that this leaves in doubt may go again to the voters that have
-    /// refused it, as they may have a quorum by now. It gets a new number, because a voter takes each number once.
+    /// Marks the attempts at `voter` as lost. A small request that this leaves in doubt may be resent to the voters
+    /// that refused it, as they may have a quorum by now. It gets a new number, because a voter accepts each number
+    /// only once.
     pub(super) fn lose(&mut self, voter: NodeId) {
         let is_in_doubt = |_: &u64, it: &mut Forwarded| {
             it.end_attempt(voter, Attempt::Lost)

@@ -1,9 +1,12 @@
-//! Holds the reply to a write that has set a relative TTL, until the voters' clocks confirm the TTL's start. Wire level 29.
+//! Holds the reply to a write that has set a relative TTL, until the voters' clocks confirm the TTL's start. Wire
+//! level 29.
 //!
-//! The readings travel beside the entry, so they are normally there when it is applied. If they are past the start, the
-//! proposer's clocks had stood still. The write has then taken effect with too short a TTL, and its client gets `UNKNOWN`.
+//! The clock readings are requested together with the entry, so they have normally arrived when it is applied. If they
+//! are past the start, the proposer's clocks had been paused. The write has then taken effect with too short a TTL, and
+//! its client gets `UNKNOWN`.
 //!
-//! A recalled reply has the start that its first proposer chose, and is judged by when the client's node got the request.
+//! The cached reply to a repeated call has the start that its first proposer chose. It is checked against the time at
+//! which the client's node received the request.
 
 use std::collections::VecDeque;
 
@@ -12,7 +15,7 @@ use crate::protocol::model::doubt;
 use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::wire::outcome::{Outcome, Refusal};
 
-/// The start of a TTL, and when this voter proposed the entry by which it replies.
+/// A TTL start that needs confirmation, and the time at which this voter proposed the call's entry.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Lease {
     pub(crate) start: WallTime,
@@ -65,7 +68,8 @@ impl Requests {
             let (_, time) = *known.get_or_insert_with(|| {
                 (entry, cx.log.time_after(cx.state, cx.peers, cx.standing, entry))
             });
-            // Counted from its arrival, a wait in the queue would hide most of a pause, and the rest would pass as skew.
+            // A first copy's age counts from its proposal. If it counted from its arrival, a wait in the queue would
+            // hide most of a pause, and the rest would pass as skew.
             let age = now.since(if lease.is_repeat { asked } else { lease.proposed });
             if time.is_some_and(|it| it.confirms(lease.start, age)) {
                 self.answer(asker, reply.outcome);

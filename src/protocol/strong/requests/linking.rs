@@ -1,7 +1,7 @@
-//! Requests wait while a node's links are coming up.
+//! Holds requests while a node's links are coming up.
 //!
-//! A node that starts or returns gets its links one by one, and only their handshakes tell it whether it still votes.
-//! Until then it would refuse a request for lack of a majority, or send it where no reply comes from.
+//! A node that starts or returns gets its links one by one, and learns only from their handshakes whether it still
+//! votes. Without this wait it would refuse a request for lack of a majority, or send it to a peer that will not reply.
 
 use std::time::Duration;
 

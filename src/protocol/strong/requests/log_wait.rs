@@ -1,7 +1,8 @@
 //! The deadline of an entry or a read that waits for the log.
 //!
-//! It must follow the slots that were under way until its usual timeout, so their bytes extend the deadline. The bytes of
-//! later slots do not, and neither do bytes between other nodes while those are ahead of this one.
+//! A request must wait for the slots that were started before its usual timeout, so the transfer of their bytes extends
+//! its deadline. The bytes of later slots do not, and neither do transfers between other nodes while those are ahead of
+//! this one.
 
 use super::proposing::LARGE_ENTRIES_MAX;
 use super::{PATIENCE, ROUND_TRIPS_MAX, RequestContext};
@@ -10,13 +11,13 @@ use crate::protocol::model::time::Time;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LogWait {
     pub(super) began: Time,
-    /// The slot by which the log has served the request, unless it has lost it.
+    /// The slot by which the log must have served the request, unless the request was lost.
     last_slot: u64,
-    /// When work that it must follow was last seen.
+    /// When work that the request waits for last made progress.
     excused: Option<Time>,
 }
 
-/// What the log of this voter is waiting for now.
+/// The work that currently delays this voter's log.
 pub(super) struct LogDelay {
     /// One past the last slot that a new request could have to follow.
     end: u64,
@@ -46,7 +47,7 @@ impl LogWait {
         Self { began: now, last_slot: 0, excused: None }
     }
 
-    /// Notes that the request's own bytes are moving.
+    /// Extends the deadline, because the request's own bytes are being transferred.
     pub(super) fn excuse(&mut self, now: Time) {
         self.excused = Some(now);
     }

@@ -37,7 +37,8 @@ impl Requests {
     /// requests are returned too, until it acknowledges the return.
     pub(super) fn send_elsewhere(&mut self, asker: Asker, call: Call) {
         match asker {
-            // The ticket is a router's. It retries without one, unless a lost replica may have applied the write.
+            // The ticket is a router's. The router retries without one, unless a lost replica may have applied the
+            // write.
             Asker::Client(token, _) if call.ticket.is_some() => {
                 self.answered.push((token, Outcome::failed(Failure::TicketUnused)))
             }
@@ -69,8 +70,8 @@ impl Requests {
         self.outcomes.entry(peer).or_default().push((number, Relayed::Returned(call)));
     }
 
-    /// Answers a write whose ticket is of the strong epoch that has just ended. The ledger knows for good whether it was
-    /// applied, even if its first voter is lost. Returns any other call.
+    /// Answers a write whose ticket belongs to the strong epoch that has just ended. The ledger has the final record of
+    /// whether it was applied, even if its first voter is lost. Returns any other call unchanged.
     pub(crate) fn settle_expired(
         &mut self,
         cx: &mut RequestContext<'_>,
@@ -108,7 +109,7 @@ impl Requests {
         let rank = |(voter, node): (&Voter, &NodeId)| {
             let link = peers.live(*node).filter(|link| !link.withholds)?;
             let may_drop = !peers.knows(*node, state.config().origin);
-            // A late batch goes to no second voter if the first one drops it.
+            // A batch of late writes is not resent to a second voter if the first one drops it.
             if standing.has_late_writes && may_drop {
                 return None;
             }
@@ -125,7 +126,7 @@ impl Requests {
         };
         let mut voters = Vec::from_iter(standing.ledger.voter_set.iter().filter_map(rank));
         voters.sort_by_key(|(rank, _)| *rank);
-        // Members spread over the best voters, and each keeps to one.
+        // Spread the members over the equally good voters, with a stable choice for each member.
         let best = voters.iter().take_while(|(rank, _)| *rank == voters[0].0).count();
         voters[..best].rotate_left((state.config().node.0 % best.max(1) as u128) as usize);
         voters.into_iter().map(|(_, node)| node).collect()
@@ -313,7 +314,7 @@ impl Requests {
         cx.state.transfers_mut().report_pending(cx.now, forwarded);
     }
 
-    /// The link to a member has ended.
+    /// Handles the end of the link to a member.
     pub(crate) fn lost_peer(&mut self, cx: &mut RequestContext<'_>, peer: NodeId) {
         self.terms.link_down(cx, peer);
         self.outcomes.remove(&peer);

@@ -39,9 +39,10 @@ pub(super) struct Proposed {
     pub(super) askers: Vec<Asker>,
     /// The start of its TTLs, if that is to be confirmed.
     lease: Option<Lease>,
-    /// The entry, while the log has it and this voter has applied every slot since.
+    /// The encoded entry, kept while it is certainly undecided: it was proposed, and this voter has applied every slot
+    /// since.
     watched: Option<Bytes>,
-    /// Its parts, if it was staged. The majority that has them need not include the primary.
+    /// The entry's parts, if it was staged (see `staging`). The majority that has them need not include the primary.
     outline: Option<Outline>,
 }
 
@@ -129,7 +130,7 @@ impl Requests {
         self.proposed.len() > before
     }
 
-    /// Proposes an empty entry if other voters are ahead and nothing more arrives. The answers bring what is missing.
+    /// Proposes an empty entry if other voters are ahead and no more slots arrive. The replies bring the missing slots.
     pub(crate) fn catch_up(&mut self, cx: &mut RequestContext<'_>) {
         if cx.log.is_stuck(cx.peers, cx.standing, cx.now, self.is_answered()) {
             self.propose_batch(cx, Vec::new(), false);
@@ -156,25 +157,25 @@ impl Requests {
         self.proposed.keys().copied().collect()
     }
 
-    /// Removes a proposed entry, and returns its askers and the start of its TTLs.
+    /// Removes a proposed entry, and returns its requesters and the start of its TTLs.
     pub(crate) fn decided(&mut self, number: u64) -> (Vec<Asker>, Option<Lease>) {
         self.proposed.remove(&number).map(|entry| (entry.askers, entry.lease)).unwrap_or_default()
     }
 
-    /// Notes the slot of an entry that was decided and not applied.
+    /// Records the slot of an entry that was decided and not applied.
     pub(crate) fn note_committed(&mut self, proposal: u64, slot: u64) {
         let entries = self.proposed.values_mut().filter(|it| it.proposal == Some(proposal));
         entries.for_each(|it| it.slot = Some(slot));
     }
 
-    /// Notes the start of a slot. One that was skipped before it may have held any undecided entry.
+    /// Records the start of a slot. If an earlier slot was skipped, that slot may have decided any open entry.
     pub(crate) fn begin_slot(&mut self, slot: u64) {
         if self.next_slot.take() != Some(slot) {
             self.proposed.values_mut().for_each(|it| it.watched = None);
         }
     }
 
-    /// Notes that all of a slot was applied.
+    /// Records that all of a slot was applied.
     pub(crate) fn end_slot(&mut self, slot: u64) {
         self.next_slot = Some(slot + 1);
     }
@@ -313,7 +314,8 @@ impl Requests {
 }
 
 impl Proposed {
-    /// Takes the clients whose writes have been in doubt for too long. The log has not seen a staged entry.
+    /// Takes the clients whose writes have been in doubt for too long. A staged entry is not in doubt, because the log
+    /// has not seen it.
     fn take_overdue(&mut self, cx: &RequestContext<'_>) -> Vec<Asker> {
         let is_overdue = |asker: &&mut Asker| {
             let deadline = self.proposal.and(asker.doubt_deadline(self.wait.began));

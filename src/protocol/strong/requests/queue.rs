@@ -1,8 +1,8 @@
-//! Batches requests for log entries or forwarded messages, so that small ones pass large ones.
+//! Batches requests for log entries or forwarded messages, so that small requests can overtake large ones.
 //!
-//! A *run* is the requests that one client has submitted together. Only they must keep their order, and batches may be
-//! decided in any order. So a small run is never split. Large runs have a queue of their own, in which the overflow of
-//! a batch waits for that batch's outcome.
+//! A *run* is the requests that one client has submitted together. Only a run must keep its order, and batches may be
+//! decided in any order. So a small run is never split. Large runs have their own queue. The requests that do not fit
+//! into a batch, its *overflow*, wait there for that batch's outcome.
 
 use std::collections::VecDeque;
 
@@ -20,7 +20,7 @@ pub(super) struct Queue {
     /// Batches of small runs, with their sizes.
     small: VecDeque<(Waiting, usize)>,
     large: VecDeque<(Asker, Call)>,
-    /// The number of the batch that `large` overflowed.
+    /// The number of the batch whose overflow is waiting in `large`.
     head: Option<u64>,
 }
 
@@ -84,7 +84,8 @@ impl Queue {
         self.small.pop_front().map(|(batch, _)| batch)
     }
 
-    /// Takes a batch of large runs, which gets `number`, unless the batch before it `is_open`.
+    /// Takes the next batch of large runs, which gets `number`. Returns `None` while `is_open` says that the batch
+    /// which they overflowed has no outcome yet.
     pub(super) fn take_large(
         &mut self,
         number: u64,

@@ -1,9 +1,9 @@
-//! Linearizable reads by a quorum query (a *question*), which takes no slot and writes nothing.
+//! Linearizable reads by a quorum query, which takes no slot and writes nothing.
 //!
 //! Each voter replies with its *mark*: one past the highest slot that it has recorded. An acknowledged write was
-//! durably recorded by a majority, which intersects any other. So a voter may read locally once it has applied all slots
-//! below the marks of some majority. The other marks may be far ahead: a voter that was cut off has recorded slots
-//! that nobody decides.
+//! durably recorded by a majority, which intersects any other. So a voter may read locally once it has applied all
+//! slots below the marks of some majority. The other marks may be far ahead, because a voter that was cut off has
+//! recorded slots that are not being decided.
 //!
 //! During a reconfiguration, the reader needs a majority of each configuration that has unapplied slots. It cannot miss
 //! an unknown configuration: a known one decided the change, so that slot is below a mark too.
@@ -39,7 +39,8 @@ use crate::protocol::wire::strong_message::StrongMessage;
 /// The retransmission interval of a query: many LAN round trips.
 const ASK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// A TTL that ends within this many milliseconds may have ended in an entry that another voter proposes now.
+/// A TTL that expires within this many milliseconds may already have expired in an entry that another voter proposes
+/// now.
 const EXPIRY_MARGIN_MILLISECONDS: u64 = 1_000;
 
 /// A quorum query in flight, and the reads that wait for it.
@@ -47,7 +48,7 @@ const EXPIRY_MARGIN_MILLISECONDS: u64 = 1_000;
 pub(super) struct Question {
     number: u64,
     marks: BTreeMap<Voter, u64>,
-    /// When it was asked last.
+    /// When the query was last sent.
     asked: Time,
     pub(super) wait: LogWait,
     pub(super) reads: Waiting,
@@ -86,7 +87,8 @@ impl Requests {
         }
     }
 
-    /// Moves reads to the log for good: if their entry comes to nothing, no query may let them pass each other.
+    /// Moves reads to the log permanently. If their entry is voided they must not return to a query, which could
+    /// reorder them.
     fn log_reads(&mut self, reads: impl IntoIterator<Item = (Asker, Call)>) {
         for (asker, call) in reads {
             match Task::decode(&call.operation) {
@@ -117,7 +119,7 @@ impl Requests {
         self.settle_question(cx);
     }
 
-    /// Goes on towards the marks, and repeats the query to silent voters if that is due.
+    /// Keeps the log catching up to the received marks, and resends the query to silent voters if that is due.
     pub(crate) fn ask_marks_again(&mut self, cx: &mut RequestContext<'_>) {
         let Some(question) = &self.question else { return };
         question.marks.values().for_each(|mark| cx.log.hear_of_slots(cx.standing, *mark));
@@ -195,7 +197,7 @@ impl Requests {
         let (mut first, mut prefetched) = (0, 0);
         for run in reads.chunk_by(|one, next| one.1.run == next.1.run) {
             let of_run = &tasks[first..first + run.len()];
-            // The time has passed since the run arrived, and a slot may have given one of its keys a TTL.
+            // Check again: time has passed since the run arrived, and a slot may have given one of its keys a TTL.
             if of_run.iter().flatten().any(|task| depends_on_time(cx, task, &safe_after)) {
                 self.log_reads(run.iter().cloned());
             } else {

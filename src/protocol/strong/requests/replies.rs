@@ -9,7 +9,8 @@ use crate::protocol::wire::ticket::Ticket;
 /// Beyond this size, all replies are dropped.
 const BYTES_MAX: usize = 32 << 20;
 
-/// By sender, incarnation and number. A write that has set a relative TTL has that TTL's start with it.
+/// A cache of replies, keyed by the ticket's sender, incarnation and number. The reply to a write that has set a
+/// relative TTL is stored with that TTL's start.
 #[derive(Debug, Default)]
 pub(crate) struct Replies {
     kept: BTreeMap<(u64, u64, u64), (Outcome, Option<WallTime>)>,

@@ -14,7 +14,8 @@ use crate::protocol::transfer::{Kind, Outline, Receipt, VALUE_BYTES_MIN};
 /// The pause before an unconfirmed entry is offered again while nothing moves.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// The voters that had not confirmed an entry when it was proposed. Nobody waits for them until they have.
+/// The voters that had not confirmed an entry when it was proposed. Later entries do not wait for them until they
+/// confirm it.
 pub(super) type Stragglers = BTreeMap<NodeId, Receipt>;
 
 /// An entry on its way to the voters.
@@ -24,12 +25,13 @@ pub(super) struct Staging {
     receipts: BTreeMap<NodeId, Receipt>,
     began: Time,
     retry_at: Time,
-    /// Once a majority has it: until when the other voters are awaited.
+    /// The deadline for the remaining voters, set once a majority has the entry.
     ready_at: Option<Time>,
 }
 
 impl Staging {
-    /// Returns `None` if the entry fits into the links to a majority, beside `inline_bytes` of undecided entries.
+    /// Starts staging an entry. Returns `None` if that is unnecessary, because the entry and `inline_bytes` of
+    /// undecided entries fit into the windows of the links to a majority.
     pub(super) fn begin(
         cx: &RequestContext<'_>,
         entry: &Bytes,
@@ -61,7 +63,8 @@ impl Staging {
 
     /// Offers the entry to the voters that lack it. Returns whether it is time to propose it.
     ///
-    /// A voter's clients wait while it lacks a decided entry. So after a majority, the others get as long again.
+    /// A voter's clients wait while it lacks a decided entry. So once a majority has the entry, the others get the same
+    /// amount of time again.
     pub(super) fn advance(
         &mut self,
         cx: &mut RequestContext<'_>,

@@ -1,8 +1,8 @@
-//! This node's term, and the cutoffs that it owes the log as a voter. `wire::cutoff` has the rule.
+//! This node's term, and the cutoffs that it must propose as a voter. `wire::cutoff` has the rule.
 //!
 //! A write raises its author's cutoff when it is applied. A read takes no slot, and a node that is down sends nothing,
-//! so for those a voter proposes an entry without calls. If its own entry does not commit, as when its disk hangs, it asks
-//! the other voters to propose one.
+//! so in those cases a voter proposes an entry without calls. If its own entry does not commit, as when its disk hangs,
+//! it asks the other voters to propose one.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,7 +21,7 @@ use crate::protocol::wire::ledger::Ledger;
 use crate::protocol::wire::standing::Standing;
 use crate::protocol::wire::ticket::Ticket;
 
-/// How long a voter that was itself away waits for its other links, before it takes their nodes to be down.
+/// How long a voter that was itself away waits for its other links, before it considers their nodes down.
 const RETURN_TIME: Duration = Duration::from_secs(2);
 
 /// The most nodes that a member remembers as down. A non-voter never proposes their cutoffs.
@@ -47,7 +47,7 @@ pub(crate) struct Terms {
     own: Term,
     /// The terms of waiting reads that are ahead of the ledger, by node.
     awaited: BTreeMap<u64, Term>,
-    /// When they began to wait, or the other voters were last asked for them.
+    /// When those reads began to wait, or when their cutoffs were last requested from the other voters.
     awaited_since: Option<Time>,
     /// The terms that other voters' reads wait for.
     requested: BTreeMap<u64, Term>,
@@ -61,7 +61,7 @@ pub(crate) struct Terms {
 }
 
 impl Terms {
-    /// The author of what this node sends now; `None` below level 28.
+    /// Returns this node's id and current term, for the requests that it sends now. Returns `None` below wire level 28.
     pub(super) fn author(&mut self, cx: &RequestContext<'_>) -> Option<Author> {
         self.follow(cx.state, &cx.standing.ledger);
         let is_used = cx.state.level().get() >= LEVEL_0_9 || !self.awaited.is_empty();
@@ -80,7 +80,7 @@ impl Terms {
         self.own.reach(term);
     }
 
-    /// A write of this author has ended in `UNKNOWN`.
+    /// Ends the author's term, because one of its writes was answered with `UNKNOWN`.
     pub(super) fn give_up(&mut self, author: Option<Author>) {
         author.into_iter().for_each(|it| self.own.give_up(it.term));
     }
@@ -184,12 +184,13 @@ impl Terms {
     }
 }
 
-/// As many as one entry takes.
+/// Converts as many terms into authors as fit into one entry.
 fn authors<'a>(terms: impl Iterator<Item = (&'a u64, &'a Term)>) -> Vec<Author> {
     terms.map(|(node, term)| Author { node: *node, term: *term }).take(CUTOFFS_MAX).collect()
 }
 
-/// Outside strong mode the log applies no write, so nothing needs a cutoff.
+/// Removes the terms that the ledger's cutoffs have reached. Outside strong mode it removes all, because the log
+/// applies no write.
 fn drop_settled(terms: &mut BTreeMap<u64, Term>, standing: &Standing) {
     terms.retain(|node, term| standing.has_log() && *term > standing.ledger.cutoff(*node));
 }

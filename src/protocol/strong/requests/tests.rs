@@ -1,4 +1,4 @@
-//! Waiting requests, without a shard.
+//! Tests of request queueing and forwarding, without a shard.
 
 use super::*;
 use crate::protocol::command::operation::Moment;
@@ -87,7 +87,8 @@ fn a_large_message_goes_to_the_next_voter_whole() {
     assert!(to == voters[1] && messages.eq([sent]));
 }
 
-/// Two voters have got one run of three reads and another client's read, and reply in parts.
+/// Two voters have both received one run of three reads and another client's read, and each replies to only some of
+/// them.
 #[test]
 fn two_voters_never_share_a_run_of_reads() {
     use crate::protocol::command::operation::{Answer, Keys, Operation};

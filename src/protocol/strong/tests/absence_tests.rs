@@ -1,4 +1,6 @@
-//! Members that are switched off, and visitors, stop nothing for long.
+//! Tests that absent members block neither mode switches nor the log for long.
+//!
+//! A *visitor* is a short-lived member that joins and is then switched off, as opposed to the permanent *servers*.
 
 use std::ops::Range;
 
@@ -104,7 +106,7 @@ fn a_minority_switches_by_naming_the_others_whether_or_not_it_was_strong_once() 
     }
 }
 
-/// New voters are no switch: what a retired voter wrote alone is merged as in any eventual cluster.
+/// Replacing the voters is not a mode switch, so a retired voter's isolated writes merge as in any eventual cluster.
 #[test]
 fn retired_voters_are_replaced_in_eventual_mode_and_return_with_their_writes() {
     let mut fleet = eventual(5, true);
@@ -143,7 +145,8 @@ fn concurrent_replacements_of_the_voters_agree() {
     assert!(!has_strangers(&fleet));
 }
 
-/// If the old voters began strong mode meanwhile, their log stands, unless the new voters began one too.
+/// If the old voters began strong mode during a partition, their log wins. If the new voters began one too, the two
+/// sides stay separate.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn two_logs_that_were_both_used_stay_apart() {
@@ -203,11 +206,12 @@ fn any_majority_starts_after_a_prompt_shutdown() {
     fleet.await_mode(&[0, 1, 2], Eventual, 10 * SECOND);
 }
 
-/// A voter that was removed while away learns so even from voters that have no quorum.
+/// A voter that was removed while away learns of its removal, even from voters that have no quorum.
 #[test]
 fn a_removed_voter_follows_the_cluster_without_a_quorum() {
     let mut fleet = eventual(3, true);
-    // A tombstone that is collected without it would make it resync anyway.
+    // Let collection finish first, because a tombstone that is collected during its absence would force a resync
+    // anyway.
     fleet.cluster.pass(30 * SECOND);
     fleet.stop(2, false);
     assert!(matches!(fleet.cluster.switch(0, Strong, &[2]), Switched::Done { .. }));
@@ -272,7 +276,7 @@ fn returned_visitors_neither_retire_the_servers_nor_switch_without_them() {
     assert!(fleet.shard(3).flag_waits_for().unwrap().contains("shows how to leave them out"));
 }
 
-/// After a shutdown and a start in any order, everyone counts again.
+/// After a shutdown and a start in any order, all members count towards majorities again.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_cluster_that_was_shut_down_starts_in_any_order() {
@@ -301,8 +305,8 @@ fn a_cluster_that_was_shut_down_starts_in_any_order() {
     }
 }
 
-/// Members stop and start at any point of switches that leave them out, asked for at several members at once.
-/// The first member always runs, so the cluster has one history, and that must come to an end without an operator.
+/// Members stop and start at random points of switches that leave them out, and that several members request at once.
+/// The first member always runs, so the cluster has one history and must settle without an operator.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn switches_among_changing_members_lose_no_strong_write() {

@@ -1,4 +1,4 @@
-//! What is kept for retired members, and when it is given up.
+//! Tests of the backlog that is kept for retired members, and of when it is dropped.
 
 use super::operator_tests::Fleet;
 use super::*;
@@ -7,7 +7,7 @@ const SECOND: Duration = Duration::from_secs(1);
 
 const SIZE: usize = 256 << 10;
 
-/// Five machines, of which 3 and then 4 are stopped and retired.
+/// Starts five machines, then stops and retires machines 3 and 4. `between` runs between the two retirements.
 fn two_retired(mode: Mode, between: impl FnOnce(&mut Fleet)) -> Fleet {
     let mut fleet = Fleet::with_backlog(5, Some(mode), false, Some(SIZE));
     fleet.settle();

@@ -1,4 +1,5 @@
-//! Stories of a primary that is busy: what it saves, and that nobody waits long for what it holds back.
+//! Tests of a busy primary: it contacts only a majority, and the messages that it delays keep no client waiting for
+//! long.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -14,7 +15,7 @@ const HOP: Duration = Duration::from_micros(100);
 struct Busy {
     cluster: Cluster,
     primary: usize,
-    /// Whom the primary has asked for the last write.
+    /// The backups that the primary asked to record the last write.
     asked: Rc<RefCell<Vec<usize>>>,
     writes: usize,
 }
@@ -32,7 +33,7 @@ impl Busy {
         busy
     }
 
-    /// From now on that voter hears nothing, and nobody is told so.
+    /// Silently drops all further strong-mode messages to the `frozen` voter, and tracks which backups get requests.
     fn freeze(&mut self, frozen: Option<usize>) {
         let asked = Rc::clone(&self.asked);
         self.cluster.on_words(move |_, to, word| {
@@ -45,7 +46,7 @@ impl Busy {
         });
     }
 
-    /// How long a write takes, and how many backups are asked for it.
+    /// Writes once. Returns how long the write took, and how many backups were asked to record it.
     fn write(&mut self) -> (Duration, usize) {
         self.asked.borrow_mut().clear();
         self.writes += 1;
@@ -64,7 +65,7 @@ impl Busy {
         (self.cluster.answer(token), self.cluster.now.since(began))
     }
 
-    /// A backup that was not asked for the last write.
+    /// Returns a backup that the primary skipped for the last write.
     fn spared(&self) -> usize {
         (0..).find(|at| *at != self.primary && !self.asked.borrow().contains(at)).unwrap()
     }
@@ -74,8 +75,8 @@ impl Busy {
     }
 }
 
-/// A majority is asked, and now and then all; soon after the last write everybody has it, and after a pause nothing is
-/// held back.
+/// The primary asks a majority, and periodically all backups. All voters apply the last write soon, and after a pause
+/// no message is delayed.
 #[test]
 fn a_busy_primary_asks_a_majority_and_tells_all() {
     for voters in [3, 5] {
@@ -93,7 +94,7 @@ fn a_busy_primary_asks_a_majority_and_tells_all() {
     }
 }
 
-/// A backup of the quorum that falls silent holds up one write for a moment, and is spared from then on.
+/// A backup of the quorum that stops responding delays one write briefly, and is skipped from then on.
 #[test]
 fn who_fails_in_the_quorum_costs_one_wait() {
     let mut busy = Busy::new(3);
@@ -104,7 +105,7 @@ fn who_fails_in_the_quorum_costs_one_wait() {
     assert_eq!(busy.spared(), needed);
 }
 
-/// Clients of a backup that is spared wait no longer than they ever do, and read what was acknowledged.
+/// Clients of a skipped backup see the usual latency, and read all acknowledged writes.
 #[test]
 fn clients_of_a_backup_wait_for_nothing_that_is_held_back() {
     let mut busy = Busy::new(3);
@@ -123,7 +124,7 @@ fn clients_of_a_backup_wait_for_nothing_that_is_held_back() {
     assert_eq!(busy.answer(token), (Reply::Operated { answer, written: None }, 2 * HOP));
 }
 
-/// Whoever asks who holds a write, at the primary or of it, has all backups told.
+/// A query for copies of a write, sent by or to the primary, releases the delayed decisions to all backups.
 #[test]
 fn a_question_about_writes_lets_decisions_go() {
     for at_primary in [true, false] {
@@ -136,7 +137,8 @@ fn a_question_about_writes_lets_decisions_go() {
     }
 }
 
-/// What was acknowledged outlives a primary that had told nobody of its last decisions, whether or not anybody asks.
+/// Acknowledged writes survive a primary that crashes before it has sent its last decisions, with or without a client
+/// request to trigger their recovery.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_primary_dies_with_decisions_held_back() {
@@ -154,7 +156,7 @@ fn a_primary_dies_with_decisions_held_back() {
     }
 }
 
-/// Either backup takes over from a dead primary without having to ask twice, however far behind the spared one is.
+/// Either backup takes over from a dead primary without a retransmission, however far behind the skipped backup is.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_backup_that_was_spared_does_not_hold_up_a_takeover() {
@@ -170,7 +172,7 @@ fn a_backup_that_was_spared_does_not_hold_up_a_takeover() {
     }
 }
 
-/// The end of strong mode is told at once: the first write of eventual mode is not refused by the backups.
+/// The end of strong mode is sent at once, so the backups do not refuse the first write of eventual mode.
 #[test]
 fn a_switch_is_not_held_back() {
     let mut busy = Busy::new(3);

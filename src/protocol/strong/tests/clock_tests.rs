@@ -1,4 +1,4 @@
-//! Which of two concurrent writes wins under each clock.
+//! Tests which of two concurrent writes wins, with Lamport stamps and with hybrid-clock stamps.
 
 use super::*;
 use crate::protocol::state::clock::Clock;
@@ -13,7 +13,8 @@ fn use_clock(cluster: &mut Cluster, clock: Clock) {
     cluster.pass(Duration::from_secs(1));
 }
 
-/// Node 0 is cut off and busy; node 1 writes once, 3 s later.
+/// Partitions node 0, which writes many times. Node 1 writes once, 3 s later. Returns the value that wins after the
+/// partition heals.
 fn winner(cluster: &mut Cluster) -> String {
     (1..3).for_each(|other| cluster.set_cut(0, other, true));
     (0..50).for_each(|_| cluster.write(0, "key", "older"));
@@ -24,8 +25,8 @@ fn winner(cluster: &mut Cluster) -> String {
     cluster.value(2, "key").unwrap()
 }
 
-/// The hybrid clock lets the later write win, also if one node's clock is a day ahead or behind. It can be
-/// turned on and off for existing data, and strong mode and empty nodes go on from its stamps.
+/// The hybrid clock lets the later write win, even if one node's clock is a day ahead or behind. It can be turned on
+/// and off for existing data, and both strong mode and empty nodes continue from its stamps.
 #[test]
 fn the_clock_decides_which_write_wins() {
     const DAY: u64 = 86_400_000;

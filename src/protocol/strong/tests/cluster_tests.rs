@@ -1,4 +1,5 @@
-//! A small cluster in memory, for stories of the replicated log and the switch.
+//! The harness for tests of the replicated log and the mode switch: a small in-memory cluster with virtual time, disks
+//! and network.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -26,22 +27,22 @@ use crate::protocol::wire::message::Envelope;
 use crate::protocol::wire::message::Message;
 use crate::protocol::wire::outcome::Token;
 
-/// What becomes of a message.
+/// What the test network does with a message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Passing {
-    /// It arrives.
+    /// The message is delivered.
     Arrives,
-    /// It arrives twice.
+    /// The message is delivered twice.
     Twice,
-    /// It arrives, and once more after [`Cluster::let_go`].
+    /// The message is delivered, and once more after [`Cluster::let_go`].
     Again,
-    /// It is lost.
+    /// The message is dropped.
     Lost,
-    /// It waits until [`Cluster::let_go`].
+    /// The message is held until [`Cluster::let_go`].
     Waits,
 }
 
-/// What becomes of messages from one node to another.
+/// Decides the delivery of each message, given the indexes of its sender and its receiver.
 pub(super) type Network = Box<dyn FnMut(usize, usize, &Envelope) -> Passing>;
 
 /// Nodes 1, 2, … in memory; messages take a millisecond. A disk is durable at once unless it is slow.
@@ -56,21 +57,20 @@ pub(super) struct Cluster {
     pub(super) events: Vec<(NodeId, StrongEvent)>,
     pub(super) next: u64,
     pub(super) cut: Vec<(usize, usize)>,
-    /// What becomes of messages.
     pub(super) network: Network,
-    /// Messages that wait.
+    /// The held messages, as (sender, receiver, frame).
     pub(super) waiting: Vec<(NodeId, NodeId, Vec<u8>)>,
-    /// Nodes whose disks do not sync: what they write is gone when they stop, and never durable.
+    /// Nodes whose disks never sync. Their writes never become durable, and are lost when they stop.
     pub(super) slow: BTreeSet<usize>,
     /// How long a message takes.
     pub(super) hop: Duration,
-    /// How long a byte takes to another node, beside that.
+    /// The transmission time per byte, in addition to `hop`.
     pub(super) time_per_byte: Duration,
-    /// By how many milliseconds each node's clock is ahead; without them nodes have no clocks.
+    /// By how many milliseconds each node's wall clock is ahead. If this is empty, the nodes have no wall clocks.
     pub(super) ahead: Vec<u64>,
-    /// Who speaks another version of the messages.
+    /// The node, if any, that sends its messages with a different protocol version.
     pub(super) other_version: Option<usize>,
-    /// Why frames were not understood.
+    /// The errors of the frames that could not be decoded.
     pub(super) refused: Vec<String>,
     /// How the operator starts each node.
     pub(super) launches: BTreeMap<usize, Launch>,
@@ -113,7 +113,7 @@ impl Cluster {
         cluster
     }
 
-    /// Has the running nodes forget at once what retired members have missed.
+    /// Sets the backlog size of the running nodes to zero, so they keep nothing for retired members.
     pub(super) fn keep_no_backlog(&mut self) {
         self.shards.iter_mut().flatten().for_each(|shard| shard.backlog_mut().set_size(Some(0)));
     }
@@ -131,13 +131,14 @@ impl Cluster {
         self.rise(at, false);
     }
 
-    /// Starts a node in spite of a hole in what its disk has.
+    /// Cuts a hole into a node's journal, and starts the node as damaged.
     pub(super) fn salvage(&mut self, at: usize) {
         let pieces = self.disks[at].len();
         self.disks[at].drain(pieces / 2..pieces / 2 + 3);
         self.rise(at, true);
     }
 
+    /// Starts a node from its disk. `doubts` marks its journal as damaged.
     pub(super) fn rise(&mut self, at: usize, doubts: bool) {
         let node = Self::id(at);
         let seed = self.next + 7 * at as u64;
@@ -239,7 +240,7 @@ impl Cluster {
         }
     }
 
-    /// Calls a running node's shard, and carries out what it wants done.
+    /// Calls a running node's shard, and processes its output.
     pub(super) fn step<T>(
         &mut self,
         at: usize,
@@ -256,7 +257,7 @@ impl Cluster {
         shard.finish(self.now, &mut output);
         output.reply.extend(shard.answered().drain(..).map(|(token, it)| (token, it.into())));
         for (_, reply) in &output.reply {
-            // Whoever is told of an epoch finds it where it was asked for.
+            // A node must have entered an epoch before it reports that epoch to a client.
             if let Reply::Switched(Switched::Done { epoch } | Switched::Already { epoch }) = reply {
                 assert!(shard.state().epoch() >= *epoch);
             }
@@ -273,7 +274,7 @@ impl Cluster {
         for mut send in output.send {
             send.envelope.version += u8::from(self.other_version == Some(at));
             let frame = codec::encode(&send.envelope);
-            // What has a stream of its own takes longer.
+            // A message on its own stream takes longer.
             let is_alone = matches!(send.lane, Lane::Exchange { .. });
             let due = self.now + self.hop * if is_alone { 3 } else { 1 };
             let due = due + self.time_per_byte * frame.len() as u32;
@@ -305,13 +306,13 @@ impl Cluster {
         }
     }
 
-    /// Has a message arrive when it is due, behind those that are due then already.
+    /// Schedules a message for delivery at `due`, after the messages that are already due by then.
     fn put_under_way(&mut self, due: Time, from: NodeId, to: NodeId, frame: Vec<u8>) {
         let place = self.under_way.partition_point(|(other, ..)| *other <= due);
         self.under_way.insert(place, (due, from, to, frame));
     }
 
-    /// All messages arrive from now on, and those that have waited as well.
+    /// Removes the network rule, and delivers the held messages.
     pub(super) fn let_go(&mut self) {
         self.network = Box::new(|_, _, _| Passing::Arrives);
         let due = self.now + Duration::from_millis(1);
@@ -320,7 +321,7 @@ impl Cluster {
         }
     }
 
-    /// What happens to what a strong word says, by this rule; everything else arrives.
+    /// Applies `rule` to strong-mode messages. All other messages are delivered.
     pub(super) fn on_words(
         &mut self,
         mut rule: impl FnMut(usize, usize, &StrongMessage) -> Passing + 'static,
@@ -331,7 +332,7 @@ impl Cluster {
         });
     }
 
-    /// The strong words for which `rule` holds are lost; everything else arrives.
+    /// Drops the strong-mode messages that `rule` matches. All other messages are delivered.
     pub(super) fn lose(
         &mut self,
         mut rule: impl FnMut(usize, usize, &StrongMessage) -> bool + 'static,
@@ -342,7 +343,7 @@ impl Cluster {
         });
     }
 
-    /// What happens to the reports that a voter has drained, without which no switch ends.
+    /// Sets the delivery of `Drained` reports, without which no switch can complete.
     pub(super) fn on_drained(&mut self, passing: Passing) {
         self.on_words(move |_, _, word| match word {
             StrongMessage::Drained { .. } => passing,
@@ -354,7 +355,7 @@ impl Cluster {
         self.shards[at].as_ref().unwrap()
     }
 
-    /// Lets time pass until this holds.
+    /// Advances time until `holds` returns true. Panics with the description `what` after 30 s.
     pub(super) fn until(&mut self, what: &str, holds: impl Fn(&Self) -> bool) {
         for _ in 0..30_000 {
             if holds(self) {
@@ -392,7 +393,7 @@ impl Cluster {
         self.operate(at, &Operation::Text(get))
     }
 
-    /// Lets time pass until nothing is left to happen before its end.
+    /// Advances virtual time, delivering the messages and firing the timers that become due.
     pub(super) fn pass(&mut self, time: Duration) {
         let end = self.now + time;
         loop {
@@ -425,7 +426,7 @@ impl Cluster {
         self.now = end;
     }
 
-    /// Lets time pass until there is an answer.
+    /// Advances time until the request with `token` has a reply, and returns it.
     pub(super) fn answer(&mut self, token: Token) -> Reply {
         for _ in 0..6_000 {
             if let Some(reply) = self.replies.remove(&token) {
@@ -440,7 +441,7 @@ impl Cluster {
         self.shards.iter().flatten().map(Shard::strong_status).collect()
     }
 
-    /// Whether a node has gone on from another's state.
+    /// Whether a node has resumed following the log, as after a state transfer.
     pub(super) fn has_caught_up(&self, at: usize) -> bool {
         let mut own = self.events.iter().filter(|(node, _)| *node == Self::id(at));
         own.any(|(_, event)| matches!(event, StrongEvent::CaughtUp { .. }))
@@ -457,7 +458,7 @@ impl Cluster {
         self.switched(token)
     }
 
-    /// Switches a new cluster to strong mode, which founds its group, and then to `mode`.
+    /// Switches a new cluster to strong mode, which bootstraps its voter group, and then to `mode`.
     #[track_caller]
     pub(super) fn found_group(&mut self, mode: Mode) {
         assert_eq!(self.switch(0, Mode::Strong, &[]), Switched::Done { epoch: Epoch(1) });
@@ -466,7 +467,7 @@ impl Cluster {
         }
     }
 
-    /// What came of a wish.
+    /// Waits for the outcome of a switch request.
     pub(super) fn switched(&mut self, token: Token) -> Switched {
         match self.answer(token) {
             Reply::Switched(outcome) => outcome,
@@ -523,7 +524,7 @@ impl Cluster {
         cluster
     }
 
-    /// All that are up have applied the log equally far, with the same result.
+    /// Asserts that all running nodes have applied the log equally far, with the same result.
     #[track_caller]
     pub(super) fn assert_same_log_point(&self) {
         let points: Vec<_> =
@@ -536,7 +537,7 @@ impl Cluster {
         self.converge();
     }
 
-    /// All that are up hold the same.
+    /// Advances time until all running nodes have the same data.
     pub(super) fn converge(&mut self) {
         for _ in 0..2_000 {
             let mut all = self.shards.iter().flatten().map(Shard::summary);

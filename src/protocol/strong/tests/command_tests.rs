@@ -1,4 +1,4 @@
-//! Redis commands and scripts through the log.
+//! Tests of Redis commands and scripts that run through the log.
 
 use super::*;
 use crate::protocol::command::context::Context;
@@ -10,7 +10,7 @@ use crate::protocol::strong::event::Submission;
 use crate::protocol::wire::declaration::Dialect;
 
 impl Cluster {
-    /// Runs commands that arrive together. Their words are separated by `|`.
+    /// Runs commands that arrive together. Their arguments are separated by `|`.
     fn run_all(&mut self, at: usize, database: i64, lines: &[&str]) -> Vec<Answer> {
         let (mut output, first) = (Output::default(), 1000 + self.next);
         let context =
@@ -102,7 +102,7 @@ fn members_whose_scripts_may_differ_refuse_those_that_write() {
     assert!(cluster.shard(0).roster().script_conflict(21).unwrap().contains("wire level 22"));
 }
 
-/// At the primary, a backup and a non-voter, also after the log has been idle.
+/// This holds at the primary, a backup and a non-voter, even after the log has been idle.
 #[test]
 fn a_read_takes_a_slot_only_near_the_end_of_a_ttl() {
     let mut cluster = Cluster::new(4, strong_with::<3>);

@@ -1,8 +1,8 @@
-//! Memory that changes in strong mode: who is damaged is outvoted, and takes nobody along.
+//! Tests of memory corruption in strong mode: the corrupt voter is outvoted, and its data spreads to no other member.
 
 use super::*;
 
-/// Changes a string at one member, as a bad memory would.
+/// Corrupts a string at one member, as faulty memory would.
 fn spoil(cluster: &mut Cluster, at: usize) {
     let shard = cluster.shards[at].as_mut().unwrap();
     shard.state_mut().store_mut().spoil(b"k", Some(b"rotten"));
@@ -14,8 +14,8 @@ fn shows(cluster: &Cluster, at: usize) -> Option<String> {
     cluster.shard(at).reader().string(b"k", WallTime(0), |value| value.map(text))
 }
 
-/// One voter of three is damaged, while another one has to go on from somebody's state, and a member that does not vote
-/// compares itself with all of them.
+/// One of three voters is corrupt, while another needs a state transfer, and a non-voter compares fingerprints with all
+/// of them.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn one_damaged_voter_is_outvoted() {

@@ -1,4 +1,4 @@
-//! The clients of a member that does not vote, while a voter fails.
+//! Tests of client requests during a voter's failure, mostly those that a non-voter forwards.
 
 use super::*;
 
@@ -10,7 +10,7 @@ fn cluster() -> (Cluster, usize, Vec<usize>) {
     (cluster, others[0], voters)
 }
 
-/// The longest that one of several increments takes.
+/// Increments a counter once for each expected value in `counts`, and returns the highest latency.
 fn pause(cluster: &mut Cluster, at: usize, counts: std::ops::Range<i64>) -> Duration {
     let pauses = counts.map(|count| {
         let began = cluster.now;
@@ -104,7 +104,7 @@ fn a_write_is_applied_once_if_its_voter_is_lost_during_a_switch() {
         let lost = voters[(client + 1) % 3];
         let others = Vec::from_iter(voters.into_iter().filter(|it| *it != lost));
         others.iter().for_each(|it| cluster.set_cut(client, *it, true));
-        // They end the client's term, and this write tells it the new one.
+        // The other voters end the term of the client's node, which learns its new term through this write.
         cluster.pass(Duration::from_millis(100));
         cluster.write(client, "other", "v");
         cluster.on_words(move |_, to, word| match word {
@@ -126,7 +126,7 @@ fn a_write_is_applied_once_if_its_voter_is_lost_during_a_switch() {
     }
 }
 
-/// No link ends, so only the read can end the write's term. The other voters never hear of the write in time.
+/// No link ends, so only the read can end the write's term. The other voters do not receive the write in time.
 #[test]
 fn a_read_at_the_same_node_settles_a_write_that_was_given_up() {
     for at in 0..4 {

@@ -1,4 +1,4 @@
-//! What may go wrong in the middle of a switch, one by one.
+//! Tests that each inject one kind of fault into a mode switch.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -6,7 +6,8 @@ use std::rc::Rc;
 use super::*;
 use crate::protocol::wire::ledger::Phase;
 
-/// Three members that have been in strong mode once, so that there is a group. Writes go by rounds only.
+/// Three members that have been in strong mode once, so that a voter group exists. Writes spread only by anti-entropy
+/// rounds.
 fn three() -> Cluster {
     let mut cluster = Cluster::new(3, |config| config.eager = false);
     cluster.found_group(Mode::Eventual);
@@ -22,8 +23,8 @@ fn set_absent(cluster: &mut Cluster, at: usize, key: &str, value: &str) -> Answe
     }
 }
 
-/// A member dies after it was asked for its fence and before that was synced. It had not answered, so what it
-/// acknowledges after its return counts.
+/// A member crashes after it has received a fence request, but before the fence is durable. It had not replied, so the
+/// writes that it acknowledges after its restart must survive.
 #[test]
 fn a_crash_between_a_fence_and_its_sync() {
     let mut cluster = three();
@@ -53,8 +54,8 @@ fn a_crash_between_a_fence_and_its_sync() {
     cluster.assert_all_show_without_orphans("late", "acknowledged");
 }
 
-/// A member that was fenced and dies comes back with an epoch that has ended meanwhile. It acknowledges
-/// nothing in it, also while it is alone: be it a voter, or one that knows of the switch by its fence only.
+/// A fenced member crashes, and restarts in an epoch that has ended meanwhile. It acknowledges no write in that epoch,
+/// even while it is isolated. This holds for a voter, and for a non-voter that knows of the switch only from its fence.
 #[test]
 fn a_restart_with_an_old_epoch() {
     for votes in [true, false] {
@@ -91,19 +92,19 @@ fn a_restart_with_an_old_epoch() {
     }
 }
 
-/// Who dies, and for how long.
+/// Which node crashes, and for how long.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Dies {
-    /// The primary, which drives, for good: nobody can have its fence again.
+    /// The primary drives the switch and stays down, so no other driver can get its fence reply.
     Driver,
-    /// The primary, which drives, for a second.
+    /// The primary drives the switch and restarts after a second.
     DriverShortly,
-    /// The primary, while another one drives.
+    /// The primary crashes while another voter drives the switch.
     Primary,
 }
 
-/// The primary dies at each step of the switch, be it the one that drives or not. The others, or it itself
-/// once it is back, go on with it, or give it up where they cannot, and lose nothing.
+/// The primary crashes at each step of the switch, as its driver or not. The other voters, or the restarted primary,
+/// complete the switch if they can and abort it otherwise. No write is lost.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_new_primary_at_every_step_of_the_switch() {
@@ -119,7 +120,7 @@ fn a_new_primary_at_every_step_of_the_switch() {
     for (at, (name, times, step)) in steps.into_iter().enumerate() {
         for dies in [Dies::Driver, Dies::DriverShortly, Dies::Primary] {
             let epoch = dies_at(name, times, step, dies);
-            // Without the member that has died there is no fence of it, unless it has answered.
+            // While the crashed member is down, the epoch can open only if the driver already has its fence reply.
             let opens = match dies {
                 Dies::Driver => None,
                 Dies::DriverShortly => Some(Epoch(3)),
@@ -130,7 +131,7 @@ fn a_new_primary_at_every_step_of_the_switch() {
     }
 }
 
-/// The epoch in which a switch has ended, as the survivors say.
+/// Crashes the primary once `times` messages have matched `step`. Returns the epoch that the survivors end up in.
 fn dies_at(name: &str, times: usize, step: fn(&StrongMessage) -> bool, dies: Dies) -> Epoch {
     let mut cluster = three();
     let count = Rc::new(Cell::new(0));
@@ -143,11 +144,11 @@ fn dies_at(name: &str, times: usize, step: fn(&StrongMessage) -> bool, dies: Die
         cluster.write(at, &format!("k{at}"), "kept");
     }
     if dies == Dies::Primary {
-        // Nobody could drain what only it has.
+        // Otherwise the voters could not drain the writes that only the primary has.
         cluster.converge();
     }
     let primary = cluster.status()[0].primary.unwrap().0 as usize - 1;
-    // Whoever is asked drives.
+    // The voter that receives the request drives the switch.
     let driver = if dies == Dies::Primary { (primary + 1) % 3 } else { primary };
     let asked = cluster.wish(driver, Mode::Strong, &[]);
     cluster.until(name, |_| count.get() >= times);
@@ -182,8 +183,8 @@ fn dies_at(name: &str, times: usize, step: fn(&StrongMessage) -> bool, dies: Die
     epochs[0]
 }
 
-/// Fence answers are lost, come twice, and come again in a later switch, where they count for nothing: what
-/// was written in between would be forgotten.
+/// Fence replies are lost, duplicated, and replayed during a later switch. That switch must ignore them, or it would
+/// lose the writes in between.
 #[test]
 fn lost_and_repeated_fence_answers() {
     let mut cluster = three();
@@ -207,7 +208,7 @@ fn lost_and_repeated_fence_answers() {
     cluster.let_go();
     assert_eq!(cluster.switch(0, Mode::Eventual, &[]), Switched::Done { epoch: Epoch(4) });
     cluster.converge();
-    // Nobody else has it, and no new answer arrives.
+    // Keep node 2's next write from the others, and drop its new fence replies.
     cluster.network = Box::new(|from, _, envelope| match &envelope.message {
         Message::Strong(word) if !matches!(**word, StrongMessage::Fenced { .. }) => {
             Passing::Arrives
@@ -247,7 +248,7 @@ fn a_majority_that_fails_in_the_drain() {
     let held = cluster.set(0, "held", "meanwhile");
     cluster.pass(Duration::from_secs(18));
     assert!(!cluster.replies.contains_key(&held), "no epoch has begun that it could be written in");
-    // What they had said comes too late: it is given up by then.
+    // Their held `Drained` reports arrive only after the switch has been aborted.
     cluster.start(1);
     cluster.start(2);
     let switched = cluster.switched(wish);
@@ -262,8 +263,8 @@ fn a_majority_that_fails_in_the_drain() {
     cluster.assert_all_show_without_orphans("k2", "kept");
 }
 
-/// The log is cut beyond the entry that has opened the epoch. A voter that has not seen it, and those that
-/// start again with what they have kept, are in that epoch all the same.
+/// The log is truncated past the entry that opened the epoch. A voter that missed the entry still reaches that epoch,
+/// and so do voters that restart from their disks.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn the_log_is_cut_over_the_switch() {
@@ -302,8 +303,8 @@ fn the_log_is_cut_over_the_switch() {
     cluster.assert_all_show_without_orphans("k", "strong");
 }
 
-/// A voter that has not drained when the epoch begins does not decide by what it holds: of two that set a key
-/// if there is none, the later one is told that there is.
+/// A voter that has not drained when the epoch begins must not answer from its incomplete data: `SETNX` fails there for
+/// a key that it has not received yet.
 #[test]
 fn compare_and_set_on_what_is_not_drained() {
     let mut cluster = three();
@@ -328,14 +329,14 @@ fn compare_and_set_on_what_is_not_drained() {
     cluster.assert_same_log_point();
 }
 
-/// What a member that is not fenced sends to a fenced one is not taken: the base is closed, and cells beyond
-/// it would make voters differ. What it wrote merges late.
+/// A fenced member rejects gossip from an unfenced one: the base is closed, and further cells would make the voters
+/// differ. The rejected write merges later, as a late write.
 #[test]
 fn the_gossip_of_a_straggler_after_the_fence() {
     let mut cluster = Cluster::new(4, |config| config.voters = 3);
     cluster.write(3, "k", "old");
     cluster.converge();
-    // Those that drive do not reach it, but another fenced member does.
+    // The driver cannot reach node 3, but another fenced member can.
     let voters: Vec<usize> = (0..3).collect();
     cluster.set_cut(0, 3, true);
     cluster.set_cut(2, 3, true);
@@ -343,7 +344,7 @@ fn the_gossip_of_a_straggler_after_the_fence() {
     let wish = cluster.wish(0, Mode::Strong, &[3]);
     cluster.until("the fences", |cluster| cluster.waiting.len() >= 2);
     let before = cluster.shard(1).state().counters().messages_gated;
-    // It has not heard of the switch: its write is acknowledged, and pushed.
+    // Node 3 does not know of the switch, so it acknowledges and pushes its write.
     let shard = cluster.shards[3].as_mut().unwrap();
     shard.standing_mut().ledger.phase = Phase::Settled;
     cluster.write(3, "k", "straggler");
@@ -367,8 +368,8 @@ fn the_gossip_of_a_straggler_after_the_fence() {
     assert_eq!(cluster.orphans_and_conflicts(3), (0, 1));
 }
 
-/// A token that a client got in an earlier epoch says the truth in later ones: whoever claims to hold it
-/// shows that write or what has replaced it.
+/// A write's dot, which clients use as a session token, stays valid in later epochs: a replica that reports holding the
+/// dot returns that write or a newer one.
 #[test]
 fn clients_with_old_tokens() {
     let mut cluster = Cluster::new(5, by_rounds);
@@ -416,8 +417,8 @@ fn clients_with_old_tokens() {
     assert_eq!(cluster.orphans_and_conflicts(4), (0, 1));
 }
 
-/// What was deleted before the fence, and whose tombstones have been collected since, does not come back: not
-/// with a voter that had not heard of the deletion, nor with a member that was left out.
+/// Keys that were deleted before the fence stay deleted after their tombstones are collected. Neither a voter that had
+/// missed the deletion nor a left-out member resurrects them.
 #[test]
 fn tombstones_are_collected_across_the_fence() {
     let mut cluster = Cluster::new(4, by_rounds);
@@ -452,9 +453,9 @@ fn tombstones_are_collected_across_the_fence() {
     shows_only_one(&mut cluster);
 }
 
-/// The disk of one voter is stuck while its node goes on talking. The others decide without it, be it the primary,
-/// which another one becomes then; so its own clients are served again as well. With two of three stuck nothing is
-/// acknowledged, and restarts find what was.
+/// One voter's disk hangs while its node keeps sending messages. The others decide without it and replace it if it is
+/// the primary, so its own clients are served too. With two of three disks stuck, no write is acknowledged, and earlier
+/// acknowledged writes survive the restarts.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_stuck_sync_with_heartbeats_going_on() {

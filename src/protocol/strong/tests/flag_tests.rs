@@ -22,7 +22,8 @@ fn a_changed_flag_toggles_the_mode() {
     }
 }
 
-/// One changed node of three refuses clients and says why, across restarts, until the command cancels it.
+/// If only one of three nodes has a changed flag, it refuses clients and says why, across restarts, until
+/// `quorumor mode` cancels its request.
 #[test]
 fn a_minority_waits_until_it_is_cancelled() {
     let mut fleet = Fleet::new(3, Some(Strong), false);
@@ -44,7 +45,7 @@ fn a_minority_waits_until_it_is_cancelled() {
     assert_eq!(fleet.shard(2).mode(), Eventual);
 }
 
-/// An unchanged or absent flag never undoes the command, also where strong mode never began.
+/// An unchanged or absent flag never undoes `quorumor mode`, even if strong mode never began.
 #[test]
 fn an_unchanged_flag_keeps_the_commanded_mode() {
     for (size, flag, mode) in [(3, Strong, Eventual), (3, Eventual, Strong), (2, Strong, Eventual)]

@@ -9,7 +9,7 @@ impl Cluster {
         self.shards.iter().flatten().any(|shard| shard.store().is_flushing())
     }
 
-    /// The keys of clients that a node keeps a value of.
+    /// Counts the client keys for which a node still stores a value, including those that a flush hides.
     fn kept_keys(&self, at: usize) -> usize {
         self.shard(at).store().keys_live()
     }
@@ -171,7 +171,7 @@ fn survivors_of_a_recovery_keep_what_they_write_to_flushed_keys() {
     }
 }
 
-/// A snapshot lists cells by key, so a mark can come before or after the keys that are newer.
+/// A snapshot lists cells by key, so a flush mark can be loaded before or after the keys that are newer than it.
 #[test]
 fn the_counts_do_not_depend_on_the_order_of_the_cells() {
     let mut cluster = filled();

@@ -1,4 +1,4 @@
-//! Folding finished origins, on machines that restart, visit and return.
+//! Tests of folding finished origins, on machines that restart, join briefly (*visitors*) and return after an absence.
 
 #![allow(clippy::disallowed_macros, reason = "prints a failing seed, and figures")]
 
@@ -27,7 +27,8 @@ impl Fleet {
         self.cluster.value(self.nodes[machine], key).map_or(0, |it| it.parse().unwrap())
     }
 
-    /// Restarts a machine, which then counts, adds a member and overwrites a string.
+    /// Restarts a machine, which gives it a new origin. It then increments a counter, adds a set member and overwrites
+    /// a string.
     pub(super) fn live(&mut self, machine: usize) {
         self.restart(machine, None, false);
         for line in ["incr|n", "sadd|s|m", "set|last|x"] {
@@ -36,7 +37,7 @@ impl Fleet {
         self.cluster.pass(SECOND / 10);
     }
 
-    /// Waits the 30 s that a quiet cluster may take, and checks that all replicas are alike.
+    /// Waits the 30 s that a quiet cluster may need to fold, and checks that all replicas are identical.
     pub(super) fn settle(&mut self) {
         self.cluster.pass(30 * SECOND);
         let all: Vec<_> = self.cluster.shards.iter().flatten().collect();
@@ -48,7 +49,7 @@ impl Fleet {
         assert!(all.iter().all(|it| it.counters().damage + it.counters().quarantined == 0));
     }
 
-    /// Has a node that never met a member use the latest wire level, as a server without peers does.
+    /// Raises a node that has never met a member to the latest wire level, as a server without peers does.
     fn stand_alone(&mut self, machine: usize) {
         self.cluster.step(self.nodes[machine], |shard, _, _| {
             shard.raise_level(crate::protocol::model::level::LEVEL_MAX)
@@ -87,7 +88,7 @@ impl Fleet {
         self.cluster.ask(self.nodes[0], Request::Retire { node: Cluster::id(node) });
     }
 
-    /// A new machine counts once, vanishes and is retired.
+    /// Adds a machine that increments the counter once, vanishes and is retired.
     pub(super) fn visitor(&mut self) {
         self.visit_with("incr|n");
     }
@@ -114,7 +115,7 @@ fn restarts_leave_no_trace_in_either_mode() {
         let resyncs = fleet.resyncs();
         fleet.settle();
         assert_eq!(fleet.resyncs(), resyncs);
-        // Three members and the marker; the log has an origin too.
+        // The vector has the three members and the fold marker. In strong mode it also has the log's origin.
         assert_eq!(fleet.shard(1).vector().len(), 4 + usize::from(mode == Mode::Strong));
         for key in [&b"n"[..], b"s"] {
             assert!(fleet.shard(1).store().live_dots(key).len() <= 4);
@@ -160,8 +161,8 @@ fn a_member_that_restarts_all_the_time_does_not_prevent_folds() {
     assert_eq!((fleet.number(1, "n"), fleet.resyncs()), (200, 0));
 }
 
-/// What shows after an old backup, an old directory and a forgotten member have come back: the counter, and whether
-/// a deleted key exists.
+/// After many folds, brings back an old backup, an old data directory and a member that the roster has dropped. Returns
+/// the counter, whether a deleted key exists again, and the fleet.
 fn after_the_past_returns(careless: Careless) -> (i64, bool, Fleet) {
     let mut fleet = Fleet::forgetful(4);
     fleet.live(3);
@@ -268,7 +269,8 @@ fn what_both_sides_of_a_split_wrote_counts_exactly() {
     }
 }
 
-/// Whether or not the others write before the switch, collect tombstones after it, or stay in strong mode.
+/// The delete survives whether or not the others write before the switch, collect tombstones after it, or stay in
+/// strong mode.
 #[test]
 fn the_collected_delete_of_a_member_that_was_left_out_counts() {
     let cases =
@@ -395,7 +397,7 @@ fn keys_of_dropped_origins_expire() {
     assert_eq!([0, 1, 2].map(|it| fleet.shard(it).store().keys_with_deadline()), [0; 3]);
 }
 
-/// Crashes, cuts, switches, visitors, snapshots and restores at random instants of the folds.
+/// Injects crashes, partitions, switches, visitors, snapshots and restores at random instants of the folds.
 fn churn(seed: u64) {
     let (mut random, mut fleet) = (fastrand::Rng::with_seed(seed), Fleet::forgetful(4));
     let (mut mode, mut count, mut backups) = (Mode::Eventual, 0, Vec::new());
@@ -465,7 +467,8 @@ fn faults_during_folds_change_no_count_and_no_member() {
     }
 }
 
-/// Bytes of memory, of a digest and of a minute's idle traffic, and the cells that reading all counters sums.
+/// Returns the bytes of memory, of a digest and of a minute's idle traffic, and the number of cells that a read of all
+/// counters must sum.
 fn footprint(fleet: &mut Fleet) -> [usize; 4] {
     fleet.settle();
     let sent = std::rc::Rc::new(std::cell::Cell::new(0));
@@ -519,7 +522,7 @@ fn a_year_of_churn_for_minutes() {
 }
 
 impl Fleet {
-    /// What each machine calls the writer of `key`.
+    /// Returns the name that each machine reports for the writer of `key`.
     fn writers(&self, key: &str) -> Vec<Option<String>> {
         let name = |machine| {
             let why = self.shard(machine).why(self.cluster.now, WallTime(0), key.as_bytes(), None);

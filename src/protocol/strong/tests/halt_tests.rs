@@ -1,4 +1,4 @@
-//! A log that this version cannot read stops the node and stays on its disk.
+//! Tests that a node halts if this version cannot read the log, and that the log stays on its disk.
 
 use super::*;
 use crate::protocol::wire::ledger::CallRef;
@@ -40,7 +40,7 @@ fn an_undecodable_entry_or_operation_halts_the_voters() {
     }
 }
 
-/// A start that can read the records goes on as the same voter.
+/// After a restart that can read the records, the node continues under the same voter id.
 #[test]
 fn refused_records_are_kept() {
     let mut cluster = Cluster::new(3, strong);

@@ -1,10 +1,10 @@
-//! Nodes of whose records some are lost, wherever the hole is.
+//! Tests of nodes that have lost part of their journal or snapshot, with the hole at every possible position.
 
 use super::*;
 use crate::protocol::store::Cursor;
 use crate::protocol::wire::record::Append;
 
-/// What is lost here was not deleted: it is there again, here and at the others, and what was deleted stays so.
+/// Lost records are not mistaken for deletes: their keys are present again on all nodes, and deleted keys stay deleted.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_hole_deletes_nothing() {
@@ -13,7 +13,7 @@ fn a_hole_deletes_nothing() {
         for number in 0..12 {
             cluster.write(number % 3, &format!("k{number}"), "1");
             if number % 4 == 0 {
-                // Some come by rounds.
+                // Make some writes arrive by anti-entropy rounds instead of pushes.
                 cluster.set_cut(0, 1, true);
             }
             if number % 4 == 3 {
@@ -37,7 +37,7 @@ fn a_hole_deletes_nothing() {
             cluster.stop(0);
             cluster.disks[0].drain(first..first + length);
             cluster.rise(0, true);
-            // Once more, with what is recorded of it.
+            // Restart again during the repair, so that the node knows of the damage only from its journal.
             cluster.pass(Duration::from_millis(first as u64 % 7));
             cluster.restart(0);
             cluster.converge_after(Duration::from_secs(2));
@@ -52,7 +52,8 @@ fn a_hole_deletes_nothing() {
     }
 }
 
-/// Nor does a hole in a snapshot, which says first of all what is held.
+/// A hole in a snapshot deletes nothing either, although the snapshot starts with a version vector that includes the
+/// lost cells.
 #[test]
 fn a_hole_in_a_snapshot_deletes_nothing() {
     let mut cluster = Cluster::new(2, plain);

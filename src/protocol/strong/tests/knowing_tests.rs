@@ -1,14 +1,15 @@
-//! Which mode holds, where a member may not know it yet.
+//! Tests of members that do not know the cluster's current mode yet.
 
 use super::*;
 
-/// Who has not heard of the end of strong mode does not say that it holds already, but switches back to it.
+/// A member that has missed the end of strong mode must not answer a request for it with `Already`. It switches the
+/// cluster back instead.
 #[test]
 fn who_asks_for_a_mode_is_not_told_what_held_before() {
     let mut cluster = Cluster::new(3, strong);
     cluster.write(0, "k", "v");
     cluster.converge();
-    // It hangs: what comes waits.
+    // Node 2 hangs, so all messages to it are held.
     cluster.network = Box::new(|_, to, _| if to == 2 { Passing::Waits } else { Passing::Arrives });
     assert_eq!(cluster.switch(0, Mode::Eventual, &[]), Switched::Done { epoch: Epoch(2) });
     let token = cluster.wish(2, Mode::Strong, &[]);
@@ -19,7 +20,7 @@ fn who_asks_for_a_mode_is_not_told_what_held_before() {
     assert_eq!(cluster.switch(2, Mode::Strong, &[]), Switched::Already { epoch: Epoch(3) });
 }
 
-/// A wish that was passed to a voter which is gone then is passed to another one.
+/// A switch request is forwarded to another voter if the first one goes down.
 #[test]
 fn a_wish_outlives_the_voter_that_it_was_passed_to() {
     let mut cluster = Cluster::new(4, strong);
@@ -43,8 +44,8 @@ fn a_wish_outlives_the_voter_that_it_was_passed_to() {
     assert!(cluster.now.since(began) < Duration::from_secs(2));
 }
 
-/// Who has been told of peers answers nothing before it has heard from one: the cluster may be in strong mode. If
-/// there is nobody it does not wait for long.
+/// A node with configured peers holds requests until a peer has reported the mode, because the cluster may be in strong
+/// mode. If no peer answers, the wait is short.
 #[test]
 fn who_comes_first_asks_which_mode_holds() {
     let hesitant = |config: &mut Config| {

@@ -1,9 +1,10 @@
-//! The way of late writes through the log. `sim::absence` checks what they merge to.
+//! Tests of how late writes pass through the log. `sim::absence` checks the merged results.
 
 use super::*;
 use crate::protocol::command::operation::Mode;
 use crate::protocol::model::level::LEVEL_MAX;
 
+/// The non-voter that goes offline and misses the switch.
 const LAPTOP: usize = 3;
 
 fn cluster() -> Cluster {
@@ -125,7 +126,8 @@ fn a_late_delete_of_a_stream_that_has_grown_is_set_aside() {
     }
 }
 
-/// Its commands may have deleted the late part of a key that they created.
+/// The late writes cannot merge, because that epoch's commands may have deleted the late part of a key that they
+/// created.
 #[test]
 fn writes_that_missed_an_epoch_of_level_23_are_set_aside_after_the_upgrade() {
     for toggles_again in [false, true] {

@@ -1,4 +1,5 @@
-//! An operator restarts, replaces and reconfigures simulated nodes that run with default settings.
+//! Tests in which an operator restarts, replaces and reconfigures simulated nodes that run with default settings. Other
+//! test files share the `Fleet` harness.
 
 use super::*;
 use crate::protocol::lifecycle::folding::FOLD_INTERVAL;
@@ -6,7 +7,7 @@ use crate::protocol::lifecycle::roster::Site;
 use crate::protocol::lifecycle::startup::Launch;
 use crate::protocol::model::config::{HESITATION, INTERVAL_DEFAULT};
 
-/// Machines, and the identity that runs on each.
+/// A set of machines, each of which runs one node of `cluster`. A wiped machine gets a new node identity.
 pub(super) struct Fleet {
     pub(super) cluster: Cluster,
     pub(super) nodes: Vec<usize>,
@@ -60,7 +61,7 @@ impl Fleet {
         self.start(self.nodes.len() - 1);
     }
 
-    /// Has so many new machines join, and end with Ctrl-C.
+    /// Adds `visitors` new machines, and then stops them as Ctrl-C does.
     fn visit(&mut self, visitors: usize, mode: Mode) {
         let size = self.nodes.len();
         (0..visitors).for_each(|_| self.add(None));
@@ -82,7 +83,7 @@ impl Fleet {
         };
         let usual = self.shard(writers[0]).config().retire_after;
         set_patience(&mut self.cluster, Duration::from_secs(5));
-        // Only a tombstone makes them wait for anybody.
+        // Members retire an absent peer only if it blocks the collection of a tombstone.
         for node in writers.iter().map(|machine| self.nodes[*machine]) {
             self.cluster.write(node, "gone", "soon");
             let token = self.cluster.ask(node, Request::Delete(&[b"gone"]));
@@ -152,7 +153,7 @@ impl Fleet {
         }
     }
 
-    /// Restarts one machine and goes on the moment it is ready.
+    /// Restarts one machine, and returns as soon as it is ready.
     pub(super) fn restart(&mut self, machine: usize, flag: Option<Mode>, wipe: bool) {
         self.stop(machine, wipe);
         self.flags[machine] = flag;
@@ -173,7 +174,7 @@ impl Fleet {
         assert!(matches!(outcome, Switched::Done { .. } | Switched::Already { .. }), "{outcome:?}");
     }
 
-    /// The cluster settles in `mode`, takes writes everywhere, has all data and no dead member.
+    /// Asserts that the cluster settles in `mode`, accepts writes at every node, and has all data and no dead member.
     pub(super) fn check(&mut self, mode: Mode) {
         self.cluster.pass(Duration::from_secs(5));
         for &node in &self.nodes {
@@ -317,7 +318,7 @@ fn operate(seed: u64) {
                 lost.iter().for_each(|it| fleet.restart(*it, fleet.flags[*it], true));
             }
             6 => {
-                // What `compare --attach` does.
+                // Switch to the other mode and back, as `compare --attach` does.
                 let other = if mode == Mode::Strong { Mode::Eventual } else { Mode::Strong };
                 [other, mode].into_iter().for_each(|to| fleet.command(one, to));
             }

@@ -1,4 +1,4 @@
-//! What becomes of writes that a switch has left out.
+//! Tests of writes that missed a switch to strong mode. They merge as late writes, or are set aside as orphans.
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -14,13 +14,13 @@ use crate::protocol::shard::recovery::Recovery;
 use crate::protocol::wire::event::Event;
 use crate::protocol::wire::record::Append;
 
-/// A cluster in which a member that does not vote was left out of a switch, and what it wrote meanwhile,
-/// `count` keys that all others know of as well.
+/// Builds a cluster that has switched to strong mode without the partitioned non-voter, node 3. That node has meanwhile
+/// overwritten `count` keys that all nodes have.
 fn left_out(count: usize) -> Cluster {
     left_out_with(count, |_| {})
 }
 
-/// The same, of which it wrote more.
+/// Like `left_out`, but calls `write` for further writes before the switch.
 fn left_out_with(count: usize, write: impl FnOnce(&mut Cluster)) -> Cluster {
     let mut cluster = Cluster::new(4, |config| config.voters = 3);
     for key in ["lock", "hash", "number", "from", "to"] {
@@ -62,7 +62,7 @@ fn late_writes_keep_their_stamps_and_lose_only_to_strong_writes() {
     assert_eq!(cluster.value(0, "k195").as_deref(), Some("strong"));
 }
 
-/// A lock must not lose its deadline, nor give it to another's value.
+/// A lock must not lose its TTL, and the TTL must not apply to another writer's value.
 #[test]
 fn the_late_writes_of_a_key_that_was_set_go_together() {
     for is_written in [false, true] {
@@ -109,7 +109,7 @@ fn an_orphan_that_no_entry_can_hold_is_set_aside() {
     assert_eq!(cluster.value(0, "k0").as_deref(), Some("orphan"));
 }
 
-/// The answers are lost, and the member restarts.
+/// The replies are lost and the member restarts, so it sends its late writes again.
 #[test]
 fn an_increment_that_is_sent_twice_counts_once() {
     let mut cluster =
@@ -125,7 +125,7 @@ fn an_increment_that_is_sent_twice_counts_once() {
     cluster.assert_all_show_without_orphans("n", "6");
 }
 
-/// The log of an earlier release may hold such entries.
+/// The log of an earlier release may hold `Adopt` entries.
 #[test]
 fn an_adoption_by_an_earlier_release_is_applied_once() {
     let mut cluster = left_out(1);
@@ -140,7 +140,7 @@ fn an_adoption_by_an_earlier_release_is_applied_once() {
     }
 }
 
-/// What does not count is found by looking at what the base lacks only, which is next to nothing.
+/// Finding the late writes examines only the cells beyond the switch's base, of which there are normally very few.
 #[test]
 fn what_does_not_count_is_found_without_looking_at_everything() {
     let mut cluster = left_out(100);
@@ -161,7 +161,7 @@ fn what_does_not_count_is_found_without_looking_at_everything() {
         assert!(looked_at <= roster, "{looked_at} cells at {at}");
         assert!(all(cluster.shard(at)).is_empty());
     }
-    // The member that was left out, at the moment when it hears of the epoch.
+    // Simulate the moment at which the left-out member learns of the epoch.
     let ledger = cluster.shard(0).ledger().clone();
     let shard = cluster.shards[3].as_mut().unwrap();
     shard.standing_mut().ledger = ledger;
@@ -176,7 +176,7 @@ fn beyond_base(shard: &Shard) -> impl Iterator<Item = Dot> {
     shard.store().all().map(|(_, dot, _)| dot).filter(move |dot| dots.contains(*dot))
 }
 
-/// Has a member keep orphans of so many bytes each, under these numbers.
+/// Gives a shard one orphan of `bytes` bytes for each sequence number in `numbers`.
 fn keep(shard: &mut Shard, numbers: RangeInclusive<u64>, bytes: usize, output: &mut Output) {
     let origin = Origin(9);
     let value = vec![7; bytes];
@@ -188,8 +188,8 @@ fn keep(shard: &mut Shard, numbers: RangeInclusive<u64>, bytes: usize, output: &
     shard.feed(shard.state().now(), StrongInput::Joined(orphans.collect()), output);
 }
 
-/// Very many orphans at once, and that they were applied, are recorded in pieces that the journal
-/// takes, and come back from them.
+/// A large batch of orphans, and the marks that they were applied, are recorded in pieces that fit the journal, and are
+/// recovered from them.
 #[test]
 fn very_many_orphans_are_recorded_in_short_pieces() {
     let mut cluster = Cluster::new(3, strong);
@@ -207,8 +207,8 @@ fn very_many_orphans_are_recorded_in_short_pieces() {
     assert!(recovered.orphans().eq(shard.orphans()));
 }
 
-/// Orphans are put into a snapshot in slices, of which each is short unless a single one is longer, and what
-/// is kept meanwhile is in the journal behind it.
+/// A snapshot exports orphans in slices, each short unless a single orphan is longer. Orphans that are added meanwhile
+/// are recovered from the journal.
 #[test]
 fn orphans_are_exported_in_slices() {
     let mut cluster = Cluster::new(1, strong);
@@ -238,8 +238,8 @@ fn orphans_are_exported_in_slices() {
     assert!(recovered.orphans().eq(shard.orphans()));
 }
 
-/// However many there are, all are kept; one event tells of them, and they count towards the limit of memory as they
-/// did while they were cells.
+/// Any number of orphans is kept and reported in one event. They count towards the memory limit, as they did in the
+/// store.
 #[test]
 fn all_orphans_are_kept_and_told_of_at_once() {
     const MANY: u64 = 100_000;
@@ -255,8 +255,7 @@ fn all_orphans_are_kept_and_told_of_at_once() {
     assert!(shard.is_full());
 }
 
-/// Orphans that somebody has looked after are dismissed for good: they are not in the records any more either, and
-/// one that comes later is.
+/// Dismissed orphans stay gone after a recovery from the journal, while a later orphan is recovered.
 #[test]
 fn dismissed_orphans_are_gone() {
     let mut cluster = Cluster::new(1, strong);

@@ -1,4 +1,4 @@
-//! Recovery after the majority is lost, and what old members may do afterwards.
+//! Tests of quorum-loss recovery, and of how the members that it left behind behave afterwards.
 
 use super::*;
 use crate::protocol::strong::generation::{RecoveryPlan, RecoveryRefused};

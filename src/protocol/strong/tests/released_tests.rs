@@ -1,4 +1,5 @@
-//! The replies to the released requests on keys, in eventual mode, at a voter and at a non-voter.
+//! Tests that the key requests of the released `Request` API keep their replies: in eventual mode, at a voter and at a
+//! non-voter.
 
 use super::*;
 use crate::protocol::command::operation::{End, Lists};

@@ -1,4 +1,4 @@
-//! Stories of what clients ask for, through the log and past it.
+//! Tests of client requests in strong mode: limits, ordering, forwarding and reads.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -10,8 +10,8 @@ use crate::protocol::command::operation::{
 use crate::protocol::model::cell::KEY_BYTES_MAX;
 use crate::protocol::strong::requests::{Asker, WAITING_MAX};
 
-/// What one slot writes may be more than the journal takes in one piece: a voter comes back with all of
-/// it. What is more than that waits for another slot.
+/// A slot may write more than fits into one piece of the journal, and a restarted voter recovers all of it. Calls
+/// beyond the slot's byte limit move to a later slot.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_slot_may_write_much() {
@@ -44,7 +44,8 @@ fn a_slot_may_write_much() {
     }
 }
 
-/// What no member takes from another is refused in strong mode as well, by all alike; who joins later is filled.
+/// All voters refuse a write with an overlong key, which gossip would reject. So a member that returns later can still
+/// catch up.
 #[test]
 fn what_no_member_takes_is_refused() {
     let mut cluster = Cluster::new(4, strong);
@@ -76,7 +77,7 @@ fn what_no_member_takes_is_refused() {
     }
 }
 
-/// With no memory left, what would take more is refused and what frees some is done.
+/// At the memory limit, writes that need memory are refused, and writes that free memory succeed.
 #[test]
 fn what_frees_memory_is_done_without_any() {
     let mut cluster = Cluster::new(1, strong_with::<1>);
@@ -92,7 +93,7 @@ fn what_frees_memory_is_done_without_any() {
     assert!(matches!(cluster.execute(0, &pop), Reply::Operated { written: Some(_), .. }));
 }
 
-/// However much a client wants to look at, one request looks at a bounded part.
+/// One `SCAN` request examines a bounded number of keys, whatever its `COUNT`.
 #[test]
 fn a_scan_is_bounded() {
     let mut cluster = Cluster::new(1, strong_with::<1>);
@@ -110,8 +111,7 @@ fn a_scan_is_bounded() {
     assert!(matches!(&parts[1], Answer::Array(names) if names.len() <= SCANNED_MAX));
 }
 
-/// A peer is told of what it had passed on only once that is durable here, also when it was executed
-/// past the log.
+/// The reply to a forwarded write waits until the write is durable, even if it ran locally instead of through the log.
 #[test]
 fn what_was_passed_on_is_answered_when_it_is_durable() {
     let mut cluster = Cluster::new(2, plain);
@@ -134,8 +134,8 @@ fn what_was_passed_on_is_answered_when_it_is_durable() {
     assert_eq!(output.send.iter().filter(|send| is_outcome(send)).count(), 1);
 }
 
-/// A voter of whose records a part is missing comes back under another number, as it could contradict
-/// what it has said; the cluster goes on, and it holds everything again.
+/// A voter that has lost part of its records rejoins under a new voter id, because it could contradict its earlier
+/// votes. The cluster keeps serving, and the voter recovers all data.
 #[test]
 fn a_voter_with_holes_in_its_records_is_a_new_one() {
     let mut cluster = Cluster::new(3, strong);
@@ -155,8 +155,8 @@ fn a_voter_with_holes_in_its_records_is_a_new_one() {
     assert_eq!(cluster.value(2, "a").as_deref(), Some("21"));
 }
 
-/// A client that sends many writes at once sees them done in their order, also where they are more than
-/// one entry, or one word to a voter, may take: from a voter, and from a member that does not vote.
+/// Pipelined writes are applied in order even if they exceed one log entry or one forwarded message, both at a voter
+/// and at a non-voter.
 #[test]
 fn many_writes_at_once_are_done_in_their_order() {
     let mut cluster = Cluster::new(4, |config| config.voters = 3);
@@ -170,8 +170,8 @@ fn many_writes_at_once_are_done_in_their_order() {
     }
 }
 
-/// A member that is mistaken about who votes gets back what it has passed on, and passes it on again, in its order:
-/// its clients do not notice.
+/// A member with a wrong voter set gets its forwarded requests back, and forwards them again in order. Its clients do
+/// not notice.
 #[test]
 fn what_was_passed_to_the_wrong_member_goes_on() {
     let mut cluster = Cluster::new(5, |config| config.voters = 3);
@@ -188,8 +188,7 @@ fn what_was_passed_to_the_wrong_member_goes_on() {
     assert_eq!(pushed(&mut cluster, at), (0..20).collect::<Vec<_>>());
 }
 
-/// What a client sends at once is done in its order, at whoever it asks: each read shows the write right before it, and
-/// none that follows.
+/// A pipeline runs in order at voters and non-voters: each read sees the write just before it, and no later one.
 #[test]
 fn a_read_between_writes_stays_there() {
     let mut cluster = Cluster::new(4, |config| config.voters = 3);
@@ -219,7 +218,7 @@ fn a_read_between_writes_stays_there() {
     }
 }
 
-/// Who votes needs a majority of the voters to be of use to clients, who does not vote any one of them.
+/// To serve clients, a voter needs links to a majority of the voters. A non-voter needs a link to any one voter.
 #[test]
 fn who_does_not_vote_needs_one_voter() {
     let mut cluster = Cluster::new(4, |config| config.voters = 3);
@@ -239,8 +238,8 @@ fn who_does_not_vote_needs_one_voter() {
     assert_eq!(reaches(&cluster), [false, false]);
 }
 
-/// Where the first of many writes at once take so long that their outcome is not known, those behind them are
-/// refused: the first may still be done, and then it is all that is.
+/// If the first writes of a pipeline time out with an unknown outcome, the rest are refused. Only those first writes
+/// may still be applied.
 #[test]
 fn what_waits_behind_an_unknown_outcome_is_not_done() {
     let mut cluster = Cluster::new(4, |config| config.voters = 3);
@@ -266,8 +265,8 @@ fn what_waits_behind_an_unknown_outcome_is_not_done() {
     }
 }
 
-/// Asks a member for twenty pushes to a list of its own at once. The first is nearly all that one entry may
-/// take, and what it leaves over is short and fast.
+/// Submits 20 pipelined pushes to a list that is named after the member. The first nearly fills an entry, so the
+/// overflow is small and could overtake it.
 fn push_at_once(cluster: &mut Cluster, at: usize) -> Vec<Token> {
     let key = format!("list{at}");
     let mut output = Output::default();
@@ -286,7 +285,7 @@ fn push_at_once(cluster: &mut Cluster, at: usize) -> Vec<Token> {
     tokens
 }
 
-/// Which of these have been done, in the order of the list.
+/// Returns the numbers of the pushes from `push_at_once` that were applied, in list order.
 fn pushed(cluster: &mut Cluster, at: usize) -> Vec<usize> {
     let key = format!("list{at}");
     let range = Operation::Lists(Lists::Range(key.as_str().into(), 0, -1));
@@ -300,8 +299,7 @@ fn pushed(cluster: &mut Cluster, at: usize) -> Vec<usize> {
     values.iter().map(number).collect()
 }
 
-/// A clock that is years ahead, or behind, at one of three voters ends no key early and keeps none for
-/// longer, whoever is asked.
+/// If one of three voters has a clock that is years ahead or behind, keys expire neither early nor late at any member.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_wrong_clock_ends_nobodys_keys() {
@@ -334,8 +332,8 @@ fn a_wrong_clock_ends_nobodys_keys() {
     }
 }
 
-/// While as many requests are held as may be, those that are refused cost next to nothing: what waits is
-/// counted again now and then, not for each. All that were held go on when the switch is over.
+/// With a full queue, refusing a request is cheap, because the queue is recounted only once per poll interval. All held
+/// requests run when the switch ends.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn refusing_very_many_requests_is_cheap() {
@@ -369,7 +367,7 @@ fn refusing_very_many_requests_is_cheap() {
     assert_eq!(written.count(), WAITING_MAX);
 }
 
-/// What the log remembers of what it has decided does not grow with the reads and writes that there were.
+/// The consensus library's state does not grow with the number of past reads and writes.
 #[test]
 fn the_log_forgets_what_is_done() {
     let mut cluster = Cluster::new(3, strong);
@@ -390,8 +388,8 @@ fn the_log_forgets_what_is_done() {
     assert!(after < before + 200, "{before} bytes have become {after}");
 }
 
-/// The primary tells how far the log is and fails before anybody else has heard of its last slot: another voter
-/// drives that, and the reads that wait for it are answered.
+/// The primary reports its last slot in a read query, and crashes before any other voter has recorded that slot.
+/// Another voter completes the slot, and the waiting reads are answered.
 #[test]
 fn a_read_does_not_wait_for_what_nobody_drives() {
     let mut cluster = Cluster::new(3, strong);
@@ -410,8 +408,8 @@ fn a_read_does_not_wait_for_what_nobody_drives() {
     assert!(cluster.now.since(since) < Duration::from_secs(1));
 }
 
-/// A large value takes a third of a second to each voter, many times as long as the log waits for an answer. It is not
-/// sent again and again meanwhile.
+/// A large value takes a third of a second to reach each voter, much longer than the log waits for a reply. It is not
+/// retransmitted repeatedly meanwhile.
 #[test]
 fn a_large_value_is_sent_once_or_twice_to_each_voter() {
     let mut cluster = Cluster::new(3, strong);
@@ -434,7 +432,7 @@ fn a_large_value_is_sent_once_or_twice_to_each_voter() {
     }
 }
 
-/// A node is ready if a read succeeds.
+/// Readiness is probed with a read, so reads must fail while the log is stuck.
 #[test]
 fn reads_fail_at_every_member_while_the_log_is_stuck() {
     for writer in 0..3 {

@@ -1,4 +1,4 @@
-//! Members that resync.
+//! Tests of resyncs in both modes, during switches and across upgrades.
 
 use super::operator_tests::Fleet;
 use super::*;
@@ -6,8 +6,8 @@ use crate::protocol::lifecycle::rebuild::LONELY_MAX;
 use crate::protocol::model::level::{LEVEL_0_3, LEVEL_MAX};
 use crate::protocol::wire::record::Append;
 
-/// All voters resync, one after the other, before any of them follows the log again. Nobody is
-/// left who could send them its state, and still they go on.
+/// All voters resync in turn, before any of them follows the log again. No voter is left to send a state transfer, yet
+/// the log resumes.
 #[test]
 fn all_voters_resync() {
     let mut cluster = Cluster::new(3, strong);
@@ -28,7 +28,7 @@ fn all_voters_resync() {
     (0..3).for_each(|at| assert_eq!(cluster.value(at, "k").as_deref(), Some("2")));
 }
 
-/// A member that resyncs while nobody else is a member any more goes on with what it had.
+/// If the only remaining member resyncs, it continues with its own data.
 #[test]
 fn the_last_member_resyncs() {
     for mode in [Mode::Eventual, Mode::Strong] {
@@ -48,8 +48,8 @@ fn the_last_member_resyncs() {
     }
 }
 
-/// What a member writes while it resyncs, and the others have gone on to another epoch without it, returns
-/// through the log.
+/// A member writes during a resync, while the others switch to strong mode without it. Its writes later merge through
+/// the log.
 #[test]
 fn what_was_written_meanwhile_is_applied() {
     let mut cluster = Cluster::new(2, |config| config.voters = 1);
@@ -130,7 +130,7 @@ fn a_damaged_directory_deletes_nothing() {
     assert_eq!([0, 2].map(|it| fleet.shard(it).store().keys_live()), [held; 2]);
 }
 
-/// Members at level 22 take no cell of an origin that they have dropped.
+/// Members at wire level 22 reject the cells of an origin that a fold has dropped.
 #[test]
 fn a_forgotten_member_with_writes_waits_for_the_upgrade() {
     let mut fleet = Fleet::forgetful(0);
@@ -169,7 +169,7 @@ fn a_member_that_resyncs_often_does_not_wait_longer() {
     }
 }
 
-/// The disk loses a join after the others have had time to hear of it.
+/// The disk loses the record of a join after the other members have had time to learn of it.
 #[test]
 fn a_crash_after_a_join_loses_no_orphan() {
     let mut cluster = Cluster::at_level_23();

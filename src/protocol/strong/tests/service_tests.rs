@@ -1,4 +1,4 @@
-//! Every reason for a wait is reached, and a client is told it.
+//! Tests that every `Wait` reason can occur, and that the client's error explains it.
 
 use super::*;
 use crate::protocol::command::operation::Mode;
@@ -120,7 +120,7 @@ fn every_wait_is_reached_and_explained() {
     }
 }
 
-/// The error that a client gets in the end.
+/// Returns the error that a client gets when its held request times out.
 fn refusal(cluster: &mut Cluster, at: usize) -> String {
     let call =
         StrongInput::Call(Asker::Client(Token(1 << 40), cluster.now), Call::tick(WallTime(0)));

@@ -79,7 +79,7 @@ fn a_write_survives_the_loss_of_the_primary_on_slow_links() {
     write_within(&mut cluster, (lost + 1) % 3, "slow", 20 * LATENCY);
 }
 
-/// Whether the log began before or after the links slowed down, and however few writes there are.
+/// This holds whether the log began before or after the links slowed down, and however few writes there are.
 #[test]
 fn a_dead_primary_is_replaced_within_seconds_after_the_links_have_healed() {
     for begins_slow in [true, false] {
@@ -146,7 +146,7 @@ fn a_voter_that_catches_up_fetches_the_data_once() {
         cluster.write(0, "key", "before");
         cluster.stop(2);
         (0..100).for_each(|key| cluster.write(0, &key.to_string(), &"x".repeat(BYTES / 100)));
-        // So that the log has dropped them.
+        // Write enough to truncate those entries from the log.
         (0..17).for_each(|_| cluster.write(0, "key", &"x".repeat(1 << 20)));
         cluster.write(0, "key", "after");
         let fetched = std::rc::Rc::new(std::cell::Cell::new(0));

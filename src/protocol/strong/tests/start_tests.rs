@@ -1,12 +1,12 @@
-//! How a new cluster begins, whoever of its members was started for strong mode.
+//! Tests of a new cluster's start when some of its members are configured for strong mode.
 
 use super::*;
 
 /// The orders in which three nodes can be started.
 const ORDERS: [[usize; 3]; 6] = [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]];
 
-/// Whoever was started for strong mode gets it for all, whatever its id and whenever it comes; and what the others
-/// have answered by themselves meanwhile is kept.
+/// One member that starts in strong mode switches the whole cluster, whatever its id and the start order. Writes that
+/// the others have acknowledged meanwhile survive.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn one_that_is_started_strong_suffices() {
@@ -30,7 +30,7 @@ fn one_that_is_started_strong_suffices() {
     }
 }
 
-/// Those that wait for different numbers of voters begin with the least of them, whoever named it.
+/// If members wait for different numbers of voters, strong mode begins at the smallest number, whichever member has it.
 #[test]
 fn the_least_number_of_voters_suffices() {
     for voters in [[3, 5, 5], [5, 3, 5], [5, 5, 3]] {
@@ -40,8 +40,8 @@ fn the_least_number_of_voters_suffices() {
     }
 }
 
-/// Who waits says for how many. Whoever asks any member to do without strong mode gets that everywhere: also where
-/// members are started later, or again.
+/// A waiting member reports how many members are missing. A request for eventual mode at any member cancels the wait
+/// everywhere, including at members that start or restart later.
 #[test]
 fn any_member_can_be_asked_to_do_without() {
     let mut cluster = Cluster::of(4, 2, |config| start_strong_as(config, &[0, 3]));

@@ -1,4 +1,5 @@
-//! Members that do not belong, or do not understand.
+//! Tests of peers whose messages must not count: members of another strong cluster, other wire versions, stale copies
+//! of a voter, and forged or replayed consensus messages.
 
 use super::*;
 use crate::protocol::verdict::{Judge, Service, Step};
@@ -19,8 +20,8 @@ fn meet(cluster: &mut Cluster) {
     cluster.pass(Duration::from_secs(5));
 }
 
-/// Two clusters that have both been in strong mode do not become one: each names a member of the other one,
-/// takes nothing from it, and goes on by itself.
+/// Two clusters that have both been in strong mode do not merge. Each reports a member of the other, accepts no data
+/// from it, and keeps serving.
 #[test]
 fn two_strong_clusters_that_meet_stay_apart() {
     let mut cluster = halves(strong);
@@ -49,7 +50,7 @@ fn two_strong_clusters_that_meet_stay_apart() {
             let verdict = Judge::new(cluster.shard(at), None, cluster.now).conclude(None);
             assert_eq!((verdict.service, verdict.step), (Service::Degraded, Some(Step::Reunite)));
         }
-        // The links go and come: it is no different then.
+        // Cut the links, so that the next iteration checks a reconnection.
         let all: Vec<_> = (0..3).flat_map(|one| (3..6).map(move |other| (one, other))).collect();
         all.iter().for_each(|(one, other)| cluster.set_cut(*one, *other, true));
         assert_eq!(Judge::new(cluster.shard(0), None, cluster.now).conclude(None).step, None);
@@ -80,14 +81,14 @@ fn a_cluster_that_was_never_strong_joins_one_that_was() {
     assert_eq!(cluster.value(1, "k").as_deref(), Some("of all"));
 }
 
-/// A member that speaks another version of the messages cannot be reached: a switch names it and changes
-/// nothing, and the others go on without it.
+/// A member with another wire version counts as unreachable: a switch names it and changes nothing, and the others keep
+/// serving.
 #[test]
 fn a_member_of_another_wire_version_is_named() {
     let mut cluster = Cluster::new(4, |config| config.voters = 3);
     cluster.converge();
     cluster.other_version = Some(3);
-    // It starts again with the other version.
+    // Node 3 restarts with the other version.
     cluster.restart(3);
     cluster.pass(Duration::from_secs(2));
     let refused = cluster.switch(0, Mode::Strong, &[]);
@@ -104,9 +105,8 @@ fn a_member_of_another_wire_version_is_named() {
     assert_eq!(cluster.value(3, "k").as_deref(), Some("1"));
 }
 
-/// A directory that was copied and is brought back, or started elsewhere, has forgotten what its voter has
-/// said since. That voter never speaks again: the node votes under another number, and what was acknowledged
-/// stays.
+/// An old copy of a data directory lacks its voter's later votes. That voter id is never used again: the node votes
+/// under a new id, and acknowledged writes survive.
 #[test]
 fn a_copied_directory_does_not_vote_as_before() {
     let mut cluster = Cluster::new(3, strong);
@@ -129,7 +129,7 @@ fn a_copied_directory_does_not_vote_as_before() {
     cluster.write(2, "k", "goes on");
 }
 
-/// The copy votes with a peer that knows no better, until it has more records than it lost.
+/// The stale copy first votes with a peer that cannot detect it, until it has written more records than it lost.
 #[test]
 fn an_old_copy_is_noticed_by_a_voter_that_links_later() {
     let mut cluster = Cluster::new(3, strong);
@@ -151,7 +151,7 @@ fn an_old_copy_is_noticed_by_a_voter_that_links_later() {
     cluster.assert_all_show("k", "19");
 }
 
-/// A member that hands in another voter's message of the log under its own name is not believed.
+/// A consensus message is rejected if a member relays it from another voter under its own id.
 #[test]
 fn a_message_of_the_log_counts_from_its_sender_only() {
     let mut cluster = Cluster::new(3, strong);
@@ -176,7 +176,7 @@ fn a_message_of_the_log_counts_from_its_sender_only() {
     assert_eq!(mark(&cluster), before + 1);
 }
 
-/// All that voters have said about the log comes once more after they were started again, and nothing is done twice.
+/// All consensus messages are replayed after the voters have restarted, and no operation is applied twice.
 #[test]
 fn messages_of_an_earlier_life_change_nothing() {
     let mut cluster = Cluster::new(3, strong);

@@ -1,10 +1,11 @@
-//! What a switch must survive.
+//! Tests of the mode switch under concurrent requests, membership changes and failures, and of the bootstrap of the
+//! first voters.
 
 use super::*;
 use crate::protocol::command::operation::{Ends, Mode};
 use crate::protocol::model::digest::Digest;
 
-/// What was on its way when a member was fenced does not count once strong mode has begun.
+/// A left-out member's write that arrives after strong mode has begun loses to a strong write of the same key.
 #[test]
 fn a_straggler_comes_too_late() {
     let mut cluster = Cluster::new(3, plain);
@@ -13,7 +14,7 @@ fn a_straggler_comes_too_late() {
     (0..2).for_each(|other| cluster.set_cut(2, other, true));
     cluster.write(2, "k", "straggler");
     cluster.under_way.clear();
-    // What it would have sent before its link went, and what it says when it comes back.
+    // The messages in flight are lost, so node 2's write arrives only when it reconnects.
     assert_eq!(cluster.switch(0, Mode::Strong, &[2]), Switched::Done { epoch: Epoch(1) });
     cluster.write(0, "k", "strong");
     (0..2).for_each(|other| cluster.set_cut(2, other, false));
@@ -22,7 +23,7 @@ fn a_straggler_comes_too_late() {
     assert_eq!(cluster.orphans_and_conflicts(2), (0, 1));
 }
 
-/// A counter that is far ahead does not beat a write of a later epoch.
+/// A write with a huge Lamport counter does not beat a write of a later epoch.
 #[test]
 fn a_huge_counter_does_not_beat_a_later_epoch() {
     let mut cluster = Cluster::new(3, plain);
@@ -40,8 +41,8 @@ fn a_huge_counter_does_not_beat_a_later_epoch() {
     cluster.assert_all_show("k", "eventual");
 }
 
-/// Voters whose cells differ although they hold the same do not open strong mode: it is given up. One
-/// that differs from a majority resyncs from the others.
+/// If voters hold different cells under the same dots, the switch is aborted. A voter that differs from a majority
+/// resyncs from the others.
 #[test]
 fn different_fingerprints_give_a_switch_up() {
     for spoilt in [&[0usize, 1][..], &[1]] {
@@ -69,7 +70,8 @@ fn different_fingerprints_give_a_switch_up() {
     }
 }
 
-/// Two that wish for the same at once get it, once; who wishes for something else is told.
+/// Concurrent requests for the same mode cause one switch. A dry run for the other mode is answered, and changes
+/// nothing.
 #[test]
 fn wishes_at_the_same_time_are_one_switch() {
     let mut cluster = Cluster::new(3, plain);
@@ -90,8 +92,8 @@ fn wishes_at_the_same_time_are_one_switch() {
     assert!(cluster.status().iter().all(|it| it.epoch == 1));
 }
 
-/// A majority of the voters that fails in the midst of a switch loses nothing: it is given up or ends well
-/// once they are back.
+/// A majority of the voters fails during a switch. Once they are back, the switch aborts or completes, and no write is
+/// lost.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_majority_that_fails_in_a_switch_loses_nothing() {
@@ -113,8 +115,8 @@ fn a_majority_that_fails_in_a_switch_loses_nothing() {
     }
 }
 
-/// A member that joins while a switch is under way acknowledges nothing that would not count: it holds its
-/// requests until it knows how that ends.
+/// A member that joins during a switch holds its requests until it knows the outcome, so it acknowledges no write that
+/// would miss the switch.
 #[test]
 fn a_member_that_joins_during_a_switch_holds_its_writes() {
     let mut cluster = Cluster::of(5, 4, |config| config.voters = 3);
@@ -125,7 +127,7 @@ fn a_member_that_joins_during_a_switch_holds_its_writes() {
     cluster.until("the drain", |cluster| {
         cluster.status().iter().take(4).all(|it| it.posture == Posture::Held)
     });
-    // It meets only one that does not vote and knows of the switch by its fence.
+    // The new member links only with a non-voter, which knows of the switch only from its fence.
     let learner = (0..4).find(|at| cluster.shard(*at).standing().voter.is_none()).unwrap();
     cluster.cut.extend((0..4).filter(|at| *at != learner).map(|at| (at, 4)));
     cluster.start(4);
@@ -143,11 +145,11 @@ fn a_member_that_joins_during_a_switch_holds_its_writes() {
     cluster.assert_all_show_without_orphans("new", "acknowledged");
 }
 
-/// A member of which the one that drives has not heard yet, but another has, gives the switch up: what it
-/// acknowledges meanwhile counts.
+/// The switch is aborted if there is a member that another voter knows of but the driver does not. That member's
+/// acknowledged writes survive.
 #[test]
 fn a_member_that_is_not_fenced_gives_a_switch_up() {
-    // In the second case the other voters drain, and know of it, before the one that drives.
+    // In the second case the other voters drain, and know of the new member, before the driver does.
     for ignorant in [&[0, 1][..], &[0]] {
         not_fenced(ignorant);
     }
@@ -158,7 +160,7 @@ fn not_fenced(ignorant: &'static [usize]) {
     cluster.write(0, "k", "old");
     cluster.converge();
     cluster.found_group(Mode::Eventual);
-    // Nobody else hears of it until the others are fenced.
+    // The `ignorant` voters do not learn of node 3 until the members are fenced.
     cluster.cut.extend([(0, 3), (1, 3)]);
     cluster.network = Box::new(|from, to, envelope| match &envelope.message {
         Message::Strong(_) => Passing::Arrives,
@@ -181,8 +183,8 @@ fn not_fenced(ignorant: &'static [usize]) {
     cluster.assert_all_show_without_orphans("first", "acknowledged");
 }
 
-/// A member that is left out is retired once strong mode has begun. If the switch is given up it is a member
-/// as before, and what it has written counts.
+/// A left-out member is retired only once strong mode has begun. If the switch is aborted, it stays a member and its
+/// writes survive.
 #[test]
 fn who_is_left_out_of_a_switch_that_is_given_up_stays_a_member() {
     let mut cluster = Cluster::new(4, |config| config.voters = 3);
@@ -213,8 +215,8 @@ fn who_is_left_out_of_a_switch_that_is_given_up_stays_a_member() {
     cluster.write(3, "k", "strong");
 }
 
-/// The primary cannot be left out while it is up, as nobody can; once it is gone it can be, although in
-/// eventual mode nothing is put to the log that would make another one the primary.
+/// Like any member, the primary cannot be left out while it is up. Once it is down it can be, although the log is idle
+/// in eventual mode and so has not replaced it.
 #[test]
 fn a_primary_that_is_gone_can_be_left_out() {
     let mut cluster = Cluster::new(3, plain);
@@ -239,8 +241,8 @@ fn a_primary_that_is_gone_can_be_left_out() {
     assert_eq!(cluster.value(at, "other").as_deref(), Some("without it"));
 }
 
-/// What does not fit a switch that is under way does not join it: a dry run, or the wish to leave out
-/// others. Who wishes that is told.
+/// Only an identical request joins a switch in progress. A dry run, or a request that leaves out different members, is
+/// refused with the reason.
 #[test]
 fn only_the_same_wish_joins_a_switch() {
     let mut cluster = Cluster::new(4, |config| config.voters = 3);
@@ -263,8 +265,8 @@ fn only_the_same_wish_joins_a_switch() {
     }
 }
 
-/// What a member says in the name of a voter that sits elsewhere is not believed: that voter would be told
-/// that it has forgotten something.
+/// Messages that claim another node's voter id are ignored. Otherwise their record number would convince the real voter
+/// that it has lost records.
 #[test]
 fn nobody_speaks_for_another_voter() {
     let mut cluster = Cluster::new(3, strong);
@@ -288,8 +290,8 @@ fn nobody_speaks_for_another_voter() {
     cluster.write(2, "k", "2");
 }
 
-/// A client that has seen a strong value never sees an older one when eventual mode begins: a member that
-/// has not got all of the log holds its requests until it has.
+/// A client that has seen a strong value never sees an older one when eventual mode begins: a member holds its requests
+/// until it has all of the log's writes.
 #[test]
 fn nobody_goes_back_when_eventual_mode_begins() {
     let mut cluster = Cluster::new(5, by_rounds);
@@ -303,7 +305,7 @@ fn nobody_goes_back_when_eventual_mode_begins() {
     cluster.assert_all_show("k", "19");
 }
 
-/// A key's deadline has passed for all voters at once: when the log says so.
+/// A key expires at all voters at once, by the log's time.
 #[test]
 fn the_log_decides_when_a_key_ends() {
     let mut cluster = Cluster::new(3, strong);
@@ -319,7 +321,8 @@ fn the_log_decides_when_a_key_ends() {
     cluster.assert_same_log_point();
 }
 
-/// Members come and go during a switch: it ends, one way or the other, and they end with the others.
+/// A left-out member returns with an empty disk during a switch. The switch completes or is refused, and the member
+/// converges with the others.
 #[test]
 fn members_come_and_go_during_a_switch() {
     let mut cluster = Cluster::new(4, |config| config.voters = 3);
@@ -330,7 +333,7 @@ fn members_come_and_go_during_a_switch() {
     cluster.disks[3].clear();
     cluster.start(3);
     let reply = cluster.answer(token);
-    // It may have come back before that began.
+    // Node 3 may have returned before the switch began.
     let fine =
         matches!(reply, Reply::Switched(Switched::Done { .. } | Switched::CannotLeaveOut { .. }));
     assert!(fine, "{reply:?}");
@@ -343,12 +346,12 @@ fn members_come_and_go_during_a_switch() {
     assert_eq!(cluster.value(0, "k").as_deref(), Some("from the new one"));
 }
 
-/// At these many milliseconds after the wish for a switch something happens: from before the log has prepared
-/// it until after it has opened the epoch.
+/// The delays, in milliseconds after a switch request, at which tests inject an event. They range from before the log
+/// has prepared the switch until after it has opened the epoch.
 const MOMENTS: [u64; 9] = [0, 1, 2, 4, 6, 8, 12, 20, 40];
 
-/// Whoever leaves while a switch is under way, voter or not, goes as soon as the others need it no more. The
-/// switch ends, one way or the other, and what the one that left had acknowledged counts.
+/// A voter or non-voter leaves during a switch, and stops as soon as the others no longer need it. The switch completes
+/// or aborts, and the leaver's acknowledged writes survive.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_member_leaves_during_a_switch() {
@@ -369,8 +372,8 @@ fn a_member_leaves_during_a_switch() {
     }
 }
 
-/// A member that dies while a switch is under way, and is retired, does not hold it up, nor the next one. When
-/// it comes back it is a member in a new incarnation.
+/// A member that crashes during a switch and is retired blocks neither this switch nor the next. It returns in a new
+/// incarnation.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_member_is_retired_during_a_switch() {
@@ -390,7 +393,7 @@ fn a_member_is_retired_during_a_switch() {
     }
 }
 
-/// The switch ends, or another one does, and the others work in strong mode with all that there was.
+/// Asserts that the switch or its retry completes, and that the `others` then serve all earlier data in strong mode.
 fn goes_on_without(cluster: &mut Cluster, wish: Token, others: &[usize]) {
     let switched = cluster.switched(wish);
     if !matches!(switched, Switched::Done { .. }) {
@@ -404,8 +407,8 @@ fn goes_on_without(cluster: &mut Cluster, wish: Token, others: &[usize]) {
     cluster.write(others[2], "k", "strong");
 }
 
-/// A member that has died just before, as nobody has noticed yet, is missed while the switch waits for its
-/// fence: clients do not wait until all patience is over.
+/// A member has crashed unnoticed just before the switch, and is detected as down while the driver waits for its fence.
+/// The switch aborts early, so clients do not wait for the full timeout.
 #[test]
 fn a_switch_is_given_up_early_for_the_dead() {
     let mut cluster = Cluster::new(3, plain);
@@ -422,8 +425,8 @@ fn a_switch_is_given_up_early_for_the_dead() {
     cluster.write(1, "k", "goes on");
 }
 
-/// A running cluster is told how many shall vote, by a member that does not, and in either mode: members take
-/// seats and leave them, down to the last one, and writes go on.
+/// A non-voter changes the number of voters of a running cluster, in either mode. The voter set grows and shrinks, down
+/// to one voter, and writes keep succeeding.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn how_many_vote_is_changed_while_the_cluster_runs() {
@@ -461,7 +464,7 @@ fn how_many_vote_is_changed_while_the_cluster_runs() {
     }
 }
 
-/// Rubbish from a member changes nothing, and never reaches the log.
+/// Invalid messages from a member change nothing, and never reach the log.
 #[test]
 fn rubbish_is_passed_over() {
     let mut cluster = Cluster::new(3, strong);
@@ -495,8 +498,8 @@ fn rubbish_is_passed_over() {
     cluster.assert_same_log_point();
 }
 
-/// A cluster that is to start strong says how many members are missing, tells clients after a few seconds
-/// rather than letting them wait for a switch, and begins once the last one is there.
+/// A cluster that starts in strong mode reports how many members are missing, and refuses clients after a few seconds
+/// instead of holding them as for a switch. It begins once the last member arrives.
 #[test]
 fn a_start_waits_for_its_voters() {
     let mut cluster = Cluster::of(3, 2, strong);
@@ -510,7 +513,7 @@ fn a_start_waits_for_its_voters() {
     assert!((0..3).all(|at| cluster.shard(at).strong_status().missing_to_start == 0));
 }
 
-/// Who asks for eventual mode meanwhile gets it, at all members, and at those that are started later as well.
+/// A request for eventual mode cancels that wait at all members, including those that start later.
 #[test]
 fn a_start_that_waits_can_be_given_up() {
     let mut cluster = Cluster::of(3, 2, strong);
@@ -523,7 +526,7 @@ fn a_start_that_waits_can_be_given_up() {
     assert_eq!(cluster.switch(2, Mode::Eventual, &[]), Switched::Already { epoch: Epoch(0) });
 }
 
-/// A member that has not heard that a group was taken back is no obstacle to the next one, whoever founds it.
+/// A member that has missed the cancellation of a bootstrap does not block the next one, whichever member initiates it.
 #[test]
 fn a_group_that_was_taken_back_is_no_obstacle() {
     for next in 0..3 {
@@ -542,7 +545,8 @@ fn a_group_that_was_taken_back_is_no_obstacle() {
     }
 }
 
-/// Nor does a member go on with it by itself: its initiator would take back what the others have consented to.
+/// A member must not resume another member's bootstrap, because its initiator would cancel the group that the others
+/// have consented to.
 #[test]
 fn only_its_founder_goes_on_with_a_group() {
     let mut cluster = Cluster::new(4, plain);
@@ -567,7 +571,7 @@ fn only_its_founder_goes_on_with_a_group() {
     }
 }
 
-/// An initiator that has restarted goes on with its group when another one is wanted.
+/// An initiator that has restarted resumes its bootstrap when any member requests the switch again.
 #[test]
 fn a_founder_comes_back() {
     for next in 0..3 {
@@ -585,7 +589,7 @@ fn a_founder_comes_back() {
     }
 }
 
-/// A cluster keeps the mode that it was switched to, however somebody is started that comes to it.
+/// A cluster keeps the mode that it was switched to, whatever mode a new member is started with.
 #[test]
 fn who_is_to_start_strong_joins_a_cluster_that_was_switched_as_it_is() {
     let mut cluster = Cluster::of(4, 3, |config| {
@@ -600,7 +604,7 @@ fn who_is_to_start_strong_joins_a_cluster_that_was_switched_as_it_is() {
     assert!(cluster.status().iter().all(|it| it.mode == Mode::Eventual && it.epoch == 2));
 }
 
-/// Who is told of others does not begin a log without them, which could never become one with theirs.
+/// A node with configured peers does not bootstrap a log alone, because that log could never merge with theirs.
 #[test]
 fn who_expects_others_does_not_start_strong_alone() {
     let mut cluster = Cluster::of(2, 1, |config| {
