@@ -38,7 +38,7 @@ pub struct Cluster(Arc<Members>);
 
 #[derive(Debug)]
 struct Members {
-    /// All members of a local cluster; otherwise the one whose links reach the others.
+    /// All members of a local cluster. Otherwise only the *observer*: the node whose links reach the others.
     nodes: Vec<Node>,
     is_local: bool,
     /// Notified when a local peer is stopped or started.
@@ -71,12 +71,12 @@ pub enum Presence {
 }
 
 impl Cluster {
-    /// The cluster of `node`, reached over its links.
+    /// Returns a handle that reaches the cluster of `node` over that node's links.
     pub fn of(node: Node) -> Self {
         Self(Arc::new(Members { nodes: vec![node], is_local: false, toggled: Signal::new() }))
     }
 
-    /// The nodes in this process.
+    /// Returns the nodes in this process.
     pub fn nodes(&self) -> &[Node] {
         &self.0.nodes
     }
@@ -86,7 +86,7 @@ impl Cluster {
         self.0.is_local
     }
 
-    /// The members that have not left: in order of their start if local, otherwise by name.
+    /// Returns the members that have not left: in start order if the cluster is local, otherwise by name.
     pub fn peers(&self) -> Vec<Peer> {
         let Some(observer) = self.observer() else {
             let peer = |node: &Node| Peer {
@@ -110,10 +110,10 @@ impl Cluster {
         peers
     }
 
-    /// The member with this name, id or id prefix.
+    /// Finds the member with this name, id or id prefix.
     ///
     /// # Errors
-    /// When there is none, or more than one.
+    /// If no member matches, or more than one.
     pub fn find(&self, wanted: &str) -> Result<Peer, PeerError> {
         let (mut found, prefix) = (self.peers(), wanted.to_ascii_lowercase());
         let is_named = |peer: &Peer| {
@@ -150,7 +150,7 @@ impl Cluster {
         Ok(self.execute_timed(peer, operation).await?.0)
     }
 
-    /// Like [`Self::execute_at`], with the times at which the member took and answered the operation.
+    /// Like [`Self::execute_at`], with the times at which the member received and answered the operation.
     pub(crate) async fn execute_timed(
         &self,
         peer: NodeId,
@@ -164,8 +164,8 @@ impl Cluster {
         }
     }
 
-    /// When `peer` had a write and all earlier ones of its origin. Waits `within` this time if it lacks them.
-    /// A partitioned cluster needs the write's `shard`.
+    /// Returns when `peer` held a write and all earlier ones of its origin. Waits up to `within` if it lacks them. A
+    /// partitioned cluster needs the write's `shard`.
     pub(crate) async fn arrival(
         &self,
         peer: NodeId,
@@ -176,18 +176,18 @@ impl Cluster {
         self.call_timed(peer, shard, Command::Hold(dot, within)).await.arrival()
     }
 
-    /// The shard of `key`, if the cluster is partitioned.
+    /// Returns the shard of `key`, if the cluster is partitioned.
     pub(crate) fn shard_of(&self, key: &[u8]) -> Option<ShardId> {
         Some(self.nodes().first()?.layout()?.shard_of(key))
     }
 
-    /// The latest placement table that a node in this process has.
+    /// Returns the latest placement table that a node in this process has.
     pub(crate) fn placement(&self) -> Arc<Stored> {
         let tables = self.nodes().iter().map(|node| node.router().table());
         tables.max_by_key(|stored| stored.table.version).unwrap_or_default()
     }
 
-    /// The key's [shard](Self::shard_of), and the members that serve the key.
+    /// Returns the key's [shard](Self::shard_of), and the members that serve the key.
     pub(crate) fn holders(&self, key: &[u8]) -> (Option<ShardId>, Vec<Peer>) {
         let (shard, mut peers) = (self.shard_of(key), self.peers());
         if let Some(shard) = shard {
@@ -205,7 +205,7 @@ impl Cluster {
         }
     }
 
-    /// The node whose links reach the others, unless the cluster is local.
+    /// Returns the node whose links reach the others, unless the cluster is local.
     fn observer(&self) -> Option<&Node> {
         self.nodes().first().filter(|_| !self.is_local())
     }

@@ -1,7 +1,7 @@
-//! Released methods and types that show how a node works inside, as adapters.
+//! Adapters for released methods and types that expose a node's internals.
 //!
-//! They speak of [`Reply`], of the one shard and of positions in the journal. The parts do not: they take tasks and
-//! return outcomes, in any layout.
+//! They are defined in terms of [`Reply`], a single shard and journal positions. The rest of the server instead takes
+//! tasks and returns outcomes, in any layout.
 
 use std::sync::Arc;
 use std::task::Waker;
@@ -29,13 +29,13 @@ use crate::storage::{Position, Stopped};
 /// How often [`Node::meet`] counts the peers.
 const MEET_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Why a write was not done; the text says so where it may have been.
+/// Why a write failed. The message says so if the write may have taken effect.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum WriteError {
-    /// The store does not do it.
+    /// The store rejected the operation.
     #[error(transparent)]
     Refused(#[from] Refused),
-    /// The cluster does not do it now, or it is not known whether it did.
+    /// The cluster cannot execute the write now, or its outcome is unknown.
     #[error(transparent)]
     Unanswered(#[from] Refusal),
     /// The node cannot make anything durable now, or reaches no replica of the key's shard; the text says why.
@@ -50,22 +50,22 @@ pub enum WriteError {
 impl Node {
     /// Executes an operation in either mode.
     ///
-    /// In strong mode the answer is that of the replicated log: what it wrote is durable at a majority
-    /// of the voters, and what it read is not older than anything acknowledged before. A
-    /// [`Reply::Refused`] says whether it may have happened.
+    /// In strong mode the answer comes from the replicated log: a write is durable at a majority of the voters, and a
+    /// read sees every write acknowledged before it. A [`Reply::Refused`] says whether the operation may have taken
+    /// effect.
     ///
-    /// A partitioned node sends it to the shards of its keys. If that fails, the answer is an
-    /// [`Answer::Misread`] with the error that Redis clients get, or [`Reply::Unwritable`] if no replica can write.
+    /// A partitioned node sends it to the shards of its keys. If that fails, the answer is an [`Answer::Misread`] with
+    /// the error that Redis clients get, or [`Reply::Unwritable`] if no replica can write.
     pub async fn execute(&self, operation: &Operation<'_>) -> Reply {
         self.requests().execute(operation.clone()).await.into()
     }
 
-    /// Sets the string at `key`, in either mode, as [`Node::execute`] does; answers the name of the write, for
+    /// Sets the string at `key`, in either mode, as [`Node::execute`] does. Returns the write's dot, for
     /// [`Node::wait`].
     ///
     /// # Errors
     ///
-    /// [`WriteError`], if it was not done or may not have been.
+    /// [`WriteError`], if the write failed or its outcome is unknown.
     pub async fn set(
         &self,
         key: impl AsRef<[u8]>,
@@ -74,25 +74,25 @@ impl Node {
         written(self.requests().set(key.as_ref(), value.as_ref()).await)
     }
 
-    /// Deletes `key`, in either mode; answers the name of the write, `None` if there was nothing to delete.
+    /// Deletes `key`, in either mode. Returns the write's dot, or `None` if there was nothing to delete.
     ///
     /// # Errors
     ///
-    /// [`WriteError`], if it was not done or may not have been.
+    /// [`WriteError`], if the write failed or its outcome is unknown.
     pub async fn delete(&self, key: impl AsRef<[u8]>) -> Result<Option<Dot>, WriteError> {
         let delete = Operation::Keys(Keys::Delete(vec![Argument(key.as_ref())]));
         written(self.requests().execute(delete).await)
     }
 
-    /// The string at `key` in this node's memory.
+    /// Returns the string at `key` in this node's memory.
     ///
-    /// **The result may be stale, even in strong mode**, and keys may be missing while the node loads.
-    /// A partitioned node finds only the keys of its own replicas.
-    /// [`Client::get`](crate::Client::get) follows the cluster's mode.
+    /// **The result may be stale, even in strong mode**, and keys may be missing while the node loads. A partitioned
+    /// node finds only the keys of its own replicas. [`Client::get`](crate::Client::get) follows the cluster's mode.
     pub fn get(&self, key: impl AsRef<[u8]>) -> Option<Vec<u8>> {
         let (key, now) = (key.as_ref(), wall());
         let replica = self.replicas().of_key(key)?;
-        // A large value takes no lock either: a listener's callback, which runs under that lock, may call this.
+        // Avoid the shard's lock even for a large value: a listener's callback, which runs under that lock, may call
+        // this.
         replica.read(key, |reader, _| reader.string(key, now, |value| value.map(<[u8]>::to_vec)))
     }
 
@@ -115,9 +115,9 @@ impl Node {
         self.home().lock()
     }
 
-    /// Takes answers that the shard gives later, for as long as the value is kept.
+    /// Registers a callback for the shard's deferred replies, until the returned handle is dropped.
     ///
-    /// `take` runs under the shard's lock and must not block. `waker` is woken once for answers that come together.
+    /// `take` runs under the shard's lock and must not block. `waker` is woken once per batch of replies.
     pub fn answers(
         &self,
         take: impl Fn(Token, Reply) + Send + Sync + 'static,
@@ -128,33 +128,33 @@ impl Node {
             .taker(Box::new(move |token, outcome| take(token, outcome.into())), waker)
     }
 
-    /// The wall clock, by which TTLs are judged.
+    /// Returns the wall-clock time against which TTLs are checked.
     pub fn wall(&self) -> WallTime {
         wall()
     }
 
-    /// The present moment, for an operation.
+    /// Returns the current time and a random seed, for an operation.
     pub fn moment(&self) -> Moment {
         moment()
     }
 
-    /// A random number, for an operation.
+    /// Returns a random seed, for an operation.
     pub fn dice(&self) -> u64 {
         fastrand::u64(..)
     }
 
-    /// Whether requests are answered locally: in eventual mode, unless a switch is under way.
+    /// Whether requests are answered locally: in eventual mode, unless a switch is in progress.
     pub fn is_direct(&self) -> bool {
         self.home().is_local()
     }
 
-    /// Whether it is resyncing, and reads show only what has arrived.
+    /// Whether the node is resyncing, so that reads may miss data that has not arrived yet.
     pub fn is_filling(&self) -> bool {
         self.home().is_resyncing()
     }
 
-    /// Waits until `count` peers hold `dot` and all before it of its origin, or until `deadline`
-    /// (`None`: for ever); answers how many do, as far as they have said so by then.
+    /// Waits until `count` peers hold `dot` and all earlier dots of its origin, or until `deadline` (`None`: forever).
+    /// Returns how many peers have confirmed that.
     ///
     /// A dot does not name its shard, so this, [`Node::hold`] and [`Node::holders`] cannot find a write in a
     /// partitioned cluster. Use [`Db::wait_replicated`](crate::Db::wait_replicated) there.
@@ -162,7 +162,8 @@ impl Node {
         self.home().wait(dot, count, deadline).await
     }
 
-    /// Waits until there are `count` live peers, or until `deadline` (`None`: for ever); answers how many there are.
+    /// Waits until there are `count` live peers, or until `deadline` (`None`: forever). Returns the number of live
+    /// peers.
     pub async fn meet(&self, count: usize, deadline: Option<Instant>) -> usize {
         loop {
             let (peers, left) = (self.home().peers().count(), time_left(deadline));
@@ -173,14 +174,14 @@ impl Node {
         }
     }
 
-    /// Waits until this node holds `dot` and all before it of its origin, or until `deadline` (`None`:
-    /// for ever); answers whether it does.
+    /// Waits until this node holds `dot` and all earlier dots of its origin, or until `deadline` (`None`: forever).
+    /// Returns whether it holds them.
     pub async fn hold(&self, dot: Dot, deadline: Option<Instant>) -> bool {
         self.home().hold(dot, deadline).await
     }
 
-    /// Asks every live peer once whether it holds `dot` and all before it of its origin; answers for
-    /// all active members, as far as they have answered by `deadline`.
+    /// Asks every live peer once whether it holds `dot` and all earlier dots of its origin. Returns an entry for each
+    /// active member, with the answers received by `deadline`.
     pub async fn holders(&self, dot: Dot, deadline: Option<Instant>) -> Vec<Holder> {
         self.home().survey(dot, usize::MAX, time_left(deadline.or(Some(Instant::now())))).await
     }
@@ -193,12 +194,12 @@ impl Node {
         self.home().durable(position).await
     }
 
-    /// Up to where this node's journal is durable; everything if it keeps nothing.
+    /// Returns the position up to which the journal is durable. On an in-memory node every position counts as durable.
     pub fn durable_position(&self) -> Position {
         self.home().durable_position()
     }
 
-    /// Whether a place in the journal is durable, or will not be; `None` while it may become so.
+    /// Returns `Ok` if a journal position is durable, an error if it never will be, and `None` while it is pending.
     pub fn is_durable(&self, position: Position) -> Option<Result<(), Stopped>> {
         self.home().is_durable(position)
     }
@@ -254,8 +255,8 @@ impl ShardGuard<'_> {
         self.ask_at_once(Request::Push { key, elements, end, moment })
     }
 
-    /// Asks for an operation, whose answer goes to whoever waits for the token, unless it is there at
-    /// once.
+    /// Submits an operation. Returns the reply if it is available at once. Otherwise the reply is delivered later under
+    /// `token`.
     pub fn operate_later(
         &mut self,
         token: Token,
@@ -265,7 +266,7 @@ impl ShardGuard<'_> {
         self.submit(Submission::new(token, &operation.clone().into(), moment)).map(Reply::from)
     }
 
-    /// The same for one that only reads, behind all that was asked for since the shard was locked.
+    /// Like `operate_later`, for a read that must follow all requests submitted since the shard was locked.
     pub fn operate_in_order(
         &mut self,
         token: Token,
@@ -277,12 +278,12 @@ impl ShardGuard<'_> {
             .map(Reply::from)
     }
 
-    /// Answers an operation that only reads by what is here, however old that is.
+    /// Executes a read-only operation on the local data, which may be stale.
     pub fn look(&self, operation: &Operation<'_>, moment: Moment) -> Answer {
         operation::look(self.shard().store(), operation, moment)
     }
 
-    /// Makes a client's request that only eventual mode answers.
+    /// Executes a client's request synchronously, which only eventual mode allows.
     fn ask_at_once(&mut self, request: Request<'_>) -> Reply {
         let looks = matches!(request, Request::Operate { operation, .. } if !operation.is_write());
         let grows = match request {
@@ -303,7 +304,7 @@ impl ShardGuard<'_> {
     }
 }
 
-/// The name of a write, or its failure as the released error.
+/// Returns the dot of a write, or its failure as the released error type.
 fn written(outcome: Outcome) -> Result<Option<Dot>, WriteError> {
     let dot = outcome.last_write().map(|(_, dot)| dot);
     outcome.checked().map(|_| dot).map_err(|failure| match failure.bare() {

@@ -1,4 +1,4 @@
-//! What a node is told before it starts. `setup` derives the configuration of its shards and links from it.
+//! A node's configuration. `setup` derives the configuration of its shards and links from it.
 
 pub(crate) mod error;
 pub(crate) mod options;
@@ -19,37 +19,36 @@ use crate::protocol::event::Event;
 use crate::protocol::operation::Mode;
 use crate::protocol::time::Time;
 
-/// The name of a cluster that was given none.
+/// The default cluster name.
 pub(crate) const CLUSTER_DEFAULT: &str = "quorumor";
 
-/// Is told each event of a node's shard, at the time that the node's clock shows.
+/// A callback that receives each event of a node's shard, with the time on the node's clock.
 ///
-/// Called while the shard is locked: it takes a note and returns.
+/// It runs while the shard is locked, so it must return quickly.
 pub type Observer = Arc<dyn Fn(Time, &Event) + Send + Sync>;
 
-/// What a [`super::Node`] is told before it starts.
+/// The configuration of a [`super::Node`].
 #[derive(Clone)]
 pub struct NodeConfig {
-    /// The name that people read; need not be unique.
+    /// The node's display name, which need not be unique.
     pub name: String,
-    /// The cluster's name; nodes of another one are refused.
+    /// The cluster's name. Peers with a different cluster name are refused.
     pub cluster: String,
     /// Where peers reach this node, over QUIC.
     pub listen: SocketAddr,
-    /// What the members of the cluster share. Without it the node serves only this machine.
+    /// The cluster's shared secret. Without it the node serves only this machine.
     pub secret: Option<Secret>,
     /// The key that gives the node its id.
     pub identity: NodeIdentity,
-    /// Where other members may be found.
+    /// The addresses of other members to dial.
     pub peers: Vec<SocketAddr>,
-    /// Whether there are members beside these, whose addresses come later by [`super::Node::dial`].
+    /// Whether the addresses of further members will be passed to [`super::Node::dial`] later.
     pub expects_peers: bool,
-    /// Whether it looks for members on the LAN and lets itself be found; needs a secret.
+    /// Whether the node discovers members on the LAN and announces itself there. Needs a secret.
     pub discovery: bool,
-    /// How writes are ordered from the beginning of the cluster on; a mode that it has been switched to
-    /// stays.
+    /// The mode in which a new cluster starts. It does not override a later switch.
     pub consistency: Mode,
-    /// How many members vote in strong mode, if the group of voters is founded here: an odd number.
+    /// How many members vote in strong mode, if this node bootstraps the voter set. An odd number.
     pub voters: usize,
     /// The direction of rounds.
     pub strategy: Strategy,
@@ -57,29 +56,28 @@ pub struct NodeConfig {
     pub eager: bool,
     /// The time between two rounds.
     pub interval: Duration,
-    /// The most peers that get a push straight from here.
+    /// The most peers that this node pushes a write to directly.
     pub fanout: usize,
-    /// How long a hub gathers pushes; `None`: about as long as a hop takes.
+    /// How long a relaying node batches pushes; `None`: about the latency of one hop.
     pub relay_window: Option<Duration>,
-    /// Where and how it keeps what it holds; `None`: in memory only.
+    /// The storage settings; `None`: in memory only.
     pub storage: Option<StorageConfig>,
     /// The longest value that clients may write.
     pub value_bytes_max: usize,
-    /// How much memory the cells may take, about, before clients' writes are refused.
+    /// The approximate memory limit for cells, above which clients' writes are refused.
     pub memory_bytes_max: Option<usize>,
-    /// What the links are made to look like.
+    /// The network conditions to emulate on the links.
     pub emulation: Option<Emulation>,
-    /// Decides everything random in the protocol; `None`: drawn from the system.
+    /// The seed for all randomness in the protocol; `None`: drawn from the system.
     pub seed: Option<u64>,
-    /// Is told what happens.
+    /// A callback for the shard's events.
     pub observer: Option<Observer>,
-    /// Whether the observer is told of each write that becomes visible.
+    /// Whether the observer gets an event for each write that becomes visible.
     pub trace: bool,
 }
 
 impl NodeConfig {
-    /// A node of the cluster `quorumor` with the default parameters, on a free port of the loopback
-    /// interface.
+    /// Returns the default configuration: the cluster `quorumor`, on a free port of the loopback interface.
     pub fn new(name: impl Into<String>, identity: NodeIdentity) -> Self {
         Self {
             name: name.into(),
@@ -119,21 +117,21 @@ impl fmt::Debug for NodeConfig {
     }
 }
 
-/// Where and how a node keeps what it holds.
+/// Where and how a node persists its data.
 #[derive(Clone, Debug)]
 pub struct StorageConfig {
-    /// The data directory; made if it is not there.
+    /// The data directory. It is created if it does not exist.
     pub directory: PathBuf,
     /// When writes become durable; [`Durability::None`] is for nodes without a directory.
     pub durability: Durability,
-    /// How long between two syncs with [`Durability::Interval`].
+    /// The time between two syncs with [`Durability::Interval`].
     pub sync_interval: Duration,
     /// Whether to start in spite of damage, with whatever can be read; the rest comes from peers.
     pub salvage: bool,
 }
 
 impl StorageConfig {
-    /// A directory with the default durability.
+    /// Returns the settings for `directory`, with the default durability.
     pub fn new(directory: impl Into<PathBuf>) -> Self {
         Self {
             directory: directory.into(),

@@ -43,7 +43,7 @@ use crate::task;
 #[derive(Clone)]
 pub struct Node(Arc<Parts>);
 
-/// The top parts, which hold those below them. Background tasks hold none.
+/// A node's top-level parts, which own the lower ones. Background tasks hold no strong reference to them.
 struct Parts {
     admin: Arc<Admin>,
     evictor: Arc<Evictor>,
@@ -168,7 +168,7 @@ impl Node {
             outage: Default::default(),
         });
         let cluster_file = Arc::new(ClusterFile::new(Arc::clone(&home), directory, stored.clone()));
-        // Before a peer can delete the marker of an interrupted session.
+        // Resume before the links open, or a peer could delete the marker of an interrupted session.
         let (probes, redis) = (Probes::resume(&admin), Redis::new(&admin));
         let parts = Arc::new(Parts {
             admin,
@@ -200,15 +200,15 @@ impl Node {
         Ok(Self(parts))
     }
 
-    /// Tells the peers, stops and unlocks the data directory. Other handles can still read. A node without a
-    /// data directory leaves the cluster by that, unless it votes.
+    /// Notifies the peers, stops the node and unlocks the data directory. Other handles can still read. A node without
+    /// a data directory also leaves the cluster, unless it votes.
     pub async fn close(&self) {
         self.admin().members.leave_for_good();
         if !self.host().close() {
             return;
         }
         self.replicas().all().iter().for_each(|replica| replica.stop());
-        // While the links still know the peers' addresses.
+        // Record the peers' addresses while the links still know them.
         let recorded = self.0.cluster_file.record();
         self.host().drain_transfers().await;
         self.net().close().await;
@@ -235,7 +235,7 @@ impl Node {
         &self.0.admin.replicas
     }
 
-    /// The only shard's replica, or the control shard's.
+    /// Returns the only shard's replica, or the control shard's.
     pub(crate) fn home(&self) -> &Replica {
         &self.replicas().home
     }

@@ -1,6 +1,7 @@
-//! Collects the members' records of conflicts into one list.
+//! Collects the members' conflict records into one list.
 //!
-//! Often only the loser's own node has a record, and sometimes several do. The loser's dot tells records apart.
+//! Often only the node that made the losing write has a record, and sometimes several nodes do. Records are
+//! deduplicated by that write's dot.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -24,7 +25,7 @@ use crate::server::rpc::member::{Command, Done, PeerError, RecordsQuery, Version
 pub struct Conflicts {
     /// Each conflict once, newest first.
     pub list: Vec<Conflict>,
-    /// The most older records that one member had no room for, on any key.
+    /// The largest number of older records, of any key, that one member has dropped for lack of room.
     pub dropped: u64,
     /// The members that did not answer, by name. The list may lack their records.
     pub unanswered: Vec<(String, PeerError)>,
@@ -44,7 +45,7 @@ pub struct Conflict {
     pub loser: ConflictWrite,
     /// The name of a member that recorded the conflict.
     pub seen_at: String,
-    /// The time since then.
+    /// The time since that member recorded it.
     pub age: Duration,
 }
 
@@ -58,15 +59,15 @@ pub struct ConflictWrite {
     pub change: &'static str,
     /// The field of a hash, or the member of a set or sorted set.
     pub field: Option<Vec<u8>>,
-    /// The value, if it has one. A score, a count and the end of a TTL (in Unix milliseconds) are decimal. A count is its
-    /// node's total, with increments that did not lose, so it must not be added again.
+    /// The value, if the write has one. A score, a count and an expiry time (in Unix milliseconds) are decimal. A count
+    /// is its node's total, including increments that did not lose, so it must not be added again.
     pub value: Option<Vec<u8>>,
     /// Why the value is missing or incomplete.
     pub omitted: Option<Omitted>,
 }
 
 impl ConflictWrite {
-    /// `is_same_cell`: whether the other write is to the same field.
+    /// Converts one side of a record. `is_same_cell` says whether the other write is to the same field.
     fn of(Side { stamp, field, content, omitted, writer, .. }: Side, is_same_cell: bool) -> Self {
         let Told { change, name, value } = Told::of(&field, &content);
         let change = match change {
@@ -79,11 +80,11 @@ impl ConflictWrite {
     }
 }
 
-/// The records so far, each with its member and its age.
+/// The records collected so far, by key and losing dot, each with its member's name and its age.
 type Found = BTreeMap<(Key, Dot), (Record, String, Duration)>;
 
 impl Cluster {
-    /// The conflicts that the members have recorded. `query.records_max` also limits the list.
+    /// Returns the conflicts that the members have recorded. `query.records_max` also limits the list.
     pub(crate) async fn conflicts(&self, query: &RecordsQuery) -> Conflicts {
         let (found, peers) = (Mutex::<Found>::default(), self.peers());
         let results =
@@ -161,7 +162,8 @@ impl Cluster {
     }
 }
 
-/// Orders two members' records of one loser. One of them may not have known its TTL, or had no room for its value.
+/// Ranks members' records of the same losing write, the most informative highest. A member may not have known the TTL,
+/// or had no room for the value.
 fn rank(Record { winner, loser, .. }: &Record) -> impl Ord + use<> {
     let is_expired = loser.omitted == Some(Omitted::Expired);
     (

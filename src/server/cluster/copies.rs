@@ -1,9 +1,9 @@
-//! Compares what the replicas hold of one key.
+//! Compares the replicas' copies of one key.
 //!
-//! Two replicas agree if the same writes make up what they show. Equal values from different writes do not: one of
-//! those writes has yet to arrive. A missing key is the same everywhere, whether or not its deletion is remembered.
+//! Two replicas agree if their visible values come from the same writes. Equal values from different writes do not
+//! agree, since one of those writes has yet to arrive. All missing keys are equal, with or without a tombstone.
 //!
-//! In strong mode, a replica that applies the log a moment after the others is no disagreement.
+//! In strong mode, a replica that applies the log a moment after the others does not count as differing.
 
 use std::time::{Duration, Instant};
 
@@ -16,7 +16,7 @@ use crate::protocol::operation::Mode;
 use crate::protocol::stamp::Stamp;
 use crate::server::rpc::member::{Inspection, PeerError, Version};
 
-/// How long a replica in strong mode gets to apply what another has, and the pause between two looks.
+/// How long a replica in strong mode gets to catch up with the others.
 const APPLY_TIME: Duration = Duration::from_secs(2);
 const LOOK_PAUSE: Duration = Duration::from_millis(20);
 
@@ -25,7 +25,7 @@ const LOOK_PAUSE: Duration = Duration::from_millis(20);
 pub(crate) struct KeyCopy {
     pub(crate) peer: Peer,
     pub(crate) result: Result<Inspection, PeerError>,
-    /// The same for all copies that are not known to differ; `None` without an answer.
+    /// An id shared by all copies that are not known to differ; `None` if the replica did not answer.
     pub(crate) group: Option<usize>,
     pub(crate) likeness: Likeness,
 }
@@ -36,7 +36,7 @@ pub(crate) struct KeyCopy {
 pub(crate) enum Likeness {
     Same,
     Differs,
-    /// In strong mode: it has caught up with the newest copy of the first look, but the key keeps changing.
+    /// In strong mode: the copy has caught up with the newest one of the first poll, but the key keeps changing.
     Trailing,
     /// The previews are equal but incomplete, and the wire level has no fingerprints.
     Unsure,
@@ -44,7 +44,7 @@ pub(crate) enum Likeness {
 }
 
 impl Cluster {
-    /// The copies of `key`, in the order of [`Cluster::inspect`].
+    /// Returns the copies of `key`, in the order of [`Cluster::inspect`].
     pub(crate) async fn copies(&self, key: &[u8]) -> Vec<KeyCopy> {
         let deadline = Instant::now() + APPLY_TIME;
         let first = compared(self.inspect_peers(key, None).await);
@@ -61,7 +61,7 @@ impl Cluster {
         latest.unwrap_or(first)
     }
 
-    /// A stamp of `key` with its writer, if a node in this process holds the key's shard.
+    /// Resolves the writer of a stamp of `key`, if a node in this process holds the key's shard.
     pub(crate) fn version(&self, key: &[u8], stamp: Stamp) -> Option<Version> {
         let replica = self
             .nodes()
@@ -90,7 +90,8 @@ fn compared(results: Vec<(Peer, Result<Inspection, PeerError>)>) -> Vec<KeyCopy>
     results.into_iter().zip(verdicts).map(copy).collect()
 }
 
-/// Marks the `later` copies that have changed since the `first` look, and are at least as new as any was then.
+/// Marks as trailing the `later` copies that have changed since the `first` poll, and are at least as new as any was
+/// then.
 fn excuse_trailing(first: &[KeyCopy], mut later: Vec<KeyCopy>) -> Vec<KeyCopy> {
     let newest = first.iter().filter_map(|it| stamp(it.result.as_ref().ok()?)).max();
     for copy in later.iter_mut().filter(|it| it.likeness == Likeness::Differs) {
@@ -109,7 +110,7 @@ fn compare(one: &Inspection, other: &Inspection) -> Likeness {
         ("none", _) => Likeness::Same,
         (_, Some((one, other))) => same_if(one == other),
         _ if one.preview != other.preview || stamp(one) != stamp(other) => Likeness::Differs,
-        // One write makes a long string, so its stamp names all of it.
+        // A string comes from one write, so equal stamps mean equal values even if the preview is truncated.
         ("string", _) => Likeness::Same,
         (kind, _) if kind == "stream" || one.truncated || other.truncated => Likeness::Unsure,
         _ => Likeness::Same,
@@ -128,7 +129,7 @@ mod tests {
     use crate::protocol::stamp::{Epoch, Lamport};
     use crate::server::cluster::Presence;
 
-    /// A key whose preview is shortened.
+    /// Returns an inspection with a truncated preview.
     fn held(kind: &str, lamport: u64, fingerprint: Option<u64>) -> Option<Inspection> {
         let stamp = Stamp { epoch: Epoch(0), lamport: Lamport(lamport), origin: Origin(1) };
         let winner = (lamport > 0).then(|| Version { stamp, writer: "bob".to_owned() });

@@ -1,4 +1,5 @@
-//! Asks the members for their state, what they hold of a key and their timelines.
+//! Queries the members for their state, their copies of a key, and their timelines (the recent protocol activity that
+//! the dashboard shows).
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -14,15 +15,15 @@ use crate::server::rpc::member::{Command, Done, Inspection, PeerError, Snapshot}
 use crate::server::rpc::timeline::Timeline;
 use crate::task;
 
-/// How many notes one request for the timelines returns, from all members together.
+/// The most timeline entries that one request returns, from all members together.
 const NOTES_MAX: usize = 18_000;
 
-/// How long it waits for a member: this and two round trips. One that hangs delays all others.
+/// How long a timeline request waits for a member, on top of two round trips. A member that hangs delays all others.
 const TIMELINE_WAIT: Duration = Duration::from_millis(500);
 
 impl Cluster {
-    /// What each member holds for `key`, or for one `field` or member of it, in the order of
-    /// [`Cluster::peers`]. A partitioned cluster lists only the members that serve the key's shard.
+    /// Returns each member's copy of `key`, or of one `field` or member of it, in the order of [`Cluster::peers`]. A
+    /// partitioned cluster lists only the members that serve the key's shard.
     pub async fn inspect(
         &self,
         key: &[u8],
@@ -48,8 +49,9 @@ impl Cluster {
             .collect()
     }
 
-    /// The timelines after these cursors, each with the instant of its `now`. That is exact for a node in
-    /// this process, and otherwise the middle of the call. Members that cannot answer are left out.
+    /// Returns the members' timelines after these cursors, each with the local instant that corresponds to its `now`.
+    /// That instant is exact for a node in this process, and otherwise the midpoint of the call. Members that cannot
+    /// answer are left out.
     pub(crate) async fn timelines(
         &self,
         shard: Option<ShardId>,
@@ -79,7 +81,7 @@ impl Cluster {
         join_all(peers.iter().map(|peer| ask(peer.id))).await.into_iter().flatten().collect()
     }
 
-    /// The state of a member, if it responds.
+    /// Returns the state of a member, if it responds.
     pub(crate) async fn snapshot(&self, peer: NodeId) -> Option<Snapshot> {
         match self.call(peer, Command::Snapshot).await {
             Ok(Done::Snapshot(snapshot)) => Some(*snapshot),

@@ -1,7 +1,7 @@
-//! Faults on the links between members.
+//! Injects faults on the links between members.
 //!
-//! One end enforces a fault in both directions. That end is the observer whenever the link is its own,
-//! so the observer can always undo its own isolation and then reach the others again.
+//! One end enforces a fault in both directions. On the links of the *observer*, the node through which the handle
+//! reaches the cluster, that end is the observer. So it can always undo its own isolation and reach the others again.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -20,7 +20,8 @@ const RELINK_TIME: Duration = Duration::from_secs(10);
 
 const RELINK_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// How long a change waits for the other end to drop a fault of its own; it does so later otherwise.
+/// How long a change waits for the other end to clear its own fault. After that, the request continues in the
+/// background.
 const OTHER_END_TIME: Duration = Duration::from_secs(1);
 
 /// A link with a fault.
@@ -55,7 +56,7 @@ impl Cluster {
         self.nodes().iter().all(|node| node.net().allows_faults())
     }
 
-    /// The faults that the reachable members enforce.
+    /// Returns the faults that the reachable members enforce.
     pub async fn links(&self) -> Vec<Link> {
         let mut ends = Vec::new();
         for (peer, result) in self.call_each(Command::Faults).await {
@@ -75,7 +76,7 @@ impl Cluster {
         if a == b {
             return Err(PeerError::Invalid("a link needs two different peers".to_owned()));
         }
-        // Callers name the peer to isolate first, and it cannot be reached afterwards.
+        // Prefer `b` as the enforcing end: callers pass the peer to isolate as `a`, which is unreachable afterwards.
         let (near, far) = if self.is_observer(a) { (a, b) } else { (b, a) };
         if let Err(error) = self.call(near, Command::SetLink(far, fault)).await {
             if self.is_observer(near) {
@@ -85,7 +86,7 @@ impl Cluster {
         }
         let (cluster, clear) = (self.clone(), Command::SetLink(near, LinkFault::default()));
         let cleared = task::spawn(async move { cluster.call(far, clear).await });
-        // An end that is cut off or forbids faults has nothing to report here.
+        // Ignore failures: the other end may be cut off, or may forbid faults.
         let _ = timeout(OTHER_END_TIME, cleared).await;
         Ok(())
     }

@@ -48,7 +48,7 @@ pub struct LocalOptions {
     /// Partitions the keys; `None`: every node holds everything. The shards open about a second after
     /// the start, and only if there are at least as many `names` as replicas.
     pub layout: Option<Layout>,
-    /// Who gossips with whom; `None`: as the profile says.
+    /// The gossip topology; `None`: the profile's.
     pub(crate) topology: Option<Topology>,
 }
 

@@ -40,7 +40,7 @@ pub enum StartError {
     /// The key of the node cannot be used.
     #[error(transparent)]
     Key(#[from] IdentityError),
-    /// The system gave no random numbers.
+    /// The system's random number generator failed.
     #[error("cannot get random numbers from the system: {0}")]
     Random(getrandom::Error),
 }

@@ -19,7 +19,7 @@ pub struct StartOptions {
     pub initial_voters: Option<usize>,
     /// Turns off convergence sampling, for experiments that measure the links themselves.
     pub(crate) skips_sampling: bool,
-    /// How writes travel, in experiments.
+    /// The gossip overlay, for experiments.
     pub(crate) overlay: Overlay,
     /// The clock that stamps this node's writes in eventual mode.
     pub clock: Clock,

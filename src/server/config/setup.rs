@@ -1,4 +1,4 @@
-//! Turns a node's configuration into that of its shard and its links.
+//! Derives the configuration of a node's shards and links from the node's own.
 
 use std::sync::LazyLock;
 use std::time::{Duration, UNIX_EPOCH};
@@ -65,7 +65,7 @@ pub(crate) fn launch(
     })
 }
 
-/// A seed for one shard's consensus library.
+/// Returns a random seed for one shard's consensus library.
 pub(crate) fn entropy() -> Result<[u8; 32], StartError> {
     let mut entropy = [0; 32];
     getrandom::fill(&mut entropy).map_err(StartError::Random)?;
@@ -76,7 +76,7 @@ pub(crate) fn random() -> Result<u64, StartError> {
     getrandom::u64().map_err(StartError::Random)
 }
 
-/// The configuration of node `id`'s only shard, or of one shard of a partitioned cluster.
+/// Returns the configuration of node `id`'s only shard, or of one shard of a partitioned cluster.
 pub(crate) fn shard_config(
     config: &NodeConfig,
     id: NodeId,
@@ -135,7 +135,7 @@ pub(crate) fn net_config(config: &NodeConfig, level_max: u8) -> NetConfig {
     }
 }
 
-/// The levels that a node with these options speaks.
+/// Returns the wire levels that a node with these options supports.
 pub(crate) fn supported_levels(options: &StartOptions) -> Result<Levels, NetError> {
     let build =
         options.simulated_wire_levels.map_or(Levels::BUILD, |(min, max)| Levels { min, max });
@@ -146,7 +146,7 @@ pub(crate) fn supported_levels(options: &StartOptions) -> Result<Levels, NetErro
     Ok(Levels { max, ..build })
 }
 
-/// Gives a shard its levels, unless its stored state already uses a higher one.
+/// Sets a shard's supported wire levels. Fails if its stored state already uses a higher one.
 pub(crate) fn apply_levels(shard: &mut Shard, levels: Levels) -> Result<(), NetError> {
     shard.support_levels(levels);
     if shard.wire_level() > levels.max {
@@ -157,7 +157,8 @@ pub(crate) fn apply_levels(shard: &mut Shard, levels: Levels) -> Result<(), NetE
     Ok(())
 }
 
-/// `StartError` is exhaustive, so this uses its variant for a rejected setting.
+/// Returns the error for an unusable wire level. `StartError` cannot gain variants, so this reuses the one for a
+/// rejected setting.
 fn unusable(level: u8, problem: &'static str) -> NetError {
     NetError::Name { what: "wire level", value: level.to_string(), problem }
 }

@@ -25,8 +25,8 @@ use crate::task;
 /// Advertised addresses kept per node; a host name may have several.
 const ADVERTISED_MAX: usize = 4;
 
-/// How many members, those with the lowest ids, announce a newcomer. It dials the others itself, so this only
-/// serves members that it cannot reach. If all announced, forming a cluster would take n³ messages.
+/// How many members, those with the lowest ids, announce a newcomer. The newcomer dials the others itself, so
+/// announcements only help members that it cannot reach. If all announced, forming a cluster would take n³ messages.
 const ANNOUNCERS: usize = 4;
 
 /// How long a larger cluster lets a newcomer dial first, so that each link takes one handshake and not two.
@@ -45,7 +45,7 @@ pub(crate) struct Addresses {
 }
 
 impl Addresses {
-    /// Tells a newly linked peer where the members are, and the members where it is.
+    /// Sends the members' addresses to a newly linked peer, and its address to the members.
     pub(crate) fn introduce(&self, node: &Arc<Host>, net: &Net, new: NodeId) {
         let peers = net.addresses();
         let is_ipv6 = peers
@@ -71,7 +71,7 @@ impl Addresses {
         send(node, vec![new], others);
     }
 
-    /// Dials the unlinked members that `sender` reports, and passes on what it advertises.
+    /// Dials the unlinked members that `sender` reports, and passes on the addresses that `sender` advertises.
     pub(crate) fn receive(&self, node: &Arc<Host>, net: &Net, sender: NodeId, members: &[Member]) {
         let linked = peers_except(net, sender);
         // The sender's own address is kept as a hint too, for redialling after a lost link.
@@ -100,7 +100,7 @@ impl Addresses {
         }
     }
 
-    /// Where each linked peer can be dialled: at its link's address and those that it advertises.
+    /// Returns the addresses at which each linked peer can be dialled: its link's address and its advertised ones.
     pub(crate) fn of_peers(&self, net: &Net) -> BTreeMap<NodeId, Vec<SocketAddr>> {
         let linked = net.dialable_addresses();
         let advertised = self.advertised.lock();
@@ -140,7 +140,7 @@ pub(crate) async fn keep_advertising(node: Weak<Host>, host: String, port: u16) 
     }
 }
 
-/// Advertises this machine's addresses beside its IPv6 links until the node closes.
+/// Advertises the addresses of the interfaces that carry IPv6 links, until the node closes.
 async fn keep_advertising_interfaces(node: Weak<Host>) {
     let is_wanted =
         |node: &Arc<Host>| !node.is_closed() && !node.addresses.is_named.load(Ordering::Relaxed);
@@ -154,7 +154,8 @@ async fn keep_advertising_interfaces(node: Weak<Host>) {
     }
 }
 
-/// The routable addresses of the interfaces that carry IPv6 links. Half of the room is kept for IPv6.
+/// Returns the routable addresses of the interfaces that carry IPv6 links. IPv4 addresses get at most half of
+/// `ADVERTISED_MAX`.
 fn beside_links(net: &Net) -> Vec<SocketAddr> {
     let (listen, links) = (net.local_address(), net.dialable_addresses());
     if !listen.ip().is_unspecified() && !is_link_local(listen.ip()) {

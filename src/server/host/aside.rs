@@ -1,12 +1,11 @@
-//! What is large is encoded and decoded aside, on threads that nobody waits for.
+//! Offloads the encoding and decoding of large messages to background threads.
 //!
-//! A value of 60 MiB takes some thirty milliseconds for each time that it is copied. On the thread that
-//! serves clients or on that of the links, all others would wait for that, heartbeats as well. What must stay
-//! true:
-//! - a large message travels on the stream of its exchange. What that exchange says next is sent after it: the
-//!   last message ends the stream;
-//! - what is worked on at a time is bounded, since beyond [`ASIDE_BYTES_MAX`] whoever brings more does the work
-//!   itself, which holds up the peer that sends it.
+//! Each copy of a 60 MiB value takes about 30 ms. On the client or network thread, that would delay everything else,
+//! including heartbeats. Invariants:
+//! - A large message travels on the stream of its exchange. Later messages of that exchange are sent after it, because
+//!   the last one closes the stream.
+//! - Offloaded work is bounded. Beyond [`ASIDE_BYTES_MAX`] the caller does the work inline, which applies backpressure
+//!   to the sending peer.
 
 use std::collections::{HashMap, VecDeque};
 use std::marker;
@@ -24,28 +23,28 @@ use crate::task;
 /// Messages longer than this are large: it takes a millisecond to copy one.
 pub(in crate::server) const LARGE_BYTES: usize = 1 << 20;
 
-/// The most bytes of messages that are worked on aside: a few of the largest.
+/// The most bytes of messages that are offloaded at once: a few of the largest.
 const ASIDE_BYTES_MAX: usize = 256 << 20;
 
-/// What is being worked on.
+/// The offloaded work in progress.
 #[derive(Default)]
 pub(super) struct Aside {
     bytes: AtomicUsize,
-    /// Exchanges of which a large message is worked on, with what follows it.
+    /// For each exchange whose large message is being encoded, the messages queued behind it.
     lines: Mutex<HashMap<Line, VecDeque<Send>>>,
 }
 
-/// An exchange with a peer.
+/// Identifies an exchange with a peer.
 type Line = (NodeId, RoundId);
 
 impl Host {
-    /// Sends a message; later, if it is large or follows one that is. To be called for one message at a time.
+    /// Sends a message, from a background thread if it is large or must follow a large one. Calls must not overlap.
     pub(in crate::server) fn send_aside(self: &Arc<Self>, send: Send) {
         let (Lane::Exchange { round, .. }, [peer]) = (send.lane, &send.to[..]) else {
             return self.send_one(send);
         };
         let (line, bytes) = ((*peer, round), send.bytes());
-        // As long as there is a line, there are bytes.
+        // With no bytes offloaded, no exchange has a queue, so the lock is not needed.
         if bytes <= LARGE_BYTES && self.aside.bytes.load(Ordering::Acquire) == 0 {
             return self.send_one(send);
         }
@@ -62,7 +61,7 @@ impl Host {
         self.aside(bytes, move |host| host.send_line(line, send));
     }
 
-    /// Sends a message and those that have come to follow it.
+    /// Sends a message, and then the messages queued behind it.
     fn send_line(&self, line: Line, first: Send) {
         let mut next = Some(first);
         while let Some(send) = next {
@@ -80,7 +79,7 @@ impl Host {
         matches!(lane, Link::Exchange { id, .. } if bytes > LARGE_BYTES && id != URGENT_EXCHANGE)
     }
 
-    /// Does `work` on a message of `bytes` on another thread, or here if too much is in progress.
+    /// Runs `work` on a message of `bytes` on another thread, or inline if too much is offloaded already.
     pub(in crate::server) fn aside(
         self: &Arc<Self>,
         bytes: usize,

@@ -66,12 +66,12 @@ impl Host {
         Responses { each, now: self.uptime() }
     }
 
-    /// The same for one request.
+    /// Sends one request, and returns its response if it arrives in time.
     pub(crate) async fn call(self: &Arc<Self>, peer: NodeId, request: Request) -> Option<Response> {
         Some(self.call_all(vec![(peer, request)]).await.each.pop()??.0)
     }
 
-    /// Has a member carry out a command, at its replica of `shard` if one is named.
+    /// Runs a command on a member, at its replica of `shard` if one is given.
     pub(crate) async fn command(
         self: &Arc<Self>,
         peer: NodeId,
@@ -81,7 +81,7 @@ impl Host {
         self.timed_command(peer, shard, command).await.result
     }
 
-    /// The same, with the time at which the member did so.
+    /// Like `command`, and also estimates when the member ran it.
     pub(crate) async fn timed_command(
         self: &Arc<Self>,
         peer: NodeId,
@@ -101,7 +101,7 @@ impl Host {
         Timed { result, served: self.epoch + caller.0 + way..self.epoch + caller.1 - way }
     }
 
-    /// The round trip of the link to `peer`, if there is one; zero for this node.
+    /// Returns the round trip of the link to `peer`, if there is one; zero for this node.
     pub(crate) fn round_trip(&self, peer: NodeId) -> Option<Duration> {
         if peer == self.id {
             return Some(Duration::ZERO);
@@ -110,7 +110,7 @@ impl Host {
         Some(announced.max(self.transfers.round_trip(peer)?))
     }
 
-    /// Runs as its own task, so that it is never cancelled before it removes its waiter.
+    /// Makes one call. It must run as its own task, so that it is never cancelled before it removes its waiter.
     async fn exchange(
         self: Arc<Self>,
         peer: NodeId,
@@ -133,7 +133,8 @@ impl Host {
         response
     }
 
-    /// Handles a frame of [`EXCHANGE`] without blocking the link's thread. Returns it if it is for a replica.
+    /// Handles a frame of [`EXCHANGE`] without blocking the link's thread. Returns a sampling message, which the caller
+    /// passes to its replica.
     pub(crate) fn receive_rpc(
         self: &Arc<Self>,
         peer: NodeId,

@@ -1,10 +1,12 @@
-//! The changes that wait for each watch of this node's replicas.
+//! Per-watch queues of the changes in this node's replicas.
 //!
 //! Replicas fill the queues under their shard's lock, so they never wait for a reader. A full queue drops changes and
-//! reports [`Event::Lost`]. A mirror's queue holds only keys, each once, so a busy key cannot fill it.
+//! reports [`Event::Lost`]. A *mirror* is a watch that follows current values rather than single changes. Its queue
+//! holds only keys, each once, so a busy key cannot fill it.
 //!
-//! A mirror reads a whole collection again after any change to it. So after a large one it pauses by the time that took,
-//! and its large keys wait while the others pass. The mirrors of a node share one budget of time.
+//! A mirror re-reads a whole collection after any change to it. So after a large one it pauses in proportion to the
+//! time that the read took. During the pause its large keys wait, while small ones pass. The mirrors of a node share
+//! one time budget.
 
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
@@ -24,7 +26,8 @@ use crate::protocol::store::Reader;
 use crate::protocol::time::WallTime;
 use crate::server::rpc::watch::{Detail, Event, KeyChange, PIECE_BYTES, Query};
 
-/// The memory of one queue: about 100,000 small changes. Many queues get equal shares of the second limit.
+/// The memory limit of one queue: about 100,000 small changes. Many queues get equal shares of `SHARED_BYTES_MAX`
+/// instead.
 const QUEUE_BYTES_MAX: usize = 16 << 20;
 const SHARED_BYTES_MAX: usize = 128 << 20;
 
@@ -34,13 +37,15 @@ const KEYS_MAX: usize = 1_024;
 /// Longer values are left out of a change, because they are copied under the shard's lock.
 const VALUE_BYTES_MAX: usize = 4096;
 
-/// What a key in a mirror's queue takes beside its bytes.
+/// The memory overhead of a key in a mirror's queue.
 const KEY_OVERHEAD_BYTES: usize = 4 * size_of::<Key>();
 
-/// Re-reads of large keys take 1 / this of a shard's time. Encoding, sending and printing a value cost several times more.
+/// Re-reads of large keys take at most 1 / `PAUSE_FACTOR` of a shard's time. Encoding, sending and printing a value
+/// cost several times more.
 const PAUSE_FACTOR: u32 = 64;
 
-/// How much pause a mirror may owe and still read, so that it needs no timer or poll for each moderate key.
+/// A mirror keeps reading until its accumulated pause exceeds this, so that a moderately large key needs no timer or
+/// poll.
 const PAUSE_CREDIT: Duration = Duration::from_millis(100);
 
 /// The queues of a node. Their locks are taken after a shard's, never before.
@@ -58,9 +63,11 @@ pub(crate) struct ChangeQueue {
 #[derive(Default)]
 struct Unread {
     events: VecDeque<Event>,
-    /// A mirror's changed keys, oldest first; the large ones that wait for the pause; and both as a set.
+    /// A mirror's changed keys, oldest first.
     keys: VecDeque<Key>,
+    /// The large keys that wait for the pause to end.
     deferred: VecDeque<Key>,
+    /// The union of `keys` and `deferred`.
     queued: HashSet<Key>,
     paused_until: Option<Instant>,
     bytes: usize,
@@ -90,7 +97,7 @@ impl ChangeQueues {
         self.0.read().iter().any(|queue| wanted(&queue.query))
     }
 
-    /// Queues what a shard has just changed.
+    /// Queues a shard's latest changes for each watch that wants them.
     #[inline]
     pub(crate) fn record(&self, shard: &mut Shard, changes: &Changes) {
         let touched = shard.take_touched();
@@ -129,7 +136,7 @@ impl ChangeQueues {
         *paused_until = Some(paused_until.map_or(now, |until| until.max(now)) + pause);
     }
 
-    /// Reports that a replica has changed, or was deleted, without events.
+    /// Reports a gap to a shard's watches: its replica has changed, or was deleted, without events.
     pub(crate) fn lose(&self, shard: ShardId) {
         for queue in self.0.read().iter().filter(|it| it.shards.contains(&shard)) {
             queue.unread.lock().has_loss = true;
@@ -137,7 +144,7 @@ impl ChangeQueues {
         }
     }
 
-    /// Has all readers check their replicas.
+    /// Wakes all readers, so that they check their replicas.
     pub(crate) fn wake(&self) {
         self.0.read().iter().for_each(|queue| queue.wake());
     }
@@ -150,7 +157,7 @@ impl ChangeQueue {
         let _ = self.wakeups.1.recv().await;
     }
 
-    /// Takes the oldest events, enough for a few pieces.
+    /// Takes the oldest events, up to a few times `PIECE_BYTES`.
     pub(crate) fn take_events(&self) -> Vec<Event> {
         let (mut unread, mut events) = (self.unread.lock(), Vec::new());
         let left = unread.bytes.saturating_sub(4 * PIECE_BYTES);
@@ -178,7 +185,7 @@ impl ChangeQueue {
         Some((key, wall().max(unread.expired_until)))
     }
 
-    /// Puts a large key back, if it has to wait for the pause. Returns whether it does.
+    /// Requeues a large key if the mirror is paused. Returns whether it is paused.
     pub(crate) fn defer(&self, key: &Key, now: Instant) -> bool {
         let mut unread = self.unread.lock();
         let is_paused = !unread.pause_left(now).is_zero();
@@ -189,14 +196,14 @@ impl ChangeQueue {
         is_paused
     }
 
-    /// The time until a deferred key can be taken.
+    /// Returns the time until a deferred key can be taken.
     pub(crate) fn next_deferred(&self, now: Instant) -> Option<Duration> {
         let unread = self.unread.lock();
         (!unread.deferred.is_empty()).then(|| unread.pause_left(now))
     }
 
     fn wake(&self) {
-        // A full channel wakes the reader already.
+        // If the channel is full, a wake-up is already pending.
         let _ = self.wakeups.0.try_send(());
     }
 }
@@ -252,7 +259,8 @@ impl Unread {
 mod tests {
     use super::*;
 
-    /// Runs mirrors of a large and a small key that both change every 50 ms, for 200 s. Returns each one's reads of both.
+    /// Runs mirrors of a large and a small key that both change every 50 ms, for 200 s. Returns how often each mirror
+    /// read the large key and the small one.
     fn reads(mirrors: usize, cost: Duration) -> Vec<[u32; 2]> {
         let (all, began) = (ChangeQueues::default(), Instant::now());
         let add = || all.add(Query::new(b"", Detail::Mirror), Vec::new());

@@ -11,19 +11,21 @@ use crate::protocol::store::Lost;
 use crate::protocol::time::WallTime;
 use crate::server::rpc::member::Version;
 
-/// The most bytes of records that wait for a second look.
+/// The most bytes of pending records.
 const DOUBTED_BYTES_MAX: usize = 1 << 20;
 
-/// Its lock is taken after a shard's, never before.
+/// A node's conflict records. Their lock is taken after a shard's, never before.
 #[derive(Default)]
 pub(crate) struct Conflicts {
     pub(crate) records: ConflictRecords,
     /// The writers of the newest records. They are looked up at once, because a replica that is leaving may be deleted
     /// right after it has seen its writes lose.
     writers: BTreeMap<Origin, Option<String>>,
-    /// Values that a delete has just replaced or another type has just hidden, each with whether this node reports it.
-    /// They wait for a second look: the delete's writer may be writing the same value again, as a set-up script does, and
-    /// the rest of a delta may put the hidden type on top.
+    /// Pending records: values that a delete has just replaced or another type has just hidden, each with whether this
+    /// node logs it.
+    ///
+    /// They are rechecked later, because the value may return. The delete's writer may be writing the same value again,
+    /// as a set-up script does, and the rest of a delta may make the hidden type visible again.
     doubted: Vec<(Record, bool)>,
     doubted_bytes: usize,
     /// Whether the records differ from their file.
@@ -33,7 +35,7 @@ pub(crate) struct Conflicts {
 }
 
 impl Conflicts {
-    /// Takes a second look at the doubted records from up to `until`, and keeps those whose value is still missing.
+    /// Rechecks the pending records made up to `until`, and keeps those whose value is still missing.
     pub(crate) fn settle(
         &mut self,
         until: WallTime,
@@ -50,7 +52,7 @@ impl Conflicts {
         }
     }
 
-    /// The names that were looked up. They stay while a doubted record may need them.
+    /// Returns the cached names of writers. Clears the cache unless a pending record may still need it.
     pub(crate) fn take_writers(&mut self) -> BTreeMap<Origin, Option<String>> {
         if self.doubted.is_empty() {
             std::mem::take(&mut self.writers)
@@ -71,7 +73,7 @@ impl Conflicts {
 }
 
 impl Host {
-    /// Keeps what a replica has just seen lose.
+    /// Records the writes that have just lost a conflict at a replica.
     pub(crate) fn record_losses(&self, shard: &Shard, Lost { records, skipped, ttls }: Lost) {
         let (now, limit) = (wall(), self.memory.limit());
         let conflicts = &mut *self.conflicts.lock();

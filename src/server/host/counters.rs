@@ -18,13 +18,13 @@ const KINDS: [&str; 16] = [
 pub struct MessageCount {
     /// The kind.
     pub kind: &'static str,
-    /// How many; one for each peer that it went to.
+    /// The number of messages, counted once per recipient.
     pub messages: u64,
     /// Their bytes, before encryption and framing.
     pub bytes: u64,
 }
 
-/// Counts what is sent.
+/// Counts sent messages and their bytes by kind, and dropped messages.
 #[derive(Debug, Default)]
 pub(crate) struct Sent {
     kinds: [(AtomicU64, AtomicU64); KINDS.len()],

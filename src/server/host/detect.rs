@@ -1,11 +1,10 @@
-//! Who answers: the failure detector of a node, with real datagrams and the node's clock.
+//! Runs a node's failure detector with real datagrams and the node's clock.
 //!
-//! The detector itself is [`Membership`], a value. Here it gets what happens on the links, its wakes
-//! come from [`keep_time`], and what it says is done: a peer that is down loses its link at once,
-//! so that the shard stops waiting for it, and is dialled again as ever.
+//! The detector itself is [`Membership`], a state machine without I/O. This file feeds it link events and timers
+//! ([`keep_time`]), and carries out its output. A peer that is declared down loses its link at once, so that the shard
+//! stops waiting for it. It is then redialled as usual.
 //!
-//! What must stay true: nothing waits while the lock is held, and nobody who holds the shard's lock
-//! comes here.
+//! Invariants: nothing blocks while the detector's lock is held, and no caller holds a shard's lock.
 
 use std::collections::BTreeMap;
 use std::sync::Weak;
@@ -26,7 +25,7 @@ use crate::protocol::membership::{
 };
 use crate::protocol::time::Time;
 
-/// What peers hear whose link is ended because they do not answer.
+/// The close reason sent to a peer that is declared down.
 const DOES_NOT_ANSWER: &str = "does not answer";
 
 /// How often an offline node checks whether its detector should run again.
@@ -35,7 +34,7 @@ const OFFLINE_INTERVAL: Duration = Duration::from_millis(200);
 /// The failure detector of one node.
 pub(crate) struct Detector {
     slot: Mutex<Slot>,
-    /// When it wants to be woken, in nanoseconds of the node's clock. All that follows may change it.
+    /// The next wake-up, in nanoseconds of the node's clock. Any input may change it.
     wake_at: AtomicU64,
     wakeup: Wakeup,
 }
@@ -43,7 +42,7 @@ pub(crate) struct Detector {
 struct Slot {
     membership: Membership,
     output: MembershipOutput,
-    /// What peers that the detector knows call themselves.
+    /// The names of the peers that the detector tracks.
     names: BTreeMap<NodeId, String>,
 }
 
@@ -54,16 +53,17 @@ pub struct Liveness {
     pub node: String,
     /// Its name.
     pub name: String,
-    /// Whether it answers.
+    /// Its state in the failure detector.
     pub state: PeerState,
-    /// Since when, in seconds before now.
+    /// How long it has been in that state, in seconds.
     pub state_seconds: f64,
 }
 
 impl Detector {
-    /// The detector of node `me`, whose clock shows `now`.
+    /// Creates the detector of node `me`, whose clock shows `now`.
     pub(crate) fn new(me: NodeId, now: Time) -> Result<Self, getrandom::Error> {
-        // A clock that was set back is no harm: peers say that they know a later run.
+        // The wall clock numbers this run. If it was set back, peers report the later run that they know, so no harm is
+        // done.
         let renewal = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
         let renewal = renewal.map_or(1, |since| since.as_millis().try_into().unwrap_or(1));
         let membership = Membership::new(me, renewal, getrandom::u64()?, now);
@@ -76,7 +76,7 @@ impl Detector {
         self.wakeup.interrupt();
     }
 
-    /// A link is up.
+    /// Handles a link coming up.
     pub(crate) fn linked(&self, net: &Net, now: Time, peer: NodeId, name: &str) {
         let mut slot = self.slot.lock();
         slot.names.insert(peer, name.to_owned());
@@ -87,12 +87,12 @@ impl Detector {
         }
     }
 
-    /// A link is gone.
+    /// Handles a link going down.
     pub(crate) fn unlinked(&self, net: &Net, now: Time, peer: NodeId) {
         self.take(&mut self.slot.lock(), net, now, MembershipInput::Unlinked(peer));
     }
 
-    /// A datagram came.
+    /// Handles a peer's datagram.
     pub(crate) fn datagram(&self, net: &Net, now: Time, from: NodeId, bytes: &[u8]) {
         self.take(&mut self.slot.lock(), net, now, MembershipInput::Datagram { from, bytes });
     }
@@ -101,7 +101,7 @@ impl Detector {
     fn wake(&self, host: &Host, net: &Net) {
         let (now, epoch) = (host.now(), host.epoch);
         if net.is_offline() {
-            // As for a stopped process, the silence is its own: it accuses nobody.
+            // An offline node acts like a stopped process: it must not suspect peers because it receives nothing.
             return self.wake_at.store((now + OFFLINE_INTERVAL).as_nanos(), Ordering::SeqCst);
         }
         let heard = net.heard();
@@ -119,7 +119,7 @@ impl Detector {
         self.take(&mut slot, net, now, MembershipInput::Wake);
     }
 
-    /// Whether each peer that was linked since the start answers.
+    /// Returns the state of each peer that has had a link since this node started.
     pub(crate) fn liveness(&self, now: Time) -> Vec<(NodeId, Liveness)> {
         let slot = self.slot.lock();
         let peers = slot.membership.peers().map(|(node, state, since)| {
@@ -130,17 +130,16 @@ impl Detector {
         peers.collect()
     }
 
-    /// What it has counted.
     pub(crate) fn counters(&self) -> MembershipCounters {
         self.slot.lock().membership.counters()
     }
 
-    /// Takes one input and does what comes of it.
+    /// Feeds one input to the detector, and carries out its output.
     fn take(&self, slot: &mut Slot, net: &Net, now: Time, input: MembershipInput<'_>) {
         let Slot { membership, output, names } = slot;
         membership.handle(now, input, output);
         for (to, bytes) in output.send.drain(..) {
-            // A datagram may be lost at any time; the links count those without room.
+            // Ignore failures: any datagram may be lost, and the links count those dropped at a full queue.
             let _ = net.send(to, Lane::Datagram, Bytes::from(bytes));
         }
         for event in output.events.drain(..) {

@@ -25,7 +25,7 @@ pub(crate) struct Identified {
 /// Reads a directory's identity. A new or salvaged directory gets `fresh`.
 ///
 /// # Errors
-/// When it is missing or damaged and is not to be replaced. Nothing was changed then.
+/// If the identity is missing or damaged, and `salvage` is off. Nothing is changed then.
 pub(crate) fn identify(
     directory: &Directory,
     fresh: &NodeIdentity,
@@ -70,7 +70,7 @@ impl Unkept {
         Self(Mutex::new(is_substitute.then(|| (directory.clone(), identity.clone()))))
     }
 
-    /// Stores it. Call this once a snapshot has recorded the replacement.
+    /// Saves the replacement identity. Call this once a snapshot has recorded the replacement.
     pub(crate) fn keep(&self) {
         let mut unkept = self.0.lock();
         let Some((directory, identity)) = &*unkept else { return };
@@ -96,7 +96,7 @@ fn parse(seed: Vec<u8>, directory: &Path) -> Result<NodeIdentity, StartError> {
 /// Checks a data directory as a start would, except for its records. It changes nothing, so the node may be running.
 ///
 /// # Errors
-/// What a start would say.
+/// The error that a start would fail with.
 pub fn examine(path: &Path) -> Result<Examined, StartError> {
     let examined = storage::examine(path)?;
     if examined == Examined::Begun {
@@ -114,7 +114,7 @@ pub fn examine(path: &Path) -> Result<Examined, StartError> {
     Ok(examined)
 }
 
-/// The id in a data directory, if it has a readable one. Changes nothing.
+/// Returns the node id in a data directory, if it has a readable one. Changes nothing.
 pub(crate) fn examine_id(path: &Path) -> Option<NodeId> {
     Some(parse(storage::read_blob(path, IDENTITY_BLOB).ok()??, path).ok()?.node_id())
 }
@@ -135,8 +135,8 @@ mod tests {
         Ok(identified.identity)
     }
 
-    /// A first start that ends behind any of its steps leaves a directory that can be started; one that
-    /// lacks a file of an earlier step is refused.
+    /// A first start that is interrupted after any step leaves a usable directory. A directory that lacks an earlier
+    /// step's file is refused.
     #[test]
     fn a_first_start_that_is_cut_short() {
         let folder = tempfile::tempdir().unwrap();
@@ -155,7 +155,7 @@ mod tests {
                 fs::copy(whole.join(name), part.join(name)).unwrap();
             }
             if names.contains(&"journal.blob") {
-                // The last step is to write that there is a segment.
+                // Use the file as it was before the last step, which records that a segment exists.
                 fs::write(part.join("journal.blob"), &mark).unwrap();
             }
             examine(&part).map(drop).and_then(|()| begin(&part, &fresh))

@@ -1,7 +1,9 @@
-//! The large writes that are on their way to a peer outside a transfer: those of many small cells, and all below level 25.
+//! Tracks the large writes that are in flight to a peer outside a transfer: writes of many small cells, and all large
+//! writes below wire level 25.
 //!
-//! On a narrow link one takes many gossip rounds, and each of them finds it missing. A delta whose first chunk has
-//! another copy is therefore dropped, as any step of a round may be. Its other writes come in a later round.
+//! On a slow link such a write takes many gossip rounds to arrive, and each round finds it missing. So a delta is
+//! dropped if its first chunk repeats a write in flight. That is safe, as any message of a round may be lost. The
+//! delta's other writes come in a later round.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
@@ -17,7 +19,7 @@ use crate::protocol::wire::boundary::PUSH_BYTES_MAX;
 #[derive(Default)]
 pub(crate) struct InFlight(Mutex<HashMap<(NodeId, ShardId, Dot), Weak<Bytes>>>);
 
-/// A frame, which the link drops when it is acknowledged or given up.
+/// A frame whose lifetime is tracked. The link drops it once it is acknowledged or abandoned.
 struct Tracked(Arc<Bytes>);
 
 impl AsRef<[u8]> for Tracked {
@@ -27,7 +29,7 @@ impl AsRef<[u8]> for Tracked {
 }
 
 impl InFlight {
-    /// The frame to send for `envelope`, unless it would be another copy.
+    /// Returns the frame to send for `envelope`, or `None` if it repeats a large write in flight.
     #[inline]
     pub(super) fn admit(&self, peer: NodeId, envelope: &Envelope, frame: Bytes) -> Option<Bytes> {
         let (writes, may_drop) = match &envelope.message {
@@ -49,7 +51,7 @@ impl InFlight {
         Some(Bytes::from_owner(Tracked(frame)))
     }
 
-    /// A closed connection may keep its frames for a while.
+    /// Forgets a peer's frames, because a closed connection may keep them alive for a while.
     pub(crate) fn unlinked(&self, peer: NodeId) {
         self.0.lock().retain(|(to, ..), _| *to != peer);
     }

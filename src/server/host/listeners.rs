@@ -1,4 +1,4 @@
-//! The subscribers at this node to published messages and to changes of keys.
+//! This node's subscribers to pub/sub messages and to key changes.
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -34,7 +34,7 @@ impl Listeners {
         listener
     }
 
-    /// Whether any listener wants to be told of changes.
+    /// Whether any listener subscribes to key changes.
     pub(crate) fn hear_changes(&self) -> bool {
         self.all().iter().any(|it| it.hears_changes.load(Ordering::Acquire))
     }

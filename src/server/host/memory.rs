@@ -1,6 +1,6 @@
-//! A node's memory budget: its limit, its eviction policy and what its replicas use.
+//! A node's memory budget: its limit, its eviction policy and its replicas' usage.
 //!
-//! A replica learns what the others use when it is entered, and publishes its own usage with each output.
+//! A replica reads the others' usage when it is locked, and publishes its own with each output.
 
 use std::sync::OnceLock;
 use std::sync::atomic::AtomicBool;
@@ -12,7 +12,7 @@ use crate::protocol::lifecycle::budget::Budget;
 #[derive(Default)]
 pub(crate) struct Memory {
     budget: Mutex<Budget>,
-    /// Copies of what the budget says, for the paths that have nothing to do.
+    /// This flag and the next cache the budget's state, so that the fast paths need no lock.
     is_limited: AtomicBool,
     is_due: AtomicBool,
     evict: OnceLock<Box<dyn Fn() + Send + Sync>>,
@@ -39,18 +39,18 @@ impl Memory {
         self.is_limited().then(|| self.budget().limit)?
     }
 
-    /// Whether the node is over its target.
+    /// Whether memory use is above the eviction target.
     #[inline]
     pub(crate) fn is_due(&self) -> bool {
         self.is_due.load(Relaxed)
     }
 
-    /// Names what [`Self::relieve`] calls.
+    /// Sets the callback with which [`Self::relieve`] evicts keys.
     pub(crate) fn evict_with(&self, evict: impl Fn() + Send + Sync + 'static) {
         self.evict.get_or_init(|| Box::new(evict));
     }
 
-    /// Evicts if the node is over its target. The caller has just left a data replica.
+    /// Evicts keys if memory use is above the target. The caller has just unlocked a data replica.
     #[inline]
     pub(crate) fn relieve(&self) {
         if self.is_due() {

@@ -1,7 +1,8 @@
-//! The host: what a node has once, however many shards it holds.
+//! The host: the state that exists once per node, however many shards the node holds.
 //!
-//! It owns the identity, the configuration, the memory budget, the clock, the links, failure detection, calls to
-//! other servers, pub/sub listeners, the queues of watches, the records of conflicts and the counters. It holds no replica and takes no shard's lock.
+//! It owns the identity, the configuration, the memory budget, the clock, the links, failure detection, calls to other
+//! servers, pub/sub listeners, the queues of watches, the conflict records and the counters. It holds no replica and
+//! takes no shard's lock.
 
 pub(crate) mod addresses;
 pub(super) mod aside;
@@ -49,11 +50,11 @@ use crate::protocol::transfer::Transfers;
 use crate::protocol::version::VersionVector;
 use crate::protocol::wire::level::Levels;
 
-/// A comparison's view of a node's data replicas. It is called with the shard locked.
+/// Observes a node's data replicas for an attached comparison (`compare --attach`). Called with the shard locked.
 pub(crate) trait Recording: Send + Sync {
     fn event(&self, now: Time, event: &Event);
 
-    /// Takes a shard's version vector after each input.
+    /// Receives a shard's version vector after each input.
     fn vector(&self, now: Time, shard: ShardId, vector: &VersionVector);
 }
 
@@ -63,7 +64,7 @@ pub(crate) struct Host {
     pub(crate) id: NodeId,
     /// How the cluster is partitioned, if it is.
     pub(crate) layout: Option<Layout>,
-    /// How writes travel, unless an attached comparison says otherwise.
+    /// The gossip overlay, unless an attached comparison overrides it.
     pub(crate) overlay: Overlay,
     /// The wire levels that this node speaks.
     pub(crate) levels: Levels,
@@ -83,7 +84,7 @@ pub(crate) struct Host {
     pub(crate) in_flight: in_flight::InFlight,
     pub(crate) transfers: Transfers,
     calls: Calls,
-    /// Is told the events while an attached comparison measures.
+    /// Receives the events while an attached comparison measures.
     recorder: Mutex<Option<Arc<dyn Recording>>>,
     is_recording: AtomicBool,
     damaged: Damaged,
@@ -92,7 +93,7 @@ pub(crate) struct Host {
 }
 
 impl Host {
-    /// A host without links yet, whose clock counts from `epoch`.
+    /// Creates a host without links, whose clock counts from `epoch`.
     pub(crate) fn new(
         config: NodeConfig,
         layout: Option<Layout>,
@@ -131,24 +132,24 @@ impl Host {
         Ok(host)
     }
 
-    /// Sets `--max-memory`. The replicas learn it when they are entered.
+    /// Sets `--max-memory`. Each replica picks it up when it is next locked.
     pub(crate) fn limit_memory(&self, limit: Option<usize>) {
         self.memory.change(|budget| budget.limit = limit);
         self.transfers.limit_memory(limit);
     }
 
-    /// The links. Only the start of a node runs before there are any.
+    /// Returns the links. Panics before the socket is bound, when only the node's start-up code runs.
     pub(crate) fn net(&self) -> &Net {
         self.net.get().expect("set before the node is handed out")
     }
 
-    /// How keys map to shards. An unpartitioned cluster has one shard.
+    /// Returns how keys map to shards. An unpartitioned cluster has one shard.
     #[inline]
     pub(crate) fn shards(&self) -> Layout {
         self.layout.unwrap_or(Layout::ONE)
     }
 
-    /// The clock, in a form that can be sent.
+    /// Returns the node's clock as a duration, which can be sent to peers.
     pub(crate) fn uptime(&self) -> Duration {
         self.now().since(Time::START)
     }
@@ -158,12 +159,12 @@ impl Host {
         since(self.epoch)
     }
 
-    /// When the clock shows `nanos`; `None` for [`NEVER`].
+    /// Converts `nanos` on the node's clock to an instant. Returns `None` for [`NEVER`].
     pub(crate) fn instant(&self, nanos: u64) -> Option<Instant> {
         self.epoch.checked_add(Duration::from_nanos(nanos)).filter(|_| nanos != NEVER)
     }
 
-    /// Whether the node is not closed, leaving or giving way to a twin.
+    /// Whether the node is not closed, leaving, or stopping because another node has its identity.
     #[inline]
     pub(crate) fn is_serving(&self) -> bool {
         !self.stopping.has_begun() && !self.is_closed()
@@ -226,18 +227,18 @@ impl Host {
     }
 }
 
-/// The time on a clock that showed zero at `epoch`.
+/// Returns the time on a clock that started at `epoch`.
 fn since(epoch: Instant) -> Time {
     Time::from_nanos(u64::try_from(epoch.elapsed().as_nanos()).unwrap_or(NEVER))
 }
 
-/// The time by which TTLs are judged.
+/// Returns the wall-clock time against which TTLs are checked.
 pub(crate) fn wall() -> WallTime {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     WallTime(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
 }
 
-/// The time and a random seed, for a task.
+/// Returns the current time and a random seed, for a task.
 pub(crate) fn moment() -> Moment {
     Moment { wall: wall(), dice: fastrand::u64(..) }
 }

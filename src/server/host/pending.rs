@@ -1,4 +1,4 @@
-//! Delivers outcomes that come later, by token.
+//! Delivers deferred outcomes by token.
 //!
 //! A future waits at its own [`Mailbox`]. A listener with many clients uses [`Answers`]: one callback for all.
 
@@ -34,7 +34,7 @@ struct Taker {
     handed_out: Arc<AtomicU64>,
 }
 
-/// Hands out tokens for requests that the shard answers later, and takes those answers.
+/// Issues tokens for requests that the shard answers later, and passes those answers to a callback.
 pub struct Answers {
     first: u64,
     next: Arc<AtomicU64>,
@@ -43,7 +43,7 @@ pub struct Answers {
 }
 
 impl Answers {
-    /// A token that was never used before.
+    /// Returns a token that was never used before.
     pub fn token(&self) -> Token {
         Token(self.first + self.next.fetch_add(1, Ordering::Relaxed))
     }
@@ -62,7 +62,7 @@ pub(crate) struct Mailboxes<T> {
     open: Mutex<BTreeMap<Token, Sender<T>>>,
 }
 
-/// Receives what is sent to its token, until it is dropped.
+/// Receives the messages sent to its token, until it is dropped.
 pub(crate) struct Mailbox<'a, T> {
     all: &'a Mailboxes<T>,
     pub(crate) token: Token,
@@ -71,12 +71,12 @@ pub(crate) struct Mailbox<'a, T> {
 }
 
 impl Pending {
-    /// A mailbox for one outcome.
+    /// Opens a mailbox for one outcome.
     pub(crate) fn open(&self) -> Mailbox<'_, Outcome> {
         self.futures.open(1)
     }
 
-    /// Hands an outcome to whoever waits for it; nobody waits for a late one.
+    /// Delivers an outcome to its token's mailbox or callback. Drops it if that is gone.
     pub(crate) fn answer(&self, token: Token, outcome: Outcome) {
         let Some(place) = (token.0 >> TAKER_SHIFT).checked_sub(1) else {
             return self.futures.send(token, outcome);
@@ -88,14 +88,14 @@ impl Pending {
         }
     }
 
-    /// Has `take` called with the outcomes for the result's tokens, and `waker` woken once for all that come together.
+    /// Registers `take` for the outcomes of the returned handle's tokens. `waker` is woken once per batch of outcomes.
     pub(crate) fn taker(
         &self,
         take: Box<dyn Fn(Token, Outcome) + Send + Sync>,
         waker: Waker,
     ) -> Arc<Answers> {
         let mut takers = self.takers.write();
-        // The place of one that has gone is free, but its tokens are not used again.
+        // Reuse the slot of a dropped handle. Its counter continues, so no token is reused.
         let free = takers.iter().position(|taker| taker.answers.strong_count() == 0);
         let place = free.unwrap_or_else(|| {
             takers.push(Taker { answers: Weak::new(), handed_out: Arc::default() });
@@ -117,7 +117,7 @@ impl<T> Default for Mailboxes<T> {
 }
 
 impl<T> Mailboxes<T> {
-    /// A mailbox with room for so many messages, which is allocated at once.
+    /// Opens a mailbox for up to `room` messages. Its buffer is allocated at once.
     pub(crate) fn open(&self, room: usize) -> Mailbox<'_, T> {
         let token = Token(self.next.fetch_add(1, Ordering::Relaxed));
         let (sender, receiver) = channel::bounded(room);
@@ -125,7 +125,7 @@ impl<T> Mailboxes<T> {
         Mailbox { all: self, token, opened: Instant::now(), receiver }
     }
 
-    /// Drops the message if its mailbox is gone or full.
+    /// Sends a message to a mailbox, or drops it if the mailbox is gone or full.
     pub(crate) fn send(&self, token: Token, message: T) {
         if let Some(sender) = self.open.lock().get(&token) {
             let _ = sender.try_send(message);
@@ -134,7 +134,7 @@ impl<T> Mailboxes<T> {
 }
 
 impl<T> Mailbox<'_, T> {
-    /// The next message, if it is there or comes in time.
+    /// Returns the next message, or `None` if none arrives before `until`.
     pub(crate) async fn receive(&self, until: Instant) -> Option<T> {
         let left = until.saturating_duration_since(Instant::now());
         timeout(left, self.receiver.recv()).await.ok()?.ok()
@@ -152,7 +152,7 @@ mod tests {
     use super::*;
     use crate::protocol::operation::Answer;
 
-    /// Answers go to whoever handed out the token, and to nobody once that one has gone.
+    /// An outcome goes to the callback whose handle issued its token, and is dropped once that handle is gone.
     #[test]
     fn answers_find_their_taker() {
         let pending = Pending::default();
@@ -175,7 +175,7 @@ mod tests {
         pending.answer(pending.open().token, Outcome::answered(Answer::Ok));
         pending.answer(one, Outcome::answered(Answer::Ok));
         assert_eq!(taken.lock().len(), 3);
-        // Its place is taken over, its tokens are not.
+        // A new handle reuses the slot, but not the tokens.
         let third = taker("third");
         let four = third.token();
         assert!(!tokens.contains(&four));

@@ -22,7 +22,7 @@ const SCRATCH_BYTES_MAX: usize = 64 << 10;
 /// A longer routed message gets a stream of its own, so that votes do not wait behind it.
 const URGENT_BYTES_MAX: usize = 1 << 20;
 
-/// How long a stopping node lets peers fetch what it has offered, as it does for queued pushes.
+/// How long a stopping node lets peers fetch the transfers that it has offered. Queued pushes get the same time.
 const DRAIN_MAX: Duration = Duration::from_secs(1);
 
 impl Host {
@@ -36,7 +36,7 @@ impl Host {
         );
     }
 
-    /// Tells the transfers of a new link.
+    /// Registers a new link with `Transfers`.
     pub(in crate::server) fn note_link(&self, net: &Net, peer: NodeId, round_trip: Duration) {
         let level = net.level(peer).unwrap_or_default();
         let is_direct = net.joins_ports(peer);
@@ -63,7 +63,7 @@ impl Host {
         }
     }
 
-    /// The offer of a routed message, unless it has to be sent whole.
+    /// Returns the frame that offers a routed message as a transfer, or `None` if the message must be sent whole.
     pub(in crate::server) fn offer(&self, to: NodeId, cutter: Cutter<'_>) -> Option<Bytes> {
         self.net.get()?.level(to).filter(|level| *level >= LEVEL_0_6)?;
         Some(self.transfers.offer(self.now(), to, &self.transfers.outline(cutter))?.0)
@@ -82,7 +82,8 @@ impl Host {
         self.send_on(to, link, None, &[], envelope);
     }
 
-    /// A shard's message has a `lane`, and may travel as a transfer.
+    /// Encodes a message and queues it for each peer. Only a shard's message has a `lane`, and may travel as a
+    /// transfer.
     fn send_on(
         &self,
         to: &[NodeId],
@@ -118,7 +119,7 @@ impl Host {
             let Some((bytes, frame)) = frame.map(|it| (it.len(), it)) else { continue };
             match net.send(*peer, link, frame) {
                 Queued::Queued => self.sent.count(kind, bytes),
-                // A push that finds no room is made good by a round.
+                // A later round repairs a dropped push.
                 Queued::QueueFull => self.sent.count_dropped(),
                 Queued::NotConnected => {}
             }
@@ -156,14 +157,14 @@ pub(super) fn wrap(message: Message) -> Envelope {
 }
 
 thread_local! {
-    /// Where the messages of this thread are encoded.
+    /// This thread's buffer for encoding messages.
     static SCRATCH: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
 }
 
-/// A message as a frame.
+/// Encodes a message as a frame.
 ///
-/// It takes no more memory than it has bytes, as it may wait in queues that are bounded by these: a buffer of the
-/// length that a message may have at most is about twice as long for a small push.
+/// The frame has no spare capacity, because it may wait in queues that count only its length. For a small push, a
+/// buffer sized by the message's upper estimate would be about twice as long.
 fn frame(envelope: &Envelope) -> Bytes {
     SCRATCH.with_borrow_mut(|scratch| {
         codec::encode_into(envelope, scratch);
@@ -178,7 +179,6 @@ fn frame(envelope: &Envelope) -> Bytes {
 mod tests {
     use super::*;
 
-    /// A frame has no room beyond its bytes.
     #[test]
     fn a_frame_takes_what_it_is_long() {
         let envelope = wrap(Message::Members { members: Vec::new() });

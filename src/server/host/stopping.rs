@@ -1,5 +1,5 @@
-//! The two reasons for which a running node stops taking writes, and tells its owner to close it: it leaves the
-//! cluster, or an older node has its identity (`net::twins`).
+//! Tracks why a running node stops accepting writes and asks its owner to close it. Either it is leaving the cluster,
+//! or an older node has the same identity (`net::twins`).
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,14 +9,14 @@ use event_listener::Event as Signal;
 use crate::net::wait::until;
 use crate::server::config::NodeConfig;
 
-/// Why a node stopped for a duplicate of its identity.
+/// The node stopped because another node has the same identity.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error(
     "this node is stopping: {why}. What to do: {remedy}. Two nodes cannot share an identity: to \
      add a node, start it with an empty directory, and it syncs from its peers"
 )]
 pub struct GaveWay {
-    /// Who has the same identity.
+    /// Describes the other node.
     pub why: String,
     /// What to do about it.
     pub remedy: String,
@@ -37,7 +37,7 @@ impl Stopping {
         self.is_leaving() || self.twin.get().is_some()
     }
 
-    /// Why clients' writes are refused.
+    /// Returns why clients' writes are refused, if they are.
     pub(crate) fn refusal(&self) -> Option<String> {
         match self.is_leaving() {
             true => Some("the node is leaving the cluster".to_owned()),
@@ -51,7 +51,7 @@ impl Stopping {
         self.is_leaving.load(Ordering::Acquire)
     }
 
-    /// Returns false if the node is leaving already.
+    /// Marks the node as leaving. Returns false if it is leaving already.
     pub(crate) fn begin_leave(&self) -> bool {
         !self.is_leaving.swap(true, Ordering::AcqRel)
     }
@@ -70,13 +70,13 @@ impl Stopping {
         until(&self.changed, || self.has_left.load(Ordering::Acquire)).await;
     }
 
-    /// Another node stays in place of this one. The first reason is kept.
+    /// Marks the node as stopping because another node has its identity. The first reason is kept.
     pub(crate) fn give_way(&self, why: String) {
         self.twin.get_or_init(|| why);
         self.changed.notify(usize::MAX);
     }
 
-    /// Waits until the node has to give way.
+    /// Waits until the node must stop because another node has its identity.
     pub(crate) async fn gave_way(&self, config: &NodeConfig) -> GaveWay {
         until(&self.changed, || self.twin.get().is_some()).await;
         let why = self.twin.get().cloned().unwrap_or_default();

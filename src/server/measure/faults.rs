@@ -24,7 +24,7 @@ pub enum FaultError {
     /// The loss is not a probability.
     #[error("a loss of {0} is out of range: give 0 to 1 (0 % to 100 %)")]
     LossOutOfRange(f64),
-    /// The id is not that of another member.
+    /// No other member has this id.
     #[error("{0} is not a peer of this node: `quorumor members` lists them")]
     UnknownPeer(NodeId),
 }

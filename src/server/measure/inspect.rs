@@ -1,4 +1,4 @@
-//! What a node holds for a key, and the conflicts that it has seen, as text.
+//! Renders a node's copy of a key, and its conflict records, as text for the dashboard and the CLI.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ const PREVIEW_ELEMENTS_MAX: u16 = 10;
 /// The most losers of one key that are listed.
 const CONFLICTS_MAX: usize = 50;
 
-/// A key, or one field of it, at a replica.
+/// Inspects a key, or one field of it, at a replica.
 pub(super) fn key(replica: &Replica, key: &[u8], field: Option<&[u8]>) -> Inspection {
     let (now, moment, guard) = (replica.host.now(), moment(), replica.lock());
     let shard = guard.shard();
@@ -39,7 +39,7 @@ pub(super) fn key(replica: &Replica, key: &[u8], field: Option<&[u8]>) -> Inspec
     Inspection { kind: why.kind.to_owned(), preview, truncated, winner, losers, fingerprint }
 }
 
-/// A node's latest conflicts, for a member below wire level 26.
+/// Returns a node's latest conflicts, in the form for members below wire level 26.
 pub(super) fn conflicts(replicas: &Replicas) -> Vec<Conflict> {
     let RecordsPage { records, now, .. } = conflicts::page(replicas, &RecordsQuery::LATEST);
     let conflict = |Record { key, winner, loser, at, .. }| Conflict {
@@ -52,7 +52,7 @@ pub(super) fn conflicts(replicas: &Replicas) -> Vec<Conflict> {
     records.into_iter().map(conflict).collect()
 }
 
-/// The operation that reads the start of a key of this type.
+/// Returns the operation that reads a preview of a key of this type.
 fn preview_read<'a>(kind: &str, key: &'a [u8], field: Option<&'a [u8]>) -> Option<Operation<'a>> {
     let key = Argument(key);
     let part = Part { cursor: 0, count: PREVIEW_ELEMENTS_MAX.into(), pattern: None };
@@ -69,7 +69,7 @@ fn preview_read<'a>(kind: &str, key: &'a [u8], field: Option<&'a [u8]>) -> Optio
     })
 }
 
-/// The answer to [`preview_read`] as text, and whether anything is left out.
+/// Returns the answer to [`preview_read`] as text, and whether it is truncated.
 fn preview(kind: &str, answer: Answer) -> (String, bool) {
     let (elements, has_more) = match &answer {
         Answer::Array(all) => match all.as_slice() {
@@ -96,7 +96,7 @@ fn preview(kind: &str, answer: Answer) -> (String, bool) {
     (text, is_cut || has_more)
 }
 
-/// The start of `bytes` as text, and whether there were more.
+/// Returns the start of `bytes` as text, and whether it is truncated.
 fn escaped(bytes: &[u8]) -> (String, bool) {
     let shown = bytes.get(..PREVIEW_BYTES_MAX).unwrap_or(bytes);
     (crate::text::lossless(shown), shown.len() < bytes.len())

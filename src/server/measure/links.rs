@@ -18,13 +18,13 @@ const ECHO_PATIENCE: Duration = Duration::from_millis(500);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The measurement that last had this node to itself, and until when; `None` once it has released the node.
-/// Two at once would halve each other's rates.
+/// The id of the last measurement to reserve this node, and when its reservation ends (`None` once released).
+/// Reservations are exclusive, because two measurements at once would halve each other's rates.
 #[derive(Default)]
 pub(super) struct Reservation(Mutex<(u64, Option<Instant>)>);
 
 impl Reservation {
-    /// Reserves the node for measurement `id`, unless another one has it.
+    /// Reserves the node for measurement `id`, unless another one holds it. A zero `time` releases it.
     pub(super) fn take(&self, id: u64, time: Duration) -> Result<(), Refusal> {
         let (mut held, now) = (self.0.lock(), Instant::now());
         match *held {
@@ -74,7 +74,7 @@ pub(super) async fn ping(
     Ok(Outcome::Echoes(all))
 }
 
-/// The bytes per second that a peer delivers.
+/// Measures the throughput from a peer, in bytes per second.
 pub(super) async fn fetch(host: &Host, peer: NodeId, time: Duration) -> Option<f32> {
     let budget = Budget { bytes: u32::MAX as usize, time: time.min(Budget::TIME_MAX) };
     host.send_packets(vec![host.transfers.ask_padding(host.now(), peer, budget)?]);

@@ -1,6 +1,6 @@
-//! What is asked of a node to watch and measure its cluster.
+//! Serves the requests with which tools observe and measure a cluster.
 //!
-//! - `probes`, `phase`: its part in `compare --attach`.
+//! - `probes`, `phase`: a node's part in `compare --attach`.
 //! - `links`: its part in `link test`.
 //! - `snapshot`, `inspect`, `faults`: its part in the dashboard and in FaceTwit, which [`serve`] carries out.
 
@@ -25,7 +25,8 @@ use crate::protocol::id::ShardId;
 use crate::protocol::model::level::{LEVEL_0_6, LEVEL_0_9};
 use crate::protocol::operation::Operation;
 
-/// Carries out a command. Those about one shard go to this node's replica of `shard`, or else to its home replica.
+/// Carries out a command. A command about one shard goes to this node's replica of `shard`, or to its home replica if
+/// none is given.
 pub(crate) async fn serve(
     admin: &Admin,
     shard: Option<ShardId>,

@@ -1,4 +1,5 @@
-//! Issues one node's probe operations on schedule and records what happens to the probe keys.
+//! Runs one *phase* of `compare --attach` at one node: a planned workload of reads and writes on dedicated *probe
+//! keys*. It issues the operations on schedule, and records when writes are acknowledged and become visible.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -28,10 +29,10 @@ use crate::server::rpc::probe::{
 };
 use crate::task;
 
-/// Further operations wait for a reply first, which the report shows as issue lag.
+/// The most operations in flight. Further ones wait for a reply first, which the report shows as issue lag.
 const IN_FLIGHT_MAX: usize = 512;
 
-/// How long a writer waits for further copies. Cleanup waits for it in turn.
+/// How long a write waits for its copies on peers. Cleanup may have to wait as long for that write.
 const COPIES_TIME: Duration = Duration::from_secs(5);
 
 /// How soon a waiting schedule notices that it was cancelled.
@@ -60,7 +61,7 @@ async fn execute_as(
     admin.requests.submit(client, &task).await
 }
 
-/// The keys of a session.
+/// The probe keys of a measurement session.
 #[derive(Clone)]
 pub(super) struct ProbeKeys {
     database: Database,
@@ -111,7 +112,7 @@ pub(super) struct Phase {
     value_bytes: usize,
     /// How long each answered read took.
     pub(super) waits: Mutex<Vec<Duration>>,
-    /// How many further copies a writer waits for, if the phase has a variation.
+    /// How many copies on peers a write waits for. `None` unless the plan has a `variation` of the node's settings.
     copies: Option<usize>,
     steps: Mutex<Option<Vec<Step>>>,
     pending: AtomicUsize,
@@ -182,7 +183,7 @@ impl Phase {
         }
     }
 
-    /// Waits until an operation is due and has room. Returns false if the phase ended first.
+    /// Waits until an operation is due and within the in-flight limit. Returns false if the phase ended first.
     async fn wait(&self, host: &Host, due: Duration, in_flight: &AtomicUsize) -> bool {
         while !self.cancelled.load(Ordering::SeqCst) && !host.is_closed() {
             let pause = match due.checked_sub(host.uptime()) {
@@ -230,7 +231,7 @@ impl Phase {
         self.writes.lock().clone()
     }
 
-    /// When each of `writes` arrived, for those whose shard this node serves.
+    /// Returns the index and arrival time of each of `writes` whose shard this node serves.
     pub(super) fn received(
         &self,
         admin: &Admin,
@@ -311,6 +312,7 @@ impl Recording for Phase {
     }
 }
 
+/// Returns the total messages and bytes that this node has sent.
 fn sent(host: &Host) -> (u64, u64) {
     host.sent
         .counts()

@@ -1,9 +1,9 @@
-//! The lease of a measurement session, and undoing the session when the lease ends.
+//! A node's side of a `compare --attach` session: holds its lease, and undoes its changes when the lease ends.
 //!
-//! Every node cleans up by itself, so no single process has to survive. Before its first probe a node
-//! writes the session's terms to a marker key, and resumes the lease if it finds that key after a restart.
-//! Deletions replicate, so a node that may only have dropped out of a running session deletes nothing.
-//! A TTL on the probe keys would change the measured write and depend on the wall clocks.
+//! Every node cleans up by itself, so no single process has to survive. Before its first probe write, a node stores the
+//! session's terms in a marker key, and resumes the lease if it finds that key after a restart. Deletions replicate, so
+//! a node deletes nothing while the session may still be running without it. A TTL on the probe keys is no alternative:
+//! it would change the measured write and depend on the wall clocks.
 //!
 //! The probe keys and the marker are in [`Database::PROBES`], which clients never see. Below wire level 26 they are in
 //! database 0.
@@ -63,7 +63,8 @@ struct Session {
     terms: Terms,
     /// When the lease ends; `None` once it has ended, which is final.
     expires: Mutex<Option<Instant>>,
-    /// When the session was last known to run, or this node to be cut off from it; `None` once it is closed.
+    /// The last time that the session was known to be running, or that this node was cut off from it. `None` once it is
+    /// closed.
     heard: Mutex<Option<Instant>>,
     in_flight: Arc<AtomicUsize>,
     /// Whether an operator has chosen a mode during the session.
@@ -81,7 +82,7 @@ impl Probes {
         if let Some((database, (id, mut terms))) =
             admin.replicas.of_key(MARKER).and_then(|it| stored_marker(&it))
         {
-            // A backup can carry the marker into another cluster, whose mode is not this session's to change.
+            // A backup can carry the marker into another cluster, whose mode this session must not change.
             let is_ours = home.lock().shard().members().any(|(node, _)| node == terms.coordinator);
             terms.restore = terms.restore.filter(|_| is_ours);
             if let Err(error) = probes.begin(id, database, terms) {
@@ -174,7 +175,7 @@ impl Probes {
             return Err(Refusal::Failed(UPGRADING.to_owned()));
         }
         self.reservation.take(id, Duration::ZERO)?;
-        // A new comparison shows that the one from which this node dropped out is over.
+        // A new comparison proves that the previous one, whose lease expired here, is over.
         let ended = self.session.lock().clone().filter(|it| it.has_ended());
         if let Some(session) = ended {
             session.close();
@@ -282,7 +283,8 @@ impl Session {
         !responses.iter().any(|it| matches!(it, Some((Response::Probe(Ok(_)), _))))
     }
 
-    /// Sleeps, and notes if the node was suspended or cut off meanwhile.
+    /// Sleeps. If the node was suspended or cut off meanwhile, postpones the cleanup, since the session may still be
+    /// running.
     async fn pause(&self, probes: &Weak<Probes>, time: Duration) {
         let began = Instant::now();
         task::sleep(time).await;
@@ -349,8 +351,9 @@ impl Session {
         if let Some((mode, epoch)) = self.terms.restore {
             let now = describe(admin).await;
             now.unready.map_or(Ok(()), Err)?;
-            // Otherwise the mode was restored, or an operator has chosen one since. An aborted switch
-            // to strong mode uses up epochs, so that case goes by the last strong one.
+            // Switch back only if the session's switch is still the latest. Otherwise the mode was restored, or an
+            // operator has chosen one since. An aborted switch to strong mode uses up epochs, so that case compares the
+            // last strong epoch.
             let last_strong = admin.replicas.home.lock().shard().last_strong_epoch().map(|it| it.0);
             let is_switched = match mode {
                 // One shard's aborted attempt uses up epochs. The marker stays until the mode is restored.
@@ -384,7 +387,7 @@ impl Session {
         outcome.checked().map(drop).map_err(|why| format!("cannot delete the probe keys: {why}"))
     }
 
-    /// The marker's value, which is empty if the key has another type.
+    /// Reads the marker's value, which is empty if the key has another type.
     async fn marker(&self, admin: &Admin) -> Result<Option<Vec<u8>>, String> {
         let get = Operation::Text(Text::Get(Argument(MARKER)));
         match execute(admin, self.database, get).await.answer {
@@ -406,7 +409,7 @@ impl Session {
     }
 }
 
-/// Applies a phase's settings to every data replica. What the phase leaves open is as the node was started.
+/// Applies a phase's settings to every data replica. Settings that the phase omits revert to the node's configuration.
 fn retune(admin: &Admin, spreading: Option<(Strategy, bool)>, variation: &Variation, trace: bool) {
     let config = &admin.host.config;
     let (strategy, eager) = spreading.unwrap_or((config.strategy, config.eager));
@@ -419,7 +422,7 @@ fn retune(admin: &Admin, spreading: Option<(Strategy, bool)>, variation: &Variat
     }
 }
 
-/// All replicas of a node share one journal.
+/// Returns the sync statistics of the journal, which all replicas of a node share.
 fn syncs(home: &Replica) -> Syncs {
     let Some(durable) = &home.durable else { return Syncs::default() };
     let (count, time) = durable.journal.syncs();

@@ -1,4 +1,4 @@
-//! One member's state at an instant, without keys or values.
+//! Captures one member's current state for the dashboard, without keys or values.
 
 use crate::protocol::model::level::{LEVEL_0_5, LEVEL_0_6};
 use crate::protocol::stability::Reason;
@@ -8,7 +8,7 @@ use crate::server::replica::list::Replicas;
 use crate::server::replica::{Replica, advice};
 use crate::server::rpc::member::{NOT_ARRIVED, ReplicaSnapshot, Snapshot};
 
-/// The state of this node.
+/// Returns the state of this node.
 pub(super) fn of(admin: &Admin) -> Snapshot {
     let replicas = &admin.replicas;
     let (home, host) = (&replicas.home, &replicas.home.host);

@@ -1,4 +1,4 @@
-//! Opens the links, and passes what happens on them to the part that it concerns.
+//! Opens the links, and dispatches their events and frames to the node's parts.
 
 use std::sync::Arc;
 
@@ -51,11 +51,11 @@ impl Parts {
         if let Some(secret) = config.secret.as_ref().filter(|_| config.discovery) {
             net.discover(secret);
         }
-        // A profile describes the links that an experiment is to have.
+        // No relayed links under emulation: an experiment must have only the links of its profile.
         if config.emulation.is_none() {
             net.relay();
         }
-        // Set once, here.
+        // This cannot fail, because nothing else sets it.
         let _ = host.net.set(net);
         let weak = Arc::downgrade(self);
         host.serve_with(Box::new(move |request| Some(Box::pin(weak.upgrade()?.serve(request)))));
@@ -70,7 +70,7 @@ impl Parts {
     fn link_event(self: Arc<Self>, net: &Net, event: NetEvent) {
         let Admin { host, replicas, requests, .. } = &*self.admin;
         match event {
-            // The links have logged it.
+            // The network layer has already logged the refusal.
             NetEvent::Refused { .. } => {}
             NetEvent::GivesWay { why } => host.stopping.give_way(why),
             NetEvent::Up { peer, name, round_trip, .. } => {
@@ -120,7 +120,7 @@ impl Parts {
         host.send_packets(send);
         for message in arrived {
             let (from, bytes) = (message.from, message.bytes());
-            // A voter would ask for a slot again if later ones passed it.
+            // Log messages are never offloaded: a voter would request a slot again if later ones overtook it.
             if message.kind == Kind::Log || bytes <= aside::LARGE_BYTES {
                 self.receive(net, from, &message.restore());
             } else {

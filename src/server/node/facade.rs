@@ -27,34 +27,34 @@ use crate::server::replica::ask::Agreement;
 use crate::storage::Stopped;
 
 impl Node {
-    /// The node's id.
+    /// Returns the node's id.
     pub fn id(&self) -> NodeId {
         self.host().id
     }
 
-    /// The node's name.
+    /// Returns the node's name.
     pub fn name(&self) -> &str {
         &self.config().name
     }
 
-    /// Its configuration.
+    /// Returns the node's configuration.
     #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
     pub fn config(&self) -> &NodeConfig {
         &self.host().config
     }
 
-    /// How its cluster is partitioned; `None` if every node holds everything.
+    /// Returns how the cluster is partitioned, or `None` if every node holds everything.
     #[inline]
     pub fn layout(&self) -> Option<Layout> {
         self.host().layout
     }
 
-    /// Where peers reach it.
+    /// Returns the address at which the node listens for peers.
     pub fn address(&self) -> SocketAddr {
         self.net().local_address()
     }
 
-    /// The time on its clock.
+    /// Returns the time on the node's monotonic clock.
     #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
     pub fn now(&self) -> Time {
         self.host().now()
@@ -71,20 +71,20 @@ impl Node {
         self.net().dial_host(host, port);
     }
 
-    /// How many messages and bytes it has sent, by kind.
+    /// Returns how many messages and bytes the node has sent, by kind.
     pub fn sent(&self) -> Vec<MessageCount> {
         self.host().sent.counts()
     }
 
-    /// Whether it is closed. Local reads still work then.
+    /// Whether the node is closed. Local reads still work then.
     pub fn is_closed(&self) -> bool {
         self.host().is_closed()
     }
 
-    /// How writes are ordered.
+    /// Returns the consistency mode.
     ///
-    /// A partitioned cluster counts as strong from the start of a switch to strong mode until all shards
-    /// have left it again.
+    /// A partitioned cluster counts as strong from the start of a switch to strong mode until all shards have left it
+    /// again.
     pub fn mode(&self) -> Mode {
         self.router().mode()
     }
@@ -114,21 +114,20 @@ impl Node {
         Some(self.admin().procedures.partitioned()?.status().await)
     }
 
-    /// Polls the live peers until all hold the same or `deadline` has come. Returns the last result.
+    /// Polls the live peers until all hold the same data, or until `deadline`. Returns the last result.
     ///
     /// A partitioned cluster agrees when the live replicas of every shard do. The hashes cover all shards then.
     pub async fn agreement(&self, deadline: Instant) -> Agreement {
         self.admin().procedures.agreement(deadline).await
     }
 
-    /// Says why this node is not ready; `None` if it serves correctly and the next node may be restarted.
+    /// Returns why this node is not ready, or `None` if it serves correctly and the next node may be restarted.
     ///
-    /// In strong mode this performs a linearizable read, because linked voters may have lost their votes.
-    /// A node that only waits for other members to start counts as ready, or a rolling start would never
-    /// get to them.
+    /// In strong mode this performs a linearizable read, because linked voters may have lost their votes. A node that
+    /// only waits for other members to start counts as ready, or a rolling start would never get to them.
     ///
-    /// A partitioned node is judged by its own replicas. After a start it also waits until missing copies
-    /// are restored.
+    /// A partitioned node's readiness depends on its own replicas. After a start it also waits until missing copies are
+    /// restored.
     pub async fn unready(&self) -> Option<String> {
         ready::unready(self.admin()).await
     }
@@ -142,13 +141,13 @@ impl Node {
         self.router().serving().iter().any(|it| it.state().is_behind() || it.is_resyncing())
     }
 
-    /// Waits until this node stops because it cannot read the replicated log; answers the reason
-    /// and what to do. Its data is kept and it refuses requests. The caller should close it.
+    /// Waits until this node halts because it cannot read the replicated log, and returns the reason and the remedy. A
+    /// halted node keeps its data and refuses requests. The caller should close it.
     pub async fn halted(&self) -> String {
         ready::halted(self.replicas()).await
     }
 
-    /// Why clients' writes are refused now, if they are.
+    /// Returns why clients' writes are refused now, if they are.
     pub fn refuses_writes(&self) -> Option<String> {
         self.home().refuses_growth()
     }
@@ -156,57 +155,57 @@ impl Node {
     /// Waits until this node's writes so far are durable. Returns at once without a data directory.
     ///
     /// # Errors
-    /// When the journal cannot make it durable, now or ever; the error says why.
+    /// If the journal has stopped, temporarily or permanently; the error says why.
     pub async fn synced(&self) -> Result<(), Stopped> {
         self.home().synced().await
     }
 
-    /// A warning about the voters or the redundancy of shards.
+    /// Returns a warning about the voters or the redundancy of shards, if one applies.
     pub fn warning(&self) -> Option<String> {
         self.admin().procedures.warning()
     }
 
-    /// Whether strong mode is stuck, because too few voters are up to remove one that is gone.
+    /// Whether strong mode is stuck because too few voters are up to remove a departed one.
     #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
     pub fn needs_who_is_gone(&self) -> bool {
         ready::needs_who_is_gone(self.admin())
     }
 
-    /// For whom the beginning of strong mode waits, and what to do, if this node answers no client until then.
-    /// In a partitioned cluster: what it waits for before it forms.
+    /// Describes the members that strong mode needs before it begins, and the remedy, if this node serves no client
+    /// until then. In a partitioned cluster, describes what the cluster needs to form.
     pub fn waits_to_begin(&self) -> Option<String> {
         self.admin().procedures.waits_to_begin()
     }
 
-    /// Who belongs to the cluster, this node first, the others by id.
+    /// Returns the cluster's members: this node first, the others by id.
     pub fn members(&self) -> Vec<MemberStatus> {
         self.admin().members.list()
     }
 
-    /// The one member that has this name, or whose id begins with these digits.
+    /// Finds the member with this name or id prefix.
     ///
     /// # Errors
-    /// When there is none, or more than one.
+    /// If no member matches, or more than one.
     pub fn member(&self, wanted: &str) -> Result<MemberStatus, MemberError> {
         self.admin().members.find(wanted)
     }
 
-    /// Retires the member that has this name, or whose id begins with these digits.
+    /// Retires the member with this name or id prefix.
     ///
     /// # Errors
-    /// When there is none or more than one, or when it is up or this node itself.
+    /// If no member matches, more than one does, or the member is up or is this node.
     pub fn retire(&self, wanted: &str) -> Result<MemberStatus, MemberError> {
         self.admin().members.retire(wanted)
     }
 
-    /// Leaves the cluster: takes no more writes, and waits until a peer holds all that this node has
-    /// written. Whoever runs the node hears of it by [`Node::left`] and closes it.
+    /// Leaves the cluster: stops accepting writes, and waits until a peer holds all of this node's writes.
+    /// [`Node::left`] then completes, and the node's owner should close it.
     ///
     /// # Errors
-    /// When no peer is up, or none holds it in time. The node goes on as before then.
+    /// If no peer is up, or none confirms the writes in time. The node then stays a member.
     ///
-    /// A partitioned node first moves all its replicas away, so `within` must allow for copying them. It
-    /// returns [`LeaveError::Alone`] if fewer nodes would remain than a shard has replicas.
+    /// A partitioned node first moves all its replicas away, so `within` must allow for copying them. It returns
+    /// [`LeaveError::Alone`] if fewer nodes would remain than a shard has replicas.
     pub async fn leave(&self, within: Duration) -> Result<(), LeaveError> {
         self.admin().procedures.leave(within).await
     }
@@ -216,19 +215,20 @@ impl Node {
         self.host().stopping.left().await;
     }
 
-    /// Waits until an older node turns out to have this one's identity. It refuses writes then: close it.
+    /// Waits until an older node turns out to have this node's identity. This node then refuses writes, and the caller
+    /// should close it.
     pub async fn gave_way(&self) -> GaveWay {
         self.host().stopping.gave_way(self.config()).await
     }
 
-    /// Hands over to a linked peer what only this node has, for at most `within`. Call it before
+    /// Hands the writes that only this node has over to a linked peer, for at most `within`. Call it before
     /// [`Node::close`], after clients have stopped writing.
     ///
-    /// It waits while data is moving, and logs what no peer has confirmed. An in-memory node also
-    /// passes its vote on if the others cannot decide without it.
-    /// In a partitioned cluster it moves a shard's only copy to another node, if there is one.
+    /// It waits while data is moving, and logs what no peer has confirmed. An in-memory node also hands its vote over
+    /// if the other voters would have no quorum without it. In a partitioned cluster it moves a shard's only copy to
+    /// another node, if there is one.
     ///
-    /// A node that has handed everything over tells the others, who then leave it out of their majorities.
+    /// A node that has handed everything over notifies the others, which then leave it out of their majorities.
     pub async fn drain(&self, within: Duration) {
         self.admin().procedures.drain(Instant::now() + within).await;
     }
@@ -236,7 +236,7 @@ impl Node {
     /// Switches the whole cluster's mode. All members that are not left out must be reachable.
     ///
     /// # Errors
-    /// When one of those names no member, or several. Nothing was changed.
+    /// If an entry of `options.without` matches no member, or several. Nothing was changed.
     pub async fn switch_mode(
         &self,
         to: Mode,
@@ -258,7 +258,7 @@ impl Node {
         mode::absent_members(&self.admin().members, options, report)
     }
 
-    /// The orphans of all its replicas, read lazily: writes that it has set aside.
+    /// Returns the orphans (writes that were set aside) of all this node's replicas. They are read lazily.
     pub fn orphans(&self) -> impl Iterator<Item = OrphanStatus> + Send + use<> {
         orphans::list(self.replicas()).map(|(orphan, _)| orphan)
     }
@@ -298,16 +298,17 @@ impl Node {
         self.host().listeners.add(Box::new(published), Box::new(changed))
     }
 
-    /// Whether a listener is told of changes from now on.
+    /// Turns a listener's notifications of key changes on or off.
     #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
     pub fn hear_changes(&self, listener: &Listener, hears: bool) {
         listener.set_hears_changes(hears);
         self.replicas().tell_changes(hears);
     }
 
-    /// Publishes messages to all peers, and to all who listen here except for `except`.
+    /// Publishes messages to all peers, and to all local listeners other than `except`.
     ///
-    /// What is longer than [`PUBLISHED_BYTES_MAX`](crate::protocol::message::PUBLISHED_BYTES_MAX) stays here.
+    /// A message longer than [`PUBLISHED_BYTES_MAX`](crate::protocol::message::PUBLISHED_BYTES_MAX) is delivered only
+    /// locally.
     #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
     pub fn publish(&self, messages: Vec<Published>, except: Option<&Arc<Listener>>) {
         self.requests().publish(&messages, except);

@@ -1,4 +1,4 @@
-//! Nodes in this process.
+//! Tests of real nodes that run in this process and link over loopback.
 
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
@@ -27,8 +27,8 @@ fn pair() -> (Node, Node) {
     })
 }
 
-/// Starts a resync at a node that holds `k` = `5`, while the request that `prepare` returns is under way there.
-/// The shard stays locked from before the first of the two until after the second.
+/// Races a resync against the request that `prepare` returns, at a node that holds `k` = `5`. The shard stays locked
+/// until both have started.
 pub(crate) fn race_with_resync<T: Send, F: FnOnce() -> T + Send>(
     is_request_first: bool,
     prepare: impl FnOnce(&Node) -> F,
@@ -59,8 +59,7 @@ pub(crate) fn race_with_resync<T: Send, F: FnOnce() -> T + Send>(
     result
 }
 
-/// An answer that is given to whoever comes along, as those to requests that a switch has held, does
-/// not leave before what it tells of is durable.
+/// A deferred reply, such as one to a request that a switch has held, is not delivered before its write is durable.
 #[test]
 fn an_answer_that_comes_later_waits_for_the_disk() {
     async_std::task::block_on(async {
@@ -87,7 +86,7 @@ fn an_answer_that_comes_later_waits_for_the_disk() {
     });
 }
 
-/// Looking at a node again and again keeps it from nothing: rounds go on and bring the write.
+/// Polling a node's status in a tight loop does not starve its timers: rounds continue and deliver the write.
 #[test]
 fn who_looks_does_not_stop_the_clock() {
     let (first, second) = pair();
@@ -101,7 +100,7 @@ fn who_looks_does_not_stop_the_clock() {
     while rounds(&first) < before + 5 || second.get("k").is_none() {
         assert!(Instant::now() < deadline, "no rounds");
     }
-    // Nor does who only sends what was held back.
+    // Flushing batched pushes does not stop the rounds either.
     for key in [b"l", b"m"] {
         let mut guard = first.enter();
         guard.set(key, b"v");
@@ -114,7 +113,7 @@ fn who_looks_does_not_stop_the_clock() {
     }
 }
 
-/// The dashboard takes a delta for idle unless its receiver's next note is a new position.
+/// The dashboard shows a delta as having no effect unless the receiver's next timeline entry is a new position.
 #[test]
 fn a_receipt_is_recorded_together_with_its_effect() {
     let (first, second) = pair();
@@ -142,7 +141,6 @@ fn a_receipt_is_recorded_together_with_its_effect() {
     assert!(shows_effect, "{notes:#?}");
 }
 
-/// A node without live peers is not said to agree with anybody.
 #[test]
 fn agreement_takes_somebody_to_agree_with() {
     let (first, second) = pair();
@@ -156,7 +154,7 @@ fn agreement_takes_somebody_to_agree_with() {
     assert!(!async_std::task::block_on(first.agreement(Instant::now())).is_unanimous());
 }
 
-/// A program may ask while it holds the shard.
+/// A program may call these methods while it holds the shard's lock.
 #[test]
 fn loading_and_resyncing_are_read_without_the_lock() {
     let (node, _peer) = pair();

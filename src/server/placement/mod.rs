@@ -1,7 +1,7 @@
-//! Where the shards are: which replicas a node holds, and which node answers its requests.
+//! Shard placement: which replicas a node holds, and which node answers its requests.
 //!
-//! The parts above ask a [`Router`]. Without `--shards` that is [`Unpartitioned`], whose answers are trivial.
-//! Otherwise it is a `partition`, which follows the placement `table`.
+//! The higher parts of the server query a [`Router`]. Without `--shards` that is [`Unpartitioned`], whose answers are
+//! trivial. Otherwise it is a `partition`, which follows the placement `table`.
 
 pub(super) mod partition;
 pub(super) mod table;
@@ -19,57 +19,57 @@ use crate::protocol::id::{NodeId, ShardId};
 use crate::protocol::model::replica_state::ReplicaState;
 use crate::protocol::operation::Mode;
 
-/// A node's way to each shard. The provided methods are those of a cluster without a placement table.
+/// Locates each shard for a node. The default methods suit a cluster without a placement table.
 pub(crate) trait Router: Send + Sync {
     fn replicas(&self) -> &Replicas;
 
-    /// How writes are ordered. A cluster that is switching counts as strong.
+    /// Returns the consistency mode. A cluster that is switching counts as strong.
     fn mode(&self) -> Mode;
 
-    /// The mode that all data shards are in; `None` while they differ.
+    /// Returns the mode that all data shards are in, or `None` while they differ.
     fn common_mode(&self) -> Option<Mode> {
         Some(self.mode())
     }
 
-    /// The node whose replica answers this node's requests for `shard` now.
+    /// Returns the node whose replica currently answers this node's requests for `shard`.
     fn target(&self, shard: ShardId) -> Option<NodeId>;
 
     /// Whether this node's replica of `shard` takes requests: it is neither being copied nor leaving.
     fn serves(&self, shard: ShardId) -> bool;
 
-    /// The number of live, serving replicas in the shard that has the fewest.
+    /// Returns the number of live, serving replicas in the shard that has the fewest.
     fn fewest_replicas(&self) -> usize;
 
-    /// The state of the data that requests would meet.
+    /// Returns the replica state that decides whether this node admits requests.
     fn state(&self) -> ReplicaState;
 
-    /// The placement table as this node last saw it.
+    /// Returns the placement table as this node last saw it.
     fn table(&self) -> Arc<Stored> {
         Arc::default()
     }
 
-    /// The link to a peer is up, with this round trip, or down.
+    /// Records that the link to a peer is up with this round trip, or down (`None`).
     fn follow_link(&self, _peer: NodeId, _round_trip: Option<Duration>) {}
 
-    /// Takes in a frame if it is about routing. Returns whether it was.
+    /// Handles a frame if it is a routing message. Returns whether it was.
     fn take_frame(&self, _peer: NodeId, _frame: &[u8]) -> bool {
         false
     }
 
-    /// Tells cluster clients where this node's Redis listener is.
+    /// Publishes the address of this node's Redis listener, for cluster clients.
     fn register_redis(&self, _address: SocketAddr) {}
 
-    /// For what only a partitioned cluster has.
+    /// Returns the concrete router, if the cluster is partitioned.
     fn partition(&self) -> Option<&Partition> {
         None
     }
 
-    /// The replicas that answer requests, by shard id.
+    /// Returns the replicas that answer requests, by shard id.
     fn serving(&self) -> Vec<Arc<Replica>> {
         self.replicas().data().into_iter().filter(|replica| self.serves(replica.id)).collect()
     }
 
-    /// This node's replica of `shard`, if it answers requests.
+    /// Returns this node's replica of `shard`, if it answers requests.
     fn serving_replica(&self, shard: ShardId) -> Option<Arc<Replica>> {
         self.replicas().get(shard).filter(|_| self.serves(shard))
     }

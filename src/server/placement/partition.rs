@@ -2,8 +2,8 @@
 //!
 //! The decisions are made in `protocol::cluster`. This module carries them out with threads, locks and links.
 //!
-//! Each shard has its own two locks, the replica's and the route's. A route's lock is never held while a
-//! replica is entered or a message is sent. The lock of `links` is taken before either.
+//! Each shard has its own two locks, the replica's and the route's. A route's lock is never held while a replica is
+//! locked or a message is sent. The lock of `links` is taken before either.
 
 use crate::protocol::cluster::outbound::{Asker, Outbound};
 use crate::protocol::wire::outcome::Written;
@@ -39,21 +39,22 @@ use crate::server::host::Host;
 use crate::server::replica::list::Replicas;
 use crate::server::replica::placed::Outbox;
 
-/// What a partitioned node has beside its replicas.
+/// The routing and placement state of a partitioned node.
 pub(crate) struct Partition {
     pub(crate) layout: Layout,
     pub(crate) replicas: Arc<Replicas>,
     pub(super) host: Arc<Host>,
     /// By shard id.
     routes: Box<[Mutex<Route<Asker>>]>,
-    /// The linked peers with their round trips. Locked while replicas are told, so a new one misses nothing.
+    /// The linked peers with their round trips. It stays locked while replicas are notified of a change, so that a new
+    /// replica misses none.
     pub(super) links: Mutex<BTreeMap<NodeId, Duration>>,
     pub(super) unsent: Mutex<Unsent>,
     pub(super) agent: Mutex<NodeAgent>,
     /// The table that the routes follow.
     pub(super) stored: RwLock<Arc<Stored>>,
     pub(super) is_eventual: AtomicBool,
-    /// Asks for the next pass over the table at once.
+    /// Triggers the next pass over the table early.
     pub(super) hurry: Signal,
     pub(super) template: Template,
     pub(super) this: Weak<Self>,
@@ -85,7 +86,7 @@ impl Partition {
         })
     }
 
-    /// What this node knows about the cluster.
+    /// Returns this node's view of the cluster.
     pub(crate) fn overview(&self) -> Overview {
         let (stored, flag) = (self.table(), self.host.config.consistency);
         Overview::of(self.replicas.home.lock().shard(), stored, self.layout, flag)
@@ -99,7 +100,7 @@ impl Partition {
         }
     }
 
-    /// The node's replica of a shard, if clients may [bypass its route](Route::leads_here).
+    /// Returns the node's replica of a shard, if clients may [bypass its route](Route::leads_here).
     pub(crate) fn direct_replica(&self, shard: ShardId) -> Option<Arc<Replica>> {
         let replica = self.replicas.get(shard).filter(|it| it.serves_directly())?;
         self.routes[usize::from(shard.0)].lock().leads_here(self.host.now()).then_some(replica)
@@ -111,12 +112,12 @@ impl Partition {
         route.wrote_directly(self.host.now(), (written.stamp, written.dot));
     }
 
-    /// Takes in a message without waiting.
+    /// Handles a routing message without blocking.
     fn receive(&self, from: NodeId, shard: ShardId, message: Message) {
         host::receive(&mut Driven(self), from, shard, message);
     }
 
-    /// Changes a route, and then does what it asks for.
+    /// Runs `change` on a route, and then delivers the replies and messages that it produced.
     fn with_route(
         &self,
         shard: ShardId,
@@ -143,7 +144,7 @@ impl Outbox for Partition {
             message.cut(shard, &frame).and_then(|it| self.host.offer(to, it)).unwrap_or(frame);
         match (self.host.send_routed(to, frame.clone()), message) {
             (Sent::Queued, _) => {}
-            // It has not left, so another replica may take it.
+            // The batch was never sent, so treat it as declined. Another replica may take it.
             (_, Message::Batch(batch)) => {
                 self.receive(
                     to,
@@ -155,7 +156,7 @@ impl Outbox for Partition {
                 self.unsent.lock().push(to, frame);
                 self.hurry.notify(1);
             }
-            // A check is repeated, and the sender of a batch notices a lost link.
+            // Other losses need no action: a check is repeated, and the sender of a batch notices a lost link.
             _ => {}
         }
     }
@@ -194,7 +195,7 @@ impl Router for Partition {
         stored.table.shards.iter().map(|it| it.serving().filter(is_up).count()).min().unwrap_or(0)
     }
 
-    /// A replica that is loading declines, and another takes the request.
+    /// Always admits requests: a replica that is loading declines them, and another replica takes them.
     fn state(&self) -> ReplicaState {
         ReplicaState::LOCAL
     }
@@ -231,7 +232,7 @@ impl Router for Partition {
     }
 }
 
-/// A partition as `protocol::cluster::host` drives it.
+/// Adapts a `Partition` to the trait through which `protocol::cluster::host` drives it.
 pub(super) struct Driven<'a>(pub(super) &'a Partition);
 
 impl host::Host for Driven<'_> {

@@ -28,7 +28,7 @@ use crate::server::replica::advice::called;
 use crate::server::replica::placed::Placed;
 use crate::server::replica::{Guarded, Replica};
 
-/// How long an operator's edit competes with those of the nodes.
+/// How long an operator's edit is retried while it conflicts with the nodes' own edits.
 const EDIT_TIME: Duration = Duration::from_secs(10);
 
 /// Why the placement table could not be changed.
@@ -46,7 +46,7 @@ pub(crate) enum TableError {
 }
 
 impl Partition {
-    /// Takes the replicas that a data directory held. Call it before the links are opened.
+    /// Installs the replicas recovered from the data directory. Call it before the links are opened.
     pub(crate) fn adopt(&self, shards: Vec<Shard>) -> Result<(), StartError> {
         shards.into_iter().try_for_each(|shard| self.install(shard, Output::default()).map(drop))
     }
@@ -54,7 +54,7 @@ impl Partition {
     /// Starts the timers of the adopted replicas, and the passes over the table.
     pub(crate) fn start(&self) {
         self.replicas.data().iter().for_each(|replica| replica.start());
-        // Status and `leave` must not take a restarted node for one of a new cluster.
+        // Publish the stored table at once, so that status and `leave` do not mistake a restarted node for a new one.
         let control = self.replicas.home.lock();
         let mut agent = self.agent.lock();
         agent.observe(self.host.now(), control.shard());
@@ -110,7 +110,7 @@ impl Partition {
         Ok(self.replicas.insert(Guarded { shard, output, placed: Some(placed) }))
     }
 
-    /// One pass over the table.
+    /// Reconciles this node's replicas with the table once. Returns the edit to propose, if any.
     fn pass(&self) -> Option<Proposal> {
         let (now, control) = (self.host.now(), self.replicas.home.lock());
         let pass = self.agent.lock().begin(now, control.shard());
@@ -119,7 +119,7 @@ impl Partition {
         self.agent.lock().propose(now, draft, &Driven(self).held())
     }
 
-    /// Has the routes follow a new table.
+    /// Updates the routes from a new table.
     pub(super) fn publish(&self, stored: Arc<Stored>) {
         let is_eventual =
             !stored.table.shards.is_empty() && stored.table.settled_mode() == Some(Mode::Eventual);
@@ -175,7 +175,7 @@ impl Partition {
         )
     }
 
-    /// Names the absent members that a switch to strong mode has stopped waiting for.
+    /// Logs the absent members that a switch to strong mode has stopped waiting for.
     fn log_left_out(&self, before: &Table, table: &Table) {
         let pairs = before.shards.iter().zip(&table.shards).filter(|(old, _)| !old.is_settled);
         let dropped = pairs.flat_map(|(old, new)| old.nodes().filter(|it| new.role(*it).is_none()));
@@ -190,7 +190,7 @@ impl Partition {
         }
     }
 
-    /// Retries and times out requests. Returns whether any still looks for a replica, or a reply for room.
+    /// Retries and times out requests. Returns whether any request still needs a replica, or any reply is still unsent.
     fn tick_routes(&self) -> bool {
         let has_unsent = self.unsent.lock().retry(|to, frame| self.host.send_routed(to, frame));
         host::tick_routes(&mut Driven(self)) || has_unsent

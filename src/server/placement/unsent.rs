@@ -1,6 +1,6 @@
-//! Replies that found their link's queue full, and are offered to it again.
+//! Buffers and retries routed replies whose link's queue was full.
 //!
-//! Nothing repeats a lost reply, and a few large values fill a queue on a healthy link.
+//! Nothing else resends a lost reply, and a few large values can fill the queue of a healthy link.
 
 use std::collections::VecDeque;
 
@@ -9,8 +9,8 @@ use bytes::Bytes;
 use crate::net::Sent;
 use crate::protocol::id::NodeId;
 
-/// The most bytes that wait: what a new client's first sixteen reads can return. Further replies are dropped,
-/// and their requests time out.
+/// The buffer's limit: the most that a new client's first 16 reads can return. Further replies are dropped, and their
+/// requests time out.
 const BYTES_MAX: usize = 1 << 30;
 
 #[derive(Debug, Default)]

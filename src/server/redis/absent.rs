@@ -1,7 +1,8 @@
-//! Whether the members that this node cannot reach may be serving clients without it.
+//! Detects whether the members that this node cannot reach may be serving clients without it.
 //!
-//! A lost link does not tell a dead peer from a partition. A refused connection to the peer's Redis port does: its
-//! machine is reachable and its process is gone. So each node learns those ports while it still has its links.
+//! A lost link may mean a dead peer or a network partition. A refused connection to the peer's Redis port means the
+//! former: its machine is reachable and its process is gone. So each node learns those ports while it still has its
+//! links.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
@@ -32,14 +33,15 @@ const ASKED_MAX: usize = 4;
 /// How often a peer is asked on one link. Its listener may open after the link does, or never.
 const TRIES_MAX: u8 = 8;
 
-/// How long after its link a peer still counts as recent.
+/// How long a peer still counts as recent after its link went down.
 const RECENT_TIME: Duration = Duration::from_secs(2);
 
-/// How long a client waits for the connections to absent peers, and how often those are tried.
+/// How long a client waits while this node probes the Redis ports of absent peers.
 const PROBE_TIME: Duration = Duration::from_millis(200);
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long such a connection goes on in the background, and how long its refusal counts. Windows reports one after 2 s.
+/// How long a probe continues in the background, and how long a refusal stays valid. Windows reports a refusal only
+/// after 2 s.
 const REFUSAL_TIME: Duration = Duration::from_secs(3);
 
 /// The last known listeners of the members.
@@ -48,7 +50,7 @@ pub(super) struct KnownListeners {
     peers: Mutex<BTreeMap<NodeId, Known>>,
     /// When absent peers were last probed.
     probed_at: async_lock::Mutex<Option<Instant>>,
-    /// When each has last refused.
+    /// When each peer's Redis port last refused a connection.
     refused: Arc<Mutex<BTreeMap<NodeId, Instant>>>,
     sends_clients_away: AtomicBool,
 }
@@ -64,7 +66,7 @@ struct Known {
 enum Listener {
     #[default]
     Unknown,
-    /// It has none, or one that only its own machine reaches.
+    /// The peer has no listener, or one that only its own machine can reach.
     Private,
     At(SocketAddr),
 }
@@ -92,7 +94,8 @@ impl Redis {
         alive.iter().any(|node| known.listener(*node) != Listener::Private) && is_majority(&alive)
     }
 
-    /// Notes whether cluster clients should leave: this node is cut off, and cannot serve every shard.
+    /// Records whether cluster clients should move to another node, because this one is cut off and cannot serve every
+    /// shard.
     pub(crate) async fn check_shards(&self) {
         let (stored, layout) = (self.admin.requests.router.table(), self.host.shards());
         let up = self.host.net().addresses().into_keys().chain([self.host.id]).collect();
@@ -107,8 +110,8 @@ impl Redis {
         self.known.sends_clients_away.load(Ordering::Relaxed)
     }
 
-    /// Adds the verdict to a refusal. At such a node, a lack of quorum also gets the only code on which all cluster clients
-    /// reload their map.
+    /// Adds the node's diagnosis to a refusal. If clients should move to another node, a lack of quorum also gets the
+    /// code `CLUSTERDOWN`, the only one on which all cluster clients reload their slot map.
     #[inline]
     pub(crate) fn explain(&self, outcome: Outcome) -> Outcome {
         let lacks_quorum = outcome.answer.as_ref().is_err_and(Failure::lacks_quorum);
@@ -144,7 +147,7 @@ impl Redis {
         self.remember_listeners(&self.ask_some(asked, Request::Health).await);
     }
 
-    /// The listeners of the peers that are linked or were a moment ago.
+    /// Returns the listeners of the peers that are linked or were a moment ago.
     pub(crate) fn recent_listeners(&self) -> Vec<(NodeId, SocketAddr)> {
         let recent = |(node, known): (&NodeId, &Known)| match known.listener {
             Listener::At(address) if known.linked_at?.elapsed() < RECENT_TIME => {
@@ -188,7 +191,7 @@ impl KnownListeners {
         self.peers.lock().get(&node).map(|it| it.listener).unwrap_or_default()
     }
 
-    /// Those of `nodes` whose Redis port is closed.
+    /// Returns the `nodes` whose Redis port refuses connections.
     async fn refusing(&self, nodes: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
         let mut probed_at = self.probed_at.lock().await;
         if probed_at.is_none_or(|at| at.elapsed() >= PROBE_INTERVAL) {

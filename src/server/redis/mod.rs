@@ -1,9 +1,9 @@
-//! What Redis listeners need of their node beside keys: the `scripts` cache, the `topology` for cluster clients,
-//! `latency` histograms, and the subscriptions, addresses and health of the other listeners.
+//! The node-wide state behind Redis listeners: the `scripts` cache, the `topology` for cluster clients, `latency`
+//! histograms, and the subscriptions, addresses and health of the other nodes' listeners.
 //!
-//! A node asks its linked peers when a client wants to know, and caches nothing. So an answer includes a
-//! subscription that was just confirmed elsewhere, nothing is left of a dead node, and an idle cluster sends
-//! nothing. A peer that does not respond in time is left out. Only the listeners' addresses are remembered, in `absent`.
+//! A node queries its linked peers on demand (a *survey*), and caches nothing. So an answer includes a subscription
+//! that was just confirmed elsewhere, a dead node leaves nothing stale, and an idle cluster sends nothing. A peer that
+//! does not respond in time is left out. Only the listeners' addresses are remembered, in `absent`.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
@@ -30,9 +30,9 @@ pub(crate) mod topology;
 /// How many surveys of each kind a node runs at once. A peer serves 64 requests at once.
 const SURVEYS_MAX: usize = 8;
 
-/// How long a node may take to find itself ready. Sentinel clients have short timeouts.
+/// How long the readiness check may take. Sentinel clients have short timeouts.
 const READINESS_TIME: Duration = Duration::from_millis(250);
-/// What a Redis listener tells its node.
+/// A Redis listener, as its node queries it.
 pub(crate) trait RedisListener: Send + Sync {
     /// The address that it is bound to.
     fn bound_address(&self) -> SocketAddr;
@@ -52,7 +52,7 @@ pub(crate) struct PeerListener {
     pub(crate) is_ready: bool,
 }
 
-/// What a node's Redis listeners share.
+/// The state that a node's Redis listeners share.
 pub(crate) struct Redis {
     pub(crate) scripts: Arc<Scripts>,
     pub(crate) latency: CommandLatency,
@@ -94,7 +94,7 @@ impl Redis {
         self.host.net().level(peer).is_some()
     }
 
-    /// The subscriptions at this node.
+    /// Counts the subscriptions at this node.
     pub(crate) fn own_subscriptions(&self, query: &SubscriptionQuery) -> Tally {
         let mut tally = Tally::default();
         self.redis_listeners().iter().for_each(|it| it.tally(query, &mut tally));
@@ -120,13 +120,13 @@ impl Redis {
             && timeout(READINESS_TIME, ready::unready(&self.admin)).await == Ok(None)
     }
 
-    /// The address to give to a client that has connected to `local`, for this node.
+    /// Returns this node's address, as given to a client that has connected to `local`.
     pub(crate) fn own_listener(&self, local: SocketAddr) -> SocketAddr {
         let mut bound = self.redis_listeners().into_iter().map(|it| it.bound_address());
         topology::own_address(bound.find(|it| it.port() == local.port()).unwrap_or(local), local)
     }
 
-    /// The peers' listeners for a client that has connected to `local`, ordered by node id.
+    /// Returns the peers' listeners for a client that has connected to `local`, ordered by node id.
     pub(crate) async fn peer_listeners(&self, local: SocketAddr) -> Vec<PeerListener> {
         let _permit = self.health_surveys.acquire().await;
         let responses = self.ask_listeners(Request::Health).await;

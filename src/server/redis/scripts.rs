@@ -26,11 +26,11 @@ use crate::task;
 /// The most memory for scripts that came with `SCRIPT LOAD`, and as much again for those of `EVAL`.
 const CACHE_BYTES_MAX: usize = 32 << 20;
 
-/// For how long after a start lookups wait for links to come up, and how often they ask again meanwhile.
+/// How long after a start lookups wait for links to come up. They retry every `START_INTERVAL` meanwhile.
 const START_TIME: Duration = Duration::from_secs(3);
 const START_INTERVAL: Duration = Duration::from_millis(50);
 
-/// How many announcements a node has in progress, and as many lookups. A peer serves 64 requests at once.
+/// The most announcements in flight, and likewise the most lookups. A peer serves 64 requests at once.
 const EXCHANGES_MAX: usize = 8;
 
 /// A response takes no further script beyond this size. The rest is asked for again.
@@ -46,7 +46,7 @@ pub(crate) struct Scripts {
     lookups: Semaphore,
 }
 
-/// Scripts of `EVAL` have their own share, so generated ones cannot displace an application's.
+/// The cached scripts. Those of `EVAL` have their own pool, so that generated scripts cannot displace an application's.
 #[derive(Default)]
 struct Cache {
     loaded: Share,
@@ -55,7 +55,7 @@ struct Cache {
     latest: CacheTime,
 }
 
-/// Drops the oldest scripts when it is full.
+/// A pool of scripts that evicts the oldest when it is full.
 #[derive(Default)]
 struct Share {
     by_sha: BTreeMap<Sha, Entry>,
@@ -118,7 +118,7 @@ impl Scripts {
         }
     }
 
-    /// Notes that clients can connect from now on.
+    /// Records that clients can connect from now on.
     pub(crate) fn open(&self) {
         self.opened.get_or_init(Instant::now);
     }
@@ -127,7 +127,7 @@ impl Scripts {
         self.opened.get().is_some_and(|opened| opened.elapsed() < START_TIME)
     }
 
-    /// How many are cached at this node.
+    /// Returns how many scripts this node has cached.
     pub(crate) fn count(&self) -> usize {
         let Cache { loaded, evaluated, .. } = &*self.cache.lock();
         let others = evaluated.by_sha.keys().filter(|sha| !loaded.by_sha.contains_key(*sha));
@@ -138,7 +138,7 @@ impl Scripts {
         self.cache.lock().get(sha).map(|entry| Arc::clone(&entry.script))
     }
 
-    /// Caches a script at this node. Returns what [`Self::announce`] tells the peers.
+    /// Caches a script at this node. Returns the message for [`Self::announce`].
     pub(crate) fn insert(&self, script: Arc<Script>, is_loaded: bool) -> Message {
         let mut cache = self.cache.lock();
         let (flushed, entry) = (cache.flushed, Entry { script, cached: cache.now(), is_loaded });
@@ -146,7 +146,7 @@ impl Scripts {
         Message { flushed, entries: vec![entry], wanted: Vec::new() }
     }
 
-    /// Empties this node's cache. Returns what [`Self::announce`] tells the peers.
+    /// Empties this node's cache. Returns the message for [`Self::announce`].
     pub(crate) fn flush(&self) -> Message {
         let mut cache = self.cache.lock();
         let flushed = cache.now();
@@ -154,7 +154,7 @@ impl Scripts {
         Message { flushed, ..Message::default() }
     }
 
-    /// Takes in a peer's message, and returns the response.
+    /// Merges a peer's message into the cache, and returns the response.
     pub(crate) fn receive(&self, message: Message) -> Message {
         let (mut cache, mut bytes) = (self.cache.lock(), 0);
         cache.merge(message.flushed, message.entries);
@@ -166,7 +166,7 @@ impl Scripts {
         Message { flushed: cache.flushed, entries: found.cloned().collect(), wanted: Vec::new() }
     }
 
-    /// A request for those of `shas` that are not cached.
+    /// Builds a request for the `shas` that are not cached.
     fn request(&self, shas: &[Sha]) -> Message {
         let cache = self.cache.lock();
         let wanted = shas.iter().filter(|sha| cache.get(sha).is_none()).cloned().collect();
@@ -178,7 +178,7 @@ impl Scripts {
         self.is_starting() || !self.home.host.net().peers_speaking(LEVEL_0_3).is_empty()
     }
 
-    /// Tells all linked peers of a load or a flush, and waits for them for at most [`PEER_TIME`].
+    /// Sends a load or a flush to all linked peers, and waits for them for at most [`PEER_TIME`].
     pub(crate) async fn announce(self: Arc<Self>, message: Message) {
         let announce = async {
             let _permit = self.announcements.acquire().await;
@@ -224,7 +224,7 @@ impl Scripts {
         let _ = timeout(PEER_TIME, fetch).await;
     }
 
-    /// Sends a request to each peer. The channel yields once for each response that has been taken in.
+    /// Sends a request to each peer. The channel yields once for each response that has been merged.
     fn exchange(self: &Arc<Self>, request: &Message) -> channel::Receiver<()> {
         let peers = self.home.host.net().peers_speaking(LEVEL_0_3);
         let (done, responses) = channel::bounded(peers.len().max(1));

@@ -56,15 +56,15 @@ impl ShardView {
 }
 
 impl Topology {
-    /// Where the client should send a shard's requests. If it can reach no replica, that is this node,
-    /// which forwards them or gives the error. So every slot is always covered.
+    /// Returns where the client should send a shard's requests. If it can reach no replica, that is this node, which
+    /// forwards them or returns the error. So every slot is always covered.
     pub(crate) fn master(&self, shard: &ShardView) -> Endpoint {
         shard.reachable().next().unwrap_or(self.this)
     }
 }
 
 impl Redis {
-    /// The cluster for a client that has connected to `local`; `None` unless it is partitioned.
+    /// Returns the topology for a client that has connected to `local`, or `None` unless the cluster is partitioned.
     pub(crate) fn topology(&self, local: SocketAddr) -> Option<Topology> {
         let (layout, stored) = (self.host.layout?, self.admin.requests.router.table());
         let addresses = PeerAddresses::new(&self.host, local);
@@ -93,7 +93,7 @@ impl Redis {
     }
 }
 
-/// The host part of an address for a client. A link-local one keeps its zone, without which it is of no use.
+/// Returns the host part of an address, for a client. A link-local address keeps its zone, which it needs to be usable.
 pub(crate) fn host_of(address: SocketAddr) -> String {
     match address {
         SocketAddr::V6(it) if is_link_local(it.ip().to_canonical()) && it.scope_id() != 0 => {
@@ -103,7 +103,7 @@ pub(crate) fn host_of(address: SocketAddr) -> String {
     }
 }
 
-/// Where a client that has connected to `local` finds the listener of this node that is bound to `bound`.
+/// Returns the address at which a client connected to `local` reaches this node's listener bound to `bound`.
 pub(super) fn own_address(bound: SocketAddr, local: SocketAddr) -> SocketAddr {
     if !is_link_local(local.ip()) {
         return SocketAddr::new(local.ip().to_canonical(), local.port());
@@ -114,7 +114,7 @@ pub(super) fn own_address(bound: SocketAddr, local: SocketAddr) -> SocketAddr {
 
 /// Translates the addresses that peers listen on for one client.
 pub(super) struct PeerAddresses {
-    /// What each linked peer advertises, and last the address of its link.
+    /// Each linked peer's advertised addresses, followed by the address of its link.
     peers: BTreeMap<NodeId, Vec<SocketAddr>>,
     interfaces: Vec<Interface>,
     /// The address that the client has connected to.
@@ -134,7 +134,7 @@ impl PeerAddresses {
         self.peers.contains_key(&peer)
     }
 
-    /// Where the client reaches a linked peer's listener, if it can.
+    /// Returns the address at which the client can reach a linked peer's listener, if any.
     pub(super) fn of(&self, peer: NodeId, bound: SocketAddr) -> Option<SocketAddr> {
         let (link, advertised) = self.peers.get(&peer)?.split_last()?;
         let is_own = |card: &Interface| card.addresses.contains(&link.ip());
@@ -151,7 +151,7 @@ impl PeerAddresses {
     }
 }
 
-/// The addresses of this machine on the interface that has `local`, that one first. Their ports mean nothing.
+/// Returns `local`, followed by the other addresses of its interface. Their ports are unused.
 fn own_hosts(interfaces: &[Interface], local: IpAddr) -> Vec<SocketAddr> {
     let loopback: [IpAddr; 2] = [Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()];
     let others = match interfaces.iter().find(|card| card.addresses.contains(&local)) {
@@ -162,7 +162,7 @@ fn own_hosts(interfaces: &[Interface], local: IpAddr) -> Vec<SocketAddr> {
     [&local].into_iter().chain(others).map(|ip| SocketAddr::new(*ip, 0)).collect()
 }
 
-/// Where a client that reached this node at `local` finds a listener on a machine with the addresses `hosts`.
+/// Picks the address at which a client connected to `local` reaches a listener on a machine with the addresses `hosts`.
 ///
 /// It prefers a routable address, then the client's IP version, then the order of `hosts`. Only a client on this
 /// machine can use our zone of a link-local address.

@@ -5,7 +5,7 @@ use crate::protocol::operation::Mode;
 use crate::protocol::shard::Shard;
 use crate::text::short_id;
 
-/// What a node that waits for the first voters adds to their names.
+/// The text that follows the missing members when a node waits for its first voters.
 const TO_BEGIN: &str = " to begin strong mode; to begin with fewer pass a lower `--voters`, or cancel with `quorumor mode eventual`";
 
 /// Lists `missing` unknown members and the named ones.
@@ -18,7 +18,7 @@ fn awaited(missing: usize, names: impl Iterator<Item = String>) -> String {
     more.into_iter().chain(names).collect::<Vec<_>>().join(", ")
 }
 
-/// What a mode switch or the start of strong mode waits for, and the remedy.
+/// Describes what a mode switch or the start of strong mode waits for, and the remedy.
 pub(crate) fn waits(shard: &Shard) -> Option<String> {
     let status = shard.strong_status();
     let names = status.waiting_for.iter().map(|node| called(shard, *node));
@@ -41,7 +41,7 @@ pub(crate) fn with_caution(text: String, caution: Option<&str>) -> String {
     caution.into_iter().fold(text, |text, caution| format!("{text}. {caution}"))
 }
 
-/// A warning about the voters or the generation.
+/// Returns a warning about the voters or the generation, if one applies.
 pub(crate) fn warning(shard: &Shard) -> Option<String> {
     if shard.is_superseded() {
         return shard.generation_warning();
@@ -88,12 +88,12 @@ pub(crate) fn name_in(shard: &Shard, node: NodeId) -> Option<&str> {
     member.map(|(_, member)| member.name.as_str())
 }
 
-/// A member for people, as far as this shard knows it: see [`named`].
+/// Looks up a member in the shard's roster, and formats it with [`named`].
 pub(crate) fn called(shard: &Shard, node: NodeId) -> String {
     named(name_in(shard, node).unwrap_or("a node"), node)
 }
 
-/// A member for people: its name and the beginning of its id.
+/// Formats a member for display: its name and a prefix of its id.
 pub(crate) fn named(name: &str, node: NodeId) -> String {
     format!("{name} ({})", short_id(node))
 }

@@ -1,6 +1,6 @@
-//! Requests to a replica that complete later: tasks, a mode switch, and which peers hold a write.
+//! Requests to a replica that complete later: tasks, a mode switch, and queries about which peers hold a write.
 //!
-//! Peers acknowledge writes only when asked. The question follows the writes on the push stream.
+//! Peers acknowledge writes only when queried. A query follows the writes on the push stream.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -28,30 +28,30 @@ use crate::server::host::pending::Mailbox;
 use crate::server::rpc::member::Holder;
 use crate::storage::Position;
 
-/// How long the shard may take for an answer: longer than it lets anybody wait.
+/// How long to wait for the shard's reply. It exceeds all of the shard's own timeouts.
 const INQUIRY_PATIENCE: Duration = Duration::from_secs(120);
 
-/// How often a wait for a write looks again: one applied from the log arrives without a message.
+/// How often a wait for a write polls. A write that is applied from the log arrives without a message.
 const HOLD_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// How many answers may wait to be read: a few of each peer.
+/// How many unread answers a query buffers: a few per peer.
 const ANSWERS_MAX: usize = 1_024;
 
-/// What a peer said that it holds.
+/// A peer's summary of its data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Opinion {
     /// The peer.
     pub node: NodeId,
-    /// The hash of what it holds, and the fingerprint of its cells; `None` if it did not answer.
+    /// The hash of its version vector and the fingerprint of its cells; `None` if it did not answer.
     pub holds: Option<(DigestHash, Fingerprint)>,
 }
 
-/// Whether this node and its live peers hold the same.
+/// Whether this node and its live peers hold the same data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Agreement {
-    /// What this node holds.
+    /// The hash of this node's version vector, and the fingerprint of its cells.
     pub ours: (DigestHash, Fingerprint),
-    /// What each live peer said.
+    /// The summary of each live peer.
     pub theirs: Vec<Opinion>,
 }
 
@@ -86,7 +86,7 @@ impl Serialize for Agreement {
 }
 
 impl Agreement {
-    /// Whether there is a live peer, and every one answered that it holds what this node holds.
+    /// Whether there is a live peer, and every live peer reported the same data as this node.
     pub fn is_unanimous(&self) -> bool {
         let agrees = |opinion: &Opinion| opinion.holds == Some(self.ours);
         !self.theirs.is_empty() && self.theirs.iter().all(agrees)
@@ -100,7 +100,7 @@ impl Replica {
         self.submit_with(|guard, token| guard.submit(Submission::new(token, &task, moment()))).await
     }
 
-    /// Has `submit` hand something to the shard, and waits for its outcome.
+    /// Calls `submit` with the locked shard and a token, and waits for the outcome.
     pub(crate) async fn submit_with(
         &self,
         submit: impl FnOnce(&mut ShardGuard<'_>, Token) -> Option<Outcome>,
@@ -121,11 +121,11 @@ impl Replica {
         mailbox: Option<Mailbox<'_, Outcome>>,
     ) -> Outcome {
         let outcome = match (known, mailbox) {
-            // The shard answers everything in the end, unless the node is closed.
+            // The shard eventually answers every request, unless the node is closed.
             (None, Some(mailbox)) => mailbox.receive(mailbox.opened + INQUIRY_PATIENCE).await,
             (outcome, _) => outcome,
         };
-        // A write that is not durable is in memory all the same, and peers may have it.
+        // The outcome is unknown: the write is not durable, but it is in memory and peers may have it.
         if let Some(position) = position
             && self.durable(position).await.is_err()
         {
@@ -145,10 +145,10 @@ impl Replica {
         }
     }
 
-    /// Waits until this replica holds `dot` and all before it of its origin. Returns false at the deadline.
+    /// Waits until this replica holds `dot` and all earlier dots of its origin. Returns false at the deadline.
     pub(crate) async fn hold(&self, dot: Dot, deadline: Option<Instant>) -> bool {
         loop {
-            // Before looking: nothing that comes in between is missed.
+            // Listen before checking, so that a message in between is not missed.
             let heard = self.heard.listen();
             if self.lock().shard().holds(dot) {
                 return true;
@@ -175,11 +175,11 @@ impl Replica {
         true
     }
 
-    /// Waits until `count` peers hold `dot` and all before it of its origin. Returns how many have said so.
+    /// Waits until `count` peers hold `dot` and all earlier dots of its origin. Returns how many have confirmed that.
     pub(crate) async fn wait(&self, dot: Dot, count: usize, deadline: Option<Instant>) -> usize {
         let question = self.replies.open(ANSWERS_MAX);
         let mut copies = Copies::new(question.token, dot);
-        // Who waits for nobody is told how many hold it once all say so, or have had their time.
+        // With a count of 0, still give all peers one timeout to confirm, so that the result is meaningful.
         let wanted = if count == 0 { self.peers().count() } else { count };
         loop {
             self.lock().change(|shard, now, output| copies.ask(shard, now, output));
@@ -189,7 +189,7 @@ impl Replica {
                 copies.hear(&reply);
             }
             if copies.confirmed() >= count || time_left(deadline).is_zero() {
-                // Others may have answered as well.
+                // Also count the answers that are already queued.
                 while let Some(reply) = question.receive(question.opened).await {
                     copies.hear(&reply);
                 }
@@ -239,7 +239,7 @@ impl Replica {
         [own].into_iter().chain(others).collect()
     }
 
-    /// Asks the peers what they hold, until all agree or the deadline has come.
+    /// Polls the peers' summaries until all agree with this node's, or until the deadline.
     pub(crate) async fn agreement(&self, deadline: Instant) -> Agreement {
         let question = self.replies.open(ANSWERS_MAX);
         let mut holds: BTreeMap<NodeId, _> = BTreeMap::new();
@@ -261,7 +261,7 @@ impl Replica {
         }
     }
 
-    /// Whether everybody who is up now holds what this node holds, by their last answers.
+    /// Compares this node's data with the last answers of the peers that are up now.
     fn judge(&self, holds: &BTreeMap<NodeId, (DigestHash, Fingerprint)>) -> Agreement {
         let ours = self.lock().shard().summary();
         let opinion = |node| Opinion { node, holds: holds.get(&node).copied() };
@@ -273,7 +273,7 @@ impl Replica {
         peers.into_iter()
     }
 
-    /// This node and the peers of its generation that it has links to.
+    /// Returns this node and its linked peers of the same generation.
     pub(crate) fn reached(&self) -> BTreeSet<NodeId> {
         self.peers().chain([self.host.id]).collect()
     }
@@ -287,7 +287,7 @@ impl Replica {
     }
 }
 
-/// The time until a deadline; `None` is never.
+/// Returns the time until a deadline, or the maximum duration for `None`.
 pub(crate) fn time_left(deadline: Option<Instant>) -> Duration {
     deadline.map_or(Duration::MAX, |it| it.saturating_duration_since(Instant::now()))
 }

@@ -1,13 +1,14 @@
-//! Samples client writes and measures their convergence: the time from a write's issue until the last
-//! replica has it. A write that was refused, or has not arrived, is slower than all others.
+//! Samples client writes and measures their convergence: the time from a write's issue until the last replica has it. A
+//! write that was refused, or has not arrived, counts as slower than all others.
 //!
-//! The node that took a sampled write sends each peer a [`Sampling::Watch`], and a member without a link
-//! when it returns. The peer responds as soon as it holds the write, so nothing is polled. The response says
-//! how long ago the write arrived and how long the peer waited, which lets the sampler subtract the return
-//! trip without comparing clocks. `docs/monitoring.md` lists the errors of this estimate.
+//! The node that accepted a sampled write sends each peer a *watch* ([`Sampling::Watch`]): a request to report the
+//! write's arrival. A member without a link gets its watch when it returns. The peer responds as soon as it holds the
+//! write, so nothing is polled. The response says how long ago the write arrived and how long the peer waited, which
+//! lets the sampler subtract the return trip without comparing clocks. `docs/monitoring.md` lists the errors of this
+//! estimate.
 //!
-//! The messages travel on the RPC channel: they are not counted as protocol traffic, are no input to the
-//! shard and do not flush batched pushes. Locks here are taken after the shard's, never before.
+//! The messages travel on the RPC channel: they are not counted as protocol traffic, are not inputs to the shard and do
+//! not flush batched pushes. Locks here are taken after the shard's, never before.
 
 mod arrivals;
 pub(crate) mod samples;
@@ -52,7 +53,7 @@ const INTERVAL_PER_PEER: Duration = Duration::from_millis(20);
 /// How many samples may be taken ahead of the rate, so that a few quick writes are all measured.
 const BURST: u32 = 5;
 
-/// A younger write whose replicas are all linked is only in flight, and not yet slower than the others.
+/// The minimum age at which a write counts as overdue while all its replicas are linked.
 const IN_FLIGHT_MIN: Duration = Duration::from_secs(1);
 
 /// Whether a node samples, and the results of all its replicas.
@@ -66,7 +67,8 @@ impl Sampler {
         Self { is_on, results: Arc::default() }
     }
 
-    /// The convergence times of the last minute in the present mode, with [`NOT_ARRIVED`] for each overdue sample of `replicas`.
+    /// Returns the last minute's convergence times in the current mode, with [`NOT_ARRIVED`] for each overdue sample of
+    /// `replicas`.
     pub(crate) fn recent(
         &self,
         now: Time,
@@ -74,7 +76,7 @@ impl Sampler {
     ) -> Vec<Duration> {
         let mut times = self.results.lock().recent(now);
         let slowest = times.iter().filter(|it| **it != NOT_ARRIVED).max();
-        // A confirmation takes as long again as the write.
+        // Double the time, because the confirmation travels as long as the write did.
         let usual = slowest.map_or(Duration::ZERO, |it| *it * 2).max(IN_FLIGHT_MIN);
         for replica in replicas {
             let overdue = replica.convergence.samples.lock().overdue(now, usual);
@@ -83,7 +85,7 @@ impl Sampler {
         times
     }
 
-    /// The results of all samples since the start.
+    /// Returns the results of all samples since the start.
     pub(crate) fn metrics(&self) -> ConvergenceMetrics {
         self.results.lock().metrics()
     }
@@ -95,7 +97,7 @@ pub(in crate::server) struct Convergence {
     due_at: AtomicU64,
     /// The number of shards. Each gets an equal part of the node's sampling rate.
     shards: u32,
-    /// These two spare the shard's hot path the locks.
+    /// This flag and the next let the shard's hot path skip the locks.
     has_pending: AtomicBool,
     has_watches: AtomicBool,
     /// The shard's mode after its last input.
@@ -120,7 +122,7 @@ impl Convergence {
         }
     }
 
-    /// Notes that a peer's link went down, and its watches with it.
+    /// Records that a peer's link went down, so the watches sent to it may be lost.
     pub(in crate::server) fn peer_lost(&self, peer: NodeId) {
         self.samples.lock().peer_lost(peer);
     }
@@ -169,7 +171,7 @@ impl Replica {
         }
     }
 
-    /// Samples the first write of a router's batch, if a sample is due. It was issued at the router.
+    /// Samples the first write of a router's batch, if a sample is due. Its time counts from when the router sent it.
     pub(super) fn sample_batch(&self, shard: &Shard, now: Time, router: NodeId, batch: &Batch) {
         if self.is_sample_due(now)
             && let Some(call) = batch.calls.iter().position(|it| it.kind == CallKind::Write)
@@ -181,7 +183,7 @@ impl Replica {
         }
     }
 
-    /// Starts the samples that a data shard's replies answer.
+    /// Starts the samples of the pending routed writes that these outgoing replies answer.
     pub(super) fn sample_routed(&self, shard: &Shard, routed: &[Outgoing]) {
         if !self.convergence.has_pending.load(Ordering::Relaxed) {
             return;
@@ -214,7 +216,8 @@ impl Replica {
         }
     }
 
-    /// Records arrivals, starts the samples whose proposals are answered, and answers the watches that are met.
+    /// Records arrivals, starts the samples whose proposals are answered, and answers the watches whose writes have
+    /// arrived.
     #[inline]
     pub(in crate::server) fn advance_samples(&self, shard: &mut Shard) {
         let is_strong = shard.mode() == Mode::Strong;
@@ -231,7 +234,8 @@ impl Replica {
         }
     }
 
-    /// Ends the samples and watches that are older than [`TIMEOUT`], and asks the members that have returned.
+    /// Expires the samples and watches that are older than [`TIMEOUT`], and sends watches to the members that have
+    /// returned.
     pub(super) fn tend_samples(&self) {
         let (now, samples) = (self.host.now(), &self.convergence.samples);
         samples.lock().expire(now);
@@ -248,7 +252,7 @@ impl Replica {
         }
     }
 
-    /// How long ago a write arrived that this replica holds; zero if it no longer knows.
+    /// Returns how long ago a write arrived at this replica, or zero if that is no longer recorded.
     pub(in crate::server) fn arrived_ago(&self, dot: Dot) -> Duration {
         let arrived = self.convergence.arrivals.lock().time_of(dot);
         arrived.map_or(Duration::ZERO, |at| self.host.now().since(at))
@@ -267,7 +271,7 @@ impl Replica {
                 } else if self.convergence.watches.lock().schedule_check()
                     && let Some(replica) = self.this.upgrade()
                 {
-                    // The thread in the shard may be past its own check.
+                    // The lock's holder may already have checked the watches, so check again once it unlocks.
                     task::spawn_blocking(move || {
                         let guard = replica.lock();
                         replica.convergence.watches.lock().begin_check();
@@ -278,7 +282,8 @@ impl Replica {
         }
     }
 
-    /// An attached comparison is not disturbed, and its probes are not client writes.
+    /// Whether the next write should be sampled. Never during `compare --attach`, which sampling would disturb, and
+    /// whose probes are not client writes.
     #[inline]
     fn is_sample_due(&self, now: Time) -> bool {
         now.as_nanos() >= self.convergence.due_at.load(Ordering::Relaxed)
@@ -309,7 +314,7 @@ impl Replica {
         }
     }
 
-    /// The other replicas that a write has to reach, with or without a link.
+    /// Returns the other replicas that a write has to reach, with or without a link.
     fn other_members(&self, shard: &Shard) -> BTreeSet<NodeId> {
         let active = shard.members().filter(|(_, member)| member.state == State::Active);
         let members = active.map(|(node, _)| node).chain(shard.peers());

@@ -1,6 +1,7 @@
-//! Slows a delta of several chunks to the pace of the disk, by holding back its credits.
+//! Slows an incoming delta to the pace of the disk by holding back its *credits*, the messages that allow the next
+//! chunk.
 //!
-//! Dropping a chunk would stall the delta for 10 s, and a full sync would then start again.
+//! Dropping a chunk instead would stall the delta for 10 s, and a full sync would then start again.
 
 use super::Replica;
 use crate::lock::Mutex;
@@ -13,6 +14,7 @@ use crate::task;
 pub(super) struct HeldCredits(Mutex<Vec<Send>>);
 
 impl Replica {
+    /// Sends a message, or holds it if it is a credit while the disk is behind, or follows a held message of its round.
     pub(super) fn send_paced(&self, send: Send) {
         let Lane::Exchange { round, .. } = send.lane else { return self.host.send_aside(send) };
         let mut held = self.credits.0.lock();

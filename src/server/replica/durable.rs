@@ -1,29 +1,27 @@
-//! What a node makes durable, what waits for that, and what it refuses while it cannot.
+//! A node's durability: its journal, the replies that wait for syncs, and refusing writes when the disk fails.
 //!
-//! A shard's records go to the journal before anything else of its output is done. With
-//! [`Durability::Always`] clients are answered when the journal has synced so far: the answer waits,
-//! not the connection's reader, and also the answer to a request that had been held for a while. With
-//! [`Durability::Interval`] nobody waits, unless the disk falls behind what clients send (`lag`).
+//! A shard's records go to the journal before the rest of its output is processed. With [`Durability::Always`] a reply
+//! waits until the journal has synced its write, even if the request was held first. The connection keeps reading
+//! meanwhile. With [`Durability::Interval`] replies do not wait, unless the disk falls behind the clients (`lag`).
 //!
-//! What peers have written is synced within the interval in any case. Messages do not wait: what a peer
-//! gets to know of a write that is then lost here comes back from that peer, as the next incarnation of this
-//! node is another origin.
+//! Peers' writes are always synced within the interval. Messages do not wait for a sync. If a peer receives a write
+//! that this node then loses, gossip brings it back, because this node restarts under a new origin.
 //!
-//! # When the journal takes nothing
-//! Before the disk is full, only writes that add data are refused (`space`). On a full disk, and after a failed write or sync, clients' writes are refused with the reason;
-//! reads and gossip go on, in memory. When there is room again a snapshot is written, and then writes
-//! are taken again. A failed sync is never tried again: that lasts until a restart.
+//! # When the journal is unwritable
+//! On a nearly full disk, only writes that add data are refused (`space`). On a full disk, and after a failed write or
+//! sync, all clients' writes are refused with the reason. Reads and gossip continue in memory. When space is free
+//! again, the node writes a snapshot and then accepts writes. A failed sync is never retried, so that refusal lasts
+//! until a restart.
 //!
 //! # Snapshots
-//! When the journal since the last snapshot is longer than the state (than half of it where nobody
-//! writes), or has reached a bound, the state is streamed to a new one in slices, each copied under the
-//! shard's lock for less than a millisecond, unless a single value is longer than a slice. What is there
-//! of the log's own records is shared, not copied.
+//! A snapshot is due when the journal since the last one is larger than the state (half the state on an idle node), or
+//! has reached a limit. The state is streamed in slices. Each is copied under the shard's lock in less than a
+//! millisecond, unless a single value is longer than a slice. The consensus records are shared, not copied.
 //!
-//! # A substitute for an identity
-//! A node whose identity was lost goes on under another, if it is told to salvage the directory: it shows
-//! what the records say, doubts them, resyncs and votes as a new voter. The identity is written
-//! once a snapshot has all that: a crash before leaves a directory that is refused as before.
+//! # Replacing a lost identity
+//! With `--salvage`, a node that has lost its identity continues under a new one. It loads its records, marks them as
+//! damaged, resyncs and votes as a new voter. The new identity is saved only once a snapshot has recorded all that, so
+//! an earlier crash leaves a directory that is still refused.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -62,7 +60,8 @@ pub(crate) use open::rise;
 
 const _: () = assert!(PIECE_BYTES_MAX <= PAYLOAD_BYTES_MAX, "the journal takes every piece");
 
-/// What may wait for the disk under a memory limit. The minimum is a segment, as the next one may have to be made first.
+/// The share of the memory limit for records queued for the disk. The minimum is one segment, as the next segment may
+/// have to be created first.
 const QUEUE_SHARE: Share = Share { divisor: 16, bytes_min: 8 << 20 };
 
 /// The durable side of a node: one journal for all its replicas, so that one sync serves them all.
@@ -70,31 +69,31 @@ pub(crate) struct Durable {
     pub(crate) journal: Journal,
     pub(crate) durability: Durability,
     pub(crate) sync_interval: Duration,
-    /// Who waits for which place in the journal; one entry per batch of a client's requests.
+    /// The wakers that wait for each journal position; one entry per batch of a client's requests.
     waiting: Mutex<BTreeMap<Position, Vec<Waker>>>,
-    /// Told by the syncing thread after every sync.
+    /// Notified by the sync thread after a sync.
     synced: Event,
-    /// The replicas that write to it; told by the syncing thread.
+    /// The replicas that write to this journal. The sync thread notifies them.
     replicas: Arc<Replicas>,
     pub(crate) recovered: Recovered,
     snapshotting: AtomicBool,
     sizes: space::Sizes,
-    /// Why the last snapshot was given up, if it was.
+    /// Why the last snapshot failed, if it did.
     hindered: Mutex<Option<String>>,
-    /// The identity in place of one that was lost, until the directory has it.
+    /// The replacement for a lost identity, until it is saved.
     unkept: Unkept,
-    /// Who is told after every sync, and when the state changes.
+    /// The callbacks to run after every sync, and when the journal's state changes.
     told: Mutex<Vec<Weak<Journaled>>>,
 }
 
 type Replicas = RwLock<BTreeMap<ShardId, Weak<Replica>>>;
 
-/// The replicas that still exist.
+/// Returns the replicas that still exist.
 fn alive(replicas: &Replicas) -> Vec<Arc<Replica>> {
     replicas.read().values().filter_map(Weak::upgrade).collect()
 }
 
-/// Told after every sync, and when the journal stops or goes on, for as long as it is kept.
+/// A callback that runs after every sync, and when the journal stops or resumes, until this handle is dropped.
 pub struct Journaled(Box<dyn Fn() + Send + std::marker::Sync>);
 
 impl fmt::Debug for Journaled {
@@ -103,7 +102,7 @@ impl fmt::Debug for Journaled {
     }
 }
 
-/// What a start found.
+/// Statistics of the recovery at start-up.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Recovered {
     pub(crate) cells: usize,
@@ -122,10 +121,10 @@ impl Durable {
         self.journal.append(&tag::deletion(shard));
     }
 
-    /// Waits until the journal is durable up to a place.
+    /// Polls whether the journal is durable up to `position`.
     ///
-    /// Who waits is woken when its own place has come, and by a task on the executor: the syncing
-    /// thread wakes one task per sync, whatever the number of clients.
+    /// Each waiter is woken only once its own position is durable, and by a task on the executor. So the sync thread
+    /// wakes one task per sync, however many clients wait.
     fn poll_synced(
         &self,
         position: Position,
@@ -134,23 +133,23 @@ impl Durable {
         let is_synced = || match self.journal.durable() >= position {
             true => Some(Ok(())),
             false if self.is_open() => None,
-            // It may have come so far before it stopped.
+            // The journal may have synced this position before it stopped.
             false => self.journal.is_synced(position),
         };
         if let Some(result) = is_synced() {
             return Poll::Ready(result);
         }
         self.waiting.lock().entry(position).or_default().push(context.waker().clone());
-        // Looked at again: what came in between has woken nobody.
+        // Check again: a sync just before the waker was registered has not woken it.
         is_synced().map_or(Poll::Pending, Poll::Ready)
     }
 
-    /// Ends the task that wakes clients, as there is no node any more.
+    /// Lets the task that wakes clients notice that the node is gone, and end.
     pub(crate) fn let_go(&self) {
         self.synced.notify(usize::MAX);
     }
 
-    /// Wakes those who wait for what is durable now; all of them if nothing will be any more.
+    /// Wakes the waiters whose positions are durable, or all waiters if the journal has stopped.
     fn wake(&self) {
         let ready = {
             let mut waiting = self.waiting.lock();
@@ -164,28 +163,28 @@ impl Durable {
         ready.into_values().flatten().for_each(Waker::wake);
     }
 
-    /// Whether clients' writes are taken.
+    /// Whether the journal accepts writes.
     pub(crate) fn is_open(&self) -> bool {
         self.journal.is_open()
     }
 
-    /// Tells all that wait that the journal can do something else now.
+    /// Notifies all waiters and callbacks that the journal's state has changed.
     fn changed(&self) {
         self.wake();
         self.tell();
         alive(&self.replicas).iter().for_each(|replica| replica.answer_durable());
     }
 
-    /// The journal has been synced; called by its syncing thread.
+    /// Handles a completed sync. Called by the journal's sync thread.
     fn released(&self) {
         self.tell();
-        // Looked at after the place was made known: who comes later sees it.
+        // The new position is already published, so a waiter that registers after this check sees it.
         if !self.waiting.lock().is_empty() {
             self.synced.notify(1);
         }
     }
 
-    /// Why clients' writes are refused now.
+    /// Returns why the journal refuses clients' writes, if it does.
     pub(crate) fn refusal(&self) -> Option<String> {
         match self.journal.state() {
             State::Open => None,
@@ -208,7 +207,7 @@ impl Durable {
         }
     }
 
-    /// Tells those who want to be told that the journal has changed.
+    /// Runs the registered callbacks, and removes those whose handles were dropped.
     fn tell(&self) {
         self.told.lock().retain(|told| match told.upgrade() {
             Some(told) => {
@@ -254,7 +253,7 @@ impl Replica {
         told
     }
 
-    /// Whether so much waits for the disk that writes which add data should wait as well.
+    /// Whether the disk's queue is so long that writes which add data should wait.
     pub(crate) fn is_crowded(&self) -> bool {
         self.fills_queue(1)
     }
@@ -267,7 +266,7 @@ impl Replica {
             || is_consensus(message) && self.fills_queue(2)
     }
 
-    /// Whether what waits for the disk fills its share so many `times`.
+    /// Whether the disk's queue has reached `times` times its limit.
     fn fills_queue(&self, times: usize) -> bool {
         let bytes_max =
             || times * QUEUE_SHARE.of(self.host.memory.limit()).min(PENDING_BYTES_CROWDED);
@@ -275,11 +274,12 @@ impl Replica {
         self.durable.as_deref().is_some_and(is_crowded)
     }
 
+    /// Waits until the disk's queue is below its limit, or the journal has stopped.
     pub(crate) async fn uncrowded(&self) {
         while self.is_crowded() && self.synced().await.is_ok() {}
     }
 
-    /// Why clients' writes are refused now.
+    /// Returns why all clients' writes are refused, if they are.
     pub(crate) fn refuses_writes(&self) -> Option<String> {
         self.host.stopping.refusal().or_else(|| self.durable.as_ref()?.refusal())
     }
@@ -302,7 +302,8 @@ pub(crate) async fn keep_answering(weak: Weak<Replica>) {
     }
 }
 
-/// Follows what the journal can do, and tells it.
+/// Watches the journal's state. On each change it notifies waiters, logs the change, and writes a snapshot if the
+/// journal needs one to resume.
 pub(crate) async fn keep_state(weak: Weak<Replica>, journal: Journal) {
     let mut seen = journal.state();
     loop {

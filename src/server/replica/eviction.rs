@@ -1,9 +1,9 @@
-//! Keeps a node within its memory budget, over the list of its data replicas.
+//! Evicts keys across a node's data replicas, to keep the node within its memory budget.
 //!
-//! The thread that leaves a replica while the node is over its target evicts before it goes on, so writers cannot
-//! outrun eviction. A task covers an idle node, and exchanges reads with the peers (`reads`).
+//! A thread that unlocks a replica while the node is over its target evicts before it continues, so writers cannot
+//! outrun eviction. A background task covers an idle node, and exchanges recently read keys with the peers (`reads`).
 //!
-//! A pass holds the locks of several replicas. It never waits for one, so their order does not matter.
+//! A pass holds the locks of several replicas. It never blocks on one, so their order does not matter.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -22,7 +22,7 @@ use crate::protocol::lifecycle::eviction::EvictionPolicy;
 use crate::server::host::Host;
 use crate::task;
 
-/// How often the task runs while it has work: reads wait this long for their report.
+/// How often the task runs while it has work, and so how long a read may wait to be reported.
 const TICK: Duration = Duration::from_millis(20);
 
 /// How many passes a thread makes before it leaves the rest to the task. One takes up to a millisecond.
@@ -74,7 +74,7 @@ impl Evictor {
         self.evicted.load(Relaxed)
     }
 
-    /// Takes in a peer's message about reads.
+    /// Handles a peer's message about reads.
     pub(crate) fn receive(&self, peer: NodeId, frame: &[u8]) {
         if self.reads.receive(peer, frame) {
             self.signal.notify(1);
@@ -93,7 +93,7 @@ impl Evictor {
         }
     }
 
-    /// One pass of eviction. Returns whether it chose any key.
+    /// Runs one pass of eviction. Returns whether it chose any key.
     fn evict(&self, rng: &mut fastrand::Rng) -> bool {
         let (memory, now) = (&self.host.memory, self.host.now());
         let budget = memory.budget();
@@ -110,7 +110,7 @@ impl Evictor {
                     locked.push((replica, guard));
                 }
                 None if is_urgent => {}
-                // It may hold the oldest keys, and the thread that is in it will try again.
+                // The busy replica may hold the oldest keys. The thread that has locked it will try again.
                 None => return false,
             }
         }
@@ -126,7 +126,7 @@ impl Evictor {
         let count: usize = victims.iter().map(Vec::len).sum();
         self.evicted.fetch_add(count as u64, Relaxed);
         let chosen = locked.into_iter().zip(victims).filter(|(_, keys)| !keys.is_empty());
-        // Collected first, which releases the replicas that lose nothing.
+        // Collect first, which unlocks the replicas that have nothing to evict.
         for ((_, mut guard), keys) in chosen.collect::<Vec<_>>() {
             guard.change(|shard, _, output| shard.evict(self.host.now(), &keys, output));
         }
@@ -140,7 +140,8 @@ impl Drop for Evictor {
     }
 }
 
-/// Sleeps unless the node is over its target or tracks reads. Ends when the node is closed or dropped.
+/// The background task. It sleeps unless the node is over its target or tracks reads, and ends when the node is closed
+/// or dropped.
 async fn keep_budget(weak: Weak<Evictor>) {
     while let Some(evictor) = weak.upgrade().filter(|it| !it.host.is_closed()) {
         let woken = evictor.signal.listen();

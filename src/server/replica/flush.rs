@@ -13,7 +13,7 @@ use crate::protocol::time::Time;
 use crate::server::host::wakeup::NEVER;
 use crate::storage::Position;
 
-/// When due pushes are tried again if the shard is locked.
+/// The delay before due pushes are tried again, if the shard is locked.
 const RETRY_PAUSE: Duration = Duration::from_millis(1);
 
 impl Replica {
@@ -35,7 +35,7 @@ impl Replica {
             self.serves_directly.store(placed.serves_directly(shard), Ordering::Release);
         } else {
             self.host.require_level(shard.wire_level());
-            // Before a client or peer hears of the first write.
+            // Mark the node as non-empty before any client or peer learns of its first write.
             if let Some(net) = self.host.net.get() {
                 net.note_data(|| has_data(shard));
             }
@@ -48,7 +48,7 @@ impl Replica {
         output.send.drain(..).for_each(|send| self.send_paced(send));
         self.host.send_packets(shard.take_packets());
         self.advance_samples(shard);
-        // Before the replies, or a client's next command could overtake the notification of its write.
+        // Emit events before the replies, or a client's next command could overtake the notification of its write.
         self.tell_all(shard, now, output.events.drain(..));
         self.answer(waits, &mut output.reply, shard.answered());
         if let Some(placed) = placed {
@@ -61,7 +61,7 @@ impl Replica {
         let pushes_due = shard.speaks_at().map_or(NEVER, Time::as_nanos);
         self.pushes_due.store(pushes_due, Ordering::Release);
         let wake_at = output.wake.take().map_or(NEVER, Time::as_nanos);
-        // No listener looks after the batched pushes of a data shard.
+        // No listener flushes the batched pushes of a data shard, so its timer must.
         let wake_at = if placed.is_some() { wake_at.min(pushes_due) } else { wake_at };
         self.wake_at.store(wake_at, Ordering::SeqCst);
         self.wakeup.request(wake_at);

@@ -63,13 +63,13 @@ impl Replica {
         Some(ShardGuard::new(self, self.shard.try_lock()?))
     }
 
-    /// Like [`Self::try_lock`] for a batch, which adds to the output that others have left. `now` may be slightly old.
+    /// Like [`Self::try_lock`] for a batch, which adds to other batches' unflushed output. `now` may be slightly old.
     #[inline]
     pub(crate) fn try_share(&self, now: Time) -> Option<ShardGuard<'_>> {
         Some(self.share_with(self.shard.try_lock()?, now))
     }
 
-    /// The same, but it waits for the lock.
+    /// Like `try_share`, but waits for the lock.
     pub(crate) fn share(&self) -> ShardGuard<'_> {
         self.share_with(self.shard.lock(), self.host.now())
     }
@@ -122,22 +122,22 @@ impl<'a> ShardGuard<'a> {
         self.data.shard.store().scan(cursor, count, now, found)
     }
 
-    /// How many keys show something at `now`.
+    /// Returns the number of live keys at `now`.
     pub fn keys_shown(&self, now: WallTime) -> usize {
         self.data.shard.store().keys_shown(now)
     }
 
-    /// The shard.
+    /// Returns the shard.
     pub fn shard(&self) -> &Shard {
         &self.data.shard
     }
 
-    /// Whether this node answers requests by itself, at once. That cannot change while the lock is held.
+    /// Whether this node answers requests locally and at once. That cannot change while the lock is held.
     pub fn is_direct(&self) -> bool {
         self.data.shard.is_local()
     }
 
-    /// Lets the cells of the node take so much memory before clients' writes are refused; see [`Shard::limit_memory`].
+    /// Sets the node's memory limit, above which clients' writes are refused; see [`Shard::limit_memory`].
     pub fn limit_memory(&mut self, bytes_max: Option<usize>) {
         self.replica.limit_memory(&mut self.data, bytes_max);
     }
@@ -158,7 +158,7 @@ impl<'a> ShardGuard<'a> {
         change(shard, self.now, output)
     }
 
-    /// Makes a request that the shard answers at once, whether or not clients' writes are taken.
+    /// Makes a request that the shard answers at once, even while clients' writes are refused.
     pub(crate) fn request(&mut self, request: Request<'_>) -> Reply {
         self.change(|shard, now, output| {
             shard.handle(now, Input::Request(Token::default(), request), output);
@@ -166,7 +166,7 @@ impl<'a> ShardGuard<'a> {
         })
     }
 
-    /// Submits a task. Returns its outcome, unless that goes to whoever waits for its token later.
+    /// Submits a task. Returns its outcome, or `None` if that is delivered later under its token.
     #[inline]
     pub(crate) fn submit(&mut self, submission: Submission<'_>) -> Option<Outcome> {
         let (token, writes) = (submission.token, submission.task.step.is_write());
@@ -203,7 +203,7 @@ impl<'a> ShardGuard<'a> {
         self.replica.sample_write(&self.data.shard, self.now, written);
     }
 
-    /// Unlocks without a flush. Returns the output that the batch has left, with the `earlier` one.
+    /// Unlocks without a flush. Returns a handle on the batch's unflushed output, including its `earlier` output.
     #[inline]
     pub(crate) fn leave(mut self, earlier: Option<Unflushed>) -> Option<Unflushed> {
         std::mem::take(&mut self.needs_flush)
@@ -211,8 +211,10 @@ impl<'a> ShardGuard<'a> {
             .or(earlier)
     }
 
-    /// Like [`Self::finish`] for a batch that may have left output earlier. With `batches_pushes`, pushes may wait for
-    /// later ones, and the caller must call [`Replica::flush_pushes_if_due`]. A data shard's timer does that anyway.
+    /// Like [`Self::finish`] for a batch. `has_left` says that the batch left unflushed output earlier.
+    ///
+    /// With `batches_pushes`, pushes may wait for later ones, and the caller must call
+    /// [`Replica::flush_pushes_if_due`]. A data shard's timer does that anyway.
     pub(crate) fn finish_batch(mut self, batches_pushes: bool, has_left: bool) -> Option<Position> {
         self.batches_pushes = batches_pushes || self.replica.is_placed;
         self.needs_flush |= has_left;
@@ -224,7 +226,7 @@ impl<'a> ShardGuard<'a> {
         self.change(|shard, now, output| shard.feed(now, StrongInput::SendDecisions, output));
     }
 
-    /// Whether clients' writes are taken.
+    /// Whether clients' writes are accepted.
     pub(crate) fn takes_writes(&self) -> bool {
         self.replica.takes_writes()
     }
@@ -234,7 +236,7 @@ impl<'a> ShardGuard<'a> {
         self.replica.is_short_of_space()
     }
 
-    /// False for a data shard's replica that is moving or catching up.
+    /// Whether the replica serves requests. A data shard's replica does not while it is moving or catching up.
     pub(crate) fn is_serving(&self) -> bool {
         self.data
             .placed

@@ -1,4 +1,5 @@
-//! The inputs that found their shard locked, in order. The thread that unlocks the shard handles them; see `guard`.
+//! Queues the inputs that arrive while their shard is locked. The thread that unlocks the shard handles them in order;
+//! see `guard`.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering, fence};
@@ -24,7 +25,7 @@ const DRAIN_TIME_MAX: Duration = Duration::from_millis(1);
 enum Work {
     Shard(Input<'static>),
     Agent(Event),
-    /// Messages of clients for the peers.
+    /// Clients' pub/sub messages, to be sent to the peers.
     Publish(Vec<Published>),
 }
 
@@ -40,7 +41,7 @@ pub(super) struct Inbox {
 }
 
 impl Inbox {
-    /// Whether an input has been waiting since the last call. `queued` is the caller's memory of that call.
+    /// Whether an input has been waiting since the last call. `queued` carries state from one call to the next.
     pub(super) fn is_held_up(&self, queued: &mut usize) -> bool {
         let (inputs, taken) = (self.inputs.lock(), self.taken.load(Ordering::Relaxed));
         taken < std::mem::replace(queued, taken + inputs.len())
@@ -79,7 +80,8 @@ impl Replica {
         ShardGuard::new(self, data)
     }
 
-    /// Handles the inputs that are in the inbox now. A data shard's may be requests, which later ones must not pass.
+    /// Handles the inputs that are in the inbox now. In a data shard they may be requests, which later ones must not
+    /// overtake.
     #[inline]
     pub(super) fn handle_earlier(&self, data: &mut Guarded) {
         for _ in 0..self.inbox.count.load(Ordering::SeqCst) {
@@ -94,7 +96,7 @@ impl Replica {
         self.enqueue(Work::Shard(input));
     }
 
-    /// The same for an input of a data shard's agent.
+    /// Like `handle`, for an input of a data shard's agent.
     pub(crate) fn handle_event(&self, event: Event) {
         self.enqueue(Work::Agent(event));
     }
@@ -111,7 +113,7 @@ impl Replica {
         {
             return self.process(&mut guard.data, input);
         }
-        // Routed batches are not counted: nothing repeats them, and their senders bound them.
+        // Routed batches are not counted, and so never dropped: nothing resends them, and their senders bound them.
         let bytes = match &input {
             Work::Shard(Input::Message(_, envelope)) => envelope.message.bytes(),
             Work::Publish(messages) => messages.iter().map(Published::bytes).sum(),
@@ -134,13 +136,14 @@ impl Replica {
         {
             net::spawn_job(move || {
                 replica.inbox.has_job.store(false, Ordering::SeqCst);
-                // Handling all that it has read slows the event loop to the shard's pace, and so its peers.
+                // The event loop handles all inputs that it has read. That slows it to the shard's pace, and applies
+                // backpressure to peers.
                 replica.drain(replica.inbox.count.load(Ordering::SeqCst));
             });
         }
     }
 
-    /// Handles `own` inputs, and others for [`DRAIN_TIME_MAX`]. Another thread gets the rest.
+    /// Handles the first `own` inputs, and further ones for [`DRAIN_TIME_MAX`]. Another thread gets the rest.
     fn drain(&self, mut own: usize) {
         let mut began = None;
         loop {
@@ -192,7 +195,7 @@ impl Replica {
         {
             self.recorder.received(now, *peer, &envelope.message);
         }
-        // It may have waited.
+        // Refresh a wake-up's time, since it may have waited in the inbox.
         let input = if let Input::Wake(_) = input { Input::Wake(wall()) } else { input };
         let Guarded { shard, output, .. } = &mut *data;
         shard.handle(now, input, output);

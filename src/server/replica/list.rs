@@ -31,9 +31,9 @@ pub(crate) struct Replicas {
     pub(crate) sampler: Sampler,
     /// By shard id.
     data: Box<[RwLock<Option<Arc<Replica>>>]>,
-    /// What deleted replicas had counted, so that the node's counters never fall. Locked before a replica.
+    /// The summed counters of deleted replicas, so that the node's counters never fall. Locked before a replica.
     deleted: Mutex<Counters>,
-    /// Their incarnations, for the next replica of each shard.
+    /// The incarnations of deleted replicas, which the next replica of each shard inherits.
     incarnations: Mutex<BTreeMap<ShardId, Vec<u64>>>,
 }
 
@@ -50,7 +50,7 @@ impl Replicas {
         Self { home, sampler, data, deleted: Mutex::default(), incarnations: Mutex::default() }
     }
 
-    /// This node's replica of a shard, which may be the control shard.
+    /// Returns this node's replica of a shard, which may be the control shard.
     #[inline]
     pub(crate) fn get(&self, shard: ShardId) -> Option<Arc<Replica>> {
         match shard == self.home.id {
@@ -63,17 +63,17 @@ impl Replicas {
         self.get(self.home.host.shards().shard_of(key))
     }
 
-    /// The replicas that hold user keys, by shard id.
+    /// Returns the replicas that hold user keys, by shard id.
     pub(crate) fn data(&self) -> Vec<Arc<Replica>> {
         self.data.iter().filter_map(|entry| entry.read().clone()).collect()
     }
 
-    /// All but the home replica.
+    /// Returns all replicas but the home replica.
     pub(crate) fn placed(&self) -> Vec<Arc<Replica>> {
         self.data().into_iter().filter(|replica| replica.is_placed).collect()
     }
 
-    /// All, the home replica last.
+    /// Returns all replicas, the home replica last.
     pub(crate) fn all(&self) -> Vec<Arc<Replica>> {
         self.placed().into_iter().chain([Arc::clone(&self.home)]).collect()
     }
@@ -101,7 +101,8 @@ impl Replicas {
         drop(task::spawn_blocking(move || drop(replica)));
     }
 
-    /// Has the shards report changes of keys while a listener or watch wants that. `has_begun`: whether one just began to.
+    /// Turns the shards' key change events on or off, depending on whether any listener or watch wants them.
+    /// `has_begun` says that one has just subscribed.
     pub(crate) fn tell_changes(&self, has_begun: bool) {
         let host = &self.home.host;
         for replica in self.data() {
@@ -113,7 +114,8 @@ impl Replicas {
         }
     }
 
-    /// Tells watches what no write announces: an outage, or a step of the wall clock since the last `reading`.
+    /// Alerts watches to changes that come without a write: an outage, or a step of the wall clock since the last
+    /// `reading`.
     pub(crate) fn alert_watches(&self, reading: &mut (Instant, WallTime), is_serving: bool) {
         let (queues, (then, before)) = (&self.home.host.change_queues, *reading);
         *reading = (Instant::now(), wall());
@@ -121,7 +123,7 @@ impl Replicas {
         if expected.abs_diff(now) > CLOCK_STEP_MILLISECONDS && queues.any(|_| true) {
             for replica in self.data() {
                 replica.handle(Input::Wake(wall()));
-                // Expired keys may be back.
+                // The clock went back, so expired keys may be visible again.
                 if now < expected {
                     queues.lose(replica.id);
                 }
@@ -132,7 +134,7 @@ impl Replicas {
         }
     }
 
-    /// Shows each data shard to `visit`. Returns the sum of their counters and those of deleted ones.
+    /// Calls `visit` with each data shard. Returns the sum of their counters and those of deleted replicas.
     pub(crate) fn count(&self, mut visit: impl FnMut(&Shard)) -> Counters {
         // Held to the end, so that a replica that is being deleted counts exactly once.
         let deleted = self.deleted.lock();
@@ -143,7 +145,7 @@ impl Replicas {
         })
     }
 
-    /// For each database, how many keys this node holds, and how many of those have a TTL.
+    /// Returns, for each database, how many keys this node holds and how many of those have a TTL.
     pub(crate) fn keys_by_database(&self) -> [(usize, usize); DATABASES] {
         let (mut counts, wall) = ([(0, 0); DATABASES], wall());
         for replica in self.data() {
@@ -157,7 +159,8 @@ impl Replicas {
     }
 }
 
-/// Asks under the shard's lock, so that a watch that ends cannot turn off the reports for one that starts.
+/// Turns one replica's change events on or off. It checks for subscribers under the shard's lock, so that a watch that
+/// ends cannot turn them off for one that starts.
 fn report_as_wanted(replica: &Replica) {
     let (shard, host) = (&mut replica.lock().data.shard, &replica.host);
     shard.tell_changes(host.listeners.hear_changes() || host.change_queues.any(|_| true));

@@ -4,12 +4,12 @@ use super::{Guarded, Replica};
 use crate::protocol::lifecycle::budget::Usage;
 
 impl Replica {
-    /// What it last published.
+    /// Returns the usage that this replica last published.
     pub(in crate::server) fn memory_usage(&self) -> Usage {
         self.account.as_ref().map(|account| *account.lock()).unwrap_or_default()
     }
 
-    /// Sets the node's limit under this replica's lock. The others are counted with their next output.
+    /// Sets the node's limit under this replica's lock. The other replicas update their usage with their next output.
     pub(in crate::server) fn limit_memory(&self, data: &mut Guarded, limit: Option<usize>) {
         self.host.limit_memory(limit);
         self.recount(data);
@@ -22,7 +22,8 @@ impl Replica {
         self.publish_memory(data);
     }
 
-    /// Tells the shard the limit, the policy, what the other replicas use, and the time for recency.
+    /// Passes the shard the limit, the eviction policy, the other replicas' usage, and the current time for LRU
+    /// tracking.
     #[inline]
     pub(super) fn read_budget(&self, data: &mut Guarded) {
         let (memory, Some(account)) = (&self.host.memory, &self.account) else { return };

@@ -61,10 +61,10 @@ pub(crate) struct Replica {
     pub(crate) reader: Reader,
     pub(crate) durable: Option<Arc<Durable>>,
     unsynced: Unsynced,
-    /// Its published part of the next snapshot.
+    /// This replica's last published share of the next snapshot's size.
     snapshot_bytes: AtomicU64,
     pub(crate) host: Arc<Host>,
-    /// Who waits for the reply to a request that is no task.
+    /// The mailboxes for replies to requests other than tasks.
     replies: Mailboxes<Reply>,
     /// Notified after each message of a peer, which may have brought writes.
     heard: Signal,
@@ -95,7 +95,7 @@ pub(crate) struct Replica {
     this: Weak<Self>,
 }
 
-/// What a replica's lock protects: the shard, and the output that its inputs share.
+/// The state behind a replica's lock: the shard, and the output that its inputs share.
 pub(crate) struct Guarded {
     pub(crate) shard: Shard,
     pub(crate) output: Output,
@@ -156,7 +156,8 @@ impl Replica {
     pub(crate) fn start_journal(&self) {
         if let Some(durable) = &self.durable {
             let weak = || self.this.clone();
-            // The replica is dropped with the node's last handle, whatever this task waits for.
+            // The tasks hold only weak handles, so the replica is dropped with the node's last handle even while they
+            // wait.
             let journal = durable.journal.unguarded();
             task::spawn(durable::keep_answering(weak()));
             task::spawn(durable::keep_state(weak(), journal));
@@ -166,27 +167,27 @@ impl Replica {
 
     /// Starts the timers, once the host has its links.
     pub(crate) fn start(&self) {
-        // So that the shard says when it wants to be woken.
+        // A first input makes the shard schedule its next wake-up.
         self.handle(Input::Wake(wall()));
         net::spawn(timers::keep_time(self.this.clone()));
         net::spawn(timers::keep_transfers(self.this.clone()));
         task::spawn(timers::keep_round_trips(self.this.clone()));
     }
 
-    /// Ends the timer and sends what is still batched, once the host is closed.
+    /// Stops the timer and sends the batched pushes, once the host is closed.
     pub(crate) fn stop(&self) {
         self.wakeup.interrupt();
         self.flush_pushes();
     }
 
-    /// Records that this replica ends in order.
+    /// Records a clean shutdown of this replica in the journal.
     pub(crate) fn record_end(&self) {
         if self.durable.is_some() {
             self.lock_after_inbox().change(|shard, _, output| shard.end(output));
         }
     }
 
-    /// Records that this node ends in order, and closes its journal. Blocks.
+    /// Records a clean shutdown of this node, and closes its journal. Blocks.
     pub(crate) fn end(&self) {
         let Some(durable) = &self.durable else { return };
         self.record_end();
@@ -206,12 +207,12 @@ impl Replica {
         }
     }
 
-    /// Takes in a peer's message for this shard.
+    /// Handles a peer's message for this shard.
     pub(crate) fn receive(&self, peer: NodeId, envelope: Envelope) {
         self.handle(Input::Message(peer, envelope));
     }
 
-    /// Keeps recording for a while, and returns the latest notes after `cursor`.
+    /// Returns the latest timeline entries after `cursor`, and keeps the recording on for a while longer.
     pub(crate) fn timeline(&self, cursor: Option<u64>, notes_max: usize) -> Timeline {
         let guard = self.lock();
         self.recorder.read(self.host.now(), guard.shard(), cursor, notes_max)
@@ -222,13 +223,13 @@ impl Replica {
         self.convergence.peer_lost(peer);
     }
 
-    /// Whether clients' writes are taken.
+    /// Whether clients' writes are accepted.
     #[inline]
     pub(crate) fn takes_writes(&self) -> bool {
         self.durable.as_ref().is_none_or(|it| it.is_open()) && self.host.is_serving()
     }
 
-    /// Why they are not.
+    /// Returns why clients' writes are refused, if they are.
     #[inline]
     pub(crate) fn unwritable(&self) -> Option<String> {
         (!self.takes_writes())
@@ -264,7 +265,7 @@ impl Replica {
         self.state().is_resyncing
     }
 
-    /// Whether it answers requests at once, by itself: in eventual mode, unless a switch is under way.
+    /// Whether the replica answers requests locally and at once: in eventual mode, unless a switch is in progress.
     #[inline]
     pub(crate) fn is_local(&self) -> bool {
         self.state().service == ServiceState::Local

@@ -18,7 +18,7 @@ pub(crate) trait Outbox: Send + Sync {
     fn send(&self, to: NodeId, shard: ShardId, message: Message);
 }
 
-/// What a data shard has beside its [`Shard`].
+/// The state that a data shard's replica has in addition to its [`Shard`].
 pub(crate) struct Placed {
     agent: ReplicaAgent,
     outbox: Weak<dyn Outbox>,
@@ -46,7 +46,8 @@ impl Placed {
 }
 
 impl Replica {
-    /// Lets the agent follow the table. Returns the replica's fate, or `None` if it is busy.
+    /// Reconciles the replica with the placement table. Returns whether to keep or delete it, or `None` if its lock is
+    /// busy.
     pub(crate) fn tend(&self, draft: &mut Draft) -> Option<Fate> {
         let mut guard = self.try_lock_briefly()?;
         let (data, now) = (&mut *guard.data, self.host.now());
@@ -63,7 +64,7 @@ impl Replica {
     }
 
     pub(crate) fn take_event(&self, data: &mut Guarded, now: Time, event: Event) {
-        // The replica's timer sends the pushes that wait for others.
+        // A routed batch's pushes may be batched with later ones. The replica's timer sends them.
         data.output.comes_back = matches!(event, Event::Message(_, Message::Batch(_)));
         match &event {
             Event::LinkDown(peer) => self.convergence.peer_lost(*peer),
@@ -76,7 +77,7 @@ impl Replica {
         self.flush(data, now);
     }
 
-    /// Completes the shard's output, and returns what its agent has to send.
+    /// Completes the shard's output, and returns its agent's outgoing messages.
     pub(crate) fn complete_output(&self, data: &mut Guarded, now: Time) -> Vec<Outgoing> {
         let Some(routed) = self.with_agent(data, now, ReplicaAgent::finish) else {
             data.shard.finish(now, &mut data.output);

@@ -19,7 +19,7 @@ pub(crate) struct SyncLog {
 }
 
 impl SyncLog {
-    /// The line for a received part, if one is due.
+    /// Returns the log line for a received chunk, if one is due.
     pub(crate) fn part(
         &self,
         now: Time,
@@ -43,7 +43,7 @@ impl SyncLog {
         ))
     }
 
-    /// Whether to print that it is over.
+    /// Ends the current sync. Returns whether its progress was logged, in which case its end should be logged too.
     pub(crate) fn is_over(&self) -> bool {
         self.begun.swap(false, Ordering::Relaxed)
     }
@@ -71,7 +71,7 @@ mod tests {
         assert_eq!(Progress { expected: Load::default(), ..progress(2, 0) }.percent(), 99);
     }
 
-    /// Of a thousand parts in ten seconds the log hears eleven times.
+    /// A thousand chunks in ten seconds produce eleven lines.
     #[test]
     fn the_log_hears_at_most_once_a_second() {
         let words = SyncLog::default();

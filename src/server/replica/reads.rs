@@ -27,27 +27,28 @@ pub(crate) const EXCHANGE: u64 = URGENT_EXCHANGE - 2;
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
 const SUBSCRIPTION_TIME: Duration = Duration::from_secs(5);
 
-/// The bytes of keys in one report, which the replicas share, and the least that one gets.
+/// The bytes of keys in one report. The replicas share them, but each gets at least `SHARD_BYTES_MIN`.
 const REPORT_BYTES: usize = 64 << 10;
 const SHARD_BYTES_MIN: usize = 1 << 10;
 
 /// A message of wire level 22, on links of at least that level.
 #[derive(Debug, Serialize, Deserialize)]
 enum Message {
-    /// Asks for the reads of these shards, in ascending order. Lost: the next renewal makes up for it.
+    /// Subscribes to the reads of these shards, listed in ascending order. If it is lost, the next renewal replaces it.
     Subscribe(Vec<ShardId>),
-    /// Keys that were read at the sender. Lost: those that are still read are reported again.
+    /// Keys that were read at the sender. If it is lost, the keys that are still being read are reported again.
     Report(Vec<(ShardId, Vec<Key>)>),
 }
 
 /// The subscriptions of one node, in both directions.
 #[derive(Default)]
 struct Subscriptions {
-    /// The shards that each peer wants, and when it last said so.
+    /// The shards that each peer subscribes to, and when it last renewed.
     subscribers: BTreeMap<NodeId, (Vec<ShardId>, Time)>,
     /// At which peers and for which shards this node last subscribed, and when.
     own: Option<(Vec<NodeId>, Vec<ShardId>, Time)>,
-    /// When the peers have reported their popular keys, if this node had keys before it first subscribed.
+    /// The time by which the peers will have reported their popular keys. Set only if this node had keys before it
+    /// first subscribed.
     informed_at: Option<Time>,
 }
 
@@ -123,7 +124,7 @@ impl Reads {
         budget.policy.is_lru() || !subscribers.is_empty()
     }
 
-    /// Takes in a peer's message without entering a shard. Returns whether it was a subscription.
+    /// Handles a peer's message without locking a shard. Returns whether it was a subscription.
     pub(super) fn receive(&self, peer: NodeId, frame: &[u8]) -> bool {
         let host = &self.replicas.home.host;
         match msgpack::decode(frame) {

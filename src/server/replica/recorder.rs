@@ -1,4 +1,5 @@
-//! Records a replica's messages and progress while a dashboard asks for them.
+//! Records a replica's timeline while a dashboard polls it. Each entry (a *note*) is a message sent or received, or a
+//! new position of the replica.
 //!
 //! Without a viewer each hook costs one atomic load, and no memory is held.
 
@@ -22,7 +23,7 @@ const LEASE: Duration = Duration::from_secs(15);
 const HISTORY: Duration = Duration::from_secs(60);
 const NOTES_MAX: usize = 6_000;
 
-/// How often per second something is recorded, so that a viewer cannot slow a busy node.
+/// The most notes recorded per second, so that a viewer cannot slow a busy node.
 const RATE_MAX: u32 = 2_000;
 
 #[derive(Default)]
@@ -63,7 +64,7 @@ impl Recorder {
         let new = cursor.and_then(|cursor| tape.cursor.checked_sub(cursor));
         let was_missed = new.is_none_or(|new| new > tape.notes.len().min(notes_max) as u64);
         let before = tape.cursor;
-        // A new reader needs all slots, and the last change may have been over the rate.
+        // Record the position again: a new reader needs all slots, and the rate limit may have skipped the last change.
         tape.position.take_if(|_| was_missed);
         tape.note_position(now, shard);
         let count = new.unwrap_or(u64::MAX).saturating_add(tape.cursor - before);
@@ -77,14 +78,15 @@ impl Recorder {
         }
     }
 
-    /// Call it under the shard's lock, right before the message is handled: viewers take the next notes for its effect.
+    /// Records a received message. Call it under the shard's lock, right before the message is handled, because viewers
+    /// treat the next notes as its effect.
     pub(super) fn received(&self, now: Time, from: NodeId, message: &Message) {
         self.record(now, |tape| {
             tape.push(now, Note::Received { from, identity: identity(message) })
         });
     }
 
-    /// Records where the shard is after an input, and what it sends.
+    /// Records the shard's position after an input, and the messages that it sends.
     pub(super) fn handled(&self, now: Time, shard: &Shard, sends: &[Send]) {
         self.record(now, |tape| tape.note_position(now, shard));
         for Send { to, envelope, .. } in sends {

@@ -1,9 +1,10 @@
-//! How batches of clients share a shard's lock.
+//! Lets batches of clients' commands share a shard's lock and its flushes.
 //!
-//! A batch may unlock the shard between two commands without a flush, and so without a message and a journal append for
-//! each. Other batches then add to the same output, and one flush serves all. Any other holder of the lock flushes first.
+//! A batch may unlock the shard between two commands without a flush, which saves a message and a journal append per
+//! command. Other batches then add to the same output, and one flush serves all. Any other holder of the lock flushes
+//! first.
 //!
-//! An event loop does not wait for the lock. It leaves a waker, and serves its other connections.
+//! An event loop does not wait for the lock. It registers a waker, and serves its other connections.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering, fence};
 use std::task::Waker;
@@ -12,24 +13,26 @@ use super::{Guarded, Replica};
 use crate::lock::Mutex;
 use crate::storage::Position;
 
-/// The counters change only under the shard's lock.
+/// Tracks a shard's unflushed output, and the event loops that wait for its lock. The counters change only under that
+/// lock.
 #[derive(Default)]
 pub(super) struct Sharing {
     /// How many batches have left output that is not flushed.
     unflushed: AtomicUsize,
-    /// How often such output was flushed, and the last journal position that its replies had to wait for.
+    /// How often such output was flushed.
     flushes: AtomicU64,
+    /// The highest journal position that the replies of such output had to wait for.
     position: AtomicU64,
     wakers: Mutex<Vec<Waker>>,
     has_wakers: AtomicBool,
 }
 
-/// Stands for the output that a batch has left in a shard.
+/// A handle on a batch's unflushed output: the count of flushes when the batch left it.
 #[derive(Clone, Copy)]
 pub(crate) struct Unflushed(u64);
 
 impl Sharing {
-    /// Counts a batch that leaves output. `earlier` is what it has left before.
+    /// Records that a batch leaves unflushed output. `earlier` is its previous handle, if any.
     #[inline]
     pub(super) fn leave(&self, earlier: Option<Unflushed>) -> Unflushed {
         if !self.is_pending(earlier) {
@@ -52,7 +55,7 @@ impl Sharing {
         }
     }
 
-    /// Call it after unlocking and a fence.
+    /// Wakes the event loops that wait for the lock. Call it after unlocking and a memory fence.
     #[inline]
     pub(super) fn wake_all(&self) {
         if self.has_wakers.load(Ordering::Relaxed) && self.has_wakers.swap(false, Ordering::SeqCst)
@@ -64,8 +67,8 @@ impl Sharing {
 }
 
 impl Replica {
-    /// Flushes what batches have left, unless that is only the caller's `own` output. Call it before any work that may
-    /// take long, because their replies wait for it.
+    /// Flushes the batches' unflushed output, unless it is only the caller's `own`. Call it before any work that may
+    /// take long, because their replies wait for the flush.
     #[inline]
     pub(crate) fn flush_others(
         &self,
@@ -93,7 +96,7 @@ impl Replica {
             .filter(|it| *it > self.durable_position())
     }
 
-    /// Has `waker` woken when the shard is next unlocked. Try the lock once more afterwards.
+    /// Registers `waker` for the shard's next unlock. The caller must try the lock once more afterwards.
     pub(crate) fn wake_when_unlocked(&self, waker: &Waker) {
         let mut wakers = self.sharing.wakers.lock();
         if !wakers.iter().any(|it| it.will_wake(waker)) {

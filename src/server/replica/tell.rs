@@ -1,4 +1,4 @@
-//! What a node prints of the story of its shard, and whom else it tells.
+//! Logs a shard's events, and passes them to the observer, the listeners and the watches.
 
 use std::fmt;
 use std::time::Duration;
@@ -44,7 +44,8 @@ impl Replica {
         }
     }
 
-    /// A partitioned node names the shard, and keeps the routine events of its many shards for debugging.
+    /// Logs a line about this replica. A partitioned node prefixes the shard, and demotes info lines to debug because
+    /// it has many shards.
     fn log(&self, level: Level, text: fmt::Arguments<'_>) {
         let quiet = if level == Level::Info { Level::Debug } else { level };
         match self.id {
@@ -54,7 +55,7 @@ impl Replica {
         }
     }
 
-    /// Tells what happened, and those who listen which keys have changed.
+    /// Emits an output's events, and reports the changed keys to listeners and watches.
     pub(super) fn tell_all(
         &self,
         shard: &mut Shard,
@@ -79,7 +80,7 @@ impl Replica {
         self.host.listeners.report(&changes);
     }
 
-    /// Prints an event, draws its consequences for the links, and hands it to the observer.
+    /// Logs an event and passes it to the observer. Also disconnects a quarantined peer.
     fn tell(&self, shard: &Shard, now: Time, event: &Event) {
         let name = |node: &NodeId| printable(&called(shard, *node));
         match event {
@@ -188,7 +189,7 @@ impl Replica {
         }
     }
 
-    /// Prints an event about the replicated log and the mode.
+    /// Logs an event about the replicated log or the mode.
     fn tell_strong(&self, event: &StrongEvent, name: impl Fn(&NodeId) -> String) {
         let names = |nodes: &[NodeId]| Vec::from_iter(nodes.iter().map(&name)).join(", ");
         match event {
@@ -199,7 +200,7 @@ impl Replica {
                  mode strong` switches it",
                 peer = name(peer)
             ),
-            // The verdict says this.
+            // The node's diagnosis already reports this.
             StrongEvent::Awaits { .. } => {}
             StrongEvent::Founded => say!(self, Info, "accepted the initial voter configuration"),
             StrongEvent::Fenced { epoch } => {

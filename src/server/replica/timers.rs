@@ -1,4 +1,4 @@
-//! The tasks that tell a replica that time has passed. None keeps it alive while it waits.
+//! A replica's timer tasks. None keeps the replica alive while it sleeps.
 
 use std::sync::Weak;
 use std::sync::atomic::Ordering;
@@ -15,16 +15,17 @@ use crate::protocol::transfer;
 use crate::server::host::wakeup::NEVER;
 use crate::server::host::wall;
 
-/// How often the measured round trips are told to the shard.
+/// How often the measured round trips are passed to the shard.
 const ROUND_TRIP_INTERVAL: Duration = transfer::TICK;
 
-/// The longest wait in which a millisecond matters.
+/// The longest wait that uses the precise timer. Longer ones may end a millisecond late.
 const FINE_WAIT_MAX: Duration = Duration::from_millis(5);
 
-/// Wakes the shard when it wants to be woken; on the thread of QUIC, which sends what it says.
+/// Wakes the shard at the times that it requests. Runs on the QUIC thread, which also sends the resulting messages.
 ///
-/// A busy voter's deadlines are always a few milliseconds away, and may be a millisecond late: that thread's own alarm wakes
-/// nobody else for them. Gossip's short waits have the fine timer, since a relay waits for less than that.
+/// A busy voter's deadlines are always a few milliseconds away, and tolerate a millisecond of delay. They use that
+/// thread's coarse `Alarm`, which wakes no other thread. Gossip's short waits use the precise timer, since a relay's
+/// window is under a millisecond.
 pub(super) async fn keep_time(replica: Weak<Replica>) {
     while let Some(replica) = replica.upgrade() {
         let sooner = replica.wakeup.listen();
@@ -33,7 +34,7 @@ pub(super) async fn keep_time(replica: Weak<Replica>) {
         }
         let wake_at = replica.wake_at.load(Ordering::SeqCst);
         if wake_at <= replica.host.now().as_nanos() {
-            // It says again when it wants to be woken, which may be later if it is busy.
+            // The shard sets a new time when it handles this input, which may happen later if it is locked.
             replica.wake_at.store(NEVER, Ordering::SeqCst);
             replica.handle(Input::Wake(wall()));
             drop(replica);
@@ -42,7 +43,7 @@ pub(super) async fn keep_time(replica: Weak<Replica>) {
         }
         replica.wakeup.arm(wake_at);
         if replica.wake_at.load(Ordering::SeqCst) != wake_at {
-            // Whoever changed it may have seen the alarm before.
+            // The thread that changed the time may have seen the old deadline, and not interrupted this task.
             continue;
         }
         let deadline = replica.host.instant(wake_at);
@@ -82,7 +83,8 @@ pub(super) async fn keep_transfers(replica: Weak<Replica>) {
     }
 }
 
-/// Tells the shard how long the links take, which sets how long a hub gathers. Also tends convergence samples.
+/// Passes the links' round trips to the shard, which sets how long a relay batches pushes. Also maintains the
+/// convergence samples.
 pub(super) async fn keep_round_trips(replica: Weak<Replica>) {
     loop {
         tick(ROUND_TRIP_INTERVAL).await;

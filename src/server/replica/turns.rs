@@ -36,7 +36,8 @@ impl Turns {
         guard
     }
 
-    /// A writer has the lock. Those that are still parked will be woken, and say so again.
+    /// Records that a writer has taken the lock, which ends the reservation. Writers that are still parked will be
+    /// woken, and register again.
     #[inline]
     pub(crate) fn begin_write(&self) {
         if self.has_parked.load(Relaxed) || self.reserved_until.load(Relaxed) > 0 {
@@ -45,20 +46,20 @@ impl Turns {
         }
     }
 
-    /// A reader is about to unlock.
+    /// Reserves the lock for writers if any is waiting. A reader calls this just before it unlocks.
     pub(crate) fn end_read(&self, now: Time) {
         if self.has_parked.swap(false, Relaxed) || self.blocked.load(Relaxed) > 0 {
             self.reserved_until.store((now + RESERVATION_TIME).as_nanos(), Relaxed);
         }
     }
 
-    /// Whether readers have to leave the lock alone.
+    /// Whether the lock is reserved for writers.
     pub(crate) fn is_for_writers(&self, host: &Host) -> bool {
         let until = self.reserved_until.load(Relaxed);
         until > 0 && host.now().as_nanos() < until
     }
 
-    /// Waits until they no longer have to.
+    /// Waits until the writers' reservation has ended.
     pub(crate) fn await_writers(&self, host: &Host) {
         while self.is_for_writers(host) {
             std::thread::yield_now();

@@ -1,7 +1,8 @@
-//! The tasks of one turn, of any number of clients. Each takes the path that `protocol::order` names.
+//! Executes the tasks of one event loop tick, from any number of clients. Each takes the path that `protocol::order`
+//! chooses.
 //!
-//! A task for one of the node's own replicas takes the same path in both layouts. A local read needs no lock. Other tasks
-//! lock their shard (`locks`), and share one push and one sync. Routed tasks leave when the batch ends.
+//! A task for one of the node's own replicas takes the same path in both layouts. A local read needs no lock. Other
+//! tasks lock their shard (`locks`), and share one push and one sync. Routed tasks are sent when the batch ends.
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -26,15 +27,15 @@ use crate::storage::Position;
 
 /// After this many commands a batch flushes and unlocks: some tenths of a millisecond.
 const BATCH_COMMANDS_MAX: u64 = 512;
-/// The same after this time, so that gossip gets in.
+/// A batch also flushes and unlocks after this time, so that gossip gets the lock.
 const BATCH_TIME_MAX: Duration = Duration::from_micros(500);
 /// How often a read is tried without the lock.
 const READ_ATTEMPTS: usize = 2;
 
-/// What became of a task so far.
+/// The immediate result of submitting a task.
 pub(crate) enum Submitted {
     Done(Outcome),
-    /// Its outcome goes to whoever waits for this token.
+    /// The outcome is delivered later under this token.
     Later(Token),
 }
 
@@ -45,8 +46,8 @@ pub(crate) struct Busy;
 /// Tasks that are submitted together.
 pub(crate) struct Batch<'a> {
     pub(crate) requests: &'a Requests,
-    /// The time of the batch, by which TTLs are judged. Beside other event loops each task reads the clock itself, so that
-    /// time never runs backwards from one loop's command to another's.
+    /// The batch's time, against which TTLs are checked. With several event loops each task reads the clock itself, so
+    /// that time never runs backwards from one loop's command to another's.
     pub(crate) now: WallTime,
     replicas: &'a OwnReplicas<'a>,
     locks: Locks<'a>,
@@ -72,8 +73,8 @@ impl Submitted {
 }
 
 impl<'a> Batch<'a> {
-    /// Only an event `thread` gets [`Busy`]. Its pushes may wait for those of its next batch, so it has to call
-    /// [`flush_pushes_if_due`](crate::server::replica::Replica::flush_pushes_if_due).
+    /// Starts a batch. Only a batch with an event `thread` gets [`Busy`]. Its pushes may wait for those of the next
+    /// batch, so that thread must call [`flush_pushes_if_due`](crate::server::replica::Replica::flush_pushes_if_due).
     pub(crate) fn new(replicas: &'a OwnReplicas<'a>, thread: Option<&'a EventThread>) -> Self {
         Self {
             requests: replicas.requests,
@@ -88,13 +89,14 @@ impl<'a> Batch<'a> {
         }
     }
 
-    /// What is at hand for a task whose keys are not known yet. A switch may change it, unless the shard is locked.
+    /// Returns where a task would execute, before its keys are known. A switch may change that, unless the shard is
+    /// locked.
     #[inline]
     pub(crate) fn place(&self) -> Place {
         self.replicas.partition.map_or_else(|| self.requests.home.place(), |_| Place::Remote)
     }
 
-    /// This node's replica of `key`, unless tasks for it have to be routed.
+    /// Returns this node's replica of `key`, unless tasks for it have to be routed.
     #[inline]
     pub(crate) fn replica_of(&self, key: &[u8]) -> Option<Own<'a>> {
         match self.replicas.partition {
@@ -103,7 +105,7 @@ impl<'a> Batch<'a> {
         }
     }
 
-    /// Loads the local keys among these into the processor's cache.
+    /// Prefetches the locally held keys of `group` into the CPU cache.
     #[inline]
     pub(crate) fn prefetch(&mut self, group: &[Glimpse<'_>]) {
         self.locks.yield_to_siblings();
@@ -146,10 +148,10 @@ impl<'a> Batch<'a> {
             outbound.add(client.id, client.accepts_stale, token, (task, parts), |shard, part| {
                 let own = self.replicas.placed(shard)?;
                 if matches!(part.step, Step::Operation(Operation::Keys(Keys::All { .. }))) {
-                    // Left in the inbox, `KEYS` would hold up another event loop.
+                    // Wait for the lock: a `KEYS` that is left in the inbox would hold up another event loop.
                     self.locks.wait_for(own);
                 }
-                // Other parts have been executed, so the task cannot be tried again.
+                // Route this part if its shard is busy. Other parts have been executed, so the task cannot be retried.
                 self.submit_placed(layout, shard, client, part)
                     .inspect_err(|Busy| own.route())
                     .ok()?
@@ -184,7 +186,7 @@ impl<'a> Batch<'a> {
         Ok(outcome)
     }
 
-    /// Locks a replica, and says whether it still takes writes without its route.
+    /// Locks a replica, and returns whether it still accepts writes that bypass its route.
     #[inline]
     fn may_write(&mut self, own: Own<'a>) -> Result<bool, Busy> {
         let guard = self.locks.lock(own, true).ok_or(Busy)?;
@@ -294,17 +296,18 @@ impl<'a> Batch<'a> {
         self.locks.wait_for(self.replicas.home())
     }
 
-    /// Fails while another thread holds the home replica. Ask before a command that waits for that lock.
+    /// Fails while another thread holds the home replica's lock. Call it before a command that waits for that lock.
     pub(crate) fn ensure_free(&mut self) -> Result<(), Busy> {
         self.locks.lock(self.replicas.home(), true).map(drop).ok_or(Busy)
     }
 
-    /// How many tasks may have written so far. A client without any waits for no sync.
+    /// Returns how many tasks may have written so far. A client without such a task need not wait for a sync.
     pub(crate) fn uses(&self) -> u64 {
         self.uses
     }
 
-    /// Identifies the present hold of the lock. Tasks of one hold keep their order in the log.
+    /// Returns a number that changes with each unlock. Tasks submitted under the same number keep their order in the
+    /// log.
     pub(crate) fn lock_number(&self) -> u64 {
         self.locks.unlocks
     }
@@ -331,7 +334,7 @@ impl<'a> Batch<'a> {
         self.locks.flush();
     }
 
-    /// Ends the batch. Its outcomes must not be given before the journal is durable up to the result.
+    /// Ends the batch. Returns the journal position that must be durable before its outcomes are delivered.
     pub(crate) fn finish(mut self) -> Option<Position> {
         let waits = self.locks.flush();
         if let Some(partition) = self.replicas.partition {

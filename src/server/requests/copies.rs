@@ -1,7 +1,8 @@
 //! Finds the replicas that hold a write, from any node.
 //!
-//! The replica that answers this node's requests for the shard asks its peers. At another node it makes one short
-//! *survey* per call, so a wait follows moves and failovers, and a client that waits for ever occupies nothing there.
+//! The replica that answers this node's requests for the shard queries its peers. If that replica is on another node,
+//! each call makes one short *survey*: a single query to each peer. So a wait follows moves and failovers, and a client
+//! that waits forever ties up nothing on that node.
 
 use std::sync::Arc;
 use std::task::Poll;
@@ -29,13 +30,13 @@ const REMOTE_SURVEYS_MAX: usize = 16;
 /// How long a replica waits for its peers' answers.
 pub(crate) const SURVEY_TIME: Duration = Duration::from_secs(1);
 
-/// How long a survey may take with its way to the replica and back.
+/// How long a remote survey may take, including the round trip to the replica.
 const CALL_TIME: Duration = Duration::from_secs(3);
 
-/// How long after its deadline a wait still takes results.
+/// How long after its deadline a wait still accepts results.
 const GRACE_TIME: Duration = Duration::from_millis(250);
 
-/// The pause between two surveys doubles from the first value to the second.
+/// The first pause between two surveys. It doubles up to `PAUSE_MAX`.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 const PAUSE_MAX: Duration = Duration::from_millis(200);
 
@@ -48,7 +49,7 @@ impl Default for Surveys {
     }
 }
 
-/// The pauses of one wait.
+/// The exponential backoff of one wait.
 struct Backoff {
     pause: Duration,
     deadline: Option<Instant>,
@@ -59,7 +60,7 @@ impl Backoff {
         Self { pause: PAUSE_MIN, deadline }
     }
 
-    /// Pauses. Returns false if the time is over.
+    /// Sleeps for the next pause. Returns false if the deadline has passed.
     async fn pause(&mut self) -> bool {
         task::sleep(time_left(self.deadline).min(self.pause)).await;
         self.pause = (self.pause * 2).min(PAUSE_MAX);
@@ -68,8 +69,8 @@ impl Backoff {
 }
 
 impl Requests {
-    /// Waits until each write has `count` copies beside the first, or until `deadline`. Returns the lowest
-    /// number of such copies. Without writes, it counts the live replicas of the weakest shard.
+    /// Waits until each write has `count` copies in addition to the first, or until `deadline`. Returns the lowest
+    /// number of additional copies. Without writes, it counts the live replicas of the shard that has the fewest.
     pub(crate) async fn wait_copies(
         &self,
         writes: &[Written],
@@ -115,7 +116,7 @@ impl Requests {
         }
     }
 
-    /// What each replica of its shard says about a write.
+    /// Asks each replica of `shard` whether it holds a write.
     pub(crate) async fn holders(
         &self,
         shard: ShardId,
@@ -133,7 +134,7 @@ impl Requests {
         stored.table.placement(shard).into_iter().flat_map(|it| it.nodes()).map(silent).collect()
     }
 
-    /// [`Self::holders`], and when the write arrived at each.
+    /// Like [`Self::holders`], with the time at which the write arrived at each replica.
     pub(crate) async fn trace(
         &self,
         shard: ShardId,
@@ -145,7 +146,7 @@ impl Requests {
             let limit = match (holder.holds, host.round_trip(holder.node)) {
                 (Some(false), _) | (_, None) => return (holder, None),
                 (Some(true), Some(round_trip)) => 2 * round_trip + SURVEY_TIME,
-                // Its link may be too slow for a survey.
+                // The replica did not answer the survey, but its link may just be slow.
                 (None, Some(round_trip)) => 2 * round_trip,
             };
             let hold = Command::Hold(dot, Duration::ZERO);
@@ -189,7 +190,7 @@ impl Requests {
         }
     }
 
-    /// One survey, the surveying replica first; `None` if no replica answers.
+    /// Runs one survey. The surveying replica is first in the result. Returns `None` if no replica answers.
     async fn survey(
         &self,
         shard: ShardId,
@@ -214,13 +215,13 @@ impl Requests {
         }
     }
 
-    /// This node's replica of `shard`, if it is the one that answers this node's requests.
+    /// Returns this node's replica of `shard`, if it is the one that answers this node's requests.
     fn local(&self, shard: ShardId) -> Option<Arc<Replica>> {
         let is_target = self.router.target(shard) == Some(self.home.host.id);
         self.router.replicas().get(shard).filter(|_| is_target)
     }
 
-    /// Runs `wait`, unless another node takes over first.
+    /// Runs `wait`. Returns `None` if the shard's requests move to another node first.
     async fn while_local<T>(&self, shard: ShardId, wait: impl Future<Output = T>) -> Option<T> {
         let moved = async {
             while self.local(shard).is_some() {

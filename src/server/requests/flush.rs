@@ -22,7 +22,7 @@ const SLICE_KEYS: u64 = 512;
 /// The pause after a slice. The shard's lock is not fair, so without it a waiting thread might not get its turn.
 const SLICE_PAUSE: Duration = Duration::from_micros(100);
 
-/// A flush under way.
+/// A flush in progress.
 struct Slices<'a> {
     requests: &'a Requests,
     client: Client,
@@ -30,7 +30,7 @@ struct Slices<'a> {
 }
 
 impl Requests {
-    /// Deletes the keys that show at this node's replicas, or at those that it routes to.
+    /// Deletes the live keys at this node's replicas, or at the replicas that it routes to.
     pub(crate) async fn flush(&self, client: Client, which: Flush) -> Outcome {
         let mut slices = Slices { requests: self, client, written: Writes::default() };
         let outcome = match slices.run(which).await {
@@ -66,7 +66,7 @@ impl Slices<'_> {
         Ok(())
     }
 
-    /// Returns the cursor of the next slice.
+    /// Deletes one slice of keys, and returns the cursor of the next.
     async fn delete_slice(
         &mut self,
         database: Database,

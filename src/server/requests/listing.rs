@@ -14,7 +14,7 @@ pub(crate) struct Page {
 }
 
 impl Page {
-    /// `None` if the answer is no page.
+    /// Parses an answer to `SCAN`, or returns `None` if it has another shape.
     pub(crate) fn of(answer: Answer) -> Option<Self> {
         let Answer::Array(parts) = answer else { return None };
         let [Answer::Bulk(cursor), Answer::Array(keys)] = <[_; 2]>::try_from(parts).ok()? else {
@@ -27,25 +27,26 @@ impl Page {
     }
 }
 
-/// The pattern of the keys that begin with a literal `prefix`.
+/// Returns the glob pattern for the keys that begin with a literal `prefix`.
 pub(crate) fn pattern(prefix: &[u8]) -> Vec<u8> {
     let escaped = |byte: &u8| br"*?[\".contains(byte).then_some(b'\\').into_iter().chain([*byte]);
     prefix.iter().flat_map(escaped).chain([b'*']).collect()
 }
 
-/// Asks for the largest page at `cursor`.
+/// Returns a `SCAN` for the largest page at `cursor`.
 pub(crate) fn scan(cursor: u64, pattern: &[u8]) -> Operation<'_> {
     let pattern = Some(Argument(pattern));
     Operation::Keys(Keys::Scan { cursor, count: SCANNED_MAX as u64, pattern, kind: None })
 }
 
-/// The kind that `TYPE` calls so.
+/// Parses a type name, as `TYPE` returns it.
 pub(crate) fn kind_named(name: &str) -> Option<Kind> {
     let all = [Kind::Text, Kind::Hash, Kind::Set, Kind::List, Kind::Sorted, Kind::Other];
     all.into_iter().find(|kind| kind.name() == name)
 }
 
-/// Reads all of a key of this kind. Of a stream it reads only the type: `XREAD` follows its entries.
+/// Returns the operation that reads a key's whole value. For a stream it reads only the type, since clients follow its
+/// entries with `XREAD`.
 pub(crate) fn read_whole(kind: Kind, key: &[u8]) -> Operation<'_> {
     let key = Argument(key);
     match kind {

@@ -19,11 +19,12 @@ use crate::server::replica::sharing::Unflushed;
 use crate::server::replica::turns::Turns;
 use crate::storage::Position;
 
-/// How long an event loop tries for a lock that another loop may hold: less than it costs to sleep and be woken.
+/// How long an event loop spins for a lock that another loop may hold: less than it costs to sleep and be woken.
 const SPIN_TIME: Duration = Duration::from_micros(20);
 
-/// The pauses in µs between another thread's tries, before it sleeps. The backoff lets a busy holder run many commands in
-/// a row: moving the shard's state to another core's cache can cost as much as a write.
+/// The pauses in µs between the attempts of a thread that is not an event loop, before it sleeps on the lock. The
+/// backoff lets a busy holder run many commands in a row: moving the shard's state to another core's cache can cost as
+/// much as a write.
 const BACKOFF_MICROS: [u64; 7] = [2, 4, 8, 16, 32, 64, 128];
 
 /// An event loop, which must not wait for a lock.
@@ -39,19 +40,19 @@ pub(crate) struct OwnReplicas<'a> {
     pub(super) requests: &'a Requests,
     pub(super) partition: Option<&'a Partition>,
     home: Usage,
-    /// By shard id, from the first use of each on.
+    /// The data replicas by shard id, each looked up on first use.
     placed: Box<[OnceCell<Option<Placed>>]>,
 }
 
 type Placed = (Arc<Replica>, Usage);
 
-/// What a batch has done at one replica.
+/// A batch's state for one replica.
 #[derive(Default)]
 struct Usage {
     unflushed: Cell<Option<Unflushed>>,
-    /// The last write that the shard's route has not been told of.
+    /// The last write that has not been reported to the shard's route.
     written: Cell<Option<Written>>,
-    /// Whether a task has gone through the route, which later ones must not pass.
+    /// Whether a task has gone through the route. Later tasks must follow it, so that they do not overtake it.
     is_routed: Cell<bool>,
     was_busy: Cell<bool>,
 }
@@ -63,7 +64,7 @@ pub(crate) struct Own<'a> {
     usage: &'a Usage,
 }
 
-/// Why a batch wants a lock. Whatever is no local read counts as a write.
+/// Why a batch wants a lock. Everything except a local read counts as a write.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Purpose {
     Read,
@@ -79,7 +80,7 @@ pub(super) struct Locks<'a> {
     has_read: bool,
     /// When the first lock was taken since the last flush.
     since: Option<Time>,
-    /// How often a lock was given up.
+    /// How often a lock was released.
     pub(super) unlocks: u64,
     /// The journal position that replies wait for.
     waits: Option<Position>,
@@ -97,7 +98,7 @@ impl<'a> OwnReplicas<'a> {
         Own { replica: &self.requests.home, usage: &self.home }
     }
 
-    /// The replica of a data shard, unless tasks for it have to be routed.
+    /// Returns the replica of a data shard, unless tasks for it have to be routed.
     #[inline]
     pub(super) fn placed(&self, shard: ShardId) -> Option<Own<'_>> {
         let find = || Some((self.partition?.direct_replica(shard)?, Usage::default()));
@@ -106,7 +107,7 @@ impl<'a> OwnReplicas<'a> {
         (!usage.is_routed.get()).then_some(Own { replica, usage })
     }
 
-    /// Notes what a task has written, for the shard's route.
+    /// Records a task's write, to report it to the shard's route.
     #[inline]
     pub(super) fn note(&self, own: Own<'_>, outcome: &Outcome) {
         if let Some((partition, new)) = self.partition.zip(outcome.written.last())
@@ -140,33 +141,33 @@ impl<'a> Locks<'a> {
         self.thread.is_some_and(|it| it.has_siblings)
     }
 
-    /// Whether the batch is a listener's only event loop, whose clients wait for each other anyway.
+    /// Whether the batch runs on a listener's only event loop, whose clients wait for each other anyway.
     #[inline]
     pub(super) fn is_only_loop(&self) -> bool {
         self.thread.is_some_and(|it| !it.has_siblings)
     }
 
-    /// Locks a replica. `None` if an event loop would have to wait, and is woken instead.
-    /// Unless the work `is_brief`, other batches' output is flushed before it.
+    /// Locks a replica. Returns `None` if an event loop would have to wait; the loop is then woken when the lock is
+    /// free. Unless the work `is_brief`, other batches' output is flushed first.
     #[inline]
     pub(super) fn lock(&mut self, own: Own<'a>, is_brief: bool) -> Option<&mut ShardGuard<'a>> {
         self.lock_as(self.thread, own, is_brief, Purpose::Write)
     }
 
-    /// The same for a read, which must not pass a writer that has waited for the last one.
+    /// Like `lock`, for a read. A writer that waited during the previous read goes first.
     pub(super) fn lock_to_read(&mut self, own: Own<'a>) -> Option<&mut ShardGuard<'a>> {
         let Replica { turns, host, .. } = own.replica;
         while !self.holds(own) {
             if !turns.is_for_writers(host) {
                 self.lock_as(self.thread, own, true, Purpose::Read)?;
-                // The turn may have passed while this thread waited.
+                // The lock may have been reserved for writers while this thread waited.
                 if !turns.is_for_writers(host) {
                     break;
                 }
             }
             self.leave();
             match self.thread {
-                // The writer may be a client of this loop, and may also have gone.
+                // Retry on the next tick instead of blocking: the writer may be a client of this loop, or be gone.
                 Some(thread) => {
                     thread.waker.wake_by_ref();
                     std::thread::yield_now();
@@ -227,7 +228,8 @@ impl<'a> Locks<'a> {
         Some(guard)
     }
 
-    /// Lets the other event loops have the lock during work that does not need it, unless the log has to keep an order.
+    /// Releases the lock to the other event loops during work that does not need it, unless the batch's tasks must stay
+    /// in order in the log.
     #[inline]
     pub(super) fn yield_to_siblings(&mut self) {
         if self.has_siblings() && self.held.as_ref().is_some_and(|(_, guard)| guard.is_direct()) {
@@ -243,7 +245,7 @@ impl<'a> Locks<'a> {
         }
     }
 
-    /// How long the first change may have waited for its flush.
+    /// Returns how long the first unflushed change may have waited.
     pub(super) fn age(&self) -> Duration {
         self.since
             .map_or(Duration::ZERO, |since| self.replicas.requests.home.host.now().since(since))
@@ -271,7 +273,7 @@ impl<'a> Locks<'a> {
     }
 }
 
-/// Takes a lock that another thread holds, or has the event loop woken when it is free.
+/// Acquires a contended lock. An event loop that fails gets `None`, and is woken when the lock is free.
 #[cold]
 fn contend<'a>(
     thread: Option<&EventThread>,

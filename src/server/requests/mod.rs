@@ -1,10 +1,10 @@
-//! The one way in: a task goes to its shard, and an outcome comes back.
+//! The single entry point for tasks: sends each to its shard, and returns its outcome.
 //!
 //! A [`Batch`] sends each task on its path: to the local store, through the log or to another node. The Redis listener
-//! fills one per turn. Everybody else awaits [`Requests::submit`], which is a batch of one.
+//! builds one per tick of its event loop. Other callers await [`Requests::submit`], which is a batch of one.
 //!
-//! - `flush`: an asynchronous flush in slices. `publish`: messages to all peers.
-//! - `writes`: what one client has written. `copies`: which replicas hold that.
+//! - `flush`: an asynchronous `FLUSHALL` in slices. `publish`: pub/sub messages to all peers.
+//! - `writes`: one client's latest writes. `copies`: which replicas hold a write.
 //! - `policy`: what eventual mode does with conditional writes. `listing`: pages of keys, and whole values.
 
 pub(crate) mod batch;
@@ -29,7 +29,7 @@ use crate::protocol::command::task::Task;
 use crate::protocol::operation::{Expiry, Operation};
 use crate::protocol::wire::outcome::Outcome;
 
-/// Takes a node's tasks.
+/// Accepts and executes a node's tasks.
 pub(crate) struct Requests {
     pub(crate) router: Arc<dyn Router>,
     home: Arc<Replica>,
@@ -37,16 +37,16 @@ pub(crate) struct Requests {
     decides_locally: AtomicBool,
 }
 
-/// Who submits a task.
+/// The client that submits a task.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Client {
-    /// Tells it from the other clients of the same batch.
+    /// Distinguishes the clients of one batch.
     pub(crate) id: u64,
-    /// Whether a replica's own data will do for a read in strong mode.
+    /// Whether a read in strong mode may be served from a replica's local data.
     pub(crate) accepts_stale: bool,
-    /// Whether it has writes in the same batch, among which a read keeps its place.
+    /// Whether the client has writes in the same batch, so that its reads must stay in order with them.
     pub(crate) is_writing: bool,
-    /// Whether the time of its command does not depend on the size of the data.
+    /// Whether its command runs in constant time, regardless of the size of the data.
     pub(crate) is_brief: bool,
 }
 
@@ -61,7 +61,7 @@ impl Requests {
         self.submit(Client::default(), &operation.into()).await
     }
 
-    /// Does what a client's `SET` does.
+    /// Executes a plain `SET`.
     pub(crate) async fn set(&self, key: &[u8], value: &[u8]) -> Outcome {
         self.execute(Operation::set(key, value, Expiry::None)).await
     }
@@ -92,7 +92,7 @@ impl Requests {
         outcomes
     }
 
-    /// The cluster's wire level, which every link speaks. Takes no lock.
+    /// Returns the cluster's wire level, which every link supports. Takes no lock.
     pub(crate) fn wire_level(&self) -> u8 {
         self.home.host.net().levels().min
     }

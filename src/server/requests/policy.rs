@@ -8,7 +8,7 @@ use std::str::FromStr;
 pub(crate) enum ConditionalWrites {
     #[default]
     Refuse,
-    /// Decide it on this node's own view.
+    /// Evaluate the condition on this node's local data.
     Local,
 }
 

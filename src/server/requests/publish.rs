@@ -9,11 +9,11 @@ use super::Requests;
 use crate::protocol::message::{PUBLISHED_BYTES_MAX, Published};
 use crate::server::host::listeners::Listener;
 
-/// About how many bytes of messages go into one frame: what a push carries, too.
+/// The approximate bytes of messages per frame, the same as for a push.
 const FRAME_BYTES_MAX: usize = 64 * 1024;
 
 impl Requests {
-    /// Publishes to all peers, and to all who listen here except for `except`.
+    /// Publishes messages to all peers, and to all local listeners other than `except`.
     pub(crate) fn publish(&self, messages: &[Published], except: Option<&Arc<Listener>>) {
         let mut frames: Vec<Vec<Published>> = Vec::new();
         let mut room = 0;

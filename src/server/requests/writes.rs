@@ -12,9 +12,9 @@ type OfShard = SmallVec<[Written; 1]>;
 /// For each shard and origin, the client's last write.
 #[derive(Debug, Default)]
 pub(crate) struct Writes {
-    /// Kept apart, because most clients write to one origin only.
+    /// The latest write. It is stored separately, because most clients write to one origin only.
     last: Option<Written>,
-    /// By shard id.
+    /// The last writes of other origins and shards, by shard id.
     earlier: Vec<OfShard>,
     has_effect: bool,
 }
@@ -46,7 +46,8 @@ impl Writes {
         self.last
     }
 
-    /// The writes that cover all others: shard by shard, and in each the latest last.
+    /// Returns the last write of each origin, which covers that origin's earlier ones. They are ordered by shard, and
+    /// then oldest first.
     pub(crate) fn all(&self) -> Vec<Written> {
         let mut all = self.earlier.clone();
         self.last.into_iter().for_each(|last| add(&mut all, last));
@@ -54,7 +55,7 @@ impl Writes {
     }
 }
 
-/// Adds a write to those of its shard. One of an earlier epoch stays, because it may have become an orphan.
+/// Adds a write to its shard's list. A write of an earlier epoch is kept, because it may have become an orphan.
 fn add(all: &mut Vec<OfShard>, new: Written) {
     let shard = usize::from(new.shard.0);
     all.resize_with(all.len().max(shard + 1), OfShard::new);

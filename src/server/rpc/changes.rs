@@ -18,7 +18,7 @@ pub(crate) struct Request {
 /// The answer to a [`Request`].
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Response {
-    /// Those of the requested shards that the node serves.
+    /// The requested shards that the node serves.
     pub(crate) shards: Vec<ShardId>,
     pub(crate) changes: Vec<KeyChange>,
     pub(crate) cursor: Cursor,
@@ -36,7 +36,7 @@ pub(crate) struct Cursor {
     pub(crate) next: u64,
 }
 
-/// What a listener publishes for `quorumor watch`, after a serial number.
+/// The payload that a listener publishes for `quorumor watch`, following a serial number.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Update {
     pub(crate) changes: Vec<KeyChange>,

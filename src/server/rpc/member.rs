@@ -1,4 +1,4 @@
-//! What one member is asked for the dashboard, for FaceTwit and about its replicas, and what it answers.
+//! Commands to one member and their results: for the dashboard, for FaceTwit, and for queries about its replicas.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -45,7 +45,7 @@ pub(crate) enum Command {
     Replicas(Duration),
     /// An encoded [`Operation`].
     Execute(ByteBuf),
-    /// A key, and a field of it.
+    /// Inspects a key, or one field of it.
     Inspect(ByteBuf, Option<ByteBuf>),
     Conflicts,
     /// Asks a replica's peers about a write, until `enough` replicas hold it.
@@ -55,20 +55,20 @@ pub(crate) enum Command {
         enough: u64,
         within: Duration,
     },
-    /// Waits at most this long for a write.
+    /// Waits at most this long until the replica holds the write with this dot.
     Hold(Dot, Duration),
     Faults,
     SetLink(NodeId, LinkFault),
     /// Removes all faults that the member enforces, and returns them.
     Heal,
-    /// Keeps a replica recording for a while, and asks for up to `notes_max` notes. From wire level 22.
+    /// Requests up to `notes_max` timeline entries, and keeps the replica recording for a while. From wire level 22.
     Timeline {
         cursor: Option<u64>,
         notes_max: usize,
     },
-    /// From wire level 26, in place of `Conflicts`.
+    /// Requests a page of conflict records. From wire level 26, in place of `Conflicts`.
     Records(RecordsQuery),
-    /// Drops the records of one key or of all. From wire level 26.
+    /// Drops the conflict records of one key or of all. From wire level 26.
     ClearRecords(Option<Key>),
 }
 
@@ -104,43 +104,43 @@ pub(crate) struct Timed {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Outcome {
-    /// What a client of that member would be told.
+    /// The answer that a client of that member would get.
     pub answer: Answer,
     /// The stamp and last dot of the write, if the operation changed anything.
     pub written: Option<(Stamp, Dot)>,
 }
 
-/// Why a member did not do what was asked.
+/// Why a command to a member failed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum PeerError {
     /// There is no such member.
     #[error("no member has the name or id {0:?}: `quorumor members` lists them")]
     Unknown(String),
-    /// It has no link, or did not respond in time. A write may still have been applied.
+    /// The member has no link, or did not respond in time. A write may still have been applied.
     #[error("the peer does not respond: it is down or cut off")]
     Unreachable,
-    /// It was stopped. Nothing was changed.
+    /// The member was stopped. Nothing was changed.
     #[error("the peer is stopped: start it first")]
     Stopped,
     /// The request is invalid or not allowed. Nothing was changed.
     #[error("{0}")]
     Invalid(String),
-    /// It refused an operation. The text is the error that its Redis clients get.
+    /// The member refused an operation. The text is the error that its Redis clients get.
     #[error("{0}")]
     Refused(String),
 }
 
-/// What became of a write at one member.
+/// Whether one member holds a write.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Holder {
     /// The member.
     pub node: NodeId,
     /// Its name.
     pub name: String,
-    /// Whether it holds the write and all before it of its origin; nothing if it did not answer.
+    /// Whether it holds the write and all earlier ones of the same origin; `None` if it did not answer.
     pub holds: Option<bool>,
-    /// How long its answer took; nothing for the node that asks.
+    /// How long its answer took; `None` for the querying node.
     pub after: Option<Duration>,
 }
 
@@ -167,7 +167,7 @@ pub struct Inspection {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Version {
-    /// Its place in the order of writes.
+    /// The stamp of the write.
     pub stamp: Stamp,
     /// The name of the member that wrote it, or a description.
     pub writer: String,
@@ -177,17 +177,17 @@ pub struct Version {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct RecordsQuery {
     pub(crate) key: Option<Key>,
-    /// Only records with a lower number: those after the last page.
+    /// Selects only records with a lower number, to continue after the previous page.
     pub(crate) before: Option<u64>,
     pub(crate) records_max: usize,
-    /// Whether the start of each value is enough.
+    /// Whether values may be truncated.
     pub(crate) shortens: bool,
 }
 
 impl RecordsQuery {
     pub(crate) const ALL: Self =
         Self { key: None, before: None, records_max: u32::MAX as usize, shortens: false };
-    /// What the dashboard shows.
+    /// The query of the dashboard.
     pub(crate) const LATEST: Self =
         Self { key: None, before: None, records_max: 50, shortens: true };
 }
@@ -230,7 +230,8 @@ pub(crate) struct Snapshot {
     pub(crate) primary: Option<NodeId>,
     pub(crate) voters: Vec<NodeId>,
     pub(crate) has_quorum: bool,
-    /// For whom a switch or the start of strong mode waits, and what to do. From level 24, else why requests wait.
+    /// The members that a switch or the start of strong mode waits for, and the remedy. Otherwise, from level 24, why
+    /// requests are held.
     pub(crate) waits: Option<String>,
     /// Members that are down and keep deleted or expired keys from being collected.
     pub(crate) blockers: Vec<NodeId>,
@@ -270,7 +271,7 @@ impl Command {
         check_size(bytes.len()).map(|()| Self::Execute(bytes.into()))
     }
 
-    /// A survey that a 32-bit node of any release can decode.
+    /// Builds a survey that a 32-bit node of any release can decode.
     pub(crate) fn survey(dot: Dot, enough: usize, within: Duration) -> Self {
         Self::Survey { dot, enough: u32::try_from(enough).unwrap_or(u32::MAX).into(), within }
     }
@@ -292,7 +293,7 @@ impl Command {
 }
 
 impl Version {
-    /// A stamp with its writer, as far as `shard` knows the name.
+    /// Pairs a stamp with its writer's name, if `shard` knows it.
     pub(crate) fn of(shard: &Shard, stamp: Stamp) -> Self {
         Self::named(stamp, Self::name(shard, stamp.origin))
     }
@@ -305,7 +306,8 @@ impl Version {
         Self { stamp, writer }
     }
 
-    /// The name of the member that wrote under `origin`. One that several active members have gets the id.
+    /// Returns the name of the member that wrote under `origin`, with its id if another active member has the same
+    /// name.
     pub(crate) fn name(shard: &Shard, origin: Origin) -> Option<String> {
         let (node, name) = shard.writer_of(origin).node?;
         let mut others = shard.members().filter(|(other, _)| *other != node);
@@ -321,13 +323,13 @@ impl fmt::Display for Version {
 }
 
 impl Timed {
-    /// For a command that reached no member.
+    /// Returns the result of a command that reached no member.
     pub(crate) fn failed(error: PeerError) -> Self {
         let now = Instant::now();
         Self { result: Err(error), served: now..now }
     }
 
-    /// When the write of a [`Command::Hold`] arrived, if it has.
+    /// Returns when the write of a [`Command::Hold`] arrived, if it has.
     pub(crate) fn arrival(&self) -> Option<Instant> {
         match self.result {
             Ok(Done::Arrived(ago)) => self.served.end.checked_sub(ago),
@@ -338,7 +340,7 @@ impl Timed {
 }
 
 impl Snapshot {
-    /// The summary of each copy of data that the member holds, with its shard if it is partitioned.
+    /// Returns the summary of each replica that the member holds, with its shard if the cluster is partitioned.
     pub(crate) fn summaries(
         &self,
     ) -> impl Iterator<Item = (Option<ShardId>, (DigestHash, Fingerprint))> {

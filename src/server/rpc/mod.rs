@@ -22,13 +22,13 @@ use crate::protocol::stamp::Dot;
 /// The longest frame or relayed batch; the largest operation of a `cluster` command fits.
 pub(crate) const FRAME_BYTES_MAX: usize = 17 << 20;
 
-/// What one server asks of another.
+/// A request from one server to another.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Request {
     /// A step of the measurement session with this id.
     Probe(u64, probe::Command),
     Cluster(member::Command),
-    /// The same for the callee's replica of a shard.
+    /// Like `Cluster`, addressed to the callee's replica of a shard.
     Shard(ShardId, member::Command),
     /// A step of a backup or restore at the callee's replica of a shard.
     Transfer(ShardId, transfer::Request),
@@ -56,7 +56,7 @@ pub(crate) enum Response {
     Feed(Option<watch::Piece>),
 }
 
-/// When a call passed each end.
+/// The timestamps of a call at both ends.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(crate) struct Timing {
     /// On the caller's clock: request sent, response received.
@@ -70,11 +70,11 @@ pub(crate) struct Timing {
 pub(crate) struct Responses {
     /// In the order of the requests; `None` where no response came in time.
     pub(crate) each: Vec<Option<(Response, Timing)>>,
-    /// The caller's clock after the last one.
+    /// The caller's clock after the last response.
     pub(crate) now: Duration,
 }
 
-/// A sampling message. One that is lost with its link is asked for again on the next link.
+/// A message of convergence sampling. If one is lost with its link, the watch is sent again on the next link.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Sampling {
     /// Asks for [`Sampling::Held`] once the receiver holds `dot` and all earlier writes of its origin.
@@ -85,10 +85,10 @@ pub(crate) enum Sampling {
     Arrived { id: u64, waited: Duration, ago: Duration },
 }
 
-/// The delay of one direction of a link, given that a request and its response together `travelled` this long.
+/// Estimates the one-way delay of a link, given that a request and its response together `travelled` this long.
 ///
-/// It is half of that, as in NTP (RFC 5905, section 8), but at most half of the link's `round_trip`. The rest
-/// was spent in a queue or behind a cut, and subtracting it would make a write look faster than it was.
+/// It is half of that, as in NTP (RFC 5905, section 8), but at most half of the link's `round_trip`. The rest was spent
+/// in a queue or during an outage, and subtracting it would make a write look faster than it was.
 pub(crate) fn one_way(travelled: Duration, round_trip: Option<Duration>) -> Duration {
     travelled.min(round_trip.unwrap_or(travelled)) / 2
 }

@@ -26,7 +26,7 @@ pub(crate) const OPERATIONS_MAX: usize = 20_000;
 /// The most bytes of values that a phase writes, and that a session's keys hold.
 pub(crate) const VALUES_BYTES_MAX: usize = 64 << 20;
 
-/// What the keys of a session begin with. The random session id keeps them apart from user keys.
+/// Returns the prefix of a session's keys. The random session id keeps them apart from user keys.
 pub(crate) fn key_prefix(session: u64) -> String {
     format!("__probe:{session:016x}:")
 }
@@ -35,7 +35,8 @@ pub(crate) fn key_name(prefix: &str, number: usize) -> Vec<u8> {
     format!("{prefix}{number:05}").into_bytes()
 }
 
-/// The value of a load's write: its number in 16 hexadecimal digits, then noise. A repeated value would travel only once.
+/// Returns the value of a workload's write: its number in 16 hexadecimal digits, then random characters. Values must
+/// differ, because a repeated value would be transferred only once.
 pub(crate) fn value(seed: u64, write: usize, bytes: usize) -> Vec<u8> {
     // 2⁶⁴ divided by the golden ratio gives neighbouring writes unrelated seeds.
     let mut random =
@@ -45,7 +46,7 @@ pub(crate) fn value(seed: u64, write: usize, bytes: usize) -> Vec<u8> {
     value
 }
 
-/// So many bytes tell a value from those of other writes and phases.
+/// The length of the prefix that distinguishes a value from those of other writes and phases.
 pub(crate) const VALUE_HEAD_BYTES: usize = 32;
 
 /// A step of a session. Each one renews the lease.
@@ -90,18 +91,19 @@ pub(crate) enum Command {
         count: u16,
         pause: Duration,
     },
-    /// Asks a peer for padding, for so long. Returns [`Outcome::Rate`].
+    /// Downloads padding from a peer for the given time. Returns [`Outcome::Rate`].
     Fetch(NodeId, Duration),
     /// Refused unless the lease still runs. Does not renew it.
     Check,
-    /// Refuses other link tests and comparisons for so long, but at most for a [`LEASE`]. Zero releases the node for good.
+    /// Reserves the node against other link tests and comparisons for the given time, at most a [`LEASE`]. Zero
+    /// releases the reservation, which then cannot be renewed.
     Reserve(Duration),
 }
 
 /// The longest that a node sends packets for one [`Command::Ping`].
 pub(crate) const PING_TIME_MAX: Duration = Duration::from_secs(120);
 
-/// What became of the packets to one peer.
+/// The result of pinging one peer.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Echoes {
     NoLink,
@@ -115,11 +117,11 @@ pub(crate) enum Echoes {
 pub(crate) struct Syncs {
     pub(crate) count: u64,
     pub(crate) time: Duration,
-    /// Whether writes wait for them in eventual mode too.
+    /// Whether writes wait for a sync in eventual mode too.
     pub(crate) is_always: bool,
 }
 
-/// A write of a phase, with its name in the version vectors.
+/// A write of a phase: its number, its shard and its dot.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(crate) struct Named {
     pub(crate) write: usize,
@@ -130,9 +132,10 @@ pub(crate) struct Named {
 /// The writes that a node knows of in a phase.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Writes {
-    /// Those that it has issued.
+    /// The writes that the node has issued.
     pub(crate) own: Vec<Named>,
-    /// The key number and stamp of those that it saw lose a conflict. Stamps repeat across shards.
+    /// The key number and stamp of each write that the node saw lose a conflict. Stamps alone are not unique across
+    /// shards.
     pub(crate) losers: Vec<(usize, Stamp)>,
 }
 
@@ -154,12 +157,12 @@ impl Command {
     }
 }
 
-/// What a node must know to undo a session by itself.
+/// A session's parameters, with which a node can undo the session by itself.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Terms {
     /// The member that relays the commands.
     pub(crate) coordinator: NodeId,
-    /// Probe keys are numbered below this.
+    /// The number of probe keys.
     pub(crate) keys: usize,
     /// The original mode and its epoch, if the session switches the mode.
     pub(crate) restore: Option<(Mode, u32)>,
@@ -183,13 +186,13 @@ pub(crate) struct Plan {
     pub(crate) variation: Option<Variation>,
 }
 
-/// What a phase changes beyond the strategy. `None` leaves each node its own setting.
+/// The settings that a phase overrides besides the strategy. With `None`, each node keeps its own.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Variation {
     pub(crate) interval: Option<Duration>,
     pub(crate) fanout: Option<usize>,
     pub(crate) overlay: Option<Overlay>,
-    /// How many further copies a writer waits for.
+    /// How many copies on peers a write waits for.
     pub(crate) copies: usize,
 }
 
@@ -267,18 +270,18 @@ pub(crate) struct Description {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Structure {
     pub(crate) topology: Topology,
-    /// The shards and the copies of each.
+    /// The numbers of shards and of replicas per shard.
     pub(crate) layout: Option<(usize, usize)>,
-    /// The live copies of the shard that has fewest.
+    /// The lowest number of live replicas of any shard.
     pub(crate) fewest_replicas: Option<usize>,
 }
 
-/// How far a phase is at one node.
+/// A phase's progress at one node.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Progress {
     /// Operations that have no reply yet.
     pub(crate) pending: usize,
-    /// Equal at nodes that hold the same versions of all probe keys.
+    /// A hash that is equal at nodes that hold the same versions of all probe keys.
     pub(crate) state: u64,
     /// Protocol messages and bytes sent since the start of the phase.
     pub(crate) sent: (u64, u64),
@@ -308,7 +311,7 @@ pub(crate) struct Records {
     pub(crate) shards: Vec<ShardRecords>,
 }
 
-/// What one replica holds at the end of a phase.
+/// One replica's state at the end of a phase.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct ShardRecords {
     pub(crate) shard: ShardId,

@@ -1,4 +1,4 @@
-//! What the node that runs `quorumor recover` asks the other survivors of a partitioned cluster.
+//! The requests that the node running `quorumor recover` sends to the other survivors of a partitioned cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -10,7 +10,7 @@ use crate::protocol::id::{NodeId, ShardId};
 use crate::protocol::operation::Mode;
 use crate::protocol::stamp::Epoch;
 
-/// How long a node may take to list its replicas. One that has just crashed still has a link.
+/// How long a node may take to list its replicas. It is short, because a node that has just crashed still has a link.
 const SURVEY_TIME: Duration = Duration::from_secs(2);
 
 /// How long a replica waits for the new table and its surviving peers.
@@ -35,7 +35,7 @@ pub(crate) enum Request {
 /// The answer to a [`Request`].
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Response {
-    /// The nodes that it reaches, itself included, and its replicas.
+    /// The nodes that the survivor reaches, including itself, and its replicas.
     Survey(BTreeSet<NodeId>, BTreeMap<ShardId, ReplicaState>),
     /// The epoch in which the shard continues.
     Recovered(Result<Epoch, String>),

@@ -1,4 +1,4 @@
-//! What a node asks about the Redis listeners of its peers.
+//! Queries about the Redis listeners of a node's peers: their subscriptions and their health.
 
 use std::net::SocketAddr;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! What the nodes' script caches tell each other, from wire level 22.
+//! The messages that the nodes' script caches exchange, from wire level 22.
 
 use std::sync::Arc;
 use std::time::Duration;

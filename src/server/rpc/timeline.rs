@@ -1,4 +1,4 @@
-//! What a replica has recorded for the dashboard's timeline. From wire level 22.
+//! The entries (*notes*) that a replica records for the dashboard's timeline. From wire level 22.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ pub(crate) struct Timeline {
     pub(crate) notes: Vec<(Duration, Note)>,
 }
 
-/// One thing that happened at a replica.
+/// One timeline entry. `identity` matches a sent message with its receipt.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Note {
     Sent {
@@ -31,6 +31,6 @@ pub(crate) enum Note {
         from: NodeId,
         identity: u32,
     },
-    /// With the slots that may have changed since the previous position.
+    /// The replica reached a new position. Lists the slots that may have changed since the previous one.
     Reached(Position, Vec<Slot>),
 }

@@ -1,4 +1,4 @@
-//! What the node that runs a backup or a restore asks of a replica.
+//! The requests that the node running a backup or a restore sends to a replica.
 
 use std::time::Duration;
 
@@ -13,8 +13,9 @@ use crate::protocol::store::Cursor;
 use crate::protocol::version::VersionVector;
 use crate::storage::PAYLOAD_BYTES_MAX;
 
-/// How long a caller waits for a description, and for a slice or a batch. An HTTP transfer may stall for 60 s.
+/// How long a caller waits for a description.
 const DESCRIBE_TIME: Duration = Duration::from_secs(5);
+/// How long a caller waits for a slice or a batch. It stays below the 60 s for which an HTTP transfer may stall.
 const CALL_TIME: Duration = Duration::from_secs(50);
 
 /// The longest slice. With its envelope it fits both a frame of a backup and a frame of a link.
@@ -23,9 +24,10 @@ const SLICE_BYTES_MAX: usize = PAYLOAD_BYTES_MAX - (128 << 10);
 /// A request to a replica. If it or its answer is lost, the caller times out.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Request {
-    /// What the replica holds. With `reads_first`, in strong mode, after it has applied what is committed.
+    /// Requests the replica's version vector and state. With `reads_first`, a replica in strong mode first applies all
+    /// committed slots.
     Describe { reads_first: bool },
-    /// The cells from a cursor on, if the store is still the one that was described.
+    /// Requests the cells from a cursor on. Fails if the store's id has changed since it was described.
     Slice(StoreId, Cursor),
     /// Records to restore durably.
     Restore(ByteBuf),
@@ -41,7 +43,7 @@ pub(crate) enum Response {
     Absent,
 }
 
-/// Changes when a replica restarts or resyncs, which makes its cursors invalid.
+/// Identifies a replica's store. It changes when the replica restarts or resyncs, which invalidates its cursors.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct StoreId(Origin, u64);
 
@@ -60,11 +62,11 @@ pub(crate) struct Slice {
     pub(crate) next: Option<Cursor>,
 }
 
-/// How far a replica got with a batch.
+/// A replica's progress in restoring a batch.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Progress {
     pub(crate) counts: Restored,
-    /// How many cells it dealt with, in key order. Without an error, it has stopped serving before the rest.
+    /// How many cells it processed, in key order. If cells remain without an error, the replica has stopped serving.
     pub(crate) done: usize,
     pub(crate) error: Option<String>,
 }
@@ -84,7 +86,7 @@ impl StoreId {
 impl Slice {
     /// Encodes cells; an error if they do not fit a frame.
     pub(crate) fn of(cells: Vec<BackedUp>, next: Option<Cursor>) -> Result<Self, String> {
-        // A slice ends with the key that fills it.
+        // Only the last key can be too large, since a slice ends with the key that fills it.
         let (count, last) = (cells.len() as u64, cells.last().map(|it| it.0.cell.key.clone()));
         let mut append = Append::default();
         restore::record(cells, &mut append);

@@ -1,4 +1,6 @@
-//! What a watch asks for and what it gets: within a node, between nodes, and between a node and `quorumor watch`.
+//! The queries and events of a watch: within a node, between nodes, and between a node and `quorumor watch`.
+//!
+//! A *feed* is a watch's source of events at one node. A *mirror* is a watch that follows current values.
 
 use std::time::Duration;
 
@@ -20,7 +22,7 @@ pub(crate) const PEER_TIME: Duration = Duration::from_secs(5);
 /// The size of a [`Piece`]. It fits a socket's buffer, and crosses a slow link well within [`PEER_TIME`].
 pub(crate) const PIECE_BYTES: usize = 64 << 10;
 
-/// The longest message in pieces: the largest value with its encoding.
+/// The longest message that is sent in pieces: the largest value with its encoding.
 const MESSAGE_BYTES_MAX: usize = 2 * ANSWER_BYTES_MAX;
 
 /// The keys that a watch follows.
@@ -36,7 +38,7 @@ pub(crate) struct Query {
 pub(crate) enum Detail {
     /// An [`Event::Change`] per write, without values.
     Keys,
-    /// The same with the values of short strings.
+    /// Like `Keys`, with the values of short strings.
     Changes,
     /// An [`Event::Value`] for each present key, and again after it has changed.
     Mirror,
@@ -53,7 +55,7 @@ pub(crate) enum Event {
     Lost,
     /// The watch may be incomplete, for this reason, until the next [`Event::Current`].
     Gap(String),
-    /// A mirror starts: earlier values are void.
+    /// A mirror starts over: the reader must discard earlier values.
     Reset,
     /// Every shard reports its changes, and a mirror has all present values.
     Current,
@@ -63,7 +65,7 @@ pub(crate) enum Event {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct KeyChange {
     pub(crate) key: ByteBuf,
-    /// As in keyspace notifications.
+    /// The event's name, as in keyspace notifications.
     pub(crate) event: String,
     /// The new value of a short string.
     pub(crate) value: Option<ByteBuf>,
@@ -81,16 +83,16 @@ pub(crate) struct Batch {
 pub(crate) enum Status {
     /// It has not reported yet.
     Opening,
-    /// Present values are still to come.
+    /// The feed is still listing the existing values.
     Listing,
     Live,
     /// A replica may be missing writes, for example without a quorum.
     Stalled(String),
-    /// Its shards need another feed.
+    /// The feed has ended, and its shards need another.
     Ended(String),
 }
 
-/// What a watch asks of a feed at a peer. If this or its response is lost, the watch gives the feed up.
+/// A watch's request to a feed at a peer. If it or its response is lost, the watch abandons the feed.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Request {
     /// Opens the feed, and reads from it.
@@ -117,7 +119,7 @@ pub(crate) struct Outbox(Bytes);
 #[derive(Default)]
 pub(crate) struct Inbox(Vec<u8>);
 
-/// Pieces that make no message.
+/// The pieces do not decode to a message.
 #[derive(Debug)]
 pub(crate) struct Malformed;
 
@@ -136,7 +138,7 @@ impl Query {
         !self.is_mirror() && self.database == Database::DEFAULT
     }
 
-    /// The name of a stored key, if the query covers it.
+    /// Returns a stored key without its database prefix, if the query covers it.
     pub(crate) fn name<'a>(&self, stored: &'a [u8]) -> Option<&'a [u8]> {
         let (database, name) = Database::split(stored);
         (database == self.database && name.starts_with(&self.prefix) && !is_reserved(stored))
@@ -145,7 +147,7 @@ impl Query {
 }
 
 impl Event {
-    /// About the memory that it takes, with an allowance for its allocations.
+    /// Estimates the event's memory, including its allocations.
     pub(crate) fn bytes(&self) -> usize {
         2 * size_of::<Self>()
             + match self {
@@ -165,7 +167,7 @@ impl Event {
 }
 
 impl From<KeyChange> for Event {
-    /// For a change from 0.5.0, which does not say whether the key remains.
+    /// Converts a change from 0.5.0, which does not say whether the key remains.
     fn from(change: KeyChange) -> Self {
         Self::Change { change, remains: false }
     }
@@ -176,7 +178,7 @@ impl Batch {
         Self { events: Vec::new(), status: Status::Ended(why.into()) }
     }
 
-    /// Whether it tells anything to a reader that last saw `status`. A listing advances even without events.
+    /// Whether the batch has anything new for a reader that last saw `status`. A listing advances even without events.
     pub(crate) fn is_news(&self, status: &Status) -> bool {
         !self.events.is_empty() || self.status != *status || self.status == Status::Listing
     }
@@ -202,7 +204,7 @@ impl Outbox {
 }
 
 impl Inbox {
-    /// Returns the message with its last piece.
+    /// Appends a piece. Returns the decoded message if that was the last piece.
     pub(crate) fn add<T: DeserializeOwned>(
         &mut self,
         piece: Piece,

@@ -1,8 +1,9 @@
 //! Follows the keys of all shards from one node, for `quorumor watch`, `Db::watch` and `Db::mirror`.
 //!
-//! Each shard has one source, so a key's events keep their order: a `feed` at this node, or one that a peer keeps in its
-//! `leases` and `remote` polls. Replicas apply writes at different times, so a change of source is a gap. After any
-//! gap a mirror starts over. Events are produced on demand, so a slow reader costs only its bounded queues.
+//! Each shard has one source, so a key's events keep their order. The source is a `feed` at this node, or a feed at a
+//! peer, which keeps it in `leases` while `remote` polls it. Replicas apply writes at different times, so a change of
+//! source is a *gap*: events may be missing. After any gap a *mirror*, a watch that follows current values, starts
+//! over. Events are produced on demand, so a slow reader costs only its bounded queues.
 
 mod feed;
 pub(crate) mod leases;
@@ -29,7 +30,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
 const LOST: &str = "more changes came than were read, or a replica has resynced";
 
-/// Starts a watch. Its items are never empty, and it never ends. Changes of local replicas count from this call on.
+/// Starts a watch. The stream never ends, and its items are never empty. It covers the local replicas' changes from
+/// this call on.
 pub(crate) fn start(admin: &Arc<Admin>, query: Query) -> Boxed<Vec<Event>> {
     let (admin, sources) = (Arc::clone(admin), VecDeque::new());
     let mut watch = Watch { admin, query, sources, phase: Phase::Starting, events: Vec::new() };
@@ -42,13 +44,13 @@ pub(crate) fn start(admin: &Arc<Admin>, query: Query) -> Boxed<Vec<Event>> {
 struct Watch {
     admin: Arc<Admin>,
     query: Query,
-    /// In the order of their turns. A mirror has none until it starts, or starts over.
+    /// The sources, in round-robin order. A mirror has none before it starts or starts over.
     sources: VecDeque<Source>,
     phase: Phase,
     events: Vec<Event>,
 }
 
-/// What the reader was last told.
+/// The state that was last reported to the reader.
 #[derive(PartialEq, Eq)]
 enum Phase {
     Starting,
@@ -58,7 +60,7 @@ enum Phase {
 
 struct Source {
     shards: Vec<ShardId>,
-    /// When it ends, the shards get new sources.
+    /// The source's batches. When this stream ends, the shards get new sources.
     batches: Boxed<Batch>,
     status: Status,
     /// Whether the reader has yet to learn that the source began after the watch.
@@ -81,7 +83,7 @@ impl Watch {
         std::mem::take(&mut self.events)
     }
 
-    /// Voids the reader's values only once every shard is able to replace them.
+    /// Starts or restarts a mirror. It resets the reader's values only once every shard is able to replace them.
     async fn start_mirror(&mut self) -> Result<(), String> {
         if self.phase == Phase::Gap {
             task::sleep(RETRY_PAUSE).await;
@@ -141,13 +143,13 @@ impl Watch {
         }
     }
 
-    /// The shards that can hold matching keys. A whole hash tag in the prefix decides the shard.
+    /// Returns the shards that can hold matching keys. A complete hash tag in the prefix selects one shard.
     fn shards(&self) -> Vec<ShardId> {
         let (layout, prefix) = (self.admin.host.shards(), &self.query.prefix);
         hash_tag(prefix).map_or_else(|| layout.ids().collect(), |_| vec![layout.shard_of(prefix)])
     }
 
-    /// Gives these shards their sources, at this node where it serves them.
+    /// Opens sources for these shards, at this node if it serves them.
     fn attach(&mut self, shards: Vec<ShardId>) {
         let (Admin { host, requests, .. }, mut by_node) =
             (&*self.admin, BTreeMap::<_, Vec<_>>::new());
@@ -174,7 +176,7 @@ impl Watch {
     }
 }
 
-/// Why a batch means a gap.
+/// Returns the reason if a batch indicates a gap.
 fn obstacle(batch: &Batch) -> Option<String> {
     match &batch.status {
         Status::Stalled(why) | Status::Ended(why) => Some(why.clone()),

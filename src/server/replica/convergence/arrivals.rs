@@ -1,7 +1,7 @@
-//! When a replica received its latest writes.
+//! Records when a replica received its latest writes.
 //!
-//! A question about a write often comes after the write, for example after a commit or a cut. The answer
-//! comes from this record, so it does not depend on when the question was asked.
+//! A query about a write often comes after the write itself, for example after a commit or a network partition. This
+//! record makes the reported time independent of when the query came.
 
 use std::collections::VecDeque;
 
@@ -12,7 +12,7 @@ use crate::protocol::version::VersionVector;
 /// The most entries, 128 KiB: a second of uninterrupted writes from four origins.
 const ENTRIES_MAX: usize = 4_096;
 
-/// An origin's writes within one such interval share an entry, which has the time of the last.
+/// An origin's writes within one interval of this length share an entry, which has the time of the last.
 const RESOLUTION_NANOS: u64 = 1_000_000;
 
 #[derive(Default)]
@@ -50,7 +50,8 @@ impl Arrivals {
         self.held.truncate(origins);
     }
 
-    /// When `dot` and all earlier writes of its origin were here; `None` if they are not, or it is too long ago.
+    /// Returns when `dot` and all earlier writes of its origin had arrived. Returns `None` if they have not, or the
+    /// entry was evicted.
     pub(super) fn time_of(&self, dot: Dot) -> Option<Time> {
         let mut entries = self.entries.iter().rev().filter(|it| it.last.origin == dot.origin);
         entries.find(|it| it.after < dot.seq).filter(|it| dot.seq <= it.last.seq).map(|it| it.at)

@@ -21,7 +21,7 @@ const BUCKETS: [f64; 18] = [
     5.0, 10.0, 25.0, 60.0,
 ];
 
-/// What the histogram takes for [`NOT_ARRIVED`]: above every bucket, and finite so that the sum is.
+/// The histogram's value for [`NOT_ARRIVED`]: above every bucket, but finite to keep the sum finite.
 const NOT_ARRIVED_SECONDS: f64 = 61.0;
 
 /// How long a result counts as recent.
@@ -35,11 +35,12 @@ const RECENT_MAX: usize = 600;
 pub(crate) struct ConvergenceMetrics {
     /// The convergence times of all samples.
     pub(crate) all: Histogram,
-    /// The times until the peers that were linked at the write had it. The two counters have the rest.
+    /// The times until a write reached the peers that were linked when it was made. Samples without such a time are
+    /// counted in `peer_lost` and `timed_out`.
     pub(crate) linked: Histogram,
-    /// Samples that lost one of those peers.
+    /// Samples during which one of those peers lost its link.
     pub(crate) peer_lost: u64,
-    /// Samples that one of them did not confirm within [`TIMEOUT`].
+    /// Samples that one of those peers did not confirm within [`TIMEOUT`].
     pub(crate) timed_out: u64,
 }
 
@@ -60,7 +61,7 @@ pub(super) enum Pending {
     Routed { router: NodeId, batch: u64, call: u32 },
 }
 
-/// A peer's response to a watch.
+/// A peer's response to a watch, which is a request to report a write's arrival.
 pub(super) struct Held {
     /// How long the peer had the watch.
     pub(super) waited: Duration,
@@ -71,7 +72,7 @@ pub(super) struct Held {
 }
 
 pub(super) struct Samples {
-    /// With the time of issue.
+    /// The writes without an outcome, each with its time of issue.
     pending: BTreeMap<Pending, Time>,
     open: BTreeMap<u64, Sample>,
     results: Arc<Mutex<Results>>,
@@ -80,9 +81,10 @@ pub(super) struct Samples {
 struct Sample {
     dot: Dot,
     issued: Time,
-    /// The members that have not confirmed the write, and when each was asked over its current link.
+    /// The members that have not confirmed the write, each with when it was sent a watch over its current link.
     awaited: BTreeMap<NodeId, Option<Time>>,
-    /// Those of them that were linked at the start. Empty once [`ConvergenceMetrics::linked`] is settled.
+    /// The awaited members that were linked at the start. Empty once the sample's result for
+    /// [`ConvergenceMetrics::linked`] is decided.
     linked: BTreeSet<NodeId>,
     /// The latest arrival so far, counted from the issue.
     slowest: Duration,
@@ -127,12 +129,12 @@ impl Samples {
         self.pending.insert(write, issued);
     }
 
-    /// Returns the time of issue, if the write is sampled.
+    /// Removes a pending write, and returns its time of issue if it was sampled.
     pub(super) fn take_pending(&mut self, write: Pending) -> Option<Time> {
         self.pending.remove(&write)
     }
 
-    /// Forgets the writes of those batches of `router` that will get no reply from here.
+    /// Forgets the pending writes in the batches of `router` that this replica will not answer.
     pub(super) fn drop_routed(&mut self, router: NodeId, is_dropped: impl Fn(u64) -> bool) {
         self.pending.retain(|write, _| {
             !matches!(*write, Pending::Routed { router: from, batch, .. }
@@ -152,7 +154,7 @@ impl Samples {
         self.results.lock().add(now, now, NOT_ARRIVED);
     }
 
-    /// Notes a switch of the mode: the recent results start over, and only the metrics count earlier writes.
+    /// Records a mode switch: the recent results start over, and only the metrics count earlier writes.
     pub(super) fn switched(&mut self, now: Time) {
         let mut results = self.results.lock();
         results.recent.clear();
@@ -192,7 +194,7 @@ impl Samples {
         }
     }
 
-    /// Notes that the watches of `peer` may be lost, so that it is asked again.
+    /// Records that the watches sent to `peer` may be lost, so that they are sent again.
     pub(super) fn peer_lost(&mut self, peer: NodeId) {
         self.drop_routed(peer, |_| true);
         for sample in self.open.values_mut() {
@@ -204,8 +206,8 @@ impl Samples {
         }
     }
 
-    /// Stops waiting for those who are no longer `members`, and calls `ask` for each that has no watch.
-    /// `ask` returns whether it sent one.
+    /// Stops waiting for nodes that are no longer `members`, and calls `ask` for each member that has no watch. `ask`
+    /// returns whether it sent one.
     pub(super) fn follow(
         &mut self,
         now: Time,
@@ -319,7 +321,7 @@ mod tests {
         for (response, expected) in [
             // A wait that is longer than the exchange.
             (Held { waited: Duration::MAX, ..held(0, 0, 10) }, 1_000),
-            // The watch was held up by a short cut.
+            // The watch was delayed by a short outage of the link.
             (held(0, 0, 10), 995),
             // The write came 900 ms before the watch.
             (held(0, 900, 10), 95),

@@ -1,4 +1,4 @@
-//! The sampled writes that peers have asked about and that have not arrived yet.
+//! Peers' pending requests (*watches*) to report when a sampled write arrives here. Part of convergence sampling.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,8 @@ use crate::protocol::id::{NodeId, Origin};
 use crate::protocol::stamp::Dot;
 use crate::protocol::time::Time;
 
-/// Further watches are dropped and time out at their senders: a minute of samples from 64 peers.
+/// The most pending watches: a minute of samples from 64 peers. Further ones are dropped, and time out at their
+/// senders.
 const WATCHES_MAX: usize = 4_096;
 
 /// A request to report the arrival of a write.
@@ -58,12 +59,12 @@ impl Watches {
         });
     }
 
-    /// Returns whether the caller must start a check. At most one waits for a busy shard.
+    /// Returns whether the caller must start a check. At most one check waits for a busy shard's lock.
     pub(super) fn schedule_check(&mut self) -> bool {
         !std::mem::replace(&mut self.is_check_scheduled, true)
     }
 
-    /// Notes that the scheduled check has entered the shard.
+    /// Records that the scheduled check has acquired the shard's lock.
     pub(super) fn begin_check(&mut self) {
         self.is_check_scheduled = false;
     }

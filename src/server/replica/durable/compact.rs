@@ -1,7 +1,7 @@
-//! Snapshots: the state is written again when the journal has become long, and frees it.
+//! Compaction: writes a snapshot of the state when the journal has grown long, which frees the old segments.
 //!
-//! Whether one is due is looked at every second, and with every segment that is begun. A snapshot that cannot
-//! be written is tried again; why is told to clients whose writes are refused meanwhile.
+//! A task checks whether a snapshot is due every second, and whenever a new segment begins. A failed snapshot is
+//! retried, and clients whose writes are refused meanwhile get the reason.
 
 use std::sync::Weak;
 use std::sync::atomic::Ordering;
@@ -20,28 +20,27 @@ use crate::server::replica::Replica;
 use crate::storage::{Position, SEGMENT_BYTES, SnapshotWriter, Space, StorageError};
 use crate::task;
 
-/// How long the journal may become before the state is written again, however large the state is:
-/// what a start reads in half a second.
+/// The journal size at which a snapshot is due however large the state is. A start reads this much in half a second.
 const JOURNAL_BYTES_MAX: u64 = 256 << 20;
 
-/// A journal shorter than this is not worth a snapshot: a few segments, prepared ones included.
+/// A journal shorter than this is not worth a snapshot: a few segments, including preallocated ones.
 const JOURNAL_BYTES_MIN: u64 = 40 << 20;
 
-/// The same while much is being written: a snapshot every few seconds would take the processors from the writes.
+/// The minimum journal size for a snapshot under write load. A snapshot every few seconds would take CPU time from the
+/// writes.
 const JOURNAL_BYTES_MIN_BUSY: u64 = 128 << 20;
 
-/// With no more records than this between two looks nobody writes: there are only the notes of the
-/// node itself.
+/// A node with at most this many records between two checks is idle: they are only its own housekeeping.
 const QUIET_RECORDS_MAX: u64 = 32;
 
-/// How often it is considered whether a snapshot is due, beside each time that another segment is begun: a
-/// second of hard work may fill a small disk.
+/// How often the task checks whether a snapshot is due. It also checks with each new segment, because a second of heavy
+/// writing may fill a small disk.
 pub(super) const SNAPSHOT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The bytes of cells that are copied out of the shard at a time: under a millisecond.
+/// How many bytes of cells are copied out of the shard at a time. That takes under a millisecond.
 const SLICE_BYTES: usize = 256 * 1024;
 
-/// What the journal may take while a snapshot is being written: the segment made ahead, and another.
+/// The space that the journal may need while a snapshot is written: the preallocated segment, and one more.
 const SEGMENTS_AHEAD_BYTES: u64 = 2 * SEGMENT_BYTES as u64;
 
 impl Durable {
@@ -55,9 +54,9 @@ impl Durable {
         self.journal.directory().unlock();
     }
 
-    /// Whether the state should be written again, now that the files have so many bytes.
+    /// Whether a snapshot is due, given the size of the files and of the live state.
     ///
-    /// Sooner where nothing is being written: it holds up nobody, and the next start has less to read.
+    /// An idle node writes one sooner: it delays no client, and the next start has less to read.
     fn wants_snapshot(&self, disk_bytes: u64, live_bytes: u64, is_quiet: bool) -> bool {
         let journal = disk_bytes.saturating_sub(live_bytes);
         let enough = match is_quiet {
@@ -67,17 +66,17 @@ impl Durable {
         journal >= enough.min(JOURNAL_BYTES_MAX)
     }
 
-    /// Whether a snapshot is due for its space: it would end or prevent the refusal of writes.
+    /// Whether a snapshot is due to free disk space, which would end or prevent the refusal of writes.
     fn is_pressed(&self, space: Space, has_grown: bool) -> bool {
         let garbage = self.sizes.garbage(self.journal.appended_bytes());
         let is_near = || !self.journal.directory().has_room(space.margin + SEGMENTS_AHEAD_BYTES);
-        // Deletes have one margin, so half of it leaves them the other half while the snapshot is written.
+        // Deletes may use up `margin`. Starting at half of it leaves them the other half while the snapshot is written.
         garbage >= space.margin / 2
             && (self.is_short() || has_grown && garbage >= self.sizes.live() / 4 && is_near())
     }
 }
 
-/// Writes the state again when the journal has become long.
+/// Writes snapshots as they become due, until the node closes.
 pub(in crate::server) async fn keep_compact(weak: Weak<Replica>) {
     let (mut before, mut grew) = (Position::default(), false);
     loop {
@@ -102,11 +101,11 @@ pub(in crate::server) async fn keep_compact(weak: Weak<Replica>) {
         let (live_bytes, space) = (durable.sizes.live(), durable.journal.measure_space());
         let position = durable.journal.appended();
         let records = position.0 - std::mem::replace(&mut before, position).0;
-        // The tick after a new segment may come at once.
+        // The tick after a new segment may come at once, so few records since then do not mean that the node is idle.
         let had_grown = std::mem::replace(&mut grew, has_grown);
         let is_quiet = !has_grown && !had_grown && records <= QUIET_RECORDS_MAX;
         let disk_bytes = durable.journal.disk_bytes();
-        // Two replicas that publish at once may have left an older sum.
+        // Refresh the reservation: two replicas that publish their sizes concurrently may have left a stale sum.
         durable.journal.directory().reserve(live_bytes);
         // A snapshot that does not fit would only fill the disk, and so stop the journal.
         let due = durable.is_open()
@@ -120,7 +119,7 @@ pub(in crate::server) async fn keep_compact(weak: Weak<Replica>) {
     }
 }
 
-/// Writes the state again, unless that is being done; tells what came of it.
+/// Writes a snapshot unless one is in progress, and logs the result.
 pub(super) async fn snapshot(weak: &Weak<Replica>) {
     let weak = weak.clone();
     let written = task::spawn_blocking(move || {
@@ -148,14 +147,15 @@ pub(super) async fn snapshot(weak: &Weak<Replica>) {
 }
 
 impl Durable {
-    /// Logs why there is no snapshot, once, as it is tried again every second.
+    /// Records why a snapshot failed. Logs each reason only once, since the snapshot is retried every second.
     fn note_hindrance(&self, why: String) {
         if self.hindered.lock().replace(why.clone()).as_ref() != Some(&why) {
             log::warn!("snapshot aborted: {why}; retrying");
         }
     }
 
-    /// Nothing comes of it while a replica resyncs: what it has put away for that is in the journal only.
+    /// Writes a snapshot of all replicas, and returns its size. Returns `None` while a replica resyncs, because the
+    /// data that it has set aside for the resync is only in the journal.
     fn write_snapshot(&self) -> Result<Option<u64>, StorageError> {
         if let Some(replica) =
             alive(&self.replicas).iter().find(|it| !it.lock().shard().state().may(Duty::Export))
@@ -171,14 +171,14 @@ impl Durable {
             return Ok(None);
         }
         let mut writer = self.journal.begin_snapshot()?;
-        // Listed only now: a replica that is created later has all its records in the journal that stays.
+        // List the replicas only now: one that is created later has all its records in the segments that are kept.
         for replica in alive(&self.replicas) {
             if !replica.export(&mut writer)? {
                 return Ok(None);
             }
         }
-        // What the cells show of the log beyond what was recorded at first is in the journal by the end:
-        // it waits for that.
+        // The cells may reflect slots later than the exported log state. Those slots are in the journal, and `finish`
+        // waits until it is durable.
         Ok(Some(writer.finish()?.bytes))
     }
 }

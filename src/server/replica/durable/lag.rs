@@ -1,21 +1,21 @@
-//! How far the disk is behind what clients were told.
+//! Bounds how far the disk lags behind acknowledged writes.
 //!
-//! With [`Durability::Interval`](crate::protocol::config::Durability::Interval) clients are answered before the
-//! disk has their writes. Where it takes them more slowly than clients send them, what a loss of power takes
-//! would grow without end: so answers wait once the disk is too far behind.
+//! With [`Durability::Interval`](crate::protocol::config::Durability::Interval) clients are answered before their
+//! writes are synced. If the disk is slower than the clients, the writes that a power failure would lose would grow
+//! without bound. So replies wait once the disk is too far behind.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use crate::storage::Position;
 
-/// How old the oldest write may be that was acknowledged and is not synced: twice the time between two syncs.
+/// The maximum age of an acknowledged write that is not synced: twice the default time between two syncs.
 const LAG_MAX: Duration = Duration::from_secs(2);
 
-/// How often it is noted how long the journal is.
+/// How often the journal's end position is sampled.
 const MARK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// What the disk has not synced yet: how long the journal was, and when.
+/// The sampled journal positions that are not synced yet, each with its time, oldest first.
 #[derive(Debug, Default)]
 pub(super) struct Lag(VecDeque<(Position, Instant)>);
 
@@ -38,7 +38,7 @@ impl Lag {
 mod tests {
     use super::*;
 
-    /// Story: a write comes every 100 ms, and the disk gets stuck after the tenth.
+    /// A write comes every 100 ms, and the disk stalls after the tenth.
     #[test]
     fn answers_wait_for_a_disk_that_is_too_far_behind() {
         let (mut lag, begin) = (Lag::default(), Instant::now());
@@ -48,7 +48,7 @@ mod tests {
         }
         let waits = |number: &u64| lag.is_long(Position(10), Position(*number), at(*number));
         let waiting: Vec<_> = (11..=60).filter(waits).collect();
-        // Two seconds after the first that is not synced, as far as that was noted.
+        // Replies wait from 2 s after the first sampled write that is not synced.
         assert_eq!(waiting, Vec::from_iter(31..=60));
         assert!(lag.0.len() <= 8, "{lag:?}");
         assert!(!lag.is_long(Position(60), Position(61), at(61)), "it has come up");

@@ -1,7 +1,7 @@
-//! The numbers of shards and replicas in a data directory, and what follows if they are lost.
+//! Stores a data directory's layout (its numbers of shards and replicas), and recovers from the loss of that file.
 //!
-//! With `--salvage` the node's flags stand in for a lost file. They are checked against the records before
-//! anything is written: wrong numbers would discard replicas or look for keys in the wrong shards.
+//! With `--salvage` the node's flags replace a lost file. They are checked against the records before anything is
+//! written: wrong numbers would discard replicas or look for keys in the wrong shards.
 
 use std::path::Path;
 
@@ -14,21 +14,21 @@ use crate::protocol::time::WallTime;
 use crate::server::config::error::StartError;
 use crate::storage::{self, Directory, StorageError};
 
-/// The small file with the numbers. Only a partitioned node has it.
+/// The file that stores the layout. Only a partitioned node has it.
 const LAYOUT_BLOB: &str = "layout";
 
-/// How many keys of each replica are checked against numbers that only the flags give.
+/// How many keys of each replica are checked against a layout that comes only from the flags.
 const SAMPLE_KEYS: usize = 256;
 
 /// A directory's layout.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Settled {
     pub(super) layout: Option<Layout>,
-    /// Whether the flags stand in for a file that is missing or damaged.
+    /// Whether the layout comes from the flags, because the file is missing or damaged.
     is_assumed: bool,
 }
 
-/// Looks at a directory's layout as a start with the `wanted` one would. Changes nothing.
+/// Checks a directory's layout as a start with the `wanted` layout would. Changes nothing.
 pub(crate) fn examine_layout(
     path: &Path,
     wanted: Option<Layout>,
@@ -37,7 +37,7 @@ pub(crate) fn examine_layout(
 }
 
 impl Settled {
-    /// A new directory takes the `wanted` layout.
+    /// Determines a directory's layout. A new directory gets the `wanted` one.
     pub(super) fn of(
         directory: &Directory,
         wanted: Option<Layout>,
@@ -51,7 +51,7 @@ impl Settled {
         Ok(settled)
     }
 
-    /// The error for records of a shard that this layout does not have.
+    /// Returns the error for records of a shard that this layout does not have.
     pub(super) fn mismatch(self) -> StartError {
         match self.layout {
             Some(layout) => refusal(

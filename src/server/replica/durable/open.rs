@@ -25,10 +25,10 @@ use crate::server::config::error::StartError;
 use crate::server::host::identity::{Identified, Unkept, identify};
 use crate::storage::{Directory, Journal, JournalOptions, Position, RecoveredFrame, State, Sync};
 
-/// How often the progress of a long recovery is told.
+/// How often the progress of a long recovery is logged.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A node's shards and identity as its directory has them.
+/// A node's shards, identity and journal, as recovered from its data directory.
 pub(crate) struct Risen {
     pub(crate) durable: Durable,
     pub(crate) directory: Directory,
@@ -129,13 +129,13 @@ pub(crate) fn rise(
         ));
     }
     settled.confirm(&directory, &shard, others.iter().map(|(other, _)| other))?;
-    // Before anything is written: the disk may be as full as a crash has left it.
+    // Reserve space before anything is written: a crash may have left the disk full.
     directory.reserve(others.iter().map(|(other, _)| other).chain([&shard]).map(live_bytes).sum());
     let mut members = shard.members();
     if members.any(|(node, member)| node == identity.node_id() && member.state == MemberState::Left)
     {
-        // To start it again is a wish as clear as the one to leave, and the later one. To refuse would
-        // leave no way back from a `leave` that was a mistake but to give up the directory.
+        // The operator's restart overrides the earlier `leave`. Refusing to start would leave no way to undo a mistaken
+        // `leave` except giving up the directory.
         log::warn!(
             "this node was restarted after leaving its cluster and rejoins when it connects to a \
              member; to keep it out, stop it and remove {}",

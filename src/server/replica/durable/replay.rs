@@ -10,11 +10,11 @@ use crate::protocol::id::ShardId;
 use crate::protocol::shard::recovery::{Decoder, Piece, Recovery};
 use crate::storage::Rejected;
 
-/// So many bytes of frames are handed over at once, and so many such batches may wait.
+/// The size at which a batch of frames is handed to the merging thread. Up to `BATCHES_MAX` batches may wait.
 const BATCH_BYTES: usize = 256 << 10;
 const BATCHES_MAX: usize = 2;
 
-/// The shards that a journal has.
+/// The recovery state of each shard in a journal.
 pub(super) struct Recoveries {
     pub(super) home: Recovery,
     pub(super) others: BTreeMap<ShardId, Recovery>,
@@ -26,7 +26,7 @@ enum Step {
     Delete(ShardId),
 }
 
-/// The reading end.
+/// The reading side of a replay, which owns the merging thread.
 pub(super) struct Replay {
     layout: Option<Layout>,
     /// By shard; `None` is the home shard.

@@ -1,7 +1,7 @@
 //! Refuses commands that add data while the next snapshot barely fits on the disk, so that deletes keep working.
 //!
-//! Every replica publishes what it would take in a snapshot, with its output. `storage::reserve` holds the sum against
-//! the free space, which `compact` measures.
+//! With each output, a replica publishes its estimated size in a snapshot. `storage::reserve` compares the sum with the
+//! free space, which `compact` measures.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -12,21 +12,22 @@ use crate::protocol::command::task::Step;
 use crate::protocol::shard::Shard;
 use crate::server::replica::{Guarded, Replica};
 
-/// About what a cell takes on disk beside its key and value.
+/// The approximate overhead of a cell on disk, beyond its key and value.
 const CELL_BYTES_EXTRA: u64 = 24;
 
-/// A replica publishes its size when that has changed by so much, which spares small writes a shared counter.
+/// A replica publishes its size only when that has changed by this much, so that small writes need not update a shared
+/// counter.
 const PUBLISHED_STEP_BYTES: u64 = 16 << 10;
 
 /// The estimated size of the next snapshot, and of the files that it would replace.
 #[derive(Debug)]
 pub(super) struct Sizes {
     live: AtomicU64,
-    /// The size of the files, less the journal's count of appended bytes at that time.
+    /// The size of the files at the last compaction, minus the journal's count of appended bytes at that time.
     compacted: Mutex<i128>,
 }
 
-/// About how many bytes a snapshot of this takes.
+/// Estimates the size of a shard in a snapshot.
 #[inline]
 pub(super) fn live_bytes(shard: &Shard) -> u64 {
     let store = shard.store();
@@ -45,13 +46,13 @@ impl Sizes {
         self.live.load(Relaxed)
     }
 
-    /// Notes that `bytes` now stand for everything up to `appended_bytes`.
+    /// Records that the journal up to `appended_bytes` now takes `bytes` on disk.
     pub(super) fn note_compaction(&self, bytes: u64, appended_bytes: u64) {
         *self.compacted.lock() = i128::from(bytes) - i128::from(appended_bytes);
     }
 
-    /// What a snapshot would free. It compares estimates with each other, so that their error cannot make one snapshot
-    /// follow another for ever.
+    /// Estimates the bytes that a snapshot would free. It compares estimates only with each other, so that their error
+    /// cannot cause an endless series of snapshots.
     pub(super) fn garbage(&self, appended_bytes: u64) -> u64 {
         let files = *self.compacted.lock() + i128::from(appended_bytes);
         u64::try_from(files - i128::from(self.live())).unwrap_or(0)
@@ -65,13 +66,13 @@ impl Durable {
         self.journal.shortfall() > 0
     }
 
-    /// Tells the user how many bytes end the refusal. They include what is only in memory.
+    /// Returns advice on how much space to free to end the refusal. That includes room for data that is only in memory.
     pub(super) fn space_advice(&self) -> String {
         let unstored = match self.is_open() {
             true => 0,
             false => self.sizes.live().saturating_sub(self.journal.disk_bytes()),
         };
-        // One more, for the short segments that come next.
+        // Add 1 MiB for the short segments that come next.
         let mebibytes = (self.journal.shortfall() + unstored).div_ceil(1 << 20) + 1;
         let directory = self.journal.directory().path().display();
         format!("free {mebibytes} MiB on the disk of {directory}")
@@ -85,7 +86,7 @@ impl Replica {
         self.durable.as_ref().is_some_and(|it| it.is_short())
     }
 
-    /// Why they are.
+    /// Returns the error text for commands that add data, if disk space is short.
     #[inline]
     pub(crate) fn shortage(&self) -> Option<String> {
         let advice = self.durable.as_ref().filter(|it| it.is_short())?.space_advice();
@@ -94,12 +95,12 @@ impl Replica {
         ))
     }
 
-    /// Why some or all of the clients' writes are refused now.
+    /// Returns why some or all clients' writes are refused, if they are.
     pub(crate) fn refuses_growth(&self) -> Option<String> {
         self.refuses_writes().or_else(|| self.shortage())
     }
 
-    /// Why this write is refused now.
+    /// Returns why this write is refused, if it is.
     #[inline]
     pub(crate) fn refuses(&self, write: &Step<'_>) -> Option<String> {
         self.unwritable().or_else(|| self.shortage().filter(|_| write.needs_space()))

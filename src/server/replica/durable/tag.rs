@@ -23,7 +23,7 @@ fn tag(shard: ShardId, kind: u8) -> [u8; 4] {
     [low, high, kind, MARK]
 }
 
-/// The frame for a data shard's records, built in `buffer`.
+/// Builds the frame for a data shard's records in `buffer`.
 pub(super) fn records<'a>(shard: ShardId, records: &[u8], buffer: &'a mut Vec<u8>) -> &'a [u8] {
     buffer.clear();
     buffer.extend_from_slice(&tag(shard, RECORDS));
@@ -31,12 +31,12 @@ pub(super) fn records<'a>(shard: ShardId, records: &[u8], buffer: &'a mut Vec<u8
     buffer
 }
 
-/// The frame that deletes a data shard's replica.
+/// Returns the frame that deletes a data shard's replica.
 pub(super) fn deletion(shard: ShardId) -> [u8; 4] {
     tag(shard, DELETION)
 }
 
-/// An unknown kind is left to the record reader, which rejects it.
+/// Parses a frame's tag. An unknown kind is left to the record reader, which rejects it.
 pub(super) fn read(frame: &[u8]) -> Tagged<'_> {
     let shard = |low: &u8, high: &u8| ShardId(u16::from_le_bytes([*low, *high]));
     match frame {

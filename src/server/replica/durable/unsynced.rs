@@ -1,4 +1,4 @@
-//! A replica's appends to the shared journal, and what waits until they are durable.
+//! Appends a replica's records to the shared journal, and holds replies and sync tokens until the records are durable.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,13 +16,13 @@ use crate::server::replica::Replica;
 use crate::storage::Position;
 use crate::task;
 
-/// Records of an output that are longer than this are handed to the journal instead of copied there.
+/// An output's records above this size are moved into the journal instead of being copied.
 const LARGE_RECORDS_BYTES: usize = 1 << 20;
 
-/// Called with whether the journal has become durable up to a position, or has failed.
+/// Called with `true` once the journal is durable up to a position, or with `false` if it has failed.
 type Continuation = Box<dyn FnOnce(&Replica, bool) + Send>;
 
-/// What of one replica waits for the journal.
+/// One replica's work that waits for the journal.
 #[derive(Default)]
 pub(crate) struct Unsynced {
     tells: Mutex<Tells>,
@@ -32,25 +32,25 @@ pub(crate) struct Unsynced {
     continuations: Mutex<VecDeque<(Position, Continuation)>>,
 }
 
-/// What the shard wants to be told of.
+/// The state of a replica's appends.
 #[derive(Debug, Default)]
 struct Tells {
-    /// The last that was appended.
+    /// The journal position of the last append.
     last: Position,
+    /// The sync tokens to return to the shard, each once its position is durable.
     waiting: VecDeque<(Position, u64)>,
     lag: Lag,
-    /// Where a data shard's frames are built.
+    /// The buffer in which a data shard's frames are built.
     frame: Vec<u8>,
 }
 
 impl Replica {
-    /// Appends an output's records; the place in the journal that the answers to clients wait for, if
-    /// they do.
+    /// Appends an output's records. Returns the journal position that replies to clients must wait for, if any.
     pub(crate) fn append(&self, append: &mut Append) -> Option<Position> {
         let durable = self.durable.as_deref()?;
         let (journal, mut waits) = (&durable.journal, None);
         if !append.records.is_empty() || append.tell.is_some() {
-            // Locked until all is appended, so that places are in the order of the shard's outputs.
+            // Hold the lock until everything is appended, so that positions are in the order of the shard's outputs.
             let mut tells = self.unsynced.tells.lock();
             let waited_for = durable.durability == Durability::Always && append.awaited;
             let at_once = waited_for || append.urgent;
@@ -63,7 +63,7 @@ impl Replica {
             if let Some(token) = append.tell {
                 tells.waiting.push_back((last, token));
                 if let Some(replica) = self.this.upgrade().filter(|_| last <= journal.durable()) {
-                    // No sync will come for it; and the shard is locked here.
+                    // It is durable already, so no sync will return the token. Use a task, as the shard is locked here.
                     task::spawn(async move { replica.released(last) });
                 }
             }
@@ -104,7 +104,7 @@ impl Replica {
         last
     }
 
-    /// Hands on the shard's replies and outcomes: now, or when the journal is durable up to `waits`.
+    /// Delivers the shard's replies and outcomes: now, or when the journal is durable up to `waits`.
     pub(crate) fn answer(
         &self,
         waits: Option<Position>,
@@ -117,7 +117,7 @@ impl Replica {
         };
         let (mut replies, mut outcomes) = (std::mem::take(replies), std::mem::take(outcomes));
         self.once_durable(position, move |replica, is_durable| {
-            // What is not durable is in memory all the same, and peers may have it.
+            // The outcomes are unknown: the writes are not durable, but they are in memory and peers may have them.
             if !is_durable {
                 replies.iter_mut().for_each(|(_, it)| *it = Reply::Refused(Refusal::Unknown));
                 outcomes.iter_mut().for_each(|(_, it)| *it = Outcome::failed(Refusal::Unknown));
@@ -126,7 +126,8 @@ impl Replica {
         });
     }
 
-    /// Starts a sync of all that this replica has appended, and returns its end; `None` without a journal.
+    /// Starts a sync of all that this replica has appended. Returns the position to wait for, or `None` without a
+    /// journal.
     pub(crate) fn sync(&self) -> Option<Position> {
         self.durable.as_ref()?.journal.sync_now();
         Some(self.unsynced.tells.lock().last)
@@ -139,16 +140,17 @@ impl Replica {
         then: impl FnOnce(&Self, bool) + Send + 'static,
     ) {
         self.unsynced.continuations.lock().push_back((position, Box::new(then)));
-        // It may have come so far meanwhile.
+        // The position may have become durable meanwhile.
         self.answer_durable();
     }
 
-    /// Hands on the answers that need not wait any more.
+    /// Runs the continuations whose positions are durable or have failed.
     pub(crate) fn answer_durable(&self) {
         let Some(durable) = &self.durable else { return };
         loop {
             let mut continuations = self.unsynced.continuations.lock();
-            // One thread at a time, so that outcomes keep the shard's order. That thread looks again afterwards.
+            // One thread at a time, so that outcomes keep the shard's order. The running thread checks again
+            // afterwards.
             if self.unsynced.is_answering.load(Ordering::SeqCst) {
                 return;
             }
@@ -166,7 +168,7 @@ impl Replica {
         }
     }
 
-    /// The journal has come so far; called by its syncing thread.
+    /// Handles a sync up to `position`. Called by the journal's sync thread.
     pub(crate) fn released(&self, position: Position) {
         self.answer_durable();
         let last = {
@@ -174,7 +176,7 @@ impl Replica {
             let ready = tells.waiting.partition_point(|tell| tell.0 <= position);
             tells.waiting.drain(..ready).next_back()
         };
-        // It stands for those before it as well.
+        // The last token covers all earlier ones.
         if let Some((_, token)) = last {
             self.handle(Input::Durable(token));
         }
