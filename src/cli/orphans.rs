@@ -1,6 +1,7 @@
 //! `quorumor orphans`: the writes that a returning member has set aside.
 //!
-//! The peer tells one on each line, and each line is printed as it comes: there may be more than fit into memory.
+//! The node streams one orphan per line, and each line is printed as it arrives, because the list may not fit into
+//! memory.
 
 use std::io::{self, BufWriter, Write};
 use std::time::Duration;
@@ -19,10 +20,10 @@ use super::exit::printed;
 use crate::protocol::cell::WRITE_BYTES_MAX;
 use crate::text::counted;
 
-/// How many characters of a key or value people are shown.
+/// How many characters of a key or value the text output shows.
 const SHOWN_CHARS_MAX: usize = 256;
 
-/// The longest line: the longest write, in which each byte may take two.
+/// The maximum line length: the largest write, each byte of which may be encoded as two.
 const LINE_BYTES_MAX: usize = 2 * WRITE_BYTES_MAX;
 
 /// Lists, applies or dismisses a node's orphans: acknowledged writes that it has set aside.
@@ -81,7 +82,7 @@ async fn dismiss(args: &OrphansArgs, count: u64) -> Exit {
     args.peer.http.show(answer, args.json, |_| format!("{} dismissed\n", counted(count, "orphan")))
 }
 
-/// Prints the keys that are left alone as they come. A closed standard output does not stop the run.
+/// Applies the orphans, and prints each skipped key as it arrives. A closed standard output does not stop the run.
 async fn apply(args: &OrphansArgs) -> Result<Exit, FetchError> {
     let path = if args.overwrite { "/orphans/apply?overwrite" } else { "/orphans/apply" };
     let (_connection, mut body) = begin(&args.peer.http, Method::POST, path).await?;
@@ -112,7 +113,7 @@ async fn apply(args: &OrphansArgs) -> Result<Exit, FetchError> {
     Err(FetchError::Body("it ended early; it is safe to try again".into()))
 }
 
-/// The line for a key that was left alone.
+/// Formats the line for a skipped key.
 fn skipped(line: &Value) -> String {
     let key = line.get("key").and_then(quoted).unwrap_or_default();
     let database = line.get("database").and_then(Value::as_u64).filter(|number| *number > 0);
@@ -129,7 +130,8 @@ fn skipped(line: &Value) -> String {
     format!("skipped {key}{database}: {why}\n")
 }
 
-/// Prints each line as it comes; what is wrong with standard output ends it.
+/// Prints each orphan as it arrives. A failure to write to standard output ends the listing, and is returned as the
+/// inner error.
 async fn list(args: &OrphansArgs) -> Result<io::Result<()>, FetchError> {
     let (_connection, mut body) = begin(&args.peer.http, Method::GET, "/orphans").await?;
     let mut stdout = BufWriter::new(io::stdout());
@@ -153,7 +155,7 @@ async fn list(args: &OrphansArgs) -> Result<io::Result<()>, FetchError> {
     Ok(stdout.write_all(rest.as_bytes()).and_then(|()| stdout.flush()))
 }
 
-/// The next line of an answer, its end included; `read` has what came behind the last one.
+/// Returns the next line of the response, including its newline. `read` buffers the bytes after that line.
 async fn next_line(body: &mut Incoming, read: &mut BytesMut) -> Result<Option<Bytes>, FetchError> {
     let mut searched = 0;
     while read.len() <= LINE_BYTES_MAX {
@@ -169,7 +171,7 @@ async fn next_line(body: &mut Incoming, read: &mut BytesMut) -> Result<Option<By
     Err(FetchError::Body("a line is too long".into()))
 }
 
-/// An orphan for people, if the line has one and is not an end of the list.
+/// Formats one JSON line as text. Returns `None` for the lines with the list's brackets.
 fn line(json: &[u8]) -> Result<Option<String>, serde_json::Error> {
     let json = json.trim_ascii_end();
     let json = json.strip_suffix(b",").unwrap_or(json);
@@ -189,7 +191,7 @@ fn line(json: &[u8]) -> Result<Option<String>, serde_json::Error> {
     Ok(Some(format!("{stamp}  {state:<14}  {change}{key}{field}{value}\n")))
 }
 
-/// A key or value in quotes, and whether that is all of it.
+/// Quotes a key or value. A long one is truncated and followed by its full size.
 fn quoted(value: &Value) -> Option<String> {
     let (text, bytes) = match value {
         Value::String(text) => {
@@ -210,7 +212,7 @@ fn quoted(value: &Value) -> Option<String> {
 mod tests {
     use super::*;
 
-    /// Story: people read what was written, and are told where that is only the beginning.
+    /// An orphan's line shows the write, escapes binary data and marks truncated values.
     #[test]
     fn an_orphan_is_a_line() {
         let orphan = |key: Value, value: Value| {

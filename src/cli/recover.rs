@@ -11,7 +11,7 @@ use super::client::{HttpAddress, HttpArgs, fetch};
 use super::exit::print;
 use super::mode::{ModeOrAddress, mode_or_address, select};
 
-/// Longer than the node takes to answer.
+/// The request timeout, which exceeds the longest time that the node takes to answer.
 const PATIENCE: Duration = Duration::from_secs(240);
 
 #[derive(Debug, Args)]

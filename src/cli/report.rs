@@ -70,7 +70,7 @@ pub(super) fn run(args: &ReportArgs) -> Exit {
     print(&text)
 }
 
-/// The page, and the text for the terminal.
+/// Returns the HTML page and the text for the terminal.
 fn render(args: &ReportArgs) -> Result<(String, String), String> {
     let columns = columns(std::io::stdout()).unwrap_or(COLUMNS_USUAL);
     let mut comparisons = Vec::new();

@@ -1,7 +1,7 @@
-//! `quorumor restore`: puts a backup back, into a running peer or into a new data directory.
+//! `quorumor restore`: restores a backup into a running node or a new data directory.
 //!
-//! A file is read through once before anything of it is sent: a damaged or cut one changes nothing.
-//! What comes from a pipe cannot be read twice; what was restored before an error is said then.
+//! A file is validated in full before any of it is sent, so a damaged or truncated backup changes nothing. A pipe
+//! cannot be read twice, so after an error the command reports what it had already restored.
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -33,7 +33,7 @@ use crate::text::counted;
 /// How many bytes are read at a time.
 const PORTION_BYTES: usize = 256 * 1024;
 
-/// How many portions may wait to be sent.
+/// How many chunks may wait to be sent.
 const PORTIONS_MAX: usize = 4;
 
 /// Restores a backup into a running node or a new data directory.
@@ -90,17 +90,17 @@ pub struct RestoreArgs {
     address: Option<HttpAddress>,
 }
 
-/// Only `--as-new` uses the flags for the Redis listener, and seldom.
+/// Hides the Redis listener's flags from the short help, because only `--as-new` uses them, and rarely.
 fn for_redis_listener(flag: clap::Arg) -> clap::Arg {
     match flag.get_id().as_str() {
         "redis" | "cert_file" | "key_file" => flag.hide_short_help(true).requires("as_new"),
-        // Its environment variable may be set for other commands.
+        // This flag cannot require `--as-new`, because its environment variable may be set for other commands.
         "ca_file" => flag.hide_short_help(true),
         _ => flag,
     }
 }
 
-/// What a peer says of a restore.
+/// A node's response to `POST /restore`.
 #[derive(Debug, Serialize, Deserialize)]
 struct Answer {
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -109,7 +109,7 @@ struct Answer {
     counts: Restored,
 }
 
-/// Restores.
+/// Runs `quorumor restore`.
 pub async fn run(mut args: RestoreArgs) -> Exit {
     if let Some(address) = args.address.take() {
         args.peer.endpoint.address = address;
@@ -144,6 +144,7 @@ fn seekable(path: &Path) -> io::Result<File> {
     Ok(file)
 }
 
+/// Opens the backup, or standard input for `-`. Also returns its length if it is a regular file.
 fn source(path: &Path) -> io::Result<(Box<dyn Read + Send>, Option<u64>)> {
     if path == Path::new("-") {
         return Ok((Box::new(io::stdin()), None));
@@ -161,7 +162,7 @@ fn unreadable(path: &Path, error: &io::Error) -> Exit {
     exit.because(format!("cannot read {}: {error}", path.display()))
 }
 
-/// Makes a data directory.
+/// Creates a data directory from the backup.
 fn make(args: &RestoreArgs, data: &Path) -> Exit {
     if let Err(exit) = occupied::check_owner(data) {
         return exit;
@@ -246,7 +247,8 @@ async fn send(args: RestoreArgs) -> Exit {
     }
 }
 
-/// Counts keys. A collection can be restored in part, so values are counted where keys would not be exact.
+/// Formats the result in keys. A collection can be restored in part, so values are counted where keys would not be
+/// exact.
 fn describe(Restored { restored, known, older, .. }: Restored, sent: KeyCount) -> String {
     let (keys, values) = (counted(sent.keys, "key"), sent.values);
     let rest = format!("{known} already known, {older} superseded");
@@ -297,7 +299,7 @@ fn body(portions: Receiver<io::Result<Bytes>>, bar: indicatif::ProgressBar) -> B
     StreamBody::new(frames).boxed_unsync()
 }
 
-/// Reads until the end, or until nobody wants any more.
+/// Sends the input to the channel in chunks, until it ends or fails or the receiver is dropped.
 fn read(mut from: Box<dyn Read + Send>, to: &Sender<io::Result<Bytes>>) {
     loop {
         let mut portion = vec![0; PORTION_BYTES];

@@ -113,7 +113,7 @@ fn with_distinct_names(mut status: ShardsStatus) -> ShardsStatus {
     status
 }
 
-/// Prints the moves and notices to standard error, unless they are what was `told` last.
+/// Prints the moves and notices to standard error, except for the lines of the previous call, which `told` holds.
 fn tell_progress(status: &ShardsStatus, told: &mut String) {
     let moves = status.shards.iter().flat_map(|shard| {
         let moving = shard.replicas.iter().filter(|it| it.role != ReplicaRole::Serving);

@@ -1,5 +1,5 @@
-//! Signals: SIGINT and SIGTERM end the program in order, and so does SIGHUP unless it reloads something.
-//! On Windows, Ctrl-C and a closing console do.
+//! Signal handling. SIGINT and SIGTERM start a graceful shutdown, and so does SIGHUP unless it is used for reloading.
+//! On Windows, Ctrl-C and closing the console start it.
 
 use std::io;
 
@@ -8,30 +8,30 @@ use futures_lite::StreamExt;
 use crate::system::{Signal, Signals};
 use crate::task;
 
-/// Listens for requests to end, from its making on: none is missed while a node starts.
+/// Listens for shutdown signals from its creation on, so that none is missed while a node starts.
 #[derive(Debug)]
 pub struct Shutdown(Signals);
 
-/// Signals cannot be listened for.
+/// The signal handlers could not be installed.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot listen for signals: {0}")]
 pub struct ListenError(#[from] io::Error);
 
 impl Shutdown {
-    /// Begins to listen.
+    /// Installs the signal handlers.
     ///
     /// # Errors
-    /// When the system does not let it.
+    /// When the operating system refuses them.
     pub fn listen() -> Result<Self, ListenError> {
         Ok(Self(Signals::new([Signal::Int, Signal::Term, Signal::Hup])?))
     }
 
-    /// Begins to listen, and returns SIGHUP as a stream of its own.
+    /// Installs the signal handlers, and returns SIGHUP as a separate stream of reload requests.
     pub(super) fn listen_with_reloads() -> Result<(Self, Signals), ListenError> {
         Ok((Self(Signals::new([Signal::Int, Signal::Term])?), Signals::new([Signal::Hup])?))
     }
 
-    /// Waits until somebody asks the program to end. A second request ends it at once.
+    /// Waits for a shutdown signal. A second signal then exits the process immediately.
     pub async fn requested(self) {
         let Self(mut signals) = self;
         if let Some(Ok(signal)) = signals.next().await {

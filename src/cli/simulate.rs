@@ -1,7 +1,7 @@
-//! `quorumor simulate`: whole clusters in virtual time, under all checkers.
+//! `quorumor simulate`: runs whole clusters in virtual time, under all checkers.
 //!
-//! A run is decided by scenario, seed and number of nodes; the same three give the same run, and the
-//! same story byte for byte, on every machine. Whatever fails says how to see it again.
+//! The scenario, the seed and the number of nodes determine a run. The same three give the same trace, byte for byte,
+//! on every machine. A failed run prints the command that replays it.
 
 use std::fmt;
 use std::io::{self, Write};
@@ -54,7 +54,7 @@ pub struct SimulateArgs {
     list: bool,
 }
 
-/// What was run, for programs.
+/// The output of `--json`.
 #[derive(Serialize)]
 struct Report {
     ok: bool,
@@ -69,11 +69,11 @@ struct Run {
     coverage: Option<Coverage>,
 }
 
-/// Runs what is asked for and prints what came of it.
+/// Runs the requested simulations and prints their results.
 pub fn run(args: &SimulateArgs) -> Exit {
     match print(args, &mut io::stdout().lock()) {
         Ok(exit) => exit,
-        // Whoever reads has seen enough.
+        // The reader, such as `head`, has closed the pipe.
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Exit::Ok,
         Err(error) => Exit::Failed.because(error),
     }
@@ -122,7 +122,7 @@ fn print(args: &SimulateArgs, out: &mut impl Write) -> io::Result<Exit> {
     Ok(if sum.failed == 0 { Exit::Ok } else { Exit::Failed })
 }
 
-/// A run in a few lines.
+/// Summarizes one run in a few lines.
 fn describe(verdict: &Verdict, coverage: Option<Coverage>) -> String {
     let total = verdict.tally.total();
     let mut text = format!(
@@ -154,7 +154,7 @@ fn describe(verdict: &Verdict, coverage: Option<Coverage>) -> String {
     text
 }
 
-/// What came of many runs.
+/// The totals of several runs.
 #[derive(Default)]
 struct Sum {
     runs: u64,

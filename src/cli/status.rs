@@ -1,4 +1,4 @@
-//! `quorumor status`: asks a running peer, over its HTTP listener.
+//! `quorumor status`: fetches a running node's status over HTTP, and prints it.
 
 use std::time::Duration;
 
@@ -45,7 +45,7 @@ pub struct StatusArgs {
     wait_converged: Option<Duration>,
 }
 
-/// Asks and prints.
+/// Runs `quorumor status`.
 pub async fn run(args: StatusArgs) -> Exit {
     let node = Endpoint {
         address: args.named.unwrap_or(args.http),
@@ -94,7 +94,7 @@ fn patience(text: &str) -> Result<Duration, String> {
     }
 }
 
-/// How much memory is taken where there is a limit, and what follows where it is reached.
+/// Formats the memory use if there is a limit, and notes that writes are refused once it is reached.
 fn memory_text(status: &Value) -> Option<String> {
     let bytes = |name: &str| status.get(name).and_then(Value::as_u64);
     let (taken, most) = (bytes("memory_bytes")?, bytes("memory_bytes_max")?);
@@ -236,7 +236,7 @@ fn unlinked_text(status: &Value) -> Vec<String> {
     count.into_iter().chain(lines).collect()
 }
 
-/// How far it has come if another node fills it.
+/// Formats the progress of a full sync from a peer, if one is running.
 fn sync_text(status: &Value) -> Option<String> {
     let fill = status.get("fill")?.as_object()?;
     let number = |name: &str| fill.get(name).and_then(Value::as_f64).unwrap_or_default();
@@ -252,7 +252,7 @@ fn sync_text(status: &Value) -> Option<String> {
     ))
 }
 
-/// What is kept for absent members, and for which of them.
+/// Formats the size of the backlog, and which absent members it still covers.
 fn backlog_text(status: &Value) -> Vec<String> {
     let Some(backlog) = status.get("backlog") else { return Vec::new() };
     let bytes = |name: &str| ByteSize::b(backlog[name].as_u64().unwrap_or_default());
@@ -267,7 +267,7 @@ fn backlog_text(status: &Value) -> Vec<String> {
     [used].into_iter().chain(members).collect()
 }
 
-/// The other members that have set writes aside. `strong_text` has this node's.
+/// Lists the other members that have orphans. `strong_text` reports this node's own.
 fn set_aside_text(status: &Value) -> Vec<String> {
     let members = status["set_aside"].as_array().into_iter().flatten();
     let lines = members.filter(|member| member["node"] != status["node"]).map(|member| {
@@ -278,7 +278,7 @@ fn set_aside_text(status: &Value) -> Vec<String> {
     lines.collect()
 }
 
-/// Whom the collection of tombstones, and of keys that have ended, waits for.
+/// Lists the members that block the collection of tombstones and expired keys.
 fn collection_text(status: &Value) -> Vec<String> {
     let Some(collection) = status.get("collection") else { return Vec::new() };
     let tombstones = collection.get("tombstones").and_then(Value::as_u64).unwrap_or_default();
@@ -304,7 +304,7 @@ fn collection_text(status: &Value) -> Vec<String> {
     count.into_iter().chain(lines).chain(caution.map(|it| format!("  {it}."))).collect()
 }
 
-/// `members` supplies the names.
+/// Formats the result of `--wait-converged`. `members` supplies the nodes' names.
 fn agreement_text(agreement: &Value, members: &Value) -> String {
     let name = |node: &str| {
         let member = members.as_array().into_iter().flatten().find(|it| it["node"] == node);

@@ -15,11 +15,11 @@ use crate::server::admin::cluster_file::ClusterRecord;
 use crate::storage::{Directory, lock_holder};
 use crate::{system, task};
 
-/// How often a merging node looks whether it has met its new cluster.
+/// How often a merging node checks whether it has linked with its new cluster.
 const MERGE_INTERVAL: Duration = Duration::from_millis(20);
 
 impl Stored {
-    /// Adds the stored secret and settings where `settings` name none.
+    /// Fills unset `settings` from the stored secret and settings.
     pub(super) fn complete(self, settings: Settings) -> Result<Settings, Exit> {
         let Some(data) = settings.data_directory().filter(|it| self.secret_file(it).exists())
         else {
@@ -36,7 +36,8 @@ impl Stored {
             mut peer,
             ..
         } = Settings::read(&self.settings_file(data))?;
-        // Until its first link, the node knows no member but the inviter, and would begin a cluster of its own.
+        // The inviter is needed as a peer only until the first link. Before that the node knows no other member, and
+        // would start a cluster of its own.
         if self == Self::JOINED && knows_members(data) {
             peer.clear();
         }
@@ -56,7 +57,8 @@ impl Stored {
     }
 }
 
-/// The line that keeps `--name`, or the name that is stored already. An invalid name would stop every later start.
+/// Returns the TOML line for `--name`, or else for the name that is already stored. An invalid name is skipped, because
+/// it would make every later start fail.
 pub(super) fn name_toml(settings: &Settings, data: &Path) -> String {
     let stored = || {
         let text = fs::read_to_string(Stored::JOINED.settings_file(data)).ok()?;
@@ -66,7 +68,7 @@ pub(super) fn name_toml(settings: &Settings, data: &Path) -> String {
     name.or_else(stored).map(|name| toml_line("name", name)).unwrap_or_default()
 }
 
-/// The data directory, for a `flag` that cannot do without one.
+/// Returns the data directory, or a usage error saying that `flag` needs one.
 pub(super) fn directory_for<'a>(flag: &str, settings: &'a Settings) -> Result<&'a Path, Exit> {
     settings.data_directory().ok_or_else(|| {
         Exit::Usage.because(format!(
@@ -90,10 +92,11 @@ pub(super) fn open(data: &Path) -> Result<Directory, Exit> {
     }
 }
 
-/// `--create`: stores a new secret, or that of `--secret-file`, unless one is stored. Returns whether the cluster
-/// needs an invitation, as the directory knows no other member. The stored settings begin with `heading`.
+/// Implements `--create`: stores a new secret, or the one in `--secret-file`, unless one is stored already. The stored
+/// settings begin with `heading`. Returns whether to open an invitation, which is the case if the directory records no
+/// other member.
 pub(super) fn create(settings: &Settings, heading: &str) -> Result<bool, Exit> {
-    // A name that is stored must not stop later starts.
+    // Validate before storing, because an invalid name would make later starts fail.
     if let Some(invalid) = name_problem("--cluster", settings.cluster.as_deref()) {
         return Err(invalid.into());
     }
@@ -109,7 +112,7 @@ pub(super) fn create(settings: &Settings, heading: &str) -> Result<bool, Exit> {
         let secret = settings.secret_file.as_deref().map_or_else(Secret::generate, Secret::read);
         let secret = secret.map_err(|error| Exit::Refused.because(error))?;
         let directory = open(data)?;
-        // A directory that has run keeps its own layout.
+        // A directory that has been used keeps its own layout.
         let layout = layout.filter(|_| !directory.has_journal().unwrap_or(true));
         let text = heading.to_owned() + &name_toml(settings, data) + &settings.shared_toml(layout);
         Stored::JOINED
@@ -119,7 +122,8 @@ pub(super) fn create(settings: &Settings, heading: &str) -> Result<bool, Exit> {
     Ok(!knows_members(data))
 }
 
-/// Refuses a `--create` that would run with other values than the next plain start.
+/// Refuses a `--create` whose secret or shared settings differ from the stored ones, which the next plain start would
+/// use.
 fn refuse_differences(settings: &Settings, data: &Path) -> Result<(), Exit> {
     let (secret, shared) = (Stored::JOINED.secret_file(data), Stored::JOINED.settings_file(data));
     let refuse = |flag: &str, file: &Path| {
@@ -142,7 +146,7 @@ fn refuse_differences(settings: &Settings, data: &Path) -> Result<(), Exit> {
     differing.map_or(Ok(()), |(flag, _)| refuse(flag, &shared))
 }
 
-/// What to say if the data directory was used with a secret, and `settings` name none.
+/// Returns a warning if the data directory was used with a secret, and `settings` have none.
 pub(super) fn missing_secret(settings: &Settings) -> Option<String> {
     if settings.secret_file.is_some() {
         return None;
@@ -157,8 +161,8 @@ pub(super) fn missing_secret(settings: &Settings) -> Option<String> {
     })
 }
 
-/// What to say if `--durability none` leaves a stopped member's directory unread. Taking its secret unasked would let
-/// a scratch node retire that member and write to its cluster.
+/// Returns a warning if `--durability none` ignores a stopped member's directory. Its secret is not used implicitly,
+/// because a scratch node could then retire that member and write to its cluster.
 fn ignored_member(settings: &Settings) -> Option<String> {
     let data = settings.instance().directory(settings.first_directory());
     let secret = Stored::JOINED.secret_file(&data);
@@ -171,7 +175,7 @@ fn ignored_member(settings: &Settings) -> Option<String> {
     })
 }
 
-/// Replaces the stored secret by that of `--join --merge`, once the node replicates with a peer that has it.
+/// Replaces the stored secret with the one from `--join --merge`, once the node replicates with a peer that has it.
 pub(super) async fn finish_merge(node: &Node, settings: &Settings) {
     let is_merging = |data: &&Path| settings.secret_file == Some(Stored::MERGING.secret_file(data));
     let Some(data) = settings.data_directory().filter(is_merging) else { return };

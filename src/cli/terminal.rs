@@ -1,7 +1,7 @@
-//! Writes to stdout and stderr on threads of their own, so that a paused terminal or a full pipe stops no node.
+//! Writes to stdout and stderr on dedicated threads, so that a paused terminal or a full pipe cannot block a node.
 //!
-//! The log always passes through here. A command that serves calls [`detach`], and then all its output does.
-//! A full queue drops its oldest lines, so the last words of a process are never the ones that are lost.
+//! Log output always goes through these queues. A long-running command calls [`detach`], after which all of its output
+//! does. A full queue drops its oldest lines, so a process's final messages are never lost.
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::collections::VecDeque;
@@ -49,7 +49,7 @@ struct Queue {
 /// Calls [`flush`] when it is dropped, also by a panic.
 pub(super) struct FlushOnDrop;
 
-/// From now on, printing and panicking never block.
+/// Routes all further output and panic messages through the queues, so that they never block.
 pub(super) fn detach() {
     IS_DETACHED.store(true, Ordering::Relaxed);
     std::panic::set_hook(Box::new(|panic| {
@@ -70,7 +70,7 @@ pub(super) fn flush() {
     STDERR.await_written(deadline);
 }
 
-/// What `eprintln!` does in this crate.
+/// Implements this crate's `eprintln!`.
 #[cfg(not(test))]
 pub(crate) fn error_line(line: std::fmt::Arguments<'_>) {
     // There is nowhere left to report a failure.
@@ -100,7 +100,7 @@ impl Stream {
     fn push(&'static self, text: &[u8]) {
         let spawn = || thread::Builder::new().name("output".to_owned()).spawn(|| self.drain());
         if !*self.has_thread.get_or_init(|| spawn().is_ok()) {
-            // A process that cannot start threads must still be able to say so.
+            // Write directly, so that a process that cannot start threads can still report that.
             return drop((self.sink)(text));
         }
         let mut queue = self.queue.lock();
@@ -122,7 +122,7 @@ impl Stream {
             queue.is_writing = next.is_some();
             if let Some(text) = next {
                 drop(queue);
-                // A node outlives its terminal.
+                // Ignore errors: a node keeps running after its terminal has closed.
                 let _ = (self.sink)(&text);
                 queue = self.queue.lock();
             } else {
@@ -141,7 +141,7 @@ impl Stream {
 }
 
 impl Queue {
-    /// The oldest text, after a notice of the lines that were dropped before it.
+    /// Removes the oldest text. If lines were dropped before it, prefixes a notice with their count.
     fn pop(&mut self) -> Option<Vec<u8>> {
         let mut text = self.texts.pop_front()?;
         self.bytes -= text.len();

@@ -1,10 +1,12 @@
-//! What happens around the parser: codes typed with spaces, `set --wait` before its key, and errors without passwords.
+//! Adjusts the arguments before clap parses them, and its errors afterwards. This accepts join codes typed with spaces
+//! and `set --wait` before the key, and keeps passwords out of errors.
 
 use std::ffi::OsString;
 
 use super::keys::WAIT_DEFAULT;
 
-/// The program's arguments, in which the groups of digits after `--join` are one, and `set --wait` has its time.
+/// Returns the program's arguments, with the digit groups after `--join` merged into one, and the default time added to
+/// a bare `set --wait`.
 pub(super) fn arguments() -> Vec<OsString> {
     let mut all: Vec<OsString> = Vec::new();
     let mut is_data = false;
@@ -19,7 +21,7 @@ pub(super) fn arguments() -> Vec<OsString> {
             {
                 code.push(word)
             }
-            // A time starts with a digit.
+            // A duration starts with a digit, so any other argument is not the flag's value.
             [_, command, .., flag]
                 if !is_data
                     && command == "set"
@@ -35,7 +37,7 @@ pub(super) fn arguments() -> Vec<OsString> {
     all
 }
 
-/// Replaces the user and password of every URL among the program's arguments.
+/// Masks, in `text`, the user and password of every URL among the program's arguments.
 pub(super) fn without_passwords(mut text: String) -> String {
     for word in std::env::args_os() {
         let word = word.to_string_lossy();
@@ -54,7 +56,8 @@ pub(super) fn without_passwords(mut text: String) -> String {
 
 /// Prints the parser's error or help, and exits.
 pub(super) fn exit(error: &clap::Error) -> ! {
-    // A value such as `-hello` reads as `-h`, and must not pass for a write.
+    // clap reads a value such as `-hello` as `-h`. Exit with an error, so that this is not mistaken for a successful
+    // write.
     let words = arguments();
     let takes_data = ["set", "get", "del", "keys", "watch", "call"].map(OsString::from);
     let is_plain = matches!(&words[..], [_, _, word] if ["-h", "--help", "-V", "--version"].iter().any(|it| word == it));

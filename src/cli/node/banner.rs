@@ -1,6 +1,7 @@
-//! What a node prints at its start: its addresses, and what to do next.
+//! The banner that a node prints at its start: its addresses, and what to do next.
 //!
-//! It names no mode, which a node learns from its peers. The verdict follows in the log.
+//! It omits the consistency mode, which the node has yet to learn from its peers. The log reports later whether the
+//! node is serving.
 
 use std::path::{Path, PathBuf};
 
@@ -26,7 +27,7 @@ pub(super) struct Occasion {
     pub(super) is_new: bool,
     /// An invitation follows the banner.
     pub(super) invites: bool,
-    /// What `--create` did with a used directory.
+    /// A message on what `--create` kept, if the directory had been used before.
     pub(super) kept: Option<String>,
 }
 
@@ -58,7 +59,8 @@ pub(super) fn text(
     occasion: &Occasion,
     earlier: Option<Earlier>,
 ) -> String {
-    // A node that names its peers was meant to be another one.
+    // Suggest the previous data directory only if this start may be a mistake. A node with explicit peers is meant to
+    // be a separate one.
     let earlier = earlier.filter(|it| {
         (occasion.is_new || it.is_preferred || settings.data.is_none())
             && settings.peer.is_empty()
@@ -153,7 +155,7 @@ fn summary(opened: &Opened, settings: &Settings, is_new: bool) -> String {
     )
 }
 
-/// Where the data is and how safe.
+/// Describes the data directory and its durability.
 fn data(node: &Node, is_new: bool) -> String {
     let Some(storage) = node.status().storage else {
         return "in memory only: unreplicated data is lost when this node stops".to_owned();
@@ -171,7 +173,7 @@ fn data(node: &Node, is_new: bool) -> String {
     format!("{}  ({when}{found})", printable(&path.to_string_lossy()))
 }
 
-/// The command that starts one more peer.
+/// Returns advice on how to add another peer.
 fn next_peer(node: &Node, settings: &Settings) -> String {
     if let Some(why) = stored::missing_secret(settings) {
         return format!("\n{why}");
@@ -216,7 +218,7 @@ fn next_peer(node: &Node, settings: &Settings) -> String {
     }
 }
 
-/// What every peer of a cluster is to be told alike.
+/// Formats the flags that must be the same on every peer of the cluster.
 fn shared_flags(settings: &Settings) -> String {
     let path = |path: &Option<PathBuf>| path.as_ref().map(|path| path.display().to_string());
     let flags = [

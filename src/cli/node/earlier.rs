@@ -1,6 +1,6 @@
-//! Remembers the account's last data directory, so that a start in another folder can name it.
+//! Records the data directory that this user ran a node in last, so that a start in another folder can point to it.
 //!
-//! The record only feeds messages. It never chooses a directory, and a node runs without it.
+//! The record is used only in messages. It never selects a directory, and a node runs without it.
 
 use std::path::{Path, PathBuf};
 use std::{env, fs};
@@ -12,10 +12,11 @@ use crate::storage::{self, Examined};
 use crate::system::{self, advice::quoted};
 use crate::text::{self, SMALL_FILE_BYTES_MAX, printable};
 
-/// A data directory other than the one in the settings.
+/// The previously used data directory, if it differs from the configured one.
 pub(in crate::cli) struct Earlier {
     path: String,
-    /// Whether it belongs to a cluster with a secret, while the settings have none.
+    /// Whether the user probably meant this directory: it belongs to a cluster with a secret, while the settings have
+    /// none.
     pub(in crate::cli) is_preferred: bool,
 }
 
@@ -31,7 +32,7 @@ impl Earlier {
         Some(Self { path, is_preferred: has_secret && settings.secret_file.is_none() })
     }
 
-    /// The command that starts its node from any folder.
+    /// Returns the command that starts a node on this directory from any folder.
     pub(in crate::cli) fn command(&self) -> String {
         format!("quorumor node --data {}", printable(&quoted(&self.path)))
     }
@@ -54,7 +55,7 @@ pub(super) fn replace(settings: &Settings) -> Option<Earlier> {
 
 fn write(data: &Path) -> Option<()> {
     let (data, record) = (std::path::absolute(data).ok()?, record()?);
-    // An experiment in the temporary folder must not displace a lasting directory.
+    // An experiment in the temporary folder must not replace the record of a permanent directory.
     let folders = [env::temp_dir(), env::temp_dir().canonicalize().unwrap_or(env::temp_dir())];
     let is_temporary = |path: &Path| folders.iter().any(|it| path.starts_with(it));
     if (is_temporary(&data) && !is_temporary(&record)) || record.starts_with(&data) {

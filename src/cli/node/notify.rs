@@ -1,7 +1,8 @@
-//! Tells the service manager when a node has started, and so when the next one may be restarted.
+//! Notifies the service manager (systemd) that a node has started, so that a rolling restart can move on to the next
+//! node.
 //!
-//! A node with a data directory has its data and its vote as soon as it listens. One without has to get both from its
-//! peers first, or a rolling restart would lose everything.
+//! A node with a data directory has its data and its vote as soon as it listens. An in-memory node must first get both
+//! from its peers, or a rolling restart would lose all data.
 
 use std::time::{Duration, Instant};
 
@@ -13,10 +14,11 @@ use crate::system;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How long a quorum must be missing before the node gives up on it. Peers dial it again within that time.
+/// How long the node waits for a missing quorum before it reports its start anyway. Running peers redial it within that
+/// time.
 const QUORUM_TIME: Duration = Duration::from_secs(10);
 
-/// How often a node that keeps the service manager waiting says why.
+/// How often the node logs why the service manager is still waiting.
 const REPORT_INTERVAL: Duration = Duration::from_secs(15);
 
 /// Notifies the service manager, if there is one, once the node has started.
@@ -35,7 +37,8 @@ pub(super) async fn when_started(node: &Node) {
     }
 }
 
-/// Waits until the node is ready, or only another node's start can help it. Returns what it still lacks.
+/// Waits until the node is ready, or until only the start of another node can make it ready. In the latter case,
+/// returns what is missing.
 async fn await_ready(node: &Node) -> Option<&'static str> {
     let (mut stuck_since, mut next_report) = (None, Instant::now() + REPORT_INTERVAL);
     loop {

@@ -1,4 +1,5 @@
-//! Refuses a start whose directory or ports are not its to use, and prints a command that works.
+//! Refuses to start a node whose directory or ports are in use or belong to another user, and suggests a command that
+//! works.
 //!
 //! The checks run before `--create` stores a secret or `--join` uses up its code.
 
@@ -11,12 +12,12 @@ use crate::cli::{Exit, usage};
 use crate::storage::{LOCK_FILE, lock_holder};
 use crate::system::{self, advice::quoted};
 
-/// How many steps are tried before the choice is left to the system.
+/// How many alternative ports are tried before port 0 is suggested, which lets the system choose.
 const STEPS_MAX: u16 = 100;
 
-/// Lists everything that is in use among a directory and the addresses of these flags, if anything is.
+/// Returns an error message if the `data` directory or any of the (flag, address) pairs is in use.
 ///
-/// The advice is for the `other` instance with its addresses, if there is one.
+/// If `other` is given, the message suggests that instance and its addresses.
 pub(in crate::cli) fn report(
     data: Option<&Path>,
     addresses: &[(&str, SocketAddr)],
@@ -62,7 +63,7 @@ pub(in crate::cli) fn report(
     })
 }
 
-/// Refuses to leave files of root in a directory whose owner could not read them.
+/// Refuses to run as root in another user's directory, because that user could not read the files that root creates.
 pub(in crate::cli) fn check_owner(data: &Path) -> Result<(), Exit> {
     let Some((place, owner)) = system::locked_out_owner(&data.join(LOCK_FILE)) else {
         return Ok(());

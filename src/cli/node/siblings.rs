@@ -1,11 +1,12 @@
-//! Lets the instances in one folder form a cluster without a code or a network.
+//! Lets the *instances* in one folder (nodes started with `--instance N`) form a cluster without a join code or a
+//! network.
 //!
 //! Each node writes `instance.blob` into its data directory once it listens, and then dials the instances that are
 //! running. Of two that start together, the later one therefore finds the other. An instance also takes the secret and
-//! the shared settings from the lowest other one.
+//! the shared settings from the lowest-numbered other one.
 //!
-//! All this concerns only *related* instances: those with a member in common, or of which one is unused. Linking others
-//! would let each overwrite the other's keys.
+//! All this applies only to *related* instances: two that have a member in common, or of which one is unused. Linking
+//! unrelated instances would let each overwrite the other's keys.
 
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -30,7 +31,7 @@ const BLOB: &str = "instance";
 /// The contents of the file, as MessagePack with field names.
 #[derive(PartialEq, Serialize, Deserialize)]
 struct Record {
-    /// Tells `--instance 2` from a separate node with `--data quorumor-data-2`.
+    /// The instance number, which distinguishes `--instance 2` from a separate node with `--data quorumor-data-2`.
     instance: String,
     listen: SocketAddr,
     /// An absolute path.
@@ -38,7 +39,7 @@ struct Record {
     /// The same file relative to the folder of the instances, if it is inside.
     #[serde(default)]
     secret_in_folder: Option<PathBuf>,
-    /// What every member must be told alike, as TOML.
+    /// The settings that all members must share, as TOML.
     settings: String,
 }
 
@@ -47,7 +48,7 @@ impl Record {
         crate::msgpack::decode_named(&storage::read_blob(directory, BLOB).ok()??).ok()
     }
 
-    /// Points at the secret's current place, in case `directory` or its folder was moved.
+    /// Updates `secret_file` to the secret's current path, in case `directory` or its parent was moved.
     fn relocated(self, directory: &Path) -> Self {
         let stored = Stored::JOINED.secret_file(directory);
         let name = self.secret_file.as_deref().and_then(Path::file_name);
@@ -67,7 +68,7 @@ struct Sibling {
     is_related: bool,
 }
 
-/// The members that a directory knows, with its own node. `None` if it is unused.
+/// Returns the members recorded in a directory, including its own node, or `None` if it is unused.
 fn members(data: &Path) -> Option<BTreeSet<NodeId>> {
     let others = ClusterRecord::read(data).into_iter().flat_map(|it| it.membership.members);
     stored::is_used(data).then(|| others.chain(examine_id(data)).collect())
@@ -96,7 +97,7 @@ fn siblings(settings: &Settings) -> Vec<Sibling> {
     Instance::all().filter(|it| *it != settings.instance()).filter_map(sibling).collect()
 }
 
-/// Refuses a directory with other data than another instance's, unless a secret keeps the two apart.
+/// Refuses to start if the folder has an unrelated instance, unless a secret keeps the two from linking.
 pub(super) fn check_related(settings: &Settings) -> Result<(), Exit> {
     let is_stranger = |it: &&Sibling| !it.is_related && it.record.secret_file.is_none();
     match (siblings(settings).iter().find(is_stranger), settings.data_directory()) {
@@ -120,7 +121,7 @@ pub(super) fn lowest_free(settings: &Settings) -> Option<Instance> {
             && are_related(own.as_ref(), members(&directory).as_ref())
             && default_address(*it).port() != settings.listen().port()
     };
-    // Instances in memory leave no trace, so the lower ones count as running.
+    // In-memory instances write no files, so assume that the lower-numbered ones are running.
     let first =
         if settings.data_directory().is_some() { Instance::FIRST } else { settings.instance() };
     Instance::all().filter(|it| *it >= first && *it != settings.instance()).find(is_free)
@@ -132,7 +133,7 @@ pub(in crate::cli) fn running(settings: &Settings) -> Vec<SocketAddr> {
     running.map(|it| it.record.listen).collect()
 }
 
-/// Where an instance on this machine takes peers by default.
+/// Returns an instance's default peer address on this machine.
 pub(in crate::cli) fn default_address(instance: Instance) -> SocketAddr {
     (Ipv4Addr::LOCALHOST, instance.port(PEER_PORT, PEER_PORT)).into()
 }
@@ -146,7 +147,7 @@ fn shared(settings: &Settings) -> Option<Settings> {
     let Sibling { record, .. } = siblings(settings).into_iter().find(is_source)?;
     let shared =
         Settings { secret_file: record.secret_file, ..toml::from_str(&record.settings).ok()? };
-    // A directory that has run keeps its own layout.
+    // A directory that has been used keeps its own layout.
     Some(if data.is_none_or(is_new) {
         shared
     } else {
@@ -154,7 +155,8 @@ fn shared(settings: &Settings) -> Option<Settings> {
     })
 }
 
-/// Stores another instance's secret if this one has none, so that it outlives that instance's directory.
+/// Copies another instance's secret if this one has none, so that the secret survives the deletion of that instance's
+/// directory.
 pub(super) fn copy_secret(settings: &Settings) -> Result<(), Exit> {
     let lacks_secret =
         |data| settings.secret_file.is_none() && !Stored::JOINED.secret_file(data).exists();
@@ -166,7 +168,7 @@ pub(super) fn copy_secret(settings: &Settings) -> Result<(), Exit> {
     Ok(())
 }
 
-/// Adds the other instances as peers, and their settings where `settings` name none.
+/// Adds the running related instances as peers, and fills unset settings from theirs.
 pub(super) fn complete(settings: Settings) -> Settings {
     let shared = shared(&settings).unwrap_or_default();
     // A node with a secret of its own may have joined another cluster.
@@ -176,7 +178,7 @@ pub(super) fn complete(settings: Settings) -> Settings {
     settings
 }
 
-/// Warns of instances that this node cannot link with as they are.
+/// Warns if a related instance runs without this node's secret, or has data but is stopped while this node is empty.
 fn warn_of_others(settings: &Settings) {
     let all = Vec::from_iter(siblings(settings).into_iter().filter(|it| it.is_related));
     let lacks_secret = |it: &&Sibling| it.is_running && it.record.secret_file.is_none();

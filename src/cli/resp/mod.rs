@@ -13,7 +13,7 @@ use redis::{Cmd, Parser, RedisResult, Value, cmd};
 use rustls::pki_types::ServerName;
 use rustls::{CertificateError, ClientConfig, ClientConnection, StreamOwned};
 
-/// For connecting, and for each reply until [`Transport::set_reply_timeout`].
+/// The timeout for connecting, and for each reply until [`Transport::set_reply_timeout`] is called.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Long enough for a failover, or for the largest value on a slow link.
@@ -58,7 +58,7 @@ impl Transport {
         }
         let socket = socket?;
         socket.set_nodelay(true)?;
-        // A blocking command has no timeout, so only this notices a machine that has lost power.
+        // A blocking command has no timeout, so only TCP keep-alive detects a server that has lost power.
         let probes =
             socket2::TcpKeepalive::new().with_time(CONNECT_TIMEOUT).with_interval(CONNECT_TIMEOUT);
         let _ = socket2::SockRef::from(&socket).set_tcp_keepalive(&probes);

@@ -86,7 +86,7 @@ impl ServerCertVerifier for Verifier {
         if !self.trusted.iter().any(|trusted| trusted == certificate) {
             return Err(CertificateError::UnknownIssuer.into());
         }
-        // A search is enough, since these bytes are the user's own.
+        // A byte search is enough in place of parsing, since the user has chosen to trust this very certificate.
         let has = |identifier| memchr::memmem::find(certificate, identifier).is_some();
         if has(EXTENDED_KEY_USAGE) && !has(SERVER_AUTHENTICATION) {
             return Err(CertificateError::InvalidPurpose.into());

@@ -84,7 +84,7 @@ fn scalar<'de, D: Deserializer<'de>, T, E: Display>(
     text(from)?.map(|text| parse(&text).map_err(D::Error::custom)).transpose()
 }
 
-/// Apart from [`scalar`], so that it is not compiled once per setting.
+/// Reads any scalar as text. It is separate from [`scalar`], so that it is not compiled once per setting.
 fn text<'de, D: Deserializer<'de>>(from: D) -> Result<Option<String>, D::Error> {
     Ok(Option::<Scalar>::deserialize(from)?.map(|scalar| match scalar {
         Scalar::Text(text) => text,

@@ -415,7 +415,7 @@ impl FromStr for PeerAddress {
     }
 }
 
-/// A peer, or none: an empty variable says that there is none.
+/// Parses a peer address. An empty value, as from an empty environment variable, means no peer.
 fn peer_or_none(text: &str) -> Result<Option<PeerAddress>, String> {
     match text.trim() {
         "" => Ok(None),
@@ -429,7 +429,7 @@ impl fmt::Display for PeerAddress {
     }
 }
 
-/// Reads a value from a file the way a flag is read.
+/// Implements `Deserialize` through `FromStr`, so that the configuration file accepts the same text as the flag.
 macro_rules! deserialize_as_text {
     ($type:ty) => {
         impl<'de> Deserialize<'de> for $type {
@@ -444,7 +444,7 @@ deserialize_as_text!(Interval);
 deserialize_as_text!(PeerAddress);
 
 impl Settings {
-    /// The flags, completed by the file that `--config` names, with the directory of their instance.
+    /// Fills unset flags from the `--config` file, and points `data` at this instance's directory.
     pub(super) fn gather(self, config: Option<&Path>) -> Result<Self, Exit> {
         let all = self.or(config.map(Self::read).transpose()?.unwrap_or_default());
         Ok(match all.data_directory().filter(|_| all.instance() != Instance::FIRST) {
@@ -470,7 +470,7 @@ impl Settings {
         self.name.clone().unwrap_or_else(|| machine_name() + &self.instance().suffix())
     }
 
-    /// An address with this instance's port instead of the `default` one.
+    /// Replaces the port of `address` with this instance's port, if it is the `default` one.
     fn own(&self, mut address: SocketAddr, default: u16) -> SocketAddr {
         address.set_port(self.instance().port(address.port(), default));
         address
@@ -514,7 +514,7 @@ impl Settings {
             .then(|| self.data.as_deref().unwrap_or(Path::new(DATA_DIRECTORY)))
     }
 
-    /// The given settings that every member must have alike, by name. The layout is not among them.
+    /// Returns the settings that all members must share, as (name, value), if they are set. The layout is not included.
     pub(super) fn shared(&self) -> Vec<(&'static str, String)> {
         let all = [
             ("cluster", self.cluster.clone()),
@@ -525,12 +525,12 @@ impl Settings {
         all.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()
     }
 
-    /// The same with a layout, as TOML.
+    /// Returns the shared settings and `layout` as TOML.
     pub(super) fn shared_toml(&self, layout: Option<Layout>) -> String {
         crate::embed::joined::shared_toml(self.shared(), layout)
     }
 
-    /// The settings in a file.
+    /// Reads settings from a TOML file.
     pub(super) fn read(path: &Path) -> Result<Self, Exit> {
         let name = path.display();
         let text = text::read(path, SMALL_FILE_BYTES_MAX)
@@ -538,7 +538,7 @@ impl Settings {
         toml::from_str(&text).map_err(|error| Exit::Usage.because(format!("{name}: {error}")))
     }
 
-    /// These settings, and those of `file` where these say nothing.
+    /// Fills each unset setting from `file`.
     pub(super) fn or(self, file: Self) -> Self {
         Self {
             instance: self.instance.or(file.instance),

@@ -22,7 +22,8 @@ use crate::server::Layout;
 pub(in crate::cli) enum Listen {
     Port(u16),
     Address(SocketAddr),
-    /// This machine's name, where it resolves to loopback as on Debian. Other machines know it by a LAN address.
+    /// This machine's host name, if it resolves to loopback as on Debian. Other machines resolve that name to a LAN
+    /// address.
     OwnName(SocketAddr),
 }
 
@@ -46,8 +47,8 @@ impl FromStr for Listen {
     }
 }
 
-/// Whether `host` is the name of this `machine`, and not one that is meant for loopback. With another domain, the
-/// machine's name must also resolve to the same address.
+/// Whether `host` is this machine's name (`machine`), rather than a name meant for loopback. If only their first labels
+/// match, both must also resolve to the same address.
 fn names_machine(host: &str, machine: &str, is_same_address: impl Fn(&str) -> bool) -> bool {
     let [host, machine] = [host, machine].map(|it| it.trim_end_matches('.').to_lowercase());
     let first = machine.split('.').next().unwrap_or_default();
@@ -79,7 +80,7 @@ pub(in crate::cli) fn without_url(text: &str) -> &str {
     rest.and_then(|(_, rest)| rest.split(['/', '?', '#']).next()).unwrap_or(text)
 }
 
-/// A path with `~` expanded, which shells leave undone in `--flag=~/file`.
+/// Parses a path and expands `~`, which shells do not do in `--flag=~/file`.
 pub(in crate::cli) fn path() -> impl TypedValueParser<Value = PathBuf> {
     PathBufValueParser::new().map(expand_home)
 }
@@ -97,7 +98,7 @@ pub(super) fn size(text: &str) -> Result<ByteSize, String> {
     text.trim().parse().map_err(|_| format!("{text:?} is not a size such as 100, 1kb or 2GiB"))
 }
 
-/// A duration. The unit's case counts only where it has a meaning: `M` is months.
+/// Parses a duration. Units are case-insensitive unless the case has a meaning: `M` is months.
 pub(in crate::cli) fn duration(text: &str) -> Result<Duration, humantime::DurationError> {
     humantime::parse_duration(text).or_else(|_| humantime::parse_duration(&text.to_lowercase()))
 }
@@ -115,7 +116,7 @@ pub(in crate::cli) fn bind_address(text: &str, default: u16) -> Result<SocketAdd
         .ok_or_else(|| format!("cannot resolve {host:?}: use an IP address of this machine"))
 }
 
-/// What `--shards` and `--replicas` ask for; `None`: one shard on every node.
+/// Returns the layout for `--shards` and `--replicas`, or `None` for an unpartitioned cluster.
 pub(in crate::cli) fn layout(
     shards: Option<usize>,
     replicas: Option<usize>,
