@@ -9,7 +9,8 @@ use super::value::encode;
 use crate::protocol::cell::VALUE_BYTES_MAX;
 use crate::protocol::operation::{Argument, BATCH_MAX, Expiry, Keys, Operation};
 
-/// Sets and deletes that [`Client::apply`](super::Client::apply) makes as one write. The last one for a key counts.
+/// Sets and deletes that [`Client::apply`](super::Client::apply) applies as one write. For each key, the last change
+/// wins.
 ///
 /// ```
 /// # async fn run(db: quorumor::Db) -> Result<(), quorumor::Error> {
@@ -51,7 +52,8 @@ impl Batch {
         self
     }
 
-    /// A transaction skips a step that it refuses and goes on, so this refuses such a batch as a whole.
+    /// Converts the batch to a transaction. An oversized batch is refused here as a whole, because a transaction would
+    /// skip the refused step and apply the rest.
     pub(super) fn operation(&self) -> Result<Operation<'_>, Error> {
         let bytes: usize =
             self.0.iter().map(|(key, it)| key.len() + it.as_ref().map_or(0, Vec::len)).sum();

@@ -44,7 +44,7 @@ pub struct Builder {
     entrance: Option<Entrance>,
     clock: Option<Clock>,
     is_eager: bool,
-    /// Only an inviter sets it.
+    /// Has no setter: it comes only from the settings of a joined cluster.
     conditional_writes: Option<ConditionalWrites>,
     memory_bytes_max: Option<usize>,
     peers: Vec<String>,
@@ -215,7 +215,7 @@ impl Builder {
         self.entrance = self.entrance.take().or_else(|| self.earlier_entrance());
         self.check().map_err(Error::Invalid)?;
         let secret = Box::pin(self.obtain_secret()).await?;
-        // Again, with the cluster's settings.
+        // Check again, now that the cluster's shared settings are filled in.
         self.check().map_err(Error::Invalid)?;
         let peers = self.parsed_peers().map_err(Error::Invalid)?;
         let options = StartOptions {
@@ -285,7 +285,7 @@ impl Builder {
         Err(problem.to_owned())
     }
 
-    /// Without one, a node takes that of its data directory.
+    /// Returns the layout that `shards` and `replicas` select. With `None`, the node uses its data directory's layout.
     fn requested_layout(&self) -> Result<Option<Layout>, String> {
         match (self.shards, self.replicas) {
             (None | Some(1), None) => Ok(None),

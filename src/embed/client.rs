@@ -343,7 +343,7 @@ fn tuple<const N: usize>(answer: Answer) -> Result<[Answer; N], Error> {
     answers(answer)?.try_into().map_err(|_| Error::malformed())
 }
 
-/// Unpacks an array. A refusal in it is the error.
+/// Unpacks an array of answers. Fails if any of them is a refusal.
 fn answers(answer: Answer) -> Result<Vec<Answer>, Error> {
     let Answer::Array(all) = answer else { return Err(Error::malformed()) };
     for answer in &all {

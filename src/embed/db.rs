@@ -139,10 +139,10 @@ impl Db {
         self.lifetime.run(cluster.conflicts(&RecordsQuery::ALL)).await.ok_or(Error::Closed)
     }
 
-    /// Returns a code with which so many `machines` can join, by [`Builder::join`] or `quorumor node --join`.
+    /// Returns a code with which up to `machines` machines can join, by [`Builder::join`] or `quorumor node --join`.
     ///
-    /// The code ends after `lifetime`, which is at most 2 h, after 5 wrong guesses, at the next call, or when the node
-    /// closes. Until then the node also listens on TCP at its [peer address](Self::peer_address).
+    /// The code expires after `lifetime`, which is at most 2 h, after 5 wrong guesses, at the next call, or when the
+    /// node closes. Until then the node also listens on TCP at its [peer address](Self::peer_address).
     ///
     /// # Errors
     /// [`Error::Invalid`] if the node has no secret, and [`Error::Unavailable`] if the TCP port is taken.
@@ -285,7 +285,8 @@ impl Db {
         db
     }
 
-    /// Unlike the readiness probe, this does not accept a strong cluster that still waits for members.
+    /// Returns why the node is not ready. Unlike the readiness probe, this does not accept a strong cluster that still
+    /// waits for members.
     async fn unready(&self) -> Option<String> {
         let (node, layout) = (self.node(), self.node().layout());
         if let Some(layout) = layout.filter(|_| !node.router().table().table.is_formed()) {
@@ -296,7 +297,7 @@ impl Db {
         }
         let reason = node.unready().await;
         if reason.is_none() && layout.is_some() {
-            // This goes to every shard.
+            // Counting the keys shows whether every shard answers.
             let size = node.requests().execute(Operation::Keys(Keys::Size)).await.checked();
             return size.err().map(|error| error.to_string());
         }

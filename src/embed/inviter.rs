@@ -10,10 +10,10 @@ use super::replica::Replica;
 use crate::net::invitation::{Code, End, GUESSES_MAX, Invitation};
 use crate::task::{self, JoinHandle};
 
-/// A node has one code at a time, because the invitation takes its port.
+/// Runs a node's invitations. Only one can be open at a time, because it occupies the TCP port.
 #[derive(Debug)]
 pub(super) struct Inviter {
-    /// What every member must be told alike, as TOML.
+    /// The settings that all members must share, as TOML.
     settings: String,
     serving: Mutex<Option<JoinHandle<()>>>,
 }
@@ -60,7 +60,7 @@ impl Inviter {
         Ok(code.to_string())
     }
 
-    /// Ends the present code, and frees its port. No other begins while the guard is held.
+    /// Cancels the open invitation and frees its port. No new one can open while the returned guard is held.
     pub(super) async fn end(&self) -> MutexGuard<'_, Option<JoinHandle<()>>> {
         let mut serving = self.serving.lock().await;
         if let Some(task) = serving.take() {

@@ -1,4 +1,4 @@
-//! The inside of the public streams.
+//! The boxed stream that the public `Scan`, `Entries`, `Watch` and `Mirror` types wrap.
 
 use std::fmt;
 use std::task::{Context, Poll};

@@ -1,5 +1,5 @@
-//! What a code hands over, and how a data directory keeps it. `Builder` and the command line share this, so each can
-//! join the other's cluster and start from the other's directory.
+//! Redeems an invitation code for a cluster's secret and settings, and stores them in the data directory. `Builder` and
+//! the command line share this code, so each can join the other's cluster and start from the other's directory.
 //!
 //! The secret is written last, so a directory that has it has the settings too.
 
@@ -21,21 +21,21 @@ use crate::system;
 use crate::system::advice::{DENIED, PERMIT};
 use crate::text::{self, SMALL_FILE_BYTES_MAX};
 
-/// The longest lifetime of a code: a lesson.
+/// The maximum lifetime of a code: the length of a lesson.
 pub(crate) const CODE_LIFETIME_MAX: Duration = Duration::from_secs(2 * 3600);
 
-/// How often the LAN is asked before giving up. Each takes 2 s.
+/// How many times the LAN is searched for the inviter. Each search takes 2 s.
 const SEARCHES: usize = 3;
 
-/// What an inviter hands over, as MessagePack with field names.
+/// The payload of an invitation, encoded as MessagePack with field names.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Terms {
     secret: String,
-    /// What every member must be told alike, as TOML.
+    /// The settings that all members must share, as TOML.
     settings: String,
 }
 
-/// What a guest has obtained.
+/// The result of redeeming a code.
 pub(crate) struct Admission {
     pub(crate) inviter: SocketAddr,
     pub(crate) secret: Secret,
@@ -56,14 +56,14 @@ pub(crate) enum JoinError {
     Denied,
 }
 
-/// A pair of files in the data directory.
+/// A secret file and a settings file in the data directory, identified by their common stem.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Stored(&'static str);
 
 impl Stored {
-    /// What a start without flags uses.
+    /// The files that a normal start uses.
     pub(crate) const JOINED: Self = Self("joined");
-    /// What `--join --merge` has obtained, until the merge has worked.
+    /// The files from `--join --merge`. They replace `JOINED` once the merge has succeeded.
     pub(crate) const MERGING: Self = Self("joined.merging");
 
     pub(crate) fn secret_file(self, data: &Path) -> PathBuf {
@@ -80,7 +80,7 @@ impl Stored {
         secret: &Secret,
         settings: &str,
     ) -> Result<(), String> {
-        // It may be absent.
+        // Remove any old secret first, so that it is never paired with the new settings.
         let _ = fs::remove_file(self.secret_file(directory.path()));
         directory
             .write_text(&format!("{}.toml", self.0), settings)
@@ -103,8 +103,8 @@ impl Terms {
     }
 }
 
-/// Looks for the inviter at `addresses` and `guesses`, and then on the LAN of a node that listens at `lan`. The error
-/// names a guess only if an inviter answered there.
+/// Redeems `code` at the inviter. It tries `addresses` and the speculative addresses in `guesses`, and then searches
+/// the LAN of a node that listens at `lan`. The error mentions a speculative address only if an inviter answered there.
 pub(crate) async fn redeem(
     code: Code,
     name: &str,
@@ -145,7 +145,7 @@ pub(crate) fn heading(code: Code) -> String {
     format!("# The settings of the cluster that was joined with {code}.\n")
 }
 
-/// Settings by name and a layout, as TOML.
+/// Formats (name, value) settings and a layout as TOML.
 pub(crate) fn shared_toml(settings: Vec<(&str, String)>, layout: Option<Layout>) -> String {
     let layout =
         layout.into_iter().flat_map(|it| [("shards", it.shards()), ("replicas", it.replicas())]);
@@ -162,7 +162,7 @@ pub(crate) fn toml_line(name: &str, value: String) -> String {
 pub(crate) fn hides_secret(data: &Path) -> io::Result<bool> {
     let probe = data.join("joined.probe.new");
     let exposed = system::create_secret(&probe).and_then(|file| system::exposed_mode(&file));
-    // Otherwise the next start removes it.
+    // If this fails, the next start removes the file.
     let _ = fs::remove_file(&probe);
     Ok(exposed?.is_none())
 }
@@ -171,7 +171,7 @@ pub(crate) fn hides_secret(data: &Path) -> io::Result<bool> {
 pub(crate) fn is_used(data: &Path) -> bool {
     match ClusterRecord::read(data) {
         Some(record) => record.membership.has_data || !record.membership.members.is_empty(),
-        // A restored directory has no record, nor has one of an earlier release.
+        // A restored directory has no cluster record, and neither has one from an earlier release.
         None => storage::has_journal(data).unwrap_or(false),
     }
 }

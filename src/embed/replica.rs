@@ -33,7 +33,8 @@ pub(super) struct Replica {
     route: Route,
     /// Set once start-up has caught up. From then on, admission takes no lock.
     has_caught_up: AtomicBool,
-    /// If so, its own writes do not make it fit to answer reads before it has met a peer.
+    /// Whether the node started without keys. Such a node may not answer reads before it has linked with a peer, even
+    /// after writes of its own.
     began_empty: bool,
     /// The writes through this handle.
     pub(super) writes: Mutex<Writes>,
@@ -48,7 +49,7 @@ pub(super) enum Route {
     Remote(Cluster, NodeId),
 }
 
-/// The handles' ends of two channels that carry no messages.
+/// Signals a node's shutdown through two channels, which are only ever closed and carry no messages.
 #[derive(Clone, Debug)]
 pub(super) struct Lifetime {
     /// Closing or dropping it stops the node.
@@ -85,7 +86,7 @@ impl Replica {
         let result = match &self.route {
             Route::Remote(cluster, peer) => match cluster.execute_at(*peer, operation).await {
                 Ok(outcome) => Ok((outcome.answer, outcome.written)),
-                // The size limit may have refused the reply and not the request.
+                // The size limit may have refused the reply rather than the request, so the write may have happened.
                 Err(PeerError::Invalid(why)) if operation.needs_order().is_some() => {
                     Err(Error::OutcomeUnknown(why))
                 }
@@ -160,8 +161,8 @@ impl Replica {
         }
     }
 
-    /// Whether start-up still misses data. Unlike [`Wait::CatchUp`] this counts a small
-    /// backlog too, because a program reads within microseconds of starting its node.
+    /// Whether the node still lacks data after its start. Unlike [`Wait::CatchUp`] this counts even a small lag,
+    /// because a program reads within microseconds of starting its node.
     fn is_catching_up(&self) -> bool {
         if self.has_caught_up.load(Ordering::Relaxed) {
             return false;

@@ -27,7 +27,7 @@ const READ_ATTEMPTS_MAX: usize = 8;
 pub struct Scan {
     client: Client,
     pages: Items<Result<Vec<Vec<u8>>, Error>>,
-    /// The rest of the page that the stream is in.
+    /// The keys of the current page that have not been returned yet.
     keys: Vec<Vec<u8>>,
     has_failed: bool,
 }
@@ -108,7 +108,7 @@ async fn next_page(
 async fn read(client: Client, key: Result<Vec<u8>, Error>) -> Result<Option<Entry>, Error> {
     let (key, mut kind) = (key?, Kind::Text);
     for _ in 0..READ_ATTEMPTS_MAX {
-        // The type comes with the value, in case the guess is wrong.
+        // Read the type together with the value, in case the assumed `kind` is wrong.
         let operations =
             vec![Operation::Keys(Keys::Type(Argument(&key))), listing::read_whole(kind, &key)];
         let both = client.execute(&Operation::Batch { watched: Vec::new(), operations }).await?;

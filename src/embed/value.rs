@@ -13,7 +13,7 @@ use crate::protocol::store::Kind;
 /// The deepest nesting that is decoded. Any client can write a key, and must not overflow a reader's stack.
 const DEPTH_MAX: usize = 128;
 
-/// The same if enum variants count too. It leaves room for two of them around each struct or sequence.
+/// The nesting limit with enum variants counted too. It allows two variants around each struct or sequence.
 const DEPTH_WITH_VARIANTS_MAX: usize = 3 * DEPTH_MAX;
 
 /// A key with its value.
@@ -59,7 +59,7 @@ impl Entry {
             let mut reader = rmp_serde::Deserializer::new(&mut rest);
             reader.set_max_depth(DEPTH_MAX);
             let value = T::deserialize(&mut reader)?;
-            // Otherwise any ASCII text would pass for a number.
+            // Reject trailing bytes. Otherwise any ASCII text would decode as a number.
             if rest.is_empty() { Ok(value) } else { Err("it is not one MessagePack value".into()) }
         };
         decode().map_err(|source| Error::Decode { key: self.key.clone(), source })
@@ -102,7 +102,7 @@ impl Value {
     }
 }
 
-/// Fields are named, so that versions of a program can add and reorder them.
+/// Encodes a value with field names, so that later versions of a program can add and reorder fields.
 pub(super) fn encode(key: &[u8], value: &(impl Serialize + ?Sized)) -> Result<Vec<u8>, Error> {
     rmp_serde::to_vec_named(value).map_err(|why| {
         Error::Invalid(format!(

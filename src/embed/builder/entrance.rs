@@ -1,4 +1,5 @@
-//! How a node gets its secret and its cluster's settings: from a file, its data directory, an inviter, or anew.
+//! Obtains a node's secret and its cluster's settings: from a secret file, from the data directory, from an inviter, or
+//! by creating a new cluster.
 
 use std::fmt::Display;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -18,11 +19,11 @@ use crate::server::admin::cluster_file::ClusterRecord;
 use crate::storage::Directory;
 use crate::text::{self, SMALL_FILE_BYTES_MAX};
 
-/// Marks the settings that a `Builder` has stored. It uses those of the command line only on request, because a
-/// program that just opens such a directory must not begin to listen on the LAN.
+/// Marks a settings file that a `Builder` has written. A file written by the command line is used only after `create`
+/// or `join`, because a program that just opens such a directory must not begin to listen on the LAN.
 const BY_BUILDER: &str = "# A program that embeds a node starts as this member.\n";
 
-/// The way into a cluster without a secret file.
+/// How a node without a secret file gets its secret. `Join` holds the code, or its parse error for `start` to report.
 #[derive(Clone, Debug)]
 pub(super) enum Entrance {
     Create,
@@ -30,7 +31,8 @@ pub(super) enum Entrance {
 }
 
 impl Builder {
-    /// What resumes the cluster that an earlier start has created or joined.
+    /// Returns `Create` if an earlier start through a `Builder` has stored a secret, so that the node resumes that
+    /// cluster.
     pub(super) fn earlier_entrance(&self) -> Option<Entrance> {
         let data = self.data_dir.as_deref().filter(|_| self.secret_file.is_none())?;
         let is_stored =
@@ -59,14 +61,14 @@ impl Builder {
         {
             return self.resume(data).map(Some);
         }
-        // Before the code is used up.
+        // Check the directory first, so that a failure does not use up the code.
         let directory =
             data.as_deref().map(|data| self.open_unused(data, code.is_some())).transpose()?;
         let (secret, settings) = match code {
             Some(code) => self.redeem(code).await.map(|it| (it.secret, it.settings))?,
             None => {
                 let layout = self.requested_layout().map_err(Error::Invalid)?;
-                // A directory that has run keeps its own layout.
+                // A directory that has been used keeps its own layout.
                 let is_new = directory.as_ref().is_none_or(|it| !it.has_journal().unwrap_or(true));
                 (
                     Secret::generate().map_err(Error::start)?,
@@ -83,7 +85,7 @@ impl Builder {
         Ok(Some(secret))
     }
 
-    /// What every member must be told alike.
+    /// Returns the settings that all members must share, as TOML.
     pub(super) fn shared_toml(&self, layout: Option<Layout>) -> String {
         let all = [
             ("cluster", self.cluster.clone()),
@@ -100,13 +102,14 @@ impl Builder {
     fn resume(&mut self, data: &Path) -> Result<Secret, Error> {
         let file = Stored::JOINED.settings_file(data);
         let text = text::read(&file, SMALL_FILE_BYTES_MAX).map_err(|why| why.to_string());
-        // Until its first link, the node knows no member but the inviter, and would begin a cluster of its own.
+        // The inviter is needed as a peer only until the first link. Before that the node knows no other member, and
+        // would start a cluster of its own.
         let adopted = text.and_then(|text| self.adopt(&text, !joined::knows_members(data)));
         adopted.map_err(|why| Error::start(format!("{}: {why}", file.display())))?;
         Secret::read(&Stored::JOINED.secret_file(data)).map_err(Error::start)
     }
 
-    /// Opens a directory that may get a new secret.
+    /// Opens the data directory, and checks that a new secret may be stored in it.
     fn open_unused(&self, data: &Path, joins: bool) -> Result<Directory, Error> {
         let directory = Directory::open(data).map_err(Error::start)?;
         let is_used = joined::is_used(data);
@@ -140,7 +143,7 @@ impl Builder {
             .map_err(Error::start)
     }
 
-    /// Takes the settings in `toml` where the program has made none.
+    /// Fills the settings that the program has not set from `toml`.
     fn adopt(&mut self, toml: &str, needs_peers: bool) -> Result<(), String> {
         let table: Table = toml::from_str(toml).map_err(|why| why.to_string())?;
         fill(&mut self.cluster, &table, "cluster")?;
