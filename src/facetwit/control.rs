@@ -69,12 +69,12 @@ pub(super) async fn switch(
     }
 }
 
-/// The mode, the primary and the log, as the best informed node in this process sees them.
+/// Returns the mode, the primary and the log status, preferably from a local node that is running and not cut off.
 pub(super) fn status(cluster: &Cluster, links: &[Link]) -> Option<StrongStatus> {
     best_informed(cluster, links).or(cluster.nodes().first()).map(|node| node.status().strong)
 }
 
-/// Whether the peer has other members, and all its links to them are cut.
+/// Whether the cluster has other members, and the peer's links to all of them are cut.
 pub(super) fn is_cut_off(cluster: &Cluster, links: &[Link], peer: NodeId) -> bool {
     let cuts = links.iter().filter(|link| link.fault.cut && [link.a, link.b].contains(&peer));
     cuts.count() >= cluster.peers().len().saturating_sub(1).max(1)

@@ -1,4 +1,5 @@
-//! The report of the latest guided step, which all viewers share, and the prompt that the step waits at.
+//! The state of the latest guided step (a scripted demonstration), which all viewers share: its report so far, and the
+//! prompt that it is waiting at.
 
 use async_std::channel::{self, Receiver, Sender};
 use parking_lot::Mutex;
@@ -17,7 +18,7 @@ struct State {
     report: Option<Report>,
     /// The steps that have reached their end.
     finished: Vec<Step>,
-    /// How many steps and prompts there have been.
+    /// The ids of the latest step and of the latest prompt.
     runs: u32,
     turns: u32,
 }
@@ -31,7 +32,7 @@ struct Report {
     prompt: Option<Prompt>,
 }
 
-/// A question, or without choices the action that Next starts.
+/// A question with choices. Without choices, it describes the action that the Next button starts. `turn` is its id.
 #[derive(Debug, Serialize)]
 struct Prompt {
     turn: u32,
@@ -41,7 +42,7 @@ struct Prompt {
     reply: Sender<Reply>,
 }
 
-/// The chosen answer, and the permit to continue.
+/// The index of the chosen answer, and the permit that lets the step change the cluster again.
 pub(super) type Reply = (Option<usize>, Permit);
 
 #[derive(Debug, Serialize)]
@@ -61,7 +62,7 @@ pub(super) enum Line {
 }
 
 impl Guide {
-    /// Starts a new report and returns its id. A step that waits at a prompt ends.
+    /// Starts a new report and returns its id. This cancels a step that is waiting at a prompt.
     pub(super) fn begin(&self, step: Step) -> u32 {
         let mut state = self.0.lock();
         let id = state.runs.wrapping_add(1);
@@ -90,7 +91,8 @@ impl Guide {
         receiver
     }
 
-    /// Lets the step continue. Does nothing if somebody else has answered this prompt.
+    /// Answers the prompt whose id is `turn`, so that the step continues. Does nothing if another viewer has answered
+    /// it.
     pub(super) fn answer(
         &self,
         turn: u32,

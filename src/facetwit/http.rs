@@ -1,7 +1,7 @@
-//! Responses, and the checks that keep other web sites out.
+//! HTTP response helpers, and protection against cross-site requests.
 //!
-//! There are no accounts: whoever can reach a page may use it. Other sites cannot, because of the `Host` check
-//! and the custom header on a POST.
+//! There are no accounts: anyone who can reach a page may use it. Other sites cannot, because of the `Host` check and
+//! the custom header on a POST.
 
 use std::io;
 use std::net::IpAddr;
@@ -20,7 +20,8 @@ pub(crate) type Response = hyper::Response<Body>;
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
     connect-src 'self'; frame-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
-/// Refuses DNS names, which another site could point at this address, and a POST that a form could send.
+/// Returns a 403 response if the host is a DNS name, which another site could rebind to this address, or if a POST
+/// lacks the custom header that an HTML form cannot send.
 pub(super) fn refusal<B>(request: &Request<B>) -> Option<Response> {
     let headers = request.headers();
     let host = headers.get(header::HOST).and_then(|it| Authority::try_from(it.as_bytes()).ok());
@@ -63,7 +64,7 @@ pub(crate) fn file(files: &[(&str, &'static [u8])], name: &str) -> Option<Respon
     Some(full(media_type, Bytes::from_static(bytes)))
 }
 
-/// A sentence for the page to show.
+/// Returns a JSON response with a message for the page to show.
 pub(crate) fn message(status: StatusCode, text: &str) -> Response {
     json(status, &json!({ "ok": status.is_success(), "text": text }))
 }

@@ -1,4 +1,5 @@
-//! The guided steps that need more than FaceTwit's own cluster: a partitioned one, and a model.
+//! The guided steps that need more than FaceTwit's own cluster. One starts a second, partitioned cluster, and the other
+//! compares the real log with a non-deterministic model.
 
 use std::collections::BTreeSet;
 
@@ -12,22 +13,23 @@ use super::script::Script;
 use super::steps::unexpected;
 use super::{Error, store};
 
-/// How many profiles each peer of the partitioned cluster gets, and among how many they are sought.
+/// How many profiles each peer of the partitioned cluster gets.
 const PROFILES_PER_PEER: usize = 2;
+/// How many profile names are tried to find those profiles.
 const CANDIDATES: usize = 60;
 
-/// The set of the draw, who is in it, and how many win.
+/// The raffle of the determinism step: the key of its set, the tickets, and how many are drawn.
 const DRAW_KEY: &str = "facetwit:draw";
 const ENTRANTS: [&str; 10] = ["0", "1", "2", "3", "4", "5", "6", "7", "8", "9"];
 const WINNERS: usize = 5;
 
-/// Loses a peer in a partitioned and in a replicated cluster.
+/// Compares the loss of a peer in a partitioned and in a replicated cluster.
 pub(super) async fn layouts(script: &Script) -> Result<(), Error> {
     script.say(Action(
         "Start a second real cluster, which splits the profiles: one copy of each.".into(),
     ));
     let split = start(Layout::new(3, 1).ok()).await?;
-    // A page on a LAN cannot stop another laptop.
+    // On a LAN the page cannot stop another laptop, so it starts a local cluster instead.
     let copied = match script.cluster().is_local() {
         true => script.prepare(Mode::Eventual).await.map(|()| script.cluster().clone()),
         false => start(None).await,
@@ -97,7 +99,8 @@ async fn compare(script: &Script, split: &Cluster, copied: &Cluster) -> Result<(
     Ok(())
 }
 
-/// Profiles with the name of their only holder, once every peer holds some.
+/// Picks profiles that are spread evenly over the peers, as (profile, name of the peer that holds it). Returns `None`
+/// until every peer holds enough.
 async fn spread(cluster: &Cluster) -> Option<Vec<(String, String)>> {
     cluster.nodes().first()?.shards_status().await.filter(|status| status.at_rest)?;
     let (mut found, peers) = (Vec::<(String, String)>::new(), cluster.peers());
@@ -112,7 +115,7 @@ async fn spread(cluster: &Cluster) -> Option<Vec<(String, String)>> {
     (found.len() == PROFILES_PER_PEER * peers.len()).then_some(found)
 }
 
-/// Stops the last peer, and tells for each profile whether the first still serves its comment.
+/// Stops the last peer, and returns for each profile whether the first peer still serves its comment.
 async fn readable(cluster: &Cluster, profiles: &[(String, String)]) -> Result<Vec<bool>, Error> {
     let [first, _, last] = trio(cluster)?;
     cluster.stop(last.id)?;
@@ -157,7 +160,7 @@ pub(super) async fn determinism(script: &Script) -> Result<(), Error> {
     client.delete(DRAW_KEY).await?;
     client.execute(&Operation::Sets(Sets::Add(key, ENTRANTS.map(Into::into).into()))).await?;
     client.execute(&Operation::Sets(Sets::Pop(key, Some(WINNERS as u64)))).await?;
-    // Each replica's own memory: a read would agree even if the replicas did not.
+    // Inspect each replica's own store, because linearizable reads would agree even if the replicas did not.
     let applied = || async {
         let inspections = cluster.inspect(DRAW_KEY.as_bytes(), None).await;
         let held = |peer: &Peer| {
@@ -168,7 +171,7 @@ pub(super) async fn determinism(script: &Script) -> Result<(), Error> {
             is_drawn.then(|| (inspection.winner.as_ref().map(|it| it.stamp), sorted(tickets)))
         };
         let held: Vec<_> = peers.iter().map(held).collect::<Option<_>>()?;
-        // Not an earlier draw that a backup still holds.
+        // Equal stamps rule out that a backup still holds an earlier draw.
         let is_one_draw = held.iter().all(|(stamp, _)| *stamp == held[0].0);
         is_one_draw.then(|| held.into_iter().map(|(_, left)| left).collect::<Vec<_>>())
     };

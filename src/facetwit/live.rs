@@ -41,7 +41,7 @@ struct Viewer {
     app: Arc<App>,
     profile: String,
     events: Sender<Bytes>,
-    /// Polled apart from the overview: on a LAN, the query waits for peers behind a new cut.
+    /// The latest link states. A separate task polls them, because on a LAN the query waits for peers behind a new cut.
     links: Mutex<Vec<Link>>,
 }
 

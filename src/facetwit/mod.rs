@@ -1,13 +1,14 @@
 //! FaceTwit, a small social site for teaching replication, and the example of embedding Quorumor.
 //!
-//! A profile has one post (a picture and a note) and shows its most recent comment. The page shows it
-//! as each replica serves it. The code uses only the crate's public API; `tests/operations/facetwit.rs` compiles
-//! it outside the crate to keep it so.
+//! A profile has one post (a picture and a note) and shows its most recent comment. The page shows it as each replica
+//! serves it. The code uses only the crate's public API; `tests/operations/facetwit.rs` compiles it outside the crate
+//! to keep it so.
 //!
 //! - `store`: the data model and all reads and writes. Start here.
 //! - `text`, `picture`: input validation.
 //! - `control`: faults and the consistency mode.
-//! - `steps`, `lessons`: the guided steps. `script`, `guide`: what they are written with, and their report.
+//! - `steps`, `lessons`: the guided steps, which are scripted demonstrations. `script`: runs a step. `guide`: its
+//!   report and prompts.
 //! - `listener`, `http`, `routes`, `live`: HTTP connections, responses, requests, and the event stream.
 
 mod control;
@@ -36,7 +37,7 @@ const DEMO_PROFILE: &str = "demo";
 /// How many pictures may be in transfer at once, in each direction.
 const TRANSFERS_MAX: usize = 6;
 
-/// What all requests share.
+/// The state shared by all requests.
 #[derive(Debug)]
 pub(crate) struct App {
     cluster: Cluster,
@@ -70,9 +71,10 @@ pub(crate) enum Error {
 }
 
 impl App {
-    /// FaceTwit on `cluster`. `setting` is a JSON object for the page.
+    /// Starts FaceTwit on `cluster`. `setting` is a JSON object that is passed to the page.
     pub(crate) async fn start(cluster: Cluster, setting: Value) -> Arc<Self> {
-        // On a LAN, every laptop that starts would overwrite the class's post.
+        // Only a local cluster resets the demo profile. On a LAN, every laptop that starts would overwrite the class's
+        // post.
         if cluster.is_local()
             && let Some(node) = cluster.nodes().first()
             && let Err(error) = store::reset(&cluster, node.id(), DEMO_PROFILE).await

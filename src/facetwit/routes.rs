@@ -53,7 +53,7 @@ pub(crate) const ASSETS: &[(&str, &[u8])] = &[
     ("sea.png", include_bytes!("assets/sea.png")),
 ];
 
-/// What the page can ask for.
+/// A command from the page.
 #[derive(Deserialize)]
 #[serde(tag = "do", rename_all = "kebab-case")]
 enum Command {

@@ -24,11 +24,11 @@ pub(super) struct Script {
     app: Arc<App>,
     step: Step,
     pub(super) profile: String,
-    /// Counts the runs of all steps.
+    /// Identifies this run. It increases with every run of any step.
     pub(super) id: u32,
     /// Whether it stops at its prompts.
     is_paced: bool,
-    /// Given up at a prompt, so that the page's controls work meanwhile.
+    /// The permit to change the cluster. It is released at a prompt, so that the page's controls work meanwhile.
     permit: Mutex<Option<Permit>>,
 }
 
@@ -43,7 +43,7 @@ pub(super) struct Written {
     pub(super) took: Duration,
 }
 
-/// Starts a step in the background, in place of one that waits at a prompt.
+/// Starts a step in the background. It replaces any step that is waiting at a prompt.
 pub(super) fn start(
     app: &Arc<App>,
     step: Step,
@@ -56,7 +56,7 @@ pub(super) fn start(
     let script = Script { app: Arc::clone(app), step, profile, id, is_paced, permit };
     task::spawn(async move {
         let result = Box::pin(steps::run(&script, step)).await;
-        // First, so that a viewer who sees the end can start the next step.
+        // Release the permit first, so that a viewer who sees the end can start the next step.
         script.permit.lock().take();
         script.app.guide.finish(id, result.err().as_ref().map(explain));
     });
@@ -164,7 +164,7 @@ impl Script {
         self.cluster().peers().into_iter().filter(|peer| peer.presence == Presence::Up).collect()
     }
 
-    /// Three reachable replicas. The last one runs in this process, so it can be read behind a cut.
+    /// Picks three reachable replicas for a step. The last one runs in this process, so it can be read behind a cut.
     pub(super) fn cast(&self) -> Result<[Peer; 3], Error> {
         let mut peers = self.reachable();
         peers.sort_by_key(|peer| control::node(self.cluster(), peer.id).is_some());
@@ -176,13 +176,13 @@ impl Script {
         })
     }
 
-    /// What a replica in this process knows about the log.
+    /// Returns the strong-mode status of a replica in this process.
     pub(super) fn status(&self, peer: &Peer) -> Result<StrongStatus, Error> {
         let node = control::node(self.cluster(), peer.id).ok_or(PeerError::Unreachable)?;
         Ok(node.status().strong)
     }
 
-    /// Writes a comment and reports it, with its sequence number in the steps that explain that.
+    /// Writes a comment and reports it. The steps about conflicts show its Lamport counter, and the others its latency.
     pub(super) async fn comment(&self, at: &Peer, text: &str) -> Result<Written, Error> {
         let started = Instant::now();
         let stamp = store::comment(self.cluster(), at.id, &self.profile, "Visitor", text).await?;
@@ -236,7 +236,7 @@ impl Script {
     }
 }
 
-/// An error as one short sentence for the page.
+/// Formats an error as one short sentence for the page.
 pub(super) fn explain(error: &Error) -> String {
     match error {
         // The rest of the store's text is advice for operators.
@@ -256,7 +256,7 @@ pub(super) fn since(started: Instant) -> String {
     duration(started.elapsed())
 }
 
-/// With a no-break space before the unit.
+/// Formats a duration, with a no-break space before the unit.
 pub(super) fn duration(time: Duration) -> String {
     match time.as_secs_f64() * 1e3 {
         ms if ms < 10.0 => format!("{ms:.1}\u{a0}ms"),

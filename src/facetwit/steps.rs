@@ -1,4 +1,5 @@
-//! The guided steps. A step reports every write, and states its conclusion only if its observations support it.
+//! The guided steps: scripted demonstrations on the real cluster. A step reports every write, and states its conclusion
+//! only if its observations support it.
 
 use std::time::{Duration, Instant};
 
@@ -41,7 +42,7 @@ pub(super) const ALL: [(Step, &str); 11] = [
     (Step::Reset, "Reset"),
 ];
 
-/// The one-way delay at which the eye can follow a message.
+/// A one-way delay long enough for viewers to follow a message.
 const SLOW_DELAY: Duration = Duration::from_secs(1);
 
 /// The one-way delay at which the two modes are timed.
@@ -70,7 +71,7 @@ pub(super) async fn run(script: &Script, step: Step) -> Result<(), Error> {
     }
 }
 
-/// What a class on a LAN does in place of a step that this process cannot carry out.
+/// Returns manual instructions if this process cannot carry out the step, as on a LAN of laptops.
 fn by_hand(script: &Script, step: Step) -> Option<&'static str> {
     match step {
         _ if script.cluster().is_local() => None,
@@ -231,7 +232,8 @@ async fn strong(script: &Script) -> Result<(), Error> {
     let strong = script.comment(&c, "Written in strong mode").await?;
     script.must_show(&a, &strong).await?;
 
-    // Losing the primary is a later step. On a LAN, only this laptop can be read behind a cut.
+    // Avoid cutting off the primary, which a later step covers. On a LAN there is no choice: only this laptop can be
+    // read behind a cut.
     let is_primary = script.status(&c)?.primary == Some(c.id.to_string());
     let c = if is_primary && cluster.is_local() { b } else { c };
     script.next(format!("Cut {} off, wait until it notices, and comment there.", c.name)).await?;
@@ -313,7 +315,7 @@ async fn primary(script: &Script) -> Result<(), Error> {
         .await?;
     let after = script.comment(&b, "After the failure").await?;
     script.must_show(&c, &after).await?;
-    // Backups stand in at once. The log reassigns the role only after some dozens of slots.
+    // The backups take over proposing at once, but the log names a new primary only after a few dozen slots.
     let successor = || async {
         let id = script.status(&b).ok()?.primary?;
         [&b, &c].into_iter().find(|peer| peer.id.to_string() == id)
@@ -379,7 +381,7 @@ async fn flip_flop(script: &Script) -> Result<(), Error> {
         script
             .next(format!("Stop {0}, then start {1} and read there.", writer.name, away.name))
             .await?;
-        // In this order, the returning replica never meets the writer.
+        // Stop before starting, so that the returning replica never links with the writer.
         script.cluster().stop(writer.id)?;
         script.cluster().start(away.id)?;
         script.must_show(away, &written).await?;
@@ -412,7 +414,7 @@ async fn reset(script: &Script) -> Result<(), Error> {
 async fn prepare_strong(script: &Script) -> Result<[Peer; 3], Error> {
     script.prepare(Mode::Strong).await?;
     let mut peers = script.cast()?;
-    // A read brings the replica up to date, so that it knows who orders the log.
+    // A read brings the replica up to date, so that it knows the current primary.
     let known = || async {
         script.read(&peers[0]).await.ok()?;
         script.status(&peers[0]).ok()?.primary

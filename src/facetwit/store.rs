@@ -1,12 +1,12 @@
-//! The data model, and every access to the store.
+//! FaceTwit's data model, and every access to the store.
 //!
 //! | Key | Value |
 //! |---|---|
 //! | `facetwit:post:NAME` | One line of JSON with the note, then the picture's bytes |
 //! | `facetwit:comment:NAME` | The most recent comment, as JSON |
 //!
-//! Replicas settle a conflict value by value. A post is one value, so no merge can pair its picture
-//! with another post's note. The name ends the key, so no name can produce another's key.
+//! Replicas resolve conflicts per value. A post is one value, so no merge can pair its picture with another post's
+//! note. The name is the last part of the key, so no name can produce another profile's key.
 
 use std::collections::BTreeMap;
 

@@ -10,11 +10,11 @@ const MESSAGE_CHARS_MAX: usize = 144;
 /// The longest name of a profile or a commenter.
 const NAME_CHARS_MAX: usize = 32;
 
-/// The average size that a character may have. One character can carry any number of combining
-/// marks; the longest emoji takes 35 bytes.
+/// The limit on the average bytes per character. It is needed because one character can carry any number of combining
+/// marks. The longest emoji takes 35 bytes.
 const CHAR_BYTES_MAX: usize = 40;
 
-/// The most bytes of a note or comment.
+/// The maximum size of a note or comment, in bytes.
 pub(crate) const MESSAGE_BYTES_MAX: usize = MESSAGE_CHARS_MAX * CHAR_BYTES_MAX;
 
 /// Checks a note or a comment. `what` names it in the error.
