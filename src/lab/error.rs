@@ -1,17 +1,17 @@
-//! Why a measurement fails.
+//! The errors that keep a measurement run from starting.
 
 use std::time::Duration;
 
 use crate::net::IdentityError;
 use crate::server::StartError;
 
-/// Why a run could not be made.
+/// Why a run could not start.
 #[derive(Debug, thiserror::Error)]
 pub enum MeasureError {
     /// A node did not start.
     #[error(transparent)]
     Start(#[from] StartError),
-    /// No keys could be made.
+    /// The cluster's secret or a node's keys could not be generated.
     #[error(transparent)]
     Identity(#[from] IdentityError),
     /// Strong mode did not begin.
@@ -20,9 +20,9 @@ pub enum MeasureError {
     /// The nodes did not find each other.
     #[error("after {LINKING_TIME_MAX:?} only {linked} of {wanted} links were up")]
     NotLinked {
-        /// Links that were up.
+        /// The number of links that were up.
         linked: usize,
-        /// Links that there should be.
+        /// The number of links expected.
         wanted: usize,
     },
 }

@@ -1,15 +1,15 @@
-//! Numbers, lists and paragraphs as reports print them.
+//! Formats numbers, lists and paragraphs for reports.
 
 pub(in crate::lab) fn number(number: Option<f64>) -> String {
     number.map_or("-".to_owned(), short)
 }
 
-/// A value that the user chose, without padding zeros.
+/// Formats a value that the user chose, without trailing zeros.
 pub(in crate::lab) fn plain(number: f64) -> String {
     ((number * 1e6).round() / 1e6).to_string()
 }
 
-/// A number with three significant digits, never in powers of ten.
+/// Formats a number with three significant digits, never in scientific notation.
 pub(in crate::lab) fn short(number: f64) -> String {
     let places = match number.abs() {
         size if size >= 99.95 => 0,
@@ -20,7 +20,7 @@ pub(in crate::lab) fn short(number: f64) -> String {
     format!("{number:.places$}")
 }
 
-/// A percentage that reads as 0 or 100 only if it is.
+/// Formats a percentage without ever rounding it to 0 or 100.
 pub(in crate::lab) fn share(percent: f64) -> String {
     match percent {
         ..=0.0 | 100.0.. => plain(percent),
@@ -41,7 +41,7 @@ pub(in crate::lab) fn bytes(count: f64) -> String {
     bytesize::ByteSize(count as u64).display().si().to_string()
 }
 
-/// A factor above 1 as one says it: `1.04 times`, `3.6 times`, `455 times`.
+/// Formats a factor above 1: `1.04 times`, `3.6 times`, `455 times`.
 pub(in crate::lab) fn times(factor: f64) -> String {
     let places = match factor {
         ..1.005 => 3,
@@ -52,7 +52,7 @@ pub(in crate::lab) fn times(factor: f64) -> String {
     format!("{factor:.places$} times")
 }
 
-/// Any factor, to stand before "the messages": `3.6 times`, `a seventh of`, `80.0 % of`.
+/// Formats any factor so that it can precede a noun such as "the messages": `3.6 times`, `a seventh of`, `80.0 % of`.
 pub(in crate::lab) fn multiple(factor: f64) -> String {
     let fractions = [
         "half",
@@ -74,7 +74,7 @@ pub(in crate::lab) fn multiple(factor: f64) -> String {
     }
 }
 
-/// `a, b and c`.
+/// Joins items as in `a, b and c`.
 pub(in crate::lab) fn listed(items: impl IntoIterator<Item = String>, conjunction: &str) -> String {
     let mut items = Vec::from_iter(items);
     let last = items.pop().unwrap_or_default();

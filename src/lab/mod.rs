@@ -1,10 +1,10 @@
-//! Experiments: when did every peer have a write, and what did that cost?
+//! The experiments of `quorumor compare`: how long a write takes to reach every peer, and what that costs.
 //!
-//! Its stages are `plan`, `results`, `run`, `summary`, `questions` and `output`, and each imports only those before it. They are the
-//! same for every strategy, link and cluster size, over real QUIC links or in virtual time.
+//! The stages are `plan`, `results`, `run`, `summary`, `questions` and `output`, and each imports only those before it.
+//! They are the same for every strategy, link and cluster size, over real QUIC links or in virtual time.
 //!
-//! The load of a run follows from its parameters and seed alone, and no write is dropped from the statistics because
-//! it was slow. The modules that programs use are re-exported here.
+//! A run's load depends only on its parameters and seed, and no write is dropped from the statistics because it was
+//! slow. The modules that other programs use are re-exported here.
 
 mod error;
 pub(crate) mod format;

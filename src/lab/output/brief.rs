@@ -14,13 +14,13 @@ use crate::lab::summary::saved::{Comparison, Saved};
 use crate::lab::table;
 use crate::text::printable;
 
-/// The short report of a comparison from a file.
+/// Formats the short report of a comparison that was loaded from a file.
 pub(crate) fn saved(comparison: &Comparison, columns: usize) -> String {
     let Comparison { rows, question, notes, .. } = comparison;
     text(rows, question.as_deref(), notes, "", "The page has more.", columns)
 }
 
-/// Each question with its answer.
+/// Formats each question of `compare lecture` with its answer.
 pub(crate) fn lecture(lecture: &Lecture, reports: &[Saved], columns: usize) -> String {
     let (mut text, columns) = (String::new(), columns.min(TEXT_COLUMNS));
     text.extend(lecture.network.iter().map(|it| it.text(columns) + "\n"));
@@ -52,7 +52,8 @@ pub(crate) fn lecture(lecture: &Lecture, reports: &[Saved], columns: usize) -> S
     text + &all_notes(&[], &lecture.notes, columns)
 }
 
-/// The tables, including that of a `baseline`, the notes, the result, and a `hint` where to find more.
+/// Formats the short report: the tables, the `baseline` table, the notes, the result, and a `hint` on where to find
+/// more.
 pub(super) fn text(
     rows: &[Row],
     question: Option<&str>,
@@ -79,13 +80,13 @@ pub(super) fn result(answer: &str, columns: usize) -> String {
     if text.is_empty() { text } else { wrapped(&format!("Result: {text}"), "", columns) }
 }
 
-/// The `notes` on the comparison, and those on its rows.
+/// Formats the comparison's `notes` and the caveats of its rows.
 pub(super) fn all_notes(rows: &[Row], notes: &[String], columns: usize) -> String {
     let all = notes.iter().cloned().chain(all_caveats(rows)).chain(method::clock_error(rows));
     all.map(|note| wrapped(&printable(&note), "  ", columns)).collect()
 }
 
-/// Each is followed by an empty line.
+/// Formats the general table and the question-specific ones, each followed by an empty line.
 fn tables(rows: &[Row], views: &[View<'_>], columns: usize) -> String {
     let general = layouts::tables(rows, columns).or_else(|| {
         views

@@ -1,4 +1,4 @@
-//! Prints the grades of a challenge as a table, JSON or CSV, with one line for each program.
+//! Prints the grades of a Gossip Glomers challenge as a table, JSON or CSV, with one line for each graded program.
 
 use std::io;
 
@@ -11,7 +11,8 @@ use crate::lab::table;
 use crate::protocol::profile::topology::Topology;
 use crate::text::{counted, printable, spreadsheet_cell};
 
-/// The keys of a grade or of its sheet. New ones go last, because scripts count the earlier ones.
+/// The CSV columns, which are JSON keys of a `Grade` or of the `Sheet`. New ones go last, because scripts select
+/// columns by position.
 const CSV_COLUMNS: [&str; 17] = [
     "program",
     "verdict",
@@ -128,7 +129,7 @@ fn or_dash(number: Option<impl ToString>) -> String {
     number.map_or("-".to_owned(), |it| it.to_string())
 }
 
-/// Stays on one line: of an error it takes the first.
+/// Formats a JSON value as a single-line cell. Of each message in a list, only the first line is kept.
 fn cell(value: &Value) -> String {
     match value {
         Value::Null => String::new(),

@@ -1,4 +1,4 @@
-//! The CSV report: one line per run. New columns go last, because scripts count the earlier ones.
+//! The CSV report: one line per run. New columns go last, because scripts select columns by position.
 
 use std::io;
 
@@ -9,7 +9,7 @@ use crate::lab::results::result::RunResult;
 use crate::lab::results::statistics::Summary;
 use crate::text::spreadsheet_cell;
 
-/// `details` is parallel to `runs`.
+/// Writes the header and one line per run. `details` is parallel to `runs`.
 pub(in crate::lab) fn write(
     runs: &[RunResult],
     details: &[Detail],
@@ -129,7 +129,7 @@ const CSV_COLUMNS: &[(&str, Column)] = &[
     ("inversions.older_won", Column::Detail(|it| Some(it.inversions?.older_won.to_string()))),
 ];
 
-/// The names of the columns: those of the JSON, nested ones joined by a dot.
+/// Returns the column names. They match the JSON keys, with nested keys joined by a dot.
 fn names() -> impl Iterator<Item = String> {
     CSV_COLUMNS.iter().flat_map(|(name, column)| match column {
         Column::Times(_) => PERCENTILE_NAMES.map(|inner| format!("{name}.{inner}")).into(),

@@ -1,4 +1,5 @@
-//! Results for other tools: a line for each write, the names of the rows, and each chart as SVG.
+//! Exports results for other tools: a CSV line for each write, a CSV file that names the report's rows, and each chart
+//! as SVG.
 
 use std::fs::{self, File};
 use std::io;
@@ -27,7 +28,7 @@ pub(crate) struct Export {
 impl Export {
     pub(crate) const TABLES: [&str; 2] = [WRITES, ROWS];
 
-    /// Refuses a directory with files, which could be overwritten or taken for results.
+    /// Creates the export directory. Refuses one that has files, which could be overwritten or mistaken for results.
     pub(crate) fn create(directory: &Path) -> io::Result<Self> {
         fs::create_dir_all(directory)?;
         if crate::system::only_clutter(directory)?.is_none() {
@@ -38,7 +39,7 @@ impl Export {
         Ok(Self { directory: directory.to_owned(), writes, rows: Vec::new() })
     }
 
-    /// Takes the records of single writes out of a run, and writes them if there is an export.
+    /// Removes the per-write traces from a run, and writes them to the export if there is one.
     pub(crate) fn take(export: Option<&mut Self>, run: &mut Run) -> io::Result<()> {
         let traces = std::mem::take(&mut run.traces);
         let Some(Self { writes, rows, .. }) = export else { return Ok(()) };

@@ -1,4 +1,4 @@
-//! The comparison of layouts on a terminal.
+//! Formats the comparison of layouts (replicated, partitioned, or both) for a terminal.
 
 use std::fmt::Write as _;
 
@@ -6,7 +6,7 @@ use crate::lab::format::wrapped;
 use crate::lab::summary::panel::Panel;
 use crate::lab::summary::row::Row;
 
-/// The terms of a layout comparison. They follow the general ones.
+/// The definitions for a layout comparison, which are printed after the general ones.
 pub(super) const DEFINITIONS: &[(&str, &str)] = &[
     (
         "layout",

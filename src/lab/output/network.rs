@@ -1,11 +1,11 @@
-//! The result of `link test` in words and as a table.
+//! Formats the result of `quorumor link test` as a table and a summary.
 
 use crate::lab::format::{listed, number, short, wrapped};
 use crate::lab::results::network::{LOSS_DIFFERENCE, Member, Network, is_longer};
 use crate::lab::table;
 use crate::text::{counted, printable};
 
-/// More pairs or names than this are only counted.
+/// The maximum number of pairs or names that are listed. Beyond it, the text gives their count.
 const LISTED_MAX: usize = 8;
 
 impl Network {
@@ -41,7 +41,7 @@ impl Network {
         self.members.iter().map(|it| (printable(&it.name), cells(it))).collect()
     }
 
-    /// The pairs that differ, the medium, and what was not measured.
+    /// Returns remarks on outlier pairs, on a shared medium such as Wi-Fi, and on anything that was not measured.
     pub(super) fn remarks(&self) -> Vec<String> {
         let odd = self.odd_pairs();
         let mut all = Vec::from_iter(odd.iter().take(LISTED_MAX).map(|it| {
@@ -67,7 +67,8 @@ impl Network {
         all.iter().map(|it| printable(it)).collect()
     }
 
-    /// One sentence. Loss counts first, then the rate, then the round trip.
+    /// Names the network's weakest part in one sentence. Loss takes precedence over the rate, and the rate over the
+    /// round trip.
     pub(super) fn weakest(&self) -> String {
         let range = |of: fn(&Member) -> f64| {
             [f64::min, f64::max].map(|pick| self.members.iter().map(of).fold(f64::NAN, pick))

@@ -1,4 +1,4 @@
-//! The table and the CSV of `--peak`.
+//! Formats the peak throughput report (`compare --peak`) as a table and as CSV.
 
 use std::io::{self, Write};
 
@@ -26,7 +26,7 @@ pub(super) const COLUMNS: [[&str; 2]; 8] = [
     ["", "replicas"],
 ];
 
-/// Paths in a run's JSON.
+/// The CSV columns, as space-separated paths into a run's JSON.
 const CSV_COLUMNS: &str = "consistency workload layout.name layout.shards layout.replicas nodes threads reads writes \
     seconds ops_per_second busiest_thread_seconds projected_ops_per_second convergence_ms.p50 convergence_ms.p90 \
     convergence_ms.max convergence_ms.n convergence_ms.censored replicas_equal others_percent";
@@ -69,7 +69,7 @@ impl Report {
     }
 }
 
-/// One for each of [`COLUMNS`].
+/// Formats a row as one cell for each of [`COLUMNS`].
 pub(super) fn cells(row: &Row) -> [String; 8] {
     let range = match row.measured {
         Spread { n: 2.., min: Some(min), max: Some(max), .. } => {

@@ -1,11 +1,12 @@
-//! Writes a measured network as a profile.
+//! Converts a network measured by `quorumor link test` to a TOML profile, which the simulator and the link emulation
+//! can replay.
 
 use crate::lab::format::{short, wrapped};
 use crate::lab::results::network::{Member, Network, Path, median};
 use crate::protocol::profile::Profile;
 use crate::text::printable;
 
-/// Keeps a profile within its limit of tables.
+/// The maximum number of outlier pairs that get their own link table. It keeps a profile within its limit on tables.
 const ODD_PAIRS_MAX: usize = 300;
 
 /// A member's rate is written only if it differs from the typical one by this factor.
@@ -15,7 +16,8 @@ impl Network {
     pub(crate) const LIMITS: &str =
         "The simulator leaves out CPU time and disks, which dominate on a fast LAN.";
 
-    /// The TOML text. Nodes beyond the members belong to the largest group.
+    /// Returns the profile as TOML. If it is used with more nodes than were measured, the extra ones join the largest
+    /// group.
     pub(crate) fn profile(&self) -> String {
         let (groups, size) = (self.groups(), self.members.len());
         let typical = (0..groups.len()).rev().max_by_key(|it| groups[*it].len()).unwrap_or(0);
@@ -34,7 +36,7 @@ impl Network {
             quoted(&format!("A measured LAN of {size} members. {}", self.weakest()))
         ));
         lines.push(format!("nodes = {size}"));
-        // A rate near the medium's is the medium's, or only a lower bound.
+        // Ignore a rate close to the shared medium's: it measures the medium, or is only a lower bound for the member.
         let own = |rate: Option<f64>| {
             rate.filter(|it| self.medium_mbit.is_none_or(|all| !(0.4..1.3).contains(&(it / all))))
         };
@@ -109,7 +111,7 @@ impl Network {
     }
 }
 
-/// JSON's escapes are valid in TOML.
+/// Quotes a TOML string. JSON's escapes are valid in TOML.
 fn quoted(text: &str) -> String {
     serde_json::Value::from(printable(text)).to_string()
 }
@@ -118,7 +120,7 @@ fn group(at: usize) -> String {
     format!("\"group {}\"", at + 1)
 }
 
-/// A member's name, with a prefix if it would mean something else.
+/// Returns a member's name as a TOML key, with a prefix if the name is reserved or could collide with a generated one.
 fn key(name: &str) -> String {
     let is_taken =
         Profile::is_reserved(name) || name.starts_with("group ") || name.starts_with("member ");

@@ -1,10 +1,11 @@
-//! What a comparison says at its end: a table for people, JSON and CSV for programs.
+//! The final report of a comparison: a text table, JSON and CSV.
 //!
-//! The sample size, seed and the command that repeats it stand under the table. The table shows medians over
-//! runs, and with several runs the range of p50 and p99 beside them; JSON has every run and the
-//! summaries; CSV has one line per run.
+//! The table shows medians over runs and, with several runs, the range of p50 and p99. The sample size, the seed and
+//! the command that repeats the comparison are printed below it. JSON has every run and the summaries. CSV has one line
+//! per run.
 //!
-//! Times are in milliseconds with three significant digits; a dash is a time that was not reached.
+//! Times are in milliseconds with three significant digits. A dash means that the event did not happen before the
+//! deadline.
 
 use std::fmt::Write as _;
 use std::io;
@@ -33,7 +34,7 @@ use crate::lab::table;
 use crate::protocol::profile::topology::Topology;
 use crate::text::printable;
 
-/// The definitions that `--wide` prints, and every JSON holds.
+/// The definitions of the report's terms, which `--wide` prints and every JSON report includes.
 pub const DEFINITIONS: &[(&str, &str)] = &[
     (
         "to all",
@@ -104,7 +105,7 @@ pub const DEFINITIONS: &[(&str, &str)] = &[
     ),
 ];
 
-/// What the theory columns are; printed where there are any.
+/// The definition of the theory columns, printed only if the table has them.
 const DEFINITION_THEORY: &str = "theory: p50 and p99 of the rounds that this schedule needs (own \
      timer phases, partners in random permutations, from a seeded reference), times the interval, \
      with the latency of the links; in brackets where the p50 of nine in ten single runs lies, as \
@@ -113,30 +114,31 @@ const DEFINITION_THEORY: &str = "theory: p50 and p99 of the rounds that this sch
 const CONTRAST: &str = "Fixed bounds of --fail-if skip the rows of rounds alone. To judge them too, name them with \
     --strategies.";
 
-/// A comparison, done.
+/// The results of a finished comparison.
 #[derive(Debug, Clone)]
 pub struct Report {
-    /// The worst that happened.
+    /// The worst result of any run or `--fail-if` condition.
     pub verdict: Verdict,
     /// Every run.
     pub runs: Vec<RunResult>,
-    /// Every configuration.
+    /// The summary of each configuration over its runs.
     pub configurations: Vec<Summarised>,
-    /// Each condition of `--fail-if` that was crossed, and by which configuration.
+    /// Each `--fail-if` condition that triggered, with the configuration that triggered it.
     pub crossed: Vec<Crossed>,
-    /// The seed of the first run; the others follow from it.
+    /// The seed of the first run. The other runs' seeds are derived from it.
     pub seed: u64,
     /// The command that repeats the comparison.
     pub command: String,
     /// The program's version.
     pub version: &'static str,
-    /// What the words mean.
+    /// The report's terms with their definitions.
     pub definitions: Vec<(&'static str, &'static str)>,
     question: Option<String>,
     config: CompareConfig,
     baseline: Option<Vec<Option<Match>>>,
-    /// Each of `rows` with the baseline's row.
+    /// Parallel to `rows`: each row paired with its match in the baseline, if it has one.
     pairs: Vec<Option<Pair>>,
+    /// The `--fail-if` conditions that could not be evaluated for lack of samples.
     unknown: Vec<String>,
     /// Whether the baseline, if any, has enough samples of every row that needs them.
     is_comparable: bool,
@@ -181,28 +183,28 @@ impl Serialize for Report {
     }
 }
 
-/// A condition that made a comparison fail.
+/// A `--fail-if` condition that triggered, and so made the comparison fail.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Crossed {
     /// The condition, as it was written.
     pub condition: String,
-    /// The configuration, in words.
+    /// A human-readable name of the configuration.
     pub configuration: String,
 }
 
-/// What the exit code is about.
+/// The overall result, which determines the exit code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Outcome {
-    /// Converged, and no condition was crossed.
+    /// All runs converged, and no condition triggered.
     Ok,
-    /// Not converged, or a condition was crossed.
+    /// A run did not converge, or a condition triggered.
     Failed,
-    /// Nothing is wrong, but what was asked cannot be answered from so few samples.
+    /// Nothing failed, but there are too few samples to evaluate a condition or to compare with the baseline.
     TooFewSamples,
 }
 
 impl Report {
-    /// Draws the conclusions from the runs of a comparison.
+    /// Summarizes the runs of a comparison, and checks them against the thresholds and the baseline.
     pub fn new(
         config: &CompareConfig,
         runs: Vec<RunResult>,
@@ -270,7 +272,7 @@ impl Report {
         }
     }
 
-    /// What the exit code is about. A failure outweighs a lack of samples.
+    /// Returns the overall result. A failure takes precedence over a lack of samples.
     pub fn outcome(&self) -> Outcome {
         match self.verdict {
             Verdict::Ok if self.is_comparable && self.unknown.is_empty() => Outcome::Ok,
@@ -279,7 +281,7 @@ impl Report {
         }
     }
 
-    /// The report for people, ending with a line break; for a terminal with so many `columns`, or for a file.
+    /// Formats the report as text, ending with a line break. `columns` is the terminal's width, or `None` for a file.
     pub fn text(&self, columns: Option<usize>) -> String {
         self.wide(columns, true)
     }
@@ -297,7 +299,7 @@ impl Report {
         text
     }
 
-    /// The short form of [`Report::text`], for a terminal with so many `columns`.
+    /// Formats the short form of [`Report::text`], for a terminal that is `columns` wide.
     pub(crate) fn brief(&self, columns: usize) -> String {
         let (mut baseline, mut findings) = (String::new(), String::new());
         self.write_baseline(&mut baseline, Some(columns.min(TEXT_COLUMNS)));
@@ -315,16 +317,16 @@ impl Report {
         text
     }
 
-    /// The report for programs, ending with a line break.
+    /// Formats the report as JSON, ending with a line break.
     pub fn json(&self) -> String {
         let json = serde_json::to_string_pretty(self).expect("numbers and strings only");
         json + "\n"
     }
 
-    /// The runs within what [`Report::json`] gave, of this or another version.
+    /// Parses the runs from the output of [`Report::json`], of this or another version.
     ///
     /// # Errors
-    /// When it is not JSON or has no runs with the stable fields.
+    /// When the text is not JSON, or has no runs with the stable fields.
     pub fn runs_from_json(text: &str) -> Result<Vec<RunResult>, serde_json::Error> {
         #[derive(Deserialize)]
         struct Runs {
@@ -333,7 +335,7 @@ impl Report {
         serde_json::from_str(text).map(|Runs { runs }| runs)
     }
 
-    /// One line per run, under a line of names; a time not reached is empty.
+    /// Writes a header and one line per run. A time is empty if its event did not happen before the deadline.
     ///
     /// # Errors
     /// When `to` cannot be written.
@@ -341,8 +343,11 @@ impl Report {
         crate::lab::output::csv::write(&self.runs, &self.details, self.format_version(), to)
     }
 
-    /// An earlier reader would take runs that differ only in their conditions for repetitions, times by dots for
-    /// times by stamps, and corrected profiles and workloads for their namesakes.
+    /// Returns the lowest format version that can represent these runs.
+    ///
+    /// An older reader would misread newer data. It would treat runs that differ only in their conditions as
+    /// repetitions, times measured by dots as times measured by stamps, and corrected profiles and workloads as the
+    /// earlier ones of the same name.
     fn format_version(&self) -> u32 {
         let needs = |detail: &Detail| match &detail.conditions {
             _ if detail.measures.port_mbit.or(detail.measures.zipf_ranks).is_some() => {
@@ -369,7 +374,7 @@ impl Report {
         names.extend(["available", "gap", "msgs/write", "bytes/write", "conflicts"]);
         names.extend(if several { &["p50 of runs", "p99 of runs"][..] } else { &[] });
         names.extend(if theory { &["theory p50", "p99"][..] } else { &[] });
-        // Later columns go last, because scripts count the earlier ones.
+        // Newer columns go last, because scripts select columns by position.
         let (earlier, has_details) =
             (names.len(), self.rows.iter().any(|row| row.totals.inversions.is_some()));
         if has_details {
@@ -617,8 +622,9 @@ pub(in crate::lab) fn definitions<'a>(
     [DEFINITIONS, if has_layouts { layouts::DEFINITIONS } else { &[] }].concat()
 }
 
-/// Holds every condition against every configuration: what was crossed, and what is unknown. A contrast is only held
-/// against its own baseline.
+/// Evaluates every threshold on every configuration. Returns the conditions that triggered, and those with too few
+/// samples. A *contrast* row (gossip rounds without eager push, added only for reference) is checked only against its
+/// own baseline.
 fn check_all(
     thresholds: &[Threshold],
     configurations: &[Row],
@@ -648,7 +654,7 @@ fn check_all(
     (crossed, unknown)
 }
 
-/// The width of running text: that of the table, about.
+/// The width of prose, which is about that of the table.
 pub(super) const TEXT_COLUMNS: usize = 100;
 
 fn text_columns(terminal: Option<usize>) -> usize {
@@ -675,7 +681,7 @@ mod tests {
         Report::new(&small_config(), runs, &thresholds, baseline.as_ref())
     }
 
-    /// On a terminal no table is wider than it is, however many configurations there are.
+    /// No table is wider than the terminal, however many configurations there are.
     #[test]
     fn a_table_fits_the_terminal() {
         let runs = (2..9).map(|nodes| RunResult { nodes, ..sample_run(0, 1) }).collect();
@@ -740,8 +746,8 @@ mod tests {
         assert_eq!(found, ["0.000", "0.020", "1.00", "9.99", "10.0", "99.9", "100", "1234"]);
     }
 
-    /// The table off a terminal is plain columns, and definitions, n, spread, seed and the command
-    /// stand below it.
+    /// Output that is not for a terminal has plain columns, followed by the definitions, sample size, spread, seed and
+    /// command.
     #[test]
     fn the_text_says_everything_and_is_plain() {
         let text = report(vec![sample_run(0, 1), sample_run(1, 3)], "", None).text(None);
@@ -760,7 +766,7 @@ mod tests {
         assert!(text.chars().all(plain), "{text}");
     }
 
-    /// Paragraphs break between words, at 100 columns, and go on under the indent.
+    /// Paragraphs break between words at 100 columns, and continuation lines are indented.
     #[test]
     fn paragraphs_are_wrapped() {
         let mut text = String::new();
@@ -772,8 +778,8 @@ mod tests {
         assert_eq!(text.split_whitespace().count(), 41);
     }
 
-    /// Without eager push the theory stands beside what was measured, in milliseconds: with two
-    /// nodes and push a median of half an interval.
+    /// Without eager push, the table shows the theoretical times in milliseconds. For two nodes with push rounds, the
+    /// median is half an interval.
     #[test]
     fn theory_stands_beside_rounds_alone() {
         let config = small_config();
@@ -789,7 +795,7 @@ mod tests {
         assert!(text.contains("theory p50") && text.contains("own timer phases"), "{text}");
     }
 
-    /// A crossed condition fails the comparison and names the configuration; in JSON, too.
+    /// A triggered condition fails the comparison, and both the text and the JSON report it.
     #[test]
     fn crossed_conditions_fail() {
         let report = report(vec![sample_run(0, 1)], "p50>99ms,lost>0", None);
@@ -814,7 +820,8 @@ mod tests {
         assert!(text.lines().nth(1).unwrap().contains(" - "), "{text}");
     }
 
-    /// A baseline gives ratios; too few samples, or a configuration it does not have, no verdict.
+    /// A baseline yields ratios. With too few samples, or a configuration that the baseline lacks, the result is
+    /// inconclusive.
     #[test]
     fn a_baseline_needs_samples() {
         let fine =
@@ -833,7 +840,7 @@ mod tests {
         assert!(other.text(None).contains("not in the baseline"), "{}", other.text(None));
     }
 
-    /// What is written as JSON is a baseline afterwards.
+    /// The runs of a JSON report can be read back for use as a baseline.
     #[test]
     fn a_report_becomes_a_baseline() {
         let runs = vec![sample_run(0, 1), sample_run(1, 2)];

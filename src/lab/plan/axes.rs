@@ -1,4 +1,5 @@
-//! The lists that a comparison runs through, and their product.
+//! The parameter lists (*axes*) that a comparison varies, and their Cartesian product. Each combination of values is a
+//! `Point`.
 
 use std::fmt;
 use std::str::FromStr;
@@ -21,10 +22,10 @@ use crate::protocol::profile::{Fault, Profile};
 use crate::system::advice::quoted;
 use crate::text::printable;
 
-/// The greatest K of a rumor. It then misses about one node in 60,000.
+/// The largest K of `rumor:K`. At that K, a rumor misses about one node in 60,000.
 const RUMOR_MAX: u8 = 10;
 
-/// An empty list stands for the value in the [`CompareConfig`].
+/// The values of each axis. An empty list stands for the value in the [`CompareConfig`].
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Axes {
     pub(crate) levels: Vec<Level>,
@@ -32,7 +33,7 @@ pub(crate) struct Axes {
     pub(crate) intervals: Vec<Duration>,
     pub(crate) fanouts: Vec<usize>,
     pub(crate) rates: Vec<f64>,
-    /// In per cent.
+    /// Packet loss rates, in per cent.
     pub(crate) losses: Vec<f64>,
     pub(crate) downs: Vec<Down>,
     pub(crate) topologies: Vec<Topology>,
@@ -68,20 +69,20 @@ pub(crate) struct Method {
 /// A value of `--down`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Down {
-    /// So many random nodes, from the start of the load.
+    /// This many random nodes are down from the start of the load.
     Random(usize),
     Chosen(Fault),
 }
 
 impl Axes {
-    /// Whether something is varied that only eventual mode depends on.
+    /// Whether the axes vary a parameter that affects only eventual mode.
     pub(crate) fn varies_gossip(&self) -> bool {
         self.intervals.len().max(self.fanouts.len()) > 1
             || !self.topologies.is_empty()
             || self.methods.iter().any(|it| it.rumor.is_some() || it.is_classic)
     }
 
-    /// Whether it asks for more than modes and strategies, and so for fewer defaults of those.
+    /// Whether the axes vary more than modes and strategies. Such a comparison runs fewer of those by default.
     pub(crate) fn is_focused(&self) -> bool {
         self.varies_gossip()
             || self.rates.len() > 1
@@ -117,7 +118,7 @@ impl Axes {
         lengths.into_iter().fold(1, |product: usize, length| product.saturating_mul(length.max(1)))
     }
 
-    /// All points. A point that does not depend on an axis takes only its first value.
+    /// Returns all points. An axis that does not affect a point contributes only its first value.
     pub(crate) fn points(&self, config: &CompareConfig) -> Vec<Point> {
         let levels = or_else(&self.levels, &config.consistency);
         let methods = or_else(&self.methods, &config.strategies);
@@ -176,7 +177,8 @@ impl Axes {
             .collect();
         vary(&mut points, &absences, all, |it, (joiner, missed)| {
             (it.conditions.joiner, it.config.writes) = (Some(joiner), missed);
-            // Both joiners get the same role, beside the same voters.
+            // In strong mode the returning node joins late too, so that both kinds of joiner are non-voters beside the
+            // same voters.
             it.has_latecomer = joiner == Joiner::New || it.is_strong() && self.layout.is_none();
         });
         vary(&mut points, &self.intervals, is_tunable, |it, interval| {
@@ -222,7 +224,7 @@ impl Axes {
         points.into_iter().flat_map(shaped).collect()
     }
 
-    /// The command that repeats the comparison, without the flags that `keeps` rejects by name.
+    /// Returns the command that repeats the comparison, with only the flags whose names `keeps` accepts.
     pub(crate) fn command_line(
         &self,
         config: &CompareConfig,
@@ -273,7 +275,7 @@ impl Axes {
     }
 }
 
-/// The experiment with a program. Its mode and strategy are placeholders.
+/// Builds the point that measures an external program. Its mode and strategy are placeholders.
 fn program_point(
     command: &str,
     config: &CompareConfig,
@@ -296,7 +298,7 @@ fn or_else<T: Copy, U: Copy + Into<T>>(list: &[T], otherwise: &[U]) -> Vec<T> {
     if list.is_empty() { otherwise.iter().map(|it| (*it).into()).collect() } else { list.to_vec() }
 }
 
-/// Replaces each point by one for each of `values` if it `depends` on them, and else by one for the first.
+/// Expands each point into one copy per value. A point for which `depends` is false gets only the first value.
 fn vary<T: Copy>(
     points: &mut Vec<Point>,
     values: &[T],

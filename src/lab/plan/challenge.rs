@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use crate::protocol::profile::Profile;
 
-/// Maelstrom cuts at random, and sometimes hardly at all. With one timetable, all programs face the same.
+/// A fixed partition schedule, so that all programs face the same cuts. Maelstrom cuts at random, and sometimes hardly
+/// at all.
 const PARTITIONS: &str = r#"
 [[partition]]
 groups = ["even", "odd"]
@@ -27,14 +28,14 @@ pub(crate) struct Challenge {
     pub(in crate::lab) rate: u32,
     pub(in crate::lab) latency_ms: u32,
     pub(in crate::lab) has_partitions: bool,
-    /// How long the clients make operations.
+    /// How long the clients issue operations.
     pub(in crate::lab) load: Duration,
     /// The pause between the load and the final read of each node.
     pub(in crate::lab) recovery: Duration,
     pub(in crate::lab) limits: Option<Limits>,
 }
 
-/// A solution stays below each of these.
+/// The limits that a solution must stay below.
 #[derive(Debug, Clone, Copy, serde::Serialize)]
 pub(in crate::lab) struct Limits {
     pub(in crate::lab) messages_per_operation: u64,
@@ -66,12 +67,12 @@ const ALL: [Challenge; 5] = [
 ];
 
 impl Challenge {
-    /// How long one program takes, without its starts.
+    /// Returns how long grading one program takes, excluding process start-up.
     pub(crate) fn duration(&self) -> Duration {
         self.load + self.recovery + self.second_run().map_or(Duration::ZERO, |it| it.duration())
     }
 
-    /// An exercise with limits also demands that the solution still survives partitions.
+    /// Returns the additional run of an exercise with limits, which checks that the solution still survives partitions.
     pub(in crate::lab) fn second_run(&self) -> Option<Self> {
         self.limits.map(|_| Self { has_partitions: true, limits: None, ..*self })
     }

@@ -1,17 +1,16 @@
-//! What a comparison compares: the axes, their names, and the product of them.
+//! The parameters of a comparison, their names, and their Cartesian product.
 //!
-//! A *strategy* has two parts that are free of each other. Rounds (`push`, `pull`, `push-pull`) are
-//! the promise that everybody gets everything; eager push, which sends each write to the peers at
-//! once, only makes it sooner. On the command line the parts are joined as they are spoken:
-//! `eager+push-pull` is eager push over push-pull rounds (what a node does unless told otherwise)
-//! and `push-pull` is those rounds alone. In JSON they are two fields, `strategy` and `eager`.
+//! A *strategy* has two independent parts. Anti-entropy rounds (`push`, `pull`, `push-pull`) guarantee that every node
+//! gets every write. Eager push, which sends each write to the peers at once, only speeds that up. On the command line,
+//! `eager+push-pull` is eager push over push-pull rounds (a node's default), and `push-pull` is those rounds alone. In
+//! JSON they are two fields, `strategy` and `eager`.
 //!
-//! A *configuration* is one point of the product consistency × strategy × profile × nodes; it is
-//! run one or more times, each *run* with a seed of its own. All configurations of a comparison
-//! share those seeds, so that run 2 of one faces the same load as run 2 of another.
+//! A *configuration* is one point of the product consistency × strategy × profile × nodes. It is run one or more times,
+//! each *run* with its own seed. All configurations of a comparison share those seeds, so that run 2 of one faces the
+//! same load as run 2 of another.
 //!
-//! What must stay true: a [`CompareConfig`] and the version of the program say everything about a
-//! comparison, and [`CompareConfig::command_line`] turns it back into the command that repeats it.
+//! Invariant: a [`CompareConfig`] and the program's version fully determine a comparison, and
+//! [`CompareConfig::command_line`] turns it back into the command that repeats it.
 
 use std::fmt;
 use std::str::FromStr;
@@ -26,17 +25,17 @@ use crate::protocol::profile::Profile;
 use crate::system::advice::quoted;
 use crate::text::printable;
 
-/// The promise that readers get.
+/// The consistency mode under test.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Consistency {
-    /// Every node accepts writes, and all agree sooner or later.
+    /// Every node accepts writes, and all nodes eventually converge.
     Eventual,
     /// Writes go through a primary, and no read is older than an acknowledged write.
     Strong,
 }
 
-/// How writes spread.
+/// A gossip strategy: the kind of anti-entropy rounds, with or without eager push.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Spreading {
     /// Whether each write is also sent to the peers at once.
@@ -45,20 +44,20 @@ pub struct Spreading {
     pub strategy: Strategy,
 }
 
-/// Everything that a comparison is asked to do.
+/// All parameters of a comparison.
 #[derive(Debug, Clone)]
 pub struct CompareConfig {
     /// The modes to compare.
     pub consistency: Vec<Consistency>,
     /// The strategies to compare.
     pub strategies: Vec<Spreading>,
-    /// The links to compare, and the cluster sizes for each.
+    /// The network profiles to compare, and the cluster sizes for each.
     pub links: Vec<Links>,
     /// How many writes each run issues, over all nodes.
     pub writes: usize,
     /// Writes per second, over all nodes.
     pub rate: f64,
-    /// How the instants of the writes are drawn.
+    /// The distribution of the writes' issue times.
     pub arrivals: Arrivals,
     /// How many distinct keys are written.
     pub keys: usize,
@@ -66,42 +65,42 @@ pub struct CompareConfig {
     pub value_bytes: usize,
     /// The period of each node's rounds.
     pub interval: Duration,
-    /// To how many peers a write is pushed eagerly; the node's own choice if absent.
+    /// The number of peers to which a write is pushed eagerly; `None` for the node's default.
     pub fanout: Option<usize>,
     /// How often each configuration is run.
     pub runs: usize,
-    /// Whence the seed of each run comes.
+    /// The base seed, from which each run's seed is derived.
     pub seed: u64,
-    /// How long after the last write a run waits for convergence; what is not there then is
-    /// censored.
+    /// How long a run waits for convergence after its last write. A write that has not converged by then is censored:
+    /// it counts as slower than all others.
     pub deadline: Duration,
     /// Whether the runs take place in virtual time.
     pub simulate: bool,
 }
 
-/// Links, and the cluster sizes that are measured on them.
+/// A network profile, and the cluster sizes that are measured on it.
 #[derive(Debug, Clone)]
 pub struct Links {
-    /// What each link does.
+    /// The behaviour of the links, such as latency and loss.
     pub profile: Arc<Profile>,
-    /// The cluster sizes: those asked for, else the profile's own, else those assumed.
+    /// The cluster sizes: the user's, or else the profile's own, or else the defaults.
     pub nodes: Vec<usize>,
 }
 
-/// One point of the product that a comparison runs through.
+/// One combination of mode, strategy, profile and cluster size.
 #[derive(Debug, Clone)]
 pub struct Configuration {
     /// The mode.
     pub consistency: Consistency,
     /// The strategy.
     pub spreading: Spreading,
-    /// The links.
+    /// The network profile.
     pub profile: Arc<Profile>,
     /// The cluster's size.
     pub nodes: usize,
 }
 
-/// Says why a word is not a value of one of the axes.
+/// An error in parsing a strategy or a consistency mode.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
     /// No strategy has this name.
@@ -121,16 +120,15 @@ impl CompareConfig {
         Duration::from_secs_f64(self.writes as f64 / self.rate)
     }
 
-    /// All configurations, in the order in which they are run: the axes that people compare most
-    /// closely (mode, then strategy) vary fastest, so that what is compared is measured side by
-    /// side and a machine that slows down meanwhile touches both.
+    /// Returns all configurations in run order. The most closely compared parameters (mode, then strategy) vary
+    /// fastest. They are thus measured back to back, and a machine that slows down affects them alike.
     pub fn configurations(&self) -> Vec<Configuration> {
         let mut configurations = Vec::new();
         for links in &self.links {
             for nodes in &links.nodes {
                 for (at, spreading) in self.strategies.iter().enumerate() {
                     for consistency in &self.consistency {
-                        // All that votes takes the log's writes from the log: once suffices.
+                        // Voters get strong writes from the log and not by gossip, so one strategy is enough.
                         if *consistency == Consistency::Strong && at > 0 {
                             continue;
                         }
@@ -160,8 +158,8 @@ impl CompareConfig {
         }
     }
 
-    /// The seed of run `run` (from 0): the first is the comparison's own, so that a single run of a
-    /// long comparison can be repeated by itself.
+    /// Returns the seed of run `run` (from 0). Run 0 uses the base seed itself, so any run of a long comparison can be
+    /// repeated alone by passing its seed.
     pub fn run_seed(&self, run: usize) -> u64 {
         self.seed.wrapping_add(RUN_SEED_STEP.wrapping_mul(run as u64))
     }
@@ -201,8 +199,8 @@ impl CompareConfig {
         command
     }
 
-    /// The flag for the cluster sizes. Sizes that differ between profiles were never asked for, but
-    /// came from the profiles, and will come from there again.
+    /// Returns the flag that reproduces the cluster sizes. Sizes that differ between profiles need no `--nodes`: they
+    /// came from the profiles, and will again.
     fn nodes_flag(&self) -> String {
         let own = |links: &Links| links.profile.nodes().map(|nodes| vec![nodes]);
         let assumed = self.links.iter().find(|links| own(links).as_ref() != Some(&links.nodes));
@@ -216,16 +214,16 @@ impl CompareConfig {
     }
 }
 
-/// Comparisons whose seeds are closer than this share no run.
+/// The difference between the seeds of consecutive runs. Comparisons whose base seeds differ by less share no run.
 const RUN_SEED_STEP: u64 = 1_000_000_007;
 
-/// The cluster sizes that are assumed where neither the user nor the profile names any.
+/// The default cluster sizes, if neither the user nor the profile gives any.
 pub const NODES_ASSUMED: &[usize] = &[3, 5];
 
-/// The same, if it has to be quick.
+/// The default cluster sizes with `--quick`.
 pub const NODES_QUICK: &[usize] = &[5];
 
-/// A duration as the command line takes it.
+/// Formats a duration without spaces, as a command-line value.
 pub(in crate::lab) fn spaceless(duration: Duration) -> String {
     humantime::format_duration(duration).to_string().replace(' ', "")
 }
@@ -290,7 +288,7 @@ pub(crate) mod tests {
         Links { profile: Arc::new(Profile::builtin(name).unwrap()), nodes: nodes.to_vec() }
     }
 
-    /// Two strategies, one profile, two sizes; for tests all over the lab.
+    /// A configuration with two strategies, one profile and two sizes, shared by the lab's tests.
     pub(crate) fn small_config() -> CompareConfig {
         CompareConfig {
             consistency: vec![Consistency::Eventual],
@@ -310,7 +308,7 @@ pub(crate) mod tests {
         }
     }
 
-    /// All six strategies are written as they are read.
+    /// All six strategy names round-trip through parsing and formatting, and other names are refused.
     #[test]
     fn strategies_have_names() {
         for name in ["push", "pull", "push-pull", "eager+push", "eager+pull", "eager+push-pull"] {
@@ -321,7 +319,7 @@ pub(crate) mod tests {
         }
     }
 
-    /// Two strategies and two sizes make four configurations, strategies side by side.
+    /// Two strategies and two sizes give four configurations, in which the strategy varies fastest.
     #[test]
     fn the_product_puts_what_is_compared_side_by_side() {
         let found: Vec<String> = small_config()
@@ -335,7 +333,7 @@ pub(crate) mod tests {
         );
     }
 
-    /// The command names every parameter and quotes what a shell would take apart.
+    /// The command has every parameter, and quotes values that a shell would split.
     #[test]
     fn the_command_says_everything() {
         assert_eq!(

@@ -1,17 +1,18 @@
-//! The load that lasts through the faults.
+//! Computes the default number of writes, so that the load lasts until after a comparison's faults.
 
 use std::time::Duration;
 
 use crate::lab::plan::axes::{Axes, Down};
 use crate::lab::plan::config::CompareConfig;
 
-/// How long the load goes on after the last failure, return or heal: enough for a failover.
+/// How long the load continues after the last crash, restart or heal: enough for a failover.
 const AFTERMATH: Duration = Duration::from_secs(1);
 
-/// Later events do not lengthen the load, since a profile may write "for ever" as an hour.
+/// Events after this time do not extend the load, since a profile may express "for ever" as an hour.
 const EVENT_TIME_MAX: Duration = Duration::from_secs(60);
 
-/// The fewest writes that outlast every fault, and the first occurrence of every partition, at the highest rate.
+/// Returns the fewest writes with which the load, at the highest rate, outlasts every fault and the first occurrence of
+/// every partition.
 pub(crate) fn writes_through_faults(config: &CompareConfig, axes: &Axes) -> usize {
     let profiles = || config.links.iter().map(|links| &links.profile);
     let chosen = axes.downs.iter().filter_map(|down| match down {

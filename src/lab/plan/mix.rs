@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::lab::plan::workload::{PlannedWrite, Workload};
 
-/// What each operation of [`Mix::Append`] adds.
+/// The bytes that each operation of [`Mix::Append`] appends.
 pub(in crate::lab) const APPENDED: &[u8] = b"0123456789";
 
 /// YCSB's skew.
@@ -46,7 +46,7 @@ impl Mix {
         }
     }
 
-    /// Names it in an answer.
+    /// Describes the mix for a sentence of the report, such as "for reads".
     pub(in crate::lab) fn phrase(self) -> String {
         match self {
             Self::YcsbC => "for reads".to_owned(),
@@ -88,17 +88,19 @@ impl fmt::Display for Mix {
 /// Draws rank r with a probability proportional to 1 / r^0.99, and returns its key.
 #[derive(Debug, Clone)]
 pub(crate) struct Zipf {
-    /// The weight of each key plus those of all before it.
+    /// The cumulative weights of the keys.
     sums: Vec<f64>,
 }
 
 impl Zipf {
-    /// Hashes so many `ranks` onto the keys. Without them each key has one rank, as in reports before version 8.
+    /// Creates a distribution that hashes `ranks` ranks onto the keys. With `None` each key has one rank, as in reports
+    /// before format version 8.
     pub(crate) fn new(keys: usize, ranks: Option<f64>) -> Self {
         let weight = |rank: usize| (rank as f64).powf(-ZIPF_EXPONENT);
         let mut weights = Vec::from_iter((1..=keys).map(weight));
         if let Some(ranks) = ranks {
-            // The later ranks are so many and so light that each key gets an equal share of their integral.
+            // Hash only the first ranks. The others are so many and weigh so little that each key gets an equal share
+            // of their total, which an integral approximates.
             let hashed = keys.max(HASHED_RANKS_MIN);
             let integral =
                 |rank: f64| (rank + 0.5).powf(1.0 - ZIPF_EXPONENT) / (1.0 - ZIPF_EXPONENT);
@@ -120,8 +122,8 @@ impl Zipf {
 mod tests {
     use super::*;
 
-    /// The weights 1 and 0.503 are shares of 26.47 with YCSB's ranks, where each key gets about 0.1 % more from later
-    /// ranks, and of 7.73 with 1,000 ranks.
+    /// The two hottest ranks have the weights 1 and 0.503. With YCSB's ranks the total weight is 26.47, and each key
+    /// gets about 0.1 % more from later ranks. With 1,000 ranks the total is 7.73.
     #[test]
     fn the_hottest_of_1000_keys_get_the_shares_of_their_ranks() {
         for (ranks, expected) in [(Some(YCSB_RANKS), [39_000, 20_000]), (None, [129_400, 65_100])] {

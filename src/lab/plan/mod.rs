@@ -1,4 +1,5 @@
-//! What a comparison will run: its lists, each point of their product, and the writes of a run, drawn from a seed.
+//! Plans a comparison: the parameter lists (*axes*), each combination of their values (a *point*), and the writes of a
+//! run, generated from a seed.
 
 pub(crate) mod axes;
 pub(crate) mod challenge;

@@ -1,4 +1,5 @@
-//! The clusters to measure, and their requests. Both follow from the flags alone.
+//! Plans a peak throughput measurement (`compare --peak`): the clusters and their requests. Both depend only on the
+//! flags.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -14,7 +15,7 @@ use crate::protocol::transfer::VALUE_BYTES_MIN;
 use crate::server::Layout;
 use crate::text::counted;
 
-/// The sequence is cut short where its values would exceed this.
+/// The limit on the total size of the values in the request sequence, which is truncated to fit.
 const SEQUENCE_BYTES_MAX: usize = 256 << 20;
 
 const PIPELINE_REQUESTS_MAX: usize = 16;
@@ -22,7 +23,7 @@ const PIPELINE_REQUESTS_MAX: usize = 16;
 /// A client reads only after it has sent a whole pipeline, so that must fit into a socket's buffer.
 const PIPELINE_BYTES_MAX: usize = 32 << 10;
 
-/// What one row measures.
+/// The cluster and workload of one report row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Setup {
     pub(crate) consistency: Consistency,
@@ -32,7 +33,7 @@ pub(crate) struct Setup {
     pub(crate) threads: usize,
 }
 
-/// What all rows share.
+/// The load parameters that all rows share.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Load {
     pub(crate) keys: usize,
@@ -48,7 +49,7 @@ pub(crate) struct Load {
 /// The nodes that hold each key.
 pub(in crate::lab) struct Routes {
     pub(in crate::lab) layout: Option<Layout>,
-    /// By shard.
+    /// The node numbers of each shard's replicas.
     pub(in crate::lab) replicas: Vec<Vec<usize>>,
 }
 
@@ -57,13 +58,14 @@ pub(in crate::lab) struct Routes {
 pub(in crate::lab) struct Pipeline {
     pub(in crate::lab) node: usize,
     bytes: Vec<u8>,
-    /// Where the values end that are so large that nodes would send a repeated one only once.
+    /// The end offsets of large values in `bytes`. Nodes transfer a repeated large value only once, so each send must
+    /// alter these values.
     large_ends: Vec<usize>,
     pub(in crate::lab) reads: usize,
     pub(in crate::lab) writes: usize,
 }
 
-/// Each layout with each of the sizes that has enough nodes for its copies.
+/// Returns each (layout, cluster size) pair in which the cluster has enough nodes for the layout's replicas.
 pub(crate) fn clusters(layout: Option<Layout>, sizes: &[usize]) -> Vec<(Shape, usize)> {
     let mut all = Vec::new();
     for &nodes in sizes {
@@ -101,7 +103,7 @@ impl Routes {
 }
 
 impl Load {
-    /// Writes each key once.
+    /// Returns the pipelines that write each key once.
     pub(in crate::lab) fn initial(&self, routes: &Routes) -> Vec<Pipeline> {
         self.encode(routes, (0..self.keys).map(|key| (key, false)))
     }
@@ -115,8 +117,8 @@ impl Load {
         self.encode(routes, iter::repeat_with(draw).take(length))
     }
 
-    /// Takes each request's key, and whether it reads. One sequence for all nodes keeps the keys' skew: a node with cold
-    /// keys cannot run ahead.
+    /// Encodes (key, is read) requests as pipelines. All nodes share one sequence, which preserves the keys' skew: a
+    /// node with cold keys cannot run ahead.
     fn encode(
         &self,
         routes: &Routes,

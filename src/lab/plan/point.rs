@@ -1,4 +1,5 @@
-//! One experiment, as the real, simulated and attached drivers all take it.
+//! A *point*: the full description of one experiment, with one value for each parameter of a comparison. The drivers
+//! for real, simulated and attached (already running) clusters all take it.
 
 use std::fmt;
 use std::sync::Arc;
@@ -20,32 +21,33 @@ use crate::protocol::profile::Fault;
 use crate::protocol::profile::topology::{Graph, Topology};
 use crate::text::printable;
 
-/// The name of a running cluster's profile.
+/// The profile name that stands for an attached cluster's own network.
 pub(in crate::lab) const ATTACHED: &str = "attached";
 
-/// One value of every axis.
+/// One experiment: a value for every axis.
 #[derive(Debug, Clone)]
 pub(crate) struct Point {
-    /// The workload, interval and fan-out. Its lists are not used.
+    /// The workload, interval and fan-out. Its lists of modes, strategies and links are not used.
     pub(crate) config: CompareConfig,
     pub(crate) configuration: Configuration,
     pub(crate) clock: Clock,
     /// Present only if layouts are compared.
     pub(crate) shape: Option<Shape>,
     pub(crate) conditions: Conditions,
-    /// Whether each write has its own key. An overwritten write need not spread, nor be fetched by a joiner.
+    /// Whether each write has its own key. Some experiments need that, because an overwritten write need not spread or
+    /// be fetched by a joiner.
     pub(in crate::lab) has_distinct_keys: bool,
-    /// Whether one of the nodes was added so as not to vote.
+    /// Whether an extra node was added to serve as a non-voter.
     pub(in crate::lab) has_non_voter: bool,
     /// Whether the last node joins after the others have formed the cluster, and so does not vote.
     pub(in crate::lab) has_latecomer: bool,
-    /// Whether a node has clients until it fails. In an attached run, the user makes one fail.
+    /// Whether a node that is going to fail has clients until it does. In an attached run, the user causes the failure.
     pub(in crate::lab) keeps_clients: bool,
-    /// The ranks that a YCSB workload hashes onto its keys.
+    /// The number of Zipf ranks that a YCSB workload hashes onto its keys.
     pub(in crate::lab) zipf_ranks: Option<f64>,
 }
 
-/// The axes that [`Configuration`] lacks, as JSON holds them.
+/// The parameters that [`Configuration`] lacks, in the form that the JSON report stores.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Conditions {
@@ -54,18 +56,18 @@ pub(crate) struct Conditions {
     pub(crate) loss_percent: Option<f64>,
     /// How many nodes crash as the load begins.
     pub(crate) down: usize,
-    /// K, if writes spread as rumors.
+    /// The K of `rumor:K`, if writes spread by rumor mongering.
     pub(crate) rumor: Option<u8>,
     pub(crate) guarantee: Option<Guarantee>,
     /// Whether each client reads its write at another peer.
     pub(crate) reads_back: bool,
     /// The node that is absent during the load, and then catches up.
     pub(crate) joiner: Option<Joiner>,
-    /// The name of a store that is measured from outside.
+    /// The name of an external store that is measured in place of Quorumor's nodes.
     pub(crate) store: Option<String>,
-    /// Whether all nodes open their rounds together, each with fan-out random partners.
+    /// Whether rounds are synchronous: all nodes start them together, each with as many random partners as the fan-out.
     pub(crate) classic: bool,
-    /// The chosen faults, as `--down` takes them, with spaces between.
+    /// The explicit faults in the syntax of `--down`, separated by spaces.
     pub(crate) faults: Option<String>,
     /// The value of `--voters`, in strong mode.
     pub(crate) voters_wanted: Option<usize>,
@@ -77,7 +79,7 @@ pub(crate) struct Conditions {
 }
 
 impl Conditions {
-    /// These conditions as 0.4.0 wrote them, which called node 0 `primary`.
+    /// Returns these conditions in the notation of 0.4.0, which called node 0 `primary`.
     pub(in crate::lab) fn as_of_0_4(&self) -> Self {
         let named = |it: Fault| Fault { node: it.node.filter(|node| *node > 0), ..it }.to_string();
         let faults: Vec<_> = self.chosen_faults().into_iter().map(named).collect();
@@ -94,7 +96,7 @@ impl Conditions {
         self.workload.is_some_and(|it| it.read_share() > 0.0)
     }
 
-    /// Whether reads are the subject, so that a row with unanswered ones is incomplete.
+    /// Whether the experiment measures reads, so that unanswered reads make its row incomplete.
     pub(in crate::lab) fn counts_reads(&self) -> bool {
         self.has_readers() || self.read_at.is_some()
     }
@@ -177,7 +179,7 @@ impl Point {
         self.shape.and_then(Shape::layout)
     }
 
-    /// The nodes that form the cluster.
+    /// Returns the number of nodes that bootstrap the cluster, which excludes a late joiner.
     pub(in crate::lab) fn founders(&self) -> usize {
         self.configuration.nodes - usize::from(self.has_latecomer)
     }
@@ -186,12 +188,12 @@ impl Point {
         self.candidates().min(self.conditions.voters_wanted.unwrap_or(VOTERS_DEFAULT))
     }
 
-    /// The founders that may vote.
+    /// Returns how many of the initial nodes may vote.
     pub(crate) fn candidates(&self) -> usize {
         self.founders() - usize::from(self.has_non_voter)
     }
 
-    /// Whether it reads at a backup and has none. An even number of voters is rounded down.
+    /// Whether the experiment reads at a backup but has none. An even number of voters is rounded down.
     pub(crate) fn lacks_backup(&self) -> bool {
         self.conditions.read_at == Some(ReadAt::Backup)
             && self.layout().map_or(self.voters(), Layout::replicas) < 3
@@ -213,7 +215,7 @@ impl Point {
         }
     }
 
-    /// Whether it is correct to leave writes unacknowledged: they need other nodes, and some are out of reach.
+    /// Whether unacknowledged writes are expected, because writes need other nodes and some nodes become unreachable.
     pub(in crate::lab) fn may_refuse(&self) -> bool {
         (self.is_strong()
             || self.layout().is_some()
@@ -221,7 +223,8 @@ impl Point {
             && self.is_disturbed()
     }
 
-    /// What a simulation has to keep besides the writes: pairs of nodes, and entries in their handshakes.
+    /// Estimates a simulation's overhead besides the writes, as (node pairs with their own state, roster entries in
+    /// their handshakes).
     fn meetings(&self) -> (f64, f64) {
         let (nodes, profile) = (self.configuration.nodes as f64, &self.configuration.profile);
         let has_roster =
@@ -234,7 +237,7 @@ impl Point {
         )
     }
 
-    /// A rough estimate of one run on two cores.
+    /// Roughly estimates the duration of one run on two cores.
     pub(crate) fn expected_duration(&self) -> Duration {
         let (nodes, writes) = (self.configuration.nodes as f64, self.config.writes as f64);
         let (pairs, entries) = self.meetings();

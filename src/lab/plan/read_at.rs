@@ -20,7 +20,7 @@ pub(crate) enum ReadAt {
 }
 
 impl ReadAt {
-    /// The words that follow "read".
+    /// Returns the phrase that follows "read" in a report.
     pub(in crate::lab) fn phrase(self) -> &'static str {
         match self {
             Self::Primary => "at the primary",

@@ -25,7 +25,7 @@ pub(in crate::lab) enum Scheme {
 }
 
 impl Shape {
-    /// The layouts to compare for `wanted` on so many nodes. With one replica there are only two.
+    /// Returns the layouts to compare for `wanted` on `nodes` nodes. With one replica, `Both` is left out.
     pub(crate) fn compared(wanted: Layout, nodes: usize) -> Vec<Self> {
         let (shards, replicas) = (wanted.shards(), wanted.replicas());
         let mut shapes = vec![
@@ -36,7 +36,7 @@ impl Shape {
         shapes
     }
 
-    /// What the nodes are started with.
+    /// Returns the layout that the nodes start with, or `None` for an unpartitioned cluster.
     pub(in crate::lab) fn layout(self) -> Option<Layout> {
         (self.scheme != Scheme::Replicated)
             .then(|| Layout::new(self.shards, self.replicas).expect("derived from a valid layout"))

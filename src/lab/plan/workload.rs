@@ -1,54 +1,52 @@
-//! Which write happens when, where and to which key: the load, decided before the run.
+//! Generates a run's load in advance: the time, node and key of each write.
 //!
-//! The load is *open-loop*: every write has an instant at which it is issued, whatever became of
-//! the ones before. A closed loop (the next write waits for the reply of the last) slows down
-//! exactly when the system does and so leaves out the samples that matter, which is known as
-//! coordinated omission. A real run on a busy machine may issue a write later than planned; it then
-//! counts from its real issue, and how late the writes were is measured and reported beside
-//! everything else, so that a run whose generator could not keep up is seen for what it is.
+//! The load is *open-loop*: each write has a planned issue time, regardless of how earlier writes fared. A closed loop,
+//! in which each write waits for the previous reply, slows down exactly when the system does and so omits the samples
+//! that matter (coordinated omission). A real run on a busy machine may issue a write later than planned. Its latency
+//! then counts from the actual issue, and the lag is measured and reported too, so that a generator that could not keep
+//! up is visible.
 //!
-//! The load is also a pure function of its parameters and a seed: real and simulated runs, and
-//! every strategy and mode of one comparison, issue the same writes to the same nodes at the same
-//! instants, so that differences are the strategy's and not chance.
+//! The load is a pure function of its parameters and a seed. Real and simulated runs, and every strategy and mode of
+//! one comparison, issue the same writes to the same nodes at the same times, so that differences are due to the
+//! strategy and not to chance.
 //!
-//! Arrivals are those of a Poisson process, as of many independent clients, seen through its best
-//! known property: given that n arrivals fall into a span, they are n independent uniform instants
-//! of it, sorted. So a run has exactly the wanted number of writes and a known length, and only
-//! whole numbers are involved, the same on every machine. Evenly spaced arrivals are there too;
-//! beware that a period which divides the gossip interval samples only a few phases of it.
+//! Arrivals follow a Poisson process, which models many independent clients. Given that n arrivals fall into a span,
+//! their times are n independent uniform samples of it, sorted. Generating them that way gives exactly the requested
+//! number of writes and a known length, and uses only integers, which are the same on every machine. Evenly spaced
+//! arrivals are also available, but a period that divides the gossip interval samples only a few of its phases.
 //!
-//! What must stay true: the same parameters give the same load. That it is the same in every version
-//! of the program is not promised (the generator is `fastrand`'s).
+//! Invariant: the same parameters give the same load. It may differ between versions of the program, because the
+//! generator is `fastrand`'s.
 
 use std::time::Duration;
 
-/// How the instants of the writes are drawn.
+/// The distribution of the writes' issue times.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Arrivals {
-    /// As of many independent clients.
+    /// A Poisson process, as from many independent clients.
     Poisson,
     /// One every `1 / rate`, beginning half such a step after the start.
     Even,
 }
 
-/// The parameters from which all writes of a run follow.
+/// The parameters that determine all writes of a run.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Workload {
     /// How many writes there are.
     pub writes: usize,
     /// Writes per second, over all nodes together; above zero.
     pub rate: f64,
-    /// How the instants are drawn.
+    /// The distribution of the issue times.
     pub arrivals: Arrivals,
     /// How many nodes take writes, each write going to one of them with equal chance; at least one.
     pub nodes: usize,
-    /// How many distinct keys there are, each equally likely; at least one. Concurrent writes to
-    /// one key, hence conflicts, come from having few of them.
+    /// The number of distinct keys, each equally likely; at least one. Fewer keys cause more concurrent writes to one
+    /// key, and thus more conflicts.
     pub keys: usize,
     /// The length of a value. Below [`VALUE_BYTES_DISTINCT`], values of different writes may be
     /// equal.
     pub value_bytes: usize,
-    /// Whence all choices come.
+    /// The seed for all random choices.
     pub seed: u64,
 }
 
@@ -65,8 +63,8 @@ pub struct PlannedWrite {
     pub key: usize,
 }
 
-/// From this length on, every write's value differs from every other's: it begins with the number
-/// of the write in 16 hexadecimal digits.
+/// The value length from which all writes have distinct values. A value begins with its write's number in 16
+/// hexadecimal digits.
 pub const VALUE_BYTES_DISTINCT: usize = 16;
 
 impl Workload {
@@ -91,12 +89,12 @@ impl Workload {
             .collect()
     }
 
-    /// The value of write `index`: its number, then noise that no compressor shortens.
+    /// Returns the value of write `index`: its number, followed by incompressible random bytes.
     pub fn value(&self, index: usize) -> Vec<u8> {
         crate::server::rpc::probe::value(self.seed, index, self.value_bytes)
     }
 
-    /// The instants of the writes, sorted.
+    /// Returns the writes' issue times, sorted.
     fn instants(&self, random: &mut fastrand::Rng) -> Vec<Duration> {
         let length = u64::try_from(self.length().as_nanos()).unwrap_or(u64::MAX).max(1);
         let mut instants: Vec<u64> = match self.arrivals {
@@ -111,7 +109,7 @@ impl Workload {
     }
 }
 
-/// The write that a value of at least [`VALUE_BYTES_DISTINCT`] bytes is from.
+/// Parses the write's number from a value of at least [`VALUE_BYTES_DISTINCT`] bytes.
 pub(in crate::lab) fn write_number(value: &[u8]) -> Option<usize> {
     usize::from_str_radix(str::from_utf8(value.get(..VALUE_BYTES_DISTINCT)?).ok()?, 16).ok()
 }
@@ -173,8 +171,8 @@ mod tests {
         assert_eq!(workload().value(3), workload().value(3));
     }
 
-    /// Gaps of a Poisson process vary as much as they are long: the standard deviation of the gaps
-    /// is their mean (1 ms), within a tenth for 4,000 of them; those of even arrivals are equal.
+    /// The gaps of a Poisson process have a standard deviation equal to their mean (1 ms), within a tenth for 4,000
+    /// samples. The gaps of even arrivals are all equal.
     #[test]
     fn gaps_have_the_distribution_that_is_claimed() {
         let spread_of = |arrivals| {
@@ -201,14 +199,14 @@ mod tests {
     }
 
     proptest! {
-        /// A key's name leads back to its number, and other names to none.
+        /// A key's name parses back to its number, and other names do not parse.
         #[test]
         fn key_names_are_read_back(key in 0usize..10_000_000_000) {
             prop_assert_eq!(key_number(&key_name(key)), Some(key));
             prop_assert_eq!(key_number(format!("other{key:09}").as_bytes()), None);
         }
 
-        /// Values have the wanted length, and from 16 bytes on tell any two writes apart.
+        /// Values have the requested length, and from 16 bytes on they differ between any two writes.
         #[test]
         fn values_are_distinct(bytes in 0usize..300, one in 0usize..1_000, other in 0usize..1_000) {
             let workload = Workload { value_bytes: bytes, ..workload() };

@@ -1,4 +1,5 @@
-//! What every answer from a running cluster adds: who dropped out, the longest pause, and the mode that is missing.
+//! The remarks added to every answer that was measured on a running cluster (`--attach`): which nodes dropped out, the
+//! longest pause, and which mode was not measured.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +9,8 @@ use crate::lab::summary::criteria::{LONGEST_WAIT, Metric, TO_ALL, WORST};
 use crate::lab::summary::row::Row;
 use crate::text::printable;
 
-/// Without a dropout, a write counts as paused from this time on, and from this multiple of the median.
+/// If no node dropped out, a pause is reported only when the slowest write exceeds both this time and `PAUSE_FACTOR`
+/// times the median.
 const PAUSE_MS_MIN: f64 = 500.0;
 const PAUSE_FACTOR: f64 = 10.0;
 

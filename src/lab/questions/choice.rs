@@ -1,4 +1,8 @@
-//! Finds the question of a report: the one that it names, or else the one that its rows fit.
+//! Selects the question that a report answers: the one that the user named, or else the first that fits the measured
+//! rows.
+//!
+//! A *list* is a parameter with several values among the rows. An answer compares some lists, and holds the others at
+//! one value.
 
 use super::view::{Topic, View};
 use super::{
@@ -23,14 +27,14 @@ const GENERAL: [&Question; 4] =
 
 const NO_RANKING: &str = "too much varies, so nothing is ranked.";
 
-/// A ratio that needs more words for its conditions is left to the table.
+/// The maximum length of a sentence about a ratio. A longer one is omitted, and the table has the figures.
 const WORDS_MAX: usize = 30;
 
-/// What a report leads with.
+/// A report's headline: the answer, with its tables and charts.
 pub(in crate::lab) struct Findings<'a> {
     /// The answer, and then the writes that were refused, lost or discarded.
     pub(in crate::lab) text: String,
-    /// The first belongs to the answer.
+    /// The tables and charts. The first illustrates the answer.
     pub(in crate::lab) views: Vec<View<'a>>,
 }
 
@@ -82,7 +86,8 @@ impl<'a> Findings<'a> {
 }
 
 impl Study {
-    /// An answer knows only the default modes and strategies.
+    /// Whether this study's answer compares the values of `list`. For modes and strategies, it can compare only the
+    /// default pair.
     fn compares(&self, list: List, rows: &[&Row]) -> bool {
         self.lists.contains(&list)
             && (![List::Mode, List::Strategy].contains(&list) || list.usual(rows).is_some())
@@ -94,7 +99,7 @@ impl Study {
         let (scope, rows) = hold(own.clone(), |list| self.compares(list, &own));
         rows.first()?;
         let mut sentences = vec![paragraph(&scope, (self.answer)(&rows)?)];
-        // A typed list is held at its last value, so its first one gets a sentence too.
+        // The main answer holds a user-supplied list at its last value, so add a sentence for its first value.
         for list in List::among(&own)
             .into_iter()
             .filter(|it| !self.compares(*it, &own) && it.usual(&own).is_none())
@@ -111,16 +116,17 @@ impl Study {
     }
 }
 
-/// Whether it measures Quorumor, with clients that wait for nothing but the mode's own reply.
+/// Whether the row measures Quorumor itself, without an additional session or majority guarantee.
 fn is_of_a_mode(row: &Row) -> bool {
     row.totals.conditions.guarantee.is_none() && row.totals.conditions.outsider().is_none()
 }
 
-/// Keeps one value of each list that is not compared: its usual one, or else the last. Returns them in words.
+/// Filters the rows to one value of each list that is not compared: its default, or else its last. Returns a phrase
+/// that names those values, and the remaining rows.
 fn hold(mut rows: Vec<&Row>, is_compared: impl Fn(List) -> bool) -> (String, Vec<&Row>) {
     let (mut parts, mut others) = (Vec::new(), Vec::new());
     for list in List::among(&rows).into_iter().filter(|it| !is_compared(*it)) {
-        // Failures tell most in the mode that needs a majority.
+        // When failures are compared, pick strong mode, where they matter most because it needs a majority.
         let is_strong = list == List::Mode && is_compared(DOWN);
         let usual = list.usual(&rows).map(|it| if is_strong { "strong" } else { it });
         let Some(value) = usual.map(str::to_owned).or(list.values(&rows).pop()) else { continue };
@@ -136,7 +142,7 @@ fn hold(mut rows: Vec<&Row>, is_compared: impl Fn(List) -> bool) -> (String, Vec
     (parts.join(" "), rows)
 }
 
-/// The views of the `answered` topic, and then those of every other that has rows.
+/// Returns the views of the `answered` topic, followed by those of every other topic that has rows.
 fn views<'a>(answered: Option<Topic>, rows: &[&'a Row]) -> Vec<View<'a>> {
     let topic = |it: &Question| it.study().map(|it| it.topic);
     let specific = SPECIFIC.into_iter().filter_map(topic).chain(topics::all(rows));
@@ -155,7 +161,7 @@ fn views<'a>(answered: Option<Topic>, rows: &[&'a Row]) -> Vec<View<'a>> {
 }
 
 impl View<'_> {
-    /// Whether the tables of all rows already have its columns.
+    /// Whether the report's general tables already show this view's columns.
     pub(in crate::lab) fn is_general(&self) -> bool {
         [modes::QUESTION.title(), layouts::QUESTION.title()].contains(&self.topic.title)
     }

@@ -1,4 +1,5 @@
-//! Lamport against hybrid clocks: how often a write loses to one that was finished before it began.
+//! The question `clocks`: how often a write loses to one that finished before it began, with Lamport clocks and with
+//! hybrid clocks.
 
 use super::view::{Plot, Topic};
 use super::{Attach, Question, Study, Subject};
@@ -18,7 +19,7 @@ pub(super) const QUESTION: Question = Question {
     subject: Subject::Load(Study { topic: TOPIC, lists: &[List::Clock], answer }),
 };
 
-/// A difference of fewer lost overwrites may be chance.
+/// The smallest difference in lost overwrites that is not attributed to chance.
 const DIFFERENCE_MIN: u64 = 5;
 
 const TOPIC: Topic = Topic {

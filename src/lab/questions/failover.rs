@@ -1,4 +1,4 @@
-//! A node fails under load: how long writers wait, and what is lost.
+//! The question `failover`: how long writers wait, and which writes are lost, when a node fails under load.
 
 use super::view::{Plot, Topic};
 use super::{Attach, Question, Study, Subject};
@@ -35,7 +35,7 @@ const TOPIC: Topic = Topic {
         there the first replica fails. A run waits for a node that returns.",
 };
 
-/// On a running cluster, the user makes a node fail.
+/// The variant for a running cluster, where the user makes a node fail.
 pub(super) const ATTACHED: Study = Study {
     topic: Topic {
         selects: |row, _| !row.runs[0].detail.dropouts.is_empty(),
@@ -50,7 +50,7 @@ const STRANDED: Metric = metric("Only at the dead node", "write", |row| {
     Spread::of(&[stranded(row).map(|it| it as f64)])
 });
 
-/// Over all runs.
+/// Returns how many acknowledged writes exist only on the failed node, summed over all runs.
 fn stranded(row: &Row) -> Option<usize> {
     row.runs.iter().filter_map(|it| it.detail.stranded).reduce(usize::saturating_add)
 }
@@ -84,6 +84,7 @@ fn by_hand(rows: &[&Row]) -> Option<Vec<String>> {
     ])
 }
 
+/// Describes the effect of the most harmful fault among `rows`, in one sentence.
 fn worst_fault(rows: &[&Row]) -> Option<String> {
     let (faulty, others): (Vec<&Row>, Vec<_>) =
         rows.iter().partition(|it| it.totals.conditions.faults.is_some());
@@ -109,7 +110,7 @@ fn worst_fault(rows: &[&Row]) -> Option<String> {
         (0, Some(count @ 1..)) => {
             format!(", but left {} only at the dead node", counted(count, "acknowledged write"))
         }
-        // A node without clients has nothing to take with it.
+        // A node without clients has no unreplicated writes to lose.
         (0, None) if !row.is_strong() => "; it had no clients".to_owned(),
         (0, _) => ", and lost no write".to_owned(),
         (count, _) => format!(", and lost {}", counted(count, "acknowledged write")),

@@ -1,4 +1,5 @@
-//! How the time to all nodes grows with their number, or with the interval, for pushes and for rounds alone.
+//! The question `gossip`: how the time for a write to reach all nodes grows with the cluster size or the gossip
+//! interval, with and without eager push.
 
 use super::view::{Plot, Topic};
 use super::{Attach, Question, Study, Subject};
@@ -22,7 +23,7 @@ pub(super) const QUESTION: Question = Question {
     }),
 };
 
-/// A running cluster has one size.
+/// The variant for a running cluster. Its size is fixed, so the interval varies instead.
 pub(super) const ATTACHED: Study = Study {
     topic: Topic {
         title: "How does the time to all nodes follow the gossip interval?",

@@ -1,6 +1,7 @@
-//! Replicated, partitioned, or both: the memory of a node, and the failures that all keys survive.
+//! The question `layouts`: the memory per node, and the number of failures that all keys survive, when data is
+//! replicated, partitioned, or both.
 //!
-//! The answer leaves out the time to all copies, which the layout with one copy wins by replicating nothing.
+//! The answer omits the time to reach all replicas, which the single-replica layout would win by replicating nothing.
 
 use super::view::{Plot, Topic};
 use super::{Attach, Question, Study, Subject};

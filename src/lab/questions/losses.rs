@@ -1,4 +1,5 @@
-//! What every report states after its answer: the writes that were refused, lost, unfinished or discarded.
+//! The sentences that follow every report's answer, on writes that were refused, lost, unfinished or discarded by
+//! conflicts.
 
 use crate::lab::format::listed;
 use crate::lab::results::result::RunResult;
@@ -11,7 +12,7 @@ pub(super) fn of(rows: &[&Row]) -> impl Iterator<Item = String> {
     undone(rows).or_else(|| late(rows)).into_iter().chain(conflicts(rows))
 }
 
-/// The sums over all rows. The notes say which rows they are from.
+/// Describes the failed writes and diverged nodes, summed over all rows. The report's notes name the affected rows.
 fn undone(rows: &[&Row]) -> Option<String> {
     let sum = |count: fn(&RunResult) -> usize| {
         rows.iter().map(|row| row.total(count)).fold(0, usize::saturating_add)

@@ -1,9 +1,12 @@
-//! The questions that `compare` answers, one per file, each with its defaults, rows, columns, chart and answer.
+//! The *questions* that `compare` answers: named experiments such as `compare failover`. Each has a file with its
+//! default flags, rows, columns, chart and generated answer. `compare lecture` runs all of them.
 //!
-//! An answer has at most three sentences of 30 words, and one more for each further list that was typed. It follows
-//! the rows even where they contradict the lecture.
-//! `choice` finds the question of a report, and `throughput` that of `--peak`. Rows that fit none get the tables and
-//! charts of `topics`, and one ratio from `sweep` if a single list varies.
+//! A *list* is a parameter with several values, such as `--nodes 3,5`. An answer has at most three sentences of 30
+//! words, and one more for each further list that the user gave. It reports the measured rows even where they
+//! contradict the textbook result.
+//!
+//! `choice` selects the question for a report, and `throughput` does so for `--peak`. Rows that fit no question get the
+//! tables and charts of `topics`, and one ratio from `sweep` if a single list varies.
 
 mod attached;
 pub(super) mod choice;
@@ -52,20 +55,21 @@ pub(crate) const LECTURE: [&Question; 13] = [
 
 pub(crate) struct Question {
     pub(crate) name: &'static str,
-    /// Flags of `compare`, with spaces between them and `=` before a value.
+    /// The default flags of `compare`, separated by spaces, with `=` before each value.
     defaults: &'static str,
     pub(crate) attach: Attach,
     subject: Subject,
 }
 
-/// A question's form on a running cluster.
+/// Whether and how a question can be measured on a running cluster (`--attach`).
 #[derive(Clone, Copy)]
 pub(crate) enum Attach {
     With {
         defaults: &'static str,
         is_unattended: bool,
     },
-    /// `why` follows "because". `flags` are needed to ask it on a saved profile.
+    /// The question cannot be measured there. `why` is the reason, phrased to follow "because". `flags` are needed to
+    /// run it on a saved profile instead.
     Never {
         why: &'static str,
         flags: &'static str,
@@ -82,7 +86,8 @@ struct Study {
     topic: Topic,
     /// The lists that its answer compares. Every other list is held at one value.
     lists: &'static [List],
-    /// Takes at least one row. Sentences begin in lower case, so that the held values can precede them.
+    /// Generates the answer from at least one row. Sentences begin in lower case, so that a phrase with the fixed
+    /// parameter values can precede them.
     answer: fn(&[&Row]) -> Option<Vec<String>>,
 }
 
@@ -98,13 +103,14 @@ impl Question {
         }
     }
 
-    /// Whether its default strategies include rounds alone only as a contrast. Such rows fail no condition that was
-    /// written for the others, and a baseline may lack them.
+    /// Whether the default strategies include rounds without eager push only for reference. Such rows are exempt from
+    /// `--fail-if` conditions that were written for the others, and a baseline may lack them.
     pub(crate) fn adds_contrast(&self, is_attached: bool) -> bool {
         self.name == failover::QUESTION.name && !is_attached
     }
 
-    /// The command that asks it on the profile from `link test --save ours.toml`, as far as the network matters.
+    /// Returns the command that runs this question, on the profile from `link test --save ours.toml` if the network
+    /// matters to it.
     pub(crate) fn replay(&self) -> String {
         let links = if self.is_peak() { "" } else { " --simulate --profiles ours.toml" };
         let flags = if let Attach::Never { flags, .. } = self.attach { flags } else { "" };
@@ -118,7 +124,7 @@ impl Question {
         }
     }
 
-    /// Whether its times are CPU time, which the simulator does not have.
+    /// Whether the question measures peak throughput. That depends on CPU time, which the simulator does not model.
     pub(crate) fn is_peak(&self) -> bool {
         self.study().is_none()
     }
@@ -131,7 +137,7 @@ impl Question {
     }
 }
 
-/// Joins sentences, of which the first begins with `scope`.
+/// Capitalizes and joins sentences, after prefixing the first with `scope`.
 fn paragraph(scope: &str, mut sentences: Vec<String>) -> String {
     if let Some(first) = sentences.first_mut().filter(|_| !scope.is_empty()) {
         *first = format!("{scope}, {first}");
@@ -140,7 +146,7 @@ fn paragraph(scope: &str, mut sentences: Vec<String>) -> String {
     sentences.join(" ")
 }
 
-/// The first row of eventual mode, and of strong mode.
+/// Returns the first eventual-mode row and the first strong-mode row.
 fn by_mode<'a>(rows: &[&'a Row]) -> [Option<&'a Row>; 2] {
     [false, true].map(|is_strong| rows.iter().copied().find(|it| it.is_strong() == is_strong))
 }

@@ -1,4 +1,5 @@
-//! Eventual against strong mode: the time to reach all nodes, and its price.
+//! The question `modes`: the time for a write to reach all nodes in eventual and in strong mode, and the cost in stale
+//! reads and messages.
 
 use super::view::{Plot, Topic};
 use super::{Attach, Question, Study, Subject, by_mode};

@@ -1,4 +1,5 @@
-//! A small append to a value: strong mode replicates the operation, and eventual mode the data.
+//! The question `operations`: the traffic of a small append to a large value. Strong mode replicates the operation, and
+//! eventual mode the whole value.
 
 use super::view::{Plot, Topic};
 use super::{Attach, Question, Study, Subject, by_mode};

@@ -1,4 +1,4 @@
-//! The chart that answers a question: bars for each row, or curves against a swept value.
+//! Builds the chart that answers a report's question: a bar for each row, or curves over a swept parameter.
 
 use super::Figure;
 use super::axis::Axis;
@@ -13,11 +13,11 @@ use crate::lab::summary::sweep::Swept;
 #[derive(Default)]
 pub(super) struct Answer {
     pub(super) title: String,
-    /// Empty in all but the first view of a comparison.
+    /// The answer in prose. It is empty in all but the first view of a comparison.
     pub(super) text: String,
     pub(super) set_up: String,
     pub(super) note: String,
-    /// The columns and rows of a bar chart, and curves with their key.
+    /// A bar chart uses `columns` and `bars`. A curve chart uses `figures`, with `keys` as its legend.
     pub(super) columns: Vec<Column>,
     pub(super) bars: Vec<BarRow>,
     pub(super) keys: Vec<(String, Pen)>,
@@ -31,7 +31,7 @@ pub(super) struct BarRow {
     pub(super) bars: Vec<Bar>,
 }
 
-/// Lengths are in per cent of the column.
+/// One bar. Its lengths are percentages of the column's width.
 pub(super) struct Bar {
     pub(super) text: String,
     pub(super) median: f64,
@@ -40,13 +40,14 @@ pub(super) struct Bar {
     pub(super) high: f64,
 }
 
-/// Beyond this ratio of its values a column has a log scale, or else the shortest bar would be a sliver.
+/// A column gets a log scale if its largest value exceeds its smallest by this factor. Otherwise the shortest bar would
+/// be a sliver.
 const LINEAR_RATIO_MAX: f64 = 20.0;
 
 /// A metric with the scale of its bars.
 pub(super) struct Column {
     pub(super) metric: Metric,
-    /// Where a log scale begins.
+    /// The lower end of the log scale, or `None` for a linear scale.
     start: Option<f64>,
     end: f64,
 }
@@ -125,7 +126,7 @@ impl Column {
     }
 }
 
-/// Time and cost against a swept value.
+/// Plots each metric, such as time or cost, against a swept parameter.
 fn sweep(axis: Swept, curves: &[Curve<'_>], metrics: &[Metric]) -> Vec<Figure> {
     let values: Vec<_> = curves.iter().flatten().map(|(value, _)| *value).collect();
     let highest = |values: &[f64]| values.iter().copied().fold(0.0, f64::max);
@@ -173,7 +174,8 @@ fn sweep(axis: Swept, curves: &[Curve<'_>], metrics: &[Metric]) -> Vec<Figure> {
     figures.collect()
 }
 
-/// A time by the number of peers. Adds a key for each of the calculated `bounds`.
+/// Plots a time against the number of peers, with the calculated `bounds` as dashed lines. Adds a legend entry for each
+/// bound.
 fn bounded(
     curves: &[Curve<'_>],
     metric: Metric,
@@ -200,7 +202,7 @@ fn bounded(
     Figure { title: metric.title, caption: "Dashed: calculated.".to_owned(), svg }
 }
 
-/// The writers' waits during the first run, with the faults.
+/// Plots the write latency over the course of the first run, and shades the outages.
 fn waits(rows: &[&Row], pen: impl Fn(&Row) -> Pen) -> Figure {
     let slots = |row: &&Row| {
         row.runs[0].detail.plots.as_ref().map(|it| it.waits.clone()).unwrap_or_default()
@@ -232,7 +234,7 @@ fn waits(rows: &[&Row], pen: impl Fn(&Row) -> Pen) -> Figure {
     Figure { title: "Writer's wait", caption, svg: chart.svg(WIDE, x, y) }
 }
 
-/// Each curve's medians of a metric, with its range over runs.
+/// Plots each curve's medians of a metric, with their ranges over the runs.
 fn medians(curves: &[Curve<'_>], metric: Metric) -> Chart {
     let mut chart = Chart::default();
     for (curve, pen) in curves.iter().zip((0..).map(Pen)) {

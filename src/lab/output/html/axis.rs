@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use plotters::coord::ranged1d::{KeyPointHint, NoDefaultFormatting, Ranged, ValueFormatter};
 
-/// Bounds of any scale. Values from a file can be arbitrary.
+/// The bounds to which every scale is clamped, since values from a file can be arbitrary.
 const SMALLEST: f64 = 1e-4;
 const LARGEST: f64 = 1e12;
 
@@ -21,7 +21,7 @@ pub(super) struct Axis {
 }
 
 impl Axis {
-    /// From 0 to a little above `max`.
+    /// Creates a linear axis from 0 to a little above `max`.
     pub(super) fn linear(title: &'static str, max: f64) -> Self {
         let max = max.clamp(10.0 * SMALLEST, LARGEST);
         let decade = 10f64.powf((max / 5.0).log10().floor());
@@ -32,7 +32,7 @@ impl Axis {
         Self { title, ticks: ticks.map(tick).collect(), span, is_log: false }
     }
 
-    /// Covers `values`. If one is zero, the scale starts with an extra tick for it.
+    /// Creates a log axis that covers `values`. If one of them is zero, the axis starts with an extra tick for it.
     pub(super) fn log(title: &'static str, values: &[f64]) -> Self {
         let positive =
             || values.iter().filter(|it| **it > 0.0).map(|it| it.clamp(SMALLEST, LARGEST));
@@ -53,7 +53,7 @@ impl Axis {
         Self { title, span, ticks, is_log: true }
     }
 
-    /// Puts the ticks at `values`, as far as their labels have room.
+    /// Puts the ticks at `values`, skipping those whose labels would overlap.
     pub(super) fn ticked_at(mut self, mut values: Vec<f64>) -> Self {
         values.sort_by(f64::total_cmp);
         values.dedup_by(|next, kept| self.map(next, (0, 100)) < self.map(kept, (0, 100)) + 12);
@@ -61,7 +61,8 @@ impl Axis {
         self
     }
 
-    /// One lane per name, from the top. Lane `n` lies at `-n`, with `headroom` above the first.
+    /// Creates an axis with one horizontal lane per name, from the top. Lane `n` lies at `-n`, with `headroom` above
+    /// the first.
     pub(super) fn lanes(names: &[&str], headroom: f64) -> Self {
         let ticks = names.iter().zip(0..).map(|(name, at)| (f64::from(-at), shortened(name)));
         let span = 0.6 - names.len().max(1) as f64..headroom;

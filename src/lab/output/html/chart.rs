@@ -8,7 +8,7 @@ use plotters::prelude::*;
 
 use super::axis::Axis;
 
-/// Sizes of charts that stand alone, two and three in a row. Text appears equally large in all.
+/// The chart sizes for one, two and three charts per row. Text appears equally large in all of them.
 pub(super) const WIDE: (u32, u32) = (1_400, 500);
 pub(super) const HALF: (u32, u32) = (1_260, 800);
 pub(super) const THIRD: (u32, u32) = (840, 680);

@@ -23,7 +23,7 @@ pub(super) fn acknowledged(series: &[&Series<'_>]) -> Option<Figure> {
     })
 }
 
-/// The distribution of the time from issue to all.
+/// The distribution of the time from a write's issue until all nodes have it.
 pub(super) fn converged(series: &[&Series<'_>]) -> Option<Figure> {
     let mut chart = Chart::default();
     for one in series {

@@ -1,4 +1,4 @@
-//! A small picture of a topology.
+//! Lays out the thumbnail of a network topology for the HTML report.
 
 use std::f64::consts::TAU;
 
@@ -6,14 +6,14 @@ use crate::lab::results::plots::GRAPH_NODES_MAX;
 use crate::lab::summary::row::Row;
 use crate::protocol::profile::topology::{Topology, grid_width};
 
-/// Positions in a box of 100 by 60.
+/// Node positions and edges (`x1, y1, x2, y2`) in a box of 100 by 60.
 pub(super) struct Drawing {
     pub(super) nodes: Vec<(i32, i32)>,
     pub(super) edges: Vec<[i32; 4]>,
 }
 
 impl Drawing {
-    /// `None` if the topology does not matter, or has too many nodes.
+    /// Lays out a row's topology. Returns `None` if the topology is irrelevant to the report, or has too many nodes.
     pub(super) fn of(row: &Row) -> Option<Self> {
         let (count, topology) = (row.summary.nodes, row.totals.conditions.topology);
         if !row.names_topology || count > GRAPH_NODES_MAX {
@@ -41,7 +41,7 @@ impl Drawing {
     }
 }
 
-/// A position in the unit square.
+/// Returns a node's position in the unit square.
 fn place(topology: Topology, node: usize, count: usize) -> (f64, f64) {
     let middle = |at: usize, of: usize| (at as f64 + 0.5) / of as f64;
     let on_circle = |at: usize, of: usize| {

@@ -1,4 +1,4 @@
-//! The page with one heading, answer and chart per question: for the lecture, and for `--peak`.
+//! The HTML page with one heading, answer and chart per question, for `compare lecture` and `compare --peak`.
 
 use askama::Template;
 

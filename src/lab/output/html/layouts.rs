@@ -23,7 +23,7 @@ pub(super) struct ModePanel<'a> {
     pub(super) figure: Option<Figure>,
 }
 
-/// A grid with a row per node and a column per shard.
+/// A placement diagram: a grid with a row per node and a column per shard.
 pub(super) struct Map {
     pub(super) name: String,
     pub(super) pen: Pen,
@@ -33,7 +33,7 @@ pub(super) struct Map {
     pub(super) replicas: Vec<(u16, usize)>,
 }
 
-/// The settings in which `rows` compare layouts. `series` has a pen for each row.
+/// Groups the rows that compare layouts by network and cluster size. `series` supplies each row's pen.
 pub(super) fn settings<'a>(tag: &str, rows: &'a [Row], series: &[Series<'_>]) -> Vec<Setting<'a>> {
     let pen = |row: &Row| {
         series.iter().find(|one| std::ptr::eq(one.row, row)).map_or(Pen::BLACK, |one| one.pen)

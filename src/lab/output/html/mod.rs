@@ -94,7 +94,7 @@ const NOT_SHOWN: [&str; 3] = ["to all", "acked/s", "available, gap"];
 #[template(path = "report.html", config = "src/lab/output/html/askama.toml")]
 struct Page<'a> {
     sources: Vec<Source<'a>>,
-    /// The first is shown, and the others are folded.
+    /// The charts that answer questions. The first is shown, and the others are collapsed.
     answers: Vec<Answer>,
     layouts: Vec<layouts::Setting<'a>>,
     settings: Vec<(String, Vec<&'a Series<'a>>)>,
@@ -104,7 +104,7 @@ struct Page<'a> {
     plotted_runs: usize,
 }
 
-/// The text about one comparison.
+/// One comparison on the page, with its method description and notes.
 struct Source<'a> {
     comparison: &'a Comparison,
     tag: &'static str,
@@ -112,7 +112,7 @@ struct Source<'a> {
     notes: Vec<String>,
 }
 
-/// A row with the label and pen that it has throughout the page.
+/// A result row, with the label and the pen (colour and marker) that it has throughout the page.
 struct Series<'a> {
     row: &'a Row,
     label: String,
@@ -150,7 +150,7 @@ impl Series<'_> {
         self.row.runs.iter().filter_map(|run| run.detail.plots.as_ref())
     }
 
-    /// Each with the title that it has on a narrow screen.
+    /// Returns the row's table cells, each with the title that labels it on a narrow screen.
     fn cells(&self) -> [(&'static str, String); 11] {
         let (row, summary) = (self.row, &self.row.summary);
         let to_all = row.totals.issue_to_all_ms;

@@ -1,4 +1,4 @@
-//! The charts of a page as SVG files, each with its heading, key and caption.
+//! Exports the charts of a report page as standalone SVG files, each with its heading, legend and caption.
 
 use askama::Template;
 
@@ -13,7 +13,7 @@ use crate::text::printable;
 struct Sheet<'a> {
     command: String,
     title: &'static str,
-    /// Wrapped text, and then the key.
+    /// The wrapped heading and caption, followed by the legend entries with their pens.
     lines: Vec<(String, Option<Pen>)>,
     body: Body<'a>,
 }
@@ -24,7 +24,7 @@ enum Body<'a> {
     Bars(&'a Answer, usize),
 }
 
-/// The name and contents of each file.
+/// Returns the name and contents of each SVG file.
 pub(super) fn files<'a>(page: &'a Page<'_>, command: &str) -> Vec<(String, String)> {
     let mut files = Vec::new();
     let mut add = |heading: &str, keys: &[(String, Pen)], body: Body<'a>| {
