@@ -1,6 +1,7 @@
-//! The event loops of one listener, as they see each other.
+//! Handles to all event loops of one listener, through which threads send them completions and read their statistics.
 //!
-//! The first accepts connections. Unless it is the only one, it serves none, so that no command delays new clients.
+//! The first loop accepts connections. Unless it is the only loop, it serves none, so that no command delays new
+//! clients.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -12,7 +13,7 @@ use crate::lock::Mutex;
 /// The most event loops of a listener.
 pub(crate) const THREADS_MAX: usize = 128;
 
-/// What other threads know of one event loop.
+/// The part of one event loop that other threads can access.
 pub(super) struct Thread {
     pub(super) completions: Arc<Completions>,
     pub(super) stats: Stats,
@@ -50,7 +51,7 @@ impl Threads {
         self.all.iter().for_each(|it| it.completions.push(Completion::Close { at_once }));
     }
 
-    /// The number of the loop with the fewest connections.
+    /// Returns the index of the serving loop with the fewest connections.
     pub(super) fn least_loaded(&self) -> usize {
         let load = |at: &usize| self.all[*at].connections.load(Ordering::Relaxed);
         (self.all.len() - self.serving().len()..self.all.len()).min_by_key(load).unwrap_or_default()
@@ -68,26 +69,27 @@ impl Threads {
         sum
     }
 
-    /// Lets held connections try their commands again.
+    /// Makes the given connections retry the commands that were held for blocked clients.
     pub(super) fn resume(&self, keys: &[Key]) {
         for keys in keys.chunk_by(|one, next| one.thread == next.thread) {
             self.all[keys[0].thread].completions.push(Completion::Resumed(keys.to_vec()));
         }
     }
 
-    /// Tells every loop. The caller bounds messages for subscribers.
+    /// Sends a completion to every serving loop. Nothing is dropped, so the caller must bound the volume of pub/sub
+    /// messages.
     pub(super) fn broadcast(&self, completion: impl Fn() -> Completion) {
         let _order = self.order.lock();
         self.serving().iter().for_each(|it| it.completions.publish(completion()));
     }
 
-    /// The same for messages that a loop drops if it is far behind.
+    /// Like `broadcast`, but a loop that is far behind drops the messages.
     pub(super) fn offer(&self, completion: impl Fn() -> Completion) {
         let _order = self.order.lock();
         self.serving().iter().for_each(|it| it.completions.offer(completion()));
     }
 
-    /// Whether publishers should wait for a loop that has not delivered their messages.
+    /// Whether publishers should be throttled, because a loop has many undelivered messages.
     pub(super) fn is_behind(&self) -> bool {
         self.all.iter().any(|it| it.completions.is_behind())
     }

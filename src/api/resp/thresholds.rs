@@ -12,7 +12,7 @@ use super::parse::integer;
 enum Range {
     /// A size with an optional unit.
     Bytes,
-    /// An integer between these two.
+    /// An integer within these inclusive bounds.
     Between(i64, i64),
 }
 
@@ -68,7 +68,7 @@ impl Threshold {
         ALL.iter().position(|(names, ..)| names.contains(&name)).map(Self)
     }
 
-    /// Reads a new value, or gives Redis' reason for refusing it.
+    /// Parses a new value, or returns Redis' error text.
     pub(super) fn parse(self, value: &[u8]) -> Result<i64, String> {
         match ALL[self.0].2 {
             Range::Between(least, most) => bounded(value, least, most),
@@ -79,7 +79,7 @@ impl Threshold {
     }
 }
 
-/// Reads an integer in a range, or gives Redis' reason for refusing it.
+/// Parses an integer in an inclusive range, or returns Redis' error text.
 pub(super) fn bounded(text: &[u8], least: i64, most: i64) -> Result<i64, String> {
     match integer(text) {
         Some(number) if (least..=most).contains(&number) => Ok(number),
@@ -88,7 +88,7 @@ pub(super) fn bounded(text: &[u8], least: i64, most: i64) -> Result<i64, String>
     }
 }
 
-/// Reads an amount of memory as Redis does: a number, with a unit behind it or without.
+/// Parses a memory size as Redis does: a number with an optional unit suffix.
 pub(super) fn memory(text: &[u8]) -> Option<usize> {
     let digits = text.iter().take_while(|byte| byte.is_ascii_digit()).count();
     let (number, unit) = text.split_at(digits);

@@ -1,7 +1,7 @@
 //! Measures command latency on one connection.
 //!
-//! The commands that a connection executes in one turn are timed together, from the start of the turn until
-//! the last reply may be sent. That includes waits for the disk and the quorum, and costs one clock read.
+//! The commands that a connection executes in one tick of the event loop are timed together, from the start of the tick
+//! until the last reply may be sent. That includes waits for the disk and the quorum, and costs one clock read.
 
 use std::time::Instant;
 
@@ -16,7 +16,7 @@ pub(super) struct Stopwatch(Option<Running>);
 struct Running {
     began: Instant,
     class: CommandClass,
-    /// How many of the connection's pending waits must end first.
+    /// How many waits for the journal or for outcomes must end before the last reply may be sent.
     waits: usize,
 }
 
@@ -25,7 +25,7 @@ impl Stopwatch {
         self.0.get_or_insert(Running { began, class, waits });
     }
 
-    /// Notes that the oldest `ended` waits are over, and records the latency after the last.
+    /// Counts off the `ended` oldest waits, and records the latency once none is left.
     pub(super) fn advance(&mut self, ended: usize, latency: &CommandLatency) {
         let Some(running) = &mut self.0 else { return };
         running.waits = running.waits.saturating_sub(ended);

@@ -16,7 +16,7 @@ use rustls::{RootCertStore, ServerConfig, ServerConnection};
 
 use crate::text::{self, SMALL_FILE_BYTES_MAX};
 
-/// How often one turn reads from a socket; rustls takes 4 KiB or more each time.
+/// The most socket reads per connection in one tick of the event loop; rustls takes 4 KiB or more each time.
 const READS_MAX: usize = 32;
 
 /// The first byte of a TLS handshake (RFC 8446, section 5.1).
@@ -90,7 +90,7 @@ impl Tls {
         })
     }
 
-    /// Has new connections use the files that `fresh` was loaded from.
+    /// Makes new connections use the configuration of `fresh`.
     pub(crate) fn replace(&self, fresh: &Self) {
         let config = Arc::clone(&fresh.0.read());
         *self.0.write() = config;
@@ -121,7 +121,7 @@ pub(crate) fn read_certificates(
     })
 }
 
-/// The parser's own error is not shown, because it may quote a line of the key.
+/// Reads a PEM private key. The parser's own error is not shown, because it may quote a line of the key.
 pub(crate) fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
     PrivateKeyDer::from_pem_slice(read_pem("key", path)?.as_bytes()).map_err(|_| {
         TlsError::new("key", path, "expected a private key in PEM, without a passphrase")
@@ -131,13 +131,14 @@ pub(crate) fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> 
 /// The TLS state of one connection.
 pub(super) struct TlsSession {
     connection: ServerConnection,
-    /// Whether the client's first byte was that of a handshake.
+    /// Whether the client has sent the first byte of a TLS handshake.
     has_begun: bool,
     is_drained: bool,
 }
 
 impl TlsSession {
-    /// Reads plaintext, with the results of a non-blocking socket. `Interrupted` asks for another turn.
+    /// Reads plaintext, with the semantics of a non-blocking socket. `Interrupted` means that the caller should read
+    /// again in the next tick.
     pub(super) fn read(&mut self, mut socket: &TcpStream, space: &mut [u8]) -> io::Result<usize> {
         if !self.has_begun {
             expect_handshake(socket, space)?;
@@ -149,7 +150,8 @@ impl TlsSession {
             match self.connection.reader().read(&mut space[filled..]) {
                 Ok(0) => return Ok(filled),
                 Ok(count) => filled += count,
-                // Many clients close without a close_notify. RESP shows a truncated request by itself.
+                // Many clients close without a close_notify. That is safe, because RESP framing reveals a truncated
+                // request.
                 Err(error) if error.kind() == ErrorKind::UnexpectedEof => return Ok(filled),
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {}
                 Err(error) => return Err(error),
@@ -200,7 +202,7 @@ impl TlsSession {
         self.connection.wants_write()
     }
 
-    /// Tells the client that nothing follows, if the socket takes that now.
+    /// Sends a close_notify, if the socket accepts it without blocking.
     pub(super) fn close(&mut self, socket: &TcpStream) {
         if !self.connection.is_handshaking() {
             self.connection.send_close_notify();
@@ -209,7 +211,7 @@ impl TlsSession {
     }
 }
 
-/// Fails unless the client begins with a handshake, and tells a plain client why.
+/// Fails unless the client begins with a TLS handshake. A plaintext client is sent an explanation.
 fn expect_handshake(mut socket: &TcpStream, scratch: &mut [u8]) -> io::Result<()> {
     let mut first = [HANDSHAKE];
     socket.peek(&mut first)?;

@@ -1,8 +1,9 @@
-//! What tools ask a server about itself: settings, users, slow commands, delays, what clients cache.
+//! The administrative commands that Redis tools send: `CONFIG`, `ACL`, `SLOWLOG`, `LATENCY`, `MEMORY`,
+//! `CLIENT TRACKING` and others.
 //!
-//! Much of it does not exist here. Where Redis has a way to say that there is none (an empty list, the
-//! default user, a client that is not tracked), it is said so, because tools go on then; what would have to
-//! be made up is refused as not supported.
+//! Quorumor lacks many of these features. Where Redis has a neutral reply (an empty list, the default user, tracking
+//! off), this module sends it, so that tools keep working. A command whose reply would have to be invented is refused
+//! as unsupported.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -15,7 +16,7 @@ use super::{config, describe};
 use crate::protocol::model::database::Database;
 use crate::server::Status;
 
-/// Answers such a command.
+/// Answers an administrative command.
 pub(super) fn answer(
     shared: &Shared,
     command: &Command,
@@ -49,7 +50,7 @@ pub(super) fn answer(
         Verb::AclCat => describe::reply_categories(rest, replies),
         Verb::AclList => {
             replies.array(1);
-            // Redis shows a hash of the password, from which one that is easy is soon found.
+            // Unlike Redis, omit the password's hash, from which a weak password is easily recovered.
             let password = if shared.settings().password.is_some() { "" } else { "nopass " };
             replies.bulk(format!("user default on {password}~* &* +@all"));
         }
@@ -73,12 +74,12 @@ pub(super) fn answer(
         Verb::ClientPause => pause(arguments, replies),
         Verb::ClientUnpause | Verb::MemoryPurge => replies.ok(),
         Verb::MemoryDoctor => replies.verbatim(&doctor(&shared.node().status())),
-        // Redis' words where its allocator is not the one that it knows.
+        // Redis sends this text when it has no statistics for its allocator.
         Verb::MemoryMallocStats => replies.bulk("Stats not supported for the current allocator"),
         Verb::MemoryStats => memory(&shared.node().status(), replies),
         Verb::Time => time(replies),
         Verb::Swapdb => swap(arguments, replies),
-        // What is left is a container's HELP.
+        // The only remaining verb is the `HELP` subcommand of a container such as `CLIENT`.
         _ => describe::reply_help(command.container(), replies),
     }
 }
@@ -91,7 +92,7 @@ fn time(replies: &mut Replies) {
     replies.bulk_integer(u64::from(now.subsec_micros()));
 }
 
-/// `CLIENT PAUSE timeout [WRITE|ALL]`, of which only no time at all is granted.
+/// `CLIENT PAUSE timeout [WRITE|ALL]`. Only a timeout of 0 is accepted.
 fn pause(arguments: Arguments<'_>, replies: &mut Replies) {
     let rest = arguments.skip(2);
     match (rest.len(), rest.at(1).to_ascii_lowercase().as_slice()) {
@@ -125,7 +126,7 @@ fn doctor(node: &Status) -> String {
     }
 }
 
-/// `MEMORY STATS`: of what Redis tells that which is counted here.
+/// `MEMORY STATS`: the subset of Redis' fields that Quorumor tracks.
 fn memory(node: &Status, replies: &mut Replies) {
     let per_key = node.memory_bytes.checked_div(node.keys).unwrap_or(0);
     let figures = [
@@ -141,7 +142,7 @@ fn memory(node: &Status, replies: &mut Replies) {
     }
 }
 
-/// `CLIENT TRACKING ON|OFF`: whoever wants to be told what to forget learns that nobody will.
+/// `CLIENT TRACKING ON|OFF`. `ON` is refused, because no invalidation messages are sent.
 fn tracking(rest: Arguments<'_>, replies: &mut Replies) {
     match rest.at(0).to_ascii_lowercase().as_slice() {
         b"off" => replies.ok(),
@@ -153,7 +154,7 @@ fn tracking(rest: Arguments<'_>, replies: &mut Replies) {
     }
 }
 
-/// The database that an argument names, or the error.
+/// Parses a database index, or returns the error for the client.
 pub(super) fn database(index: &[u8]) -> Result<Database, &'static str> {
     match integer(index) {
         Some(index) if i32::try_from(index).is_err() => Err(NOT_SMALL),
@@ -162,7 +163,8 @@ pub(super) fn database(index: &[u8]) -> Result<Database, &'static str> {
     }
 }
 
-/// `SWAPDB index index`, which would have to rewrite every key of both.
+/// `SWAPDB index index`. Only equal indexes are accepted, because a real swap would have to rewrite every key of both
+/// databases.
 fn swap(arguments: Arguments<'_>, replies: &mut Replies) {
     match (integer(arguments.at(1)), integer(arguments.at(2))) {
         (None, _) => replies.error("ERR invalid first DB index"),

@@ -1,17 +1,17 @@
-//! MULTI to EXEC: commands that are executed as one.
+//! Transactions: `MULTI`, `EXEC`, `DISCARD` and `WATCH`.
 //!
-//! What a client queues is judged at once, as in Redis: a command that does not exist, has a wrong
-//! number of arguments or is refused makes EXEC refuse the whole. What its arguments say and what depends on
-//! values is answered by EXEC, and a command that fails then does not keep the others from being executed.
+//! As in Redis, a command is checked when it is queued. If it is unknown, has the wrong arity or is refused, `EXEC`
+//! refuses the whole transaction. Errors that depend on argument contents or stored values appear in the reply to
+//! `EXEC`, and do not stop the other commands.
 //!
-//! EXEC is one task, hence one write with one stamp: nobody ever sees part of it, at any peer. In eventual mode
-//! that is all it promises: writes of other peers may come to the same keys before or after it, so WATCH is a
-//! conditional write there.
+//! `EXEC` is one task, hence one write with one stamp, so no reader at any node sees part of it. In eventual mode that
+//! is the only guarantee: other nodes' writes to the same keys may be ordered before or after it, so `WATCH` counts as
+//! a conditional write there.
 //!
-//! Commands that are not about keys are *asides*. The listener answers them when EXEC arrives, and puts their replies
-//! between those of the task. What they publish leaves once the task has been carried out.
-//! Commands that would change the connection's state or the
-//! node's settings are refused, because a transaction that aborts could not take that back.
+//! *Keyless* commands, such as `PING` or `PUBLISH`, are not part of the task. The listener answers them when `EXEC`
+//! arrives, and interleaves their replies with the task's. Their messages are published once the task has executed.
+//! Commands that would change the connection's state or the node's settings are refused, because an aborted transaction
+//! could not undo them.
 
 use std::sync::Arc;
 
@@ -46,31 +46,32 @@ const NESTED_WATCH: &str = "ERR WATCH inside MULTI is not allowed";
 /// Redis' text for an EXEC after a command that was refused.
 const EXECABORT: &str = "EXECABORT Transaction discarded because of previous errors.";
 
-/// A pool may hand the connection on without `UNWATCH`, so the reader of this may not have sent the `WATCH`.
+/// The error for an `EXEC` after a refused `WATCH`. A pool may reuse a connection without `UNWATCH`, so the client that
+/// gets this error may not have sent the `WATCH`.
 const WATCH_FAILED: &str = "EXECABORT Transaction discarded because an earlier WATCH on this connection was refused, \
     perhaps that of a pool's previous user. Nothing was changed, and it is safe to retry.";
 
-/// The most keys that one client watches: as many as an operation of that kind should name.
+/// The most keys that one client may watch. It bounds the operation that checks their versions.
 const WATCHED_MAX: usize = 4_096;
 
-/// The most bytes of the replies to a transaction's asides.
+/// The maximum total size of the replies to a transaction's keyless commands.
 const ASIDES_BYTES_MAX: usize = 64 << 20;
 
-/// What is watched.
+/// One client's `WATCH` state.
 #[derive(Debug, Default)]
 struct Watched {
-    /// The keys that must stay as they were, and what they held.
+    /// The keys that must stay unchanged, with their versions at the time of `WATCH`.
     keys: Vec<(Database, Vec<u8>, Version)>,
     /// Whether a `WATCH` was refused. It cannot fail in Redis, so many clients ignore its reply.
     failed: bool,
 }
 
-/// What a client has said of a transaction.
+/// One client's transaction state.
 #[derive(Debug, Default)]
 pub(super) struct Transaction {
-    /// What is queued, between MULTI and EXEC.
+    /// The commands queued since `MULTI`; `None` outside a transaction.
     queued: Option<Queue>,
-    /// Shared with replies to WATCH that are still to come.
+    /// Shared with the callbacks of deferred `WATCH` replies.
     watched: Arc<Mutex<Watched>>,
 }
 
@@ -78,11 +79,11 @@ pub(super) struct Transaction {
 struct Queue {
     requests: Vec<(&'static Command, Kept)>,
     bytes: usize,
-    /// Whether a command was refused.
+    /// Whether a command was refused, so that `EXEC` must fail.
     spoilt: bool,
 }
 
-/// What a queued command comes to when EXEC arrives.
+/// How `EXEC` handles a queued command.
 enum Planned {
     /// A step of the task, with its script if it has one.
     Step(Option<Arc<Script>>),
@@ -90,13 +91,14 @@ enum Planned {
     Aside,
 }
 
-/// What the listener adds to the task's answer.
+/// The replies and effects that the listener produces itself, and merges with the task's outcome.
 #[derive(Default)]
 struct Asides {
-    /// The replies, each with its place among all.
+    /// The replies, each with its index in the reply to `EXEC`.
     replies: Vec<(usize, Replies)>,
     published: Vec<Published>,
-    /// If it selects a database: the client, and the one that it keeps if the transaction is not carried out.
+    /// If the transaction selects a database: the client, and the database to restore if the transaction does not
+    /// execute.
     undo_select: Option<(Arc<Card>, Database)>,
 }
 
@@ -107,7 +109,7 @@ impl Transaction {
         self.queued.is_some()
     }
 
-    /// How many commands are queued, if any can be.
+    /// Returns the number of queued commands, or `None` outside a transaction.
     pub(super) fn length(&self) -> Option<usize> {
         self.queued.as_ref().map(|queue| queue.requests.len())
     }
@@ -118,7 +120,7 @@ impl Transaction {
         requests.map(|(command, kept)| Call { command, arguments: kept.arguments() })
     }
 
-    /// A command was refused before it could be queued; an EXEC that is refused ends the transaction.
+    /// Records that a command was refused before it could be queued. A refused `EXEC` ends the transaction.
     pub(super) fn refuse(&mut self, refusal: Refusal) {
         match (refusal, &mut self.queued) {
             (Refusal::Arity(command), _) if command.verb == Verb::Exec => *self = Self::default(),
@@ -156,9 +158,8 @@ impl Transaction {
         replies.ok();
     }
 
-    /// `WATCH key [key ...]`: what the keys hold is asked as by any read. In strong mode this peer may not
-    /// have heard yet of what its client knows.
-    /// Returns whether the reply comes later.
+    /// `WATCH key [key ...]`. The versions are fetched like any other read, because in strong mode the local replica
+    /// may lack writes that the client has already seen. Returns whether the reply is deferred.
     pub(super) fn watch(
         &mut self,
         shared: &Shared,
@@ -209,7 +210,7 @@ impl Transaction {
         Ok(is_later)
     }
 
-    /// `UNWATCH`. Replies to WATCH that are still to come note what they hear for nobody.
+    /// `UNWATCH`. Deferred `WATCH` replies still record their versions, but in the old, discarded state.
     pub(super) fn unwatch(&mut self, replies: &mut Replies) {
         self.watched = Arc::default();
         replies.ok();
@@ -244,7 +245,7 @@ impl Transaction {
     }
 }
 
-/// Whether a transaction takes this command although it is not about keys.
+/// Whether this is a keyless command that a transaction accepts.
 fn is_aside(command: &Command) -> bool {
     const CONTAINERS: [&str; 6] = ["acl", "command", "latency", "memory", "module", "script"];
     const NAMES: [&str; 18] = [
@@ -272,7 +273,7 @@ fn is_aside(command: &Command) -> bool {
 }
 
 impl Session {
-    /// `EXEC`. Returns whether the reply comes later.
+    /// `EXEC`. Returns whether the reply is deferred.
     pub(super) fn exec(
         &mut self,
         shared: &Shared,
@@ -302,7 +303,7 @@ impl Session {
                     database = *selected;
                     steps.push(Step::Select(database));
                 }
-                // The mode may have changed since it was queued.
+                // Check the command again, because the mode may have changed since it was queued.
                 Planned::Step(script) => match read(
                     batch,
                     context,
@@ -322,7 +323,7 @@ impl Session {
         let submitted =
             batch.submit(client, &together(context, steps, &watched), || shared.answers().token());
         let Ok(submitted) = submitted else {
-            // `EXEC` comes again. Repeating its asides changes nothing.
+            // The shard is busy, so `EXEC` will be retried. Repeating its keyless commands is harmless.
             self.transaction.queued = Some(Queue { requests, bytes, spoilt });
             *self.transaction.watched.lock() = watched;
             return Err(Busy);
@@ -343,7 +344,8 @@ impl Session {
         }
     }
 
-    /// Answers the asides and finds the scripts, in the order of the queue; `None` if the replies are too large.
+    /// Answers the keyless commands and looks up the scripts, in queue order. Returns `None` if the replies are too
+    /// large.
     fn plan(
         &mut self,
         shared: &Shared,
@@ -399,12 +401,12 @@ impl Session {
 }
 
 impl Asides {
-    /// An empty reply for this place.
+    /// Adds an empty reply buffer for the command at this index.
     fn add(&mut self, place: usize, session: &Session) -> &mut Replies {
         &mut self.replies.push_mut((place, Replies::new(Vec::new(), session.protocol()))).1
     }
 
-    /// Writes the reply to EXEC. Returns what is published now.
+    /// Writes the reply to `EXEC`. Returns the messages to publish, which are none if the transaction did not execute.
     fn write(mut self, mut outcome: Outcome, replies: &mut Replies) -> Vec<Published> {
         self.published.extend(published_by(&mut outcome));
         let Ok(Answer::Array(answers)) = outcome.answer else {
@@ -424,13 +426,13 @@ impl Asides {
     }
 }
 
-/// Writes an error, so the reply does not come later.
+/// Writes an error, and returns that the reply is not deferred.
 fn refuse(replies: &mut Replies, error: &str) -> Result<bool, Busy> {
     replies.error(error);
     Ok(false)
 }
 
-/// The steps as one task.
+/// Combines the steps and the watched keys into one task.
 fn together<'a>(context: Context, steps: Vec<Step<'a>>, watched: &'a Watched) -> Task<'a> {
     let watched =
         watched.keys.iter().map(|(database, key, version)| (*database, Argument(key), *version));

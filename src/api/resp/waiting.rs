@@ -1,18 +1,20 @@
-//! The order among one listener's blocked clients, and between them and its other commands.
+//! Orders one listener's blocked clients (*waiters*) among themselves and against its other commands.
 //!
-//! Redis serves the waiters of a key right after the command that fed it. Here a waiter's attempt is a request of its
-//! own, whose reply may come later or from another node. So the listener keeps the order:
+//! A write *feeds* a key if it may give a waiter something to pop or read. Redis serves a key's waiters right after the
+//! command that fed it. Here, each *attempt* to execute a waiter's command is a separate request, whose reply may come
+//! later or from another node. The listener therefore keeps the order itself:
 //!
-//! - Attempts are sent in *rounds*: the first waiters of a key together, oldest first. A round follows each write
-//!   that may feed the key, each new waiter and each wake-up by a replica.
+//! - Attempts are sent in *rounds* (unrelated to gossip rounds): the first waiters of a key together, oldest first. A
+//!   round follows each write that may feed the key, each new waiter and each wake-up by a replica.
 //! - From such a write until its rounds have ended, commands that name the key are held. They wait only for clients
 //!   that blocked before them, so a pipeline is not held again by the consumers that it has just served.
-//! - A push to the end of a list that nobody waits at, or to a stream, is not held. The waiters get the same elements
-//!   either way, and producers would otherwise take turns with consumers, one round trip at a time.
-//! - One event loop at a time executes commands on keys with waiters. Otherwise a pop that was admitted before a push
-//!   could be executed after it.
+//! - A push is not held if all waiters pop from the other end of the list, nor is an append to a stream. The waiters
+//!   get the same elements either way, and producers would otherwise alternate with consumers, one round trip at a
+//!   time.
+//! - Only one event loop at a time executes commands on keys with waiters. Otherwise a pop that was admitted before a
+//!   push could be executed after it.
 //!
-//! Left out: keys that a script does not declare, and order between listeners.
+//! Not covered: keys that a script does not declare, and the order between listeners.
 
 use std::hash::BuildHasher;
 use std::sync::Arc;
@@ -37,9 +39,9 @@ use crate::task;
 
 mod table;
 
-/// The size of the filter that spares commands on other keys the table's lock.
+/// The size of the counting filter that lets commands on keys without waiters skip the table's lock.
 const BUCKETS: usize = 4096;
-/// The number of no event loop.
+/// The value of `owner` when no event loop is the owner.
 const NOBODY: usize = usize::MAX;
 
 /// The blocked clients of one listener.
@@ -48,24 +50,25 @@ pub(super) struct Waiting {
     threads: Arc<Threads>,
     table: Mutex<Table>,
     count: AtomicUsize,
-    /// The event loop whose batch has commands on keys with waiters. It changes under the lock of `excluded`.
+    /// The event loop whose current batch has commands on keys with waiters. It changes only while `excluded` is
+    /// locked.
     owner: AtomicUsize,
-    /// The connections of other loops that wait for that batch.
+    /// The connections of other loops that wait for the owner's batch to end.
     excluded: Mutex<Vec<Key>>,
-    /// How many waiters name a key with each hash, in any database.
+    /// The number of waiters per bucket of key hashes, across all databases.
     buckets: Box<[AtomicUsize]>,
     hasher: RandomState,
 }
 
-/// What an attempt came to.
+/// The result of one attempt.
 #[derive(Debug)]
 pub(super) enum Attempted {
     Done(Outcome),
-    /// It found nothing: the command to wait with, and its timeout.
+    /// The attempt found nothing. Holds the command to wait with, and its timeout.
     Blocked(Arc<Blocking>, Duration),
 }
 
-/// A client's place among the waiters, which it leaves on drop.
+/// A client's entry in the wait queues. Dropping it removes the client.
 pub(super) struct Place {
     waiting: Arc<Waiting>,
     turn: Turn,
@@ -73,12 +76,13 @@ pub(super) struct Place {
     outcomes: Receiver<Attempted>,
 }
 
-/// One connection's commands in relation to the waiters.
+/// Orders one connection's commands against the waiters.
 #[derive(Debug, Default)]
 pub(super) struct Precedence {
-    /// The first waiter that came after the requests in its input buffer.
+    /// The arrival number of the first waiter that came after this connection's buffered requests. Only earlier waiters
+    /// can hold them.
     arrival: Option<Turn>,
-    /// The keys that its unanswered writes may feed.
+    /// The keys that this connection's unanswered writes may feed.
     feeding: Vec<Name>,
     is_held: bool,
 }
@@ -104,12 +108,12 @@ impl Waiting {
         self.count.load(Ordering::Relaxed) == 0
     }
 
-    /// Adds a client behind the others and has its first attempt made.
+    /// Adds a client behind the other waiters and schedules its first attempt.
     pub(super) fn join(self: &Arc<Self>, client: Blocking) -> Place {
         let (words, database) = (client.words().kept(), client.database());
         let mut wanted = Call::new(words.arguments()).map(wanted_by).unwrap_or_default();
         if wanted.is_empty() {
-            // The arguments are invalid, and the attempt will say so.
+            // The arguments are invalid. Queue the client under a dummy key, so that its attempt reports the error.
             wanted.push((b"", Class::Reader));
         }
         let buckets: Vec<_> = wanted.iter().map(|(key, _)| self.bucket(key)).collect();
@@ -127,7 +131,8 @@ impl Waiting {
         self.hasher.hash_one(key) as usize % BUCKETS
     }
 
-    /// Whether a client's event loop may go ahead. If not, the client is resumed when the owner's batch ends.
+    /// Tries to make the client's event loop the owner. If another loop is the owner, returns `false`, and the client
+    /// is resumed when that loop's batch ends.
     fn claim(&self, client: Key) -> bool {
         let mut excluded = self.excluded.lock();
         let is_free = [NOBODY, client.thread].contains(&self.owner.load(Ordering::Relaxed));
@@ -139,7 +144,7 @@ impl Waiting {
         is_free
     }
 
-    /// Notes that an event loop has submitted all commands that were admitted.
+    /// Releases ownership, once an event loop has submitted all commands that were admitted.
     #[inline]
     pub(super) fn end_batch(&self, thread: usize) {
         if self.owner.load(Ordering::Relaxed) == thread {
@@ -149,7 +154,7 @@ impl Waiting {
         }
     }
 
-    /// Changes the table, and starts what that allows.
+    /// Applies a change to the table, then starts the rounds and resumes the connections that it unblocks.
     fn update<T>(self: &Arc<Self>, change: impl FnOnce(&mut Table) -> T) -> T {
         let mut table = self.table.lock();
         let result = change(&mut table);
@@ -174,17 +179,18 @@ impl Waiting {
 }
 
 impl Place {
-    /// The outcome of the next attempt that is due or serves the client; `None` once it has left.
+    /// Waits for the result of the next attempt that the client requested or that serves it. Returns `None` once the
+    /// client has been removed.
     pub(super) async fn outcome(&self) -> Option<Attempted> {
         self.outcomes.recv().await.ok()
     }
 
-    /// Asks for another attempt.
+    /// Requests another attempt.
     pub(super) fn wake(&self) {
         self.waiting.update(|table| table.wake(self.turn));
     }
 
-    /// Stops waiting. Returns the reply if an attempt that was under way has served the client.
+    /// Stops waiting. Returns the outcome if an attempt already in flight serves the client.
     pub(super) async fn leave(&self) -> Option<Outcome> {
         self.waiting.update(|table| table.leave(self.turn));
         loop {
@@ -206,8 +212,8 @@ impl Drop for Place {
 }
 
 impl Precedence {
-    /// Whether `client` may execute a command now. If not, it is resumed when the waiters have had their turn.
-    /// `queued` is what an `EXEC` would execute.
+    /// Whether `client` may execute a command now. If not, it is resumed after the waiters' attempts. `queued` are the
+    /// commands that an `EXEC` would execute.
     pub(super) fn admit<'a>(
         &mut self,
         waiting: &Waiting,
@@ -243,7 +249,8 @@ impl Precedence {
         !self.is_held
     }
 
-    /// Ends a turn; whether its last command was held. `has_more`: whether requests follow at once.
+    /// Ends the connection's event loop tick, and returns whether its last command was held. `has_more` says whether
+    /// buffered requests follow immediately.
     pub(super) fn end_turn(&mut self, has_more: bool) -> bool {
         self.arrival = self.arrival.filter(|_| has_more);
         std::mem::take(&mut self.is_held)
@@ -254,7 +261,8 @@ impl Precedence {
         !self.feeding.is_empty()
     }
 
-    /// Lets the waiters try: the connection's writes are answered, or it has ended.
+    /// Schedules rounds for the keys that the connection may have fed. Call it when its writes are answered or it
+    /// closes.
     pub(super) fn end_writes(&mut self, waiting: &Arc<Waiting>) {
         if self.is_feeding() {
             waiting.update(|table| table.end_write(std::mem::take(&mut self.feeding)));
@@ -289,7 +297,7 @@ impl<'a> Touched<'a> {
     }
 }
 
-/// Whether a command may give a waiter something.
+/// Whether a command may give a waiter something to pop or read.
 fn may_feed(command: &Command) -> bool {
     command.flags.has(Flags::DENYOOM)
         || matches!(command.name, "rename" | "renamenx" | "move" | "xgroup|setid")
@@ -310,7 +318,7 @@ fn append_of(call: Call<'_, '_>) -> Option<Append> {
     }
 }
 
-/// The keys of a blocking command, and what it wants from each.
+/// Returns the keys of a blocking command, each with the way in which the command uses it.
 fn wanted_by<'a>(call: Call<'_, 'a>) -> Vec<(&'a [u8], Class)> {
     let Call { command, arguments } = call;
     let keys: Vec<_> = call.keys().into_iter().flatten().collect();

@@ -1,7 +1,8 @@
-//! Serves `quorumor watch` on shard channels, so that it has the listener's password and TLS without a new command.
+//! Serves `quorumor watch` over shard channels, so that it gets the listener's password and TLS without a new command.
 //!
-//! A client subscribes to [`CHANNEL`] followed by the MessagePack of a random number and its query. Each `SSUBSCRIBE` to
-//! that channel is answered by one piece of a list of events, so a slow or suspended client holds its watch back.
+//! A client subscribes to [`CHANNEL`] followed by the MessagePack of a random number and its query. Each `SSUBSCRIBE`
+//! to that channel requests one chunk of a list of events, so a slow or suspended client applies backpressure to its
+//! watch.
 //!
 //! Clients of 0.5.0 subscribe once to [`CHANNEL_0_5`] followed by their prefix, and get numbered `Update`s.
 
@@ -26,20 +27,20 @@ use crate::server::rpc::watch::{Detail, Event, Outbox, Query};
 use crate::server::watch;
 use crate::{msgpack, task};
 
-/// The starts of the channels' names.
+/// The prefixes of the channel names.
 pub(crate) const CHANNEL: &[u8] = b"__quorumor_follow__:";
 pub(crate) const CHANNEL_0_5: &[u8] = b"__quorumor_watch__:";
 
-/// The most channels of each kind at a listener. Any number of clients can share one of 0.5.0.
+/// The most channels with each prefix at a listener. Any number of 0.5.0 clients can share one channel.
 const WATCHES_MAX: usize = 256;
 
-/// How often an empty message tells a client that the node is running, and the node checks that the client is.
+/// How often the node sends an empty message to show that it is alive, and checks that the client is still subscribed.
 pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Passes each `SSUBSCRIBE` to the task of its channel. Removing an entry ends the task.
 pub(super) type Watched = Arc<Mutex<BTreeMap<Vec<u8>, Sender<()>>>>;
 
-/// One channel's watch.
+/// Publishes the events of one watch on its channel.
 struct Publisher {
     channel: Vec<u8>,
     events: Boxed<Vec<Event>>,
@@ -47,7 +48,7 @@ struct Publisher {
     threads: Arc<Threads>,
 }
 
-/// Handles a subscription to a shard channel, if it is that of a watch.
+/// Starts or advances a watch if `name` is a watch channel. Ignores other shard channels.
 pub(super) fn serve(shared: &Shared, name: &[u8]) -> Result<(), String> {
     let (query, is_0_5) = match (name.strip_prefix(CHANNEL), name.strip_prefix(CHANNEL_0_5)) {
         (Some(encoded), _) => match msgpack::decode::<(u64, Query)>(encoded) {
@@ -59,7 +60,7 @@ pub(super) fn serve(shared: &Shared, name: &[u8]) -> Result<(), String> {
     };
     let (channel, mut running) = ([SHARD_PREFIX, name].concat(), shared.watched.lock());
     if let Some(requests) = running.get(&channel) {
-        // One request at a time counts.
+        // At most one request is pending; further ones are dropped.
         let _ = requests.try_send(());
         return Ok(());
     }
@@ -88,7 +89,7 @@ pub(super) fn serve(shared: &Shared, name: &[u8]) -> Result<(), String> {
 async fn abandoned(watched: Watched, subscriptions: Weak<Subscriptions>, channel: Vec<u8>) {
     loop {
         task::sleep(HEARTBEAT_INTERVAL).await;
-        // Locked first, so that a new subscriber either is seen here or starts a new task.
+        // Lock before checking, so that a new subscriber either is seen here or starts a new task.
         let mut running = watched.lock();
         if !subscriptions.upgrade().is_some_and(|it| it.may_want(&channel)) {
             running.remove(&channel);
@@ -139,7 +140,8 @@ impl Publisher {
         }
     }
 
-    /// The next events; none for a heartbeat, for a further subscriber, or at the end.
+    /// Waits for the next events. Returns an empty list when a heartbeat is due, another `SSUBSCRIBE` arrives, or the
+    /// watch ends.
     async fn next(&mut self) -> Vec<Event> {
         let asked = async { self.requests.recv().await.ok().and(None) };
         let events = timeout(HEARTBEAT_INTERVAL, future::or(self.events.next(), asked)).await;

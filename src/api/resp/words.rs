@@ -1,16 +1,16 @@
-//! The words of an inline request, quoted as a person types them.
+//! Splits an inline request, as typed at a terminal, into unquoted arguments.
 //!
-//! The rules are Redis' (`sds.c`: `sdssplitargs`). Double quotes understand `\n \r \t \b \a`, `\xHH`
-//! and a backslash before any other character; single quotes only `\'`. A quote may open in the
-//! middle of a word; where it closes the word must end.
+//! The rules are Redis' (`sds.c`: `sdssplitargs`). Double quotes support `\n \r \t \b \a`, `\xHH` and a backslash
+//! before any other character; single quotes support only `\'`. A quote may open in the middle of an argument, but the
+//! argument must end where the quote closes.
 
 use super::parse::ProtocolError;
 
-/// Unquotes the next word of `line` onto the end of `scratch`; answers what follows it, or nothing
-/// if there is no further word.
+/// Unquotes the next argument of `line` and appends it to `scratch`. Returns the rest of the line, or `None` if no
+/// argument is left.
 ///
 /// # Errors
-/// [`ProtocolError::QuotesUnbalanced`] when a quote never closes, or closes in the middle of a word.
+/// [`ProtocolError::QuotesUnbalanced`] when a quote never closes, or closes in the middle of an argument.
 pub(super) fn next<'a>(
     line: &'a [u8],
     scratch: &mut Vec<u8>,
@@ -22,7 +22,7 @@ pub(super) fn next<'a>(
     if rest.is_empty() { Ok(None) } else { word(rest, scratch).map(Some) }
 }
 
-/// Unquotes the word at the start of `rest` into `scratch`; what follows it is left.
+/// Unquotes the argument at the start of `rest` into `scratch`, and returns the remaining input.
 fn word<'a>(mut rest: &'a [u8], scratch: &mut Vec<u8>) -> Result<&'a [u8], ProtocolError> {
     while let [byte, tail @ ..] = rest {
         match byte {
@@ -36,7 +36,7 @@ fn word<'a>(mut rest: &'a [u8], scratch: &mut Vec<u8>) -> Result<&'a [u8], Proto
     Ok(rest)
 }
 
-/// Unquotes up to and over the closing double quote; what follows it is left.
+/// Unquotes through the closing double quote, and returns the remaining input.
 fn double_quoted<'a>(mut rest: &'a [u8], scratch: &mut Vec<u8>) -> Result<&'a [u8], ProtocolError> {
     loop {
         rest = match rest {
@@ -67,7 +67,7 @@ fn double_quoted<'a>(mut rest: &'a [u8], scratch: &mut Vec<u8>) -> Result<&'a [u
     }
 }
 
-/// Unquotes up to and over the closing single quote; what follows it is left.
+/// Unquotes through the closing single quote, and returns the remaining input.
 fn single_quoted<'a>(mut rest: &'a [u8], scratch: &mut Vec<u8>) -> Result<&'a [u8], ProtocolError> {
     loop {
         rest = match rest {
@@ -85,7 +85,7 @@ fn single_quoted<'a>(mut rest: &'a [u8], scratch: &mut Vec<u8>) -> Result<&'a [u
     }
 }
 
-/// Checks that a word ends where its quotes end.
+/// Checks that the argument ends at its closing quote.
 fn end_of_quotes(rest: &[u8]) -> Result<&[u8], ProtocolError> {
     match rest {
         [] | [b' ' | b'\t' | b'\n' | b'\r' | 0x0b | 0x0c, ..] => Ok(rest),

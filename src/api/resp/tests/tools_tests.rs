@@ -1,8 +1,8 @@
-//! Stories of what tools ask a server about itself, and of values that make no sense: Redis' own answers.
+//! Tests that administrative commands and invalid numbers get the same replies as in Redis.
 
 use super::*;
 
-/// Story: what can change while the node runs does, all of it or nothing, and counts at once.
+/// `CONFIG SET` applies all of its changes or none, and they take effect immediately.
 #[test]
 fn some_settings_change() {
     let listener = open(Settings::default());
@@ -11,7 +11,7 @@ fn some_settings_change() {
     };
     let immutable = "can't set immutable config; settings are given when the node starts";
     let full = "-OOM command not allowed when used memory > 'maxmemory'.\r\n";
-    // What takes no more memory is done without any.
+    // Commands that need no additional memory still work at the limit.
     let freed = format!(":1\r\n:1\r\n$2000\r\n{}\r\n:100\r\n", "v".repeat(2_000));
     let mut client = Client::to(&listener);
     client
@@ -50,7 +50,7 @@ fn some_settings_change() {
     assert_eq!(client.asks("INFO nosuch"), "");
 }
 
-/// Story: of what does not exist here it is said that there is none, in the shapes that Redis has.
+/// Features that Quorumor lacks are reported as empty or off, in Redis' reply shapes.
 #[test]
 fn there_is_none_of_it() {
     let listener = open(Settings::default());
@@ -84,7 +84,7 @@ fn there_is_none_of_it() {
         .says("COMMAND INFO nosuch", "*1\r\n$-1\r\n")
         .says("COMMAND GETKEYS LMPOP 2 a b LEFT", "*2\r\n$1\r\na\r\n$1\r\nb\r\n");
     assert!(client.asks("LATENCY DOCTOR").contains("not recorded"));
-    // The password is in no answer.
+    // No reply reveals the password.
     let listener = with_password();
     let mut guarded = Client::to(&listener);
     guarded
@@ -92,8 +92,8 @@ fn there_is_none_of_it() {
         .says("ACL LIST", "*1\r\n$27\r\nuser default on ~* &* +@all\r\n");
 }
 
-/// Story: whoever waits is let go by another client, as if its time were over or with an error that says so,
-/// and goes on; later waiting is not touched by that.
+/// `CLIENT UNBLOCK` ends a wait as a timeout or with an error. The client then continues, and its later waits are
+/// unaffected.
 #[test]
 fn whoever_waits_is_let_go() {
     let listener = open(Settings::default());
@@ -120,8 +120,7 @@ fn whoever_waits_is_let_go() {
     waiting.says("WAIT 1 1", ":0\r\n");
 }
 
-/// Story: the figures of memory are those of INFO, in either version of the protocol, and near the limit that
-/// is said.
+/// `MEMORY STATS` agrees with `INFO`, and `MEMORY DOCTOR` warns near the limit.
 #[test]
 fn memory_is_told() {
     let listener = open(Settings::default());
@@ -145,7 +144,7 @@ fn memory_is_told() {
     assert!(client.asks("MEMORY DOCTOR").contains("OOM"));
 }
 
-/// Story: numbers that are none, or too great, or negative where that makes no sense, change nothing.
+/// Numbers that are malformed, too large or wrongly negative are rejected and change nothing.
 #[test]
 fn numbers_are_judged_as_in_redis() {
     let listener = open(Settings::default());
@@ -192,7 +191,7 @@ fn numbers_are_judged_as_in_redis() {
             "*3\r\n$19\r\n9223372036854775807\r\n$20\r\n-9223372036854775808\r\n$3\r\nabc\r\n",
         )
         .says("PEXPIREAT small 4102444800600\r\nEXPIRETIME small", ":1\r\n:4102444801\r\n")
-        // A deadline that has passed deletes.
+        // An expiry time in the past deletes the key.
         .says(
             "EXPIRE word -1\r\nEXISTS word\r\nPEXPIREAT big 0\r\nEXISTS big",
             ":1\r\n:0\r\n:1\r\n:0\r\n",

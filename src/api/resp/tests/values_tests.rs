@@ -1,9 +1,9 @@
-//! Stories of what is written: in one piece, of every kind, at one peer and another.
+//! Tests of writes: transactions, data types, size limits and replication to a peer.
 
 use super::*;
 
-/// Story: what stands between MULTI and EXEC is one write; what is refused spoils all of it, what needs an
-/// order is refused when it is queued, and an argument that makes no sense is answered in its place.
+/// The commands between `MULTI` and `EXEC` form one write. A refused command aborts the transaction, a command that
+/// needs strong mode is refused when queued, and an invalid argument fails only its own command.
 #[test]
 fn transactions_are_one_write() {
     let listener = open(Settings::default());
@@ -32,8 +32,8 @@ fn transactions_are_one_write() {
         .says("WATCH k", &strong("WATCH", together));
 }
 
-/// Law: elements that are pushed one after the other are answered and lie as if each had been pushed by itself, as those
-/// are that come in lines, whatever stands between them.
+/// Pipelined pushes give the same replies and lists whether they are sent as arrays or as inline commands, which
+/// execute one by one. This holds whatever commands come between them.
 #[test]
 fn pushes_in_a_pipeline_are_answered_one_by_one() {
     let listeners = [open(Settings::default()), open(Settings::default())];
@@ -71,7 +71,7 @@ fn pushes_in_a_pipeline_are_answered_one_by_one() {
             });
         let [(one, ours), (other, theirs)] = &heard.collect::<Vec<_>>()[..] else { unreachable!() };
         assert_eq!(one, other, "round {round}");
-        // A node also makes a write of its own, when a timer says so.
+        // Allow a difference of 1, because a node also makes a write of its own on a timer.
         assert!(
             ours.iter().zip(theirs).all(|(a, b)| a.abs_diff(*b) <= 1),
             "round {round}: {ours:?} {theirs:?}"
@@ -79,7 +79,7 @@ fn pushes_in_a_pipeline_are_answered_one_by_one() {
     }
 }
 
-/// Story: every kind of value comes and goes, and none is taken for another.
+/// Every data type can be written and deleted, and commands for another type get `WRONGTYPE`.
 #[test]
 fn values_have_kinds() {
     let listener = open(Settings::default());
@@ -115,7 +115,7 @@ fn values_have_kinds() {
         .says("DBSIZE\r\nFLUSHALL\r\nDBSIZE", ":5\r\n+OK\r\n:0\r\n");
 }
 
-/// Story: what is written at one peer is read at another, and WAIT tells when.
+/// A write at one node is readable at another once `WAIT` returns.
 #[test]
 fn writes_reach_the_peer() {
     let (nodes, [here, there]) = pubsub_tests::pair();
@@ -135,7 +135,7 @@ fn writes_reach_the_peer() {
     writer.says("EXISTS k", ":0\r\n");
 }
 
-/// Story: what could not travel to the peers is refused where it is written.
+/// A write that is too large to replicate is refused by the node that receives it.
 #[test]
 fn writes_are_bounded() {
     let listener = open(Settings::default());
@@ -160,7 +160,7 @@ fn writes_are_bounded() {
     client.says("EXISTS a b", ":0\r\n");
 }
 
-/// What a key shows is looked at once: while others set and delete it, a GET finds a string or nothing.
+/// `GET` reads a key atomically: during concurrent sets and deletes, it returns either the string or null.
 #[test]
 fn a_get_never_sees_half_of_a_write() {
     const WRITES: usize = 40_000;

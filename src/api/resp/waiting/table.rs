@@ -1,4 +1,10 @@
-//! Who waits for which key, and which attempts and commands may run next. The table does no I/O.
+//! The per-key queues of blocked clients (*waiters*). The table decides which attempts and commands may run next, and
+//! does no I/O.
+//!
+//! An *attempt* executes a waiter's command once, and a *round* is a group of attempts that are sent together. A key is
+//! *fed* if a write may have given its waiters something. A waiter is *due* if it is new or was woken, and so expects
+//! the result of an attempt. A command is *held* while earlier waiters must be served first. The parent module explains
+//! the ordering rules.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -11,10 +17,11 @@ use crate::api::resp::completions::Key;
 use crate::protocol::command::direct::blocking::wrong_destination;
 use crate::protocol::wire::outcome::Outcome;
 
-/// How many waiters of each class a round tries at first. It doubles while all of them are served.
+/// How many waiters of each class a round tries at first. The number doubles for as long as all of them are served.
 const WIDTH_MIN: usize = 8;
 
-/// After so many rounds that left out a due waiter, pushes are held until it has had its attempt.
+/// After this many consecutive rounds have left out a due waiter, pushes are held until that waiter has had its
+/// attempt.
 const PASSED_OVER_MAX: u8 = 4;
 
 /// A key's stored name, which includes its database.
@@ -24,20 +31,20 @@ pub(super) type Name = Arc<[u8]>;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub(super) struct Turn(u64);
 
-/// What a waiter wants from a key. If one finds nothing, neither do the later ones of its class.
+/// How a waiter uses a key. If a consuming waiter finds nothing, later waiters of its class find nothing either.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Class {
     ListHead,
     ListTail,
     Sorted,
     Group(Name),
-    /// `XREAD` takes nothing, and each reader has its own position.
+    /// `XREAD` consumes nothing, and each reader has its own position.
     Reader,
     /// `BLMOVE` will push to this key.
     Destination,
 }
 
-/// A command that is served the same whether waiters get their turn before or after it.
+/// A write that only appends, and so may give the same result whether the waiters are served before or after it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Append {
     ListHead,
@@ -50,11 +57,11 @@ struct Waiter {
     client: Arc<Blocking>,
     keys: Vec<(Name, Class)>,
     outcomes: Sender<Attempted>,
-    /// Whether it expects the outcome of an attempt: it is new, or was woken.
+    /// Whether the waiter expects the result of an attempt, because it is new or was woken.
     is_due: bool,
     is_new: bool,
     is_trying: bool,
-    /// Whether it stops waiting after the attempt that is under way.
+    /// Whether to remove the waiter once its attempt in flight has ended.
     is_leaving: bool,
 }
 
@@ -63,36 +70,36 @@ struct Waiter {
 struct Line {
     classes: BTreeMap<Class, BTreeSet<Turn>>,
     due: BTreeSet<Turn>,
-    /// Unanswered writes that may give the waiters something.
+    /// The number of unanswered writes that may feed the key.
     writes: usize,
-    /// Whether the key may have something for them since the last round began.
+    /// Whether the key has been fed since the last round began.
     is_fed: bool,
-    /// If a round is under way: whether the key was fed before it.
+    /// `Some` while a round is in flight, with whether the key had been fed when it began.
     round: Option<bool>,
     is_pending: bool,
-    /// How many rounds in a row have served everybody that they tried.
+    /// How many consecutive rounds have served every waiter that they tried.
     doublings: u32,
     /// How many rounds in a row have left out a due waiter.
     passed_over: u8,
-    /// Whether the round under way skips waiters, which is only fair while the key is not written.
+    /// Whether the round in flight skips waiters, which is fair only while the key is not written.
     is_skipping: bool,
-    /// The connections whose next command waits, by arrival and id.
+    /// The connections whose next command is held, by arrival number and client id.
     held: BTreeMap<(Turn, u64), Key>,
 }
 
 /// Attempts that are executed together, oldest first.
 #[derive(Debug, Default)]
 pub(super) struct Round {
-    /// Each with whether its waiter was due.
+    /// Each waiter's command, and whether the waiter was due.
     attempts: BTreeMap<Turn, (Arc<Blocking>, bool)>,
     /// The waiters that have not had an attempt before.
     new: BTreeSet<Turn>,
-    /// The waiters whose attempts were left out.
+    /// The waiters whose attempts were dropped because they have disconnected.
     gone: Vec<Turn>,
     keys: BTreeSet<Name>,
-    /// The last waiter that was taken from each class that has more.
+    /// For each class with more waiters than the round takes: the key and the last waiter taken.
     edges: Vec<(Name, Turn)>,
-    /// The keys at which it tries a due waiter without all those before it.
+    /// The keys at which the round tries a due waiter while skipping some earlier waiters.
     skipping: BTreeSet<Name>,
 }
 
@@ -100,7 +107,7 @@ pub(super) struct Round {
 pub(super) struct Table {
     waiters: BTreeMap<Turn, Waiter>,
     lines: foldhash::HashMap<Name, Line>,
-    /// The keys that need a round, in the order in which they came to.
+    /// The keys that need a round, in FIFO order.
     pending: VecDeque<Name>,
     next: Turn,
     /// Connections that should try their command again.
@@ -108,7 +115,8 @@ pub(super) struct Table {
 }
 
 impl Round {
-    /// Takes out the clients that have gone. A first attempt is made in any case, like any command that has arrived.
+    /// Drops the attempts of disconnected clients. A first attempt is always made, like any other command that has been
+    /// received.
     pub(super) fn leave_out_gone(&mut self) {
         let gone = self
             .attempts
@@ -122,6 +130,7 @@ impl Round {
 }
 
 impl Waiter {
+    /// Returns the waiter's `BLMOVE` destinations, or else the keys that it waits on.
     fn keys(&self, is_destination: bool) -> impl Iterator<Item = &Name> {
         let fits =
             move |(_, class): &&(Name, Class)| (*class == Class::Destination) == is_destination;
@@ -130,11 +139,12 @@ impl Waiter {
 }
 
 impl Line {
-    /// The waiters that take from or read the key.
+    /// Returns the waiters that pop from or read the key, by class.
     fn sources(&self) -> impl Iterator<Item = (&Class, &BTreeSet<Turn>)> {
         self.classes.iter().filter(|(class, _)| **class != Class::Destination)
     }
 
+    /// Whether a command on this key must wait for the waiters that came before `arrival`.
     fn holds_back(&self, arrival: Turn, append: Option<Append>) -> bool {
         let commutes = |class: &Class| {
             matches!(
@@ -144,7 +154,7 @@ impl Line {
                     | (Some(Append::Stream), Class::Group(_) | Class::Reader)
             )
         };
-        // Appends queue behind held commands and due waiters, which would otherwise never find the key quiet.
+        // Appends queue behind held commands and due waiters, which a steady stream of appends would otherwise starve.
         let may_pass = self.held.is_empty()
             && !self.is_skipping
             && self.passed_over < PASSED_OVER_MAX
@@ -156,7 +166,7 @@ impl Line {
 }
 
 impl Table {
-    /// The turn of the next waiter.
+    /// Returns the arrival number that the next waiter will get.
     pub(super) fn next_turn(&self) -> Turn {
         self.next
     }
@@ -185,13 +195,13 @@ impl Table {
         turn
     }
 
-    /// A replica says that this waiter's command would succeed.
+    /// Schedules an attempt, because a replica has reported that this waiter's command would succeed.
     pub(super) fn wake(&mut self, turn: Turn) {
         let names = self.make_due(turn);
         self.feed(names);
     }
 
-    /// Removes a waiter, after the attempt that is under way.
+    /// Removes a waiter, or marks it for removal if its attempt is in flight.
     pub(super) fn leave(&mut self, turn: Turn) {
         match self.waiters.get_mut(&turn) {
             Some(waiter) if waiter.is_trying => waiter.is_leaving = true,
@@ -199,7 +209,8 @@ impl Table {
         }
     }
 
-    /// Whether a command on this key has to wait for waiters from before `arrival`. Then `client` is resumed later.
+    /// Holds a command on this key if it has to wait for waiters from before `arrival`. Returns whether it is held, in
+    /// which case `client` is resumed later.
     pub(super) fn hold(
         &mut self,
         name: &[u8],
@@ -211,7 +222,7 @@ impl Table {
         line.map(|line| line.held.insert((arrival, client.id), client)).is_some()
     }
 
-    /// Notes a write that may feed these keys. Returns what to pass to [`Self::end_write`].
+    /// Records a write that may feed these keys. Returns the keys to pass to [`Self::end_write`].
     pub(super) fn begin_write(&mut self, mut names: Vec<Name>) -> Vec<Name> {
         names.retain(|name| self.lines.get(name).is_some_and(|it| it.sources().next().is_some()));
         let names = self.with_destinations(names);
@@ -228,14 +239,14 @@ impl Table {
         self.feed(names);
     }
 
-    /// Begins the rounds that can begin. A key is in one round at a time.
+    /// Starts and returns all rounds that are ready. A key is in at most one round at a time.
     pub(super) fn begin_rounds(&mut self) -> Vec<Round> {
         let (mut rounds, mut postponed) = (Vec::new(), VecDeque::new());
-        // A round that waits for one of its keys keeps the others, so that it cannot be overtaken for ever.
+        // A round that waits for one of its keys reserves the others, so that later rounds cannot starve it.
         let mut reserved = BTreeSet::new();
         while let Some(name) = self.pending.pop_front() {
             let Some(line) = self.lines.get_mut(&name) else { continue };
-            // The end of its round or write makes it pending again.
+            // The key becomes pending again when its current round or write ends.
             if line.round.is_some() || !line.is_fed && (line.due.is_empty() || line.writes > 0) {
                 line.is_pending = false;
                 continue;
@@ -262,7 +273,7 @@ impl Table {
         rounds
     }
 
-    /// Takes the replies to a round's attempts.
+    /// Applies the outcomes of a round's attempts, and resumes the connections held at its keys.
     pub(super) fn end_round(&mut self, round: Round, replies: Vec<Outcome>) {
         round.gone.into_iter().for_each(|turn| self.remove(turn));
         let mut fed = Vec::new();
@@ -283,12 +294,12 @@ impl Table {
         self.feed(fed);
     }
 
-    /// Returns the keys that the attempt may have pushed to.
+    /// Applies the outcome of one attempt. Returns the keys that the attempt may have pushed to.
     fn end_attempt(&mut self, turn: Turn, was_due: bool, mut reply: Outcome) -> Vec<Name> {
         let Some(waiter) = self.waiters.get_mut(&turn) else { return Vec::new() };
         waiter.is_trying = false;
         let blocked = reply.effects.take().and_then(|effects| effects.blocked);
-        // Nobody listens if the client has gone.
+        // The sends below fail only if the client has disconnected.
         match blocked {
             Some(blocked) if was_due => {
                 let timeout = blocked.timeout;
@@ -315,7 +326,8 @@ impl Table {
         Vec::new()
     }
 
-    /// The round for a key: its first waiters and those that are due, and the same for their other keys.
+    /// Plans the round for a key: its first waiters and its due waiters, and transitively the same for those waiters'
+    /// other keys.
     fn plan(&self, first: &Name) -> Round {
         let (mut round, mut open) = (Round::default(), vec![first.clone()]);
         while let Some(name) = open.pop() {
@@ -334,7 +346,8 @@ impl Table {
                     turns.last().filter(|_| all.len() > width).map(|it| (name.clone(), *it)),
                 );
             }
-            // Further back, they could take what those in between should get.
+            // Include due waiters from further back only if the key is not being fed. Otherwise they could take
+            // elements that belong to the waiters before them.
             if !line.is_fed && line.writes == 0 {
                 let mut edges = round.edges.iter().rev().take_while(|(of, _)| *of == name);
                 if edges.any(|(_, edge)| line.due.last() > Some(edge)) {
@@ -352,7 +365,7 @@ impl Table {
         round
     }
 
-    /// Marks a planned round as under way.
+    /// Marks a planned round as in flight.
     fn begin(&mut self, mut round: Round) -> Round {
         for turn in round.attempts.keys() {
             let Some(waiter) = self.waiters.get_mut(turn) else { continue };
@@ -374,7 +387,7 @@ impl Table {
         round
     }
 
-    /// Returns the keys that the waiter waits for.
+    /// Marks a waiter as due, and returns the keys that it waits on.
     fn make_due(&mut self, turn: Turn) -> Vec<Name> {
         let Some(waiter) = self.waiters.get_mut(&turn) else { return Vec::new() };
         waiter.is_due = true;
@@ -393,7 +406,7 @@ impl Table {
         }
     }
 
-    /// Adds the keys to which the first waiters of these would move an element, and so on.
+    /// Extends a list of keys, transitively, by the destinations to which their first waiters would move an element.
     fn with_destinations(&self, mut open: Vec<Name>) -> Vec<Name> {
         let mut all = BTreeSet::new();
         while let Some(name) = open.pop() {
@@ -418,7 +431,7 @@ impl Table {
         }
     }
 
-    /// Queues a line that needs a round, and deletes one that is unused.
+    /// Marks a key as pending if it needs a round, or deletes its queue if that is unused.
     fn review(&mut self, name: &Name) {
         let Some(line) = self.lines.get_mut(name) else { return };
         if line.classes.is_empty() {
