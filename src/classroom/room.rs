@@ -1,4 +1,5 @@
-//! A room: three peers of its own, and the limits that keep it from harming the other rooms.
+//! A *room*: one student group's FaceTwit cluster of three peers, with resource limits that protect the other rooms of
+//! the class.
 
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -17,28 +18,28 @@ use crate::lock::Mutex;
 use crate::server::StartError;
 use crate::system::Deadline;
 
-/// The keys and values of one peer.
+/// The memory limit for the keys and values of one peer.
 const DATA_BYTES_MAX: usize = 4 << 20;
 
-/// One request. The page shrinks a larger picture.
+/// The largest request body. The page shrinks a larger picture.
 const UPLOAD_BYTES_MAX: u64 = 512 << 10;
 
-/// All uploads of a room together, because the log keeps overwritten values too. Comments and controls
-/// are smaller than the second number, and do not count.
+/// The total size of a room's uploads, which needs its own limit because the log keeps overwritten values too.
 const UPLOADS_BYTES_MAX: u64 = 8 << 20;
+/// Bodies up to this size, such as comments and controls, do not count as uploads.
 const FREE_BYTES_MAX: u64 = 1 << 10;
 
 /// How long the body of a refused request is read and discarded.
 const DRAIN_TIME_MAX: Duration = Duration::from_secs(5);
 
-/// Requests and event streams in progress. An open page has about three.
+/// The most concurrent requests and event streams. An open page has about three.
 const REQUESTS_MAX: usize = 24;
 
-/// What a room keeps when it is reset.
+/// A room's identity, which survives a reset.
 #[derive(Clone, Debug)]
 pub(super) struct Label {
     pub(super) number: usize,
-    /// Whoever knows it may enter.
+    /// The access code. Anyone who knows it may enter.
     pub(super) code: String,
     pub(super) name: String,
 }
@@ -50,7 +51,7 @@ pub(super) struct Room {
     requests: Permits,
     uploaded_bytes: AtomicU64,
     idle_max: Duration,
-    /// Each request renews it.
+    /// When the room closes for being idle. Each request renews the deadline.
     closes: Mutex<Deadline>,
 }
 
@@ -84,6 +85,7 @@ impl Room {
             let _ = timeout(DRAIN_TIME_MAX, drain).await;
             return message(StatusCode::PAYLOAD_TOO_LARGE, &why);
         }
+        // Capture the permit, so that a streamed response holds it until the stream ends.
         let hold = move |frame| {
             let _ = &permit;
             frame
@@ -119,12 +121,12 @@ impl Room {
         }
     }
 
-    /// Whether it has had no request for too long. A visible page sends several per second.
+    /// Whether the room has been idle for too long. A visible page sends several requests per second.
     pub(super) fn has_expired(&self) -> bool {
         self.closes.lock().has_passed()
     }
 
-    /// The room as the teacher sees it.
+    /// Returns the room's summary for the teacher's page.
     pub(super) async fn overview(&self) -> Value {
         let mut overview = self.site.app.overview().await;
         overview["idle_seconds"] = json!(self.closes.lock().elapsed().as_secs());

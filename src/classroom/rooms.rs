@@ -1,4 +1,4 @@
-//! The open rooms of a class: opening, finding, resetting and closing them.
+//! Opens, finds, resets and closes the rooms of a class. A *room* is one student group's FaceTwit cluster.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use super::room::{Label, Room};
 use crate::lock::Mutex;
 use crate::task;
 
-/// Without the characters that are read as others. A code of 8 has 40 bits.
+/// The characters of a code, without those that are easily confused. A code of 8 characters has 40 bits.
 const ALPHABET: &[u8; 32] = b"23456789ABCDEFGHJKLMNPQRSTUVWXYZ";
 const CODE_LENGTH: usize = 8;
 
@@ -58,7 +58,7 @@ impl Rooms {
         Ok(code)
     }
 
-    /// Gives a room new peers. Its pages reconnect by themselves.
+    /// Replaces a room's cluster with a new one. Open pages reconnect automatically.
     pub(super) async fn reset(&self, code: &str) -> Result<(), RoomError> {
         let _starting = self.starting.lock().await;
         let label = self.find(code).ok_or(RoomError::Closed)?.label.clone();
@@ -75,7 +75,7 @@ impl Rooms {
         join_all(closing.iter().map(|room| room.close())).await;
     }
 
-    /// An expired room is not found, even before it is closed.
+    /// Finds a room by its code. An expired room is not returned, even if it has not been closed yet.
     pub(super) fn find(&self, code: &str) -> Option<Arc<Room>> {
         self.open.lock().iter().find(|room| room.label.code == code && !room.has_expired()).cloned()
     }
@@ -85,7 +85,7 @@ impl Rooms {
     }
 }
 
-/// A code that is easy to read out and hard to guess.
+/// Generates a code that is easy to read out and hard to guess.
 pub(super) fn random_code(length: usize) -> Result<String, getrandom::Error> {
     let mut bytes = vec![0; length];
     getrandom::fill(&mut bytes)?;

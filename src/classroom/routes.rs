@@ -39,14 +39,14 @@ const ASSETS: &[(&str, &[u8])] = &[
     ("teacher.js", include_bytes!("assets/teacher.js")),
 ];
 
-/// 80 bits.
+/// The length of the teacher's token, which gives 80 bits.
 const TOKEN_LENGTH: usize = 16;
 
-/// The longest name of a room as it is sent, and how long that may take.
+/// The size and time limits for receiving a new room's name.
 const NAME_BYTES_MAX: usize = 2 << 10;
 const NAME_TIME_MAX: Duration = Duration::from_secs(10);
 
-/// How often idle rooms are looked for.
+/// How often idle rooms are closed.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The rooms of one class, and the teacher's token.
@@ -59,7 +59,7 @@ pub(crate) struct Class {
 }
 
 impl Class {
-    /// A class without rooms, and its token.
+    /// Creates a class without rooms, and returns it with the teacher's token.
     pub(crate) fn new(
         limits: Limits,
         url: String,
@@ -95,7 +95,7 @@ impl Class {
                 _ if rest == [""] => redirect("/?closed"),
                 _ => message(StatusCode::NOT_FOUND, "This room is closed. Reload the page."),
             },
-            // As tasks, because a request is dropped when its client disconnects.
+            // Changes to rooms run as spawned tasks, because a request's future is dropped when its client disconnects.
             (Method::POST, ["rooms"]) => task::spawn(self.open(request.into_body())).await,
             (_, ["teacher", _, ..]) if !self.is_teacher(&request) => message(
                 StatusCode::FORBIDDEN,

@@ -1,6 +1,7 @@
-//! One cluster's FaceTwit page, with its dashboard under `cluster/`.
+//! Serves one cluster's FaceTwit page, with its dashboard under `cluster/`.
 //!
-//! Both share an origin, so the page can embed the timeline, and its link works from any device.
+//! Both share a web origin, so the page can embed the dashboard's timeline, and its link to the dashboard works from
+//! any device.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -43,7 +44,7 @@ impl Site {
         .await;
     }
 
-    /// `room` describes the room to the page, if this is one.
+    /// Starts the site. In a class, `room` is the JSON that describes the room to the page; otherwise it is null.
     pub(super) async fn new(cluster: Cluster, room: Value) -> Self {
         let dashboard = MountedDashboard::new(cluster.clone());
         Self {
