@@ -1,24 +1,25 @@
-//! The addresses by which other machines reach a listener of this one.
+//! Finds the addresses at which other machines can reach a local listener.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 
 use crate::net::discovery::{interfaces, lan_indexes};
 use crate::server::host::addresses::is_link_local;
 
-/// The most likely address, for a URL.
+/// Returns the address that is most likely to be reachable, for use in a URL.
 pub(super) fn reachable(listen: SocketAddr) -> String {
     all(listen).swap_remove(0)
 }
 
-/// Every LAN address, as a value of `--peer`. The default route may lead to a NAT or a VPN that no peer can enter.
+/// Returns all LAN addresses as a value of `--peer`. The default route's address is not enough, because it may belong
+/// to a NAT or VPN that no peer can reach.
 pub(super) fn as_peers(listen: SocketAddr) -> String {
     all(listen).join(",")
 }
 
-/// At least one address. Without a network, others are on this machine.
+/// Returns at least one address. Without a network that is the loopback address, since any peer must then be local.
 fn all(listen: SocketAddr) -> Vec<String> {
     let mut ips = if listen.ip().is_unspecified() { lan_ips() } else { vec![listen.ip()] };
-    // A node dials IPv6 only if it was told to listen on it.
+    // Prefer IPv4, because a node dials IPv6 only if it listens on IPv6 itself.
     if listen.is_ipv4() || ips.iter().any(IpAddr::is_ipv4) {
         ips.retain(IpAddr::is_ipv4);
     }
@@ -28,7 +29,7 @@ fn all(listen: SocketAddr) -> Vec<String> {
     ips.into_iter().map(|ip| SocketAddr::new(ip, listen.port()).to_string()).collect()
 }
 
-/// The default route's address, and then the others that need no zone.
+/// Returns the default route's address, followed by the other LAN addresses that need no IPv6 zone.
 fn lan_ips() -> Vec<IpAddr> {
     let (cards, first) = (interfaces().unwrap_or_default(), default_route_ip());
     let lans = lan_indexes(&cards);
@@ -37,7 +38,8 @@ fn lan_ips() -> Vec<IpAddr> {
     first.into_iter().chain(others).collect()
 }
 
-/// Connecting a UDP socket sends nothing; it only looks up the route. The target is a documentation address (RFC 5737).
+/// Returns the local address of the default route. Connecting a UDP socket sends nothing; it only looks up the route.
+/// The target is a documentation address (RFC 5737).
 fn default_route_ip() -> Option<IpAddr> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
     socket.connect((Ipv4Addr::new(192, 0, 2, 1), 9)).ok()?;

@@ -1,4 +1,4 @@
-//! `quorumor backup`: copies all that a running peer holds into a file.
+//! `quorumor backup`: copies a running node's data into a file.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -52,7 +52,7 @@ pub struct BackupArgs {
     address: Option<HttpAddress>,
 }
 
-/// What was backed up.
+/// The output of `--json`.
 #[derive(Serialize)]
 struct Summary {
     file: String,
@@ -60,7 +60,7 @@ struct Summary {
     bytes: u64,
 }
 
-/// Why there is no backup.
+/// Why a backup failed.
 #[derive(Debug, thiserror::Error)]
 enum Failed {
     #[error(transparent)]
@@ -78,13 +78,13 @@ enum Failed {
     Sync { path: PathBuf, source: io::Error },
 }
 
-/// Where it goes: a file under a temporary name, or standard output.
+/// The backup's destination: a file that is written under a temporary name, or standard output.
 enum Target {
     File { file: File, temporary: PathBuf, path: PathBuf },
     Stdout,
 }
 
-/// A bar that shows bytes, on a terminal only.
+/// Creates a progress bar that counts bytes. It is drawn only on a terminal.
 pub(super) fn bytes_bar(total: Option<u64>) -> ProgressBar {
     let template = match total {
         Some(_) => "{prefix}{bytes} of {total_bytes} · {bytes_per_sec}",
@@ -99,7 +99,7 @@ pub(super) fn warn(warning: Option<String>) {
     warning.iter().for_each(|warning| eprintln!("warning: {}", printable(warning)));
 }
 
-/// Fetches the backup.
+/// Runs `quorumor backup`.
 pub async fn run(mut args: BackupArgs) -> Exit {
     if args.address.is_none() && args.file.to_string_lossy().parse::<std::net::SocketAddr>().is_ok()
     {
@@ -134,7 +134,8 @@ pub async fn run(mut args: BackupArgs) -> Exit {
     print(&text)
 }
 
-/// The keys of a newer node may not be countable, but its backup is good.
+/// Downloads, verifies and stores the backup. The key count is `None` if this release cannot decode a newer node's
+/// records; the backup is still valid.
 async fn fetch(args: &BackupArgs) -> Result<(BackupSummary, Option<KeyCount>), Failed> {
     let route = if args.local { "/backup?local" } else { "/backup" };
     let (_connection, mut body) = begin(&args.peer.http, Method::GET, route).await?;
@@ -171,7 +172,7 @@ impl Target {
         let mut temporary = path.as_os_str().to_owned();
         temporary.push(format!(".{}.part", std::process::id()));
         let temporary = PathBuf::from(temporary);
-        // Everything that anybody keeps in the store is in it.
+        // Restrict access, because the file holds all of the store's data.
         let file = system::create_secret(&temporary)
             .map_err(|source| Failed::Write { path: temporary.clone(), source })?;
         Ok(Self::File { file, temporary, path: path.to_owned() })
@@ -191,7 +192,7 @@ impl Target {
                 let renamed =
                     system::sync_all(file).and_then(|()| system::rename(&*temporary, &*path));
                 if renamed.is_ok() {
-                    // Windows stores a rename with the file, and Unix with its directory.
+                    // Sync both: Windows persists a rename with the file, and Unix with its directory.
                     system::sync_all(file)
                         .and_then(|()| system::sync_parent(path))
                         .map_err(|source| Failed::Sync { path: path.clone(), source })?;
@@ -207,7 +208,7 @@ impl Target {
 impl Drop for Target {
     fn drop(&mut self) {
         if let Self::File { temporary, .. } = self {
-            // It has its name by now, unless something went wrong.
+            // Clean up after a failure. After success, the temporary file has already been renamed.
             let _ = fs::remove_file(temporary);
         }
     }

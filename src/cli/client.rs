@@ -1,4 +1,4 @@
-//! Asking a running peer over its HTTP listener, for the commands that do.
+//! The HTTP client with which CLI commands talk to a running node, and its address and password flags.
 
 use std::fmt;
 use std::io;
@@ -31,27 +31,27 @@ use crate::system::advice::quoted;
 use crate::task;
 use crate::text;
 
-/// The node that is asked unless the command line or [`ADDRESS_VARIABLE`] names another.
+/// The node's address, unless the command line or [`ADDRESS_VARIABLE`] gives another.
 const DEFAULT_ADDRESS: &str = "127.0.0.1";
 
 const ADDRESS_VARIABLE: &str = "QUORUMOR_HTTP";
 
-/// What to do if no node answers on another machine.
+/// The advice to print if no node answers on another machine.
 pub(super) const REMOTE_CURE: &str = "By default a node answers only on its own machine: run this there, or start it with --http 0.0.0.0";
 
-/// How long an answer may take beyond what it was asked to wait.
+/// The timeout for a response, on top of any time that the request asks the node to wait.
 const PATIENCE: Duration = Duration::from_secs(5);
 
 /// How often a command tries to reach a node that is starting.
 const START_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The most bytes of an answer: a status of a thousand peers has a tenth of it.
+/// The largest response body. The status of 1,000 peers takes a tenth of this.
 const ANSWER_BYTES_MAX: usize = 4 << 20;
 
-/// How much of a password file counts; clients of 0.1.0 know only this prefix.
+/// How many leading bytes of a password file are used. Clients of 0.1.0 send only this prefix.
 const PASSWORD_BYTES_MAX: usize = 4096;
 
-/// What a request carries.
+/// A request body.
 pub(super) type Body = UnsyncBoxBody<Bytes, io::Error>;
 
 /// The flags that say which peer is asked.
@@ -96,7 +96,7 @@ impl Endpoint {
         Self { address, instance: InstanceFlag::default(), credentials: Credentials::default() }
     }
 
-    /// The same node, for the routes that need no password.
+    /// Returns the endpoint without credentials, for the routes that need no password.
     pub(super) fn without_password(&self) -> Self {
         Self { credentials: Credentials::default(), ..self.clone() }
     }
@@ -105,7 +105,7 @@ impl Endpoint {
         self.address.port.unwrap_or(self.instance.get().port(HTTP_PORT, HTTP_PORT))
     }
 
-    /// What to do if nothing listens at the address, which the command takes as `flag`.
+    /// Returns the advice to print if nothing listens at the address. `flag` is the command's flag for that address.
     pub(super) fn cure(&self, flag: &str) -> String {
         let host = &self.address.host;
         if host != "localhost" && !host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback()) {
@@ -138,7 +138,7 @@ impl Endpoint {
         flags
     }
 
-    /// Prints the node's answer as JSON or as `text` words it, or reports why there is none.
+    /// Prints the node's response as JSON or formatted by `text`, or reports the error.
     pub(super) fn show(
         &self,
         answer: Result<Value, FetchError>,
@@ -212,13 +212,13 @@ pub(super) fn read_password(path: &Path) -> Result<PasswordFile, PasswordError> 
 
 /// The two forms of a password that a node accepts.
 pub(super) struct PasswordFile {
-    /// As a user types it.
+    /// The decoded text, as a user would type it.
     pub(super) decoded: Vec<u8>,
-    /// As stored, with any byte order mark. Clients set up for 0.1.0 send this.
+    /// The bytes as stored, with any byte order mark. Clients set up for 0.1.0 send this form.
     pub(super) raw: Vec<u8>,
 }
 
-/// Where a peer's HTTP listener is: a host or address, with or without a port.
+/// The address of a node's HTTP listener: a host name or IP address, with an optional port.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HttpAddress {
     host: String,
@@ -248,7 +248,7 @@ impl fmt::Display for HttpAddress {
     }
 }
 
-/// Why there is no answer.
+/// Why a request to a node failed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum FetchError {
     #[error("no node is listening. {0}")]
@@ -276,7 +276,7 @@ pub(super) enum FetchError {
 }
 
 impl FetchError {
-    /// Says it, and how the command ends.
+    /// Prints the error and returns its exit code.
     pub(super) fn report(&self, address: &Endpoint) -> Exit {
         match self {
             Self::Password(error) => self.exit().because(error),
@@ -307,7 +307,7 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    /// Connects.
+    /// Connects, with a timeout.
     pub(super) async fn open(to: &Endpoint) -> Result<Self, FetchError> {
         timeout(PATIENCE, Self::connect(to)).await.unwrap_or(Err(FetchError::Silent))
     }
@@ -324,7 +324,7 @@ impl Connection {
                 io::ErrorKind::ConnectionRefused => FetchError::NoNode(to.cure("--http")),
                 _ => error.into(),
             })?;
-        // The node is asked by its address, whatever name led to it: it takes no other.
+        // The `Host` header must be the IP address, because the node rejects host names.
         let address = stream.peer_addr()?;
         let (sender, driver) =
             hyper::client::conn::http1::handshake(FuturesIo::new(stream)).await?;
@@ -332,7 +332,7 @@ impl Connection {
         Ok(Self { sender, address, password, driver })
     }
 
-    /// Sends a request and answers the head of what comes back.
+    /// Sends a request, and returns once the head of the response has arrived.
     pub(super) async fn send(
         &mut self,
         method: Method,
@@ -385,7 +385,7 @@ impl Drop for Connection {
     }
 }
 
-/// A response's body, whole.
+/// Reads a response's whole body.
 pub(super) async fn whole(response: Response<Incoming>) -> Result<Bytes, FetchError> {
     whole_up_to(response, ANSWER_BYTES_MAX).await
 }
@@ -395,7 +395,7 @@ async fn whole_up_to(response: Response<Incoming>, bytes_max: usize) -> Result<B
     Ok(body.collect().await.map_err(FetchError::Body)?.to_bytes())
 }
 
-/// The text of a refusal.
+/// Converts an error response into a `FetchError` with its text.
 async fn refusal(response: Response<Incoming>) -> FetchError {
     let status = response.status();
     match whole(response).await {
@@ -404,8 +404,8 @@ async fn refusal(response: Response<Incoming>) -> FetchError {
     }
 }
 
-/// Asks for what comes piece by piece, however long that takes from its beginning on. It comes as long as the
-/// connection is there.
+/// Starts a streamed download. Only the response's head has a timeout. Keep the returned connection alive while reading
+/// the body.
 pub(super) async fn begin(
     address: &Endpoint,
     method: Method,
@@ -416,7 +416,7 @@ pub(super) async fn begin(
     Ok((connection, response.into_body()))
 }
 
-/// Sends one request, and returns a successful response with the connection that brings it.
+/// Sends one request. On status 200, returns the response together with the connection that streams its body.
 async fn ask(
     address: &Endpoint,
     method: Method,
@@ -431,7 +431,7 @@ async fn ask(
     }
 }
 
-/// Posts a body and returns that of the response, which the node may take `within` to produce.
+/// Posts a body and returns the response body, which the node may take `within` to produce.
 pub(super) async fn post(
     address: &Endpoint,
     path: &str,
@@ -441,7 +441,7 @@ pub(super) async fn post(
     post_up_to(address, path, body, within, ANSWER_BYTES_MAX).await
 }
 
-/// The same for a response of up to `bytes_max`.
+/// Like `post`, for a response of up to `bytes_max`.
 pub(super) async fn post_up_to(
     address: &Endpoint,
     path: &str,
@@ -457,7 +457,7 @@ pub(super) async fn post_up_to(
     timeout(within + PATIENCE, asked).await.unwrap_or(Err(FetchError::Silent))
 }
 
-/// Asks for JSON, and waits for the answer as long as the peer was asked to wait and a little more.
+/// Requests JSON. The timeout is `within`, the time that the node was asked to wait, plus a margin.
 pub(super) async fn fetch(
     address: &Endpoint,
     method: Method,

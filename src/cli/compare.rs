@@ -1,10 +1,10 @@
-//! `quorumor compare`: its arguments, and what they mean.
+//! `quorumor compare`: its arguments, their validation, and the writing of reports.
 //!
-//! Every axis takes a list, and all combinations are run. `--quick` only changes what is assumed
-//! where nothing is said, so it goes with every other flag.
+//! Every *axis* (a varied parameter, such as `--nodes`) takes a list, and all combinations are run. `--quick` changes
+//! only the defaults, so it combines with every other flag.
 //!
-//! Tables go to standard output; if JSON or CSV goes there (`-`), the table goes to standard error.
-//! Progress is shown on standard error and only on a terminal.
+//! Tables go to standard output; if JSON or CSV goes there (`-`), the table goes to standard error. Progress is shown
+//! on standard error and only on a terminal.
 
 pub(super) mod attach;
 mod challenge;
@@ -50,7 +50,7 @@ pub const NODES_REAL_MAX: usize = 100;
 /// The most simulated nodes, if their memory fits the machine.
 pub const NODES_SIMULATED_MAX: usize = experiment::NODES_MAX;
 
-/// The most writes of one run: each is remembered at each node in about 50 bytes.
+/// The most writes in one run. Recording a write takes about 50 bytes per node.
 pub const WRITES_MAX: usize = 10_000_000;
 
 /// The longest value, in bytes: larger ones measure the link, not the protocol.
@@ -59,10 +59,10 @@ pub const VALUE_BYTES_MAX: usize = 1 << 20;
 /// The most runs of one configuration.
 pub const RUNS_MAX: usize = 1_000;
 
-/// The most writes a second: beyond it nothing here keeps up, and the report would say just that.
+/// The highest rate in writes per second. No cluster here sustains more, so a higher rate would only measure overload.
 pub const RATE_MAX: f64 = 1_000_000.0;
 
-/// How wide a terminal is taken to be that does not say so.
+/// The terminal width to assume if it is unknown.
 pub(super) const COLUMNS_USUAL: usize = 80;
 
 const UNOPTIMISED: &str =
@@ -172,7 +172,7 @@ pub struct CompareArgs {
     pub baseline: Option<PathBuf>,
 }
 
-/// Says what is wrong with arguments that are well formed one by one.
+/// Why arguments that parse individually are still invalid.
 #[derive(Debug, thiserror::Error)]
 pub enum CompareArgsError {
     /// A number out of its bounds.
@@ -180,12 +180,12 @@ pub enum CompareArgsError {
     Bounds {
         /// The flag.
         flag: &'static str,
-        /// What was given.
+        /// The value that was given.
         given: String,
-        /// What could be.
+        /// The allowed range.
         expected: String,
     },
-    /// An axis with nothing on it, or something twice.
+    /// A list is empty or has a duplicate.
     #[error("{flag} names {what}")]
     List {
         /// The flag.
@@ -196,13 +196,13 @@ pub enum CompareArgsError {
     /// Two flags that exclude each other.
     #[error("{0}")]
     Together(&'static str),
-    /// A profile that cannot be read, does not exist or makes no sense.
+    /// A network profile is unreadable, missing or invalid.
     #[error("{}", with_sources(.0))]
     Profile(#[from] NetError),
 }
 
 impl CompareArgs {
-    /// The comparison that these arguments ask for.
+    /// Builds and validates the comparison's configuration.
     ///
     /// # Errors
     /// When numbers are out of bounds or flags contradict each other: the caller's mistake.
@@ -273,19 +273,19 @@ impl CompareArgs {
     }
 }
 
-/// The links that are compared where none are named.
+/// The default network profiles.
 const PROFILES_ASSUMED: [&str; 2] = ["loopback", "lan"];
 
-/// What is assumed where nothing is said.
+/// The default load of a run.
 struct Assumed {
     writes: usize,
     rate: f64,
 }
 
-/// Eight configurations of three runs of 2.5 s and their set-up: a minute and a half.
+/// With these defaults, 8 configurations of 3 runs of 2.5 s take about 90 s, including set-up.
 const ASSUMED: Assumed = Assumed { writes: 500, rate: 200.0 };
 
-/// Four configurations of three runs of 1 s and their set-up: twenty seconds.
+/// With `--quick`, 4 configurations of 3 runs of 1 s take about 20 s, including set-up.
 const QUICK: Assumed = Assumed { writes: 300, rate: 300.0 };
 
 fn check_numbers(config: &CompareConfig) -> Result<(), CompareArgsError> {
@@ -312,13 +312,13 @@ fn check_numbers(config: &CompareConfig) -> Result<(), CompareArgsError> {
     Ok(())
 }
 
-/// One write in 1,000 seconds; slower is not a load.
+/// The lowest rate: one write in 1,000 seconds. Anything slower is not a meaningful load.
 const RATE_MIN: f64 = 0.001;
 
-/// Timers overshoot by a tenth of this.
+/// The shortest gossip interval. Timers already overshoot by a tenth of it.
 const INTERVAL_MIN: Duration = Duration::from_millis(1);
 
-/// An hour: nobody waits longer at a terminal.
+/// The longest interval or deadline: an hour, which is enough for an interactive command.
 const DURATION_MAX: Duration = Duration::from_secs(3_600);
 
 fn bounds(
@@ -338,7 +338,7 @@ fn out_of_bounds(flag: &'static str, given: impl ToString, expected: &str) -> Co
     CompareArgsError::Bounds { flag, given: given.to_string(), expected: expected.to_owned() }
 }
 
-/// Whether a list has something on it and nothing twice, which would count it as more runs.
+/// Checks that a list is not empty and has no duplicates, which would be counted as extra runs.
 fn distinct<T: PartialEq + std::fmt::Display>(
     flag: &'static str,
     list: &[T],
@@ -352,7 +352,7 @@ fn distinct<T: PartialEq + std::fmt::Display>(
     }
 }
 
-/// Makes the comparison and reports it.
+/// Runs the comparison and prints its report.
 pub async fn run(args: CompareArgs) -> Exit {
     match distinct("--consistency", &args.consistency) {
         Ok(()) => run_with(args.into()).await,
@@ -360,7 +360,7 @@ pub async fn run(args: CompareArgs) -> Exit {
     }
 }
 
-/// Like [`run`], with all flags.
+/// Like [`run`], but includes the flags that the released `CompareArgs` lacks.
 pub(super) async fn run_with(typed: Options) -> Exit {
     typed
         .lists
@@ -399,7 +399,7 @@ fn check_outputs(options: &Options) -> Result<(), String> {
     let shared = options.more.html.as_ref().filter(|html| others().any(|it| same_file(it, html)));
     let tables = || export.iter().flat_map(|it| Export::TABLES.map(|name| it.join(name)));
     let exported = options.outputs().find(|path| tables().any(|it| same_file(&it, path)));
-    // It is absent if it could not be created.
+    // Ignore errors, because a file may not have been created.
     created.into_iter().for_each(|path| drop(std::fs::remove_file(path)));
     if let Some(path) = exported {
         return Err(format!("--export also writes {}: choose another file", path.display()));
@@ -419,13 +419,13 @@ pub(super) fn same_file(one: &Path, other: &Path) -> bool {
     one == other || one.canonicalize().is_ok_and(|one| Some(one) == other.canonicalize().ok())
 }
 
-/// How wide a terminal is; none if it is none.
+/// Returns the terminal's width, or `None` if `output` is not a terminal.
 pub(super) fn columns(output: impl IsTerminal) -> Option<usize> {
     let size = || terminal_size::terminal_size().map(|(width, _)| usize::from(width.0));
     output.is_terminal().then(|| size().unwrap_or(COLUMNS_USUAL))
 }
 
-/// Writes the text for the terminal's width, and what else was asked for.
+/// Prints the text report at the terminal's width, and writes the requested JSON, CSV and HTML.
 fn write_outputs(
     options: &Options,
     text: &dyn Fn(Option<usize>) -> String,
@@ -486,13 +486,13 @@ mod tests {
         Compare::try_parse_from(words).unwrap().args
     }
 
-    /// The definitions contradict neither each other nor clap's rules.
+    /// The argument definitions pass clap's consistency checks.
     #[test]
     fn the_arguments_are_well_defined() {
         Compare::command().debug_assert();
     }
 
-    /// The command that a report prints asks for the same comparison again, for any flags.
+    /// The command that a report prints reproduces the same configuration, for any flags.
     #[test]
     fn the_printed_command_repeats_the_comparison() {
         for words in [
@@ -513,7 +513,7 @@ mod tests {
         }
     }
 
-    /// `--quick` changes what is assumed, not what is said.
+    /// `--quick` does not override explicit flags.
     #[test]
     fn quick_changes_defaults_only() {
         let config = parse("--quick --writes 7").config().unwrap();
@@ -521,7 +521,7 @@ mod tests {
         assert_eq!(config.links[0].nodes, NODES_QUICK);
     }
 
-    /// Conditions may be listed and repeated.
+    /// `--fail-if` accepts lists and may be repeated.
     #[test]
     fn conditions_add_up() {
         let args = parse("--fail-if p99>500ms,lost>0 --fail-if ack.p50>2ms");
@@ -547,7 +547,7 @@ mod tests {
         assert!(error("--profiles moon.toml").starts_with("cannot read the profile moon.toml"));
     }
 
-    /// What clap refuses, it refuses in our words.
+    /// Parse errors list the accepted values.
     #[test]
     fn unknown_words_are_refused_with_advice() {
         let refused = |words: &[&str]| {

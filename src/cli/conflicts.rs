@@ -18,7 +18,7 @@ use crate::text::{counted, printable, quoted_start};
 /// How much of a key, field or value is shown without `--json`.
 const SHOWN_BYTES_MAX: usize = 100;
 
-/// The whole values of many members on a slow link take this long, and this much room.
+/// The time and size limits of the response: enough for the complete values of many members over a slow link.
 const TIME_MAX: Duration = Duration::from_secs(600);
 const ANSWER_BYTES_MAX: usize = 1 << 30;
 
@@ -48,7 +48,7 @@ pub(super) struct ConflictsArgs {
     peer: HttpArgs,
 }
 
-/// The node's answer. That to `--clear` has only the last field.
+/// The node's response. The response to `--clear` has only `unanswered`.
 #[derive(Deserialize)]
 struct Answer {
     #[serde(default)]
@@ -122,7 +122,7 @@ async fn ask(args: &ConflictsArgs) -> Result<(bytes::Bytes, Answer), FetchError>
     Ok((json, answer))
 }
 
-/// The newest conflict comes last, above the prompt.
+/// Formats the conflicts with the newest last, so that it appears right above the prompt.
 fn text(conflicts: Vec<Conflict>, dropped: u64) -> String {
     let (mut text, count) = (String::new(), conflicts.len());
     for Conflict { database, key, winner, loser, ago_ms } in conflicts.into_iter().rev() {
@@ -160,11 +160,11 @@ fn text(conflicts: Vec<Conflict>, dropped: u64) -> String {
 }
 
 impl Side {
-    /// The write as a Redis command, without its key.
+    /// Formats the write as a Redis command, without its key.
     fn command(&self) -> String {
         let deadline = |value: &Exact| {
             let Exact::Text(milliseconds) = value else { return None };
-            // The formatter ends with the year 9999.
+            // `humantime` cannot format a time after the year 9999.
             let milliseconds = milliseconds.parse().ok().filter(|it| *it < 250_000_000_000_000)?;
             Some(humantime::format_rfc3339_seconds(
                 UNIX_EPOCH + Duration::from_millis(milliseconds),

@@ -1,16 +1,16 @@
-//! The ports, directory and name that a node has without flags.
+//! A node's default ports, data directory and name.
 
 use std::net::{Ipv4Addr, SocketAddr};
 
 use crate::system::advice::quoted;
 
-/// The port of HTTP unless told otherwise.
+/// The default HTTP port.
 pub(super) const HTTP_PORT: u16 = 7402;
 
-/// The port of the Redis protocol unless told otherwise.
+/// The default Redis port.
 pub(super) const RESP_PORT: u16 = 7401;
 
-/// The data directory unless told otherwise.
+/// The default data directory.
 pub(super) const DATA_DIRECTORY: &str = "quorumor-data";
 
 pub(super) fn machine_name() -> String {
@@ -20,7 +20,8 @@ pub(super) fn machine_name() -> String {
     if name.is_empty() { "node".to_owned() } else { name.to_owned() }
 }
 
-/// What a command on this machine must add to reach the node whose HTTP listener is at `address`.
+/// Returns the `--http` flag with which a local command reaches the HTTP listener at `address`; empty for the default
+/// address.
 pub(super) fn http_flag(address: SocketAddr) -> String {
     match address.ip().is_unspecified() || address.ip() == Ipv4Addr::LOCALHOST {
         true if address.port() == HTTP_PORT => String::new(),

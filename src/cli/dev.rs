@@ -1,4 +1,4 @@
-//! `quorumor dev`: a cluster to try things with.
+//! `quorumor dev`: runs an in-memory cluster in one process, for experiments.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -27,16 +27,16 @@ use crate::server::requests::policy::ConditionalWrites;
 use crate::server::{Cluster, Layout, LocalOptions, Node};
 use crate::task;
 
-/// The Redis port of the first peer; the next ones are ten higher each.
+/// The Redis port of the first peer. Each further peer's port is 10 higher.
 const RESP_PORT: u16 = 7401;
 
-/// How far the ports of two peers are apart.
+/// The distance between the ports of consecutive peers.
 const PORT_STEP: u16 = 10;
 
 /// The most peers: as many as the dashboard is laid out for.
 const NODES_MAX: u16 = 50;
 
-/// How often the start looks whether the shards are open, and after how long it says that it waits.
+/// How often start-up checks whether the shards are open, and after how long it prints that it is waiting.
 const FORMING_POLL_INTERVAL: Duration = Duration::from_millis(20);
 const FORMING_NOTICE_TIME: Duration = Duration::from_secs(3);
 
@@ -161,7 +161,7 @@ impl Peer {
     }
 }
 
-/// What ends a wait of [`run`].
+/// An event that wakes the loop in [`run`].
 enum Wake {
     Shutdown,
     /// The peer at this index has left the cluster.
@@ -170,7 +170,7 @@ enum Wake {
     Toggled,
 }
 
-/// Runs the peers until told to end.
+/// Runs the cluster until a shutdown signal, or until all peers have left.
 pub async fn run(args: DevArgs) -> Exit {
     let shutdown = match Shutdown::listen() {
         Ok(shutdown) => shutdown,
@@ -186,7 +186,7 @@ pub async fn run(args: DevArgs) -> Exit {
     });
     let announce = async {
         shards_open(&cluster).await;
-        // A node does not end because nobody reads its banner.
+        // Keep running even if the banner cannot be printed.
         let redis_cli =
             tls::redis_cli(args.tls_cert_file.as_deref(), args.tls_ca_cert_file.as_deref());
         print(&banner(&peers, redis_cli, args.http.is_some()));
@@ -213,7 +213,7 @@ pub async fn run(args: DevArgs) -> Exit {
             Wake::Toggled => {}
         }
     }
-    // Concurrently, since each peer waits up to a second for those behind a cut or slow link.
+    // Close the peers concurrently, because each waits up to a second for peers behind a cut or slow link.
     let closing: Vec<_> = peers.into_iter().map(|peer| task::spawn(peer.close())).collect();
     for peer in closing {
         peer.await;
@@ -233,7 +233,7 @@ async fn shards_open(cluster: &Cluster) {
     }
 }
 
-/// Waits until one of the peers was told to leave, and has left.
+/// Waits until a peer has left the cluster, and returns its index.
 async fn one_left(peers: &[Peer]) -> usize {
     let mut leaving: Vec<_> = peers.iter().map(|peer| Box::pin(peer.node.left())).collect();
     let has_left = |context: &mut Context<'_>| {
@@ -369,7 +369,7 @@ fn banner(peers: &[Peer], redis_cli: &str, has_address: bool) -> String {
     lines.join("\n") + "\n"
 }
 
-/// What to try in a partitioned cluster of `nodes` peers, one of which listens at `http`.
+/// Returns the banner's suggestions for a partitioned cluster of `nodes` peers, one of which listens at `http`.
 fn shard_hints(layout: Layout, nodes: usize, http: SocketAddr) -> String {
     let (shards, replicas, shard) = (layout.shards(), layout.replicas(), layout.shard_of(b"note"));
     let mut hints = format!(

@@ -1,4 +1,4 @@
-//! How a command ends: its exit code, and the one line that says why.
+//! The exit codes of all commands, and helpers that print their output and errors.
 
 use std::fmt;
 use std::io;
@@ -7,35 +7,35 @@ use std::process::ExitCode;
 use super::usage::without_passwords;
 use crate::text::printable;
 
-/// Parse errors quote the offending line, which can be as long as the file.
+/// The longest error line. Parse errors quote the offending line, which can be as long as the file.
 const LINE_CHARS_MAX: usize = 2000;
 
 /// The exit codes, the same for every command.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub enum Exit {
-    /// Done.
+    /// Success.
     Ok = 0,
-    /// It did not work.
+    /// A failure that no other code describes.
     Failed = 1,
-    /// The command line or a file it names makes no sense.
+    /// The command line, or a file that it names, is invalid.
     Usage = 2,
-    /// Nobody answers.
+    /// The node or server cannot be reached.
     Unreachable = 3,
-    /// There is no such thing.
+    /// The requested key, member or other item does not exist.
     NotFound = 4,
     /// Not converged in time, or a threshold was crossed.
     NotConverged = 5,
-    /// Not in this mode, or there is no primary.
+    /// The operation is not possible in the current consistency mode, or there is no primary.
     WrongMode = 6,
-    /// Refused: by the other side, or because it would not be safe.
+    /// The server refused the operation, or it would not be safe.
     Refused = 7,
-    /// Too few samples for a verdict.
+    /// A comparison has too few samples to pass or fail.
     TooFewSamples = 8,
 }
 
 impl Exit {
-    /// Says why on standard error, and is this code.
+    /// Prints the reason to standard error and returns this code.
     pub fn because(self, why: impl fmt::Display) -> Self {
         self.explain(&why)
     }
@@ -49,18 +49,17 @@ impl Exit {
 
 /// Writes a command's data to standard output.
 ///
-/// A reader that has gone away (`| head`) has had what it wanted; anything else is a failure, and
-/// said.
+/// A closed pipe, as with `| head`, counts as success. Any other error is printed and is a failure.
 pub fn print(text: &str) -> Exit {
     printed(super::terminal::STDOUT.print(text))
 }
 
-/// What `--json` prints.
+/// Formats a value as the output of `--json`.
 pub(super) fn json_text(value: &impl serde::Serialize) -> String {
     serde_json::to_string_pretty(value).expect("strings and numbers") + "\n"
 }
 
-/// How a command ends that has written its data to standard output by itself; see [`print()`].
+/// Converts the result of a write to standard output into an exit code, by the rules of [`print()`].
 pub fn printed(written: io::Result<()>) -> Exit {
     match written {
         Ok(()) => Exit::Ok,
@@ -69,7 +68,7 @@ pub fn printed(written: io::Result<()>) -> Exit {
     }
 }
 
-/// An error and what caused it, in one line.
+/// Formats an error and its chain of causes on one line.
 pub fn with_sources(error: &dyn std::error::Error) -> String {
     match error.source() {
         Some(source) if !error.to_string().ends_with(&source.to_string()) => {
@@ -79,7 +78,7 @@ pub fn with_sources(error: &dyn std::error::Error) -> String {
     }
 }
 
-/// One line of an error, made safe for a terminal.
+/// Truncates one line of an error and makes it safe for a terminal.
 fn shortened(line: &str) -> String {
     match line.char_indices().nth(LINE_CHARS_MAX) {
         Some((end, _)) => printable(&line[..end]) + "...",

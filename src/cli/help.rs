@@ -147,7 +147,8 @@ pub(super) fn shorten(program: Command) -> Command {
     })
 }
 
-/// clap lists the headings in the order of their first flags, and `mut_arg` moves a flag to the end.
+/// Puts the flags under their headings, in the given order. This works because clap orders headings by their first
+/// flags, and `mut_arg` moves a flag to the end.
 fn group_flags(command: Command, groups: &[Group]) -> Command {
     let flags =
         groups.iter().flat_map(|(heading, flags)| flags.iter().map(move |it| (*heading, *it)));

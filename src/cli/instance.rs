@@ -1,4 +1,4 @@
-//! `--instance N`: which of several nodes on one machine is meant.
+//! `--instance N`: selects one of several nodes on the same machine.
 //!
 //! Instance 1 is the node without the flag. Instance N has `-N` after its directory and its default name, and default
 //! ports that are 10 × (N − 1) higher.
@@ -9,7 +9,7 @@ use std::str::FromStr;
 
 use clap::Args;
 
-/// How far the ports of two nodes on one machine are apart.
+/// The distance between the ports of consecutive instances.
 pub(super) const PORT_STEP: u16 = 10;
 
 const INSTANCES_MAX: u8 = 99;
@@ -39,12 +39,12 @@ impl Instance {
         (1..=INSTANCES_MAX).map(Self)
     }
 
-    /// The instance's port, if `port` is the `default` one. Any other was chosen, and stays.
+    /// Offsets `port` for this instance if it is the `default`. Any other port was chosen by the user and is kept.
     pub(super) fn port(self, port: u16, default: u16) -> u16 {
         if port == default { port + PORT_STEP * u16::from(self.0 - 1) } else { port }
     }
 
-    /// What follows the first instance's name and directory.
+    /// Returns the suffix of this instance's name and directory; empty for the first instance.
     pub(super) fn suffix(self) -> String {
         if self == Self::FIRST { String::new() } else { format!("-{self}") }
     }
@@ -54,9 +54,9 @@ impl Instance {
     }
 }
 
-/// `DATA-2` for `DATA` and 2.
+/// Appends a number to a path: `DATA` and 2 give `DATA-2`.
 pub(super) fn numbered(data: &Path, number: u32) -> PathBuf {
-    // Without a trailing slash, and by name even if it is `.`.
+    // Drop a trailing slash, and resolve `.` to the directory's name.
     let base = std::path::absolute(data).ok().filter(|_| data.file_name().is_none());
     let base: PathBuf = base.as_deref().unwrap_or(data).components().collect();
     let mut name = base.into_os_string();

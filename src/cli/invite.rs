@@ -32,7 +32,7 @@ use crate::text::{counted, printable};
 /// How long the code of `--create` is valid.
 const FIRST_LIFETIME: Duration = Duration::from_secs(600);
 
-/// How often and at what interval the port is tried while the member closes its own invitation.
+/// How many times, and at what interval, binding the port is retried while the member closes its own invitation.
 const PORT_TRIES: usize = 40;
 const PORT_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -51,21 +51,21 @@ pub(super) struct InviteArgs {
     member: HttpArgs,
 }
 
-/// What a member answers at `/invitation`.
+/// A member's response at `/invitation`.
 #[derive(Serialize, Deserialize)]
 struct Member {
     cluster: String,
     listen: SocketAddr,
     /// The address to name with `--peer`.
     peer: String,
-    /// Whether that is the machine's address at the node's start, which may have changed.
+    /// Whether `peer` was detected when the node started, and so may be out of date.
     #[serde(default)]
     is_detected: bool,
     discovery: bool,
     secret_file: PathBuf,
     /// The discovery tag, which shows whether the file still has the secret in use.
     tag: [u8; 8],
-    /// What every member must be told alike, as TOML.
+    /// The settings that must be the same on every member, as TOML.
     settings: String,
     /// The absolute path of the data directory, for `doctor`.
     data: Option<String>,
@@ -77,7 +77,7 @@ struct Member {
 }
 
 impl Member {
-    /// `None` for a node without a secret.
+    /// Describes a running node. Returns `None` if it has no secret.
     fn of(node: &Node, settings: &Settings, guest: Guest) -> Option<Self> {
         let (config, file) = (node.config(), settings.secret_file.clone()?);
         let merged =
@@ -112,7 +112,8 @@ pub(super) fn offer(http: &HttpListener, node: &Node, settings: &Settings, guest
     }
 }
 
-/// The invitation of `--create`, for any number of machines. The node runs on however it ends.
+/// Serves the invitation of `--create`, which admits any number of machines. The node keeps running however the
+/// invitation ends.
 pub(super) async fn first(http: &HttpListener, node: &Node, settings: &Settings, guest: Guest) {
     let Some(member) = Member::of(node, settings, guest) else { return };
     let replaced = http.invitation_replaced();
@@ -131,7 +132,7 @@ pub(super) async fn first(http: &HttpListener, node: &Node, settings: &Settings,
     future::or(replaced, served).await;
 }
 
-/// Runs until all machines have joined, or the code is void.
+/// Runs until all machines have joined, or the code is no longer valid.
 pub(super) async fn run(args: InviteArgs) -> Exit {
     invite(&args).await.unwrap_or_else(|exit| exit)
 }
@@ -156,7 +157,8 @@ async fn invite(args: &InviteArgs) -> Result<Exit, Exit> {
     )))
 }
 
-/// Prints a code and admits machines. Returns how many, and why the code ended unless it was used up.
+/// Prints a code and admits machines. Returns the number admitted and, unless the code was used up, why it became
+/// invalid.
 async fn serve(
     member: &Member,
     machines: Option<usize>,
@@ -176,7 +178,7 @@ async fn serve(
     if printed != Exit::Ok {
         return Err(printed);
     }
-    // On Windows, selecting the code pauses the output.
+    // Switch to non-blocking output, because selecting the code in a Windows console pauses the output.
     super::terminal::detach();
     let (mut admitted, of) = (0, machines.map(|it| format!(" of {it}")).unwrap_or_default());
     let served =
@@ -201,7 +203,8 @@ async fn serve(
     Ok((admitted, end))
 }
 
-/// Listens for guests. A member has one code at a time, so the one at `endpoint` ends that of its `--create`.
+/// Listens for joining machines. A member has one code at a time, so if the port is taken, this asks the member at
+/// `endpoint` to end the invitation of its `--create`.
 async fn open(
     address: SocketAddr,
     code: Code,
@@ -228,6 +231,7 @@ async fn open(
     opened
 }
 
+/// Encodes the payload that an admitted machine receives: the secret and the shared settings.
 fn terms(member: &Member) -> Result<Vec<u8>, Exit> {
     let secret = Secret::read(&member.secret_file).map_err(|error| {
         Exit::Refused.because(format!("{error}; run this as the node's account"))

@@ -14,7 +14,7 @@ pub(super) use crate::embed::joined::heading;
 use crate::embed::joined::{self, Admission, JoinError};
 use crate::net::invitation::Code;
 
-/// How many instances of this machine are tried at their default ports. They may be in another folder.
+/// How many local instances are tried at their default ports, in case they run in another folder.
 const LOCAL_INSTANCES: usize = 5;
 
 /// The line of the stored settings that marks a directory as FaceTwit's.
@@ -26,7 +26,8 @@ pub(super) const BY_FACETWIT: &str = "# `quorumor facetwit` starts as this membe
 pub(super) enum Guest {
     #[default]
     Node,
-    /// Its steps write keys and switch the mode, so without a flag it resumes only what it has joined itself.
+    /// FaceTwit's guided steps write keys and switch the mode, so without a flag it resumes only a cluster that
+    /// FaceTwit itself joined.
     FaceTwit,
 }
 
@@ -43,7 +44,7 @@ pub(super) async fn settle(
     stored.complete(settings)
 }
 
-/// Whether the settings that are stored in this directory have this line.
+/// Whether the settings stored in `data` contain `line`.
 pub(super) fn is_marked(data: &Path, line: &str) -> bool {
     Stored::JOINED.has_line(data, line)
 }
@@ -55,7 +56,8 @@ async fn join(settings: &Settings, code: Code, guest: Guest) -> Result<Stored, E
         );
     }
     let data = stored::directory_for("--join", settings)?;
-    // The same command starts the node again, long after the code has expired.
+    // Recognize a code that was already redeemed, so that the same command restarts the node long after the code has
+    // expired.
     let heading = heading(code);
     let replaces = settings.merge && Stored::JOINED.secret_file(data).exists();
     let target = if replaces { Stored::MERGING } else { Stored::JOINED };
@@ -63,7 +65,7 @@ async fn join(settings: &Settings, code: Code, guest: Guest) -> Result<Stored, E
     if let Some(stored) = [Stored::JOINED, target].into_iter().find(has_code) {
         return Ok(stored);
     }
-    // Before the code is used up.
+    // Check the directory first, so that a failure does not use up the code.
     let directory = stored::open(data)?;
     check_unused(data, settings)?;
     let Admission { inviter, secret, settings: shared } = find(settings, code).await?;
@@ -84,7 +86,7 @@ async fn join(settings: &Settings, code: Code, guest: Guest) -> Result<Stored, E
     Ok(target)
 }
 
-/// Refuses a directory that holds another cluster's data, as that cluster's members would later.
+/// Refuses a directory that holds another cluster's data, which the members would reject later anyway.
 fn check_unused(data: &Path, settings: &Settings) -> Result<(), Exit> {
     if settings.merge || !stored::is_used(data) {
         return Ok(());
@@ -96,7 +98,7 @@ fn check_unused(data: &Path, settings: &Settings) -> Result<(), Exit> {
     )))
 }
 
-/// Tries the named peers, or else this machine and every node on the LAN.
+/// Redeems the code at the `--peer` addresses or, without any, at this machine and every node on the LAN.
 async fn find(settings: &Settings, code: Code) -> Result<Admission, Exit> {
     let name = settings.name();
     let peers: Vec<_> = settings.peer.iter().flatten().collect();

@@ -1,4 +1,4 @@
-//! Counts the keys of a backup while its bytes pass. Its trailer and a node's reply count cells.
+//! Counts the keys in a backup while it is streamed. The backup's trailer and a node's response count only cells.
 
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use crate::protocol::restore::{self, BackedUp};
 use crate::server::host::moment;
 use crate::storage::{BackupPart, BackupReader};
 
-/// What clients had stored.
+/// Counts of the client data in a backup, without internal keys.
 #[derive(Clone, Copy, Default)]
 pub(super) struct KeyCount {
     /// The keys that have a value and have not expired.
@@ -21,7 +21,8 @@ pub(super) struct KeyCount {
 }
 
 impl KeyCount {
-    /// Adds one piece; no key spans two. Returns `None` if this version cannot read it.
+    /// Adds the keys of one block of records; no key spans two blocks. Returns `None` if this release cannot decode the
+    /// block.
     pub(super) fn with(mut self, records: &[u8]) -> Option<Self> {
         let (mut cells, now) = (restore::cells(records).ok()?, moment().wall);
         cells.retain(|it| !it.0.cell.key.is_internal());
@@ -42,7 +43,8 @@ impl KeyCount {
     }
 }
 
-/// A source that counts up to the first damage, which its consumer reports.
+/// A reader that counts the keys of the backup passing through it. It stops counting at the first corruption, and
+/// leaves the error to its consumer.
 pub(super) struct Counting<R> {
     source: R,
     reader: Option<BackupReader>,
@@ -50,7 +52,7 @@ pub(super) struct Counting<R> {
 }
 
 impl<R> Counting<R> {
-    /// Also returns the count so far.
+    /// Wraps `source`, and also returns a handle to the running count.
     pub(super) fn new(source: R) -> (Self, Arc<Mutex<KeyCount>>) {
         let count = Arc::default();
         (Self { source, reader: Some(BackupReader::new()), count: Arc::clone(&count) }, count)

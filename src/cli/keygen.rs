@@ -22,7 +22,7 @@ pub struct KeygenArgs {
     file: PathBuf,
 }
 
-/// Writes the file and says what to do with it.
+/// Writes the secret file and prints how to use it.
 pub fn run(args: &KeygenArgs) -> Exit {
     let file = args.file.display();
     let written = Secret::generate().and_then(|secret| secret.write_new(&args.file));

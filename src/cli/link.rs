@@ -12,7 +12,7 @@ use super::client::{self, Endpoint, FetchError};
 use super::settings::parse;
 use crate::text::printable;
 
-/// Longer than a node waits for members behind slow or just healed links.
+/// The request timeout. It exceeds the time that a node waits for members behind slow or just healed links.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Args)]
@@ -83,7 +83,7 @@ struct Ends {
 }
 
 impl Action {
-    /// The route and body of its POST; listing has none.
+    /// Returns the route and body of the action's POST, or `None` if it changes nothing.
     fn request(self) -> Option<(&'static str, Value)> {
         Some(match self {
             Self::List | Self::Test { .. } => return None,
@@ -117,7 +117,7 @@ async fn send(node: &Endpoint, post: Option<(&str, Value)>) -> Result<Value, Fet
     Ok(serde_json::from_slice(&client::post(node, path, body.to_string().into(), PATIENCE).await?)?)
 }
 
-/// A percentage as a share. The sign is required, since 0.5 could mean either.
+/// Parses a percentage into a fraction. The `%` sign is required, because a bare 0.5 could mean either.
 fn loss(text: &str) -> Result<f64, String> {
     let percent = text.trim().strip_suffix('%').or((text.trim() == "0").then_some("0"));
     match percent.and_then(|number| number.trim().parse::<f64>().ok()) {

@@ -41,7 +41,7 @@ pub(super) async fn run(endpoint: &Endpoint, json: bool, save: Option<&Path>) ->
     }
 }
 
-/// `flag` is the one that names another node.
+/// Measures the network through the node at `endpoint`. Error messages name `flag` as the way to select another node.
 pub(super) async fn measure(endpoint: &Endpoint, flag: &str) -> Result<Network, (Exit, String)> {
     let coordinator = attach::coordinator(endpoint, flag).await?;
     let progress = |step: &str| eprintln!("Measuring: {step}");

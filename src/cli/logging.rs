@@ -8,7 +8,7 @@ use log::{Level, Log, Metadata, Record};
 use super::terminal::STDERR;
 use crate::lock::Mutex;
 
-/// A line that equals the previous one is dropped within this time.
+/// A line that repeats the previous one within this time is dropped.
 const REPEAT_TIME: Duration = Duration::from_secs(2);
 
 struct Once {
@@ -16,7 +16,8 @@ struct Once {
     last: Mutex<Option<(Instant, String)>>,
 }
 
-/// Logs as `QUORUMOR_LOG` says, or else as `default` does.
+/// Installs the logger, with the filter in `QUORUMOR_LOG` or else `default`. With `has_many_peers`, it drops repeated
+/// lines.
 pub(super) fn start(default: &str, has_many_peers: bool) {
     let filter = env_logger::Env::new().filter_or("QUORUMOR_LOG", default);
     let style = if has_colours() { "always" } else { "never" };
@@ -31,7 +32,7 @@ pub(super) fn start(default: &str, has_many_peers: bool) {
         .expect("the first logger");
 }
 
-/// `env_logger` cannot see the terminal behind the queue.
+/// Whether to use colours. `env_logger` cannot detect the terminal itself, because it writes to an output queue.
 fn has_colours() -> bool {
     let is_capable = io::stderr().is_terminal()
         && anstyle_query::windows::enable_ansi_colors()

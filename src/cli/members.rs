@@ -1,4 +1,4 @@
-//! `quorumor members`, `leave` and `retire`: who belongs to the cluster.
+//! `quorumor members`, `leave` and `retire`: list and remove the cluster's members.
 
 use std::time::Duration;
 
@@ -86,7 +86,7 @@ pub async fn list(mut args: MembersArgs) -> Exit {
     args.peer.http.show(answer, args.json, table)
 }
 
-/// Has a node leave.
+/// Asks a node to leave the cluster, or cancels its leave.
 pub async fn leave(mut args: LeaveArgs) -> Exit {
     args.peer.select(args.address.take());
     let node = &args.peer.http;
@@ -151,14 +151,15 @@ pub async fn retire(mut args: RetireArgs) -> Exit {
         true => retired.map(|answer| format!("{answer:#}\n")).collect(),
         false => {
             warn(&last);
-            // The node stops being a minority as the others are retired.
+            // Search all responses, because the node stops reporting itself as a minority once enough others are
+            // retired.
             if let Some(caution) = answers.iter().find_map(|it| it["caution"].as_str()) {
                 eprintln!("quorumor: {caution}");
             }
             retired.map(|answer| gone(answer, "is retired")).collect()
         }
     };
-    // Strong mode still has no quorum, so retiring has not helped.
+    // `is_missed` means that strong mode still has no quorum, so retiring has not helped.
     let is_missed = last.get("is_missed").and_then(Value::as_bool) == Some(true);
     match print(&output) {
         Exit::Ok => failure.unwrap_or(if is_missed { Exit::WrongMode } else { Exit::Ok }),
@@ -166,7 +167,7 @@ pub async fn retire(mut args: RetireArgs) -> Exit {
     }
 }
 
-/// Selects the node that the last of several words names, if that word is an address. Returns the word.
+/// If the last of several arguments is an address, removes it, selects that node and returns the argument.
 async fn take_address(args: &mut RetireArgs) -> Option<String> {
     let [.., before, last] = &args.words[..] else { return None };
     let address = last.parse().ok().filter(|_| !before.ends_with(','))?;
@@ -182,7 +183,7 @@ async fn is_absent(node: &Endpoint, word: &str) -> bool {
     // The password may be meant for another node, and this route needs none.
     let node = node.without_password();
     let members = fetch(&node, Method::GET, "/members", Duration::ZERO).await.unwrap_or_default();
-    // A port must not become a member because some id happens to begin with it.
+    // Do not mistake a port number for the prefix of a member's id.
     let prefix = word.parse::<u16>().is_err().then(|| word.to_ascii_lowercase());
     members.as_array().into_iter().flatten().any(|member| {
         let has_prefix = prefix.as_ref().is_some_and(|it| text(member, "node").starts_with(it));
@@ -197,12 +198,12 @@ fn warn(answer: &Value) {
     }
 }
 
-/// The line that says what became of a member.
+/// Formats the line that reports a member's new state.
 fn gone(answer: &Value, how: &str) -> String {
     format!("{} ({}) {how}\n", text(answer, "name"), short_id(text(answer, "node")))
 }
 
-/// What a member is called by in a request: its name, its id or the beginning of that.
+/// Validates a member's name, id or id prefix for use in a URL query.
 pub(super) fn member(text: &str) -> Result<String, String> {
     let text = text.trim();
     let is_fine = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~".contains(&byte);

@@ -185,10 +185,10 @@ fn parse_command() -> Command {
     Cli::from_arg_matches(&matches).unwrap_or_else(|error| usage::exit(&error)).command
 }
 
-/// What a start without arguments prints.
+/// Prints the getting-started text, for a run without arguments.
 fn show_how_to_begin() -> Exit {
     let is_double_click = system::owns_console();
-    // As it was called, since it need not be on the PATH.
+    // Show the program as it was invoked, because it may not be on the PATH.
     let called = std::env::args_os().next().unwrap_or_else(|| "quorumor".into());
     let program =
         if is_double_click { r".\quorumor".to_owned() } else { quoted(&called.to_string_lossy()) };
@@ -197,13 +197,13 @@ fn show_how_to_begin() -> Exit {
         eprintln!(
             "\nType these in a terminal: right-click in this folder, then \"Open in Terminal\". Enter closes this window."
         );
-        // The window closes however this ends.
+        // Ignore errors, because the window closes either way.
         let _ = std::io::stdin().read_line(&mut String::new());
     }
     Exit::Usage
 }
 
-/// Runs the program and says how it ended.
+/// Runs the program and returns its exit code.
 pub fn main() -> ExitCode {
     if std::env::args_os().len() < 2 {
         return show_how_to_begin().into();
@@ -212,7 +212,7 @@ pub fn main() -> ExitCode {
     system::raise_open_files_max();
     let command = parse_command();
     let assumed = match command {
-        // Only what the user did and what needs attention: every peer would report every link.
+        // Log only user actions and problems. Otherwise every peer would report every link.
         Command::Dev(_) => {
             "warn,quinn=error,rustls=error,quorumor::server::host::detect=error,\
              quorumor::server::admin::verdict=error,\
@@ -223,7 +223,7 @@ pub fn main() -> ExitCode {
             "warn,quinn=error,rustls=error,quorumor::server::admin::verdict=error,\
              quorumor::server::admin::conflicts=error"
         }
-        // Nodes come and go by the dozen here, and the report says what matters.
+        // These commands may start and stop dozens of nodes, and print their own reports.
         _ => "error",
     };
     let _last_words = terminal::FlushOnDrop;
@@ -236,8 +236,8 @@ pub fn main() -> ExitCode {
         .with_min_threads(1)
         .with_max_threads(1);
     async_global_executor::init_with_config(one_thread);
-    // This thread sleeps meanwhile: async-std's own `block_on` would have it wait for the sockets, and
-    // hand every packet over to the thread that runs the tasks.
+    // Use a `block_on` that only parks this thread. With async-std's, this thread would poll the sockets and hand every
+    // packet over to the executor thread.
     let exit = future::block_on(task::spawn(async move {
         match command {
             Command::Dev(args) => dev::run(args).await,

@@ -16,10 +16,10 @@ use crate::protocol::operation::Mode;
 use crate::system::advice::quoted;
 use crate::text::counted;
 
-/// How long a switch may take until it is given up; the node waits about 85 s on the slowest links.
+/// The timeout of a switch request. The node itself waits about 85 s on the slowest links.
 const PATIENCE: Duration = Duration::from_secs(100);
 
-/// How often it is looked how far it is.
+/// How often the switch's progress is polled.
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Shows or switches the consistency mode of a running cluster.
@@ -67,7 +67,7 @@ pub(super) enum ModeOrAddress {
     Address(HttpAddress),
 }
 
-/// Reads a bare word as a mode, so that a typo is reported and not dialled.
+/// Parses a mode or an address. A bare name is always read as a mode, so that a typo is reported instead of dialled.
 pub(super) fn mode_or_address(text: &str) -> Result<ModeOrAddress, String> {
     if text.contains(['.', ':']) || text == "localhost" || parse::port_only(text)?.is_some() {
         return text.parse().map(ModeOrAddress::Address);
@@ -156,7 +156,7 @@ pub async fn run(mut args: ModeArgs) -> Exit {
     }
 }
 
-/// The same command with the members left out that the node reports as down, if there are any.
+/// Returns the same command with `--without` for the members that the node reports as down, if there are any.
 fn command_without(args: &ModeArgs, report: &Value) -> Option<String> {
     let absent = report.get("without")?.as_array().filter(|absent| !absent.is_empty())?;
     let members = absent.iter().map(|member| member.get("argument")?.as_str().map(quoted));
@@ -174,7 +174,7 @@ fn failed_switch(error: &FetchError) -> Option<Value> {
     serde_json::from_str(body).ok().filter(|report: &Value| report.get("outcome").is_some())
 }
 
-/// Says on standard error for whom a switch waits; never ends.
+/// Prints to standard error which members the switch is waiting for. Never completes.
 async fn tell_progress(args: &ModeArgs) -> Result<Value, FetchError> {
     let mut told = String::new();
     loop {
@@ -189,7 +189,7 @@ async fn tell_progress(args: &ModeArgs) -> Result<Value, FetchError> {
     }
 }
 
-/// How far a switch is, by what `/status` says about the mode.
+/// Describes a switch's progress, from the `strong` object of `/status`.
 fn progress(strong: &Value) -> Option<String> {
     let waits_for = names(strong.get("waiting_for"));
     if !waits_for.is_empty() {
@@ -205,13 +205,13 @@ async fn show(args: &ModeArgs) -> Exit {
     args.peer.http.show(strong, args.json, |strong| strong_text(strong).join("\n") + "\n")
 }
 
-/// The names in a list.
+/// Returns the strings in a JSON array.
 fn names(list: Option<&Value>) -> Vec<&str> {
     let all = list.and_then(Value::as_array).into_iter().flatten();
     all.filter_map(Value::as_str).collect()
 }
 
-/// What `/status` says about the log and the mode, in lines.
+/// Formats the `strong` object of `/status`, which describes the log and the mode, as lines.
 pub(super) fn strong_text(strong: &Value) -> Vec<String> {
     let text = |name: &str| strong.get(name).and_then(Value::as_str).unwrap_or("-");
     let number = |name: &str| strong.get(name).and_then(Value::as_u64).unwrap_or_default();
@@ -240,7 +240,7 @@ pub(super) fn strong_text(strong: &Value) -> Vec<String> {
         for voter in &voters {
             let text = |name: &str| voter.get(name).and_then(Value::as_str).unwrap_or("?");
             let up = voter.get("up").and_then(Value::as_bool) == Some(true);
-            // Who does not vote may not know which one it is.
+            // A non-voter may not know which voter is the primary.
             let role = match primary {
                 "-" => "voter",
                 primary if text("node") == primary => "primary",
@@ -276,7 +276,7 @@ pub(super) fn strong_text(strong: &Value) -> Vec<String> {
 mod tests {
     use super::*;
 
-    /// Story: what people read says who leads, who is down and who is behind.
+    /// The text shows the primary, and which voters are down or behind.
     #[test]
     fn the_log_is_told_in_lines() {
         let strong = serde_json::json!({
@@ -297,7 +297,7 @@ mod tests {
         assert!(lines[6].starts_with("orphans      2 "));
     }
 
-    /// While a switch lasts it is said for whom it waits, else that requests are held.
+    /// A switch's progress names the members that it waits for, or else says that requests are paused.
     #[test]
     fn a_switch_tells_how_far_it_is() {
         let words = |posture: &str, waits_for: &[&str]| {

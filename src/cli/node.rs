@@ -1,4 +1,4 @@
-//! `quorumor node`: one peer, from settings to clean shutdown.
+//! `quorumor node`: resolves the settings, starts one node with its listeners, and shuts it down cleanly.
 
 mod banner;
 pub(super) mod earlier;
@@ -88,7 +88,7 @@ impl From<Invalid> for Exit {
     }
 }
 
-/// What a ready file says.
+/// The JSON content of `--ready-file`: the bound addresses.
 #[derive(Serialize)]
 struct Ready {
     listen: SocketAddr,
@@ -104,7 +104,7 @@ struct Opened {
     tls: Option<Tls>,
 }
 
-/// Runs a node until it is told to end.
+/// Runs a node until a shutdown signal, or until it leaves the cluster or halts.
 pub async fn run(args: NodeArgs) -> Exit {
     let (settings, occasion) = match Box::pin(settle(args)).await {
         Ok(settled) => settled,
@@ -120,9 +120,9 @@ pub async fn run(args: NodeArgs) -> Exit {
     };
     purge_at_once_if_tight(opened.node.config().memory_bytes_max);
     siblings::announce(&opened.node, &settings);
-    // A node does not end because nobody reads its banner.
+    // Keep running even if the banner cannot be printed.
     print(&banner::text(&opened, &settings, &occasion, earlier::replace(&settings)));
-    // Scripts read the banner as soon as the ready file exists.
+    // Flush first, because scripts read the banner as soon as the ready file exists.
     crate::task::spawn_blocking(super::terminal::flush).await;
     if let Some(path) = &settings.ready_file
         && let Err(error) = write_ready(path, &opened)
@@ -146,7 +146,7 @@ pub async fn run(args: NodeArgs) -> Exit {
     );
     let exit = wait_for_end(&opened.node, stop).await;
     if let Some(path) = &settings.ready_file {
-        // Not ready any more; a file that somebody else removed is as good.
+        // The node is no longer ready. Ignore errors, because the file may have been removed already.
         let _ = fs::remove_file(path);
     }
     opened.resp.close().await;
@@ -158,7 +158,8 @@ pub async fn run(args: NodeArgs) -> Exit {
     exit
 }
 
-/// Beside large values, about 50 MB of freed memory await the allocator's purge. A small limit leaves no room for them.
+/// Makes the allocator return freed memory immediately if the memory limit is small. With large values, about 50 MB of
+/// freed memory would otherwise await its delayed purge, which a small limit has no room for.
 fn purge_at_once_if_tight(limit: Option<usize>) {
     const TIGHT_BYTES_MAX: usize = 200 << 20;
     if limit.is_some_and(|it| it <= TIGHT_BYTES_MAX)
@@ -180,7 +181,8 @@ async fn settle(args: NodeArgs) -> Result<(Settings, Occasion), Exit> {
     let invites = args.create && stored::create(&settings, "")?;
     let settings = siblings::complete(join::settle(settings, args.join, Guest::Node).await?);
     siblings::check_related(&settings)?;
-    // A node in memory with an address of its own is a scratch node, so its banner only warns.
+    // An in-memory node with an explicit `--listen` is a throwaway node, so a missing secret only causes a warning in
+    // its banner.
     let is_member = settings.data_directory().is_some() || settings.listen.is_none();
     match (stored::missing_secret(&settings).filter(|_| is_member), settings.listen) {
         (Some(why), None | Some(parse::Listen::Port(_) | parse::Listen::OwnName(_))) => {
@@ -190,7 +192,8 @@ async fn settle(args: NodeArgs) -> Result<(Settings, Occasion), Exit> {
     }
 }
 
-/// Refuses a start whose directory or ports are in use. Invalid settings come first, so they pass here.
+/// Refuses to start if the directory or the ports are in use. It passes if the settings are invalid, so that the later,
+/// more important error about them is reported instead.
 fn check_free(settings: &Settings, creates: bool, joins: bool) -> Result<(), Exit> {
     let data = settings.data_directory();
     let brings_secret = creates || joins || settings.secret_file.is_some();
@@ -308,8 +311,7 @@ async fn open(settings: &Settings) -> Result<Opened, Exit> {
     Ok(Opened { node, resp, http, tls })
 }
 
-/// Whether `--salvage` would get past an error: files of the directory are damaged or missing, nothing
-/// else.
+/// Whether `--salvage` can get past this error, which is so only for damaged or missing files in the data directory.
 pub(super) fn salvageable(error: &StartError) -> bool {
     matches!(
         error,
@@ -322,8 +324,8 @@ pub(super) fn salvageable(error: &StartError) -> bool {
     )
 }
 
-/// Which node of the profile this one is: the one at the address where it listens. A profile without
-/// addresses has nothing but its default link here, so that any number will do.
+/// Returns this node's index in a network profile, found by its listen address. A profile without addresses applies
+/// only its default link, so any index works.
 fn number_in(profile: &Profile, settings: &Settings) -> Result<usize, Invalid> {
     let addresses = profile.addresses();
     if addresses.is_empty() {
@@ -505,7 +507,7 @@ fn http_access(settings: &Settings) -> Result<HttpAccess, Invalid> {
     Ok(HttpAccess { settings, password, authenticates_local })
 }
 
-/// Writes the ready file whole or not at all.
+/// Writes the ready file atomically.
 fn write_ready(path: &Path, opened: &Opened) -> std::io::Result<()> {
     let ready = Ready {
         listen: opened.node.address(),

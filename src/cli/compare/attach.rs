@@ -1,4 +1,4 @@
-//! `quorumor compare --attach`: drives an attached comparison over a node's HTTP API.
+//! `quorumor compare --attach`: measures a running cluster through one node's HTTP API.
 
 use std::fmt::Display;
 use std::time::Duration;
@@ -36,7 +36,7 @@ impl Relay for Endpoint {
     }
 }
 
-/// `flag` is the one that names another node.
+/// Formats an error. Its advice names `flag` as the way to select another node.
 fn explain(endpoint: &Endpoint, flag: &str, error: FetchError) -> String {
     match error {
         FetchError::NoNode(_) => FetchError::NoNode(endpoint.cure(flag)).to_string(),
@@ -48,7 +48,7 @@ fn other_version() -> AttachError {
     AttachError::Refused("this needs a node of the same Quorumor version".to_owned())
 }
 
-/// Says why a typed question or flag does not suit a running cluster.
+/// Rejects named questions and flags that cannot be used on a running cluster.
 pub(super) fn check(options: &super::Options) -> Result<(), String> {
     if options.endpoint().is_none() {
         return Ok(());
@@ -100,7 +100,7 @@ pub(super) async fn status(endpoint: &Endpoint, flag: &str) -> Result<Value, (Ex
         .map_err(|error| (error.exit(), format!("{endpoint}: {}", explain(endpoint, flag, error))))
 }
 
-/// The id of the node at `endpoint`.
+/// Returns the id of the node at `endpoint`, which coordinates the measurement.
 pub(in crate::cli) async fn coordinator(
     endpoint: &Endpoint,
     flag: &str,
@@ -140,7 +140,7 @@ pub(super) async fn measure(
     result.map_err(|error| failure(endpoint, &error))
 }
 
-/// The command that repeats the comparison: the usual one without the flags that the cluster decides.
+/// Returns the command that repeats the comparison, without the flags whose values come from the cluster.
 pub(super) fn command_line(endpoint: &dyn Display, attached: &Attached<'_>) -> String {
     let axes = attached.axes;
     let command = axes.command_line(attached.config, |flag| match flag {

@@ -1,4 +1,5 @@
-//! `compare --challenge`: grades each program in turn, whatever became of the others.
+//! `compare --challenge`: grades users' programs on a Gossip Glomers exercise. They run one at a time, and a failure
+//! does not stop the others.
 
 use futures_lite::{StreamExt, future};
 

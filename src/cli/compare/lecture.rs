@@ -1,4 +1,4 @@
-//! `compare lecture`: asks every question in turn, and writes one page.
+//! `compare lecture`: runs every *question* (a named, predefined comparison) in turn, and writes one combined report.
 
 use std::ffi::OsStr;
 use std::io;
@@ -16,7 +16,7 @@ use crate::lab::run::attached::AttachError;
 use crate::lab::summary::lecture::Lecture;
 use crate::system::{Signal, Signals};
 
-/// The flags that suit every question.
+/// The flags that apply to every question.
 const FLAGS: [&str; 8] = ["html", "json", "simulate", "runs", "seed", "deadline", "quick", "short"];
 const ATTACHED_FLAGS: [&str; 4] = ["attach", "consistency", "instance", "password-file"];
 
@@ -97,7 +97,7 @@ fn check(options: &Options) -> Result<(), String> {
     check_outputs(options)
 }
 
-/// The JSON report of a question that has finished, and whether it converged.
+/// Runs one question. Returns its JSON report, and whether the cluster converged.
 async fn ask(question: &Question, typed: &Options) -> Result<(String, bool), String> {
     let mut typed = typed.clone();
     if question.name == "gossip" {
@@ -118,7 +118,7 @@ fn is_eventual(word: &OsStr) -> bool {
     word.eq_ignore_ascii_case("--consistency=eventual")
 }
 
-/// Without any answer, earlier files stay as they are.
+/// Writes the reports. If no question has finished, existing files are left untouched.
 fn write(options: &Options, lecture: &Lecture) -> Result<Exit, String> {
     let reports = lecture.reports().map_err(|it| it.to_string())?;
     if reports.is_empty() {

@@ -1,4 +1,4 @@
-//! A comparison at a fixed rate of writes: makes its runs and writes its report.
+//! Runs a comparison at a fixed rate of writes, and writes its report.
 
 use super::runs::export_failed;
 use super::{
@@ -31,7 +31,8 @@ pub(super) async fn run(options: &Options) -> Exit {
     }
 }
 
-/// The report of at least one run, and why it is incomplete.
+/// Runs the comparison. If at least one run finishes, returns the report and the failure, if any, that left it
+/// incomplete.
 pub(super) async fn measure(options: &Options) -> Result<(Report, Option<Failure>), Failure> {
     let (args, usage) = (&options.args, |error| (Exit::Usage, error));
     let baseline = args.baseline.as_deref().map(Baseline::read).transpose();

@@ -1,4 +1,4 @@
-//! `compare NAME`: a question's defaults under the typed flags.
+//! `compare NAME`: runs a *question*, a predefined comparison whose default flags the user can override.
 
 use clap::builder::{PossibleValue, PossibleValuesParser};
 use clap::{Args, Command, FromArgMatches};
@@ -13,7 +13,7 @@ pub(super) fn names() -> PossibleValuesParser {
     PossibleValuesParser::new(questions.into_iter().chain([all]))
 }
 
-/// The options as if the user had also typed the question's other flags.
+/// Returns the user's options, plus the question's default for each flag that was not given.
 pub(super) fn with_defaults(question: &Question, typed: &Options) -> Result<Options, String> {
     let given = Vec::from_iter(typed.flags());
     let is_open = |flag: &&str| flag[2..].split('=').next().is_none_or(|it| !given.contains(&it));
@@ -32,7 +32,8 @@ pub(super) fn with_defaults(question: &Question, typed: &Options) -> Result<Opti
     Ok(options)
 }
 
-/// A host may have the name of a question, so this is no error.
+/// Returns a hint if a question's name was parsed as the host of `--attach`. That is not an error, because a host may
+/// really have that name.
 pub(super) fn hint_at_order(options: &Options) -> Option<String> {
     let mut names = LECTURE.iter().map(|it| it.name).chain([lecture::KIND]);
     let words = &options.lists.words;
@@ -47,7 +48,7 @@ impl Options {
         Question::named(self.more.question.as_deref()?)
     }
 
-    /// Adds the question's defaults to an error, which may be about one of them.
+    /// Appends the question's default flags to an error, because one of them may be its cause.
     pub(super) fn explain(&self, error: &str) -> String {
         self.question().map_or(error.to_owned(), |question| {
             let (name, defaults) = (question.name, question.defaults(self.endpoint().is_some()));
@@ -55,7 +56,7 @@ impl Options {
         })
     }
 
-    /// Adds the question to the command that repeats a comparison.
+    /// Inserts the question's name into the command that repeats a comparison.
     pub(super) fn name_command(&self, command: &mut String) {
         if let Some(name) = &self.more.question {
             *command = command.replacen("compare", &format!("compare {name}"), 1);

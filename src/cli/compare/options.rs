@@ -1,4 +1,5 @@
-//! All flags of `quorumor compare`: [`CompareArgs`], whose fields are fixed, and the later ones.
+//! All flags of `quorumor compare`: the released [`CompareArgs`], whose fields cannot change, and the flags added
+//! since.
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -25,7 +26,7 @@ use crate::protocol::strong::VOTERS_MAX;
 #[command(mut_args(with_lists))]
 #[command(group(ArgGroup::new("scaling").args(["peak", "question"]).multiple(true)))]
 pub(crate) struct Options {
-    // First, because it takes its values out before `args` reads the rest.
+    // `lists` must come first, because it removes its values from the matches before `args` reads the rest.
     #[command(flatten)]
     pub(super) lists: Lists,
 
@@ -53,16 +54,16 @@ fn with_lists(arg: Arg) -> Arg {
     }
 }
 
-/// What the command line allows for flags of [`CompareArgs`] beyond the types of its fields. A list is empty unless
-/// its flag was given.
+/// The values that do not fit the field types of [`CompareArgs`], such as a list for `--rate`, and a record of which
+/// flags were given. A list is empty unless its flag was given.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Lists {
     pub(super) axes: Axes,
-    /// Spells out each list that could be one number with a thousands separator.
+    /// A warning for each list that could be meant as one number with a thousands separator.
     pub(super) ambiguous: Vec<String>,
     /// The ids of the flags on the command line.
     pub(super) typed: Vec<String>,
-    /// Each of their values as an argument, after the flag's name.
+    /// Each value on the command line, as the flag's name and a complete `--flag=value` argument.
     pub(super) words: Vec<(String, OsString)>,
     /// See [`Question::adds_contrast`](crate::lab::questions::Question::adds_contrast).
     pub(super) has_contrast: bool,

@@ -1,4 +1,4 @@
-//! `compare --peak`: checks its flags, makes the runs and writes the report.
+//! `compare --peak`, which measures the highest throughput: checks its flags, executes the runs and writes the report.
 
 use std::fmt::Display;
 use std::time::Duration;
@@ -22,7 +22,7 @@ use crate::server::Layout;
 use crate::system::{Signal, Signals};
 use crate::task;
 
-/// All others are refused, so that a new flag cannot be ignored by mistake.
+/// The flags that `--peak` accepts. All others are refused, so that a new flag cannot be ignored by mistake.
 const FLAGS: [&str; 16] = [
     "nodes",
     "threads",
@@ -42,10 +42,10 @@ const FLAGS: [&str; 16] = [
     "csv",
 ];
 
-/// Each node is a process, and the load has 48 connections to it.
+/// The most nodes. Each is a process, to which the load generator opens 48 connections.
 const NODES_MAX: usize = 32;
 
-/// The values of all replicas together, which a laptop must hold beside their buffers.
+/// The maximum total size of all replicas' values, which must fit a laptop's memory along with the nodes' buffers.
 const DATA_BYTES_MAX: u64 = 1_000_000_000;
 
 /// Clients repeat a sequence with 100 requests per key, within these bounds.
@@ -86,7 +86,7 @@ pub(super) async fn run(options: &Options) -> Exit {
     }
 }
 
-/// Fails only for a mistake in the flags. Other errors are in the report.
+/// Runs the measurement. It fails only for invalid flags; other errors are recorded in the report.
 pub(super) async fn measure(options: &Options) -> Result<Report, String> {
     let mut plan = Plan::of(options).map_err(|it| options.explain(&it))?;
     check_outputs(options)?;
@@ -157,7 +157,7 @@ impl Plan {
         Ok(Self { notes: notes(&setups), setups, load, runs, command })
     }
 
-    /// Makes the first run of each setup before the second of any. After an error, `report` has the finished runs.
+    /// Executes the first run of every setup before any second run. After an error, `report` has the finished runs.
     async fn measure(&self, report: &mut Report) -> Result<(), String> {
         let mut signals = Signals::new([Signal::Int, Signal::Term]).map_err(|it| it.to_string())?;
         let progress = runs_bar((self.runs * self.setups.len()) as u64);
@@ -166,7 +166,7 @@ impl Plan {
                 let load = Load { seed: self.load.seed.wrapping_add(number), ..self.load };
                 for &setup in &self.setups {
                     progress.set_message(setup.to_string());
-                    // Owned here, so that an interruption deletes it.
+                    // This future owns the directory, so that an interruption deletes it.
                     let folder = tempfile::tempdir()
                         .map_err(|it| format!("cannot create a temporary directory: {it}"))?;
                     let path = folder.path().to_owned();

@@ -1,4 +1,7 @@
-//! Turns the flags of `quorumor compare` into experiments: defaults, bounds and contradictions.
+//! Turns the flags of `quorumor compare` into a plan: applies the defaults, and checks bounds and contradictions.
+//!
+//! An *axis* is a parameter with a list of values, and a *point* is one combination of values to measure. A *question*
+//! is a named, predefined comparison.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -26,7 +29,7 @@ use crate::protocol::wire::ledger::VOTERS_MAX;
 use crate::server::Layout;
 use crate::system;
 
-/// The most configurations: their runs take hours, and their report is tens of megabytes.
+/// The most points in a plan. This many take hours to run, and produce a report of tens of megabytes.
 const POINTS_MAX: usize = 2_000;
 
 /// The default rate with `--missed`, where the load only prepares the measurement.
@@ -44,24 +47,26 @@ const APPEND_WRITES: usize = 100;
 const READ_AT_RATE: f64 = 25.0;
 const READ_AT_WRITES: usize = 100;
 
-/// A cluster beyond this size has fewer defaults: the handshakes of strong mode grow with its cube.
+/// Above this cluster size the defaults run less, because the cost of strong mode's handshakes grows with the cube of
+/// the size.
 const SWEEP_NODES_MAX: usize = 256;
 const SWEEP_WRITES: usize = 100;
 
-/// How long `voters` waits for a cluster that may have lost its majority: this, and the hops of several failovers.
+/// How long the `voters` question waits for a cluster that may have lost its majority. It adds `FAILOVER_HOPS` link
+/// latencies, enough for several failovers.
 const VOTERS_DEADLINE: Duration = Duration::from_secs(2);
 const FAILOVER_HOPS: u32 = 300;
 
-/// The memory that a machine is taken to have if it does not say.
+/// The machine's memory to assume if the system does not report it.
 const MEMORY_ASSUMED: u64 = 16 << 30;
 
 pub(super) struct Plan {
     pub(super) config: CompareConfig,
     pub(super) axes: Axes,
-    /// Empty with `--attach`, where the cluster decides.
+    /// Empty with `--attach`, where the running cluster determines the points.
     pub(super) points: Vec<Point>,
     pub(super) stores: Vec<Store>,
-    /// What the defaults leave out, or take from the baseline.
+    /// Notes for the report on what the defaults omit or take from the baseline.
     pub(super) notes: Vec<String>,
 }
 
@@ -96,10 +101,11 @@ impl Plan {
         }
         let mut points = axes.points(&config);
         drop_missing_backups(&mut points)?;
-        // Of several sizes, each takes the numbers of failures that leave it a node.
+        // Skip the failure counts that would leave a smaller cluster without a node. For the largest size, such a count
+        // is an error below.
         let largest = points.iter().map(|it| it.configuration.nodes).max().unwrap_or(0);
         points.retain(|it| !(it.configuration.nodes..largest).contains(&it.conditions.down));
-        // `--fail-if` judges strong mode wherever it fits.
+        // With `--fail-if`, large clusters keep strong mode by default, but only at the sizes that fit into memory.
         let is_large = has_large_defaults(&options.args, &axes)
             && axes.voters.is_empty()
             && !axes.varies_gossip();
@@ -175,7 +181,7 @@ impl Plan {
     }
 }
 
-/// The defaults of questions that depend on the links.
+/// Applies those defaults of a question that depend on the network profiles.
 fn suit_links(options: &Options, config: &mut CompareConfig) {
     match options.more.question.as_deref() {
         Some("voters") if !options.is_typed("deadline") => {
@@ -200,7 +206,7 @@ fn suit_links(options: &Options, config: &mut CompareConfig) {
     }
 }
 
-/// Sets the numbers of the load that are not typed. Returns a note on those from the baseline.
+/// Sets the load parameters that the user did not give. Returns a note if some come from the baseline.
 fn complete_load(
     options: &Options,
     axes: &Axes,
@@ -216,7 +222,7 @@ fn complete_load(
     Ok((!flags.is_empty()).then(|| format!("The load is the baseline's: {flags}.")))
 }
 
-/// Skips the sizes and layouts that have no backup to read at, unless none has one.
+/// Drops the points that have no backup voter to read at. Fails if no point with `--read-at backup` remains.
 fn drop_missing_backups(points: &mut Vec<Point>) -> Result<(), String> {
     let all = points.len();
     points.retain(|it| !it.lacks_backup());
@@ -226,12 +232,13 @@ fn drop_missing_backups(points: &mut Vec<Point>) -> Result<(), String> {
     Ok(())
 }
 
-/// Whether a size is beyond [`SWEEP_NODES_MAX`], and no flag names the modes.
+/// Whether the reduced defaults apply: a size exceeds [`SWEEP_NODES_MAX`], and `--consistency` is not given.
 fn has_large_defaults(args: &CompareArgs, axes: &Axes) -> bool {
     args.nodes.iter().flatten().any(|nodes| *nodes > SWEEP_NODES_MAX) && axes.levels.is_empty()
 }
 
-/// Like [`CompareArgs::config`]. A comparison that asks a particular question has fewer defaults to multiply.
+/// Like [`CompareArgs::config`], but a comparison that varies a specific axis gets shorter default lists, to limit the
+/// combinations.
 fn config(args: &CompareArgs, axes: &Axes) -> Result<CompareConfig, CompareArgsError> {
     let mut args = CompareArgs {
         consistency: vec![Consistency::Eventual, Consistency::Strong],
@@ -245,7 +252,7 @@ fn config(args: &CompareArgs, axes: &Axes) -> Result<CompareConfig, CompareArgsE
     if !axes.is_focused() {
         return args.config();
     }
-    // Polling cannot resolve the hops of a LAN.
+    // Programs are measured by polling, which is too coarse for the latencies of a LAN.
     let profile = if axes.programs.is_empty() { "lan" } else { "glomers" };
     args.profiles.get_or_insert_with(|| vec![profile.to_owned()]);
     args.rate = args.rate.or(axes.missed.first().map(|_| CATCH_UP_RATE));
@@ -291,7 +298,8 @@ fn config(args: &CompareArgs, axes: &Axes) -> Result<CompareConfig, CompareArgsE
     Ok(config)
 }
 
-/// Voters fail until their majority is gone. Programs get a grid, as in Maelstrom, since flooding a mesh takes n² messages.
+/// Fills in the default axes. With `--voters`, more and more voters fail until the majority is gone. Programs get a
+/// grid, as in Maelstrom, because flooding a mesh takes n² messages.
 fn add_default_lists(axes: &mut Axes, config: &CompareConfig) {
     let profiles = || config.links.iter().map(|links| &links.profile);
     if let Some(most) = axes.voters.iter().max()

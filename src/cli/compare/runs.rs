@@ -1,4 +1,4 @@
-//! Makes the runs of a comparison in this process, until they are done or the user interrupts.
+//! Executes the runs of a comparison in this process, until they are done or the user interrupts.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -17,19 +17,19 @@ use crate::system::{Signal, Signals};
 use crate::task;
 use crate::text::counted;
 
-/// From this expected duration on, it is printed first.
+/// A comparison that is expected to take at least this long prints its estimate first.
 const LONG: Duration = Duration::from_secs(60);
 
 const PROGRAM_UNITS: &str = "Maelstrom divides messages by broadcasts plus reads, which halves them, and its latency \
     ends at the last stale read, before the last arrival. --challenge gives its figures.";
 
-/// Shows how many of so many runs are done.
+/// Creates a progress bar for `total` runs.
 pub(in crate::cli) fn runs_bar(total: u64) -> ProgressBar {
     // Draws nothing where standard error is not a terminal.
     let progress = ProgressBar::new(total);
     let style = ProgressStyle::with_template("{bar:24} {pos}/{len} {elapsed} {msg}");
     progress.set_style(style.expect("a well-formed template"));
-    // A single run can take minutes.
+    // Redraw every second, because a single run can take minutes.
     progress.enable_steady_tick(Duration::from_secs(1));
     progress
 }
@@ -38,8 +38,8 @@ pub(super) fn export_failed(error: io::Error) -> String {
     format!("cannot write the directory of --export: {error}")
 }
 
-/// Makes the first run of each configuration before the second of any, so that a machine that gets slower does so for
-/// all of them. After an error, `results` has the finished runs. A program that fails loses only its own runs.
+/// Executes the first run of every configuration before any second run, so that a machine that slows down affects all
+/// of them equally. After an error, `results` has the finished runs. A `--program` that fails loses only its own runs.
 pub(super) async fn measure(
     plan: &Plan,
     baseline: Option<&Baseline>,
@@ -53,12 +53,12 @@ pub(super) async fn measure(
         let minutes = counted(expected.as_secs().saturating_add(30) / 60, "minute");
         eprintln!("{runs} runs will take roughly {minutes}. Ctrl-C keeps the finished ones.");
     }
-    // Not SIGHUP, which `nohup` is to ignore.
+    // Leave SIGHUP alone, so that `nohup` works.
     let mut signals = Signals::new([Signal::Int, Signal::Term]).map_err(|it| it.to_string())?;
 
     let programs = plan.points.iter().filter(|it| it.conditions.program.is_some()).count();
     results.notes.extend((programs > 0).then(|| PROGRAM_UNITS.to_owned()));
-    // By the number of the point.
+    // The errors of failed programs, by index in `plan.points`.
     let mut failures = BTreeMap::new();
 
     let progress = runs_bar(runs as u64);

@@ -1,4 +1,4 @@
-//! The secret and the data directory.
+//! `doctor`'s checks of the cluster secret and the data directory.
 
 use std::fs::{self, OpenOptions};
 use std::io;
@@ -15,9 +15,9 @@ use crate::server::{Layout, StartError, examine};
 use crate::storage::{Examined, StorageError, lock_holder};
 use crate::system::{self, advice};
 
-/// Below this a data directory is about to be full.
+/// Less free disk space than this causes a warning.
 const FREE_BYTES_MIN: u64 = 1 << 30;
-/// Whether there is a secret that a node would take.
+/// Checks that the secret file is valid and private, or that the node needs none.
 pub(super) fn secret(path: Option<&Path>, listen: SocketAddr) -> Finding {
     let Some(path) = path else {
         return match listen.ip().is_loopback() {
@@ -53,8 +53,8 @@ pub(super) fn secret(path: Option<&Path>, listen: SocketAddr) -> Finding {
     }
 }
 
-/// Whether a node could keep its data there, by the checks of its own start. Where nobody has named the
-/// directory (`is_named`), that it cannot be made here is no more than a warning.
+/// Checks the data directory as a starting node would. If the user did not choose the directory (`is_named` is false),
+/// being unable to create it is only a warning.
 pub(super) fn data(path: &Path, is_named: bool) -> Vec<Finding> {
     let name = path.display();
     let examined = match examine(path) {
@@ -62,7 +62,7 @@ pub(super) fn data(path: &Path, is_named: bool) -> Vec<Finding> {
         Err(error) => return refused(path, &error).into_iter().chain(locks(path)).collect(),
     };
     let existing = path.ancestors().find(|it| it.as_os_str().is_empty() || it.exists());
-    // A path like `data` stands in the current directory.
+    // The empty ancestor of a relative path such as `data` is the current directory.
     let existing = match existing {
         Some(it) if !it.as_os_str().is_empty() => it,
         _ => Path::new("."),
@@ -77,7 +77,7 @@ pub(super) fn data(path: &Path, is_named: bool) -> Vec<Finding> {
         Err(error) => {
             let what = format!("{} cannot be written: {error}", existing.display());
             let fix = match examined {
-                // What is there may be anybody's.
+                // Do not suggest taking over the existing ancestor, which may belong to another user.
                 Examined::Absent => format!("make {name} and give it to the node's account"),
                 _ => unlock(&error, existing),
             };
@@ -98,14 +98,15 @@ pub(super) fn data(path: &Path, is_named: bool) -> Vec<Finding> {
     findings
 }
 
-/// Points to the account's directory that belongs to a cluster, if this one does not.
+/// Warns if this directory has no cluster secret, but one that this account used earlier has.
 pub(super) fn earlier(settings: &Settings) -> Option<Finding> {
     let earlier = Earlier::find(settings).filter(|it| it.is_preferred)?;
     let what = "an earlier node of this account has a cluster's secret in another directory";
     Some(Finding::warn("data", what, format!("if you meant that one, run `{}`", earlier.command())))
 }
 
-/// Whether a data directory fits the `wanted` numbers of shards and replicas; nothing if neither has any.
+/// Checks that the data directory matches the `wanted` numbers of shards and replicas. Returns `None` if neither is
+/// partitioned.
 pub(super) fn layout(path: &Path, wanted: Option<Layout>) -> Option<Finding> {
     crate::storage::examine(path).ok().filter(|examined| *examined == Examined::Begun)?;
     match examine_layout(path, wanted) {
@@ -121,7 +122,7 @@ pub(super) fn layout(path: &Path, wanted: Option<Layout>) -> Option<Finding> {
     }
 }
 
-/// What a start would say, with what to do about it.
+/// Converts a start-up error into a finding with a fix.
 fn refused(path: &Path, error: &StartError) -> Vec<Finding> {
     let name = path.display();
     let fix = match error {
@@ -144,7 +145,7 @@ fn refused(path: &Path, error: &StartError) -> Vec<Finding> {
     vec![Finding::fail("data", error.to_string(), fix)]
 }
 
-/// How something comes to be writable.
+/// Returns the advice for making `path` writable.
 fn unlock(error: &io::Error, path: &Path) -> String {
     match error.kind() {
         io::ErrorKind::ReadOnlyFilesystem => {
@@ -154,7 +155,7 @@ fn unlock(error: &io::Error, path: &Path) -> String {
     }
 }
 
-/// Makes a file and removes it.
+/// Checks that `folder` is writable by creating and removing a file.
 fn writable(folder: &Path) -> io::Result<()> {
     let trial = folder.join(format!(".quorumor-doctor-{}", std::process::id()));
     OpenOptions::new().write(true).create_new(true).open(&trial)?;
@@ -246,7 +247,7 @@ mod tests {
         assert_eq!(data(&file.join("below"), true)[0].health, Health::Fail);
     }
 
-    /// What a start refuses is refused here, each with a fix of its own.
+    /// Each directory that a starting node would refuse fails the check, with a specific fix.
     #[test]
     fn what_a_start_refuses_is_no_good() {
         let folder = tempfile::tempdir().unwrap();

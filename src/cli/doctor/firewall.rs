@@ -1,8 +1,8 @@
-//! What can be said of the firewall, from what `nft` and `iptables` print, or the tool of Windows or macOS.
+//! `doctor`'s firewall check, based on the output of `nft` and `iptables`, or of the firewall tool of Windows or macOS.
 //!
-//! A firewall can be read by root only. Its rules are followed in their order, through the chains that they
-//! jump to, until one decides about a port: one that names it, or one that asks for nothing. What else a
-//! rule asks for (who sends, through which card) is not weighed: the findings are hints, and say so.
+//! Only root can read the rules. The check evaluates them in order, following jumps to other chains, until a rule
+//! decides on the port: either one that names the port, or one without conditions. Other conditions, such as the source
+//! address or the interface, are not evaluated, so the findings are worded as hints.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -14,7 +14,7 @@ use crate::system::advice::{ProgramFirewall, program_firewall};
 /// How deep jumps are followed.
 const JUMPS_MAX: usize = 8;
 
-/// What can be said of the firewall.
+/// Checks whether the firewall admits the node's ports and mDNS.
 pub(super) fn firewall(listen: SocketAddr) -> Vec<Finding> {
     if listen.ip().is_loopback() {
         return Vec::new();
@@ -44,7 +44,7 @@ pub(super) fn firewall(listen: SocketAddr) -> Vec<Finding> {
     let judge = |(protocol, port)| {
         let mut chains = iptables_chains(&iptables, protocol);
         let managed = !chains.is_empty();
-        // What `iptables` has made is told by both, and repaired by its own words.
+        // Both tools list the rules that `iptables` created. Keep only its copy, so that the fix uses its syntax.
         let own = |chain: &Chain| !(managed && chain.table == "ip filter" && chain.name == "INPUT");
         chains.extend(nft_chains(&nft, protocol).into_iter().filter(own));
         finding(&chains, protocol, port, manager)
@@ -64,8 +64,8 @@ fn by_program(ProgramFirewall { query, admitted, fix }: ProgramFirewall) -> Find
     }
 }
 
-/// Whether a list of programs has this one. On macOS the next line may say that it is blocked, state 0 means that
-/// the firewall is off, and state 2 blocks all.
+/// Whether a per-program firewall's list admits `program`. On macOS, the line after a program may say that it is
+/// blocked, state 0 means that the firewall is off, and state 2 blocks everything.
 fn admits(rules: &str, program: &str) -> bool {
     let rules = rules.to_lowercase();
     if rules.contains("state = 0") {
@@ -98,18 +98,18 @@ fn finding(chains: &[Chain], protocol: &str, port: u16, manager: Option<&str>) -
     Finding::warn("firewall", what, format!("if peers cannot connect: `{command}`"))
 }
 
-/// Stands for the family and name of a table where the rules came from `iptables`.
+/// The placeholder table name of chains that come from `iptables`.
 const IPTABLES: &str = "iptables";
 
-/// Rules that are followed in order.
+/// A list of rules that are evaluated in order.
 #[derive(Debug, PartialEq, Eq)]
 struct Chain {
-    /// Family and name.
+    /// The table's family and name.
     table: String,
     name: String,
-    /// Packets for this machine come here first.
+    /// Whether this chain is an entry point for incoming packets.
     is_input: bool,
-    /// What becomes of what no rule decides about.
+    /// Whether the chain's default policy is to drop.
     drops: bool,
     rules: Vec<Rule>,
 }
@@ -123,9 +123,9 @@ impl std::fmt::Display for Chain {
 #[derive(Debug, PartialEq, Eq)]
 struct Rule {
     text: String,
-    /// The ports that it asks for, if it does.
+    /// The inclusive ranges of destination ports that the rule matches, if it names any.
     ports: Option<Vec<(u16, u16)>>,
-    /// It asks for something else.
+    /// Whether the rule has a condition beyond the protocol.
     asks: bool,
     verdict: Verdict,
 }
@@ -141,13 +141,13 @@ enum Verdict {
 /// Why a port is closed.
 #[derive(Debug, PartialEq, Eq)]
 enum Closed {
-    /// By a rule that names it.
+    /// This rule names the port and drops it.
     Named(String),
-    /// Because everything is.
+    /// An unconditional rule or the default policy drops it.
     Unnamed,
 }
 
-/// The first chain that stops a port, and why.
+/// Returns the first input chain that blocks a port, and the reason.
 fn closed(chains: &[Chain], port: u16) -> Option<(&Chain, Closed)> {
     chains.iter().filter(|chain| chain.is_input).find_map(|chain| {
         let decided = follow(chains, chain, port, false, 0);
@@ -156,8 +156,8 @@ fn closed(chains: &[Chain], port: u16) -> Option<(&Chain, Closed)> {
     })
 }
 
-/// What the rules of a chain decide about a port. Behind a jump that asks for something (`sometimes`), only
-/// rules that name the port count.
+/// Evaluates a chain for a port. Returns `None` if no rule decides. After a conditional jump (`sometimes`), only rules
+/// that name the port count.
 fn follow(
     chains: &[Chain],
     chain: &Chain,
@@ -187,10 +187,10 @@ fn follow(
     })
 }
 
-/// Words of a rule that are no condition, each with what follows it: counts and the like.
+/// The `nft` keywords that begin a statement, such as a counter, rather than a condition.
 const IDLE_WORDS: &[&str] = &["counter", "log", "limit", "reject"];
 
-/// The chains that `nft list ruleset` prints.
+/// Parses the output of `nft list ruleset`.
 fn nft_chains(text: &str, protocol: &str) -> Vec<Chain> {
     let (mut chains, mut table) = (Vec::<Chain>::new(), None);
     let mut in_chain = false;
@@ -253,11 +253,11 @@ fn nft_rule(text: &str, words: &[&str], protocol: &str) -> Rule {
         || matches!(first, "accept" | "drop" | "jump" | "goto")
         || words.starts_with(&["meta", "l4proto", protocol])
         || words.starts_with(&["ip", "protocol", protocol]));
-    // A port that is no number here, like that of a named set, is asked for all the same.
+    // A port that is not numeric, such as a named set, still counts as a condition.
     Rule { text: text.to_owned(), ports, asks, verdict }
 }
 
-/// Ports and ranges of them, as `nft` and `iptables` write them; `None` if there is none.
+/// Parses ports and port ranges in the syntax of `nft` or `iptables`. Returns `None` if there are none.
 fn ranges(words: &[&str]) -> Option<Vec<(u16, u16)>> {
     let number = |word: &str| match word {
         "mdns" => Some(MDNS_PORT),
@@ -274,7 +274,7 @@ fn ranges(words: &[&str]) -> Option<Vec<(u16, u16)>> {
     (!ranges.is_empty()).then_some(ranges)
 }
 
-/// The chains that `iptables -S` prints.
+/// Parses the output of `iptables -S`.
 fn iptables_chains(text: &str, protocol: &str) -> Vec<Chain> {
     let mut chains: Vec<Chain> = Vec::new();
     for line in text.lines() {
@@ -338,7 +338,6 @@ mod tests {
         closed(&chains, port).is_none()
     }
 
-    /// The rule that names the port decides, and of several the first.
     #[test]
     fn the_first_rule_that_names_a_port_decides() {
         for (rules, policy, port, open) in [
@@ -412,7 +411,7 @@ mod tests {
         assert!(admits(&off, "/a/quorumor") && admits(&off, "/c"));
     }
 
-    /// The fix is written for the table and chain that are there, or for the program that made them.
+    /// The fix names the actual table and chain, or uses the tool that manages the rules.
     #[test]
     fn the_fix_fits_the_rules() {
         let dropped = nft_chains(&nft("\t\tudp dport 7400 drop\n", "accept"), "udp");

@@ -1,23 +1,22 @@
-//! The clock, open files, and the kernel's buffers for UDP.
+//! `doctor`'s checks of the clock, the limit on open files and the kernel's UDP buffers.
 //!
-//! Clocks are looked at because keys expire by each node's own; the order of writes does not depend
-//! on them.
+//! The clock matters because each node expires keys by its own time. The order of writes does not depend on it.
 
 use std::time::{Duration, SystemTime};
 
 use super::{Finding, ask, size};
 use crate::system::{self, advice};
 
-/// 2026-01-01, in seconds of Unix time: this program was made later.
+/// 2026-01-01 in Unix time. This program was built later, so a clock that shows an earlier time is wrong.
 const MADE_AFTER: Duration = Duration::from_secs(1_767_225_600);
-/// Files and connections for peers, a few clients and the data.
+/// Enough file descriptors for the peers, a few clients and the data files.
 const OPEN_FILES_MIN: u64 = 1024;
-/// What a node asks the kernel to buffer, see `net/socket.rs`.
+/// The socket buffer size that a node requests; see `net/socket.rs`.
 const BUFFER_BYTES: u64 = 2 << 20;
-/// What Linux grants where nobody has changed it.
+/// Linux's default limit on socket buffers.
 const BUFFER_BYTES_MIN: u64 = 208 << 10;
 
-/// Whether the clock can be right, and is synchronized.
+/// Checks that the clock is plausible and synchronized.
 pub(super) fn clock() -> Vec<Finding> {
     let now = SystemTime::now();
     let since = now.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
@@ -41,7 +40,7 @@ pub(super) fn clock() -> Vec<Finding> {
     }]
 }
 
-/// Whether enough files may be open.
+/// Checks the limit on open files.
 pub(super) fn open_files() -> Finding {
     judge_open_files(system::open_files_max())
 }
@@ -58,7 +57,7 @@ fn judge_open_files(most: Option<u64>) -> Finding {
     }
 }
 
-/// Whether the kernel keeps a burst of packets until they are read.
+/// Checks that the kernel's UDP buffers can hold a burst of packets.
 pub(super) fn buffers() -> Finding {
     judge_buffers(system::granted_buffer_bytes(BUFFER_BYTES as usize).ok().map(|it| it as u64))
 }

@@ -1,17 +1,17 @@
-//! `quorumor doctor`: looks at a machine as a node would, and says what is in the way and what to do.
+//! `quorumor doctor`: checks whether a node can run on this machine, and suggests a fix for each problem.
 //!
-//! Each check is a function that returns findings: what was looked at, whether it is well, and if it
-//! is not, a fix that can be typed. The checks change nothing: a port that is bound is let go, a file
-//! that is written to see whether one can is removed.
+//! Each check is a function that returns *findings*: what was checked, its result and, for a problem, a fix that the
+//! user can type. The checks leave nothing changed: they release the ports that they bind, and remove the files that
+//! they write.
 //!
-//! - `network`: ports, the permission to use the LAN, network cards, multicast.
-//! - `firewall`: the rules that packets pass.
+//! - `network`: ports, the permission to use the LAN, network interfaces, multicast.
+//! - `firewall`: the rules for incoming packets.
 //! - `machine`: clock, limits, buffers.
 //! - `files`: the secret and the data directory.
 //! - `peers`: the running node's links, and a handshake with each other named or discovered peer.
 //! - `running`: the settings and the consistency mode of a running node.
 //!
-//! What is left out: whether the machines' clocks agree, and whether peers can dial this machine.
+//! Not checked: whether the machines' clocks agree, and whether peers can dial this machine.
 
 mod files;
 mod firewall;
@@ -37,11 +37,11 @@ use super::settings::{Settings, parse};
 use super::stored::{self, Stored};
 use crate::text::printable;
 
-/// How long a program that is asked something may take.
+/// How long an external program, such as `nft`, may run.
 const ASK_MAX: Duration = Duration::from_secs(5);
-/// How often it is looked whether it has ended.
+/// How often to check whether the external program has exited.
 const ASK_POLL: Duration = Duration::from_millis(10);
-/// The most that is read of its answer: the rules of a large firewall.
+/// The most output that is read from an external program: enough for the rules of a large firewall.
 const ANSWER_BYTES_MAX: u64 = 4 << 20;
 
 /// Checks whether a node can run on this machine and link with its peers, and suggests fixes.
@@ -71,28 +71,28 @@ pub struct DoctorArgs {
     json: bool,
 }
 
-/// How well something is.
+/// The severity of a finding.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]
 #[serde(rename_all = "kebab-case")]
 enum Health {
-    /// As it should be.
+    /// No problem.
     Ok,
     /// A node works, but less well than it could.
     Warn,
-    /// A node does not work like this.
+    /// A node cannot work until this is fixed.
     Fail,
 }
 
-/// One thing that was looked at.
+/// One result of a check.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 struct Finding {
     check: &'static str,
     health: Health,
-    /// What was found.
+    /// A description of what the check found.
     what: String,
-    /// What to do about it; none where nothing is to be done.
+    /// The suggested fix; `None` if there is no problem.
     fix: Option<String>,
-    /// False if the check could not be made. That is a warning which leaves the verdict alone.
+    /// `false` if the check could not be made. Such a finding is a warning that does not affect the overall result.
     checked: bool,
 }
 
@@ -126,14 +126,14 @@ impl Finding {
     }
 }
 
-/// All that was looked at.
+/// All findings. `verdict` is the worst severity among the checks that were made.
 #[derive(Debug, Serialize)]
 struct Report {
     verdict: Health,
     findings: Vec<Finding>,
 }
 
-/// Looks, prints, and says whether a node can work here.
+/// Runs all checks and prints the findings. The exit code says whether a node can work here.
 pub fn run(args: &DoctorArgs) -> Exit {
     let given = match args.settings.clone().gather(args.config.as_deref()) {
         Ok(given) => given,
@@ -179,11 +179,11 @@ pub fn run(args: &DoctorArgs) -> Exit {
         listeners.map(|(check, flag, address)| network::tcp_port(check, flag, address, node)),
     );
     if settings.secret_file.is_some() {
-        // Only invitations need it.
+        // Only invitations need this port, so a problem with it is at most a warning.
         let port = network::tcp_port("join port", "--listen", listen, node);
         findings.push(Finding { health: port.health.min(Health::Warn), ..port });
     }
-    // Also before a join, while the node would stay on loopback.
+    // Check the LAN permission even before a join, while the node would still listen on loopback.
     let needs_links =
         !listen.ip().is_loopback() && !running.as_ref().is_some_and(Running::has_all_links);
     findings.extend(network::permission(settings.listen_with(true), needs_links));
@@ -234,7 +234,7 @@ fn as_text(report: &Report) -> String {
     text
 }
 
-/// What another program answers, if it is there, ends well, and does so soon.
+/// Runs an external program and returns its standard output. Returns `None` if it is missing, fails or times out.
 fn ask(program: &str, arguments: &[&str]) -> Option<String> {
     let mut child = Command::new(program)
         .args(arguments)
@@ -244,7 +244,7 @@ fn ask(program: &str, arguments: &[&str]) -> Option<String> {
         .spawn()
         .ok()?;
     let pipe = child.stdout.take()?;
-    // Read aside, so that a program that says nothing and does not end holds up nobody.
+    // Read on another thread, so that the timeout also applies to a program that hangs without output.
     let reader = thread::spawn(move || {
         let mut bytes = Vec::new();
         pipe.take(ANSWER_BYTES_MAX).read_to_end(&mut bytes).map(|_| bytes)
@@ -255,7 +255,7 @@ fn ask(program: &str, arguments: &[&str]) -> Option<String> {
             Ok(Some(status)) if status.success() => break,
             Ok(None) if Instant::now() < deadline => thread::sleep(ASK_POLL),
             _ => {
-                // It may have ended meanwhile.
+                // Ignore errors, because the program may have exited already.
                 let _ = child.kill();
                 let _ = child.wait();
                 return None;
@@ -266,7 +266,7 @@ fn ask(program: &str, arguments: &[&str]) -> Option<String> {
     Some(String::from_utf8_lossy(&bytes).into_owned())
 }
 
-/// Bytes as people read them.
+/// Formats a byte count with a binary unit.
 fn size(bytes: u64) -> String {
     match bytes {
         0..1_048_576 => format!("{} KiB", bytes >> 10),

@@ -1,4 +1,4 @@
-//! Ports, network cards and multicast.
+//! `doctor`'s checks of ports, network interfaces and multicast.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr, TcpListener, UdpSocket};
@@ -14,16 +14,16 @@ pub(super) const MDNS_PORT: u16 = 5353;
 /// The smallest MTU for QUIC: packets of 1,200 bytes with the headers of IPv6 and UDP.
 const MTU_MIN: u32 = 1280;
 
-/// Whether the node runs, and then its process id if that is visible.
+/// `None` if no node is running; otherwise its process id, if that is visible.
 type NodeProcess = Option<Option<u32>>;
 
-/// Whether peers can be listened for.
+/// Checks that the UDP port for peers is free or held by a node.
 pub(super) fn udp_port(listen: SocketAddr, node: NodeProcess) -> Finding {
     let bound = UdpSocket::bind(listen).map(drop);
     port("peer port", "UDP", "--listen", listen, bound, node)
 }
 
-/// Whether clients can be listened for.
+/// Checks that a TCP port is free or held by a node. `flag` is the setting that selects the port.
 pub(super) fn tcp_port(
     check: &'static str,
     flag: &str,
@@ -99,7 +99,7 @@ fn is_this_program(process: &Process) -> bool {
         || is_own_file && process.pid != std::process::id()
 }
 
-/// The process that holds a port. Those of other accounts may be hidden.
+/// Returns the process that holds a port. Processes of other accounts may be hidden.
 fn holder(protocol: &str, port: u16) -> Option<Process> {
     let protocol = if protocol == "UDP" { Protocol::UDP } else { Protocol::TCP };
     let holds = |it: &Listener| {
@@ -110,13 +110,14 @@ fn holder(protocol: &str, port: u16) -> Option<Process> {
     Some(listeners::get_all().ok()?.into_iter().find(holds)?.process)
 }
 
-/// Reports that a node at `listen` could not send to the LAN. That fails only one that `needs_links`.
+/// Reports if the system denies LAN access to a node at `listen`. That is a failure if the node `needs_links`, and
+/// otherwise a warning.
 pub(super) fn permission(listen: SocketAddr, needs_links: bool) -> Option<Finding> {
     let report = if needs_links { Finding::fail } else { Finding::warn };
     is_lan_denied(listen).then(|| report("permission", advice::DENIED, advice::PERMIT))
 }
 
-/// What the network cards are and can do.
+/// Checks the addresses, MTU, multicast and UDP delivery of each network interface.
 pub(super) fn cards(listen: SocketAddr) -> Vec<Finding> {
     if listen.ip().is_loopback() {
         let what = format!("only this machine can reach {listen}");
@@ -172,7 +173,7 @@ fn network(card: &Interface) -> Finding {
     }
 }
 
-/// Whether peers could be found on the LAN of this card. One IP version that works is enough.
+/// Checks that multicast discovery could work on this interface. One working IP version is enough.
 fn multicast(card: &Interface) -> Vec<Finding> {
     let name = &card.name;
     let probes = card.probe();
@@ -206,9 +207,9 @@ fn multicast(card: &Interface) -> Vec<Finding> {
     probes.into_iter().map(judge).collect()
 }
 
-/// Whether a packet to this card's own address arrives.
+/// Checks that a UDP packet to this interface's own address arrives.
 fn reach(card: &Interface) -> Vec<Finding> {
-    // Addresses of one link only need more than the address.
+    // Skip link-local IPv6 addresses, which would need a zone.
     let own = card.addresses.iter().filter(|address| match address {
         IpAddr::V4(_) => true,
         IpAddr::V6(ip) => !ip.is_unicast_link_local(),

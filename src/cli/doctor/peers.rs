@@ -1,5 +1,7 @@
-//! Judges the links to peers. The running node's links decide. A trial handshake explains why a peer that `--peer`
-//! names or mDNS finds has none.
+//! `doctor`'s checks of the links to peers.
+//!
+//! A peer that is linked with the running node passes. For any other peer that `--peer` names or mDNS finds, a trial
+//! handshake shows why there is no link.
 
 use super::running::{Link, Running};
 use crate::server::host::identity::examine_id;
@@ -22,7 +24,7 @@ use crate::text::counted;
 
 const CHECK: &str = "peer";
 
-/// One finding per peer. `data` is the node's directory, unless it runs in memory.
+/// Returns one finding per peer. `data` is the node's directory, unless it runs in memory.
 pub(super) fn handshakes(
     settings: &Settings,
     data: Option<&Path>,
@@ -67,7 +69,7 @@ pub(super) fn handshakes(
         let probe = future::block_on(probe);
         findings.push(judge(address, named.contains(&address), probe, settings, node));
     }
-    // Other clusters may share the LAN. They only point to a mistake if the node has no peer.
+    // Other clusters may share the LAN, so their nodes indicate a mistake only if this node has no peer.
     if findings.iter().all(|finding| finding.health != Health::Ok) {
         findings.extend(strangers.into_iter().map(|(at, obstacle)| failure(at, obstacle)));
     } else if !strangers.is_empty() {
@@ -81,7 +83,8 @@ pub(super) fn handshakes(
     findings
 }
 
-/// The nodes on the LAN, if this one has no secret and was not told to stay on loopback.
+/// Warns of nodes on the LAN that this node cannot link with because it has no secret, unless it is configured to stay
+/// on loopback.
 pub(super) fn out_of_reach(settings: &Settings) -> Option<Finding> {
     let listen = settings.listen_with(true);
     if settings.secret_file.is_some()
@@ -99,7 +102,8 @@ pub(super) fn out_of_reach(settings: &Settings) -> Option<Finding> {
     ))
 }
 
-/// Judges an address at which the node has no link. A successful probe has the peer's name.
+/// Evaluates the trial handshake with an address at which the node has no link. A successful `probe` holds the peer's
+/// name.
 fn judge(
     address: SocketAddr,
     is_named: bool,
@@ -136,7 +140,7 @@ fn judge(
                 "run `quorumor invite` there, and start this node with --join CODE",
             )
         }
-        // It may be a second address of a linked peer.
+        // The address may be a second address of a peer that is already linked.
         (Err(obstacle), Some(node), None) if !is_named && node.has_all_links() => Finding::warn(
             CHECK,
             about(&format!("the node misses no member, but a probe found: {}", obstacle.cause)),
@@ -150,13 +154,13 @@ fn failure(peer: impl std::fmt::Display, obstacle: Obstacle) -> Finding {
     Finding::fail(CHECK, format!("{peer}: {}", obstacle.cause), obstacle.remedy)
 }
 
-/// The node as it would start with these settings.
+/// Builds the handshake configuration that a node with these settings would use.
 fn trial(settings: &Settings, data: Option<&Path>) -> Option<Trial> {
     let read = |path: Option<&Path>| path.map(Secret::read).transpose().ok();
     let defaults = NodeConfig::new("this node", NodeIdentity::fresh().ok()?);
     let wanted = parse::layout(settings.shards, settings.replicas).ok()?;
     let id = data.and_then(examine_id);
-    // A used directory without the file is taken to hold data.
+    // Assume that a used directory without a cluster record holds data.
     let unknown = Membership { has_data: id.is_some(), ..Membership::default() };
     let max = settings.wire_level.unwrap_or(u8::MAX).min(Levels::BUILD.max);
     let is_remote = |it: &PeerAddress| {
@@ -164,7 +168,7 @@ fn trial(settings: &Settings, data: Option<&Path>) -> Option<Trial> {
             .to_socket_addrs()
             .is_ok_and(|mut all| all.any(|at| !at.ip().is_loopback()))
     };
-    // A peer on another machine takes a secret, with which the node would leave loopback.
+    // Linking with another machine requires a secret, and with a secret the node would listen beyond loopback.
     let needs_secret =
         settings.secret_file.is_some() || settings.peer.iter().flatten().any(is_remote);
     Some(Trial {

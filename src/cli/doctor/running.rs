@@ -1,4 +1,4 @@
-//! How the node on this machine, if any, really runs.
+//! `doctor`'s checks of the node that is running on this machine, if any, based on its HTTP API.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -20,10 +20,10 @@ use crate::protocol::model::estimate::LOSS_NOTABLE;
 use crate::storage::lock_holder;
 use crate::text::counted;
 
-/// The answers of a running node.
+/// A running node's responses to `/status` and `/invitation`.
 pub(super) struct Running {
     status: Value,
-    /// Null if it has no secret file, or wants a password.
+    /// Null if the node has no secret file, or requires a password.
     invitation: Value,
 }
 
@@ -36,7 +36,7 @@ pub(super) struct Link<'a> {
 }
 
 impl Running {
-    /// Asks the node at `http`.
+    /// Queries the node at `http`.
     pub(super) fn ask(mut http: SocketAddr) -> Result<Self, FetchError> {
         if http.ip().is_unspecified() {
             http.set_ip(Ipv4Addr::LOCALHOST.into());
@@ -46,17 +46,18 @@ impl Running {
         Ok(Self { status: get("/status")?, invitation: get("/invitation").unwrap_or_default() })
     }
 
-    /// Completes the `given` settings. The node counts for more than a directory that nobody has named.
+    /// Completes the `given` settings from the running node and the data directory. The node takes precedence, unless
+    /// the user has named a directory.
     pub(super) fn settle(&self, mut given: Settings) -> Result<Settings, Exit> {
         if given.data.is_some() || given.data_directory().is_none() {
             return Stored::JOINED.complete(given).map(|it| self.complete(it));
         }
-        // The second path may be relative to another folder.
+        // Prefer the first path, because the second may be relative to another working directory.
         let paths = [&self.invitation["data"], &self.status["storage"]["directory"]];
         let path = paths.into_iter().find_map(Value::as_str).map(PathBuf::from);
         given.data = path.filter(|it| lock_holder(it).is_some());
         if given.data.is_none() && !self.invitation.is_null() {
-            // It runs in memory, or this account cannot look into its directory.
+            // The node runs in memory, or this account cannot read its directory.
             (given.durability, given.salvage) = (Some(Durability::None), false);
         }
         Stored::JOINED.complete(self.complete(given))
@@ -78,7 +79,7 @@ impl Running {
         settings.or(theirs)
     }
 
-    /// Whether other machines can reach the node, if `settings` mean them to.
+    /// Checks that other machines can reach the node, if `settings` intend that.
     pub(super) fn reach(&self, settings: &Settings) -> Option<Finding> {
         let listen: SocketAddr = self.status["listen"].as_str()?.parse().ok()?;
         let secret = if self.has_secret() { "with" } else { "without" };
@@ -113,13 +114,13 @@ impl Running {
         links.collect()
     }
 
-    /// The node's own cause and remedy for having no link at `address`.
+    /// Returns the cause and remedy that the node reports for having no link to `address`.
     pub(super) fn obstacle_at(&self, address: SocketAddr) -> Option<(&str, &str)> {
         let peer = self.list("unlinked").find(|it| address_of(it) == Some(address))?;
         peer["cause"].as_str().zip(peer["remedy"].as_str())
     }
 
-    /// Whether the node has peers, and misses no member.
+    /// Whether the node has peers, and no member is unreachable.
     pub(super) fn has_all_links(&self) -> bool {
         self.status["verdict"]["service"] == "normal" && !self.links().is_empty()
     }
@@ -172,7 +173,7 @@ fn address_of(peer: &Value) -> Option<SocketAddr> {
     Some(address)
 }
 
-/// Whether a node runs with these settings, and its verdict.
+/// Checks that a node is running with these settings, and reports its own diagnosis.
 pub(super) fn service(asked: &Result<Running, FetchError>, settings: &Settings) -> Finding {
     const CHECK: &str = "service";
     let (http, holder) = (settings.http(), settings.data_directory().and_then(lock_holder));

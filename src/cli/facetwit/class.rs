@@ -1,4 +1,5 @@
-//! `quorumor facetwit --class`: the listener of a class, and what the terminal shows.
+//! `quorumor facetwit --class`: serves a *room*, with its own cluster, to each pair of students, and prints the
+//! addresses.
 
 use std::io::{self, IsTerminal};
 use std::net::Ipv4Addr;
@@ -18,11 +19,13 @@ use crate::cli::shutdown::Shutdown;
 use crate::system;
 use crate::text::counted;
 
-/// What two browsers open at most, and the sockets of a room's peers during the step with two clusters.
+/// The most connections that a room's two browsers open.
 const CONNECTIONS_PER_ROOM: usize = 12;
+/// The sockets of a room's peers during the guided step that runs two clusters.
 const SOCKETS_PER_ROOM: usize = 6;
 
-/// Open files for the process itself, and as many connections for the lobby and the teacher.
+/// The file descriptors reserved for the process itself. The same number of connections is reserved for the lobby and
+/// the teacher.
 const SPARE: usize = 64;
 
 /// Runs until Ctrl-C or SIGTERM. The rooms are in memory, so nothing needs closing.
@@ -61,7 +64,7 @@ pub(super) fn idle_time(text: &str) -> Result<Duration, String> {
     (time >= Duration::from_secs(1)).then_some(time).ok_or_else(|| "give at least 1s".to_owned())
 }
 
-/// As many of the wanted rooms as the limit on open files allows.
+/// Caps the number of rooms by the limit on open files, and warns if that lowers it.
 fn fitting(wanted: usize) -> usize {
     let per_room = CONNECTIONS_PER_ROOM + SOCKETS_PER_ROOM;
     let files =
@@ -77,10 +80,10 @@ fn fitting(wanted: usize) -> usize {
     rooms
 }
 
-/// A terminal gets black on white, whatever its own colours are.
+/// Renders a QR code as text. On a terminal it is black on white, whatever the colour scheme.
 fn qr_code(url: &str) -> String {
     let code = QrCode::new(url).map(|code| code.render::<Dense1x2>().build()).unwrap_or_default();
-    // A Windows console shows escape codes as text until it is told otherwise.
+    // A Windows console shows escape codes as text until ANSI support is enabled.
     let has_colours =
         io::stdout().is_terminal() && anstyle_query::windows::enable_ansi_colors() != Some(false);
     let (on, off) = if has_colours { ("\x1b[30;107m", "\x1b[0m") } else { ("", "") };

@@ -1,7 +1,8 @@
-//! Gives each group that a laptop joins a data directory of its own: `quorumor-data`, `quorumor-data-2`, …
+//! Gives each *group* (a FaceTwit cluster of students' laptops) that this laptop joins its own data directory:
+//! `quorumor-data`, `quorumor-data-2`, …
 //!
-//! A directory remembers its group's members, and in strong mode cannot serve without them. A new secret
-//! therefore takes the next directory, and an earlier secret finds its own again. Nothing is moved or deleted.
+//! A directory stores its group's members, and in strong mode cannot serve without them. A new secret therefore gets
+//! the next directory, and a secret that was used before gets its old one. Nothing is moved or deleted.
 
 use std::path::{Path, PathBuf};
 
@@ -15,13 +16,13 @@ use crate::net::invitation::Code;
 use crate::server::admin::cluster_file::ClusterRecord;
 use crate::server::config::CLUSTER_DEFAULT;
 
-/// How far the numbers go. Directories may have been deleted, so a gap does not end the search.
+/// The highest directory number. Directories may have been deleted, so a gap does not end the search.
 const DIRECTORIES_MAX: usize = 999;
 
 /// The first line of the settings that `--create` stores.
 const CREATED: &str = "# The settings of the group that was created here.\n";
 
-/// Creates a group, or resumes the last one that was created here. Also returns whether to invite.
+/// Creates a group, or resumes the last one that was created here. Also returns whether to print an invitation code.
 pub(super) fn create(settings: Settings) -> Result<(Settings, bool), Exit> {
     let first = stored::directory_for("--create", &settings)?;
     let is_taken = |it: &Path| is_used(it) || Stored::JOINED.secret_file(it).exists();
@@ -51,12 +52,13 @@ pub(super) async fn settle(mut settings: Settings, code: Option<Code>) -> Result
             join::settle(Settings { data: Some(directory), ..settings }, code, Guest::FaceTwit)
                 .await?;
     }
-    // The start reports a secret that cannot be read.
+    // An unreadable secret is reported later, when the node starts.
     let Some(Ok(secret)) = settings.secret_file.as_deref().map(Secret::read) else {
         return Ok(settings);
     };
     let cluster = settings.cluster.as_deref().unwrap_or(CLUSTER_DEFAULT);
-    // A directory of 0.2.0 has no record. It may belong to a secret file, but 0.2.0 could not join.
+    // A directory of 0.2.0 has no cluster record. It can only belong to a `--secret-file` group, because 0.2.0 had no
+    // `--join`.
     let is_ours = |directory: &Path| match ClusterRecord::read(directory) {
         Some(record) => record.membership.belongs_to(&secret, cluster),
         None => !has_joined && is_used(directory),
@@ -78,7 +80,7 @@ fn latest(first: &Path, is_meant: impl Fn(&Path) -> bool) -> Option<PathBuf> {
     series(first).filter(|directory| directory.exists() && is_meant(directory)).last()
 }
 
-/// The one after the last that is taken, so that a later group has a higher number.
+/// Returns the directory after the last taken one, so that a later group has a higher number.
 fn after(first: &Path, is_taken: impl Fn(&Path) -> bool) -> PathBuf {
     let last = latest(first, is_taken);
     let mut later = series(first).skip_while(|it| last.as_ref().is_some_and(|last| it != last));

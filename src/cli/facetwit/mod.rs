@@ -124,11 +124,13 @@ pub(super) async fn run(args: FaceTwitArgs) -> Exit {
     exit
 }
 
-/// Creates, joins or resumes a group, if there is one. Also returns whether to invite.
+/// Resolves the settings by creating, joining or resuming a group (a cluster of students' laptops), if there is one.
+/// Also returns whether to print an invitation code.
 async fn settle(args: &FaceTwitArgs) -> Result<(Settings, bool), Exit> {
     let settings = settings(args);
     let listen = [("--listen", settings.listen_with(true))];
-    // A directory in use is no obstacle by itself, since another group takes the next one.
+    // Fail only if the port is taken. A directory in use is not an error by itself, because another group gets the next
+    // directory.
     if (args.create || args.join.is_some() || args.secret_file.is_some())
         && occupied::report(None, &listen, None).is_some()
         && let Some(report) = occupied::report(settings.data_directory(), &listen, None)

@@ -1,7 +1,8 @@
 //! `quorumor restore --as-new`: an import whose source is a backup.
 //!
-//! Each piece of the file is merged into a store of its own, which answers the copier's read commands as a node
-//! would. So memory holds one piece, and only the store knows how cells make up a value.
+//! A backup consists of *pieces*, each holding the cells of some whole keys. Each piece is merged into a temporary
+//! store, which answers the copier's read commands as a node would. Only one piece is therefore in memory at a time,
+//! and only the store needs to know how cells make up a value.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -137,7 +138,7 @@ fn restore(
     if plan.is_dry_run { Ok(()) } else { ledger.verify(&mut target, summary) }
 }
 
-/// The clients' keys that have a value and begin with `prefix`. The input is sorted by key.
+/// Returns the non-internal keys that have a value and begin with `prefix`, by database. `cells` must be sorted by key.
 fn names(cells: &[BackedUp], prefix: &[u8]) -> BTreeMap<Database, Vec<Vec<u8>>> {
     let mut names = BTreeMap::<_, Vec<Vec<u8>>>::new();
     for cell in cells.iter().filter(|it| !it.is_deletion()).map(|it| &it.0.cell) {
@@ -159,7 +160,7 @@ impl From<MakeError> for Error {
     }
 }
 
-/// The keys of one piece of a backup, as they show at `now`.
+/// A store with one piece of a backup. Reads evaluate TTLs at `now`.
 struct Piece {
     store: Store,
     database: Database,
@@ -175,7 +176,7 @@ impl Piece {
         Self { store, database: Database::DEFAULT, now }
     }
 
-    /// `None` for a command that is not about keys.
+    /// Executes a read command. Returns `None` for a command that is not about keys.
     fn answer(&self, command: &Cmd) -> Option<Answer> {
         let arguments = command.args_iter().filter_map(|argument| match argument {
             Arg::Simple(bytes) => Some(bytes),
@@ -195,13 +196,13 @@ impl Ask for Piece {
     }
 }
 
-/// An answer as a RESP2 client gets it.
+/// Converts an answer to the value that a RESP2 client would receive.
 fn resp2(answer: Answer) -> Result<Value, Error> {
     Ok(match answer {
         Answer::Ok => Value::Okay,
         Answer::Nil | Answer::NilArray => Value::Nil,
         Answer::Integer(number) => Value::Int(number),
-        // This form parses back to the same number.
+        // The `Debug` format parses back to the same number.
         Answer::Double(number) => Value::BulkString(format!("{number:?}").into_bytes()),
         Answer::Status(text) => Value::SimpleString(text),
         Answer::Bulk(bytes) => Value::BulkString(bytes),

@@ -1,4 +1,4 @@
-//! Pipelined connections to the source and the target, and their errors.
+//! Pipelined Redis connections to an import's source and target, and the import's errors.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -15,7 +15,7 @@ pub(super) use crate::cli::resp::command;
 use crate::cli::resp::{REPLY_TIMEOUT, Transport, tls};
 use crate::protocol::command::context::COPY_LIBRARY;
 
-/// Which of the two servers.
+/// Whether a server is the import's source or its target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Side {
     Source,
@@ -42,7 +42,7 @@ pub(super) enum Error {
     Refused { side: Side, reply: String },
     #[error("{0} sent a reply of an unexpected form")]
     Malformed(Side),
-    /// The arguments do not fit the servers.
+    /// The command-line arguments do not suit the servers that they name.
     #[error("{0}")]
     Usage(String),
     #[error("the source is still loading its data: wait until it has finished")]
@@ -59,7 +59,7 @@ pub(super) enum Error {
     /// The backup cannot be read.
     #[error("{0}")]
     Backup(String),
-    /// The key is one that the cluster cannot hold.
+    /// The cluster cannot store this key.
     #[error("{0}")]
     Unsupported(String),
     #[error("the list changed while it was copied: stop its writers")]
@@ -171,13 +171,13 @@ impl Endpoint {
         Ok(Self { side, host, port, tls, user, password, database })
     }
 
-    /// Another server with the same credentials. An empty host stands for this one's.
+    /// Returns the endpoint of another server with the same credentials. An empty `host` means the same host.
     pub(super) fn at(&self, host: &str, port: u16) -> Self {
         let host = if host.is_empty() { &self.host } else { host };
         Self { host: host.to_owned(), port, ..self.clone() }
     }
 
-    /// The same server, as the default user.
+    /// Returns the same server with another password, and as the default user unless `keeps_user`.
     pub(super) fn with_password(&self, password: Option<Vec<u8>>, keeps_user: bool) -> Self {
         Self { user: self.user.clone().filter(|_| keeps_user), password, ..self.clone() }
     }
@@ -197,7 +197,7 @@ impl Endpoint {
             None => cmd("PING"),
         };
         match connection.query::<Value>(&handshake_for) {
-            // Only the code is shown: a server that does not know AUTH repeats the arguments.
+            // Show only the error code, because a server that does not know `AUTH` echoes the password.
             Err(Error::Refused { side, reply }) if self.password.is_some() => {
                 let code = reply.split(' ').next().unwrap_or_default();
                 return Err(Error::Denied { side, reply: code.to_owned() });
@@ -219,7 +219,7 @@ impl Endpoint {
     }
 }
 
-/// Answers Redis commands: a server, or a piece of a backup.
+/// Anything that executes Redis commands, such as a server connection or a piece of a backup.
 pub(super) trait Ask {
     /// Sends all commands, then reads their replies. Fails only if the connection does.
     fn pipeline(&mut self, commands: &[Cmd]) -> Result<Replies, Error>;
@@ -276,8 +276,8 @@ impl Connection {
         Ok(self.query::<String>(&cmd("QUORUMOR.MODE"))? == "strong")
     }
 
-    /// Tells a Quorumor node that this connection copies keys. Returns whether it then takes conditional writes: in
-    /// eventual mode, releases up to 0.6.0 do not.
+    /// Identifies this connection to a Quorumor node as an import. Returns whether the node then accepts conditional
+    /// writes, which releases up to 0.6.0 refuse in eventual mode.
     pub(super) fn announce_copy(&mut self) -> Result<bool, Error> {
         let announce = command("CLIENT", ("SETINFO", "LIB-NAME", COPY_LIBRARY));
         let mut replies =
@@ -298,7 +298,7 @@ impl Connection {
         self.query(&cmd("INFO")).map(Info)
     }
 
-    /// The number of keys in each database of a Quorumor cluster. Leaves the last one selected.
+    /// Returns the number of keys in each database of a Quorumor cluster. Leaves the last database selected.
     pub(super) fn database_sizes(&mut self) -> Result<Vec<u64>, Error> {
         let ask = |database| [command("SELECT", database), cmd("DBSIZE")];
         let mut replies = self.pipeline(&(0..=DATABASE_MAX).flat_map(ask).collect::<Vec<_>>())?;
@@ -341,7 +341,7 @@ impl Replies {
         Self { side, values: values.into_iter() }
     }
 
-    /// Consumes the next reply. An error inside an `EXEC` reply counts as the reply's.
+    /// Consumes the next reply. An error inside an array, as from `EXEC`, fails the whole reply.
     pub(super) fn take<T: FromRedisValue>(&mut self) -> Result<T, Error> {
         let side = self.side;
         let value = self.values.next().ok_or(Error::Malformed(side))?;

@@ -1,11 +1,12 @@
 //! Copies one database, a `SCAN` page at a time.
 //!
-//! Strings and small collections are each written atomically with their TTL. Streams and large collections are
-//! written in pages; see [`partial`]. A source that cannot change needs pages only for a key that exceeds one
-//! [`Transaction`]. Strong mode can then build it under another name and rename it, if it fits into one write.
+//! Strings and small collections are each written atomically with their TTL. Streams and large collections are written
+//! in pages, and are marked as unfinished meanwhile; see [`partial`]. A backup cannot change, so it needs pages only
+//! for a key that exceeds one [`Transaction`]. Strong mode can then build that key as a *draft* under another name and
+//! rename it, if it fits into one write.
 //!
 //! With `--existing skip`, each write is conditional on the key's absence, and none begins with a `DEL`. In eventual
-//! mode that would also delete what clients have written at nodes that the target has not heard from.
+//! mode a `DEL` would also delete clients' writes that have not yet reached the target node.
 
 use std::time::Instant;
 
@@ -35,7 +36,7 @@ const KEY_BYTES_MAX: usize = 64 << 10;
 pub(super) enum FieldTtls {
     /// The source has no such fields.
     Absent,
-    /// The hash fails. Copying it would make the next run skip it and report success.
+    /// The hash counts as failed and is not copied. If it were copied, the next run would skip it and report success.
     Refuse,
     /// The fields are copied without their TTLs.
     Drop,
@@ -49,9 +50,9 @@ pub(super) struct Copier<'a> {
     pub(super) existing: Existing,
     pub(super) field_ttls: FieldTtls,
     pub(super) is_strong: bool,
-    /// Whether the target takes `SET NX` and `WATCH`.
+    /// Whether the target accepts `SET NX` and `WATCH`.
     pub(super) has_conditions: bool,
-    /// Set for a backup.
+    /// The fixed time at which the source is read, if it is a backup.
     pub(super) frozen: Option<Frozen>,
     /// The first slot of each of the target's shards.
     pub(super) shards: &'a [u16],
@@ -62,17 +63,17 @@ pub(super) struct Copier<'a> {
 /// A key's value, or a page of it, as a flat array.
 struct Page {
     items: Vec<Vec<u8>>,
-    /// How many hash fields among them have a TTL.
+    /// How many of the hash fields in `items` have a TTL.
     expiring: u64,
 }
 
-/// How the copy of a key in pages has ended, unless it failed.
+/// The result of a paged copy that did not fail.
 enum Filled {
-    /// `expiring` of its hash fields have lost a TTL.
+    /// The key was copied completely. `expiring` counts the hash fields that lost a TTL.
     Whole { ttl: Ttl, expiring: u64 },
-    /// The target has a client's key of that name.
+    /// A client has written this key at the target, so it is kept.
     Kept,
-    /// The source no longer has it.
+    /// The key no longer exists at the source.
     Gone,
 }
 
@@ -130,12 +131,13 @@ impl Copier<'_> {
         Ok(())
     }
 
-    /// The time from which the source counts the TTLs that it reports now.
+    /// Returns the instant that the source's TTL replies are relative to.
     fn source_time(&self) -> Instant {
         self.frozen.map_or_else(Instant::now, |frozen| frozen.instant)
     }
 
-    /// Drops the names that the target cannot hold or, by the policy, keeps.
+    /// Returns the names to copy. Drops those that the target cannot store and, with `--existing skip`, those that it
+    /// already has.
     fn select(&mut self, mut names: Vec<Vec<u8>>) -> Result<Vec<Vec<u8>>, Error> {
         names.retain(|name| {
             let why = match name {
@@ -163,6 +165,7 @@ impl Copier<'_> {
         Ok(absent)
     }
 
+    /// Records the outcome of a key that the target now holds, and adds the key to the final verification.
     fn record_held(&mut self, name: &[u8], outcome: Outcome, ttl: Ttl) -> Result<(), Error> {
         self.summary.record(name, Ok(outcome));
         let expiry = if let Ttl::Until(at) = ttl { Some(at) } else { None };
@@ -200,7 +203,7 @@ impl Copier<'_> {
         Ok(keys)
     }
 
-    /// Refuses what the target cannot hold, before it is read or an existing key is deleted for it.
+    /// Refuses a key that the target cannot store, before its value is read or an existing key is deleted for it.
     fn admit(&self, kind: Kind, length: usize) -> Result<usize, Error> {
         match kind {
             Kind::Stream if !self.is_strong => Err(Error::Unsupported(
@@ -238,7 +241,7 @@ impl Copier<'_> {
         self.existing == Existing::Skip && self.has_conditions
     }
 
-    /// The command that makes room for a collection, if the policy asks for it.
+    /// Returns the `DEL` that precedes a collection under `--existing replace`.
     fn clear(&self, key: &Key) -> Option<Cmd> {
         (self.existing == Existing::Replace).then(|| command("DEL", key.target()))
     }
@@ -247,13 +250,14 @@ impl Copier<'_> {
         combine(writes, self.shards).iter().try_for_each(|group| self.write_group(group))
     }
 
-    /// If a transaction of several keys does not run, each is tried alone. An outage ends a restore.
+    /// Writes a group of keys in one transaction. If that does not execute, retries each key alone. An outage of the
+    /// target aborts a restore.
     fn write_group(&mut self, group: &[Write<'_>]) -> Result<(), Error> {
         match (self.transact(group), group) {
             (Ok(Some(mut replies)), _) => {
                 for write in group {
                     let written = replies.check(write.commands.len());
-                    // A transaction goes on after an error, and the next run would skip what it wrote.
+                    // A transaction continues after an error. Roll the partial key back, or the next run would skip it.
                     if written.as_ref().is_err_and(|error| !error.is_wrong_type()) {
                         self.take_back(write.key)?;
                     }
@@ -271,7 +275,8 @@ impl Copier<'_> {
         }
     }
 
-    /// Returns `None`, and writes nothing, if a client has created a key that the policy keeps.
+    /// Runs the writes in one transaction. Returns `None`, and writes nothing, if a client has created one of the keys
+    /// and `--existing skip` protects it.
     fn transact(&mut self, group: &[Write<'_>]) -> Result<Option<Replies>, Error> {
         if self.is_conditional() {
             let names: Vec<_> = group.iter().map(|write| &write.key.name).collect();
@@ -287,7 +292,7 @@ impl Copier<'_> {
         self.target.transact(&commands)
     }
 
-    /// `written` is false if the key was there.
+    /// Records the result of a write. `written` is `Ok(false)` if the key already existed.
     fn record_write(
         &mut self,
         write: &Write<'_>,
@@ -332,7 +337,7 @@ impl Copier<'_> {
         Ok(bytes)
     }
 
-    /// `reads` has two commands for each key: its value and its TTL.
+    /// Copies keys that are small enough to read whole. `reads` has two commands per key, for its value and its TTL.
     fn copy_batch(&mut self, keys: &[&Key], reads: &[Cmd]) -> Result<(), Error> {
         let asked = self.source_time();
         let mut replies = self.source.pipeline(reads)?;
@@ -367,7 +372,7 @@ impl Copier<'_> {
         self.write_combined(collections)
     }
 
-    /// The commands that write a value and its TTL, one for a string; `None` if the key is gone.
+    /// Returns the commands that write a value and its TTL (a single `SET` for a string), or `None` if the key is gone.
     fn write_whole(
         &self,
         key: &Key,
@@ -430,7 +435,8 @@ impl Copier<'_> {
         }
     }
 
-    /// Removes what a failed transaction has left of a key. If a client has written it since, it stays and is marked.
+    /// Removes the partial key that a failed transaction has left. If a client has written to it since, keeps it and
+    /// marks it as unfinished.
     fn take_back(&mut self, key: &Key) -> Result<(), Error> {
         let (name, guard) = (&key.name, self.guard(key));
         self.target.execute((guard == Guard::Watch).then(|| command("WATCH", name)).as_slice())?;
@@ -449,7 +455,7 @@ impl Copier<'_> {
         }
     }
 
-    /// `is_marked`: whether an earlier run has left the key unfinished.
+    /// Copies a key in pages and records the outcome. `is_marked` says whether an earlier run left it unfinished.
     fn copy_paged(&mut self, key: &Key, is_marked: bool) -> Result<(), Error> {
         let guard = self.guard(key);
         let ended = match self.claim(key, guard, is_marked) {
@@ -474,8 +480,8 @@ impl Copier<'_> {
         Ok(())
     }
 
-    /// Watches the target's key and marks it as unfinished. Returns how many of the source's elements it has; `None`
-    /// if it is a client's, and stays.
+    /// Watches the target's key and marks it as unfinished. Returns how many of the source's elements it already has,
+    /// or `None` if a client wrote the key and it must be kept.
     fn claim(&mut self, key: &Key, guard: Guard, is_marked: bool) -> Result<Option<usize>, Error> {
         let (name, mut held) = (key.target(), 0);
         if guard == Guard::Watch {
@@ -489,7 +495,7 @@ impl Copier<'_> {
             }
             held = self.target.query(&kind.length(name))?;
             if !partial::is_part(key, held, self.source, self.target)? {
-                // Another run may have finished it without having seen this mark.
+                // Another run may have completed the key without seeing its unfinished mark.
                 let may_be_whole = held >= key.length && kind != Kind::Stream;
                 return if may_be_whole { Ok(None) } else { Err(Error::Diverged) };
             }
@@ -497,8 +503,8 @@ impl Copier<'_> {
         partial::mark(self.target, name).map(|()| Some(held))
     }
 
-    /// Completes a claimed key, or else deletes it. It stays marked only if it is partial and somebody else has
-    /// written it. The outer error ends the run.
+    /// Completes a key that `claim` has marked, or deletes it on failure. It stays marked only if it is partial and
+    /// another client has written to it. The inner error fails the key, and the outer error aborts the run.
     fn fill(
         &mut self,
         key: &Key,
@@ -536,7 +542,8 @@ impl Copier<'_> {
         partial::unmark(self.target, name).map(|()| filled)
     }
 
-    /// Gives a draft its name. Returns false if a client has created the key meanwhile, and that one stays.
+    /// Renames a draft to its real name. Returns `false` if a client has created that key meanwhile and it must be
+    /// kept.
     fn publish(&mut self, key: &Key) -> Result<bool, Error> {
         let names = (key.target(), &key.name);
         match self.existing {
@@ -548,7 +555,8 @@ impl Copier<'_> {
 
     fn write_pages(&mut self, key: &Key, held: usize) -> Result<Filled, Error> {
         let expiring = self.write_elements(key, held)?;
-        // After an eviction between two pages, the later ones have created the key again.
+        // Compare the lengths: if the key was evicted between two pages, the later pages have recreated only part of
+        // it.
         let length = self.source.query(&key.kind.length(&key.name))?;
         let held = self.target.query(&key.kind.length(key.target()))?;
         if held < length {
@@ -560,7 +568,8 @@ impl Copier<'_> {
 
     /// Writes the source's elements to a key that has `held` of them. Returns the number of fields that had a TTL.
     fn write_elements(&mut self, key: &Key, held: usize) -> Result<u64, Error> {
-        // A stream cannot be continued. It needs strong mode, where the target has seen every write.
+        // A partial stream cannot be resumed, so start over. `DEL` is safe, because streams need strong mode, where the
+        // target has seen every write.
         let restart = (key.kind == Kind::Stream).then(|| command("DEL", key.target()));
         self.target.execute(self.clear(key).or(restart).as_slice())?;
         match key.kind {
@@ -572,7 +581,7 @@ impl Copier<'_> {
         }
     }
 
-    /// Returns `None` if the key is gone.
+    /// Copies the key's TTL and returns it, or `None` if the key is gone.
     fn write_ttl(&mut self, key: &Key) -> Result<Option<Ttl>, Error> {
         let asked = self.source_time();
         let ttl = Ttl::new(self.source.query(&command("PTTL", &key.name))?, asked);
@@ -581,7 +590,7 @@ impl Copier<'_> {
         Ok(Some(ttl))
     }
 
-    /// Returns the number of fields that had a TTL.
+    /// Copies a collection with the given scan command. Returns the number of hash fields that had a TTL.
     fn copy_scanned(&mut self, key: &Key, scan: &str) -> Result<u64, Error> {
         let (mut cursor, mut expiring) = (0_u64, 0);
         loop {
@@ -607,7 +616,8 @@ impl Copier<'_> {
             self.target.execute(&key.add(&items)?)?;
             self.summary.tick();
         }
-        // Pushes and pops shift the indexes, so pages would have missed or repeated elements.
+        // Fail if the length has changed: pushes and pops shift the indexes, so the pages may have missed or repeated
+        // elements.
         let length: usize = self.source.query(&key.kind.length(&key.name))?;
         if length == key.length || length == 0 { Ok(()) } else { Err(Error::ListChanged) }
     }

@@ -8,16 +8,16 @@ use crate::protocol::model::slot::slot_of;
 /// The most elements in one read or write. Eventual mode replicates up to 1,000 atomically.
 pub(super) const PAGE_ELEMENTS_MAX: usize = 500;
 
-/// The size that one read aims at, and at which a write is split.
+/// The target size of one read, and the size at which a write is split.
 pub(super) const PAGE_BYTES: usize = 1 << 20;
 
 /// The element size assumed if the source refuses `MEMORY USAGE`.
 const ELEMENT_BYTES_ASSUMED: usize = 1024;
 
-/// The most that any node accepts in one value. It closes the connection on a longer one.
+/// The largest value that a node accepts. A longer one makes it close the connection.
 const VALUE_BYTES_MAX: usize = 64 << 20;
 
-/// Refuses a value, before it is sent, that would end the whole import.
+/// Rejects an oversized value before it is sent, because losing the connection would abort the whole import.
 pub(super) fn check_size(bytes: usize) -> Result<(), Error> {
     match bytes > VALUE_BYTES_MAX {
         true => Err(Error::Unsupported(format!("a value has {bytes} bytes; the limit is 64 MiB"))),
@@ -68,12 +68,12 @@ impl Kind {
 /// A key of the source.
 pub(super) struct Key {
     pub(super) name: Vec<u8>,
-    /// The name under which it is built at the target, if not its own.
+    /// The temporary name under which the key is built at the target, if any.
     draft: Option<Vec<u8>>,
     pub(super) kind: Kind,
     /// Bytes of a string, elements of a collection.
     pub(super) length: usize,
-    /// Exact for a string, else an estimate.
+    /// The size in bytes: exact for a string, otherwise an estimate.
     pub(super) bytes: usize,
 }
 
@@ -86,7 +86,7 @@ impl Key {
         Self { name, draft: None, kind, length, bytes }
     }
 
-    /// The same key, to be built under a name that begins with `prefix` and has the same slot.
+    /// Returns this key with a temporary name that begins with `prefix` and hashes to the same slot.
     pub(super) fn drafted(&self, prefix: &str) -> Self {
         let slot = slot_of(&self.name);
         let mut names = (0_u32..).map(|number| format!("{prefix}:{number}").into_bytes());
@@ -97,7 +97,7 @@ impl Key {
         self.draft.is_some()
     }
 
-    /// The name that its elements are written to.
+    /// Returns the name to write to at the target: the temporary name if there is one.
     pub(super) fn target(&self) -> &[u8] {
         self.draft.as_ref().unwrap_or(&self.name)
     }

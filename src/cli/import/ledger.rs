@@ -1,7 +1,7 @@
-//! Remembers the keys that the target should hold, and looks for each of them after the last write.
+//! Records the keys that the target should hold, and verifies after the last write that each still exists.
 //!
-//! A target with an eviction policy acknowledges every write and deletes keys later, on any of its nodes. Only a
-//! second look shows which.
+//! A target with an eviction policy acknowledges every write, but may delete keys later on any of its nodes. Only a
+//! second pass reveals which keys were evicted.
 
 use std::io::{self, BufReader, BufWriter, Seek, Write};
 use std::thread;
@@ -13,20 +13,21 @@ use tempfile::SpooledTempFile;
 use super::connection::{Ask, Connection, Error, command};
 use super::summary::{Outcome, Summary};
 
-/// Beyond this size, the ledger moves to an unnamed temporary file.
+/// Beyond this size, the list moves from memory to an unnamed temporary file.
 const MEMORY_BYTES_MAX: usize = 16 << 20;
 
-/// The keys of one pipeline.
+/// The number of keys that one pipeline checks.
 const BATCH_KEYS: usize = 1000;
 
 /// How long to wait for the other replicas, which may have smaller memory limits.
 const REPLICATION_MILLIS_MAX: u64 = 10_000;
 
-/// Eviction has ended when no key disappears for this long. Expiry looks the same, hence the bound.
+/// Eviction counts as finished when no key disappears for this long. Expiring keys look the same, so the number of
+/// tries is limited.
 const QUIET_TIME: Duration = Duration::from_millis(200);
 const QUIET_TRIES_MAX: usize = 15;
 
-/// How much earlier than by our clock a key may expire at the target.
+/// How much earlier a key may expire at the target than the local clock predicts.
 const EXPIRY_TOLERANCE: Duration = Duration::from_secs(1);
 
 /// The keys that were copied or skipped, in order.
@@ -42,7 +43,7 @@ struct Entry {
     #[serde(with = "serde_bytes")]
     name: Vec<u8>,
     outcome: Outcome,
-    /// When the key expires at the earliest, from the ledger's start.
+    /// The earliest time at which the key expires, relative to `started`.
     expiry: Option<Duration>,
 }
 

@@ -1,10 +1,10 @@
 //! `quorumor import`: copies a Redis server's keys into a running cluster.
 //!
-//! Both sides are ordinary Redis connections, so the import works in every mode and with any number of
-//! shards. Values are read with the commands of their type, because `DUMP` payloads are RDB.
+//! Both sides are ordinary Redis connections, so the import works in every mode and with any number of shards. Values
+//! are read with the commands of their type, because `DUMP` payloads are RDB.
 //!
 //! `source` finds the servers, `copy` copies their databases, and `ledger` checks that the target kept the keys.
-//! Whatever is left out goes to the `summary`, which decides the exit code. `quorumor restore --as-new` is the same
+//! `summary` records everything that was not copied, and decides the exit code. `quorumor restore --as-new` is the same
 //! copy with a `backup` as its source.
 
 pub(super) mod backup;

@@ -1,8 +1,8 @@
-//! Keys that are written in pages, and so can be left partial.
+//! Tracks the keys that an import writes in pages, which an interruption can leave partial.
 //!
-//! The hash [`UNFINISHED`] names them meanwhile. Clients can write such a key at any time, and `--existing skip` must
-//! keep what they wrote. So a run continues a key only if it [is a part](is_part) of the source's, and [`Pages`] writes
-//! to it only while nobody else does.
+//! The hash [`UNFINISHED`] lists such keys while they are being written. Clients can write to them at any time, and
+//! `--existing skip` must keep those writes. A run therefore resumes a key only if it [is a subset](is_part) of the
+//! source's key, and [`Pages`] stops writing to it once another client does.
 
 use redis::{Arg, Cmd, Value, cmd};
 
@@ -40,7 +40,7 @@ pub(super) fn discard_drafts(target: &mut dyn Ask) -> Result<(), Error> {
     Ok(())
 }
 
-/// Whether the source's key has all of the `held` elements of the target's, which is of the same type.
+/// Whether all `held` elements of the target's key are also in the source's key. Both keys must have the same type.
 pub(super) fn is_part(
     key: &Key,
     held: usize,
@@ -73,7 +73,7 @@ pub(super) fn is_part(
         let mut replies = source.pipeline(&lookups)?;
         for element in elements {
             let is_same = match (key.kind, element) {
-                // Servers spell a score differently.
+                // Compare scores as numbers, because servers format them differently.
                 (Kind::SortedSet, [_, score]) => {
                     let score = str::from_utf8(score).ok().and_then(|it| it.parse().ok());
                     replies.take::<Option<f64>>()? == score
@@ -92,30 +92,31 @@ pub(super) fn is_part(
     }
 }
 
-/// How a run notices that somebody else writes a key.
+/// How the import detects that another client has written to a key.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Guard {
-    /// It need not: the key is to be replaced, or is a draft.
+    /// No detection is needed, because the key is being replaced or has a temporary name.
     None,
-    /// By its length. The target refuses `WATCH`.
+    /// By the key's length only, because the target refuses `WATCH`.
     Length,
-    /// By `WATCH`, and by its length in the moment between an `EXEC` and the next `WATCH`.
+    /// By `WATCH`. The key's length covers the gap between an `EXEC` and the next `WATCH`.
     Watch,
 }
 
-/// Stands in for the target, and runs the commands for one key in transactions. Once somebody else has written the
-/// key, it runs none and fails with [`Error::Changed`].
+/// Wraps the target, and runs the commands for one key in guarded transactions. Once another client has written to the
+/// key, it runs no more and fails with [`Error::Changed`].
 pub(super) struct Pages<'a> {
     target: &'a mut dyn Ask,
     key: &'a Key,
     guard: Guard,
-    /// The key's length after the last transaction, or why no other may follow.
+    /// The key's length after the last transaction, or the error that forbids further transactions.
     held: Result<usize, Error>,
     has_written: bool,
 }
 
 impl<'a> Pages<'a> {
-    /// For a key that has `held` elements. With [`Guard::Watch`], the caller has watched it since it counted them.
+    /// Creates a writer for a key that has `held` elements. With [`Guard::Watch`], the caller must have watched the key
+    /// since before it counted them.
     pub(super) fn new(target: &'a mut dyn Ask, key: &'a Key, guard: Guard, held: usize) -> Self {
         Self { target, key, guard, held: Ok(held), has_written: false }
     }
@@ -125,8 +126,8 @@ impl<'a> Pages<'a> {
         self.has_written
     }
 
-    /// Deletes the key. Under [`Guard::Watch`] it removes the elements that the target holds, a page at a time, because
-    /// in eventual mode `DEL` would also remove what clients have written behind a cut.
+    /// Deletes the key. Under [`Guard::Watch`] it removes only the elements that the target holds, a page at a time,
+    /// because in eventual mode `DEL` would also remove what clients have written across a network partition.
     pub(super) fn take_back(&mut self) -> Result<(), Error> {
         let (name, kind, page) = (self.key.target(), self.key.kind, self.key.page_elements());
         let delete = |pages: &mut dyn Ask| pages.execute(&[command("DEL", name)]);
@@ -153,7 +154,8 @@ impl<'a> Pages<'a> {
     fn transact(&mut self, commands: &[Cmd]) -> Result<Vec<Value>, Error> {
         let mut held = self.held.clone()?;
         let length = self.key.kind.length(self.key.target());
-        // A read after a write doubles a transaction's cost, so other types go by the replies of their writes.
+        // A read after a write doubles a transaction's cost, so only streams are recounted. For other types, the length
+        // is derived from the writes' replies.
         let recount = (self.key.kind == Kind::Stream).then(|| length.clone());
         let queued = [commands, recount.as_slice()].concat();
         let mut all = [&[cmd("MULTI")], &queued[..], &[cmd("EXEC")]].concat();

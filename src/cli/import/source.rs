@@ -1,7 +1,7 @@
-//! Finds the servers that hold the source's keys, and checks afterwards that no key escaped the scan.
+//! Finds the servers that hold the source's keys, and checks afterwards that the scan missed none.
 //!
-//! A Sentinel leads to its master, and a Redis Cluster node to every master. A Quorumor node answers for its whole
-//! cluster, so it is the only server even if it reports cluster mode.
+//! For a Sentinel the server is its master, and for a Redis Cluster node the servers are all masters. A Quorumor node
+//! serves its whole cluster's keys, so it is the only server even if it reports cluster mode.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -60,7 +60,8 @@ pub(super) struct Server {
     pub(super) has_functions: bool,
     /// Whether hash fields can have TTLs, as in Redis 7.4 and later.
     pub(super) has_field_ttls: bool,
-    /// In a Redis Cluster, the number of slots that it should have, and its own claim.
+    /// In a Redis Cluster: the number of slots that `CLUSTER SLOTS` assigns to this server, and the slots that it
+    /// reports itself.
     slots: Option<(u64, Claim)>,
 }
 
@@ -96,14 +97,14 @@ impl Server {
         Ok(Self { endpoint, databases, members, has_functions, has_field_ttls, slots })
     }
 
-    /// Notes how many keys the scan of a database returned.
+    /// Records how many keys the scan of a database returned.
     pub(super) fn record_scan(&mut self, database: u32, scanned: u64) {
         let keys = self.databases.entry(database).or_default();
         // Redis counts expired keys that it has not deleted yet, which no scan returns.
         *keys = if self.members.is_empty() { scanned.max(*keys) } else { scanned };
     }
 
-    /// What the scans may have missed. Call it after the last server is copied.
+    /// Describes the keys that the scans may have missed. Call it after the last server is copied.
     pub(super) fn gaps(&self) -> Result<Vec<String>, Error> {
         let now =
             Self::survey(self.endpoint.clone(), self.slots.as_ref().map(|(slots, _)| *slots))?;
@@ -132,7 +133,7 @@ impl Server {
 /// A master's own line of `CLUSTER NODES`. Only that line shows its open migrations.
 #[derive(PartialEq, Eq)]
 struct Claim {
-    /// It rises when the master gains a slot, so it reveals one that left and came back.
+    /// The configuration epoch. It rises when the master gains a slot, so it reveals a slot that moved away and back.
     epoch: String,
     ranges: Vec<String>,
 }
@@ -150,7 +151,7 @@ impl Claim {
         own.ok_or(Error::Malformed(Side::Source))
     }
 
-    /// The number of slots; `None` while one migrates, which reads `[SLOT->-NODE]` or `[SLOT-<-NODE]`.
+    /// Returns the number of slots, or `None` during a migration, which appears as `[SLOT->-NODE]` or `[SLOT-<-NODE]`.
     fn settled_slots(&self) -> Option<u64> {
         let length = |range: &String| {
             let (first, last) = range.split_once('-').unwrap_or((range, range));
@@ -237,7 +238,7 @@ fn is_quorumor(info: &Info) -> bool {
     info.field("server_name") == Some("quorumor")
 }
 
-/// Valkey calls the field `server_mode`.
+/// Whether the server is a Sentinel. Valkey calls the field `server_mode`.
 fn is_sentinel(info: &Info) -> bool {
     info.field("redis_mode").or(info.field("server_mode")) == Some("sentinel")
 }

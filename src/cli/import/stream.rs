@@ -36,7 +36,7 @@ pub(super) fn copy(
     let info: Info = source.query(&command("XINFO", ("STREAM", name)))?;
     let last: String = field(&info, "last-generated-id")?;
 
-    // No other command creates a stream without using up an id.
+    // Create the empty stream through a temporary group, because no other command does so without using up an id.
     target.execute(&[
         command("XGROUP", ("CREATE", to, "import", 0, "MKSTREAM")),
         command("XGROUP", ("DESTROY", to, "import")),
@@ -98,8 +98,8 @@ pub(super) fn copy(
     target.execute(&[command("XTRIM", (to, "MAXLEN", length)), set_counters])
 }
 
-/// Whether no client has added to the target's stream or read it in a group: its last entry and its groups are the
-/// source's.
+/// Whether the target's stream is only a partial copy, which no client has appended to or read in a group. That holds
+/// if its last entry and its groups also exist at the source.
 pub(super) fn is_part(
     name: &[u8],
     source: &mut dyn Ask,
@@ -120,7 +120,8 @@ pub(super) fn is_part(
         || source.query::<Vec<Value>>(&command("XRANGE", (name, &id, &id)))? == last)
 }
 
-/// Returns the number of pending entries for which the target has neither a message nor a placeholder.
+/// Copies a consumer group. Returns the number of pending entries that were dropped, because the target has neither
+/// their message nor a placeholder.
 fn copy_group(
     key: &Key,
     info: &Info,
@@ -180,14 +181,14 @@ fn each_pending(
     Ok(())
 }
 
-/// The two numbers of an id, by which ids sort.
+/// Parses a stream id into (time, sequence number), the order in which ids sort.
 fn order(id: &str) -> Result<(u64, u64), Error> {
     let numbers =
         |(time, sequence): (&str, &str)| Some((time.parse().ok()?, sequence.parse().ok()?));
     id.split_once('-').and_then(numbers).ok_or(Error::Malformed(Side::Source))
 }
 
-/// A missing field reads as nil.
+/// Reads a field of an `XINFO` reply. A missing field reads as nil.
 fn field<T: FromRedisValue>(info: &Info, name: &str) -> Result<T, Error> {
     parse(info.get(name).cloned().unwrap_or_default())
 }

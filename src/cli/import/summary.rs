@@ -27,7 +27,7 @@ pub(super) enum Outcome {
     Vanished,
 }
 
-/// What is summarised.
+/// The kind of operation that the summary describes.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Job {
     Import,
@@ -55,7 +55,7 @@ pub(super) struct Summary {
     field_ttls_dropped: u64,
     seconds: f64,
     failures: Vec<Failure>,
-    /// What was left out and cannot be named key by key.
+    /// Descriptions of omitted data that cannot be listed key by key.
     gaps: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<String>,
@@ -141,12 +141,12 @@ impl Summary {
         self.would_replace = self.would_replace.map(|count| count + u64::from(exists));
     }
 
-    /// Declares that clients are at work on a target that does not evict.
+    /// Counts missing keys as deleted by clients. Call it if the target is in use and does not evict.
     pub(super) fn allow_deletes(&mut self) {
         self.allows_deletes = true;
     }
 
-    /// Records the second look at a key. If that failed, the key no longer counts as copied or skipped.
+    /// Records the final verification of a key. If that failed, the key no longer counts as copied or skipped.
     pub(super) fn record_verified(
         &mut self,
         database: u32,
@@ -171,7 +171,7 @@ impl Summary {
         self.gaps.push(gap);
     }
 
-    /// Counts the keys of a database that the cluster does not have.
+    /// Counts all keys of a database as failed, because its number is too high for the cluster.
     pub(super) fn fail_database(&mut self, database: u32, keys: u64) {
         self.bar.inc(keys);
         let reason = format!("a cluster has databases 0 to {DATABASE_MAX}: MOVE the keys to one");

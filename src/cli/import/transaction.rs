@@ -19,10 +19,11 @@ const STRONG_BYTES_MAX: usize = 15 << 20;
 /// One write holds 65 MiB. The margin covers the error of [`ARGUMENT_BYTES_EXTRA`].
 pub(super) const WRITE_BYTES_MAX: usize = 48 << 20;
 
-/// About what an argument takes at the target beyond its own bytes and its key's name.
+/// The approximate overhead of an argument at the target, beyond its own bytes and its key's name.
 const ARGUMENT_BYTES_EXTRA: usize = 32;
 
-/// The size of a transaction of several keys. It has under 1,000 values, which eventual mode replicates atomically.
+/// The size limit of a transaction with several keys. It allows fewer than 1,000 values, which eventual mode replicates
+/// atomically.
 const COMBINED_BYTES_MAX: usize = 32 << 10;
 
 /// The commands that write one key with its TTL.
@@ -53,13 +54,13 @@ pub(super) fn combine<'a>(writes: Vec<Write<'a>>, shards: &[u16]) -> Vec<Vec<Wri
     groups
 }
 
-/// About what a command on a key with a name of this length takes at the target.
+/// Estimates a command's size at the target, for a key whose name has `name_bytes` bytes.
 fn size(command: &Cmd, name_bytes: usize) -> usize {
     let extra = command.args_iter().len() * (name_bytes + ARGUMENT_BYTES_EXTRA);
     command.get_packed_command().len() + extra
 }
 
-/// Stands in for the target, and queues commands as a server does after `MULTI`.
+/// A fake target that only queues commands, as a server does after `MULTI`.
 pub(super) struct Transaction {
     commands: Vec<Cmd>,
     name_bytes: usize,
@@ -68,7 +69,7 @@ pub(super) struct Transaction {
 }
 
 impl Transaction {
-    /// For the key with this name.
+    /// Creates an empty transaction for the key with this name.
     pub(super) fn new(name: &[u8], is_strong: bool) -> Self {
         let bytes_max = if is_strong { STRONG_BYTES_MAX } else { WRITE_BYTES_MAX };
         Self { commands: Vec::new(), name_bytes: name.len(), bytes: 0, bytes_max }
@@ -78,7 +79,7 @@ impl Transaction {
         self.bytes
     }
 
-    /// Whether the target would refuse it. It then keeps no further commands.
+    /// Whether the target would refuse the transaction. From then on, further commands are counted but not stored.
     pub(super) fn is_too_large(&self) -> bool {
         self.bytes > self.bytes_max || self.commands.len() >= BATCH_MAX
     }

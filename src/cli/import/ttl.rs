@@ -1,6 +1,7 @@
 //! Reads a key's TTL at the source and writes it at the target.
 //!
-//! A server's TTL is copied as a duration, so the servers' clocks need not agree. A backup's keeps its exact time.
+//! A TTL from a server is copied as a duration, so the servers' clocks need not agree. A TTL from a backup keeps its
+//! absolute expiry time.
 
 use std::time::{Duration, Instant};
 
@@ -12,7 +13,7 @@ use crate::protocol::model::time::WallTime;
 /// The reply of `PTTL` for a missing key, and of `HPTTL` for a missing field.
 pub(super) const NO_SUCH_KEY: i64 = -2;
 
-/// The moment at which a backup is read, by our clock and by the target's.
+/// The fixed time at which a backup is read, on the local clock and on the target's.
 #[derive(Clone, Copy)]
 pub(super) struct Frozen {
     pub(super) instant: Instant,
@@ -60,7 +61,7 @@ impl Ttl {
 }
 
 impl Expiry {
-    /// As an option of `SET`.
+    /// Returns the TTL as an option of `SET`.
     pub(super) fn option(self) -> (&'static str, u128) {
         match self {
             Self::After(ms) => ("PX", ms),

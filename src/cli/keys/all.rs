@@ -1,4 +1,4 @@
-//! `quorumor get --all`: prints what each replica holds of a key. The node asks the replicas and compares them.
+//! `quorumor get --all`: prints each replica's copy of a key. The node queries the replicas and compares them.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::cli::Exit;
 use crate::cli::client::{self, FetchError};
 use crate::text::{counted, printable};
 
-/// As long as a node waits for a member that has a link and does not answer.
+/// How long a node waits for a linked member that does not respond.
 const PATIENCE: Duration = Duration::from_secs(10);
 
 /// A longer entry does not widen its column for the other lines.

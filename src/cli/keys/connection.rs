@@ -57,9 +57,10 @@ struct Listener {
 pub(in crate::cli) struct Connection {
     pub(in crate::cli) transport: Transport,
     pub(in crate::cli) address: String,
-    /// What to tell the user if the connection fails now.
+    /// The advice to print if the connection fails at the current stage.
     pub(super) advice: &'static str,
-    /// Whether a whole write was sent. From then on, a failure must not invite a script to repeat it.
+    /// Whether a complete write was sent. After that, a failure must not get an exit code that suggests a retry is
+    /// safe.
     has_written: bool,
 }
 
@@ -85,7 +86,7 @@ impl From<Failure> for Exit {
 pub(super) struct Member(HashMap<String, Option<String>>);
 
 impl Member {
-    /// Empty if the field is nil.
+    /// Returns a field's value; empty if it is nil.
     pub(super) fn field(&self, name: &str) -> &str {
         self.0.get(name).and_then(Option::as_deref).unwrap_or_default()
     }
@@ -156,7 +157,7 @@ impl Target {
         let bound = status["resp"]["address"].as_str().and_then(|it| it.parse::<SocketAddr>().ok());
         let bound =
             bound.ok_or_else(|| fail("the node names no Redis address: pass it with --resp"))?;
-        // A name stays, because the certificate may be for it.
+        // Keep a host name as it is, because the TLS certificate may be issued for it.
         let host = match http.address.host().parse::<IpAddr>() {
             Ok(ip) if ip.is_loopback() && !bound.ip().is_unspecified() => bound.ip().to_string(),
             Ok(_) if bound.ip().is_loopback() => {
@@ -178,8 +179,8 @@ impl Connection {
         self.receive()
     }
 
-    /// Returns whether all was sent. A node that closes the connection on a request says why first, so the next read
-    /// reports the failure.
+    /// Sends commands, and returns whether all were sent. The error is left to the next read, because a node that
+    /// closes the connection on a request sends its reason first.
     pub(super) fn send(&mut self, commands: &[Cmd]) -> bool {
         self.transport.send(commands).is_ok()
     }
@@ -238,7 +239,7 @@ impl Connection {
     }
 }
 
-/// Reports an error reply.
+/// Converts an error reply into a failure with an exit code and advice.
 fn refused(code: &str, details: &str) -> Failure {
     let (exit, advice) = match code {
         "NOAUTH" | "WRONGPASS" => {

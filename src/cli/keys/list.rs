@@ -45,7 +45,8 @@ pub(super) fn run(selection: &Selection, has_values: bool, options: &Options) ->
     }
 }
 
-/// Reads the keys as strings, and those that are something else by their type. Skips deleted keys.
+/// Prints the keys with their values. Tries `GET` first, and rereads the keys of other types with their own commands.
+/// Skips deleted keys.
 fn print_values(connection: &mut Connection, keys: &[Vec<u8>], is_json: bool) -> Result<(), Exit> {
     let mut unread = Vec::from_iter(keys.iter().map(|key| (key, Kind::Text)));
     while !unread.is_empty() {

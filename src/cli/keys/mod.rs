@@ -121,7 +121,7 @@ impl Selection {
         self.prefix.as_deref().unwrap_or_default().as_encoded_bytes()
     }
 
-    /// Users of Redis type `user:*`.
+    /// Warns about a trailing `*`, because Redis users tend to type a pattern such as `user:*`.
     fn warn_of_pattern(&self) {
         if self.prefix().ends_with(b"*") {
             eprintln!(

@@ -1,6 +1,7 @@
 //! Prints keys, values and replies: unchanged to a pipe, escaped to a terminal, or as JSON.
 //!
-//! The error of a printing function is the code to exit with. It is [`Exit::Ok`] if the reader has gone, as `head` does.
+//! The error of a printing function is the code to exit with. It is [`Exit::Ok`] if the reader has closed the pipe, as
+//! `head` does.
 
 use std::io::{self, IsTerminal, Write};
 
@@ -22,7 +23,8 @@ pub(super) fn json_line(value: &Json) -> Result<(), Exit> {
     line(&json_text(value))
 }
 
-/// Also escapes the control characters that JSON allows, because terminals obey some of them.
+/// Serializes JSON on one line. It also escapes the control characters that JSON allows, because terminals interpret
+/// some of them.
 pub(super) fn json_text(value: &Json) -> String {
     let mut text = String::new();
     for character in value.to_string().chars() {
@@ -49,7 +51,8 @@ pub(super) fn json_entry(key: &[u8], kind: Kind, value: &embed::Value) -> Json {
     json!({ "key": json_bytes(key), "type": kind.name(), "value": json_value(value) })
 }
 
-/// Fields may not be UTF-8 and scores may be infinite, so hashes are pairs and scores are strings.
+/// Converts a value to JSON. Hashes become pairs because fields may not be UTF-8, and scores become strings because
+/// they may be infinite.
 fn json_value(value: &embed::Value) -> Json {
     use embed::Value::{Hash, List, Oversized, Set, SortedSet, Stream, String};
     match value {

@@ -13,20 +13,21 @@ use crate::msgpack;
 use crate::server::rpc::changes::Update;
 use crate::server::rpc::watch::{Event, Inbox, Query};
 
-/// A node that sends no heartbeat for this long is gone.
+/// A node that sends no heartbeat for this long is considered down.
 const SILENCE_MAX: Duration = HEARTBEAT_INTERVAL.saturating_mul(3);
 
 pub(super) struct Subscription {
     connection: Connection,
     protocol: Protocol,
-    /// Subscribes to the channel of 0.5.0, which all watches of a prefix share, if that suits the query.
+    /// The fallback command, if the query allows one. It subscribes to the 0.5.0 channel, which all watches of a prefix
+    /// share.
     shared: Option<Cmd>,
 }
 
 enum Protocol {
-    /// This command asks for the next piece.
+    /// The current protocol. Holds the command that requests the next chunk.
     Pieces(Cmd),
-    /// That of 0.5.0, with the number of the next update.
+    /// The protocol of 0.5.0. Holds the expected number of the next update.
     Updates(Option<u64>),
 }
 
@@ -63,10 +64,11 @@ impl Subscription {
         Ok(Self { connection, protocol, shared })
     }
 
-    /// The next events, or none after a heartbeat. [`Event::Gap`] and [`Event::Current`] may repeat.
+    /// Waits for the next events; the list is empty after a heartbeat. [`Event::Gap`] and [`Event::Current`] may
+    /// repeat.
     pub(super) fn next(&mut self) -> Result<Vec<Event>, Failure> {
         match (self.receive(), self.shared.take()) {
-            // The node has no room for a watch of its own.
+            // The node is at its limit of watches, so fall back to the shared channel.
             (Err(Failure { exit: Exit::Refused, .. }), Some(subscribe)) => {
                 self.protocol = Protocol::Updates(None);
                 self.connection.query::<()>(&subscribe).map(|()| Vec::new())

@@ -1,6 +1,7 @@
-//! `quorumor set --wait`: asks the replicas until each has the write or is known to be away.
+//! `quorumor set --wait`: polls the replicas with `QUORUMOR.TRACE` until each has the write or is known to be down.
 //!
-//! A time runs from sending the write to its arrival. The node says how long ago that was, so no common clock is needed.
+//! Each reported time runs from sending the write to its arrival at a replica. The node reports how long ago the write
+//! arrived, so no common clock is needed.
 
 use std::collections::{BTreeSet, HashMap};
 use std::time::{Duration, Instant};
@@ -14,25 +15,25 @@ use crate::cli::Exit;
 use crate::cli::resp::command;
 use crate::text::{distinguish, printable};
 
-/// The pause between two surveys is the time so far divided by this.
+/// The pause between two polls is the elapsed time divided by this.
 const PAUSE_DIVISOR: u32 = 20;
 
-/// How long `WAIT` gives peers on slower links, at a node that asks them only by a survey.
+/// The timeout of the fallback `WAIT`. It is used at a 0.5.0 node, for peers whose links are too slow to answer a poll.
 const SLOW_LINK_TIME: Duration = Duration::from_secs(5);
 
-/// What is known of one replica.
+/// The write's progress at one replica.
 #[derive(Serialize)]
 struct Replica {
     node: String,
     name: String,
     /// When the write arrived; `None` until the replica has confirmed it.
     arrived_ms: Option<f64>,
-    /// When its confirmation was back.
+    /// When the replica's confirmation was received.
     after_ms: Option<f64>,
     away: bool,
 }
 
-/// Follows the connection's last write, which was `sent` then, and prints the result.
+/// Tracks the connection's last write, which was sent at `sent`, and prints the result.
 pub(super) fn report(
     connection: &mut Connection,
     sent: Instant,
@@ -45,7 +46,7 @@ pub(super) fn report(
     replicas.sort_by(|one, other| time(one).total_cmp(&time(other)));
     let (all, holding) = (replicas.len(), replicas.iter().filter_map(|it| it.after_ms).count());
     let is_everywhere = holding == all && all > 0;
-    // A survey can outlast the limit. A limit of 0 asks for one survey.
+    // Check the arrival times, because one poll can outlast the limit. A limit of 0 means a single poll.
     let is_in_time = |it: &Replica| limit.is_zero() || time(it) <= limit.as_secs_f64() * 1e3;
     let converged = is_everywhere && replicas.iter().all(is_in_time);
     let printed = if is_json {
@@ -79,7 +80,8 @@ fn follow(
             let time = |name| holder.field(name).parse().ok().map(Duration::from_micros);
             let confirmed = asked + time("answered-after-us").unwrap_or_default();
             let arrived = time("arrived-us-ago").map(|ago| answered.saturating_sub(ago));
-            // A replica that does not know the arrival, as below wire level 25, gives the time of a later question.
+            // A replica that has not recorded the arrival, as below wire level 25, reports the time of a later query.
+            // The confirmation time is an upper bound.
             let arrived = arrived.unwrap_or(confirmed).min(confirmed);
             times.entry(holder.field("node").to_owned()).or_insert((arrived, confirmed));
         }
@@ -90,7 +92,7 @@ fn follow(
         let is_away = |it: &Member| is_silent(it) && !up.contains(it.field("node"));
         let patience = limit.saturating_sub(sent.elapsed()).min(SLOW_LINK_TIME).as_millis() as u64;
         let peers = holders.len().saturating_sub(1);
-        // A node of 0.5.0 names no arrival.
+        // A 0.5.0 node reports no arrival times. If its only unconfirmed peers are up but slow, fall back to `WAIT`.
         if holders.iter().all(|it| it.field("arrived-us-ago").is_empty())
             && holders.iter().any(is_silent)
             && !holders.iter().any(|it| is_away(it) || it.field("state") == "lacks")

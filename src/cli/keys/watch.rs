@@ -50,7 +50,7 @@ struct Printer {
     is_partial: Arc<AtomicBool>,
 }
 
-/// Runs until the connection, the output or the time ends.
+/// Runs until the connection fails, the output is closed or the timeout passes.
 pub(super) fn run(args: WatchArgs) -> Exit {
     args.selection.warn_of_pattern();
     let (limit, initial) = (args.timeout.unwrap_or(Duration::MAX), args.initial);
@@ -78,7 +78,7 @@ impl Printer {
         let query =
             Query { database: selection.database, ..Query::new(selection.prefix(), detail) };
         let mut opened = Subscription::open(&options.target, &query);
-        // Without a time limit, a mistyped address must not be tried for ever.
+        // Without a timeout the first connection must succeed, or a mistyped address would be retried forever.
         if self.args.timeout.is_none() {
             opened = Ok(opened?);
         }
@@ -165,7 +165,7 @@ impl Printer {
         )
     }
 
-    /// Prints an event without a key. `--once` prints only its key.
+    /// Prints a change of the watch's state, unless `--once` is set, which prints only a key's event.
     fn state(&self, event: &str, meaning: &str, fields: Json) -> Result<(), Exit> {
         if self.args.once { Ok(()) } else { self.line(event, || format!("({meaning})"), || fields) }
     }
