@@ -1,8 +1,8 @@
-//! Linearizability within each strong period of a run that switches.
+//! Checks linearizability within each period of strong mode, in a run that switches modes.
 //!
-//! A request belongs to a period if only the log could have served it, from when it was sent until its reply. Any
-//! other write counts as that of a client without a reply: it takes effect at most once, at any later time. That
-//! covers the data from before the period, and late writes.
+//! A request belongs to a period if only the log could have served it, from when it was sent until its reply. Any other
+//! write is treated as having an unknown outcome: it takes effect at most once, at any later time. That covers the data
+//! from before the period, and late writes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +14,7 @@ use crate::protocol::id::ShardId;
 use crate::protocol::stamp::Epoch;
 use crate::protocol::strong::StrongEvent;
 
-/// The most search steps for one key in one period. A key that needs more counts as undecided.
+/// The limit on search steps for one key in one period. A key that needs more counts as undecided.
 const SEARCH_BUDGET: Budget = Budget { steps: 10_000 };
 
 /// Assigns records to periods. A period is named by the eventual epoch before it.
@@ -29,7 +29,7 @@ pub(super) struct Periods {
 }
 
 impl Periods {
-    /// Looks at a step, after its requests and replies have been recorded.
+    /// Assigns periods after a step, once its requests and replies have been recorded.
     pub(super) fn observe(&mut self, world: &World, records: &mut [Record]) {
         for (event, (_, shard)) in world.output().events.iter().zip(&world.effects.sources) {
             if let Event::Strong(event) = event
@@ -64,7 +64,7 @@ impl Periods {
     }
 }
 
-/// Describes the first period of a key that is not linearizable.
+/// Checks every period of every key. The error describes the first that is not linearizable.
 pub(super) fn check(records: &[Record]) -> Result<(), String> {
     for records in by_key(records).values() {
         for period in BTreeSet::from_iter(records.iter().filter_map(|it| it.period)) {
@@ -79,6 +79,7 @@ pub(super) fn check(records: &[Record]) -> Result<(), String> {
     Ok(())
 }
 
+/// Returns a record as it appears in the history of `period`, or `None` if it cannot affect that history.
 fn seen_from(period: Epoch, record: &Record) -> Option<Operation> {
     let operation = record.operation.clone();
     if record.period == Some(period) {

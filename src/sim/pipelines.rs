@@ -1,9 +1,10 @@
 //! Clients that pipeline commands on a few keys in strong mode, and the checkers `order` and `lost-update`.
 //!
-//! They come in bursts, so that they race each other. Their reads take every path: a quorum query, or the log because of
-//! a script, `PTTL` or a TTL that is about to end.
-//! - `order`: two keys only rise, so no reply of a pipeline shows less than an earlier one.
-//! - `lost-update`: one key rises only by `WATCH`, `GET` and a transaction, so no two of those store the same value.
+//! The clients start in bursts, so that they race each other. Their reads take both paths: a quorum query, or the log
+//! because of a script, `PTTL` or a TTL that is about to expire.
+//! - `order`: two keys only increase, so no reply of a pipeline may show a lower value than an earlier one.
+//! - `lost-update`: one key is incremented only by `WATCH`, `GET` and a transaction, so no two such transactions may
+//!   store the same value.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -22,18 +23,18 @@ const BALANCE: &str = "{pipeline}balance";
 const COUNT: &str = "{pipeline}count";
 const SESSION: &str = "{pipeline}session";
 
-/// The bursts of a run, the clients of a burst, and the pipelines of a client.
+/// The numbers of bursts per run, clients per burst, and pipelines per client.
 const BURSTS: usize = 3;
 const CLIENTS: usize = 3;
 const ROUNDS: usize = 4;
 
-/// Where these clients' tokens begin: above those of plans and judges, and below the stream's.
+/// The first token of these clients: above those of plans and checkers, and below the stream client's.
 const TOKENS: u64 = 3 << 59;
 
 #[derive(Debug, Default)]
 pub(super) struct Pipelines {
     clients: Vec<Client>,
-    /// By token.
+    /// Indexed by token, counted from `TOKENS`.
     requests: Vec<Request>,
 }
 
@@ -123,7 +124,7 @@ impl Pipelines {
         true
     }
 
-    /// Returns the checker that objects, and why.
+    /// Runs both checks. The error is the failed checker's name and a description.
     pub(super) fn check(&self) -> Result<(), (&'static str, String)> {
         let mut stored = BTreeSet::new();
         for request in &self.requests {
@@ -166,7 +167,7 @@ impl Pipelines {
 }
 
 impl Request {
-    /// The value of `key` before and after it.
+    /// Returns the value of `key` before and after this request, if its reply reveals them.
     fn sees(&self, key: &str) -> Option<(i64, i64)> {
         let shown = match (self.kind, self.answer.as_ref()?) {
             (Kind::Increment, Answer::Integer(sum)) if key == COUNT => {

@@ -1,8 +1,8 @@
-//! What a run consists of, as plain data: the cluster, its links, and everything that will happen
-//! to it from outside.
+//! The description of a simulated run, as plain data: the cluster, its links, and its *acts*, which are the client
+//! requests, faults and operator commands with their times.
 //!
-//! A plan is drawn from a seed before the run begins (`scenario`) or written by hand (`experiment`,
-//! tests). Nothing outside a plan decides anything in a run, so a plan is also its reproduction.
+//! A plan is generated from a seed before the run begins (`scenario`) or written by hand (`experiment`, tests). It
+//! determines the whole run, so it also reproduces it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,35 +17,35 @@ use crate::protocol::operation::Mode;
 use crate::protocol::profile::{Link, Profile};
 use crate::protocol::strong::StrongMessage;
 
-/// How long a connection over a dead link lives before its ends notice, without a failure detector.
+/// How long a connection over a dead link lasts before its ends notice, without a failure detector.
 pub const DETECTION_DEFAULT: Duration = Duration::from_secs(8);
 
-/// A whole run, decided beforehand.
+/// The complete description of a run.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// What it was drawn for, in one word.
+    /// The name of the scenario or profile.
     pub name: String,
-    /// Decides what the links do and everything random in the nodes.
+    /// The seed for all randomness in the links and the nodes.
     pub seed: u64,
-    /// How many nodes there are, numbered from 0; people see `n1`, `n2`, ….
+    /// The number of nodes. They are indexed from 0, and printed as `n1`, `n2`, ….
     pub nodes: usize,
-    /// What every node is told when it starts.
+    /// The settings of every node.
     pub settings: Settings,
-    /// What the links do.
+    /// The links' latency, loss and other properties.
     pub wires: Wires,
-    /// What becomes of a message whose packets are lost.
+    /// Whether lost packets are retransmitted.
     pub delivery: Delivery,
-    /// How long a cut lasts before the connection over it is given up.
+    /// How long a link must be cut before its connection times out.
     pub detection: Duration,
-    /// Whether messages travel as bytes. Without, they are only measured, which is faster.
+    /// Whether messages are encoded and decoded. Otherwise only their size is measured, which is faster.
     pub encode: bool,
     /// How long the cluster runs before the plan's times begin. Nothing is cut until then.
     pub warm_up: Duration,
-    /// What happens from outside, in the order of time.
+    /// The acts with their times, in time order.
     pub acts: Vec<(Duration, Act)>,
-    /// What happens when a switch of the mode has come to a step.
+    /// The acts that are triggered by a step of a mode switch rather than by time.
     pub turns: Vec<Turn>,
-    /// When the faults end: links are whole from then on. [`Duration::MAX`] is never.
+    /// When the faults end and all links become healthy. [`Duration::MAX`] is never.
     pub faults_end: Duration,
 }
 
@@ -58,113 +58,112 @@ pub struct Settings {
     pub eager: bool,
     /// How long between two rounds of a node.
     pub interval: Duration,
-    /// The most peers that a writer pushes to by itself.
+    /// The maximum number of peers that a writer pushes to directly.
     pub fanout: usize,
-    /// How long a relay gathers; `None` leaves it to the node.
+    /// How long a relay batches pushes; `None` lets the node choose.
     pub relay_window: Option<Duration>,
-    /// The bytes of a chunk.
+    /// The maximum size of a delta chunk.
     pub delta_bytes_max: usize,
     /// Whether there is a roster, and tombstones are collected.
     pub roster: bool,
-    /// How long a member may be away.
+    /// How long a member may be away before it is retired.
     pub retire_after: Duration,
-    /// When what a node holds becomes durable.
+    /// When a node's writes become durable.
     pub durability: Durability,
-    /// What is told about strong mode, if the cluster uses it.
+    /// The settings for strong mode, if the cluster uses it.
     pub strong: Option<StrongSettings>,
 }
 
-/// What the nodes of a cluster that uses strong mode are told.
+/// The settings of a cluster that uses strong mode.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct StrongSettings {
     /// Whether the cluster starts in strong mode.
     pub starts: bool,
     /// How many voters there should be.
     pub voters: usize,
-    /// Whether what clients are told must be linearizable: the mode is never switched.
+    /// Whether the mode is never switched, so that the clients' whole history must be linearizable.
     pub is_judged: bool,
 }
 
-/// What the links between nodes do.
+/// The properties of the links between nodes.
 #[derive(Clone, Debug)]
 pub enum Wires {
-    /// All do the same.
+    /// All links are alike.
     Uniform(Arc<Link>),
-    /// What a profile says, its partitions over time included.
+    /// The links follow a profile, including its timed partitions.
     Profile(Box<Profile>),
 }
 
-/// What becomes of a message when a link loses, doubles or delays its packets.
+/// How a message is affected when a link drops, duplicates or delays its packets.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Delivery {
-    /// The message shares the fate of a single packet: lost, doubled, or overtaken by later ones.
+    /// A message is a single packet, and may be lost, duplicated or reordered.
     ///
-    /// Harsher than QUIC, which hides all three; what survives this survives any transport. Messages
-    /// even outlive the connection that they were sent on, as long as the receiver has not been
-    /// started again.
+    /// This is harsher than QUIC, which hides all three, so a protocol that tolerates it works over any transport.
+    /// Messages even outlive their connection, unless the receiver has restarted.
     Lossy,
-    /// As QUIC does it: a message is as many packets as its bytes need, a lost one is sent again
-    /// after a probe timeout, which doubles with every try up to a bound, and the streams keep their
-    /// order. What was under way when a connection ends is lost.
+    /// As in QUIC: a message is split into packets, and streams keep their order. A lost packet is retransmitted after
+    /// a probe timeout, which doubles with every attempt up to a limit. Messages in flight are lost when their
+    /// connection closes.
     ///
-    /// Left out: congestion windows, acknowledgements as packets of their own, and the faster
-    /// detection of a loss that later packets on the same connection bring.
+    /// Left out: congestion windows, acknowledgements as separate packets, and fast loss detection through later
+    /// packets on the same connection.
     Reliable,
 }
 
-/// Something that happens to the cluster from outside.
+/// An external action on the cluster: a client's requests, a fault, a repair or an operator's command.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Act {
-    /// A client asks a node for changes, all in one go (it pipelines).
+    /// A client sends a pipeline of requests to a node.
     Ask {
         /// The node.
         node: usize,
-        /// The changes.
+        /// The requests.
         requests: Vec<ClientRequest>,
     },
-    /// Links stop carrying anything: all from a node of `from` to a node of `to`.
+    /// Cuts every link from a node in `from` to a node in `to`.
     Cut {
-        /// The senders that are no longer heard.
+        /// The senders.
         from: Vec<usize>,
-        /// Where they are not heard.
+        /// The receivers.
         to: Vec<usize>,
-        /// Whether the opposite direction goes on.
+        /// Whether the opposite direction keeps working.
         one_way: bool,
     },
     /// All cuts end.
     Heal,
-    /// A node stops doing anything, and does it all later at once.
+    /// Freezes a node. Its inputs queue up until it resumes.
     Pause(usize),
-    /// A paused node goes on.
+    /// Resumes a paused node.
     Resume(usize),
-    /// A node dies and takes along what only it had and had not made durable.
+    /// Kills a node, which may lose whatever it had not made durable.
     Crash(usize),
-    /// A node ends in order.
+    /// Shuts a node down gracefully.
     End(usize),
-    /// A dead node starts with what it had made durable; without a disk empty, as a new origin.
+    /// Starts a stopped node from its durable state. Without a disk it starts empty, as a new origin.
     Restart(usize),
-    /// Each sync of a node's disk takes long from now on.
+    /// Makes every later sync of a node's disk slow.
     SlowDisk(usize),
-    /// Somebody copies what a node has made durable.
+    /// Takes a copy of a node's durable state, for `BringBack`.
     Copy(usize),
-    /// The disk of a dead node is replaced by the latest copy of it, if there is one.
+    /// Replaces a stopped node's disk by its latest copy, if there is one.
     BringBack(usize),
-    /// The disk of a dead node is replaced by an empty one.
+    /// Replaces a stopped node's disk by an empty one.
     Wipe(usize),
-    /// A node is told to retire a member.
+    /// Makes a node retire a member.
     Retire {
-        /// The node.
+        /// The node that gets the command.
         node: usize,
-        /// The member.
+        /// The member to retire.
         member: usize,
     },
-    /// A node is told to leave the cluster for good.
+    /// Makes a node begin to leave the cluster permanently.
     Leave(usize),
-    /// A node that was told to leave ends, unless its vote is still needed: then it stays.
+    /// Completes a `Leave`: the node shuts down, or cancels its departure if its vote is still needed.
     Go(usize),
-    /// A node is told to resync again.
+    /// Makes a node resync.
     Rebuild(usize),
-    /// A node hears late of the only write of somebody who has long been gone.
+    /// Delivers a delayed write to a node. It is the only write of an origin that has long been gone.
     Tell {
         /// The node.
         node: usize,
@@ -173,12 +172,12 @@ pub enum Act {
         /// Its value.
         value: Vec<u8>,
     },
-    /// The links stop losing, doubling and reordering; cuts heal, paused nodes go on, dead ones start,
-    /// and slow disks are as fast as others.
+    /// Ends all faults: links stop dropping, duplicating and reordering, cuts heal, paused nodes resume, stopped ones
+    /// start, and slow disks become fast.
     FaultsEnd,
 }
 
-/// What a client asks for.
+/// A simulated client's request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ClientRequest {
     /// Set a string.
@@ -189,27 +188,27 @@ pub enum ClientRequest {
     Delete(Vec<Vec<u8>>),
     /// Ask a peer whether it holds all that the node has written so far.
     Ask(usize),
-    /// Show a string.
+    /// Read a string.
     Get(Vec<u8>),
-    /// Set a string where there is nothing.
+    /// Set a string if the key does not exist (`SET NX`).
     SetAbsent(Vec<u8>, Vec<u8>),
     /// Add one to a number.
     Increment(Vec<u8>),
-    /// Set a field of a hash. Only of keys for which [`is_ending`] holds.
+    /// Set a hash field (`HSET`), given the key and the field. Only for keys that satisfy [`is_ending`].
     Note(Vec<u8>, Vec<u8>),
-    /// Give a key so long to live, or take its deadline away. Only keys for which [`is_ending`] holds.
+    /// Set a key's TTL, or remove it with `None`. Only for keys that satisfy [`is_ending`].
     Expire(Vec<u8>, Option<Duration>),
     /// Switch the consistency mode of the cluster.
     Switch {
-        /// To this one.
+        /// The target mode.
         to: Mode,
-        /// Without these nodes.
+        /// The nodes that the switch leaves out.
         without: Vec<usize>,
     },
 }
 
 impl Plan {
-    /// A run over QUIC-like links in which nothing happens, and the links stay as they are described.
+    /// Returns a plan without acts, with QUIC-like delivery over links that follow `wires` throughout.
     pub(super) fn idle(
         name: &str,
         seed: u64,
@@ -237,7 +236,7 @@ impl Plan {
         self.settings.durability != Durability::None
     }
 
-    /// All that happens from outside, at whatever time.
+    /// Returns all acts, both timed and triggered.
     fn all_acts(&self) -> impl Iterator<Item = &Act> {
         let later = self.turns.iter().flat_map(|turn| &turn.acts);
         self.acts.iter().chain(later).map(|(_, act)| act)
@@ -251,29 +250,30 @@ impl Plan {
         requests.flatten()
     }
 
-    /// Whether members are left out, by a switch or for good: what they acknowledge then does not count.
+    /// Whether a member may be left out of a switch or retired, so that the writes it then acknowledges are not
+    /// guaranteed.
     pub fn leaves_out(&self) -> bool {
         let is_left_out = |request: &ClientRequest| match request {
             ClientRequest::Switch { without, .. } => !without.is_empty(),
             _ => false,
         };
-        // Somebody may be away for so long.
+        // The faults last long enough for an absent member to be retired.
         self.settings.retire_after < self.faults_end
             || self.requests().any(is_left_out)
             || self.all_acts().any(|act| matches!(act, Act::Retire { .. }))
     }
 
-    /// Whether keys have deadlines in it.
+    /// Whether any key gets a TTL.
     pub fn has_deadlines(&self) -> bool {
         self.requests().any(|request| matches!(request, ClientRequest::Expire(..)))
     }
 }
 
-/// What the names of keys begin with that have deadlines. What they show depends on clocks, so the oracle
-/// knows nothing of them: that all agree, and that nothing is left in the end, is looked at.
+/// The prefix of keys that may have a TTL. Their values depend on clocks, so the oracle does not model them. The
+/// checkers only require that the nodes agree on them, and purge them in the end.
 const ENDING_PREFIX: &[u8] = b"ending";
 
-/// Whether a key of this name may have a deadline.
+/// Whether a key of this name may have a TTL.
 pub fn is_ending(key: &[u8]) -> bool {
     key.starts_with(ENDING_PREFIX)
 }
@@ -296,7 +296,7 @@ impl Default for Settings {
 }
 
 impl Wires {
-    /// What the direction from one node to another does.
+    /// Returns the properties of the link from one node to another.
     pub fn link(&self, from: usize, to: usize) -> Arc<Link> {
         match self {
             Self::Uniform(link) => Arc::clone(link),
@@ -316,7 +316,7 @@ impl Wires {
         }
     }
 
-    /// Whether any link is ever cut by these descriptions.
+    /// Whether any link has a scheduled cut.
     pub fn have_cuts(&self) -> bool {
         match self {
             Self::Uniform(link) => !link.cuts.is_empty(),
@@ -349,21 +349,21 @@ impl ClientRequest {
     }
 }
 
-/// Things that happen once.
+/// A fault trigger: acts that run once, when a mode switch reaches a step.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Turn {
-    /// At this step.
+    /// The step that triggers it.
     pub step: Step,
-    /// At the first message of that kind, the second, …; from 1 on.
+    /// Which message of that step triggers it, counted from 1.
     pub count: usize,
-    /// Who is node 0 in what follows; the others are counted on from there.
+    /// The node that `acts` call node 0. The other numbers are relative to it.
     pub whom: Whom,
-    /// What happens, and how long after that message: all of it before the faults end, or nothing.
+    /// The acts, with their delays after that message. None of them runs unless all fit before the faults end.
     pub acts: Vec<(Duration, Act)>,
 }
 
 impl Plan {
-    /// Takes a node away twice, for longer than a request waits. Another may freeze meanwhile.
+    /// Twice isolates or pauses a node for longer than a request's timeout. Another node may be paused meanwhile.
     pub(super) fn add_long_absences(&mut self, rng: &mut fastrand::Rng) {
         let (mut at, millis) = (Duration::ZERO, Duration::from_millis);
         for _ in 0..2 {
@@ -389,7 +389,7 @@ impl Plan {
     }
 }
 
-/// The time as people count it, at an instant of the world.
+/// Converts virtual time to wall-clock time.
 pub(super) fn wall_at(now: Time) -> WallTime {
     WallTime(now.as_nanos() / 1_000_000)
 }
@@ -399,28 +399,28 @@ pub(super) fn id_of(node: usize) -> NodeId {
     NodeId((node as u128 + 1) << ID_SHIFT)
 }
 
-/// Where the number of a node stands in its id: ids are told by their first digits.
+/// The position of a node's number in its id. It is in the high bits, because ids are printed by their first digits.
 pub(super) const ID_SHIFT: u32 = 96;
 
 /// A step of a switch, named by the message that arrives with it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Step {
-    /// A member is asked to write no more.
+    /// A member is asked to stop writing.
     Fence,
-    /// It has promised that.
+    /// The member confirms that it has stopped.
     Fenced,
-    /// A voter is asked to fetch what it lacks.
+    /// A voter is asked to fetch the writes that it lacks.
     Drain,
-    /// It has all.
+    /// The voter confirms that it has them all.
     Drained,
 }
 
-/// Whom the acts of a turn call node 0.
+/// Selects the node that a trigger's acts call node 0.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Whom {
     /// The voter that drives the switch.
     Driver,
-    /// The member to which it talks.
+    /// The member with which the driver exchanges the triggering message.
     Member,
     /// The primary, as the driver knows it.
     Primary,

@@ -1,9 +1,10 @@
-//! Clients that take a lock and leave marks in strong mode, and the checkers `past` and `lease`.
+//! Checks two guarantees of strong mode, with clients that take a lock and write *marks*: keys that are written only
+//! once, so that their appearance can be observed.
 //!
-//! - `past`: a write without an outcome does not first appear after it was settled. A later successful request at its
+//! - `past`: a write of unknown outcome does not first appear after it was *settled*. A later successful request at its
 //!   node settles it, and so does a majority that has served without that node for [`CUTOFF_TIME`].
-//! - `lease`: by the world's true time, a lock lasts its TTL from when it was requested. From level 29, that includes
-//!   locks from a virtual machine whose clocks have stood still.
+//! - `lease`: in true time, a lock lasts its whole TTL from when it was requested. From wire level 29, that includes
+//!   locks from a virtual machine whose clocks have been stopped.
 //!
 //! Both hold within one strong epoch, from wire level 28.
 
@@ -21,33 +22,33 @@ use crate::protocol::stamp::{Dot, Epoch};
 use crate::protocol::time::{Time, WallTime};
 use crate::protocol::wire::outcome::Token;
 
-/// The marks share its hash tag.
+/// The lock's key. The marks share its hash tag.
 const LOCK: &str = "{promise}lock";
 const TTL: Duration = Duration::from_millis(600);
 
-/// Each of the clock readings behind a deadline is rounded down to milliseconds.
+/// A tolerance, because each clock reading that goes into an expiry time is rounded down to milliseconds.
 const ROUNDING: Duration = Duration::from_millis(3);
 
-/// What the manual promises.
+/// The time within which the manual promises that a majority cuts off an absent node's writes.
 const CUTOFF_TIME: Duration = Duration::from_secs(3);
 
 /// The longest pause between two requests.
 const PAUSE_MAX: Duration = Duration::from_millis(300);
 
-/// Between those of the pipelines and the stream.
+/// The first token of these clients, between those of the pipelines and of the stream client.
 const TOKENS: u64 = 7 << 58;
 
 #[derive(Debug, Default)]
 pub(super) struct Promises {
-    /// By token.
+    /// Indexed by token, counted from `TOKENS`.
     requests: Vec<Request>,
     /// The marks that have not appeared and may still do so, by their request.
     marks: BTreeMap<usize, Mark>,
-    /// Since when each node is without any link, and since when the others have served without it.
+    /// For each isolated node: since when it has had no link, and since when the others have served without it.
     away: BTreeMap<usize, (Time, Option<Time>)>,
     /// When each granted lock was requested and granted.
     grants: Vec<(Epoch, Time, Time)>,
-    /// Whether a wrong clock has ever been among fewer than three voters.
+    /// Whether a node with a wrong clock has ever been one of fewer than three voters, where it cannot be outvoted.
     lacks_right_clocks: bool,
     /// When the virtual machine resumes from a short pause, after which it is asked for the lock.
     resumes_at: Option<Time>,
@@ -68,7 +69,7 @@ struct Mark {
     settled: Option<Time>,
 }
 
-/// The checker that objects, and why.
+/// The name of the checker that failed, and a description.
 type Objection = (&'static str, String);
 
 impl Promises {
@@ -121,7 +122,7 @@ impl Promises {
         world.with_host(node, |host| host.submit(vec![(Token(TOKENS + number as u64), command)]));
     }
 
-    /// Judges a step, and takes these clients' replies out of `told`.
+    /// Checks a step, and removes these clients' replies from `told`.
     pub(super) fn judge(
         &mut self,
         world: &World,
@@ -156,7 +157,8 @@ impl Promises {
         Ok(())
     }
 
-    /// Pauses a machine that has just read the clocks. Longer pauses end its links, which discards those readings.
+    /// Pauses a virtual machine just after it has read the other voters' clocks. A longer pause would close its links,
+    /// which discards those readings.
     fn pause_briefly(&mut self, world: &mut World, node: usize) {
         let begin = world.now() + CLOCK_STOP_MIN / 2;
         let end = begin + CLOCK_STOP_MIN + world.up_to(CLOCK_STOP_MIN);
@@ -198,6 +200,7 @@ impl Promises {
         Ok(())
     }
 
+    /// Records which pending marks the successful request `served` settles.
     fn settle_marks(&mut self, world: &World, served: Request) {
         self.away.remove(&served.node);
         for (since, served_since) in self.away.values_mut() {

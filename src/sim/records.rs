@@ -1,4 +1,4 @@
-//! What clients asked about string keys, and what they were told.
+//! Records the simulated clients' requests on string keys and their replies, for the checkers.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -19,10 +19,10 @@ use crate::protocol::stamp::{Dot, Epoch, Stamp};
 use crate::protocol::time::Time;
 use crate::protocol::wire::outcome::Token;
 
-/// What became of one action on one key.
+/// One request on one key, with its outcome.
 #[derive(Debug)]
 pub(super) struct Record {
-    /// The first record of its pipeline.
+    /// The index of the first record of its pipeline.
     pub(super) pipeline: usize,
     pub(super) operation: Operation,
     pub(super) written: Option<(Stamp, Dot)>,
@@ -41,14 +41,14 @@ pub(super) struct Records {
     periods: Periods,
 }
 
-/// The last orphan of each key and origin. It stands for the earlier ones, and for what it replaced before that
-/// had reached another node.
+/// The highest orphaned sequence number for each key and origin. It covers the origin's earlier writes to the key, and
+/// the writes that an orphan overwrote before they had reached another node.
 #[derive(Debug, Default)]
 pub(super) struct Orphans(BTreeMap<(Key, Origin), u64>);
 
 impl Orphans {
-    /// Only a justified orphan excuses a write: one of a cluster below wire level 24, of a lost log, or a count past
-    /// the backlog.
+    /// Collects the orphans that legitimately explain a missing write: those of a cluster below wire level 24, those of
+    /// a lost log, and counts of a member whose backlog was dropped.
     pub(super) fn of<'a>(setup: &Setup, shards: impl Iterator<Item = &'a Shard>) -> Self {
         let mut orphans = Self::default();
         for (shard, orphan) in shards.flat_map(|it| it.orphans().map(move |orphan| (it, orphan))) {
@@ -95,7 +95,7 @@ impl Records {
         }
     }
 
-    /// Records a reply. Returns the request's first record, or `None` if it is not open.
+    /// Records a reply. Returns the index of the request's first record, or `None` if the request is not pending.
     ///
     /// # Errors
     /// When the reply does not fit the request.
@@ -112,7 +112,7 @@ impl Records {
         Ok(Some(records.start))
     }
 
-    /// Call it after each step.
+    /// Assigns records to strong periods. Must be called after each step.
     pub(super) fn assign_periods(&mut self, world: &World) {
         if !world.setup.is_always_strong {
             self.periods.observe(world, &mut self.all);
@@ -154,7 +154,7 @@ impl Record {
         self.operation.outcome == Outcome::Unknown
     }
 
-    /// What a read returned.
+    /// Returns the value of a successful read, where `Some(None)` is nil.
     pub(super) fn shown(&self) -> Option<Option<&str>> {
         match self.operation.answer()? {
             Answer::Value(value) => Some(value.as_deref()),
@@ -162,7 +162,7 @@ impl Record {
         }
     }
 
-    /// What the key holds after a `SET` or `DEL` that takes effect.
+    /// Returns the value that a `SET` stores, or `Some(None)` for a `DEL`.
     pub(super) fn stores(&self) -> Option<Option<&str>> {
         match &self.operation.action {
             Action::Write(value) | Action::CompareAndSet { new: value, .. } => Some(Some(value)),
@@ -171,7 +171,7 @@ impl Record {
         }
     }
 
-    /// `None` if the reply does not fit the request.
+    /// Records the outcome. Returns `None` if the reply does not fit the request.
     fn settle(&mut self, at: Time, part: usize, told: &Told) -> Option<()> {
         use operation::Answer::{Array, Bulk, Integer, Nil, Ok};
         let (answer, written) = match told {

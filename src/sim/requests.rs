@@ -1,7 +1,7 @@
-//! Clients' commands, the tasks that they become, and what their replies mean.
+//! Converts simulated clients' commands to tasks, and decodes their replies.
 //!
-//! A command goes through the listener's parser. In a trial it may first be wrapped in a script or a transaction
-//! that does the same, so every checker judges those too without knowing of them.
+//! A command goes through the Redis listener's parser. In a checked run it may first be wrapped in an equivalent script
+//! or transaction, so every checker also covers those forms without special handling.
 
 use std::fmt;
 use std::sync::LazyLock;
@@ -63,7 +63,7 @@ pub(super) struct Prepared {
     context: Context,
 }
 
-/// How the reply to a command is read.
+/// How to decode the reply to a command.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Shape {
     is_transaction: bool,
@@ -71,9 +71,10 @@ pub(super) struct Shape {
     is_plain_write: bool,
 }
 
-/// What a reply tells a client.
+/// A reply, as its client understands it.
 #[derive(Clone, Debug)]
 pub(super) enum Told {
+    /// The command ran. If it wrote, the write's stamp and last dot follow.
     Answer(Answer, Option<(Stamp, Dot)>),
     /// Nothing was changed, for this reason.
     Refused(String),
@@ -94,7 +95,7 @@ impl Command {
         }
     }
 
-    /// Sends it on a connection that has selected this database.
+    /// Sets the database that the command's connection has selected.
     pub(super) fn within(self, database: Database) -> Self {
         Self { database, ..self }
     }
@@ -133,7 +134,7 @@ impl Command {
         }
     }
 
-    /// The command as it is.
+    /// Prepares the command without wrapping it.
     pub(super) fn plain(&self) -> Prepared {
         let is_plain_write =
             matches!((self.name(), self.words.len()), (b"SET", 3) | (b"MSET" | b"DEL", _));
@@ -152,7 +153,7 @@ impl Command {
         }
     }
 
-    /// Draws the command's form. `None` if it lacks arguments.
+    /// Prepares the command in a random form: plain, script or transaction. Returns `None` if it lacks arguments.
     pub(super) fn prepare(&self, setup: &Setup, rng: &mut fastrand::Rng) -> Option<Prepared> {
         let mut plain = self.plain();
         plain.context.decides_locally = setup.decides_locally;
@@ -205,7 +206,7 @@ impl Command {
 }
 
 impl Prepared {
-    /// `None` if an argument is invalid.
+    /// Parses the command into a task. Returns `None` if an argument is invalid.
     pub(super) fn task(&self, wall: WallTime) -> Option<Task<'_>> {
         if let [call] = &self.calls[..]
             && call.arguments().iter().next() == Some(b"WATCH")
@@ -232,7 +233,7 @@ impl Prepared {
 }
 
 impl Shape {
-    /// Returns the reply that the plain command would have got, in its released shape, and what it means.
+    /// Converts a reply to the one that the unwrapped command would have got, in the public API's form, and decodes it.
     pub(super) fn read(self, reply: Reply) -> (Reply, Option<Told>) {
         let Reply::Operated { answer, written } = reply else {
             let told = match &reply {

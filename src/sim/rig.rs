@@ -1,4 +1,4 @@
-//! A world that a comparison drives request by request, as it drives real nodes.
+//! The simulator's backend for `quorumor compare`, which drives it request by request, as it drives real nodes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,13 +25,13 @@ use crate::protocol::stamp::{Dot, Stamp};
 use crate::protocol::time::Time;
 use crate::protocol::wire::outcome::Token;
 
-/// Later than any run ends: [`Rig::begin`] starts the profile's timetable.
+/// A warm-up that outlasts any run, so that only [`Rig::begin`] starts the link profile's timeline.
 const NEVER: Duration = Duration::from_secs(10 * 365 * 86_400);
 
-/// How long the failure detector of real nodes takes to declare a silent peer down, on links without slack.
+/// How long real nodes' failure detector takes to declare a silent peer down, without any allowance for slow links.
 pub(super) const DETECTION: Duration = Duration::from_millis(1_700);
 
-/// What an [`Experiment`] cannot say.
+/// The settings that an [`Experiment`] has no field for.
 pub(crate) struct Extras {
     pub(crate) clock: Clock,
     pub(crate) layout: Option<Layout>,
@@ -46,7 +46,7 @@ pub(crate) struct Extras {
     pub(crate) orders_some_reads: bool,
 }
 
-/// What came of a step.
+/// An output of a step.
 pub(crate) enum Heard<'a> {
     Event(usize, &'a Event),
     /// The reply to a command, with its write; `None` if it was refused.
@@ -57,12 +57,12 @@ pub(crate) enum Heard<'a> {
 
 pub(crate) struct Rig {
     world: World,
-    /// How long the nodes need to meet.
+    /// How long the nodes need to connect and finish their handshakes.
     pub(crate) warm_up: Duration,
 }
 
 impl Rig {
-    /// Starts the initiators. The experiment's writes are not used.
+    /// Starts the initial members. The experiment's writes are not used.
     pub(crate) fn new(experiment: &Experiment, extras: Extras) -> Self {
         let Extras {
             clock,
@@ -126,12 +126,13 @@ impl Rig {
         self.world.tally().kinds().chain([("route", self.world.routed)])
     }
 
-    /// Starts the profile's timetable. In its numbers, `first` is node 0.
+    /// Starts the link profile's timeline. Node `first` plays the profile's node 0.
     pub(crate) fn begin(&mut self, first: usize) {
         self.world.begin_with(first);
     }
 
-    /// Does the next thing that happens by `end`, and returns where; `None` if it is `end` now.
+    /// Performs the next event that is due by `end`, and returns its node. If there is none, advances to `end` and
+    /// returns `None`.
     pub(crate) fn step(&mut self, end: Time) -> Option<usize> {
         let incident = self.world.next_incident(end)?;
         let node = incident.node().unwrap_or_default();
@@ -159,12 +160,12 @@ impl Rig {
         )
     }
 
-    /// Has a replica send the questions of a wait that are due.
+    /// Makes a replica send the due queries of a wait for copies.
     pub(crate) fn ask(&mut self, node: usize, shard: ShardId, copies: &mut Copies) {
         self.world.with_host(node, |host| host.ask_for_copies(shard, copies));
     }
 
-    /// Hands out what has come of the last step or request.
+    /// Passes the outputs of the last step or request to a callback, and clears them.
     pub(crate) fn hear(&mut self, mut hear: impl FnMut(Heard<'_>)) {
         let effects = &mut self.world.effects;
         for ((node, _), event) in effects.sources.iter().zip(&effects.output.events) {
@@ -185,13 +186,13 @@ impl Rig {
         self.world.begin_step();
     }
 
-    /// Silences a node, which its peers notice later, or lets it go on.
+    /// Pauses or resumes a node. Its peers notice a pause only later.
     pub(crate) fn silence(&mut self, node: usize, is_silent: bool) {
         let act = if is_silent { Act::Pause(node) } else { Act::Resume(node) };
         self.world.perform(Happening::Act(act));
     }
 
-    /// Ends a node in order, which tells its peers.
+    /// Shuts a node down gracefully, which notifies its peers at once.
     pub(crate) fn stop(&mut self, node: usize) {
         self.world.perform(Happening::Act(Act::End(node)));
         (0..self.world.plan.nodes)

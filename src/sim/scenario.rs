@@ -1,9 +1,8 @@
-//! Named ways to make life hard for a cluster, each drawn from a seed.
+//! The simulator's named fault scenarios, each of which generates a plan from a seed.
 //!
-//! A scenario fixes what kind of trouble there is; the seed decides everything else: how many nodes,
-//! which strategy, how slow the links, who writes what when, and when the trouble comes. All of it
-//! is drawn before the run, into a [`Plan`]. Trouble and load end at `faults_end`; what follows must
-//! become quiet.
+//! A scenario fixes the kinds of fault. The seed decides everything else: the number of nodes, the gossip strategy, the
+//! links' latency, the writes, and the times of the faults. All of it is drawn into a [`Plan`] before the run. Faults
+//! and load end at `faults_end`, after which the cluster must converge and become idle.
 
 mod deadlines;
 mod deletion;
@@ -23,16 +22,16 @@ use super::plan::{Act, ClientRequest, Delivery, Plan, Settings, Wires};
 use crate::protocol::config::{DELTA_BYTES_MAX_DEFAULT, Durability, FANOUT_DEFAULT, Strategy};
 use crate::protocol::profile::{Link, Profile};
 
-/// The most nodes that a scenario takes: checkers compare everything with everything.
+/// The maximum number of nodes in a scenario, because the checkers' comparisons are exhaustive.
 pub const NODES_MAX: usize = 256;
 
-/// The share of requests that come several at a time.
+/// The share of requests that are pipelines of several.
 const PIPELINED: f64 = 0.1;
 
 /// The share of requests after which the client asks whether a peer has them.
 const ASKED: f64 = 0.2;
 
-/// A kind of trouble, and how to draw it.
+/// A named generator of plans with certain kinds of fault.
 #[derive(Clone, Copy)]
 pub struct Scenario {
     /// Its name.
@@ -141,7 +140,7 @@ pub fn all() -> impl Iterator<Item = &'static Scenario> {
     SCENARIOS.iter().chain(STRONG).chain(SWITCHING)
 }
 
-/// Says that no scenario has this name.
+/// The error for a name that no scenario has.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "there is no scenario {name:?}; there are {}",
@@ -152,16 +151,16 @@ pub struct UnknownScenario {
 }
 
 impl Scenario {
-    /// The scenario of this name.
+    /// Looks up a scenario by name.
     ///
     /// # Errors
-    /// When there is none; the error lists those there are.
+    /// When there is no such scenario. The error lists the valid names.
     pub fn named(name: &str) -> Result<Self, UnknownScenario> {
         let found = all().find(|scenario| scenario.name == name).copied();
         found.ok_or_else(|| UnknownScenario { name: name.to_owned() })
     }
 
-    /// The run that `seed` stands for, with this many nodes or as many as the seed says.
+    /// Generates the plan for `seed`. Unless `nodes` is given, the seed also decides the number of nodes.
     pub fn plan(&self, seed: u64, nodes: Option<usize>) -> Plan {
         let name = XxHash3_64::oneshot(self.name.as_bytes());
         let mut draft = Draft::new(self.name, seed, fastrand::Rng::with_seed(seed ^ name), nodes);
@@ -170,12 +169,12 @@ impl Scenario {
     }
 }
 
-/// A plan in the making.
+/// Builds a plan by adding random load and faults.
 struct Draft {
     random: fastrand::Rng,
     plan: Plan,
     link: Link,
-    /// In place of `link`.
+    /// Replaces `link` if present.
     profile: Option<Profile>,
     /// How many nodes were asked for.
     nodes_wanted: Option<usize>,
@@ -199,7 +198,7 @@ impl Draft {
         let latency = Duration::from_micros(100 * random.u64(1..300));
         let jitter = latency / 100 * random.u32(..=100);
         let link = Link { latency, jitter, ..Link::default() };
-        // Drawn even if it is not used: everything after it stays the same.
+        // Drawn even if it is not used, so that later draws do not depend on `nodes_wanted`.
         let drawn = random.usize(2..8);
         let nodes = nodes_wanted.unwrap_or(drawn);
         let plan = Plan {
@@ -221,7 +220,7 @@ impl Draft {
         self.plan
     }
 
-    /// As many nodes as drawn from here, unless a number was asked for.
+    /// Draws the number of nodes from `range`, unless the caller has fixed it.
     fn nodes(&mut self, range: std::ops::Range<usize>) {
         let drawn = self.random.usize(range);
         self.plan.nodes = self.nodes_wanted.unwrap_or(drawn);
@@ -231,7 +230,7 @@ impl Draft {
         self.random.usize(..self.plan.nodes)
     }
 
-    /// An instant before the faults end.
+    /// Returns a random time before the faults end.
     fn instant(&mut self) -> Duration {
         self.plan.faults_end.mul_f64(self.random.f64())
     }
@@ -240,7 +239,7 @@ impl Draft {
         self.plan.acts.push((at, act));
     }
 
-    /// Some of the nodes, at least one and never all of several.
+    /// Returns a random non-empty subset of the nodes. It is a proper subset if there are several.
     fn some_nodes(&mut self) -> Vec<usize> {
         let mut nodes: Vec<_> = (0..self.plan.nodes).collect();
         self.random.shuffle(&mut nodes);
@@ -248,8 +247,8 @@ impl Draft {
         nodes
     }
 
-    /// Writes all along: `writes` requests of which the shares `batch` and `delete` concern several
-    /// keys and deletions; every value is written only once.
+    /// Adds `writes` requests at random times, with unique values. `batch` is the share of multi-key requests, and
+    /// `delete` the share of deletes.
     fn load(&mut self, writes: usize, keys: usize, value_bytes: usize, batch: f64, delete: f64) {
         for number in 0..writes {
             let (at, node) = (self.instant(), self.any_node());
@@ -297,7 +296,7 @@ impl Draft {
         self.load(writes, keys, 20, 0.1, 0.15);
     }
 
-    /// Something begins, and ends a number of milliseconds later that is drawn from `millis`.
+    /// Schedules `begin` at `at`, and `end` after a delay that is drawn from `millis`.
     fn outage(&mut self, at: Duration, begin: Act, end: Act, millis: std::ops::Range<u32>) {
         let until = at + MS * self.random.u32(millis);
         self.plan.acts.extend([(at, begin), (until, end)]);
@@ -310,7 +309,7 @@ impl Draft {
         }
     }
 
-    /// Nodes end in order or by a crash, and come back with what their disks have.
+    /// Adds graceful shutdowns or crashes, each followed by a restart from disk.
     fn restarts(&mut self, times: usize) {
         for _ in 0..times {
             let (at, node) = (self.instant(), self.any_node());
@@ -319,7 +318,7 @@ impl Draft {
         }
     }
 
-    /// A node ends or crashes, and something happens right after.
+    /// Shuts down or crashes a node, and schedules `then` right afterwards.
     fn bounce(&mut self, at: Duration, node: usize, then: Act) {
         let ends = if self.random.bool() { Act::End(node) } else { Act::Crash(node) };
         self.act(at, ends);
@@ -354,13 +353,13 @@ impl Draft {
     }
 }
 
-/// Whole links and a moderate load: what must work before anything else is worth a look.
+/// The baseline: healthy links and a moderate load.
 fn calm(draft: &mut Draft) {
     draft.usual_load();
 }
 
-/// Nodes with disks end or crash, also right after a write and all at once; what was answered only
-/// when it was durable is there for ever.
+/// Nodes with disks shut down or crash, sometimes right after a write or all at once. A write that was durable when it
+/// was acknowledged must survive.
 fn disks(draft: &mut Draft) {
     draft.plan.settings.durability =
         if draft.random.bool() { Durability::Always } else { Durability::Interval };
@@ -394,7 +393,7 @@ fn reorder(draft: &mut Draft) {
     draft.usual_load();
 }
 
-/// The cluster falls into two halves that both go on writing, and heals; more than once.
+/// The cluster splits into two sides that both keep writing, and heals, possibly several times.
 fn split(draft: &mut Draft) {
     draft.nodes(2..9);
     let times = draft.random.usize(1..4);
@@ -402,28 +401,28 @@ fn split(draft: &mut Draft) {
     draft.usual_load();
 }
 
-/// Some nodes are heard but do not hear: the case that naive failure detection gets wrong.
+/// Links fail in one direction only, which naive failure detection gets wrong.
 fn one_way(draft: &mut Draft) {
     let times = draft.random.usize(1..4);
     draft.splits(times, true);
     draft.usual_load();
 }
 
-/// Links come and go, mostly for less than it takes to notice.
+/// Links flap, mostly for less than the detection time.
 fn flapping(draft: &mut Draft) {
     let times = draft.random.usize(10..60);
     draft.flaps(times);
     draft.usual_load();
 }
 
-/// Nodes freeze, as under a debugger or a long collection, and then do everything at once.
+/// Nodes freeze, as under a debugger or in a long garbage collection, and then process all queued inputs at once.
 fn pause(draft: &mut Draft) {
     let times = draft.random.usize(1..5);
     draft.pauses(times);
     draft.usual_load();
 }
 
-/// A node or two die with all they have and come back empty under a new origin.
+/// One or two nodes crash, lose their data, and restart under a new origin.
 fn crash(draft: &mut Draft) {
     let times = draft.random.usize(1..3);
     draft.crashes(times);
@@ -438,7 +437,7 @@ fn churn(draft: &mut Draft) {
     draft.usual_load();
 }
 
-/// Everybody writes the same few keys at once, over slow links: nearly every write has a rival.
+/// All nodes write the same few keys over slow links, so nearly every write is concurrent with another.
 fn hot_key(draft: &mut Draft) {
     draft.link.latency += 10 * MS;
     draft.link.loss = [0.0, 0.2][draft.random.usize(..2)];
@@ -466,8 +465,8 @@ fn large(draft: &mut Draft) {
     draft.crashes(times);
 }
 
-/// Without pushes, into tiny chunks: exchanges take long, cells are written over while they run,
-/// and nodes die in the midst of them. This is where a vector comes to claim what never came.
+/// Without pushes and with tiny chunks, exchanges take so long that cells are overwritten and nodes crash during them.
+/// This exposes bugs in which a vector contains dots whose cells never arrived.
 fn bulk(draft: &mut Draft) {
     draft.nodes(2..6);
     draft.plan.settings.eager = false;
@@ -482,17 +481,17 @@ fn bulk(draft: &mut Draft) {
     draft.crashes(times);
 }
 
-/// As over QUIC: lost packets are sent again, streams keep their order, connections end.
+/// The faults of `mixed` with QUIC-like delivery: retransmission, ordered streams and closing connections.
 fn quic(draft: &mut Draft) {
     mixed(draft);
     draft.plan.delivery = Delivery::Reliable;
     draft.link.loss /= 4.0;
 }
 
-/// What real nodes face in a comparison: links as a built-in profile has them, partitions included,
-/// until the faults end; and some nodes freeze and die.
+/// The links follow a built-in profile, including its partitions, until the faults end, as in `quorumor compare`. Some
+/// nodes also freeze and crash.
 fn netconfig(draft: &mut Draft) {
-    // A further profile would change what every seed stands for.
+    // Adding a profile here would change the plan of every seed.
     let names: Vec<_> = Profile::builtin_names().take(8).collect();
     let name = names[draft.random.usize(..names.len())];
     draft.profile = Some(Profile::builtin(name).expect("listed as built in"));
@@ -503,7 +502,7 @@ fn netconfig(draft: &mut Draft) {
     draft.pauses(pauses);
 }
 
-/// Anything of the above together.
+/// A random mix of all the faults above.
 fn mixed(draft: &mut Draft) {
     let random = &mut draft.random;
     draft.link.loss = [0.0, 0.05, 0.3][random.usize(..3)];
@@ -530,7 +529,7 @@ impl std::fmt::Debug for Scenario {
 mod tests {
     use super::*;
 
-    /// A run is repeated by naming the number of nodes that the seed had drawn.
+    /// A replay passes the number of nodes that the seed had drawn, which must give the same plan.
     #[test]
     #[ignore = "needs the optimised build of tests/run"]
     fn naming_the_number_of_nodes_changes_nothing_else() {
@@ -538,7 +537,7 @@ mod tests {
             for seed in 0..20 {
                 let mut drawn = scenario.plan(seed, None);
                 let mut named = scenario.plan(seed, Some(drawn.nodes));
-                // Formatting their values would take a minute.
+                // `assert_eq!` is avoided, because formatting the acts' values would take a minute.
                 assert!(
                     std::mem::take(&mut drawn.acts) == std::mem::take(&mut named.acts),
                     "{}",

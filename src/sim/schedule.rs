@@ -1,7 +1,7 @@
-//! What is to come, in the order of virtual time.
+//! The simulator's event queue, ordered by virtual time, and the entries in it.
 //!
-//! Two things due at the same instant happen in the order in which they were scheduled: a number
-//! given at scheduling breaks the tie, so the order never depends on the queue.
+//! Entries that are due at the same instant run in the order in which they were scheduled. A sequence number breaks the
+//! tie, so the order never depends on the queue's implementation.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,10 +14,10 @@ use crate::protocol::codec;
 use crate::protocol::message::{Envelope, RoundId};
 use crate::protocol::time::Time;
 
-/// Something that is due at some time. Nodes are 32-bit numbers here: there are millions of these.
+/// An entry of the queue. Node indexes are 32-bit here, because there can be millions of entries.
 #[derive(Debug)]
 pub(super) enum Due {
-    /// The times of the plan begin.
+    /// The warm-up ends, and the plan's timeline starts.
     Begin,
     /// An act of the plan, by its number.
     Act(u32),
@@ -25,43 +25,43 @@ pub(super) enum Due {
     Deliver(Parcel),
     /// Lost packets of a message are sent again.
     Resend(Box<Resend>),
-    /// A node wants to be woken.
+    /// A node's timer fires.
     Wake(u32),
-    /// Something that had to wait for a paused node.
+    /// An event that was postponed, for example while its node was paused.
     Late(Box<Incident>),
     /// A node learns that a peer can be reached.
     PeerUp(u32, u32),
     /// A node learns that a connection to a peer has ended.
     PeerDown { node: u32, peer: u32, connection: u32 },
-    /// A cut between two nodes, by its description, begins or ends about now.
+    /// A cut that the link profile schedules between two nodes begins or ends about now.
     LinkChanges(u32, u32),
-    /// The connection between two nodes ends unless the cut between them was interrupted.
+    /// The connection between two nodes times out, if it has been unusable ever since `since`.
     Detect { pair: (u32, u32), since: Time },
-    /// A node's disk has synced so many frames, in this life of the node.
+    /// A node's disk has synced `frames` frames. Ignored if the node has restarted since.
     Sync { node: u32, instance: u32, frames: usize },
     /// Two nodes connect if they can.
     Connect(u32, u32),
     /// A node's transfers get their tick.
     Transfers(u32),
-    /// A node's links get another delay.
+    /// The extra delay of a node's links changes.
     Delay(u32, Duration),
-    /// A timer of whoever drives the world.
+    /// A timer of a simulated client or operator.
     Timer(Timer),
 }
 
-/// A message on its way.
+/// A message in flight.
 #[derive(Clone, Debug)]
 pub(super) struct Parcel {
     pub(super) from: u32,
     pub(super) to: u32,
     /// The number of the connection that it was sent on.
     pub(super) connection: u32,
-    /// Which life of the receiver it was sent to.
+    /// The incarnation of the receiver that it was sent to.
     pub(super) incarnation: u32,
     pub(super) cargo: Cargo,
 }
 
-/// What a link can carry.
+/// The content of a message in flight.
 #[derive(Clone, Debug)]
 pub(super) enum Cargo {
     Replication(Arc<Payload>),
@@ -82,11 +82,11 @@ impl Cargo {
     }
 }
 
-/// What is in a message.
+/// A replication message, shared by all its receivers.
 #[derive(Debug)]
 pub(super) struct Payload {
     pub(super) envelope: Envelope,
-    /// The bytes that travel, if they do.
+    /// The encoded message, if receivers are to decode it.
     pub(super) frame: Option<Bytes>,
     pub(super) bytes: usize,
 }
@@ -104,7 +104,7 @@ impl Payload {
         }
     }
 
-    /// The same for the last receiver.
+    /// Like `read`, but avoids a clone for the last receiver.
     pub(super) fn open(self) -> Envelope {
         if self.frame.is_some() { self.read() } else { self.envelope }
     }
@@ -117,14 +117,14 @@ pub(super) struct Resend {
     /// The number of the message within the stream.
     pub(super) number: u64,
     pub(super) packets: usize,
-    /// The bytes of each.
+    /// The size of each packet.
     pub(super) bytes: usize,
-    /// When the last of the others arrives.
+    /// The latest arrival time of the message's packets that were not lost.
     pub(super) arrival: Time,
     pub(super) tries: u32,
 }
 
-/// Names one direction of one stream.
+/// Identifies one direction of one stream.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct StreamKey {
     pub(super) from: u32,
@@ -151,14 +151,14 @@ impl<D> Schedule<D> {
         self.queue.insert((at, self.scheduled), due);
     }
 
-    /// Takes the next thing, unless it is due after `end`.
+    /// Removes and returns the next entry, unless it is due after `end`.
     pub(super) fn pop_until(&mut self, end: Time) -> Option<(Time, D)> {
         let next = self.queue.first_entry().filter(|next| next.key().0 <= end)?;
         Some((next.key().0, next.remove()))
     }
 }
 
-/// Numbers of nodes and acts are small.
+/// Narrows the index of a node or an act for a queue entry.
 pub(super) fn small(number: usize) -> u32 {
     u32::try_from(number).expect("fewer than four thousand million nodes and acts")
 }

@@ -1,4 +1,4 @@
-//! How the nodes of a run are started, beyond what the released [`Plan`] can say.
+//! The settings of a simulated run that the public [`Plan`] has no fields for. A *trial* is a run under the checkers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,13 +25,13 @@ const PREVIOUS_LEVEL_EVERY: u64 = 4;
 /// The level at which a cluster runs while it is upgraded to this build.
 pub(super) const LEVEL_PREVIOUS: u8 = LEVEL_0_9;
 
-/// One trial in this many has the default backlog. The others have none, so that retired members must join.
+/// One trial in this many has the default backlog. The others have none, so that retired members must resync.
 const BACKLOG_EVERY: u64 = 3;
 
-/// Well within the 60 s that leases tolerate.
+/// The largest error of a wrong clock, well within the 60 s that leases tolerate.
 const CLOCK_ERROR_MILLISECONDS_MAX: i64 = 20_000;
 
-/// Once a virtual machine's clocks have missed this much, they run through its pauses, to stay within those 60 s too.
+/// Once a virtual machine's clocks lag by this much, pauses no longer stop them, so that they also stay within 60 s.
 const CLOCK_LAG_MAX: Duration = Duration::from_secs(20);
 
 #[derive(Clone, Debug)]
@@ -44,7 +44,7 @@ pub(super) struct Setup {
     pub(super) founders: usize,
     /// The round trip of all links, if nodes without a roster begin with their links open.
     pub(super) linked: Option<Duration>,
-    /// How many nodes all others are given with `--peer`.
+    /// The number of seed nodes, which all others get with `--peer`.
     pub(super) seeds: usize,
     /// The `--consistency` with which nodes start.
     pub(super) flag: Option<Mode>,
@@ -65,24 +65,24 @@ pub(super) struct Setup {
     /// Whether every request runs in strong mode.
     pub(super) is_always_strong: bool,
     pub(super) clock: Clock,
-    /// A node whose wall clock is ahead by so many milliseconds.
+    /// A node with a wrong wall clock, and its offset in milliseconds. A positive offset is ahead.
     pub(super) wrong_clock: Option<(usize, i64)>,
     /// A virtual machine: while it is paused, its wall clock and its monotonic clock stand still, and both stay behind.
     pub(super) virtual_machine: Option<usize>,
-    /// When a node's links get which extra delay, until the faults end.
+    /// Changes of a node's extra link delay, as (time, node, delay). They last until the faults end.
     pub(super) delays: Vec<(Duration, usize, Duration)>,
-    /// Present in a comparison, which also traces the writes of data shards.
+    /// The gossip overlay of `quorumor compare`. If it is set, the writes of data shards are also traced.
     pub(super) overlay: Option<Overlay>,
     /// The longest that a sync takes.
     pub(super) sync_time_max: Duration,
     pub(super) defect: Option<Defect>,
-    /// The rule that all shards break.
+    /// The bug that is injected into all shards.
     #[cfg(test)]
     pub(super) careless: Careless,
-    /// Whether a node that comes back goes on under its old origin, which is wrong.
+    /// An injected bug: a restarted node keeps writing under its old origin.
     #[cfg(test)]
     pub(super) reuses_origins: bool,
-    /// Whether disks forget half of what was durable.
+    /// An injected bug: at a start, a disk has lost half of its durable frames.
     #[cfg(test)]
     pub(super) disks_lie: bool,
 }
@@ -93,7 +93,7 @@ impl Setup {
         LinkFacts { round_trip, level: self.level, is_direct: !is_loopback }
     }
 
-    /// For a measurement: nothing happens that the plan does not name.
+    /// Returns the setup for a measurement, which adds no variation to the plan.
     pub(super) fn plain(plan: &Plan) -> Self {
         Self {
             layout: None,
@@ -126,7 +126,7 @@ impl Setup {
         }
     }
 
-    /// For a run under checkers.
+    /// Returns the setup for a trial, where the seed also varies the wire level, backlog, clocks and delays.
     pub(super) fn trial(plan: &Plan) -> Self {
         let level = if plan.seed.is_multiple_of(OLDEST_LEVEL_EVERY) {
             LEVEL_FIRST
@@ -172,7 +172,7 @@ impl Setup {
         self.virtual_machine == Some(node) && lag < CLOCK_LAG_MAX
     }
 
-    /// What a right clock shows. It begins late enough that a slow one is past 1970.
+    /// Returns the true wall-clock time. It starts late enough that a slow clock is still past 1970.
     pub(super) fn true_wall(&self, now: Time) -> WallTime {
         WallTime(
             wall_at(now).0.saturating_add_signed(
@@ -181,7 +181,7 @@ impl Setup {
         )
     }
 
-    /// What a node's clock shows.
+    /// Returns the time on a node's wall clock.
     pub(super) fn wall(&self, node: usize, now: Time) -> WallTime {
         let error = self.wrong_clock.filter(|it| it.0 == node).map_or(0, |it| it.1);
         WallTime(self.true_wall(now).0.saturating_add_signed(error))

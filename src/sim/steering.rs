@@ -1,4 +1,5 @@
-//! What scripts do to a running world of either layout, and ask of it: places, switches and rest.
+//! Lets scripts control and inspect a running world of either layout: network partitions, mode switches and
+//! convergence.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +14,7 @@ use crate::protocol::shard::Shard;
 use crate::protocol::strong::{Posture, SwitchOrder};
 
 impl World {
-    /// Gives each node a place. Only nodes in one place reach each other.
+    /// Partitions the network: two nodes reach each other only if their entries in `places` are equal.
     pub(super) fn set_places<T: PartialEq>(&mut self, places: &[T]) {
         for (one, here) in places.iter().enumerate() {
             for (other, there) in places[..one].iter().enumerate() {
@@ -56,7 +57,7 @@ impl World {
         hosts.flat_map(|(node, host)| host.data_shards().map(move |(id, shard)| (node, id, shard)))
     }
 
-    /// The same without those that are kept for their orphans alone.
+    /// Like `replicas`, without those that are kept only for their orphans.
     pub(super) fn placed_replicas(&self) -> impl Iterator<Item = (usize, ShardId, &Shard)> {
         self.replicas().filter(|(node, id, _)| {
             let stored = self.host(*node).map(|it| it.stored()).unwrap_or_default();
@@ -64,7 +65,7 @@ impl World {
         })
     }
 
-    /// Says what keeps the running nodes from being at rest.
+    /// Returns why the running nodes have not converged, or `None` if they have and nothing is pending.
     pub(super) fn unrest(&self) -> Option<String> {
         if self.owes_reply() {
             return Some("a client waits".to_owned());
@@ -87,7 +88,7 @@ impl World {
         (summaries.len() < shards).then(|| "a shard has no replica".to_owned())
     }
 
-    /// The slots that all logs have applied.
+    /// Returns the sum of the log slots that all replicas have applied.
     pub(super) fn slots(&self) -> u64 {
         let homes = self.shards().map(|(_, it)| it);
         homes
@@ -96,7 +97,7 @@ impl World {
             .sum()
     }
 
-    /// A line for each replica, for the report of a fault.
+    /// Returns a line about each replica, for a failure report.
     pub(super) fn describe_replicas(&self) -> String {
         let control = self.hosts().filter_map(|(at, it)| Some((at, CONTROL, it.shard(CONTROL)?)));
         let line = |(node, id, it): (usize, ShardId, &Shard)| {

@@ -1,9 +1,8 @@
-//! The story of a run, in sentences.
+//! The readable trace of a simulated run, which `quorumor simulate --trace` prints.
 //!
-//! One line per thing that happened, with the virtual time in front; what followed from it is
-//! indented below. Nodes are called `n1`, `n2`, …; a node's second incarnation writes as `n2/2`. Rounds
-//! that find nothing are left out after their opening, because they are nearly everything that ever
-//! happens.
+//! Each event has one line that starts with its virtual time, and its effects are indented below. Nodes are called
+//! `n1`, `n2`, …; a node's second incarnation writes as `n2/2`. Of a round that finds no difference only the opening is
+//! shown, because such rounds are nearly all events.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -21,13 +20,13 @@ use crate::protocol::message::Message;
 use crate::protocol::stamp::Stamp;
 use crate::protocol::time::Time;
 
-/// How many writes of a message, or keys of a request, are told one by one.
+/// The maximum number of a message's writes, or of a request's keys, that are listed.
 const TOLD_MAX: usize = 3;
 
-/// How many bytes of a value are told.
+/// How many bytes of a value are shown.
 const VALUE_BYTES_TOLD: usize = 16;
 
-/// The story so far.
+/// The trace of a run so far.
 #[derive(Debug, Default)]
 pub struct Story {
     text: String,
@@ -37,7 +36,7 @@ pub struct Story {
 }
 
 impl Story {
-    /// The story as text, a line each.
+    /// Returns the trace as lines of text.
     pub fn text(&self) -> &str {
         &self.text
     }
@@ -51,7 +50,7 @@ impl Story {
         let _ = writeln!(self.text, "{:>15}    {sentence}", "");
     }
 
-    /// Tells what kind of world this is.
+    /// Writes the run's settings.
     pub(super) fn begin(&mut self, world: &World) {
         let plan = world.plan();
         let settings = &plan.settings;
@@ -112,7 +111,8 @@ impl Story {
         stamp.written_at(name)
     }
 
-    /// What happens, before it does. Of a partitioned cluster only faults are told here; its judge adds the rest.
+    /// Returns the heading for an event, before it is performed. In a partitioned cluster only the plan's acts get one,
+    /// and its checker adds the rest.
     pub(super) fn head(&self, world: &World, incident: &Incident) -> Option<String> {
         match incident {
             Incident::Plain(Happening::Act(act)) => Some(describe_act(world, act)),
@@ -153,7 +153,7 @@ impl Story {
         }
     }
 
-    /// What has happened, under the head told before.
+    /// Writes `head`, and under it the effects of the step that was just performed.
     pub(super) fn step(&mut self, world: &World, head: String) {
         self.rename(world);
         let output = world.output();
@@ -193,7 +193,7 @@ impl Story {
     }
 
     fn tell_sent(&mut self, sent: &[Sent]) {
-        // Receivers of the same message, together.
+        // List all receivers of a message on one line.
         for group in sent.chunk_by(Sent::is_same_message) {
             let first = &group[0];
             let what = self.describe(first.message());

@@ -1,10 +1,11 @@
 //! A client that appends to one stream and reads it, at any node, and the checker `stream`.
 //!
-//! Only strong mode accepts an append, so no fault may lose an acknowledged one. In the end every replica has:
-//! - each acknowledged entry once, under the ID that its client was told, and no refused one;
-//! - rising IDs, with no entry ahead of one that was acknowledged before it was sent.
+//! Only strong mode accepts an append, so no fault may lose an acknowledged one. At the end every replica must have:
+//! - each acknowledged entry once, under the ID in its reply, and no refused entry;
+//! - increasing IDs, with each entry after all those that were acknowledged before it was sent.
 //!
-//! In a cluster that never leaves strong mode, each read is a prefix of that, with all that was acknowledged before.
+//! In a cluster that never leaves strong mode, each read must be a prefix of the final stream, and include all entries
+//! acknowledged before the read.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -79,7 +80,7 @@ impl Streams {
         own.map(|request| request.reply = Some((now, told.clone()))).is_some()
     }
 
-    /// Checks a replica of a cluster at rest.
+    /// Checks a replica of a converged cluster.
     pub(super) fn check(&self, world: &World, replica: &Shard) -> Result<(), String> {
         let (read, moment) = (read_all().plain(), Moment { wall: wall_at(world.now()), dice: 0 });
         let answer = read.task(moment.wall).map(|task| task.look(replica.store(), moment).answer);

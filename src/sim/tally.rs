@@ -1,9 +1,9 @@
-//! How many messages were sent, and how many bytes they had.
+//! Counts the messages and bytes that simulated nodes send.
 //!
-//! A message is what one node hands to the network for one receiver, whether it arrives or not. Its
-//! bytes are those of its encoding, without what the transport adds.
+//! A message counts once per receiver, whether or not it arrives. Its size is that of its encoding, without transport
+//! overhead.
 
-/// The kinds of messages, by the words that `Message::kind` has for them, and the frames of transfers.
+/// The names that `Message::kind` returns, and `transfer` for the frames of transfers.
 const KINDS: [&str; 13] = [
     "push", "open", "digest", "delta", "credit", "decline", "ask", "answer", "members", "greet",
     "report", "strong", "transfer",
@@ -25,7 +25,7 @@ pub struct Tally {
 }
 
 impl Tally {
-    /// Adds a message to one receiver.
+    /// Counts a message that was sent to one receiver.
     pub(super) fn add(&mut self, kind: &str, bytes: usize) {
         if let Some(at) = KINDS.iter().position(|known| *known == kind) {
             self.counts[at].messages += 1;
@@ -38,7 +38,7 @@ impl Tally {
         KINDS.into_iter().zip(self.counts)
     }
 
-    /// The count of one kind; nothing for a word that is no kind.
+    /// Returns the count of one kind, or zero for an unknown name.
     pub fn of(&self, kind: &str) -> Count {
         self.kinds().find(|(known, _)| *known == kind).map(|(_, count)| count).unwrap_or_default()
     }

@@ -1,4 +1,4 @@
-//! Scripts of strong mode in both layouts, about wrong and stopped clocks, hung disks and the time that a reply takes.
+//! Scripted tests of strong mode in both layouts: wrong and stopped clocks, hung disks, and reply times.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,17 +21,17 @@ const MS: Duration = Duration::from_millis(1);
 const SECOND: Duration = Duration::from_secs(1);
 const HOUR_MILLISECONDS: i64 = 3_600_000;
 
-/// When a client with the default timeout of redis-py must have its reply, with a margin.
+/// The time within which a client with redis-py's default timeout needs its reply, less a margin.
 const REPLY_TIME_MAX: Duration = Duration::from_millis(4_800);
 
 /// A cluster in strong mode, with one node more than it has voters.
 struct Lan {
     world: World,
-    /// The primary first.
+    /// The voters, with the primary first.
     voters: Vec<usize>,
-    /// The node that forwards or routes its requests.
+    /// The non-voter, which forwards or routes its requests.
     outsider: usize,
-    /// The node whose syncs do not end.
+    /// The node whose syncs never complete.
     hung: Option<usize>,
     asked: Vec<Time>,
     replies: BTreeMap<Token, (Told, Duration)>,
@@ -116,7 +116,7 @@ impl Lan {
         token
     }
 
-    /// The reply, and how long it took.
+    /// Waits for a reply, and returns it with its latency.
     fn reply(&mut self, token: Token) -> (Told, Duration) {
         let end = self.world.now() + 40 * SECOND;
         while !self.replies.contains_key(&token) {
@@ -163,7 +163,7 @@ impl Lan {
         matches!(told, Told::Answer(Answer::Ok, _)).then(|| self.lifetime(observer, &key, asked))
     }
 
-    /// Has every running voter read the others' clocks.
+    /// Sets a TTL at every running voter, which makes it read the other voters' clocks.
     fn set_ttls(&mut self) {
         for node in self.voters.clone() {
             if self.world.is_responsive(node) {
@@ -181,7 +181,7 @@ fn is_exact(lifetime: Option<Duration>) -> bool {
     lifetime.is_some_and(|it| is_whole(it) && it < 2_200 * MS)
 }
 
-/// Each layout, with each of the first voters.
+/// Returns (is partitioned, index into `voters`) for both layouts and the first `roles` voters.
 fn cases(roles: usize) -> impl Iterator<Item = (bool, usize)> {
     [false, true].into_iter().flat_map(move |layout| (0..roles).map(move |role| (layout, role)))
 }
@@ -240,7 +240,8 @@ fn a_clock_that_was_outvoted_stays_so_while_another_voter_is_down() {
     }
 }
 
-/// The fast clock is corrected, and the other one falls as far behind: their offset is the only sign of that.
+/// The fast clock is corrected, and the other one then falls behind by the same amount. Only their changing offset
+/// reveals that.
 #[test]
 fn an_outvoted_clock_counts_again_once_the_offset_has_changed() {
     let mut lan = Lan::new(false);
@@ -261,7 +262,7 @@ fn an_outvoted_clock_counts_again_once_the_offset_has_changed() {
     assert!(is_whole(lan.lifetime(fast, "lock", asked)));
 }
 
-/// The first lock may be refused or end in `UNKNOWN`, but never early. The next ones are granted.
+/// The first lock may be refused or end in `UNKNOWN`, but must never expire early. Later ones are granted.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_paused_machine_grants_no_short_lock() {
@@ -287,7 +288,7 @@ fn a_paused_machine_grants_no_short_lock() {
     }
 }
 
-/// Whichever voter the request goes to first, a second one that recalls its reply must not grant a short lock.
+/// Whichever voter gets the request first, a second voter that answers its retry must not grant a short lock.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_forwarded_lock_is_not_short_after_a_pause() {
@@ -313,7 +314,7 @@ fn only_a_write_that_sets_a_ttl_fails_after_a_pause() {
     assert_eq!(is_unknown, [true, false, false, false, true]);
 }
 
-/// A voter dies at each moment of a forwarded lock. Another one finishes it, or recalls its reply.
+/// A voter crashes at each stage of a forwarded lock request. Another voter completes it, or returns its stored reply.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_forwarded_lock_survives_its_voter() {
@@ -333,7 +334,7 @@ fn a_forwarded_lock_survives_its_voter() {
     }
 }
 
-/// Level 28 is the behaviour of 0.9.0, which reads no clocks beside a proposal.
+/// The baseline is level 28, the behaviour of 0.9.0, which reads no clocks along with a proposal.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn the_check_of_a_ttl_costs_no_time_and_few_messages() {
@@ -361,7 +362,7 @@ fn the_check_of_a_ttl_costs_no_time_and_few_messages() {
     }
 }
 
-/// Readings then take long, and wait behind values. That must not look like a pause.
+/// Clock readings are then slow, and queue behind values. That must not be mistaken for a pause.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn locks_are_granted_beside_large_values_and_a_slow_voter() {
@@ -393,7 +394,8 @@ fn locks_are_granted_beside_large_values_and_a_slow_voter() {
     }
 }
 
-/// The switch is off for 7 s. Clients write at every node before and during that, more than a voter proposes at once.
+/// The whole network is down for 7 s. Before and during that, clients at every node send more writes than a voter
+/// proposes at once.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_write_in_doubt_is_answered_before_its_client_repeats_it() {
@@ -431,7 +433,7 @@ fn a_write_in_doubt_is_answered_before_its_client_repeats_it() {
     }
 }
 
-/// The deadline is each write's own, although the later ones share a log entry with writes that have waited longer.
+/// Each write has its own timeout, even if it shares a log entry with writes that have waited longer.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_write_is_not_given_up_with_an_older_one() {

@@ -1,8 +1,9 @@
-//! One run of a plan under all checkers, and the verdict on it.
+//! A *trial*: one run of a plan under all checkers, and its result.
 //!
-//! [`run`] drives a world step by step, tells its story, and shows each step to a *judge*. There are three judges,
-//! because three kinds of cluster promise different things: `check` for eventual mode, `judged` for a cluster with a
-//! log, and `partitioned`. A judge also decides what follows the faults: waiting for rest, and the last reads.
+//! [`run`] drives a world step by step, writes its trace, and passes each step to a checker. There are three checkers,
+//! because three kinds of cluster have different guarantees: `check` for eventual mode, `judged` for a cluster with a
+//! log, and `partitioned`. The checker also drives the phase after the faults: the wait for convergence, and the final
+//! reads.
 
 use std::time::Duration;
 
@@ -28,13 +29,13 @@ use crate::protocol::rebuild::LONELY_MAX;
 use crate::protocol::time::Time;
 use crate::protocol::wire::outcome::Token;
 
-/// How often a world in eventual mode is asked whether it has converged.
+/// How often a world in eventual mode is polled for convergence.
 const LOOK_INTERVAL: Duration = Duration::from_millis(20);
 
-/// How many rounds of every node the quiet lasts.
+/// The length of the final idle period, in round intervals.
 const QUIET_ROUNDS: u32 = 3;
 
-/// What came of a run.
+/// The result of a run.
 #[derive(Clone, Debug)]
 pub struct Verdict {
     /// The plan's name.
@@ -43,19 +44,19 @@ pub struct Verdict {
     pub seed: u64,
     /// How many nodes there were.
     pub nodes: usize,
-    /// The first rule found broken, if any.
+    /// The first violation that a checker found, if any.
     pub fault: Option<Fault>,
     /// How many steps it took.
     pub steps: u64,
-    /// How much virtual time.
+    /// The run's duration in virtual time.
     pub lasted: Duration,
-    /// From the end of the faults until everybody had the same.
+    /// The time from the end of the faults until convergence.
     pub converged_after: Option<Duration>,
     /// Writes acknowledged.
     pub writes: usize,
-    /// Of those, cells that died with the last node that had them.
+    /// The cells of acknowledged writes that were lost with the last node that held them.
     pub died: usize,
-    /// Conflicts told, at all nodes.
+    /// Conflicts reported, summed over all nodes.
     pub conflicts: u64,
     /// How often the consistency mode was switched.
     pub switches: usize,
@@ -63,7 +64,7 @@ pub struct Verdict {
     pub tally: Tally,
 }
 
-/// The same as numbers and words, for programs.
+/// The result of a run in machine-readable form.
 #[derive(Clone, Debug, Serialize)]
 pub struct VerdictJson {
     /// The scenario.
@@ -72,21 +73,21 @@ pub struct VerdictJson {
     pub seed: u64,
     /// How many nodes there were.
     pub nodes: usize,
-    /// Whether every rule held.
+    /// Whether every check passed.
     pub ok: bool,
-    /// The first rule found broken, in words.
+    /// A description of the first violation.
     pub fault: Option<String>,
     /// How many steps it took.
     pub steps: u64,
-    /// How much virtual time.
+    /// The run's duration in virtual time.
     pub virtual_ms: f64,
-    /// From the end of the faults until everybody had the same.
+    /// The time from the end of the faults until convergence.
     pub converged_after_ms: Option<f64>,
     /// Writes acknowledged.
     pub writes: usize,
-    /// Of those, cells that died with the last node that had them.
+    /// The cells of acknowledged writes that were lost with the last node that held them.
     pub died: usize,
-    /// Conflicts told, at all nodes.
+    /// Conflicts reported, summed over all nodes.
     pub conflicts: u64,
     /// How often the consistency mode was switched.
     pub switches: usize,
@@ -98,7 +99,7 @@ pub struct VerdictJson {
     pub replay: String,
 }
 
-/// A run under way.
+/// A run in progress.
 pub(super) struct Trial<'a, J> {
     pub(super) world: World,
     pub(super) judge: J,
@@ -114,26 +115,26 @@ pub(super) trait Judge: Sized {
     /// Runs the trial from its start to its end.
     fn run(trial: &mut Trial<'_, Self>) -> Result<(), Fault>;
 
-    /// Looks at a step before it is performed.
+    /// Inspects a step before it is performed.
     fn before(&mut self, world: &World, happening: &Happening) -> Result<(), Fault>;
 
-    /// Looks at what a step gave. `told` are its replies to commands.
+    /// Checks the results of a step. `told` holds its replies to commands.
     fn after(trial: &mut Trial<'_, Self>, told: Vec<(Token, Told)>) -> Result<(), Fault>;
 
-    /// Acts on a timer that this judge has set.
+    /// Handles a timer that this checker has set.
     fn timer(_trial: &mut Trial<'_, Self>, _timer: Timer) -> Result<(), Fault> {
         Ok(())
     }
 
-    /// Adds what only this judge counts.
+    /// Adds this checker's own counts to the result.
     fn count(&self, verdict: &mut Verdict);
 }
 
-/// Runs a plan under all checkers; `story` is told what happens.
+/// Runs a plan under all checkers, and writes its trace to `story`.
 ///
-/// Some of the plan's requests are sent as scripts and transactions, and a cluster with a log also gets a stream and pipelines.
-/// If the seed is a multiple of 16, the nodes are held at the oldest wire level, and with seeds 2, 6, 10, … at the
-/// previous release's.
+/// Some of the plan's requests are sent as scripts and transactions, and a cluster with a log also gets a stream and
+/// pipelines. If the seed is a multiple of 16, the nodes are held at the oldest wire level, and with seeds 2, 6, 10, …
+/// at the previous release's.
 pub fn run(plan: Plan, story: Option<&mut Story>) -> Verdict {
     let setup = Setup::trial(&plan);
     let world = World::with_setup(plan, setup, story.is_some());
@@ -143,7 +144,7 @@ pub fn run(plan: Plan, story: Option<&mut Story>) -> Verdict {
     }
 }
 
-/// The same for a world that has not begun.
+/// Runs a world that has not started yet under the given checker.
 pub(super) fn conduct<J: Judge>(judge: J, world: World, story: Option<&mut Story>) -> Verdict {
     let verdict = Verdict::new(&world);
     let (streams, pipelines, promises) = Default::default();
@@ -169,7 +170,7 @@ impl<J: Judge> Trial<'_, J> {
         Ok(())
     }
 
-    /// Runs until `holds`, which is asked every `interval`. Returns false if that takes longer than `patience`.
+    /// Runs until `holds`, which is polled every `interval`. Returns false if that takes longer than `patience`.
     pub(super) fn wait_for(
         &mut self,
         patience: Duration,
@@ -220,14 +221,14 @@ impl<J: Judge> Trial<'_, J> {
         J::after(self, told)
     }
 
-    /// Notes that the cluster has come to rest after the faults.
+    /// Records that the cluster has converged after the faults.
     pub(super) fn converged(&mut self) {
         self.verdict.converged_after = Some(self.world.now().since(self.world.faults_end()));
         self.verdict.tally = *self.world.tally();
         self.tell(|_| "everybody has the same".to_owned());
     }
 
-    /// Adds a line to the story, if there is one.
+    /// Adds a line to the trace, if tracing is on.
     pub(super) fn tell(&mut self, line: impl FnOnce(&J) -> String) {
         if let Some(story) = &mut self.story {
             story.line(self.world.now(), &line(&self.judge));
@@ -243,17 +244,19 @@ impl<J: Judge> Trial<'_, J> {
     }
 }
 
-/// Eventual mode: load and faults; convergence within a bound; a while in which what is left over is given up; and
-/// the quiet, in which nodes only open rounds that find nothing. Contents are compared at convergence and at the end.
+/// A trial in eventual mode has four phases: load and faults; convergence within a time limit; a wait in which leftover
+/// exchanges time out; and an idle period, in which nodes only open rounds that find no difference. Contents are
+/// compared at convergence and at the end.
 impl Judge for Checks {
     fn run(trial: &mut Trial<'_, Self>) -> Result<(), Fault> {
         let plan = trial.world.plan();
-        // Every member meets every other a few times, one in each round.
+        // With one peer per round, this lets every member exchange with every other a few times.
         let rounds = u32::try_from(4 * plan.nodes + 20).unwrap_or(u32::MAX);
         let (interval, meeting) = (plan.settings.interval, plan.settings.interval * rounds);
-        // Connections come back, exchanges that hang are given up, and nodes that all resync stop waiting for a donor.
+        // Allow for reconnections, for stalled exchanges to time out, and for nodes that all resync to stop waiting for
+        // a donor.
         let patience = plan.detection * 3 + PATIENCE * 3 + LONELY_MAX + meeting;
-        // A few claims of each member follow once the last deadline is well past.
+        // Purging needs a few expiry watermarks from each member, well after the last expiry.
         let expiring = if plan.has_deadlines() { ENDING_MAX + 2 * GRACE } else { Duration::ZERO };
         trial.run_until(trial.world.faults_end())?;
         if !trial.wait_for(patience, LOOK_INTERVAL, |it| it.world.is_converged())? {
@@ -266,7 +269,7 @@ impl Judge for Checks {
         trial.converged();
         trial.judge.finish(&trial.world)?;
         trial.wait_for(meeting + expiring, LOOK_INTERVAL, |it| it.world.has_collected())?;
-        // Whatever hangs is given up by then.
+        // Let any stalled exchange time out.
         trial.run_until(trial.world.now() + PATIENCE + PATIENCE / 2)?;
         trial.world.reset_tally();
         trial.run_until(trial.world.now() + interval * QUIET_ROUNDS)?;
@@ -288,7 +291,7 @@ impl Judge for Checks {
 }
 
 impl Verdict {
-    /// The verdict on a world in which nothing has happened.
+    /// Returns an empty result for a world that has not started.
     pub(super) fn new(world: &World) -> Self {
         Self {
             scenario: world.plan().name.clone(),
@@ -306,7 +309,7 @@ impl Verdict {
         }
     }
 
-    /// The command that repeats the run and tells its story.
+    /// Returns the command that repeats the run and prints its trace.
     pub fn replay(&self) -> String {
         format!(
             "quorumor simulate --scenario {} --seed {} --nodes {} --trace",
@@ -314,7 +317,7 @@ impl Verdict {
         )
     }
 
-    /// The verdict for programs.
+    /// Converts the result to its machine-readable form.
     pub fn to_json(&self) -> VerdictJson {
         let total = self.tally.total();
         let millis = |duration: Duration| duration.as_secs_f64() * 1e3;
@@ -343,15 +346,15 @@ mod tests {
     use super::*;
     use crate::sim::scenario::Scenario;
 
-    /// A value that reached only one node, which was away when it was deleted, by its writer and at once: the others
-    /// collected the deletion and had never heard of the value.
+    /// A value reaches only one other node, which is away when the writer deletes the value right afterwards. The
+    /// others collect the tombstone without ever having seen the value.
     #[test]
     fn what_only_one_had_does_not_come_back() {
         let verdict = run(Scenario::named("returns").unwrap().plan(800_879, None), None);
         assert_eq!(verdict.fault, None);
     }
 
-    /// A node that is retired while it writes its entry again, with the same counter: it was never let in again.
+    /// A node is retired while it rewrites its roster entry with the same counter. It must still be readmitted.
     #[test]
     fn two_entries_with_one_counter_do_not_shut_a_node_out() {
         let verdict = run(Scenario::named("returns").unwrap().plan(269_663, None), None);

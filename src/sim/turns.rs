@@ -1,7 +1,8 @@
-//! What happens to a cluster as soon as a switch to strong mode has come to a step.
+//! Fault triggers (`Turn`s): acts that run when a switch to strong mode reaches a given step.
 //!
-//! A plan names times, and nobody knows beforehand when a step comes. So these things are written for nodes that
-//! are counted on from one that has a part in the step, and join the acts of the plan when it is known which one it is.
+//! A plan's acts have fixed times and nodes, but the time and the participants of a step are not known in advance. A
+//! trigger's acts therefore use delays, and node numbers relative to one participant. They are added to the plan when
+//! the trigger fires.
 
 use std::time::Duration;
 
@@ -15,7 +16,7 @@ pub use super::plan::Turn;
 pub use super::plan::{Step, Whom};
 
 impl World {
-    /// A message of the log arrives: some turns may have come.
+    /// Fires the triggers that wait for this message of strong mode.
     pub(super) fn take_turns(&mut self, from: usize, to: usize, message: &StrongMessage) {
         if self.plan.turns.is_empty() {
             return;
@@ -57,7 +58,7 @@ impl World {
 }
 
 impl Act {
-    /// The same where node `first` is the one that was called 0.
+    /// Rotates the act's node numbers, so that node 0 becomes `first`.
     fn counted_from(mut self, first: usize, nodes: usize) -> Self {
         let turn = |node: &mut usize| *node = (*node + first) % nodes;
         match &mut self {

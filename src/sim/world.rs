@@ -1,13 +1,12 @@
-//! A cluster in one thread and in virtual time.
+//! The *world*: a simulated cluster in one thread and in virtual time.
 //!
-//! A world is driven from outside, one step at a time: [`World::next`] advances time to the next thing that happens
-//! and hands it out, and [`World::perform`] does it. Between the two a caller may look at everything, which is what
-//! checkers do. The world owns the clock, the network and the machines. A machine has a disk, and a `host` while it
-//! runs.
+//! The caller drives a world one step at a time: [`World::next`] advances time to the next event and returns it, and
+//! [`World::perform`] executes it. Between the two, checkers can inspect all state. The world owns the clock, the
+//! network and the machines. A machine has a disk, and a `host` while it runs.
 //!
-//! The same plan gives the same run, step by step, and a shard learns of the world only through its inputs.
+//! The same plan gives the same run, step by step, and a shard sees the world only through its inputs.
 //!
-//! Left out: clocks that run at different speeds, and the time that handling takes.
+//! Left out: clock drift, and processing time.
 
 mod traffic;
 
@@ -36,18 +35,19 @@ use crate::protocol::store::Store;
 use crate::protocol::time::Time;
 use crate::protocol::wire::outcome::Token;
 
-/// The least time until a node with several replicas is woken again, so that one step serves several of them.
+/// The minimum time between two wake-ups of a node with several replicas, so that one step serves several of them.
 const WAKE_PAUSE_MIN: Duration = Duration::from_micros(20);
 
-/// After a shorter pause, a virtual machine's clocks catch up. Leases count up to 50 ms and a round trip as skew.
+/// The shortest pause that leaves a virtual machine's clocks behind; after a shorter one they catch up. Leases treat up
+/// to 50 ms plus a round trip as skew.
 pub(super) const CLOCK_STOP_MIN: Duration = Duration::from_millis(200);
 
-/// A message that was handed to the network, for the story.
+/// A message that was handed to the network, kept for the trace.
 #[derive(Clone, Debug)]
 pub struct Sent {
     /// The receiver.
     pub to: usize,
-    /// What became of it.
+    /// Whether and when it arrives.
     pub sending: Sending,
     payload: Arc<Payload>,
 }
@@ -68,24 +68,25 @@ pub(super) struct Node {
     last_incarnation: u64,
     pub(super) disk: Disk,
     pub(super) paused: bool,
-    /// Since when its clocks stand still, and how much time they have missed before.
+    /// Since when its clocks have been stopped, if they are.
     clocks_stopped: Option<Time>,
+    /// The time that its clocks have missed in earlier pauses.
     clock_lag: Duration,
     /// Whether it has left or was destroyed, and never starts again.
     is_gone: bool,
-    /// Whether it may be dialled: it is a seed, or has joined the cluster. Two other nodes never meet, as enough
-    /// of them would bootstrap a cluster of their own.
+    /// Whether it may be dialled: it is a seed node, or has joined the cluster. Two nodes that are neither never
+    /// connect, because enough of them would bootstrap a cluster of their own.
     pub(super) is_known: bool,
-    /// What it will handle when it goes on.
+    /// The events that arrived while it was paused.
     backlog: VecDeque<Incident>,
-    /// Frames of transfers that came meanwhile.
+    /// The transfer frames that arrived while it was paused.
     unread: Vec<Parcel>,
     /// Whether a tick of its transfers is scheduled.
     is_ticking: bool,
     wants_wake: Option<Time>,
     /// The earliest wake that is scheduled.
     wake_scheduled: Option<Time>,
-    /// The connection to each peer of which it was told and has not seen the end; 0 for none.
+    /// For each peer, the number of the connection that this node believes to be up; 0 for none.
     pub(super) sees: Sparse<u32>,
 }
 
@@ -97,25 +98,25 @@ pub struct World {
     pub(super) schedule: Schedule,
     pub(super) network: Network,
     pub(super) nodes: Vec<Node>,
-    /// What the last step gave.
+    /// The outputs of the last step.
     pub(super) effects: Effects,
     tells: bool,
     sent: Vec<Sent>,
     /// The replication messages that were sent, and the routed ones.
     tally: Tally,
     pub(super) routed: Count,
-    /// The sender, receiver and size of each frame that a link has taken, if somebody drains this.
+    /// The sender, receiver and size of each frame sent over a link. Recorded only if a caller sets and drains it.
     pub(super) carried: Option<Vec<(usize, usize, usize)>>,
     #[cfg(test)]
     pub(super) tamper: Option<Tamper>,
 }
 
-/// Breaks a rule on purpose, in tests: changes a message as it is sent, or drops it by `false`.
+/// A test hook that modifies a message as it is sent, or drops it by returning `false`.
 #[cfg(test)]
 pub(super) type Tamper = Box<dyn FnMut(&Shard, usize, &mut Envelope) -> bool>;
 
 impl Sent {
-    /// Whether this is the same message as another, sent to somebody else at once.
+    /// Whether both are copies of one message with several receivers.
     pub fn is_same_message(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.payload, &other.payload)
     }
@@ -145,15 +146,16 @@ impl Node {
 }
 
 impl World {
-    /// The world as the plan has it at its start: every node is up and connected to every other.
+    /// Creates the plan's initial world, in which every node is up and connected to every other.
     ///
-    /// `tells` keeps what was sent in the last step for [`World::sent`].
+    /// `tells` keeps the messages of the last step for [`World::sent`].
     pub fn new(plan: Plan, tells: bool) -> Self {
         let setup = Setup::plain(&plan);
         Self::with_setup(plan, setup, tells)
     }
 
-    /// With a layout, the plan's times begin only with [`World::begin_load`].
+    /// Creates a world with further settings. With a shard layout, the plan's timeline starts only at
+    /// [`World::begin_load`].
     pub(super) fn with_setup(plan: Plan, setup: Setup, tells: bool) -> Self {
         let nodes =
             (0..plan.nodes).map(|node| Node { is_known: node < setup.seeds, ..Node::default() });
@@ -192,12 +194,12 @@ impl World {
         world
     }
 
-    /// The time.
+    /// Returns the virtual time.
     pub fn now(&self) -> Time {
         self.now
     }
 
-    /// What the run consists of.
+    /// Returns the run's plan.
     pub fn plan(&self) -> &Plan {
         &self.plan
     }
@@ -212,12 +214,12 @@ impl World {
         self.hosts().filter_map(|(at, host)| Some((at, host.home()?)))
     }
 
-    /// Whether a node handles nothing for the time being.
+    /// Whether a node is paused.
     pub fn is_paused(&self, node: usize) -> bool {
         self.nodes[node].paused
     }
 
-    /// What the last step gave, apart from messages: replies and events.
+    /// Returns the replies and events of the last step, without its messages.
     pub fn output(&self) -> &Output {
         &self.effects.output
     }
@@ -227,22 +229,22 @@ impl World {
         &self.effects.released
     }
 
-    /// What was sent in the last step, if the world tells.
+    /// Returns the messages of the last step, if the world was created to keep them.
     pub fn sent(&self) -> &[Sent] {
         &self.sent
     }
 
-    /// What has been sent, counted.
+    /// Returns the counts of messages and bytes sent.
     pub fn tally(&self) -> &Tally {
         &self.tally
     }
 
-    /// Counts from zero again.
+    /// Resets the message counts to zero.
     pub fn reset_tally(&mut self) {
         (self.tally, self.routed) = Default::default();
     }
 
-    /// Whether all nodes are up and hold the same, by their own account, and none resyncs.
+    /// Whether all nodes are up and report the same summary, and none is resyncing.
     pub fn is_converged(&self) -> bool {
         let mut summaries = self.shards().map(|(_, shard)| shard.summary());
         let first = summaries.next();
@@ -251,7 +253,7 @@ impl World {
         is_done && summaries.all(|summary| Some(summary) == first)
     }
 
-    /// Whether no node that is up has any tombstone left, nor any key with a deadline, except in a backlog.
+    /// Whether no running node has a tombstone or a key with a TTL left, unless it keeps a backlog.
     pub fn has_collected(&self) -> bool {
         let left = |store: &Store| store.tombstones() + store.keys_with_deadline();
         self.shards().all(|(_, shard)| left(shard.store()) == 0 || keeps_backlog(shard))
@@ -272,18 +274,18 @@ impl World {
         self.nodes[node].incarnation
     }
 
-    /// Advances to the next thing that happens before `end`, or at it, and hands it out; `None`
-    /// when there is none, and then it is `end`.
+    /// Advances to the next event at or before `end`, and returns it. If there is none, advances to `end` and returns
+    /// `None`.
     pub fn next(&mut self, end: Time) -> Option<Happening> {
         loop {
-            // There is nothing else in a world that was made from a plan alone.
+            // A world that was made from a plan alone has no other kind of event.
             if let Incident::Plain(happening) = self.next_incident(end)? {
                 return Some(happening);
             }
         }
     }
 
-    /// Does what [`World::next`] handed out.
+    /// Executes an event that [`World::next`] returned.
     pub fn perform(&mut self, happening: Happening) {
         self.begin_step();
         match happening {
@@ -308,7 +310,7 @@ impl World {
         }
     }
 
-    /// The name of the last cell that a node has written in its present incarnation.
+    /// Returns the dot of the last cell that a node has written in its current incarnation.
     pub fn last_dot(&self, node: usize) -> Option<Dot> {
         last_dot(self.shard(node)?)
     }
@@ -332,7 +334,7 @@ impl World {
         (0..self.nodes.len()).filter_map(|node| Some((node, self.host(node)?)))
     }
 
-    /// What a node's monotonic clock shows. Its wall clock follows from that.
+    /// Returns the time on a node's monotonic clock, from which its wall clock is derived.
     pub(super) fn clock(&self, node: usize) -> Time {
         let Node { clocks_stopped, clock_lag, .. } = self.nodes[node];
         Time::START + clocks_stopped.unwrap_or(self.now).since(Time::START + clock_lag)
@@ -399,7 +401,7 @@ impl World {
         self.schedule.push(at, Due::Timer(timer));
     }
 
-    /// [`World::next`] for all kinds of steps.
+    /// Like [`World::next`], but also returns routed messages and timers.
     pub(super) fn next_incident(&mut self, end: Time) -> Option<Incident> {
         while let Some((at, due)) = self.schedule.pop_until(end) {
             self.now = self.now.max(at);
@@ -411,7 +413,7 @@ impl World {
         None
     }
 
-    /// [`World::perform`] for all kinds of steps. What a timer means is up to the caller.
+    /// Like [`World::perform`], for any event. The caller handles timers.
     pub(super) fn perform_incident(&mut self, incident: Incident) {
         match incident {
             Incident::Plain(happening) => self.perform(happening),
@@ -423,7 +425,7 @@ impl World {
         }
     }
 
-    /// Forgets what the last step gave.
+    /// Clears the outputs of the last step.
     pub(super) fn begin_step(&mut self) {
         self.effects.clear();
         self.sent.clear();
@@ -457,7 +459,7 @@ impl World {
         }
     }
 
-    /// What becomes of something that is due: a happening, or nothing that anybody need know.
+    /// Processes a queue entry. Returns the event for the caller, or `None` if the entry is internal or obsolete.
     fn due(&mut self, due: Due) -> Option<Incident> {
         match due {
             Due::Begin => {
@@ -492,7 +494,7 @@ impl World {
                 let (node, peer) = (node as usize, peer as usize);
                 self.unless_paused(Happening::PeerUp { node, peer })
             }
-            // No timeout ends while the clocks stand still.
+            // No timeout fires while the node's clocks are stopped.
             Due::PeerDown { node, .. } if self.nodes[node as usize].clocks_stopped.is_some() => {
                 self.schedule.push(self.now + self.plan.detection, due);
                 None
@@ -529,11 +531,11 @@ impl World {
             let status = self.shard(*node).map(Shard::strong_status);
             status.and_then(|status| status.primary) == Some(id_of(*node))
         };
-        // In the description's numbers, the primary is node 0 as the load begins.
+        // The node that is primary when the load begins plays the link profile's node 0.
         self.begin_with((0..self.nodes.len()).find(is_primary).unwrap_or(0));
     }
 
-    /// Starts the timetable of the links' description, whose node 0 is `first`.
+    /// Starts the link profile's timeline. Node `first` plays the profile's node 0.
     pub(super) fn begin_with(&mut self, first: usize) {
         self.network.begin(self.now, first);
         self.tally = Tally::default();
@@ -580,7 +582,7 @@ impl World {
         }
     }
 
-    /// Nothing happens at a node that is down; what happens at a paused one waits.
+    /// Returns the event if its node can handle it now. Queues it at a paused node, and drops it at a stopped one.
     fn unless_paused(&mut self, incident: impl Into<Incident>) -> Option<Incident> {
         let incident = incident.into();
         let Some(node) = incident.node() else { return Some(incident) };
@@ -592,7 +594,7 @@ impl World {
         state.is_up().then_some(incident)
     }
 
-    // What happens from outside.
+    // The plan's acts.
 
     fn act(&mut self, act: Act) {
         match act {
@@ -714,13 +716,13 @@ impl World {
         }
     }
 
-    /// A node ends in order: it syncs, and says what still waited.
+    /// Shuts a node down gracefully: it syncs, and sends the replies and messages that waited for that.
     fn end(&mut self, node: usize) {
         self.with_host(node, |host| host.end());
         self.stop(node);
     }
 
-    /// A peer passes a write on to a node, the only one of somebody who has long been gone.
+    /// Makes a peer push a delayed write to `node`. It is the only write of an origin that has long been gone.
     fn tell_late(&mut self, node: usize, counter: u64, value: &[u8]) {
         let Some((_, peer)) = self.shards().find(|(peer, _)| *peer != node) else { return };
         let origin = Origin::of(NodeId(1), 1);
@@ -742,7 +744,7 @@ impl World {
     }
 }
 
-/// Whether a replica waits for a retired member before it forgets anything.
+/// Whether a replica keeps tombstones and expired keys for a retired member.
 pub(super) fn keeps_backlog(shard: &Shard) -> bool {
     shard.members().any(|(node, _)| shard.roster().has_backlog(node))
 }

@@ -1,4 +1,4 @@
-//! What one run consists of, as plain data.
+//! The description of one simulated run of a partitioned cluster, as plain data.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,13 +18,13 @@ pub(super) struct Script {
     pub(super) setup: Setup,
     pub(super) layout: Layout,
     pub(super) orders: Vec<(Duration, Order)>,
-    /// The probability that a change of a moving shard is followed by a crash of one of its nodes.
+    /// The probability that a step of a move is followed by a crash of one of the shard's nodes.
     pub(super) move_crashes: f64,
     /// Whether the load and the faults begin before the cluster has formed.
     pub(super) starts_unformed: bool,
 }
 
-/// What the operator sets out to do. Unlike an act, it may take many commands.
+/// A goal for the simulated operator. Unlike a plan's `Act`, it may take many commands.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Order {
     /// Drains a node and then stops it.

@@ -15,7 +15,7 @@ use crate::sim::requests::{Command, Told};
 use crate::sim::setup::Setup;
 use crate::sim::world::{World, number_of};
 
-/// The most nodes: the network model needs memory for each pair.
+/// The maximum number of nodes, because the network model needs memory for each pair.
 const NODES_MAX: usize = 2_000;
 
 /// How many writes are made, and how far apart: too far for two to share a push.

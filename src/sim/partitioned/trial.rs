@@ -1,4 +1,5 @@
-//! One run of a script: form and preload, load and faults, rest, read everything, judge.
+//! Runs one script on a partitioned cluster: forms and preloads the cluster, applies load and faults, waits until it is
+//! at rest (converged, with no move or switch pending), reads every key and checks the results.
 
 mod trace;
 
@@ -39,16 +40,16 @@ use crate::sim::streams;
 use crate::sim::trial::{Judge, Trial, Verdict, conduct};
 use crate::sim::world::{World, number_of};
 
-/// How often the operator acts, and the cluster is asked whether it is at rest.
+/// How often the operator acts, and how often the trial checks whether the cluster is at rest.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How long a cluster may take to come to rest: several claims to be primary, and the pauses between resyncs.
+/// The time limit for coming to rest. It allows for several campaigns for primary, and the pauses between resyncs.
 const PATIENCE: Duration = Duration::from_secs(150);
 
 /// The longest pause of a client between pipelines.
 const THINK_TIME_MAX: Duration = Duration::from_millis(80);
 
-/// How soon after a step of a move its crash comes, and how long the node is down, at most.
+/// The longest delay from a step of a move to the crash that it triggers, and the longest downtime after that crash.
 const MOVE_CRASH_DELAY_MAX: Duration = Duration::from_millis(150);
 const MOVE_CRASH_TIME_MAX: Duration = Duration::from_millis(1_500);
 
@@ -66,9 +67,9 @@ struct Partitioned<'a> {
     /// Whether clients are busy and faults may happen.
     is_loaded: bool,
     watch: Watch,
-    /// What each replica held when it left its roster.
+    /// Each replica's version vector when it left its roster, by node and shard.
     owed: BTreeMap<(usize, ShardId), VersionVector>,
-    /// What a node held that crashes in this step, if it may lose acknowledged writes.
+    /// The version vectors of a node that crashes in this step, if it may lose acknowledged writes.
     at_risk: Vec<(ShardId, VersionVector)>,
     /// The last mode that all shards reached, and how often it has changed.
     mode: Option<Mode>,
@@ -144,6 +145,7 @@ impl Partitioned<'_> {
         self.operator.crashed(at);
     }
 
+    /// Schedules a client's next pipeline after a random think time.
     fn think(&mut self, world: &mut World, client: usize) {
         if self.is_loaded {
             let at = world.now() + THINK_TIME_MAX.mul_f64(self.rng.f64());
@@ -242,7 +244,7 @@ impl Trial<'_, Partitioned<'_>> {
         }
     }
 
-    /// Judges the reads from record `last` on, and the stream.
+    /// Checks the final reads, which begin at record `last`, and the stream.
     fn check_outcome(&mut self, last: usize) -> Result<(), Violation> {
         let (world, Partitioned { script, clients, latest, .. }) = (&self.world, &mut self.judge);
         let shards = world.hosts().flat_map(|(_, host)| host.data_shards());
@@ -364,7 +366,7 @@ impl Trial<'_, Partitioned<'_>> {
         )
     }
 
-    /// Takes note of a table if it is new, and may crash a node of a shard that it moves.
+    /// Records a placement table if it is new, and may schedule a crash at a node of a shard that the table moves.
     fn follow(&mut self, stored: Arc<Stored>) -> Result<(), Violation> {
         if stored.table.version <= self.judge.latest.table.version {
             return Ok(());

@@ -1,6 +1,8 @@
-//! Keys that end: what they show depends on clocks, so the oracle knows nothing of them. What is looked at
-//! is that nobody takes another for damaged whoever has forgotten what, that all agree in the end, and
-//! that nothing is left then of what has ended.
+//! The scenario `deadlines`, in which keys expire.
+//!
+//! The values of such keys depend on clocks, so the oracle does not model them. The checkers require that no node
+//! reports corruption because a peer has purged different keys, that all nodes converge, and that every expired key is
+//! purged in the end.
 
 use std::time::Duration;
 
@@ -8,11 +10,11 @@ use super::{Draft, MS};
 use crate::protocol::config::Durability;
 use crate::sim::plan::{Act, ClientRequest};
 
-/// The longest time that a key is given to live.
+/// The longest TTL.
 pub(in crate::sim) const ENDING_MAX: Duration = Duration::from_secs(20);
 
-/// Hashes get deadlines, lose them and are written again, for longer than it takes until they are
-/// forgotten, under faults of every kind.
+/// Sets and removes TTLs on hashes and rewrites them, under faults of every kind. The run is long enough for expired
+/// keys to be purged.
 pub(super) fn deadlines(draft: &mut Draft) {
     draft.nodes(2..6);
     draft.plan.settings.interval = MS * [100, 200, 500, 1_000][draft.random.usize(..4)];
@@ -40,7 +42,7 @@ pub(super) fn deadlines(draft: &mut Draft) {
 }
 
 impl Draft {
-    /// Hashes that get deadlines, lose them and are written again.
+    /// Adds requests that write hashes, and set or remove their TTLs.
     pub(super) fn ending_load(&mut self, requests: usize, keys: usize) {
         for number in 0..requests {
             let (at, node) = (self.instant(), self.any_node());

@@ -1,12 +1,11 @@
-//! What could bring deleted data back: absence, retirement, old copies of disks, nodes that resync
-//! again.
+//! Scenarios that try to resurrect deleted data: by absence, retirement, old copies of disks and resyncs.
 
 use super::{Draft, MS};
 use crate::protocol::config::Durability;
 use crate::sim::plan::Act;
 
-/// Keys are set and deleted all the time, so that tombstones come and are collected, while links are
-/// cut and nodes die and come back empty.
+/// Keys are set and deleted continuously, so that tombstones are created and collected, while links are cut and nodes
+/// crash and restart empty.
 pub(super) fn deletes(draft: &mut Draft) {
     draft.plan.settings.interval = MS * [20, 50, 100, 200][draft.random.usize(..4)];
     draft.plan.faults_end = MS * draft.random.u32(2_000..12_000);
@@ -22,8 +21,8 @@ pub(super) fn deletes(draft: &mut Draft) {
     draft.pauses(times[3]);
 }
 
-/// A node is cut off for long, goes on writing, is retired by command or because it is away too
-/// long, and comes back: what the others have deleted meanwhile must not come back with it.
+/// A node is cut off for long and keeps writing. It is retired by command or timeout, and returns. The keys that the
+/// others deleted meanwhile must stay deleted.
 pub(super) fn absence(draft: &mut Draft) {
     draft.nodes(2..7);
     draft.plan.settings.interval = MS * [20, 50, 100][draft.random.usize(..3)];
@@ -39,8 +38,8 @@ pub(super) fn absence(draft: &mut Draft) {
     }
 }
 
-/// Each side of a partition retires the other and collects what it deletes; when they meet, one of
-/// the two gives way.
+/// Each side of a partition retires the other and collects its own tombstones. When they reconnect, one side has to
+/// resync.
 pub(super) fn retire_in_partition(draft: &mut Draft) {
     draft.nodes(2..8);
     draft.plan.settings.interval = MS * [20, 50, 100][draft.random.usize(..3)];
@@ -66,7 +65,7 @@ pub(super) fn retire_in_partition(draft: &mut Draft) {
     draft.crashes(times);
 }
 
-/// Nodes are told to resync again, one or several at a time, under load and faults.
+/// Nodes are made to resync, one or several at a time, under load and faults.
 pub(super) fn rebuild(draft: &mut Draft) {
     draft.plan.settings.interval = MS * [20, 50, 100, 200][draft.random.usize(..4)];
     draft.plan.faults_end = MS * draft.random.u32(2_000..10_000);
@@ -82,7 +81,7 @@ pub(super) fn rebuild(draft: &mut Draft) {
     draft.splits(times[1], false);
 }
 
-/// What tries the roster and the collection of tombstones, at nodes with disks.
+/// One of the scenarios above, which stress the roster and tombstone collection, on nodes with disks and with restarts.
 pub(super) fn lasting(draft: &mut Draft) {
     let draws: [fn(&mut Draft); 4] = [deletes, absence, retire_in_partition, rebuild];
     let draw = draws[draft.random.usize(..draws.len())];
@@ -93,9 +92,8 @@ pub(super) fn lasting(draft: &mut Draft) {
     draft.restarts(times);
 }
 
-/// The disks of nodes are replaced by old copies. Such a node goes on by itself for a while, without
-/// anybody who could tell it what it forgot, and then meets the others, some of which have been started
-/// again as well.
+/// Nodes' disks are replaced by old copies. Such a node may run in isolation for a while, unaware of what it lost, and
+/// then reconnects to the others, some of which have restarted too.
 pub(super) fn restored(draft: &mut Draft) {
     draft.nodes(2..6);
     draft.plan.settings.interval = MS * [20, 50, 100, 200][draft.random.usize(..4)];
@@ -108,7 +106,7 @@ pub(super) fn restored(draft: &mut Draft) {
     for _ in 0..draft.random.usize(1..4) {
         draft.old_copy();
     }
-    // Also while they meet, and while one resyncs again.
+    // Restarts can also hit a reconnection or a resync.
     let times = draft.random.usize(..4);
     draft.restarts(times);
     for _ in 0..draft.random.usize(..3) {
@@ -116,8 +114,8 @@ pub(super) fn restored(draft: &mut Draft) {
     }
 }
 
-/// All of this in clusters so small, with so few writes, that a million seeds take half an hour: two or three
-/// events that come together in an order of which nobody has thought need no more.
+/// All the faults above, in clusters so small and with so few writes that a million seeds take half an hour. That
+/// suffices for bugs that need only two or three events in an unforeseen order.
 pub(super) fn returns(draft: &mut Draft) {
     draft.nodes(2..5);
     draft.plan.settings.interval = MS * [500, 1_000][draft.random.usize(..2)];
@@ -128,7 +126,7 @@ pub(super) fn returns(draft: &mut Draft) {
     draft.plan.faults_end = MS * draft.random.u32(3_000..15_000);
     draft.plan.encode = false;
     draft.link.loss = [0.0, 0.0, 0.1][draft.random.usize(..3)];
-    // Also so slow that the others collect while something is on its way.
+    // Some links are so slow that tombstones are collected while a write is in flight.
     draft.link.latency += MS * [0, 0, 100, 500][draft.random.usize(..4)];
     draft.link.jitter = draft.link.latency / 100 * draft.random.u32(..=100);
     draft.link.reorder = [0.0, 0.0, 0.3][draft.random.usize(..3)];
@@ -147,7 +145,7 @@ pub(super) fn returns(draft: &mut Draft) {
 }
 
 impl Draft {
-    /// Has clients ask at a few moments only, so that few requests meet as often as many do.
+    /// Moves the requests into a few bursts, so that a light load has as many races as a heavy one.
     pub(super) fn gather_load(&mut self) {
         let moments: Vec<_> = (0..self.random.usize(1..5)).map(|_| self.instant()).collect();
         for (at, _) in &mut self.plan.acts {
@@ -157,7 +155,7 @@ impl Draft {
         }
     }
 
-    /// A node is cut off for a while; somebody may retire it, and it may die meanwhile.
+    /// Cuts a node off for a while, during which it may be retired and may crash.
     pub(super) fn absence(&mut self) {
         let away = self.any_node();
         let others: Vec<_> = (0..self.plan.nodes).filter(|node| *node != away).collect();
@@ -177,7 +175,7 @@ impl Draft {
         self.act(at + length, Act::Heal);
     }
 
-    /// The disk of a node is replaced by an old copy of it; others may be started again before they meet it.
+    /// Replaces a node's disk by an old copy. Other nodes may restart before they reconnect to it.
     fn old_copy(&mut self) {
         let node = self.any_node();
         let others: Vec<_> = (0..self.plan.nodes).filter(|other| *other != node).collect();
@@ -185,7 +183,7 @@ impl Draft {
         times.sort_unstable();
         let [copied, brought_back, others_restart, met] = times[..] else { return };
         self.act(copied, Act::Copy(node));
-        // What it does after that is another incarnation than the copy knows of, or the same.
+        // The writes after the copy belong either to a new incarnation or to the copy's own.
         if self.random.bool() {
             self.bounce(copied, node, Act::Restart(node));
         }
@@ -204,7 +202,7 @@ impl Draft {
         }
     }
 
-    /// Some node is told to resync again.
+    /// Makes a random node resync.
     pub(super) fn rebuild(&mut self) {
         let (at, node) = (self.instant(), self.any_node());
         self.act(at, Act::Rebuild(node));

@@ -1,8 +1,8 @@
-//! Trouble for clusters in strong mode, and for those that switch.
+//! Fault scenarios for clusters in strong mode, and for clusters that switch modes.
 //!
-//! Clients at all nodes ask for what the judge of linearizable histories understands, on a few keys; see
-//! [`judged`](crate::sim::judged). In scenarios that switch, every key is written once: what was
-//! acknowledged in whatever mode must be there in the end.
+//! Clients at all nodes send requests on a few keys, of the kinds that the linearizability checker supports; see
+//! [`judged`](crate::sim::judged). In scenarios that switch, each key is written once or through one node only, and a
+//! write that was acknowledged in either mode must survive.
 
 use std::time::Duration;
 
@@ -95,12 +95,12 @@ pub const STRONG: &[Scenario] = &[
     },
 ];
 
-/// Why a voter loses its seat.
+/// Why a node loses its voter membership.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Loss {
     /// It comes back with an empty disk.
     Disk,
-    /// It comes back with an old one.
+    /// It comes back with an old copy of its disk.
     Records,
     /// It was retired meanwhile.
     Membership,
@@ -108,11 +108,12 @@ enum Loss {
 
 const LOSSES: [Loss; 3] = [Loss::Disk, Loss::Records, Loss::Membership];
 
-/// How often nodes die in turn.
+/// The number of crashes in `log-flip-flop`.
 const FLIP_FLOPS: usize = 100;
 
 impl Draft {
-    /// A cluster with a log, of an odd number of voters and perhaps members that do not vote.
+    /// Sets up a cluster with an odd number of voters, and possibly non-voting members. `starts` says whether it starts
+    /// in strong mode.
     pub(super) fn strong(&mut self, starts: bool) {
         let voters = [1, 3, 3, 3, 5][self.random.usize(..5)];
         let learners = [0, 0, 1, 2][self.random.usize(..4)];
@@ -131,7 +132,7 @@ impl Draft {
         self.link.jitter = self.link.jitter.min(self.link.latency);
     }
 
-    /// In some runs a part of the nodes have slow disks.
+    /// Gives some nodes slow disks, in some runs.
     fn slow_disks(&mut self) {
         if self.random.f64() < 0.3 {
             let nodes = self.some_nodes();
@@ -139,8 +140,8 @@ impl Draft {
         }
     }
 
-    /// Requests on a few keys, of which the first letter says what is done with them: plain values,
-    /// numbers, or values that are set only where none is.
+    /// Adds requests on a few keys. A key's first letter gives its use: `p` for plain values, `n` for counters, and `g`
+    /// for `SET NX` and deletes.
     fn judged_load(&mut self, requests: usize) {
         let keys = self.random.usize(1..4);
         for number in 0..requests {
@@ -177,7 +178,7 @@ impl Draft {
         }
     }
 
-    /// Writes of which every other has a key of its own, and the rest one that only this node's clients write.
+    /// Adds writes. Half of them have a unique key, and the rest a key that only their node's clients write.
     fn kept_load(&mut self, writes: usize) {
         for number in 0..writes {
             let (at, node) = (self.instant(), self.any_node());
@@ -203,14 +204,15 @@ fn log_away(draft: &mut Draft) {
     draft.judged_load(60);
 }
 
-/// Of two or three nodes one votes. Its disk is whole, so all that it acknowledged must still be there when it
-/// has resynced.
+/// Two or three nodes with a single voter. The voter's disk stays intact, so every acknowledged write must survive its
+/// resync.
 fn log_alone(draft: &mut Draft) {
     draft.strong(true);
     let two_or_three = draft.random.usize(2..4);
     draft.plan.nodes = draft.nodes_wanted.unwrap_or(two_or_three);
     if let Some(strong) = &mut draft.plan.settings.strong {
-        // An even number would survive no more than one less.
+        // Asking for two voters gives one, because an even number tolerates no more failures than the odd number below
+        // it.
         strong.voters = 2.min(draft.plan.nodes);
     }
     let requests = draft.random.usize(60..200);
@@ -244,7 +246,7 @@ fn log_alone(draft: &mut Draft) {
     draft.plan.faults_end = draft.plan.faults_end.max(at);
 }
 
-/// Everything that a log must survive, some at a time.
+/// A random mix of all the faults that the log must survive.
 fn log(draft: &mut Draft) {
     draft.strong(true);
     draft.slow_disks();
@@ -263,7 +265,7 @@ fn log(draft: &mut Draft) {
     }
 }
 
-/// One history that is too long to be searched.
+/// A history of one key that is too long for the linearizability search, and needs the zone algorithm.
 fn log_long(draft: &mut Draft) {
     draft.strong(true);
     draft.plan.encode = false;
@@ -280,7 +282,8 @@ fn log_long(draft: &mut Draft) {
     draft.restarts(restarts);
 }
 
-/// Bursts of writes at one node that make the primary thrifty, with a death in each and reads elsewhere after it.
+/// Bursts of writes at one node, during which the primary asks only a majority. Each burst has a crash, followed by
+/// reads at random nodes.
 fn log_busy(draft: &mut Draft) {
     const WRITES: u32 = 300;
     const PAUSE: Duration = Duration::from_micros(500);
@@ -307,7 +310,7 @@ fn log_busy(draft: &mut Draft) {
     }
 }
 
-/// Links that do what QUIC would hide.
+/// Links drop, duplicate and reorder messages, which QUIC would hide.
 fn log_lossy(draft: &mut Draft) {
     draft.strong(true);
     draft.link.loss = 0.3 * draft.random.f64();
@@ -319,7 +322,7 @@ fn log_lossy(draft: &mut Draft) {
     draft.restarts(restarts);
 }
 
-/// One dies, the others go on, it comes back, the next one dies.
+/// The nodes crash and restart one after another, while the others keep serving.
 fn log_flip_flop(draft: &mut Draft) {
     draft.strong(true);
     draft.slow_disks();
@@ -332,16 +335,16 @@ fn log_flip_flop(draft: &mut Draft) {
         at += away + MS * draft.random.u32(100..800);
     }
     draft.plan.faults_end = at;
-    // Several while each of them is away.
+    // Several requests fall into each outage.
     draft.judged_load(10 * FLIP_FLOPS);
 }
 
-/// One voter founds the group; others join it one after the other, and leave again.
+/// One voter bootstraps the log. The other nodes join one after another, and then all but one leave.
 fn log_grows(draft: &mut Draft) {
     draft.strong(true);
     draft.plan.nodes = draft.nodes_wanted.unwrap_or(5);
     if let Some(strong) = &mut draft.plan.settings.strong {
-        // The first one founds the group for as many, although it is alone.
+        // The first node bootstraps with this target, although it is alone.
         strong.voters = 5;
     }
     draft.plan.warm_up = Duration::ZERO;
@@ -383,10 +386,10 @@ fn log_voters(draft: &mut Draft) {
     draft.judged_load(requests);
     let voters = draft.plan.settings.strong.map_or(1, |strong| strong.voters);
     if voters < 3 {
-        // Of one voter nobody else remembers anything.
+        // No other node could replace the data of a sole voter.
         return;
     }
-    // One at a time, and each has long been in its seat again when the next one goes.
+    // One loss at a time: each node is a voter again well before the next loss.
     let mut at = draft.instant() / 4;
     while at + 6_000 * MS < draft.plan.faults_end.max(9_000 * MS) {
         let loss = LOSSES[draft.random.usize(..3)];
@@ -405,13 +408,13 @@ fn toggle(draft: &mut Draft) {
     draft.switches(times);
 }
 
-/// Switches both ways while everything goes wrong.
+/// Switches both ways under crashes, pauses, cuts and message loss.
 fn toggle_crash(draft: &mut Draft) {
     toggle(draft);
-    // Many come to nothing: the mode is as wanted already, or the node asked is dead.
+    // Many requests have no effect, because the cluster is already in that mode or their node is down.
     let more = draft.random.usize(10..30);
     draft.switches(more);
-    // What a crash may lose of eventual mode is not what is asked here.
+    // This scenario does not test the loss of unsynced eventual writes.
     draft.plan.settings.durability = Durability::Always;
     let (restarts, pauses) = (draft.random.usize(..4), draft.random.usize(..2));
     draft.restarts(restarts);
@@ -444,7 +447,7 @@ fn toggle_without(draft: &mut Draft) {
     } else {
         draft.act(at, Act::Crash(node));
     }
-    // Once it is known to be away.
+    // Switch once the absence has been detected.
     let noticed = at + draft.plan.detection * 3;
     let requests = vec![ClientRequest::Switch { to: Mode::Strong, without: vec![node] }];
     draft.act(noticed, Act::Ask { node: asked, requests });
@@ -453,7 +456,7 @@ fn toggle_without(draft: &mut Draft) {
     draft.switches(times);
 }
 
-/// Keys end, for longer than it takes until they are forgotten, while the mode is switched now and then.
+/// Keys expire while the mode is switched occasionally. The run is long enough for them to be purged.
 fn toggle_deadlines(draft: &mut Draft) {
     draft.either_mode();
     draft.plan.settings.durability = Durability::Always;
@@ -473,7 +476,7 @@ fn toggle_deadlines(draft: &mut Draft) {
     draft.end_after_all();
 }
 
-/// A few requests, and a few things that go wrong while every disk keeps what it has and nobody loses a seat.
+/// A few requests and a few faults, none of which loses a disk or removes a voter.
 fn log_brief(draft: &mut Draft) {
     draft.strong(true);
     draft.brief_load();
@@ -486,7 +489,7 @@ fn log_brief(draft: &mut Draft) {
     draft.end_after_all();
 }
 
-/// A voter loses its seat, and a few other things go wrong around that.
+/// A node loses its voter membership, with a few other faults around that time.
 fn voters_brief(draft: &mut Draft) {
     draft.strong(true);
     if let Some(strong) = draft.plan.settings.strong.as_mut().filter(|strong| strong.voters < 3) {
@@ -496,15 +499,15 @@ fn voters_brief(draft: &mut Draft) {
     draft.brief_load();
     let (at, loss) = (draft.instant(), LOSSES[draft.random.usize(..3)]);
     draft.lose_vote(at, loss);
-    // An old disk is found out by others only as far as they are there. And nobody else puts away what it has: the
-    // rest would be no majority.
+    // Only reachable peers can detect an old disk, so that case gets no other fault. No other node resyncs either,
+    // because the remaining voters would not be a majority.
     let mishaps = if loss == Loss::Records { 0 } else { draft.random.usize(..4) };
     for _ in 0..mishaps {
         match draft.random.usize(..5) {
-            // Of two that are left both are needed.
+            // After a disk is lost, both remaining voters are needed.
             3 if loss != Loss::Disk => draft.departure(),
             4 => {
-                // One that does not vote comes back with nothing while all this happens.
+                // A non-voting node starts with an empty disk meanwhile.
                 let (node, at) = (draft.plan.nodes - 1, draft.instant());
                 let voters = draft.plan.settings.strong.map_or(0, |strong| strong.voters);
                 if node >= voters {
@@ -519,7 +522,7 @@ fn voters_brief(draft: &mut Draft) {
     draft.end_after_all();
 }
 
-/// A few writes, a switch or two, and a few of all the things that could come in between.
+/// A few writes, a few switches, and a few faults of any kind.
 fn toggle_brief(draft: &mut Draft) {
     draft.either_mode();
     draft.plan.settings.durability = Durability::Always;
@@ -530,7 +533,7 @@ fn toggle_brief(draft: &mut Draft) {
     draft.gather_load();
     let times = draft.random.usize(1..4);
     draft.switches(times);
-    // Who freezes is not told to go, and would stay.
+    // Pauses and departures are not mixed: a paused node would miss `Act::Go`, and never finish leaving.
     let some_leave = draft.random.bool();
     for _ in 0..draft.random.usize(1..4) {
         match draft.random.usize(..6) {
@@ -544,7 +547,7 @@ fn toggle_brief(draft: &mut Draft) {
 }
 
 impl Draft {
-    /// Some voter goes away, and comes back without its seat.
+    /// Stops a random node, which has lost its voter membership when it returns.
     fn lose_vote(&mut self, at: Duration, loss: Loss) {
         let node = self.any_node();
         match loss {
@@ -570,14 +573,14 @@ impl Draft {
         }
     }
 
-    /// Seconds instead of minutes, and as little work for each message as can be.
+    /// Makes the run cheap: it lasts seconds instead of minutes, and messages are not decoded.
     pub(super) fn brief(&mut self) {
         self.plan.settings.interval = MS * [200, 500][self.random.usize(..2)];
         self.plan.faults_end = MS * self.random.u32(1_000..6_000);
         self.plan.encode = false;
     }
 
-    /// A few requests within seconds.
+    /// Sets up a short run with a few bursts of requests.
     fn brief_load(&mut self) {
         self.brief();
         let requests = self.random.usize(5..30);
@@ -585,7 +588,8 @@ impl Draft {
         self.gather_load();
     }
 
-    /// One of the four things that go wrong in every brief scenario.
+    /// Adds one of the four faults that the short scenarios share: a restart, a partition, a one-way partition or a
+    /// resync.
     pub(super) fn mishap(&mut self, which: usize) {
         match which {
             0 => self.restarts(1),
@@ -601,13 +605,13 @@ impl Draft {
         self.outage(at, Act::Leave(node), Act::Go(node), 10..2_000);
     }
 
-    /// All of it is over when the checkers ask.
+    /// Extends `faults_end` past the last act, so that all acts precede the final checks.
     pub(super) fn end_after_all(&mut self) {
         let last = self.plan.acts.iter().map(|(at, _)| *at).max();
         self.plan.faults_end = self.plan.faults_end.max(last.unwrap_or_default() + MS);
     }
 
-    /// A cluster that starts in either mode. Whatever mode there is, what was acknowledged is to be kept.
+    /// Sets up a cluster that starts in either mode and may switch. Acknowledged writes must survive in both modes.
     fn either_mode(&mut self) {
         let starts = self.random.bool();
         self.strong(starts);

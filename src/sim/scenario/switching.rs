@@ -1,8 +1,8 @@
-//! One scenario for each thing that could spoil a switch to strong mode.
+//! One scenario for each hazard in a switch to strong mode.
 //!
-//! All begin in eventual mode, with clients that write, delete, read and take locks; some time later strong mode is
-//! asked for, and then perhaps for this or that mode again. Trouble comes at the steps of the first switch; see
-//! [`turns`](crate::sim::turns).
+//! All begin in eventual mode, with clients that write, delete, read and take locks. A switch to strong mode follows,
+//! and possibly further switches. The steps of the first switch trigger the faults; see [`turns`](crate::sim::turns).
+//! In triggered acts, node 0 means the node that the trigger selects.
 
 use std::time::Duration;
 
@@ -11,8 +11,8 @@ use crate::protocol::config::Durability;
 use crate::protocol::operation::Mode;
 use crate::sim::plan::{Act, ClientRequest, Step, Turn, Whom};
 
-/// The scenarios that spoil a switch. Those of [`STRONG`](super::STRONG) that begin with `toggle` belong to them as well:
-/// members that are left out go on writing, keys end, and the mode is switched a thousand times while nodes die.
+/// The scenarios that disturb a mode switch. Those of [`STRONG`](super::STRONG) that begin with `toggle` complement
+/// them: left-out members keep writing, keys expire, and the mode is switched many times while nodes crash.
 pub const SWITCHING: &[Scenario] = &[
     Scenario {
         name: "switch-straggler",
@@ -86,18 +86,18 @@ pub const SWITCHING: &[Scenario] = &[
     },
 ];
 
-/// How many bytes of values have the log cut long before the faults end.
+/// A value size at which the log is truncated long before the faults end.
 const TRIMMED_VALUE_BYTES: usize = 400_000;
 
 const STEPS: [Step; 4] = [Step::Fence, Step::Fenced, Step::Drain, Step::Drained];
 
 impl Draft {
-    /// Three voters or more, clients, and a switch to strong mode somewhere in the first half.
+    /// Sets up three or more voters, clients, and a switch to strong mode in the first half of the run.
     fn switching(&mut self) {
         self.switching_among(3);
     }
 
-    /// The same among so many nodes at least.
+    /// Like `switching`, with at least `nodes_min` nodes.
     fn switching_among(&mut self, nodes_min: usize) {
         self.strong(false);
         self.plan.settings.durability = Durability::Always;
@@ -114,7 +114,7 @@ impl Draft {
         self.ask_for(Mode::Strong, Vec::new());
     }
 
-    /// Writes to keys that only one node's clients write, reads everywhere, and locks that anybody takes.
+    /// Adds writes to keys that only one node's clients write, and reads and lock attempts at all nodes.
     fn mixed_load(&mut self, requests: usize) {
         for number in 0..requests {
             let (at, node, other) = (self.instant(), self.any_node(), self.any_node());
@@ -135,10 +135,10 @@ impl Draft {
         }
     }
 
-    /// Somebody asks for a mode in the first half.
+    /// Requests a mode switch at a random node, in the first half of the run.
     fn ask_for(&mut self, to: Mode, without: Vec<usize>) {
         let (at, asked) = (self.instant() / 2, self.any_node());
-        // Who is left out is not asked.
+        // The request must not go to a node that is left out.
         let nodes = self.plan.nodes;
         let mut others = (asked..asked + nodes).map(|node| node % nodes);
         let asked = others.find(|node| !without.contains(node));
@@ -146,13 +146,13 @@ impl Draft {
         self.act(at, Act::Ask { node: asked.unwrap_or(0), requests });
     }
 
-    /// Perhaps another switch or two.
+    /// Adds up to two further switches.
     fn more_switches(&mut self) {
         let times = [0, 0, 1, 2][self.random.usize(..4)];
         self.switches(times);
     }
 
-    /// Has things happen at a step of the switch, at one of the first messages of it.
+    /// Triggers `acts` at one of the first messages of a step of the switch.
     fn turn(&mut self, step: Step, whom: Whom, acts: Vec<(Duration, Act)>) {
         let count = self.random.usize(1..self.plan.nodes.max(2));
         self.plan.turns.push(Turn { step, count, whom, acts });
@@ -162,7 +162,7 @@ impl Draft {
         STEPS[self.random.usize(..STEPS.len())]
     }
 
-    /// At once, or up to so many milliseconds later.
+    /// Returns zero, or a random delay below `millis` milliseconds.
     fn soon(&mut self, millis: u32) -> Duration {
         if self.random.bool() { Duration::ZERO } else { MS * self.random.u32(..millis) }
     }
@@ -232,7 +232,7 @@ fn counter(draft: &mut Draft) {
     draft.switching();
     let (at, node, counter) = (draft.instant(), draft.any_node(), 1 << draft.random.u32(10..43));
     draft.act(at, Act::Tell { node, counter, value: b"late".to_vec() });
-    // Whoever has drained writes nothing before the next epoch begins.
+    // A node that has drained writes nothing before the next epoch begins.
     let mut acts = Vec::new();
     for number in 0..draft.random.usize(1..5) {
         let set = ClientRequest::Set(b"late".to_vec(), format!("later{number}").into_bytes());
@@ -315,7 +315,7 @@ fn orphans(draft: &mut Draft) {
 
 fn members(draft: &mut Draft) {
     draft.switching_among(4);
-    // The last one is nobody yet when the others meet.
+    // The last node is not yet a member when the others form the cluster.
     draft.plan.warm_up = Duration::ZERO;
     draft.plan.faults_end += 2_000 * MS;
     let comes = draft.plan.nodes - 1;
@@ -325,7 +325,7 @@ fn members(draft: &mut Draft) {
     draft.act(Duration::ZERO, Act::Crash(comes));
     draft.act(Duration::ZERO, Act::Wipe(comes));
     let step = draft.step();
-    // Whoever is down starts, whoever is up stays.
+    // `Restart` starts the nodes that are down, and does not affect the others.
     let acts = (0..=comes).map(|node| (MS * draft.random.u32(..50), Act::Restart(node))).collect();
     draft.turn(step, Whom::Member, acts);
     if draft.random.bool() {
@@ -377,7 +377,7 @@ fn spoilt(draft: &mut Draft) {
         let value = if node == odd { b"false".to_vec() } else { b"true".to_vec() };
         draft.act(Duration::ZERO, Act::Tell { node, counter: 1, value });
     }
-    // Before they notice it themselves.
+    // Switch before the rounds detect the difference.
     let (soon, node) = (MS * draft.random.u32(1..300), draft.any_node());
     let requests = vec![ClientRequest::Switch { to: Mode::Strong, without: Vec::new() }];
     draft.act(soon, Act::Ask { node, requests });

@@ -39,7 +39,7 @@ impl World {
 
     fn send_replication(&mut self, from: usize, send: Send) {
         let mut envelope = send.envelope;
-        // The server marks a message with the level of its link.
+        // As in the server, a message carries the wire level of its link.
         envelope.version = self.setup.level;
         #[cfg(test)]
         if let Some(tamper) = &mut self.tamper
@@ -73,7 +73,7 @@ impl World {
 
     fn offer(&mut self, from: usize, to: usize, outline: &Outline) -> Option<Cargo> {
         let transfers = &self.host(from).filter(|_| self.nodes[from].sees[to] != 0)?.transfers;
-        // A node is not told of the links that a large world assumes.
+        // A large world starts with its links open and sends no link-up events, so register the link here.
         transfers.link_up(
             id_of(to),
             self.setup.link(&self.plan.wires, self.network.round_trip(from, to)),
